@@ -41,6 +41,7 @@ pub mod process;
 pub mod product;
 pub mod ranges;
 pub mod ready;
+pub mod rebuild;
 pub mod registers;
 pub mod resume;
 pub mod rot;

@@ -25,7 +25,7 @@ usage: stories forgetfs MOUNTPOINT BACKING [--seed N] [--lose mixed|all] [--memo
        stories direct --dir FOLDER [--ops N] [--seed N]
          changes a file in FOLDER at random with O_DIRECT and compares it with a model
        stories ready|share|kills|forget|bench|mounted|posix|small|memory|databases|rot|back|resume|idle|scrubcost|shared|
-               members|registers|drains|discovery|trust|package|manual|
+               members|rebuild|registers|drains|discovery|trust|package|manual|
                seeing|lost|full|sick|storm [--dir FOLDER] [--seed N] [--rounds N] [--size MIB] [--seconds N] [--only PART]
                [--options MOUNT-OPTIONS] [--keep]
          plays a story with the program built beside this one; says its figures, fails beyond its limits
@@ -78,6 +78,7 @@ fn main() -> ExitCode {
         Some(name @ "members") => story(name, &args[1..], members::run),
         Some(name @ "shared") => story(name, &args[1..], shared::run),
         Some(name @ "registers") => story(name, &args[1..], registers::run),
+        Some(name @ "rebuild") => story(name, &args[1..], stories::rebuild::run),
         Some(name @ "lost") => story(name, &args[1..], lost::run),
         Some(name @ "full") => story(name, &args[1..], full::run),
         Some(name @ "sick") => story(name, &args[1..], sick::run),

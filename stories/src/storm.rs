@@ -1,5 +1,5 @@
 //! Story: a storm of restarts. Six chunk servers on three hosts are killed and started again one after the other, then all at
-//! once, then a host loses its power; all the time blocks are written that need two copies. In the end a disk holds its breath.
+//! once, then a host loses its power, now and then one is cut off; all the time blocks are written that need two copies. In the end a disk holds its breath.
 
 use crate::arguments::Arguments;
 use crate::blocks::Steady;
@@ -25,6 +25,8 @@ const SMALL: usize = 400;
 /// Longest time without a write when servers are restarted one after the other, and its median.
 const GAP_MAX: Duration = Duration::from_millis(300);
 const GAP_MEDIAN: Duration = Duration::from_millis(100);
+/// The same when a host is cut off without a word.
+const SILENT_MAX: Duration = Duration::from_secs(2);
 /// Writes go on so soon after all at once, once `min` copies of everything are back.
 const SERVICE_MAX: Duration = Duration::from_secs(1);
 /// Fetched bytes may be so many percent of the dirty regions; a whole chunk would be far beyond it.
@@ -42,8 +44,9 @@ struct Ground {
     gaps: Vec<Duration>,
     service: Vec<Duration>,
     power: Vec<Duration>,
-    /// Bytes fetched and dirty in restarts, and fetched after power cuts.
-    moved: [u64; 3],
+    silent: Vec<Duration>,
+    /// Bytes fetched and dirty in restarts, and the same after power cuts.
+    moved: [u64; 4],
 }
 
 /// Runs it; the line to print.
@@ -68,8 +71,8 @@ pub fn run(a: &Arguments) -> Result<String> {
     cluster.rest(&mut hosts, USER, "files were made")?;
     let place = cluster.place(&mut hosts, USER)?;
     let load = hosts.beside().within(|| Steady::begin(place, "hot", HOT_MIB, a.seed))?;
-    let (gaps, service, power, moved) = (vec![], vec![], vec![], [0; 3]);
-    let mut g = Ground { hosts, cluster, load, gaps, service, power, moved };
+    let (gaps, service, power, moved) = (vec![], vec![], vec![], [0; 4]);
+    let mut g = Ground { hosts, cluster, load, gaps, service, power, silent: vec![], moved };
     let (mut said, mut missed) = (vec![], vec![]);
     if a.wants("restarts") {
         let rounds = a.rounds.unwrap_or(ROUNDS);
@@ -103,7 +106,7 @@ pub fn run(a: &Arguments) -> Result<String> {
 impl Ground {
     fn round(&mut self, round: u64) -> Result<()> {
         for (host, repo) in every() {
-            let before = self.fetched()?;
+            let before = self.fetched_but(&[(host, repo)])?;
             self.load.dirty();
             let begun = Instant::now();
             self.kill(host, repo)?;
@@ -124,10 +127,13 @@ impl Ground {
             );
         }
         self.all_at_once(round)?;
+        if round % 5 == 1 {
+            self.partition(round)?;
+        }
         self.power_cut(round)
     }
     fn all_at_once(&mut self, round: u64) -> Result<()> {
-        let (before, begun) = (self.fetched()?, Instant::now());
+        let (before, begun) = (BTreeMap::new(), Instant::now());
         self.load.dirty();
         every().try_for_each(|(host, repo)| self.kill(host, repo))?;
         let mut said = BTreeMap::new();
@@ -164,7 +170,13 @@ impl Ground {
     }
     fn power_cut(&mut self, round: u64) -> Result<()> {
         let host = round as usize % HOSTS + 1;
-        let (before, begun) = (self.fetched()?, Instant::now());
+        // What is written between the last flush and the cut may be lost there.
+        self.load.dirty();
+        for flushes in [true, false] {
+            self.load.flushes(flushes);
+            std::thread::sleep(Duration::from_millis(300));
+        }
+        let (before, begun) = (self.fetched_but(&REPOS.map(|repo| (host, repo)))?, Instant::now());
         self.hosts.power_cut(host)?;
         std::thread::sleep(Duration::from_secs(2));
         self.hosts.start(host)?;
@@ -182,8 +194,20 @@ impl Ground {
             moved >> 10
         );
         // What was written may have to be made anew there; nothing else.
-        ensure!(moved <= (HOT_MIB << 20) + SLACK, "{} MiB moved, {HOT_MIB} MiB are written to", moved >> 20);
+        self.moved[3] += self.load.dirty();
         self.load.check()
+    }
+    fn partition(&mut self, round: u64) -> Result<()> {
+        let (host, begun) = (round as usize % HOSTS + 1, Instant::now());
+        self.hosts.cut_off(host)?;
+        std::thread::sleep(SILENT_MAX * 2);
+        self.hosts.rejoin(host)?;
+        self.healthy(begun)?;
+        let now = Instant::now();
+        let gap = self.load.times().longest(begun, now, now)?;
+        println!("round {round}: host{host} cut off: longest gap {} ms", gap.as_millis());
+        self.silent.push(gap);
+        Ok(())
     }
     fn judge(&mut self, rounds: u64) -> (String, Vec<String>) {
         let ends = |list: &mut Vec<Duration>| {
@@ -191,15 +215,18 @@ impl Ground {
             (list[(list.len() - 1) / 2], list[list.len() - 1])
         };
         let (gap, service, power) = (ends(&mut self.gaps), ends(&mut self.service), ends(&mut self.power));
-        let [moved, dirty, anew] = self.moved.map(|b| b >> 20);
+        let silent = ends(&mut self.silent);
+        let [moved, dirty, anew, unflushed] = self.moved.map(|b| b >> 20);
         let line = format!(
             "{rounds} rounds: six servers restarted one after the other: gaps of {} ms at most (median {}); all at once: a write {} ms at \
              most after two copies are back; {moved} MiB moved for {dirty} MiB in dirty regions; a host without power: gaps of {} ms at most, \
-             {anew} MiB moved",
+             {anew} MiB moved for {unflushed} MiB written since a flush; a host cut off: gaps of {} ms at most (median {})",
             gap.1.as_millis(),
             gap.0.as_millis(),
             service.1.as_millis(),
-            power.1.as_millis()
+            power.1.as_millis(),
+            silent.1.as_millis(),
+            silent.0.as_millis()
         );
         let mut missed = vec![];
         if gap.1 > GAP_MAX || gap.0 > GAP_MEDIAN {
@@ -208,7 +235,10 @@ impl Ground {
         if service.1 > SERVICE_MAX {
             missed.push(format!("service more than {} s after a restart of all", SERVICE_MAX.as_secs()));
         }
-        if self.moved[0] > self.moved[1] * PERCENT / 100 + SLACK * rounds {
+        if silent.1 > SILENT_MAX {
+            missed.push(format!("gaps over {} s when a host is cut off", SILENT_MAX.as_secs()));
+        }
+        if self.moved.chunks(2).any(|pair| pair[0] > pair[1] * PERCENT / 100 + SLACK * rounds) {
             missed.push("more moved than what was written to".into());
         }
         (line, missed)
@@ -278,6 +308,16 @@ impl Ground {
         let all = self.cluster.servers(&mut self.hosts, USER)?;
         let of = |c: &Value| Some((c["id"].as_u64()?, c["fetched"].as_u64()?));
         Ok(all.iter().filter_map(of).collect())
+    }
+    /// The same without those whose lives are about to end.
+    fn fetched_but(&mut self, ending: &[(usize, &str)]) -> Result<BTreeMap<u64, u64>> {
+        let mut all = self.fetched()?;
+        for (host, repo) in ending {
+            let description: Value =
+                serde_json::from_slice(&std::fs::read(self.hosts.host(*host).disk().join(repo).join("cs.json"))?)?;
+            all.remove(&description["id"].as_u64().context("a chunk server without an id")?);
+        }
+        Ok(all)
     }
     /// Those since, by servers that live on and by new lives.
     fn moved_since(&mut self, before: &BTreeMap<u64, u64>) -> Result<u64> {

@@ -14,6 +14,8 @@ enum Figure {
     LastLine,
     /// What follows this text on the last line that begins with it.
     After(&'static str),
+    /// The same of all lines that contain it.
+    Each(&'static str),
 }
 
 /// A measurement. It holds when the command ends well within its minutes and says its figure.
@@ -321,6 +323,20 @@ const SURVIVE: &[Line] = &[
 /// Members come and go.
 const MEMBERS: &[Line] = &[
     Line {
+        id: "layouts",
+        what: "2,000 files and a busy image get other copies, domains and tiers, two servers leave: bytes moved, forecasts, p99",
+        cargo: &["run", "--release", "-p", "stories", "--", "rebuild", "--only", "layouts"],
+        figure: Figure::After("rebuild:"),
+        minutes: 60.0,
+    },
+    Line {
+        id: "placement",
+        what: "random topologies: copies apart, fill within 5 %, at most 1.1 times the least moves; time of a choice among 10,000 servers",
+        cargo: &["test", "--release", "-p", "placement", "--lib", "--", "--nocapture"],
+        figure: Figure::Each("placement:"),
+        minutes: 30.0,
+    },
+    Line {
         id: "metadata",
         what: "one, three, five and three metadata servers under load, two of five killed and replaced ten times: no error, names \
                wait at most 2 s for each change",
@@ -341,6 +357,20 @@ const MEMBERS: &[Line] = &[
 /// Servers, hosts and disks are lost, sick or full.
 const RECOVERY: &[Line] = &[
     Line {
+        id: "away",
+        what: "a chunk server away for 60 s under 5,000 writes a second: at most 1.2 times the dirty regions move, within 30 s, p99 at most twice",
+        cargo: &["run", "--release", "-p", "stories", "--", "rebuild", "--only", "away"],
+        figure: Figure::After("rebuild:"),
+        minutes: 30.0,
+    },
+    Line {
+        id: "rebuild",
+        what: "a chunk server with 5 GiB lost for good: 70 % of what the disk gives when idle, p99 at most twice when busy",
+        cargo: &["run", "--release", "-p", "stories", "--", "rebuild", "--only", "lost"],
+        figure: Figure::After("rebuild:"),
+        minutes: 30.0,
+    },
+    Line {
         id: "lost",
         what: "two of three chunk servers lost in turn: reads go on, writes wait and go on when one returns; then a host of three dies with \
                its disks and an empty one takes its place: no error, every byte there",
@@ -360,7 +390,7 @@ const RECOVERY: &[Line] = &[
         id: "full",
         what: "three chunk servers filled to the brim: told within 1 s, removal works, the same writer goes on when there is room or a server \
                more; three copies wanted of two servers: told within 1 s",
-        cargo: &["run", "--release", "-p", "stories", "--", "full"],
+        cargo: &["run", "--release", "-p", "stories", "--", "full", "--size", "3072"],
         figure: Figure::After("full:"),
         minutes: 30.0,
     },
@@ -589,7 +619,8 @@ pub fn run(root: &Path, args: &[String]) -> Result<Report, String> {
     }
     let file = ledger::path(root, name);
     let mut report = Report::default();
-    report.check("setup", None, setup::evidence);
+    let denies = table.iter().any(|l| l.cargo[0] == "deny");
+    report.check("setup", None, || setup::evidence(denies));
     for line in table.iter().filter(|l| only.is_none_or(|id| id == l.id)) {
         if !again && clean && ledger::proven(&file, line.id, &commit)? {
             println!("== {}: proven at {commit}", line.id);
@@ -636,7 +667,12 @@ fn measure(root: &Path, line: &Line, commit: &str, clean: bool) -> Result<Record
 /// The figure, whether the line holds, and why not.
 fn judge(o: &Outcome, how: Figure) -> (String, bool, String) {
     let mut said = o.lines.iter().rev().map(|l| l.trim());
+    let all;
     let figure = match how {
+        Figure::Each(text) => {
+            all = said.rev().filter_map(|l| Some(l.split_once(text)?.1.trim())).collect::<Vec<_>>().join("; ");
+            Some(all.as_str()).filter(|all| !all.is_empty())
+        }
         Figure::LastLine => said.find(|l| !l.is_empty()),
         Figure::After(text) => said.find_map(|l| l.strip_prefix(text)).map(str::trim),
     };

@@ -55,12 +55,12 @@ pub fn run() -> Vec<String> {
     wrong
 }
 /// What measurements need. Returns what is missing and could not be installed. Asks nothing and installs nothing that is
-/// there.
-pub fn evidence() -> Vec<String> {
+/// there. `deny`: cargo-deny too, which takes minutes to build.
+pub fn evidence(deny: bool) -> Vec<String> {
     let mut wrong = run();
     wrong.extend(provide(EVIDENCE));
     // Looks dependencies up in the list of known weaknesses. The registry has it, Debian does not.
-    if !on_path("cargo-deny") {
+    if deny && !on_path("cargo-deny") {
         println!("installing cargo-deny");
         let installed = Command::new("cargo").args(["install", "--quiet", "--locked", "cargo-deny"]).status();
         if !installed.is_ok_and(|s| s.success()) {

@@ -55,6 +55,8 @@ pub type Maker = Box<dyn FnMut(Birth) -> Result<Box<dyn Actor>, String>>;
 
 /// A process under simulation.
 pub trait Actor: Node {
+    /// Its disk has no room for anything new in the turn that follows, or it has.
+    fn disk_is_full(&mut self, _full: bool) {}
     /// The side that applications use, if it has one.
     fn app(&mut self) -> Option<&mut dyn App> {
         None
@@ -190,6 +192,12 @@ pub enum Operate {
     Keep(u32),
     /// This inode, a file, is to have so many copies, and need so many.
     Copies(u64, (u8, u8)),
+    /// This inode belongs on that tier.
+    Tier(u64, u8),
+    /// This server is expected to be away.
+    Maintain(u32),
+    /// This metadata server is to leave the group.
+    Retire(u32),
 }
 
 /// An operation on the bytes of a file.

@@ -21,21 +21,16 @@ pub fn fill(value: u64, out: &mut Vec<u8>) {
         out.resize(out.len() + BLOCK as usize, 0);
         return;
     }
-    out.extend_from_slice(&value.to_le_bytes());
-    for i in 1..u64::from(BLOCK) / 8 {
-        out.extend_from_slice(&word(value, i).to_le_bytes());
-    }
+    let mut words: [[u8; 8]; BLOCK as usize / 8] = std::array::from_fn(|i| word(value, i as u64).to_le_bytes());
+    words[0] = value.to_le_bytes();
+    out.extend_from_slice(words.as_flattened());
 }
 
 /// Which value a block holds. `data` may be shorter than a block at the end of a file: the rest counts as zeros.
 pub fn read(data: &[u8]) -> Seen {
-    let word_at = |i: usize| {
-        let mut b = [0; 8];
-        let have = data.get(i * 8..).unwrap_or(&[]);
-        let n = have.len().min(8);
-        b[..n].copy_from_slice(&have[..n]);
-        u64::from_le_bytes(b)
-    };
+    let (mut words, have) = ([[0; 8]; BLOCK as usize / 8], data.len().min(BLOCK as usize));
+    words.as_flattened_mut()[..have].copy_from_slice(&data[..have]);
+    let word_at = |i: usize| u64::from_le_bytes(words[i]);
     let value = word_at(0);
     for i in 1..BLOCK as usize / 8 {
         let want = if value == 0 { 0 } else { word(value, i as u64) };

@@ -66,8 +66,10 @@ impl Choice {
                 let pages = seed % 4 != 1;
                 // In two of five servers that are away are waited for.
                 let patient = seed % 5 < 2;
+                // In two of seven metadata servers are replaced, and one chunk server is of another tier.
+                let changing = seed % 7 < 2;
                 let damage = self.plan.damage;
-                let shape = Shape { switches, clients, damage, pages, patient, ..Shape::default() };
+                let shape = Shape { changing, switches, clients, damage, pages, patient, ..Shape::default() };
                 Ok(Box::new(sim::cluster::Cluster::new(shape)))
             }
             (other, _) => Err(format!("no system `{other}`; there are {SYSTEMS:?}")),

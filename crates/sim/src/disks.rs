@@ -47,6 +47,10 @@ pub struct Disk {
     pub slowness: u64,
     /// Every write and flush fails from now on.
     pub failing: bool,
+    /// It has no room for anything new until then.
+    pub full_until: u64,
+    /// What is asked of it before then begins then.
+    pub stuck_until: u64,
     /// What becomes of the next write of this file.
     pub lie: Option<(FileId, Lie)>,
 }
@@ -54,7 +58,16 @@ pub struct Disk {
 impl Disk {
     /// An empty, healthy disk.
     pub fn new() -> Disk {
-        Disk { memory: MemoryDisk::new(), in_flight: BTreeMap::new(), next: 0, slowness: 1, failing: false, lie: None }
+        Disk {
+            memory: MemoryDisk::new(),
+            in_flight: BTreeMap::new(),
+            next: 0,
+            slowness: 1,
+            failing: false,
+            full_until: 0,
+            stuck_until: 0,
+            lie: None,
+        }
     }
 
     /// Starts an operation: returns its number and how long it will take, or what is wrong with submitting it now.

@@ -41,15 +41,19 @@ pub enum Fault {
     Reset,
     /// A disk is slow.
     SlowDisk,
+    /// A disk is so slow for so long that it is found out.
+    SickDisk,
+    /// Some disks, or all, have no room for a while.
+    FullDisks,
     /// A disk fails for ever.
     LoseDisk,
-    /// People ask a server to leave, or to stay after all.
+    /// People ask a server to leave, to stay after all or to be waited for, or change how a file is kept.
     Release,
     /// A disk holds something else than it was given, or lies about its next write.
     Damage,
 }
 
-const WEIGHTS: [(Fault, u64); 17] = [
+const WEIGHTS: [(Fault, u64); 19] = [
     (Fault::Kill, 16),
     (Fault::KillMany, 4),
     (Fault::Stop, 4),
@@ -65,8 +69,10 @@ const WEIGHTS: [(Fault, u64); 17] = [
     (Fault::Loss, 4),
     (Fault::Reset, 4),
     (Fault::SlowDisk, 4),
+    (Fault::SickDisk, 1),
+    (Fault::FullDisks, 4),
     (Fault::LoseDisk, 1),
-    (Fault::Release, 5),
+    (Fault::Release, 8),
 ];
 
 /// Tickets of what people ask; those of applications lie below.
@@ -233,6 +239,19 @@ impl Faults {
                 let Some(slot) = self.rng.pick(&servers).copied() else { return false };
                 let factor = self.rng.range(3, 60);
                 world.slow_disk(slot, factor, span);
+            }
+            Fault::SickDisk => {
+                let Some(slot) = self.rng.pick(&world.slots_of(Role::Cs)).copied() else { return false };
+                if !system.may_sicken(world) {
+                    return false;
+                }
+                world.slow_disk(slot, 800, self.rng.range(8 * S, 15 * S));
+            }
+            Fault::FullDisks => {
+                let share = if self.rng.percent(25) { 100 } else { 35 };
+                for slot in world.slots_of(Role::Cs).into_iter().filter(|_| self.rng.percent(share)) {
+                    world.slot_mut(slot).disk.full_until = until + S;
+                }
             }
             Fault::Release => {
                 let Some(client) = self.rng.pick(&clients).copied() else { return false };

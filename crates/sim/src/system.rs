@@ -32,6 +32,10 @@ pub trait System {
     fn may_cut(&mut self, world: &mut World, hosts: &[HostId]) -> bool;
     /// May the disk of this slot fail for ever now?
     fn may_lose_disk(&mut self, world: &mut World, slot: SlotId) -> bool;
+    /// May a disk be so slow now that the system does without it for minutes?
+    fn may_sicken(&mut self, _world: &mut World) -> bool {
+        false
+    }
     /// Damages what a disk holds, so that a good copy of everything remains. False = not possible now.
     fn damage(&mut self, _world: &mut World, _rng: &mut Rng) -> bool {
         false

@@ -293,6 +293,7 @@ impl World {
         s.turn_at = u64::MAX;
         let local = self.hosts[s.host.0].local(now);
         let Some(node) = s.node.as_mut() else { return };
+        node.disk_is_full(now < s.disk.full_until);
         let mut fx = Effects::default();
         let mut stopping = None;
         for work in std::mem::take(&mut s.inbox) {
@@ -346,10 +347,10 @@ impl World {
         for (to, msg) in fx.send {
             self.send(slot, to, msg);
         }
-        let life = self.slots[slot.0].life;
+        let (life, begins) = (self.slots[slot.0].life, self.slots[slot.0].disk.stuck_until.max(self.now));
         for (tag, op) in fx.disk {
             match self.slots[slot.0].disk.submit(tag, op, &mut self.rng) {
-                Ok((number, time)) => self.push(self.now + time, Event::Disk { slot, life, number }),
+                Ok((number, time)) => self.push(begins + time, Event::Disk { slot, life, number }),
                 Err(what) => {
                     let name = self.slots[slot.0].name.clone();
                     return self.violation(format!("{name}: {what}"));
@@ -524,6 +525,7 @@ impl World {
             let s = &mut self.slots[slot.0];
             s.disk.slowness = 1;
             s.disk.lie = None;
+            s.disk.full_until = 0;
             let frozen = s.frozen_until > now;
             s.frozen_until = 0;
             if frozen && s.turn_at != u64::MAX {

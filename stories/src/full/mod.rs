@@ -41,19 +41,21 @@ struct Ground {
     writer: Player,
 }
 
-/// Runs it; the line to print.
+/// Runs it; the line to print. `--size` is the MiB of each disk.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&[])?;
     let stage = Stage::set(a)?;
     let product = Product::copied(stage.dir())?;
-    let make = Make { disk_mib: Some(DISK_MIB), ..Make::default() };
+    let make = Make { disk_mib: Some(a.size.unwrap_or(DISK_MIB)), ..Make::default() };
     let mut hosts = Hosts::new(&stage.dir().join("hosts"), EMPTY, &make)?;
     let cluster = Cluster::on_some(&mut hosts, &product, "mycl", "1:1", SERVERS)?;
     // So that a file is on all servers before these are full.
     cluster.must(&mut hosts, USER, &["set-attr", "-p", "/", "chunk-size=16M"], PATIENCE)?;
     let point = cluster.mount(&mut hosts, USER, "")?;
     let free = free(&mut hosts, &point)?;
-    let files = Files::make(hosts.host(USER), &point, stage.dir(), free / 2)?;
+    // Larger than any one disk.
+    let image = a.size.map_or(free / 2, |disk| disk * 5 / 3);
+    let files = Files::make(hosts.host(USER), &point, stage.dir(), image)?;
     let ballast =
         format!("dd if=/dev/urandom of={}/ballast bs=1M count={} conv=fsync status=none", point.display(), free / 8);
     hosts.host(USER).must(&["sh", "-c", &ballast], PATIENCE)?;
@@ -61,14 +63,14 @@ pub fn run(a: &Arguments) -> Result<String> {
     let mut command = hosts.host(USER).command(tool)?;
     command.arg("full-writer").arg(point.join("log"));
     let mut g = Ground { writer: Player::start(command)?, hosts, cluster, point };
-    let said = g.play(free)?;
+    let said = g.play(free, image)?;
     let few = g.too_few()?;
     let Ground { mut hosts, cluster, .. } = g;
     files.compare_anew(&cluster, &mut hosts, USER)?;
     cluster.unmount(&mut hosts, USER)?;
     drop(hosts);
     stage.clear()?;
-    Ok(format!("{said}; {few}; every byte is there"))
+    Ok(format!("{said}; {few}; every byte of an image of {image} MiB is there"))
 }
 
 /// MiB that `df` has to offer.
@@ -79,9 +81,9 @@ fn free(hosts: &mut Hosts, point: &std::path::Path) -> Result<u64> {
 }
 
 impl Ground {
-    fn play(&mut self, free: u64) -> Result<String> {
+    fn play(&mut self, free: u64, image: u64) -> Result<String> {
         let (told, written) = self.full("the first time")?;
-        let used = (written + free / 2 + free / 8) * 100 / free;
+        let used = (written + image + free / 8) * 100 / free;
         let available = self.cluster.status(&mut self.hosts, USER)?;
         println!("status  available: {}, next: {}", available["available"], available["next"]);
         // It is told again and again, and never left waiting; names go on.

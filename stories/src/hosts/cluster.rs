@@ -114,7 +114,11 @@ impl Cluster {
     }
     /// Makes one in this folder of a host's disk, and does not start it; its id.
     pub fn make_cs_only(&self, hosts: &mut Hosts, number: usize, repo: &str) -> Result<u64> {
-        let words: Vec<&str> = ["make-cs"].into_iter().chain(SIZES).chain(["-r"]).collect();
+        self.make_cs_as(hosts, number, repo, &SIZES)
+    }
+    /// The same with these options of `make-cs`, and the usual sizes unless they say others.
+    pub fn make_cs_as(&self, hosts: &mut Hosts, number: usize, repo: &str, options: &[&str]) -> Result<u64> {
+        let words = [&["make-cs"], options, &["-r"]].concat();
         let said = self.says(hosts, number, &words, repo)?;
         let id = said.out.split_whitespace().find_map(|w| w.parse().ok());
         id.with_context(|| format!("`make-cs` named no id: {}", said.out))
@@ -226,12 +230,16 @@ impl Cluster {
         wait_until("the end of a mount", PATIENCE, || !space.processes().into_iter().any(serves))?;
         Ok(())
     }
+    /// `pstorage -c NAME WORDS`, to be started on that host.
+    pub fn command(&self, host: &super::Host, words: &[&str]) -> Result<std::process::Command> {
+        let mut command = host.command(&self.exe)?;
+        command.args(["-c", &self.name]).args(words);
+        Ok(command)
+    }
     /// `pstorage -c NAME WORDS` on a host, whatever it answers.
     pub fn call(&self, hosts: &mut Hosts, number: usize, words: &[&str], most: Duration) -> Result<Said> {
         let host = hosts.host(number);
-        let mut command = host.command(&self.exe)?;
-        command.args(["-c", &self.name]).args(words);
-        host.run(command, most)
+        host.run(self.command(host, words)?, most)
     }
     /// The same; an error unless it succeeds.
     pub fn must(&self, hosts: &mut Hosts, number: usize, words: &[&str], most: Duration) -> Result<Said> {
@@ -327,7 +335,7 @@ fn repos(disk: &Path, kind: &str) -> Result<Vec<String>> {
 }
 
 /// Moves a repository to another disk.
-fn carry(from: &Path, to: &Path) -> Result<()> {
+pub fn carry(from: &Path, to: &Path) -> Result<()> {
     let status = std::process::Command::new("mv").args([from, to]).status().context("mv")?;
     if !status.success() {
         bail!("`{}` cannot be carried to `{}`", from.display(), to.display());

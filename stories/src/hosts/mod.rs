@@ -22,7 +22,7 @@ mod shell;
 pub mod slow;
 mod space;
 
-pub use cluster::Cluster;
+pub use cluster::{Cluster, carry};
 pub use host::{Host, Make};
 pub use links::{BESIDE, address};
 pub use player::Player;

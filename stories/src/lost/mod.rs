@@ -1,8 +1,10 @@
 //! Story: hosts are lost. Of three chunk servers two die one after the other: what is there can be read, writes wait, `status`
 //! says what is missing, and they go on when one returns. Then there are six on three hosts, and a host dies with its disks: all
-//! files can be read and written all the time, and all copies are there again when an empty host has taken its place.
+//! files can be read and written all the time, and all copies are there again when an empty host has taken its place. Before
+//! that single members are late, replaced and carried away.
 
 mod host;
+mod members;
 mod two;
 
 use crate::arguments::Arguments;
@@ -32,7 +34,7 @@ struct Ground {
 
 /// Runs it; the line to print. `--size` is the MiB of the large file.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["two", "host"])?;
+    a.parts(&["tail", "frozen", "moved", "two", "host"])?;
     tools::package("fio", "fio")?;
     let stage = Stage::set(a)?;
     let product = Product::copied(stage.dir())?;
@@ -41,6 +43,15 @@ pub fn run(a: &Arguments) -> Result<String> {
     let point = cluster.mount(&mut hosts, USER, "")?;
     let mut g = Ground { hosts, cluster, point, scratch: stage.dir().into(), arguments: a.clone() };
     let mut said = vec![];
+    if a.wants("tail") {
+        said.push(g.late_tail()?);
+    }
+    if a.wants("frozen") {
+        said.push(g.frozen_replacement()?);
+    }
+    if a.wants("moved") {
+        said.push(g.moved()?);
+    }
     if a.wants("two") {
         said.push(g.two()?);
     }

@@ -65,7 +65,7 @@ impl Ground {
         println!("held    {line}");
         Ok(line)
     }
-    fn lose(&mut self, host: usize) -> Result<()> {
+    pub(super) fn lose(&mut self, host: usize) -> Result<()> {
         self.hosts.host(host).process("cs").context("no chunk server")?.kill9()?;
         Ok(())
     }

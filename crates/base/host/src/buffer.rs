@@ -9,6 +9,12 @@ use std::ops::{Deref, DerefMut};
 /// Alignment that O_DIRECT asks for on every disk we know.
 pub const ALIGN: usize = 4096;
 
+/// Are these all zeros? Compared as memory, which is many times faster than byte by byte: logs are mostly padding.
+pub fn is_blank(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; ALIGN] = [0; ALIGN];
+    bytes.chunks(ALIGN).all(|piece| *piece == ZEROS[..piece.len()])
+}
+
 /// Bytes starting at a multiple of [`ALIGN`]. Freeze it into [`Bytes`] to share it.
 pub struct AlignedBuf {
     ptr: *mut u8,

@@ -8,6 +8,7 @@ pub mod boot;
 pub mod buffer;
 pub mod clock;
 pub mod disk;
+pub mod disk_load;
 mod errno;
 pub mod folder;
 mod large;

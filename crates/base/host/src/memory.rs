@@ -29,8 +29,8 @@ impl File {
         }
     }
 
-    fn current(&self, offset: u64, len: usize) -> Vec<u8> {
-        let mut out = self.durable[offset as usize..offset as usize + len].to_vec();
+    fn current(&self, offset: u64, len: usize) -> AlignedBuf {
+        let mut out = AlignedBuf::from_slice(&self.durable[offset as usize..offset as usize + len]);
         for (at, data) in &self.pending {
             overlay(&mut out, offset, *at, data);
         }
@@ -226,7 +226,7 @@ impl Folder for MemoryDisk {
         if f.removed || offset + len as u64 > f.durable.len() as u64 {
             return Err(DiskError { kind: DiskErrorKind::Io, detail: format!("read past the end of `{}`", f.name) });
         }
-        Ok(AlignedBuf::from_slice(&f.current(offset, len)).freeze())
+        Ok(f.current(offset, len).freeze())
     }
     fn write(&mut self, file: FileId, offset: u64, data: &[u8]) -> Result<(), DiskError> {
         self.write_bytes(file, offset, Bytes::copy_from_slice(data))

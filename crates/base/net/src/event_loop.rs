@@ -1,12 +1,12 @@
 //! The event loop: one thread that runs one node.
 
-use crate::disk_load::DiskLoad;
 use crate::links::{Event, Limits, Links};
 use crate::quiet::Quiet;
 use crate::stats::Stats;
 use crate::stop::Stop;
 use host::clock;
 use host::disk::{DiskDone, DiskError, Tag};
+use host::disk_load::DiskLoad;
 use host::node::{Effects, Input, Node};
 use host::real::RealDisk;
 use host::wake::Waker;

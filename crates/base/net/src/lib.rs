@@ -4,7 +4,6 @@
 //! came in, lets it settle once, and starts what it wants. Nothing is handed to another thread on the way.
 mod address;
 mod conn;
-mod disk_load;
 mod event_loop;
 mod incoming;
 mod line;

@@ -3,6 +3,9 @@
 use crate::geometry::CHUNK_LOG2_DEFAULT;
 use serde::{Deserialize, Serialize};
 
+/// Groups of disks that a file may ask for: tiers 0 to 3, by convention the higher the faster.
+pub const TIERS: u8 = 4;
+
 /// How bytes become chunks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum LayoutKind {
@@ -42,7 +45,7 @@ pub struct Layout {
     pub min: u8,
     /// Erasure code: data pieces, parity pieces, code id; 0 here.
     pub ec: [u8; 3],
-    /// Disk group.
+    /// Disk group, below [`TIERS`].
     pub tier: u8,
     /// Failure domain: 0 disk, 1 host, 2 rack, 3 row, 4 room.
     pub domain: u8,

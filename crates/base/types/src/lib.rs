@@ -17,6 +17,6 @@ pub use ids::{
     BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, LeaseEpoch, MdsId, NodeId, OpId, Seq,
     SessionId, Term, ViewVer,
 };
-pub use layout::{Durability, Layout, LayoutChange, LayoutKind};
+pub use layout::{Durability, Layout, LayoutChange, LayoutKind, TIERS};
 pub use time::Nanos;
 pub use view::{Member, View};

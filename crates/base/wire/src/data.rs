@@ -296,4 +296,26 @@ pub enum DataCtl {
         /// Bytes.
         length: u32,
     },
+    /// Joiner → CS: what does this range hold, in short? Served like CopyRead. Answer: Digests.
+    CopyDigests {
+        /// `req.copy` is the source's copy id.
+        req: CopyReq,
+        /// Copy id of the asker, echoed in the upper half of the answer's id.
+        to: CopyId,
+        /// Echoed.
+        id: u64,
+        /// Byte offset.
+        offset: u32,
+        /// Bytes.
+        length: u32,
+    },
+    /// CS → joiner.
+    Digests {
+        /// The usual, for the source.
+        ans: CopyAns,
+        /// As in the answer to CopyRead.
+        id: u64,
+        /// SHA-256 of each 64 KiB from the offset on; the last one may be of less. Empty when refused.
+        pages: Vec<[u8; 32]>,
+    },
 }

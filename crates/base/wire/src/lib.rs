@@ -7,6 +7,7 @@ pub mod events;
 pub mod frame;
 pub mod hello;
 pub mod integrity;
+pub mod jobs;
 pub mod load;
 pub mod locks;
 pub mod meta;

@@ -9,6 +9,21 @@ pub const SPAN: u64 = 20;
 pub const RECENT: u64 = 3;
 const SLOTS: usize = SPAN as usize + 1;
 const SECOND: u64 = 1_000_000_000;
+/// Fewer operations than this have no 99th percentile worth the name.
+const SAMPLES: u32 = 50;
+/// Classes of times: eight for each doubling, up to a minute.
+const CLASSES: usize = 192;
+
+/// The class of a time in microseconds.
+fn class(took: u64) -> usize {
+    let shift = (took | 8).ilog2() - 3;
+    (shift as usize * 8 + (took >> shift) as usize).min(CLASSES - 1)
+}
+/// The time just above a class.
+fn class_end(class: usize) -> u64 {
+    let shift = (class / 8).saturating_sub(1);
+    ((class - shift * 8) as u64 + 1) << shift
+}
 
 /// Kinds of work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,6 +59,8 @@ pub struct Load {
     pub busy: u64,
     /// What one took on average in the last [`RECENT`] seconds; 0 = there was none.
     pub recent: u64,
+    /// 99th percentiles in these seconds, of reads and writes and of flushes, up to an eighth too high; 0 = there were too few.
+    pub p99: [u64; 2],
 }
 
 impl Load {
@@ -68,6 +85,7 @@ impl Load {
             slowest: self.slowest.max(o.slowest),
             busy: self.busy + o.busy,
             recent: self.recent.max(o.recent),
+            p99: [0, 1].map(|i| self.p99[i].max(o.p99[i])),
         }
     }
 }
@@ -76,6 +94,8 @@ impl Load {
 #[derive(Clone, Debug)]
 pub struct Meter {
     slots: [Load; SLOTS],
+    /// How many took how long in the newest seconds, as [`Load::p99`] tells them apart.
+    times: Box<[[[u32; CLASSES]; 2]; RECENT as usize + 1]>,
     /// The present second, and the first one.
     second: u64,
     first: u64,
@@ -85,7 +105,7 @@ impl Meter {
     /// Nothing was done before `now`.
     pub fn new(now: Nanos) -> Meter {
         let second = now.0 / SECOND;
-        Meter { slots: [Load::default(); SLOTS], second, first: second }
+        Meter { slots: [Load::default(); SLOTS], times: Box::new([[[0; _]; _]; _]), second, first: second }
     }
     fn slot(&mut self, now: Nanos) -> &mut Load {
         let second = now.0 / SECOND;
@@ -93,6 +113,7 @@ impl Meter {
             let past = (second - self.second).min(SLOTS as u64);
             for s in second + 1 - past..=second {
                 self.slots[s as usize % SLOTS] = Load::default();
+                self.times[(s % (RECENT + 1)) as usize] = [[0; _]; _];
             }
             self.second = second;
         }
@@ -109,6 +130,7 @@ impl Meter {
         }
         s.waited += took;
         s.slowest = s.slowest.max(took);
+        self.times[(self.second % (RECENT + 1)) as usize][usize::from(what == Work::Flush)][class(took)] += 1;
     }
     /// For so long something was under way.
     pub fn was_busy(&mut self, now: Nanos, time: Nanos) {
@@ -121,7 +143,18 @@ impl Meter {
         let sum =
             |from: u64| (from..self.second).fold(Load::default(), |sum, s| sum.and(self.slots[s as usize % SLOTS]));
         let recent = sum(begun.max(self.second.saturating_sub(RECENT))).average();
-        Load { seconds: self.second - begun, recent, ..sum(begun) }
+        Load { seconds: self.second - begun, recent, p99: [0, 1].map(|kind| self.p99(kind)), ..sum(begun) }
+    }
+    fn p99(&self, kind: usize) -> u64 {
+        let seconds = || self.second.saturating_sub(RECENT)..self.second;
+        let count = |class: usize| seconds().map(|s| self.times[(s % (RECENT + 1)) as usize][kind][class]).sum::<u32>();
+        let all: u32 = (0..CLASSES).map(count).sum();
+        let mut slower = 0;
+        let reached = |class: &usize| {
+            slower += count(*class);
+            slower > all / 100
+        };
+        if all < SAMPLES { 0 } else { (0..CLASSES).rev().find(reached).map_or(0, class_end) }
     }
 }
 
@@ -163,6 +196,18 @@ mod tests {
         assert_eq!((m.load(at(20_400)).writes, m.load(at(20_600)).writes), (1, 0));
         assert_eq!(m.load(at(21_400)).reads, 1);
         assert_eq!(m.load(at(90_000)), Load { seconds: SPAN, ..Load::default() });
+    }
+
+    #[test]
+    fn the_99th_percentile_is_that_of_the_recent_seconds() {
+        for took in [0, 7, 8, 15, 16, 17, 1000, 123_456, 50_000_000] {
+            assert!((took + 1..=took + took / 8 + 1).contains(&class_end(class(took))), "{took}");
+        }
+        let mut m = Meter::new(Nanos::ZERO);
+        (1..=1000).for_each(|us| m.note(MS, Work::Read, 1, Nanos(if us > 990 { SECOND } else { us * 1000 })));
+        m.note(MS, Work::Flush, 0, MS);
+        assert_eq!(m.load(Nanos::from_secs(3)).p99, [1024, 0]);
+        assert_eq!(m.load(Nanos::from_secs(4)).p99, [0, 0]);
     }
 
     #[test]

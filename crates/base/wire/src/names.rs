@@ -466,7 +466,7 @@ pub enum MetaOp {
         /// Also where the others could not take all its copies as things are.
         force: bool,
     },
-    /// A chunk server that was to be released stays. Outcome: Done.
+    /// A chunk server that was to be released, or in maintenance, serves as any other. Outcome: Done.
     KeepCs {
         /// Which.
         cs: types::CsId,
@@ -491,6 +491,19 @@ pub enum MetaOp {
         changes: Vec<(String, String)>,
         /// Only if nobody has changed any since this version; otherwise Changed.
         version: Option<u64>,
+    },
+    /// A file, or what is made in a directory from now on, belongs on another group of disks. Copies follow in the background;
+    /// holders need not know. Outcome: Done.
+    SetTier {
+        /// File or directory.
+        ino: InodeId,
+        /// Below [`types::TIERS`].
+        tier: u8,
+    },
+    /// A chunk server is expected to be away, and is waited for until KeepCs. Outcome: Done.
+    MaintainCs {
+        /// Which.
+        cs: types::CsId,
     },
 }
 
@@ -523,6 +536,7 @@ impl MetaOp {
                 | MetaOp::RmMds { .. }
                 | MetaOp::ReleaseCs { .. }
                 | MetaOp::KeepCs { .. }
+                | MetaOp::MaintainCs { .. }
                 | MetaOp::ChangePassword { .. }
                 | MetaOp::Revoke { .. }
                 | MetaOp::Configure { .. }

@@ -4,7 +4,7 @@ use crate::data::{CopyReport, OpDone, RangeRec};
 use crate::load::Load;
 use serde::{Deserialize, Serialize};
 use types::{
-    BootVerifier, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, MdsId, Member, NodeId, Seq, SessionId, Term,
+    BootVerifier, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, MdsId, Member, Nanos, NodeId, Seq, SessionId, Term,
 };
 
 /// How full a chunk server is.
@@ -22,6 +22,22 @@ pub struct Space {
     pub unclean: u64,
     /// Bytes fetched from other servers in this life, for copies that were filled or merged.
     pub fetched: u64,
+    /// Bytes of removed chunks that are kept until their room is needed; they do not count as allocated.
+    pub trash: u64,
+}
+
+/// What a copy costs beside its bytes, as bytes: three flushes on its server and two commits of the group.
+pub const COPY_COST: u64 = 512 << 10;
+
+/// Where a chunk server stands, for placement.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Site {
+    /// Room, row and rack; empty where nobody has said.
+    pub location: [String; 3],
+    /// What tells its host from others; empty = the host's name does.
+    pub host_id: String,
+    /// Its group of disks, below [`types::TIERS`].
+    pub tier: u8,
 }
 
 /// CS → MDS.
@@ -39,8 +55,10 @@ pub enum CsToMds {
         lost_memory: bool,
         /// Where it listens.
         addr: String,
-        /// Host it stands on, for placement.
+        /// Name of the host it stands on.
         host: String,
+        /// Where that is.
+        site: Site,
         /// How full.
         space: Space,
         /// The client beside it that writes files for sharers, and where it listens; NONE = there is none.
@@ -75,6 +93,10 @@ pub enum CsToMds {
         trouble: String,
         /// Chunks whose newest record has stood here for seconds without its writer's word that all members have it.
         tails: Vec<ChunkId>,
+        /// Copies that it fills for a join, with the bytes that each has so far.
+        filling: Vec<(ChunkId, u64)>,
+        /// For how long at least its disk has left one request unanswered.
+        stalled: Nanos,
     },
     /// The session is blocked durably; these copies are not plain.
     SessionFenced {
@@ -201,6 +223,8 @@ pub enum MdsToCs {
         servers: Vec<(NodeId, String)>,
         /// Settings for chunk servers that people have changed: (name, value).
         settings: Vec<(String, String)>,
+        /// Bytes a second that it may fetch for joins; None = as many as it can.
+        allowance: Option<u64>,
     },
     /// This id was dropped or never given out: the server must not serve.
     Unknown {
@@ -281,8 +305,10 @@ pub enum MdsToCs {
         chunk: ChunkId,
         /// Which copy.
         copy: CopyId,
-        /// Index of the log at which it ceased to be needed.
-        index: u64,
+        /// Term of the leader that says so.
+        term: Term,
+        /// The chunk itself was removed, so no other copy stays: this one goes to the trash.
+        trash: bool,
     },
     /// The cluster has dropped this server for ever: nothing that it holds counts any more.
     Dropped {
@@ -296,4 +322,6 @@ pub enum MdsToCs {
         /// Which.
         copies: Vec<(ChunkId, CopyId)>,
     },
+    /// A holder misses an answer: is this server there? Answer: Heartbeat.
+    Probe,
 }

@@ -28,6 +28,44 @@ pub const FREE_MARGIN: Setting = Setting {
     range: (0, 1 << 30),
     what: "MiB that they leave free, if that is more.",
 };
+/// Whether tiers spill.
+pub const STRICT_TIER: Setting = Setting {
+    name: "mds.alloc.strict_tier",
+    usual: 0,
+    range: (0, 1),
+    what: "1 = copies go to their file's tier only. 0 = to other tiers while that one has no place, and back later.",
+};
+/// How fast copies are made.
+pub const LATENCY_GROWTH: Setting = Setting {
+    name: "mds.recovery.latency_growth",
+    usual: 100,
+    range: (0, 10_000),
+    what: "Percent by which the 99th percentile of clients' latency may grow while copies are made. 0 = no limit.",
+};
+/// How long removed chunks are kept.
+pub const TRASH_HOURS: Setting = Setting {
+    name: "cs.trash.hours",
+    usual: 168,
+    range: (0, 87_600),
+    what: "Hours that a chunk server keeps chunks of removed files, unless it needs their room. 0 = not at all.",
+};
+const fn paused(name: &'static str) -> Setting {
+    Setting {
+        name,
+        usual: 0,
+        range: (0, 1),
+        what: "1 = this background job rests: `jobs pause` and `jobs resume` set it.",
+    }
+}
+/// Whether background jobs rest, in the order of [`Job::ALL`](crate::jobs::Job::ALL).
+pub const PAUSED: [Setting; 6] = [
+    paused("mds.pause.replicate"),
+    paused("mds.pause.release"),
+    paused("mds.pause.relocate"),
+    paused("mds.pause.balance"),
+    paused("mds.pause.trim"),
+    paused("cs.pause.scrub"),
+];
 /// When a chunk server is offline.
 pub const OFFLINE: Setting = Setting {
     name: "mds.wd.offline_tout",
@@ -58,7 +96,23 @@ pub const SCRUB_DAYS: Setting = Setting {
 };
 
 /// All of them, by name.
-pub const ALL: [Setting; 6] = [SCRUB_DAYS, FILL_MARGIN, FREE_MARGIN, OFFLINE_HOSTS, OFFLINE, RESTART];
+pub const ALL: [Setting; 15] = [
+    PAUSED[5],
+    SCRUB_DAYS,
+    TRASH_HOURS,
+    FILL_MARGIN,
+    FREE_MARGIN,
+    STRICT_TIER,
+    PAUSED[3],
+    PAUSED[1],
+    PAUSED[2],
+    PAUSED[0],
+    PAUSED[4],
+    LATENCY_GROWTH,
+    OFFLINE_HOSTS,
+    OFFLINE,
+    RESTART,
+];
 
 impl Setting {
     /// The one of that name.

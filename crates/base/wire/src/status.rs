@@ -1,8 +1,10 @@
 //! What `pstorage status` is made of.
 
 use crate::integrity::Integrity;
+use crate::jobs::JobReport;
 use crate::load::{Load, Vitals};
 use crate::locks::{Family, Lock};
+use crate::server::Site;
 use serde::{Deserialize, Serialize};
 use types::{CsId, InodeId, MdsId, NodeId, SessionId};
 
@@ -46,6 +48,8 @@ pub enum CsState {
     Releasing,
     /// Its disk takes much longer than others: no new copies go there, and writes do without it where they can.
     Slow,
+    /// People have said that it will be away: it is waited for.
+    Maintenance,
 }
 /// One chunk server.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -56,6 +60,8 @@ pub struct CsReport {
     pub addr: String,
     /// Host it stands on.
     pub host: String,
+    /// Where that is, and its tier.
+    pub site: Site,
     /// It was heard of lately.
     pub alive: bool,
     /// How it stands with it.
@@ -74,6 +80,8 @@ pub struct CsReport {
     pub unclean: u64,
     /// Bytes that it has fetched from other servers since it was started.
     pub fetched: u64,
+    /// Bytes of removed chunks that it keeps until their room is needed.
+    pub trash: u64,
     /// What it complains about.
     pub trouble: String,
     /// What it has found of damage, and mended.
@@ -171,6 +179,22 @@ pub struct ClusterReport {
     pub degraded: u64,
     /// Chunks whose writes wait.
     pub blocked: u64,
+    /// Of these, chunks none of whose copies can be reached.
+    pub offline: u64,
+    /// Of the degraded ones, chunks with just the copies that a write needs.
+    pub urgent: u64,
+    /// Chunks with a copy on a server that is away, and enough others for writes.
+    pub standby: u64,
+    /// Chunks with more copies than wanted.
+    pub overcommitted: u64,
+    /// Hosts that are offline, if these are so many that nothing is made anew for it.
+    pub braked: Option<u64>,
+    /// Background jobs that have something to do or are paused.
+    pub jobs: Vec<JobReport>,
+    /// Something has changed, and what there is to do has not been counted since.
+    pub counting: bool,
+    /// Bytes a second that each chunk server may fetch for them; None = no client is in the way.
+    pub allowance: Option<u64>,
     /// Chunks with one copy left or wanted.
     pub single: u64,
     /// Chunks that are being repaired.

@@ -210,6 +210,10 @@ impl<K: Kv> State<K> {
     pub fn remnant(&self, cs: CsId, chunk: ChunkId) -> bool {
         chunks::remnant(&self.kv, cs, chunk)
     }
+    /// Can this state have handed out that copy? If not, a newer state has.
+    pub fn handed_out(&self, chunk: ChunkId, copy: CopyId) -> bool {
+        chunks::handed_out(&self.kv, chunk, copy)
+    }
     /// Losses of a file by chunk.
     pub fn losses(&self, ino: InodeId) -> impl Iterator<Item = Loss> {
         chunks::losses(&self.kv, ino)

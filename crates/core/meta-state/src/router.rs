@@ -307,7 +307,7 @@ impl<K: Kv> State<K> {
             }
             MetaOp::ReleaseCs { cs, force } => {
                 let root = namespace::view(&self.kv, namespace::ROOT).map_or(1, |(i, _)| i.layout.norm);
-                let serves = chunks::server(&self.kv, *cs).is_some() && self.chunks.duty(*cs) == Duty::Serves;
+                let serves = chunks::server(&self.kv, *cs).is_some() && self.chunks.duty(*cs).stays();
                 if serves && !force && chunks::serving(&self.kv).filter(|other| other != cs).count() < root.into() {
                     return Err(MetaError::TooFewCs);
                 }
@@ -320,6 +320,13 @@ impl<K: Kv> State<K> {
             MetaOp::KeepCs { cs } => {
                 if self.chunks.set_duty(&mut self.kv, *cs, Duty::Serves, r.time)? {
                     events::append(&mut self.kv, r.time, &format!("chunk server {cs} stays"));
+                }
+                return Ok(MetaOutcome::Done);
+            }
+            MetaOp::MaintainCs { cs } => {
+                if self.chunks.set_duty(&mut self.kv, *cs, Duty::Maintenance, r.time)? {
+                    let text = format!("chunk server {cs} is in maintenance: it is waited for when it is away");
+                    events::append(&mut self.kv, r.time, &wire::events::line(wire::events::Kind::CsRelease, cs, text));
                 }
                 return Ok(MetaOutcome::Done);
             }

@@ -13,10 +13,12 @@ mod level;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tiers;
 
 use draw::Draw;
 pub use level::Level;
 pub use table::{Server, Site, Table};
+pub use tiers::{Rule, Tiers};
 use types::CsId;
 
 /// What may take only one copy of a chunk, from the narrowest to the widest.
@@ -55,17 +57,31 @@ impl Table {
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Vec<CsId> {
+        self.choose_among(&[self], n, domain, members, open, seed)
+    }
+    /// The same from `groups`: tables of these very servers, in each of which some have capacity. An earlier group is preferred,
+    /// and a domain of its own in a later one to a shared one in an earlier one.
+    fn choose_among(
+        &self,
+        groups: &[&Table],
+        n: usize,
+        domain: Domain,
+        members: &[CsId],
+        open: impl Fn(CsId) -> bool,
+        seed: u64,
+    ) -> Vec<CsId> {
         let mut draw = Draw::new(seed);
         let mut taken: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let known = taken.len();
         for d in DOMAINS.into_iter().rev().filter(|d| *d <= domain) {
-            while taken.len() < known + n && self.domains_left(d, &taken) {
-                let free = |t: &[usize], i: usize| !self.shares(d, t, i) && open(self.server(i).cs);
-                let left = known + n - taken.len();
-                let heavy = self.heavy(d, left, &taken);
-                let heavy = heavy.into_iter().find_map(|range| self.draw(range, &mut draw, |i| free(&taken, i)));
-                let Some(i) = heavy.or_else(|| self.draw(0..self.len(), &mut draw, |i| free(&taken, i))) else { break };
-                taken.push(i);
+            for group in groups {
+                while taken.len() < known + n && self.domains_left(d, &taken) {
+                    let free = |i: usize| !self.shares(d, &taken, i) && open(self.server(i).cs);
+                    let heavy = group.heavy(d, known + n - taken.len(), &taken);
+                    let mut ranges = heavy.into_iter().chain(std::iter::once(0..self.len()));
+                    let Some(i) = ranges.find_map(|range| group.draw(range, &mut draw, free)) else { break };
+                    taken.push(i);
+                }
             }
         }
         let mut chosen: Vec<CsId> = taken[known..].iter().map(|i| self.server(*i).cs).collect();
@@ -83,12 +99,5 @@ impl Table {
     /// Do all these stand in domains of their own?
     pub fn apart(&self, domain: Domain, members: &[CsId]) -> bool {
         self.spread(domain, members) == members.len()
-    }
-    /// Of those that share their domain with another one the fullest. None = all stand apart.
-    pub fn together(&self, domain: Domain, members: &[CsId]) -> Option<CsId> {
-        let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
-        let shares = |i: &usize| at.iter().any(|o| o != i && self.shares(domain, &[*o], *i));
-        let fuller = |a: &usize, b: &usize| self.server(*a).filled().cmp(&self.server(*b).filled());
-        at.iter().copied().filter(shares).max_by(fuller).map(|i| self.server(i).cs)
     }
 }

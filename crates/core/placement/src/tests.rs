@@ -90,8 +90,8 @@ fn uneven(all: &[Place], d: Domain, copies: usize) -> f64 {
 
 #[test]
 fn copies_stand_apart_and_servers_fill_evenly() {
-    let mut worst: f64 = 0.0;
-    for seed in 0..1000 {
+    let (mut tried, mut worst) = (0, 0f64);
+    for seed in 0..1500 {
         let mut draw = Draw::new(seed);
         let mut all = topology(&mut draw);
         let (d, copies) = (DOMAINS[draw.below(5) as usize], 1 + draw.below(3) as usize);
@@ -106,8 +106,9 @@ fn copies_stand_apart_and_servers_fill_evenly() {
         let off = uneven(&all, d, copies);
         assert!(off <= 0.05, "seed {seed}: {off} with {copies} copies by {d:?}");
         worst = worst.max(off);
+        tried += 1;
     }
-    println!("at most {worst:.4} of a server's capacity away from even");
+    println!("placement: {tried} topologies: copies apart, at most {worst:.4} of a server's capacity away from even");
 }
 
 /// Moves copies until all are even; the bytes moved.
@@ -136,8 +137,9 @@ fn even_out(all: &mut [Place], chunks: &mut [Vec<CsId>], copies: usize, d: Domai
 
 #[test]
 fn little_moves_when_a_server_comes_or_goes() {
-    let mut tried = 0;
-    for seed in 0..60 {
+    let (mut tried, mut worst) = (0, [0f64; 2]);
+    // An optimized build has the time for a thousand.
+    for seed in 0..if cfg!(debug_assertions) { 60 } else { 1500 } {
         let mut draw = Draw::new(seed);
         let mut all = topology(&mut draw);
         let (d, copies) = ([Domain::Disk, Domain::Host][draw.below(2) as usize], 1 + draw.below(3) as usize);
@@ -158,6 +160,7 @@ fn little_moves_when_a_server_comes_or_goes() {
         let least = level.share(t.position(cs).unwrap());
         let moved = even_out(&mut all, &mut chunks, copies, d, &mut draw);
         assert!(moved as f64 <= 1.1 * least as f64, "seed {seed}: {moved} moved for {least}");
+        worst[0] = worst[0].max(moved as f64 / least as f64);
         let off = uneven(&all, d, copies);
         assert!(off <= 0.05, "seed {seed}: {off} after a server came");
         // One goes: its copies, and hardly any others.
@@ -173,9 +176,11 @@ fn little_moves_when_a_server_comes_or_goes() {
         assert_eq!(made, gone.used);
         let moved = even_out(&mut all, &mut chunks, copies, d, &mut draw);
         assert!((made + moved) as f64 <= 1.1 * made as f64, "seed {seed}: {moved} moved beside {made}");
+        worst[1] = worst[1].max((made + moved) as f64 / made as f64);
         assert!(uneven(&all, d, copies) <= 0.05, "seed {seed}: after one went");
     }
     assert!(tried > 20);
+    println!("placement: {tried} topologies: at most {worst:.3?} times the least moved when one comes, and goes");
 }
 
 #[test]
@@ -220,7 +225,7 @@ fn a_choice_among_ten_thousand_servers_is_quick() {
             assert_eq!(t.choose(3, d, &[], |_| true, seed).len(), 3);
         }
         let each = begun.elapsed() / 2000;
-        println!("{d:?}: {each:?} for three copies");
+        println!("placement: {each:?} for three copies by {d:?}");
         assert!(
             each.as_micros() < 500,
             "{d:?}: {each:?}; a shared machine may be ten times slower than the limit of 50 µs"
@@ -251,9 +256,6 @@ fn who_shares_a_domain_is_known() {
     let t = Table::new([host(0, 10), host(1, 20), host(2, 90), host(3, 5)]);
     let [a, a2, b, c] = [0, 1, 2, 3].map(|n| CsId(1025 + n));
     let stranger = CsId(9);
-    assert_eq!(t.together(Domain::Host, &[a, a2, b]), Some(a2), "the fuller one of two on a host");
-    assert_eq!(t.together(Domain::Host, &[a, b, c]), None);
-    assert_eq!(t.together(Domain::Disk, &[a, a2, b]), None);
     assert_eq!(
         [&[a, a2, b][..], &[a, b, c], &[a, a2], &[a, a2, stranger]].map(|m| t.spread(Domain::Host, m)),
         [2, 3, 1, 2]

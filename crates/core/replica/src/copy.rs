@@ -3,6 +3,7 @@
 
 use crate::ops::Ops;
 use crate::regions::Regions;
+use crate::rules::Rules;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -38,11 +39,14 @@ pub struct Missed {
 /// Content of an earlier copy from which a joiner starts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Origin {
-    /// The highest version under which it was a member.
+    /// The highest version under which it was a member; 0 = any page may differ, and digests have to tell.
     pub ver: ViewVer,
     /// Where it may differ from what its members agreed on: its own tail, and records of joins that came to nothing.
     pub regions: Regions,
 }
+
+/// In place of a copy id: the chunk was removed, and its content is kept for a while. No view has it: ids end before.
+pub const TRASHED: CopyId = CopyId(u32::MAX);
 
 /// A version that no view reaches: this copy has not been told yet of a view with all the copies wanted.
 pub const UNTOLD: ViewVer = ViewVer(u32::MAX);
@@ -190,16 +194,21 @@ impl CopyState {
         self.missed.as_ref().filter(|m| m.since <= ver).map(|m| &m.regions)
     }
 
-    /// What a join could start from that finds this copy in its place. None: the copy is not to be trusted, or it was never
-    /// a member, so nobody knows what it should have been.
-    pub fn as_origin(&self) -> Option<Origin> {
-        if self.unclean || self.ver == ViewVer(0) {
-            return None;
+    /// What a join could start from that finds this copy in its place. Of one that lost its memory, or never was a member,
+    /// nobody knows what it lacks. None: it is damaged.
+    pub fn as_origin(&self, rules: &Rules) -> Option<Origin> {
+        let unknown = Origin { ver: ViewVer(0), regions: Regions::default() };
+        match self.joining {
+            _ if self.damaged => None,
+            _ if self.unclean && rules.unclean_are_compared => Some(unknown),
+            Some(_) => Some(self.origin.clone().unwrap_or(unknown)),
+            None => Some(Origin { ver: self.ver, regions: self.tail_regions() }),
         }
-        if self.joining.is_some() {
-            return self.origin.clone();
-        }
-        Some(Origin { ver: self.ver, regions: self.tail_regions() })
+    }
+
+    /// What is kept of it in the trash: its file and where that ended. `mtime` is the time of the removal, ns since 1970.
+    pub fn trashed(&self, mtime: i64) -> CopyState {
+        CopyState { file: self.file, file_end: self.file_end, mtime, ..CopyState::new(self.chunk, TRASHED) }
     }
 
     /// Where records came that other members may lack.

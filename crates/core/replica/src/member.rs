@@ -269,7 +269,7 @@ impl Seat<'_> {
         fresh.recent = None;
         fresh.full = UNTOLD;
         fresh.joining = Some(Joining { base, copied: false });
-        fresh.origin = self.copy.and_then(CopyState::as_origin);
+        fresh.origin = self.copy.and_then(|c| c.as_origin(self.rules));
         Ok(JoinVerdict::Fresh(Box::new(fresh)))
     }
 

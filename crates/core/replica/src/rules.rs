@@ -132,6 +132,26 @@ marks::switches! {
     missed_since_member,
     /// What a copy held in its tail when it left is fetched like what it missed.
     tails_are_missed,
+    /// Of a copy that lost its memory every page is compared: what it has missed is not all that it may lack.
+    unclean_are_compared,
+    /// A page of an earlier copy stays only if a strong digest says that it is the source's; equal checksums are not enough.
+    digests_are_strong,
+    /// Where the source has a hole, what an earlier copy has there goes.
+    holes_are_copied,
+    /// A join is not given up for taking long while its server comes further.
+    slow_joins_go_on,
+    /// A server deletes nothing on the word of a leader older than one it knows of.
+    deletes_name_terms,
+    /// A member that a holder misses is asked by the leader, and dropped soon if it does not answer that either.
+    accused_are_probed,
+    /// A member whose disk holds its breath for some seconds is waited for.
+    hiccups_are_waited_for,
+    /// On the word of one holder alone a server loses only so many copies at a time.
+    drops_have_a_budget,
+    /// A server in maintenance is waited for.
+    maintenance_is_waited_for,
+    /// A metadata server leaves only if those that run can decide without it.
+    quorum_is_kept,
     /// Bytes are handed out only if they match the checksum that they were stored with (R4).
     reads_are_compared,
     /// A damaged block is mended only with content of the checksum that is stored for it (M1).

@@ -239,7 +239,8 @@ impl ChunkStore {
 
     fn no_space(&mut self, need: u64, fx: &mut Effects) -> StoreError {
         let growing = (self.files.segs.len() as u32) < self.geo.max_segments
-            && !matches!(self.growth, crate::store::Growth::Blocked);
+            && !matches!(self.growth, crate::store::Growth::Blocked)
+            && !self.withheld;
         let coming = self.quarantined + if growing { u64::from(self.geo.data_blocks()) } else { 0 };
         if self.quarantined > 0 {
             self.checkpoint_wanted = true;
@@ -264,7 +265,7 @@ impl ChunkStore {
                 continue;
             }
             for u in s.units() {
-                if s.covers(u) {
+                if s.covers(u) && !self.withheld {
                     if let Some(loc) = self.alloc.get(BLOCKS_PER_UNIT) {
                         redirects.push((u, loc));
                         continue;
@@ -289,7 +290,7 @@ impl ChunkStore {
                 if let Some((l, n)) = old {
                     self.alloc.give(l, n);
                 }
-                match self.alloc.get(need) {
+                match if self.withheld { None } else { self.alloc.get(need) } {
                     Some(l) => {
                         copy.reserved.insert(u, (l, need));
                         undo.push((u, old));

@@ -73,7 +73,7 @@ impl ChunkStore {
     /// end.
     pub fn next_stored(&self, chunk: ChunkId, unit: u32, most: u32) -> Option<Stretch> {
         let mut from = unit;
-        for (id, c) in self.copies.range(chunk..) {
+        for (id, c) in self.copies.range(chunk..).filter(|(_, c)| c.state.copy != replica::copy::TRASHED) {
             let start = if *id == chunk { std::mem::take(&mut from) } else { 0 };
             let next = |u: u32| {
                 let a = c.units.range(u..).next().map(|x| x.0);

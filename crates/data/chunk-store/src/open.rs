@@ -267,6 +267,7 @@ pub fn open(
         committing: Vec::new(),
         quarantined: 0,
         starved: false,
+        withheld: false,
         limbo: VecDeque::new(),
         growth: Growth::Idle,
         spare_map: None,

@@ -15,7 +15,7 @@ use crate::table::{Copy, OverIndex};
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskOp, FileId, Tag};
 use journal::{RecordHead, SharedLog, Space};
-use replica::copy::{CopyState, ServerState};
+use replica::copy::{CopyState, ServerState, TRASHED};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
 use wire::CopyReq;
@@ -230,6 +230,7 @@ pub struct ChunkStore {
     pub(crate) quarantined: u64,
     /// A write of a whole unit found no room for it in one piece and went through the journal.
     pub(crate) starved: bool,
+    pub(crate) withheld: bool,
     /// Committed, but reads that started before gather n may still look: (n, runs, journal tail).
     pub(crate) limbo: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
     pub(crate) growth: Growth,
@@ -247,18 +248,22 @@ pub struct ChunkStore {
 }
 
 impl ChunkStore {
-    /// State of the copy of `chunk`.
+    /// State of the copy of `chunk`. What is in the trash is no copy.
     pub fn copy(&self, chunk: ChunkId) -> Option<&CopyState> {
-        self.copies.get(&chunk).map(|c| &c.state)
+        self.copies.get(&chunk).map(|c| &c.state).filter(|s| s.copy != TRASHED)
     }
     /// All copies in order of their chunks.
     pub fn copies(&self) -> impl Iterator<Item = &CopyState> {
-        self.copies.values().map(|c| &c.state)
+        self.copies_behind(ChunkId::NONE)
+    }
+    /// What is in the trash, in order of the chunks. It is read and removed as copies are.
+    pub fn trash(&self) -> impl Iterator<Item = &CopyState> {
+        self.copies.values().map(|c| &c.state).filter(|s| s.copy == TRASHED)
     }
     /// States of the copies of chunks behind this one, in order.
     pub fn copies_behind(&self, chunk: ChunkId) -> impl Iterator<Item = &CopyState> {
         let behind = (std::ops::Bound::Excluded(chunk), std::ops::Bound::Unbounded);
-        self.copies.range(behind).map(|(_, c)| &c.state)
+        self.copies.range(behind).map(|(_, c)| &c.state).filter(|s| s.copy != TRASHED)
     }
     /// State of the server.
     pub fn server(&self) -> &ServerState {
@@ -268,11 +273,12 @@ impl ChunkStore {
     pub fn usage(&self) -> Usage {
         let segs = self.files.segs.len() as u64;
         let capacity = segs * u64::from(self.geo.data_blocks());
-        let more = u64::from(self.geo.max_segments) - segs;
+        let (free, more) =
+            if self.withheld { (0, 0) } else { (self.alloc.free(), u64::from(self.geo.max_segments) - segs) };
         Usage {
             capacity_blocks: capacity,
-            allocated_blocks: capacity - self.alloc.free(),
-            free_blocks: self.alloc.free(),
+            allocated_blocks: capacity - free,
+            free_blocks: free,
             quarantined_blocks: self.quarantined,
             growable_blocks: (self.geo.max_segments < 4096).then(|| more * u64::from(self.geo.data_blocks())),
             journal_used: self.space.used() + self.promised,
@@ -287,6 +293,25 @@ impl ChunkStore {
     /// Why the store takes no more requests, if so.
     pub fn failed(&self) -> Option<&str> {
         self.failed.as_deref()
+    }
+    /// The operation that has been in flight longest.
+    pub fn oldest_in_flight(&self) -> Option<Tag> {
+        self.pending.keys().next().map(|t| Tag(*t))
+    }
+    /// Less than a segment is free or about to be: the data area has to grow soon.
+    pub fn cramped(&self) -> bool {
+        self.alloc.free() + self.quarantined < u64::from(self.geo.data_blocks())
+    }
+    /// So many bytes are free on its disk: a data area that could not grow tries again if that is enough.
+    pub fn disk_has(&mut self, bytes: u64) {
+        let next = self.geo.segment_bytes() + self.geo.map_bytes(self.files.segs.len() as u32);
+        if matches!(self.growth, Growth::Blocked) && bytes >= next {
+            self.growth = Growth::Idle;
+        }
+    }
+    /// For the simulator, whose files are too small to fill anything: no block is free, or they are again.
+    pub fn withhold_space(&mut self, withheld: bool) {
+        self.withheld = withheld;
     }
     /// Operations in flight.
     pub fn in_flight(&self) -> usize {

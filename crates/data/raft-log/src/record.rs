@@ -259,7 +259,7 @@ pub(crate) fn decode_batch(head: &BatchHead, bytes: &Bytes, checked: bool) -> Re
         None if !checked => raw.chunks(SECTOR).flat_map(|s| &s[..sector::CONTENT]).copied().collect(),
         None => return Err(if sector::any_blank(raw) { BadBatch::Torn } else { BadBatch::Rotten }),
     };
-    let matches = checksum::crc32c(&plain[BATCH_HEAD..end]) == head.crc && plain[end..].iter().all(|x| *x == 0);
+    let matches = checksum::crc32c(&plain[BATCH_HEAD..end]) == head.crc && host::buffer::is_blank(&plain[end..]);
     if checked && !matches {
         return Err(BadBatch::Rotten);
     }

@@ -13,7 +13,7 @@ use crate::rules::LogRules;
 use crate::sector::{SECTOR, any_blank};
 use crate::snapshot::{self, Snapshot};
 use bytes::Bytes;
-use host::buffer::AlignedBuf;
+use host::buffer::{AlignedBuf, is_blank};
 use host::disk::{FileId, Folder};
 use types::{ClusterId, MdsId};
 
@@ -276,7 +276,7 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
         let what = format!("the first block was written as a whole and is not valid; batch {} stood behind it", w.seq);
         return Err(damaged(i, 0, w.replay.next_index(), what));
     }
-    let torn = |i: usize, from: usize| segs[i].bytes.get(from..).is_some_and(|b| b.iter().any(|x| *x != 0));
+    let torn = |i: usize, from: usize| segs[i].bytes.get(from..).is_some_and(|b| !is_blank(b));
     if torn(w.active, w.at) {
         w.torn = Some(Cut { file: segment_name(segs[w.active].number), offset: w.at as u64 });
     } else if let Some(i) = (w.active + 1..segs.len()).find(|i| torn(*i, 0)) {
@@ -327,7 +327,7 @@ pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Reco
     // From here on the folder is changed. A process that was killed may have left its last batch unflushed: make it
     // durable before anybody relies on it.
     let tail = &segs[active].bytes[at..];
-    let dirty = tail.iter().rposition(|x| *x != 0).map_or(0, |n| padded(n + 1));
+    let dirty = tail.chunks(SECTOR).rposition(|s| !is_blank(s)).map_or(0, |n| padded((n + 1) * SECTOR));
     if dirty > 0 && options.rules.torn_is_wiped {
         // What was torn is wiped, so that the next batches do not stand in front of old bytes.
         folder.write(segs[active].file, at as u64, &AlignedBuf::zeroed(dirty))?;

@@ -40,7 +40,7 @@ pub(crate) fn unmark(sectors: &[u8], seq: u64) -> Option<Vec<u8>> {
 }
 /// Is any of these sectors blank, or missing?
 pub(crate) fn any_blank(sectors: &[u8]) -> bool {
-    sectors.is_empty() || sectors.chunks(SECTOR).any(|s| s.iter().all(|x| *x == 0))
+    sectors.is_empty() || sectors.chunks(SECTOR).any(host::buffer::is_blank)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::care::Pace;
 use replica::rules::Rules;
 use types::{BootVerifier, ClusterId, CsId, Incarnation, MdsId, Nanos};
+use wire::server::Site;
 
 /// Given at every start.
 #[derive(Clone, Debug)]
@@ -17,8 +18,12 @@ pub struct ChunkConfig {
     pub boot: BootVerifier,
     /// Where it listens ("host:port"), for the others.
     pub addr: String,
-    /// The host it stands on, for placement.
+    /// Name of the host it stands on.
     pub host: String,
+    /// Where that is, and its tier.
+    pub site: Site,
+    /// Wall clock (ns since 1970) minus the boot-time clock, for the age of what is in the trash.
+    pub wall_base: i64,
     /// All metadata servers.
     pub mds: Vec<MdsId>,
     /// The clock now.
@@ -49,6 +54,8 @@ impl ChunkConfig {
             boot,
             addr: String::new(),
             host: String::new(),
+            site: Site::default(),
+            wall_base: 0,
             mds: Vec::new(),
             now,
             rules: Rules::ALL,

@@ -1,6 +1,7 @@
 //! Filling a copy from others, for a join: its beginning, what is fetched, its end; and the other side of it, giving
 //! content to those who fetch.
 
+use crate::allowance::Allowance;
 use crate::live::Asker;
 use crate::pull::{Phase, Pull, Purpose};
 use crate::serve::{Content, in_range, matches_crcs};
@@ -17,6 +18,18 @@ use wire::{CopyAns, CopyReport, CopyReq, DataCtl, DataMsg, Msg, Refusal};
 
 /// Copies that are filled at the same time; merges come on top.
 const FILLING_MAX: usize = 8;
+
+/// What is asked of a source about a range.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Wanted {
+    Bytes,
+    Digests,
+}
+
+/// The copy that has asked and the number of its piece, from the id of a source's answer.
+pub(crate) fn asked_by(id: u64) -> (CopyId, u32) {
+    (CopyId((id >> 32) as u32), id as u32)
+}
 
 impl ChunkServer {
     /// The copy `fresh` takes the place of whatever stands there, in one durable record: no crash may leave the chunk without
@@ -120,7 +133,8 @@ impl ChunkServer {
                 }
                 _ => {
                     let mut p = Pull::new(req, sources, Purpose::Join { state: None }, Phase::State);
-                    p.since = self.store.copy(req.chunk).and_then(|c| c.origin.as_ref()).map(|o| o.ver);
+                    let origin = self.store.copy(req.chunk).and_then(|c| c.origin.as_ref());
+                    p.since = origin.map(|o| o.ver).filter(|ver| *ver != ViewVer(0));
                     self.pulls.insert(req.chunk, p);
                 }
             }
@@ -130,7 +144,9 @@ impl ChunkServer {
 
     /// Moves everything that is being fetched: asks, gives up, finishes.
     pub(crate) fn step_pulls(&mut self, now: Nanos, fx: &mut Effects) {
-        let chunks: Vec<ChunkId> = self.pulls.keys().copied().collect();
+        let mut chunks: Vec<ChunkId> = self.pulls.keys().copied().collect();
+        // Writes wait for replacements, and for no join.
+        chunks.sort_by_key(|c| self.pulls[c].is_join());
         let only_missing = self.cfg.rules.copy_only_missing;
         let mut filling = 0;
         let mut asks: Vec<(CsId, DataCtl)> = Vec::new();
@@ -149,7 +165,8 @@ impl ChunkServer {
             }
             let filled = self.live.get(&chunk).and_then(|l| l.filled.as_ref()).filter(|_| only_missing && !merge);
             let Some(p) = self.pulls.get_mut(&chunk) else { continue };
-            if let Err(why) = p.step(now, &mut self.next_piece, filled, &mut asks) {
+            let allowance = if p.is_join() { &mut self.allowance } else { &mut Allowance::default() };
+            if let Err(why) = p.step(now, &mut self.next_piece, filled, allowance, &mut asks) {
                 self.pull_failed(chunk, why, fx);
             } else if p.complete() {
                 self.pull_complete(chunk, fx);
@@ -292,7 +309,9 @@ impl ChunkServer {
             }
             None => vec![(0, 1 << types::CHUNK_LOG2_MAX)],
         };
-        let nothing_there = without(&common(&self.store.allocated(chunk), &differ), extents);
+        let here = self.store.allocated(chunk);
+        let nothing_there =
+            if self.cfg.rules.holes_are_copied { without(&common(&here, &differ), extents) } else { Vec::new() };
         let filled = self.live.get(&chunk).and_then(|l| l.filled.as_ref());
         let gone = blocks_without(&nothing_there, |b| filled.is_some_and(|f| f.has(b)));
         let zeros = |(offset, length)| Extent { offset, length, crcs: Vec::new(), payload: None };
@@ -301,7 +320,11 @@ impl ChunkServer {
         let refused = taken.as_ref().err().map(|e| self.refused(e));
         let Some(p) = self.pulls.get_mut(&chunk) else { return };
         match refused {
-            None => p.plan(&common(extents, &differ)),
+            None if changed.is_some() => p.plan(&common(extents, &differ)),
+            None => {
+                p.plan(&without(extents, &here));
+                p.plan_as(&common(extents, &here), Wanted::Digests);
+            }
             Some(None) => p.source_starts(), // no room in the journal at the moment: asked again in a while
             Some(Some(_)) => self.pull_failed(chunk, "there is no room for it", fx),
         }
@@ -330,7 +353,7 @@ impl ChunkServer {
         self.source_data(from, m, fx);
     }
     fn source_data(&mut self, from: NodeId, m: DataMsg, fx: &mut Effects) {
-        let (chunk, to, id) = (m.ans.chunk, CopyId((m.id >> 32) as u32), m.id as u32);
+        let (chunk, (to, id)) = (m.ans.chunk, asked_by(m.id));
         let Some(cs) = as_cs(from) else { return };
         let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to && p.epoch == m.ans.epoch) else { return };
         let Some((offset, length)) = p.piece(id, cs) else { return };
@@ -451,6 +474,7 @@ impl ChunkServer {
         to: CopyId,
         id: u64,
         (offset, length): (u32, u32),
+        wanted: Wanted,
         fx: &mut Effects,
     ) {
         let asker = Asker::new(from, req);
@@ -461,17 +485,17 @@ impl ChunkServer {
         }
         match self.enter_copy(req) {
             Ok(()) => {}
-            Err(Some(r)) => return self.send_copy(now, &asker, id, offset, Err(r), fx),
+            Err(Some(r)) => return self.send_copy(now, &asker, id, offset, wanted, Err(r), fx),
             Err(None) => return,
         }
         let t = self.ticket();
         match self.store.read(Ticket(t), req.chunk, offset, length, true, &mut self.sfx) {
             Ok(()) => {
-                self.works.insert(t, Work::CopyRead { asker, id, offset, length });
+                self.works.insert(t, Work::CopyRead { asker, id, offset, length, wanted });
             }
             Err(e) => {
                 if let Some(r) = self.refused(&e) {
-                    self.send_copy(now, &asker, id, offset, Err(r), fx);
+                    self.send_copy(now, &asker, id, offset, wanted, Err(r), fx);
                 }
             }
         }
@@ -488,13 +512,18 @@ impl ChunkServer {
         a: &Asker,
         id: u64,
         offset: u32,
+        wanted: Wanted,
         content: Content,
         fx: &mut Effects,
     ) {
         let content = content.and_then(|c| self.still_here(a).map(|()| c));
         let ans = self.answer(now, a, content.as_ref().err().copied(), false);
         let (payload, crcs) = content.unwrap_or_default();
-        fx.send.push((a.node, Msg::Copy(DataMsg { ans, id, offset, crcs, payload })));
+        let answer = match wanted {
+            Wanted::Bytes => Msg::Copy(DataMsg { ans, id, offset, crcs, payload }),
+            Wanted::Digests => Msg::Data(DataCtl::Digests { ans, id, pages: self.digests(&payload) }),
+        };
+        fx.send.push((a.node, answer));
     }
     /// A source tells its state, for a join or a replacement. A source of a join must hold what the join builds on.
     pub(crate) fn source_state(&mut self, from: NodeId, ans: &CopyAns, report: Option<CopyReport>, fx: &mut Effects) {

@@ -4,6 +4,7 @@ use crate::config::ChunkConfig;
 use crate::merge::{Converge, Replace};
 use crate::server::{ChunkServer, ServerThen, VouchJob};
 use crate::takeover::Clear;
+use host::disk::Tag;
 use host::node::Effects;
 use replica::member::store_marks;
 use types::{ChunkId, CopyId, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
@@ -33,6 +34,10 @@ pub(crate) struct Group {
     pub registered: bool,
     /// The group knows what is here: absent copies may be answered for.
     pub reconciled: bool,
+    /// A leader has said what the settings are.
+    pub told: bool,
+    /// The oldest request to the disk at the last heartbeat, and when it was first seen.
+    oldest: Option<(Tag, Nanos)>,
     /// A registration was answered and is being stored.
     storing: bool,
     inventory: Option<Inventory>,
@@ -61,6 +66,8 @@ impl Group {
             leader: None,
             registered: false,
             reconciled: false,
+            told: false,
+            oldest: None,
             storing: false,
             inventory: None,
             next: cfg.now,
@@ -118,6 +125,7 @@ impl ChunkServer {
             lost_memory: self.group.lost_memory,
             addr: self.cfg.addr.clone(),
             host: self.cfg.host.clone(),
+            site: self.cfg.site.clone(),
             space: self.space(),
             steward: self.cfg.steward.clone(),
         };
@@ -127,6 +135,9 @@ impl ChunkServer {
     pub(crate) fn heartbeat(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(leader) = self.group.leader else { return };
         let tails = self.tails.look(now, self.store.copies_behind(self.tails.cursor()));
+        let seen = self.group.oldest;
+        self.group.oldest = self.store.oldest_in_flight().map(|tag| seen.filter(|s| s.0 == tag).unwrap_or((tag, now)));
+        let joins = self.pulls.values().filter(|p| p.is_join());
         let msg = CsToMds::Heartbeat {
             cs: self.cfg.cs,
             incarnation: self.cfg.incarnation,
@@ -134,6 +145,8 @@ impl ChunkServer {
             load: self.load,
             trouble: self.trouble.clone(),
             tails,
+            filling: joins.map(|p| (p.chunk, u64::from(p.done) * u64::from(types::BLOCK))).collect(),
+            stalled: self.group.oldest.map_or(Nanos::ZERO, |(_, since)| now.since(since)),
         };
         fx.send.push((NodeId::Mds(leader), Msg::CsToMds(msg)));
         // What was refused for want of room is news once; a failed disk says so again and again.
@@ -267,9 +280,12 @@ impl ChunkServer {
                     self.inventory_ok(now, part, fx);
                 }
             }
-            MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings } => {
+            MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance } => {
                 if mine(incarnation) && self.group.leader == Some(sender) && self.group.hear(term) {
                     self.group.heard = now;
+                    self.group.told = true;
+                    self.allowance.set(allowance);
+                    self.care.paused = wire::jobs::Job::Scrub.paused().of(&settings) == 1;
                     self.settings = settings;
                     self.addresses(servers, fx);
                     self.marks(&[], low_water, ChunkId::NONE, ServerThen::Nothing);
@@ -320,7 +336,8 @@ impl ChunkServer {
                 let reply = from;
                 self.vouches.push(VouchJob { reply, number, copies });
             }
-            MdsToCs::Delete { chunk, copy, .. } => self.delete(from, chunk, copy, fx),
+            MdsToCs::Delete { chunk, copy, term, trash } => self.delete(now, from, (chunk, copy), term, trash, fx),
+            MdsToCs::Probe => self.heartbeat(now, fx),
         }
     }
 }

@@ -5,8 +5,10 @@
 //! waits for an answer, fetches content for joins, merges and replacements, and keeps in touch with the metadata group.
 #![forbid(unsafe_code)]
 
+mod allowance;
 mod care;
 mod config;
+mod digests;
 mod fill;
 mod group;
 mod live;
@@ -16,6 +18,7 @@ mod serve;
 mod server;
 mod tails;
 mod takeover;
+mod trash;
 
 pub use care::Pace;
 pub use config::ChunkConfig;

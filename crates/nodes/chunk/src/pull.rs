@@ -1,9 +1,13 @@
 //! Fetching a copy's content from other servers: which pieces, from whom, how many at once, and when to give up.
 
+use crate::allowance::Allowance;
+use crate::fill::Wanted;
 use crate::live::Filled;
 use chunk_store::Extent;
+use marks::mark;
 use std::collections::{BTreeMap, VecDeque};
-use types::{BLOCK, ChunkId, CopyId, CsId, LeaseEpoch, Member, Nanos, NodeId, Seq, SessionId, ViewVer};
+use types::{BLOCK, ChunkId, CopyId, CsId, LeaseEpoch, Member, Nanos, NodeId, Seq, SessionId, UNIT, ViewVer};
+use wire::server::COPY_COST;
 use wire::{CopyReport, CopyReq, DataCtl, OpDone};
 
 /// Largest piece asked for at once, bytes.
@@ -53,12 +57,19 @@ pub(crate) enum Phase {
     Settling,
 }
 
-#[derive(Debug)]
-struct Flight {
+/// A range that is asked for at once.
+#[derive(Clone, Copy, Debug)]
+struct Piece {
     offset: u32,
     length: u32,
-    from: CsId,
+    wanted: Wanted,
     tries: u32,
+}
+
+#[derive(Debug)]
+struct Flight {
+    piece: Piece,
+    from: CsId,
     /// When to stop waiting; NEVER while the store takes it in.
     until: Nanos,
 }
@@ -76,7 +87,7 @@ pub(crate) struct Pull {
     pub stable: Seq,
     pub flushed: Seq,
     pub sources: Vec<Member>,
-    /// What stands here was a member's under this version: only what changed since need be fetched. None: all of it.
+    /// What stands here was a member's under this version: only what changed since need be fetched. None: any page may differ.
     pub since: Option<ViewVer>,
     pub purpose: Purpose,
     pub phase: Phase,
@@ -87,7 +98,7 @@ pub(crate) struct Pull {
     until: Nanos,
     /// A source has just started and answers soon: nothing is asked before then.
     rest: Rest,
-    todo: VecDeque<(u32, u32, u32)>,
+    todo: VecDeque<Piece>,
     flight: BTreeMap<u32, Flight>,
     /// Blocks to fetch, as far as known.
     pub total: u32,
@@ -121,15 +132,23 @@ impl Pull {
             done: 0,
         }
     }
+    /// Nobody waits for it.
+    pub fn is_join(&self) -> bool {
+        matches!(self.purpose, Purpose::Join { .. })
+    }
     /// Fetch these ranges: pieces of at most [`PIECE`] bytes.
     pub fn plan(&mut self, ranges: &[(u32, u32)]) {
+        self.plan_as(ranges, Wanted::Bytes);
+    }
+    /// The same, or compare them first.
+    pub fn plan_as(&mut self, ranges: &[(u32, u32)], wanted: Wanted) {
         self.phase = Phase::Data;
         for &(offset, length) in ranges {
             self.total += length / BLOCK;
             let mut at = 0;
             while at < length {
                 let n = PIECE.min(length - at);
-                self.todo.push_back((offset + at, n, 0));
+                self.todo.push_back(Piece { offset: offset + at, length: n, wanted, tries: 0 });
                 at += n;
             }
         }
@@ -164,6 +183,7 @@ impl Pull {
         now: Nanos,
         ids: &mut u32,
         filled: Option<&Filled>,
+        allowance: &mut Allowance,
         out: &mut Vec<(CsId, DataCtl)>,
     ) -> Result<(), &'static str> {
         let Some(source) = self.current() else { return Err("no source") };
@@ -182,6 +202,12 @@ impl Pull {
                     self.next_source()?;
                 }
                 if self.until == Nanos::ZERO {
+                    if self.phase == Phase::State {
+                        if allowance.spent_until(now).is_some() {
+                            return Ok(());
+                        }
+                        allowance.spend(now, COPY_COST);
+                    }
                     let Some(source) = self.current() else { return Err("no source") };
                     self.until = now + SOURCE_TIMEOUT;
                     let req = self.request(source, now);
@@ -198,17 +224,30 @@ impl Pull {
                     self.failed(id)?;
                 }
                 while self.flight.len() < DEPTH {
-                    let Some((offset, length, tries)) = self.todo.pop_front() else { break };
+                    if allowance.spent_until(now).is_some() {
+                        mark!("pull.paced");
+                        break;
+                    }
+                    let Some(whole) = self.todo.pop_front() else { break };
+                    let (offset, length) = (whole.offset, allowance.piece(whole.length));
+                    if length < whole.length {
+                        self.todo.push_front(Piece { offset: offset + length, length: whole.length - length, ..whole });
+                    }
                     if filled.is_some_and(|f| f.has_range(offset, length)) {
                         self.done += length / BLOCK;
                         continue;
                     }
+                    allowance.spend(now, length.into());
                     *ids = ids.wrapping_add(1);
-                    let source = if tries == 0 { source } else { self.current().unwrap_or(source) };
-                    let flight = Flight { offset, length, from: source.cs, tries, until: now + SOURCE_TIMEOUT };
-                    self.flight.insert(*ids, flight);
-                    let req = self.request(source, now);
-                    out.push((source.cs, DataCtl::CopyRead { req, to: self.to, id: u64::from(*ids), offset, length }));
+                    let source = if whole.tries == 0 { source } else { self.current().unwrap_or(source) };
+                    let piece = Piece { length, ..whole };
+                    self.flight.insert(*ids, Flight { piece, from: source.cs, until: now + SOURCE_TIMEOUT });
+                    let (req, to, id) = (self.request(source, now), self.to, u64::from(*ids));
+                    let ask = match piece.wanted {
+                        Wanted::Bytes => DataCtl::CopyRead { req, to, id, offset, length },
+                        Wanted::Digests => DataCtl::CopyDigests { req, to, id, offset, length },
+                    };
+                    out.push((source.cs, ask));
                 }
             }
         }
@@ -229,7 +268,7 @@ impl Pull {
         }
         Ok(())
     }
-    /// The current source cannot tell what changed: another one may. False: none can, so everything is fetched.
+    /// The current source cannot tell what changed: another one may. False: none can, so everything is compared.
     pub fn asks_another(&mut self) -> bool {
         self.clueless += 1;
         if self.since.is_none() || self.clueless >= self.sources.len() {
@@ -248,13 +287,13 @@ impl Pull {
     /// The piece `id` did not come.
     pub fn failed(&mut self, id: u32) -> Result<(), &'static str> {
         let Some(f) = self.flight.remove(&id) else { return Ok(()) };
-        if matches!(self.purpose, Purpose::Converge { .. }) || f.tries >= TRIES {
+        if matches!(self.purpose, Purpose::Converge { .. }) || f.piece.tries >= TRIES {
             return Err("its sources do not give a piece");
         }
         if self.current().is_some_and(|m| m.cs == f.from) {
             self.source += 1;
         }
-        self.todo.push_back((f.offset, f.length, f.tries + 1));
+        self.todo.push_back(Piece { tries: f.piece.tries + 1, ..f.piece });
         Ok(())
     }
     /// The piece has come and is kept until there is room for it.
@@ -266,7 +305,7 @@ impl Pull {
     /// The source does not give the piece now: it is fetched again, and nobody is to blame.
     pub fn postpone(&mut self, id: u32) -> Result<(), &'static str> {
         let Some(f) = self.flight.remove(&id) else { return Ok(()) };
-        self.todo.push_front((f.offset, f.length, f.tries));
+        self.todo.push_front(f.piece);
         Ok(())
     }
     /// The connection to `cs` broke: what it was asked will not come.
@@ -284,7 +323,7 @@ impl Pull {
     /// Piece `id` as asked of `cs`: (offset, length), while it is waited for.
     pub fn piece(&self, id: u32, cs: CsId) -> Option<(u32, u32)> {
         let f = self.flight.get(&id)?;
-        (f.from == cs && f.until != Nanos::NEVER).then_some((f.offset, f.length))
+        (f.from == cs && f.until != Nanos::NEVER).then_some((f.piece.offset, f.piece.length))
     }
     /// The store takes the piece in; it counts as in flight until [`Self::stored`].
     pub fn storing(&mut self, id: u32) {
@@ -295,8 +334,22 @@ impl Pull {
     /// The piece is in.
     pub fn stored(&mut self, id: u32) {
         if let Some(f) = self.flight.remove(&id) {
-            self.done += f.length / BLOCK;
+            self.done += f.piece.length / BLOCK;
         }
+    }
+    /// The piece is compared: pages of 64 KiB that are not the `same`, by their number in it, are fetched.
+    pub fn compared(&mut self, id: u32, same: impl Fn(usize) -> bool) {
+        let Some(Flight { piece, .. }) = self.flight.remove(&id) else { return };
+        let mut differ: Vec<Piece> = Vec::new();
+        for (page, at) in (0..piece.length).step_by(UNIT as usize).enumerate() {
+            let (offset, length) = (piece.offset + at, UNIT.min(piece.length - at));
+            match differ.last_mut() {
+                _ if same(page) => self.done += length / BLOCK,
+                Some(p) if p.offset + p.length == offset => p.length += length,
+                _ => differ.push(Piece { offset, length, wanted: Wanted::Bytes, ..piece }),
+            }
+        }
+        self.todo.extend(differ);
     }
     /// The next phase begins.
     pub fn enter(&mut self, phase: Phase) {

@@ -1,11 +1,15 @@
 //! The node itself: what it holds, where inputs go, and what happens when the store has finished something.
 
+use crate::allowance::Allowance;
 use crate::care::{Care, Pace, Task};
 use crate::config::ChunkConfig;
+use crate::digests::PageDigest;
+use crate::fill::Wanted;
 use crate::group::Group;
 use crate::live::{Asker, Live};
 use crate::pull::Pull;
 use crate::tails::Tails;
+use crate::trash::Trash;
 use chunk_store::{ChunkStore, Done, Extent, OpenOptions, StoreError, Ticket};
 use host::disk::{Folder, Ring};
 use host::node::{Effects, Input, Node};
@@ -68,7 +72,8 @@ pub(crate) enum Work {
     Patch { chunk: ChunkId, copy: CopyId, then: Then },
     Write { chunk: ChunkId, copy: CopyId, session: SessionId, bytes: u64 },
     Read { asker: Asker, id: u64, offset: u32, length: u32, promise: bool },
-    CopyRead { asker: Asker, id: u64, offset: u32, length: u32 },
+    CopyRead { asker: Asker, id: u64, offset: u32, length: u32, wanted: Wanted },
+    Compare { chunk: ChunkId, to: CopyId, id: u32, theirs: Vec<PageDigest> },
     Flush(Vec<FlushJob>, Vec<VouchJob>),
     PullFlush { chunk: ChunkId, to: CopyId, last: Seq },
     Server(ServerThen),
@@ -120,6 +125,8 @@ pub struct ChunkServer {
     pub(crate) session_fences: BTreeMap<(SessionId, LeaseEpoch), SessionWait>,
     pub(crate) pulls: BTreeMap<ChunkId, Pull>,
     pub(crate) next_piece: u32,
+    pub(crate) allowance: Allowance,
+    pub(crate) trash: Trash,
     pub(crate) group: Group,
     pub(crate) tails: Tails,
     pub(crate) care: Care,
@@ -159,6 +166,8 @@ impl ChunkServer {
         Ok(ChunkServer {
             promises: Promises::new(cfg.now, &cfg.rules),
             tails: Tails::default(),
+            allowance: Allowance::default(),
+            trash: Trash::of(&store),
             care,
             group: Group::new(&cfg, report.memory_lost || report.copies_lost),
             cfg,
@@ -222,6 +231,11 @@ impl ChunkServer {
     /// What is free on its disk has changed: by its own growth, or because others use it too.
     pub fn set_disk_free(&mut self, bytes: u64) {
         self.cfg.disk_free = Some(bytes);
+        self.store.disk_has(bytes);
+    }
+    /// See [`ChunkStore::withhold_space`].
+    pub fn withhold_space(&mut self, withheld: bool) {
+        self.store.withhold_space(withheld);
     }
     /// Something that whoever runs this server has noticed, for the event log of the cluster.
     pub fn notice(&mut self, kind: Kind, text: &str) {
@@ -269,6 +283,10 @@ impl ChunkServer {
         match e {
             StoreError::Busy => None,
             StoreError::NoSpace { coming, .. } if *coming > 0 => None,
+            StoreError::NoSpace { .. } if self.trash.bytes > 0 => {
+                self.trash.in_the_way = true;
+                None
+            }
             StoreError::NoSpace { .. } => {
                 self.trouble = e.to_string();
                 Some(Refusal::NoSpace)
@@ -335,6 +353,8 @@ impl ChunkServer {
         ends: Option<Seq>,
         then: Then,
     ) -> Result<(), StoreError> {
+        // What is in the trash must not show through a new copy.
+        self.purge(chunk)?;
         let t = self.ticket();
         // Before the change: the volatile side of a copy that this life has not looked at starts from what was there.
         self.live_of(chunk);
@@ -386,23 +406,28 @@ impl ChunkServer {
         let growable = u.growable_blocks.or(self.cfg.disk_free.map(|free| free / u64::from(BLOCK)));
         let free = (u.free_blocks + u.quarantined_blocks + growable.unwrap_or(1 << 20)) * u64::from(BLOCK);
         let used = self.outstanding.get(&session).copied().unwrap_or(0);
-        self.cfg.credit.saturating_sub(used).min(free)
+        self.cfg.credit.saturating_sub(used).min(free + self.trash.bytes)
     }
     pub(crate) fn send_ack(&mut self, now: Nanos, a: &Asker, refusal: Option<Refusal>, fx: &mut Effects) {
         let ans = self.answer(now, a, refusal, true);
         fx.send.push((a.node, Msg::Data(DataCtl::Ack(ans))));
     }
 
+    /// Bytes that data may take, and bytes that are taken, the trash among them.
+    pub(crate) fn room(&self) -> (u64, u64) {
+        let (u, block) = (self.store.usage(), u64::from(BLOCK));
+        let more = u.growable_blocks.unwrap_or(self.cfg.disk_free.unwrap_or(0) / block);
+        // What the next checkpoint gives back is there for whoever asks: the request makes the checkpoint run.
+        ((u.capacity_blocks + more) * block, u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block)
+    }
     /// How full it is, for the group.
     pub(crate) fn space(&self) -> Space {
-        let u = self.store.usage();
-        let block = u64::from(BLOCK);
+        let (capacity, taken) = self.room();
         Space {
-            capacity: (u.capacity_blocks + u.growable_blocks.unwrap_or(self.cfg.disk_free.unwrap_or(0) / block))
-                * block,
-            // What the next checkpoint gives back is there for whoever asks: the request makes the checkpoint run.
-            allocated: u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block,
-            overhead: u.journal_size,
+            capacity,
+            allocated: taken.saturating_sub(self.trash.bytes),
+            trash: self.trash.bytes,
+            overhead: self.store.usage().journal_size,
             copies: self.store.copies().count() as u64,
             unclean: self.store.copies().filter(|c| c.unclean).count() as u64,
             fetched: self.fetched,
@@ -430,7 +455,7 @@ impl ChunkServer {
         };
         if let Done::Failed(e) = &done {
             match work {
-                Work::Read { asker, id, offset, length, .. } | Work::CopyRead { asker, id, offset, length } => {
+                Work::Read { asker, id, offset, length, .. } | Work::CopyRead { asker, id, offset, length, .. } => {
                     // A disk error says nothing of the place, so all that was asked for is looked at.
                     let units = match e {
                         StoreError::Corrupt { offset, .. } => offset / types::UNIT..offset / types::UNIT + 1,
@@ -439,8 +464,12 @@ impl ChunkServer {
                     };
                     units.for_each(|unit| self.doubt(asker.chunk, unit, true));
                     let r = self.refused(e).unwrap_or(Refusal::Failed);
-                    self.send_data(now, &asker, id, offset, Err(r), false, fx);
+                    match work {
+                        Work::CopyRead { wanted, .. } => self.send_copy(now, &asker, id, offset, wanted, Err(r), fx),
+                        _ => self.send_data(now, &asker, id, offset, Err(r), false, fx),
+                    }
                 }
+                Work::Compare { chunk, to, id, theirs } => self.compare_piece(chunk, to, id, &theirs, &[]),
                 _ => self.fail(&e.to_string()),
             }
             return;
@@ -475,9 +504,14 @@ impl ChunkServer {
                     self.send_data(now, &asker, id, offset, Ok((data, crcs)), promise, fx);
                 }
             }
-            Work::CopyRead { asker, id, offset, .. } => {
+            Work::CopyRead { asker, id, offset, wanted, .. } => {
                 if let Done::Read { data, crcs } = done {
-                    self.send_copy(now, &asker, id, offset, Ok((data, crcs)), fx);
+                    self.send_copy(now, &asker, id, offset, wanted, Ok((data, crcs)), fx);
+                }
+            }
+            Work::Compare { chunk, to, id, theirs } => {
+                if let Done::Read { data, .. } = done {
+                    self.compare_piece(chunk, to, id, &theirs, &data);
                 }
             }
             Work::Flush(jobs, vouches) => self.flush_done(now, ticket, jobs, vouches, fx),
@@ -523,8 +557,12 @@ impl ChunkServer {
             DataCtl::Pull { req, sources } => self.pull(now, from, &req, sources, fx),
             DataCtl::CopyList { req, to, since } => self.copy_list(now, from, &req, to, since, fx),
             DataCtl::CopyRead { req, to, id, offset, length } => {
-                self.copy_read(now, from, &req, to, id, (offset, length), fx)
+                self.copy_read(now, from, &req, to, id, (offset, length), Wanted::Bytes, fx)
             }
+            DataCtl::CopyDigests { req, to, id, offset, length } => {
+                self.copy_read(now, from, &req, to, id, (offset, length), Wanted::Digests, fx)
+            }
+            DataCtl::Digests { ans, id, pages } => self.source_digests(from, &ans, id, pages),
             DataCtl::State { ans, report } => self.source_state(from, &ans, report, fx),
             DataCtl::Extents { ans, to, extents, changed } => {
                 self.source_list(from, &ans, to, &extents, changed.as_deref(), fx)
@@ -576,6 +614,7 @@ impl Node for ChunkServer {
             self.retry_pieces(fx);
             self.step_pulls(now, fx);
             if !self.stopping {
+                self.step_trash(now);
                 self.store.idle(&mut self.sfx);
             }
             self.drain(now, fx);
@@ -619,6 +658,9 @@ impl Node for ChunkServer {
         }
         for p in self.pulls.values() {
             d = d.min(soon(p.deadline()));
+        }
+        if !self.pulls.is_empty() {
+            d = d.min(self.allowance.spent_until(now).unwrap_or(Nanos::NEVER));
         }
         if !self.held_back.is_empty() {
             d = d.min(now + RETRY);

@@ -1,7 +1,6 @@
 //! Fences: what is stored, what must be over before they are answered, and what the answer says.
 
 use crate::server::{ChunkServer, FenceWait, ServerThen, SessionWait, Then, Work};
-use chunk_store::Ticket;
 use host::node::Effects;
 use marks::mark;
 use replica::copy::CopyState;
@@ -206,31 +205,5 @@ impl ChunkServer {
 
     fn send_cleared(&mut self, reply: NodeId, epoch: LeaseEpoch, ok: bool, report: CopyReport, fx: &mut Effects) {
         fx.send.push((reply, Msg::CsToMds(CsToMds::Cleared { cs: self.cfg.cs, epoch, ok, report })));
-    }
-
-    /// Forgets exactly that copy; one that is not here is gone already.
-    pub(crate) fn delete(&mut self, reply: NodeId, chunk: ChunkId, copy: CopyId, fx: &mut Effects) {
-        if !self.seat(chunk).delete(copy) {
-            if self.works.values().any(|w| matches!(w, Work::Deleted { chunk: c, .. } if *c == chunk)) {
-                return; // its own completion answers
-            }
-            return self.send_deleted(reply, chunk, copy, fx);
-        }
-        let t = self.ticket();
-        match self.store.remove(Ticket(t), chunk, true, &mut self.sfx) {
-            Ok(()) => {
-                self.works.insert(t, Work::Deleted { reply, chunk, copy });
-                self.live.remove(&chunk);
-                self.tails.forget(chunk);
-                self.pulls.remove(&chunk);
-                self.fences.retain(|(c, _), _| *c != chunk);
-            }
-            Err(e) => {
-                self.refused(&e);
-            }
-        }
-    }
-    pub(crate) fn send_deleted(&mut self, reply: NodeId, chunk: ChunkId, copy: CopyId, fx: &mut Effects) {
-        fx.send.push((reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, copy })));
     }
 }

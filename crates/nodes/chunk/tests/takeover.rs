@@ -393,10 +393,10 @@ fn an_unclean_copy_can_be_crowned() {
 fn delete_forgets_exactly_that_copy() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 1, 0);
-    w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(5), index: 1 });
+    w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(5), term: types::Term(9), trash: false });
     assert!(w.node(1025).copy(CHUNK).is_some());
     w.take();
-    w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(1), index: 1 });
+    w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(1), term: types::Term(9), trash: false });
     w.run(ms(10));
     assert!(w.node(1025).copy(CHUNK).is_none());
     let deleted = |x: &(CsId, NodeId, Msg)| matches!(x.2, Msg::CsToMds(CsToMds::Deleted { copy: CopyId(1), .. }));

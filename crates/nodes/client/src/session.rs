@@ -15,6 +15,8 @@ use wire::{FromMds, LeaseKind, Msg, ToMds};
 /// Length of a session as the client counts it, from the sending of the request that the leader answered.
 const SESSION: Nanos = Nanos::from_secs(30);
 const RENEW: Nanos = Nanos::from_secs(5);
+/// While programs keep it busy: the leader paces recovery by what they wait for.
+const RENEW_BUSY: Nanos = Nanos::from_secs(1);
 const RENEW_HURRIED: Nanos = Nanos::from_millis(50);
 const ATTACH_AGAIN: Nanos = Nanos::from_millis(150);
 const CALL_AGAIN: Nanos = Nanos::from_millis(500);
@@ -283,6 +285,9 @@ impl Client {
             let ends = self.some_ends();
             let (session, incarnation) = (self.link.session, self.cfg.incarnation);
             let load = self.meter.load(now);
+            if load.p99 != [0; 2] {
+                self.link.renew_due = now + RENEW_BUSY;
+            }
             self.tell_leader(ToMds::Renew { session, incarnation, ends, load, stamp: now.0 }, fx);
         }
         for i in 0..SLOTS {

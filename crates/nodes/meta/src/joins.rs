@@ -103,6 +103,18 @@ impl MetaServer {
         }
     }
 
+    /// A server says which copies it fills. While it comes further with any, all of them have time: they take turns.
+    pub(crate) fn fills(&mut self, cs: CsId, filling: Vec<(ChunkId, u64)>) {
+        let (Some(l), Some(s)) = (&mut self.leader, self.servers.get_mut(&cs)) else { return };
+        if filling != s.filling && filling.iter().any(|f| f.1 > 0) && self.cfg.rules.slow_joins_go_on {
+            for (c, _) in &filling {
+                l.joins.entry(*c).and_modify(|j| j.since = self.now);
+                l.join_began.entry(*c).and_modify(|began| *began = self.now);
+            }
+        }
+        s.filling = filling;
+    }
+
     /// Joins that the leader drives go on, and idle joiners are looked after.
     pub(crate) fn sweep_joins(&mut self, fx: &mut Effects) {
         let now = self.now;

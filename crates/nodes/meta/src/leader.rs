@@ -4,14 +4,14 @@
 use crate::limits::{DEAD_AFTER_RESET, RECALL_MOST, RECALL_STUCK, SERVER_SILENT};
 use crate::placing::Placing;
 use meta_state::Duty;
-use placement::Domain;
+use placement::Rule;
 use replica::sequencer::Sequencer;
 use replica::takeover::{Seal, Servers, Takeover};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, Term, View};
 use wire::LeaseKind;
 use wire::load::Load;
-use wire::server::Space;
+use wire::server::{Site, Space};
 
 /// A session that has attached in this term.
 #[derive(Clone, Debug)]
@@ -224,6 +224,12 @@ pub(crate) struct Server {
     pub incarnation: Incarnation,
     pub addr: String,
     pub host: String,
+    /// As it has said to this metadata server; None = it has not.
+    pub site: Option<Site>,
+    /// Copies that it fills, with the bytes that each has so far.
+    pub filling: Vec<(ChunkId, u64)>,
+    /// What speaks against it.
+    pub charges: crate::witnesses::Charges,
     pub heard: Nanos,
     pub reset: Option<Nanos>,
     /// Certified by whoever waited for its process.
@@ -255,6 +261,9 @@ impl Server {
     /// Bytes that new copies may take.
     pub fn free(&self) -> u64 {
         self.space.capacity.saturating_sub(self.kept).saturating_sub(self.space.allocated)
+    }
+    pub fn tier(&self) -> u8 {
+        self.site.as_ref().map_or(0, |s| s.tier)
     }
     /// Who can do without its disk does.
     pub fn slow(&self, now: Nanos) -> bool {
@@ -330,6 +339,8 @@ pub(crate) struct Leader {
     pub tells: u64,
     /// Sessions that are blocked as soon as no steward can carry out anything for them.
     pub leaving: BTreeSet<SessionId>,
+    pub throttle: crate::throttle::Throttle,
+    pub jobs: crate::jobs::Jobs,
 }
 
 impl Leader {
@@ -368,6 +379,8 @@ impl Leader {
             reaping: false,
             tells: 0,
             leaving: BTreeSet::new(),
+            throttle: Default::default(),
+            jobs: Default::default(),
         }
     }
     /// A fresh epoch, above all before it.
@@ -443,7 +456,7 @@ impl Leader {
 /// The servers as a takeover of one file sees them.
 pub(crate) struct ServersFor<'a> {
     pub placing: Placing<'a>,
-    pub domain: Domain,
+    pub rule: Rule,
     pub seed: u64,
     pub holders_gone: bool,
 }
@@ -452,7 +465,7 @@ impl Servers for ServersFor<'_> {
         self.placing.servers.get(&cs).is_none_or(|s| s.dead(self.placing.now))
     }
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId> {
-        self.placing.choose_even_full(n, self.domain, members, self.seed)
+        self.placing.choose_even_full(n, self.rule, members, self.seed)
     }
     fn holders_gone(&self) -> bool {
         self.holders_gone

@@ -8,7 +8,6 @@ use crate::{MetaServer, joins, takeovers};
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, EndSource};
-use placement::Domain;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, Seq, SessionId};
 use wire::meta::{ChunkGrant, ChunkLoss, FileEnd, Grant};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
@@ -19,8 +18,7 @@ pub(crate) fn place_for(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
     match op {
         MetaOp::Create { parent, body: None, layout, .. } => {
             let layout = layout.or_else(|| m.state.inode(*parent).map(|i| i.layout))?;
-            let (domain, seed) = (Domain::from_layout(layout.domain), m.next_proposal);
-            let v = m.placing().choose(usize::from(layout.norm), domain, &[], seed);
+            let v = m.placing().choose(usize::from(layout.norm), m.rule(&layout), &[], m.next_proposal);
             (v.len() >= usize::from(layout.min)).then_some(v)
         }
         _ => None,

@@ -4,13 +4,15 @@
 //! Rooms: [`propose`] carries commands to the log and their outcomes back; [`session`] attaches and fences; [`lease`]
 //! grants and recalls; [`maps`] says where chunks are; [`names`] prepares namespace operations; [`views`] changes views,
 //! [`recovery`] says which chunks get and lose copies, [`joins`] and [`takeovers`] run what makes and ends them, [`placing`]
-//! says where; [`care`] hears of damage; [`agree`] compares the states of
+//! says where, [`throttle`] how fast, [`jobs`] how far it is; [`witnesses`] weighs complaints about members;
+//! [`care`] hears of damage; [`agree`] compares the states of
 //! the members, [`members`] adds and removes some; [`upkeep`] looks after the log; [`suspects`] looks after chunks that nobody uses; [`server`] hears chunk
 //! servers; [`status`] answers people, [`watch`] tells them by itself. They share [`leader::Leader`], which exists only while this server leads.
 #![forbid(unsafe_code)]
 
 mod agree;
 mod care;
+mod jobs;
 mod joins;
 mod keepers;
 mod layouts;
@@ -33,9 +35,11 @@ mod share;
 mod status;
 mod suspects;
 mod takeovers;
+mod throttle;
 mod upkeep;
 mod views;
 mod watch;
+mod witnesses;
 
 pub use propose::entry_payload;
 
@@ -339,6 +343,7 @@ impl MetaServer {
         self.sweep_joins(fx);
         self.sweep_accusations();
         self.sweep_recovery(fx);
+        self.sweep_throttle();
         self.sweep_leases(fx);
         self.sweep_keepers(fx);
         self.ask_for_digests();

@@ -42,6 +42,14 @@ pub const SERVER_SILENT: Nanos = Nanos::from_millis(2_000);
 pub const ACCUSED: Nanos = Nanos::from_millis(2_000);
 /// … if it is accused again within this, each time.
 pub const ACCUSATION_KEPT: Nanos = Nanos::from_millis(1_000);
+/// An accused server has so long to answer the leader.
+pub const PROBE: Nanos = Nanos::from_millis(300);
+/// A disk may leave a request unanswered for so long before writes go on without it.
+pub const HICCUP: Nanos = Nanos::from_secs(6);
+/// Copies that a server loses on the word of one holder, or a hundredth of all it has if that is more, …
+pub const BUDGET: u64 = 16;
+/// … in this time.
+pub const BUDGET_SPAN: Nanos = Nanos::from_secs(10);
 /// A disk is slow whose requests take so many microseconds on average …
 pub const SLOW_US: u64 = 50_000;
 /// … and so many times as long as those of the usual one, …
@@ -82,9 +90,9 @@ pub const LACK_LOOKS: usize = 128;
 pub const LEAVE_LOOKS: usize = 64;
 /// Chunks of all, where servers have come or gone or fill is uneven.
 pub const DRIFT_LOOKS: usize = 256;
-/// A join that does not end within this is cancelled.
+/// A join whose server comes no further within this is cancelled.
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
-/// A joiner whose holder has not finished within this is looked after by the leader.
+/// … and after so long the leader looks after it in place of the holder.
 pub const JOIN_IDLE: Nanos = Nanos::from_secs(10);
 /// A snapshot of the state is taken after so many entries.
 pub const SNAPSHOT_EVERY: u64 = 20_000;

@@ -5,7 +5,6 @@ use crate::limits::MAP_CHUNKS;
 use crate::propose::Then;
 use host::node::Effects;
 use meta_state::{AllocError, Command, Outcome};
-use placement::Domain;
 use types::{InodeId, LeaseEpoch, Seq, SessionId};
 use wire::meta::ChunkGrant;
 use wire::names::MetaError;
@@ -44,8 +43,8 @@ impl MetaServer {
         let Some(layout) = self.state.inode(a.ino).map(|i| i.layout) else { return };
         let mut chunks = vec![];
         for i in missing {
-            let (domain, seed) = (Domain::from_layout(layout.domain), a.ino.0.rotate_left(32) ^ u64::from(i));
-            let v = self.placing().choose(usize::from(layout.norm), domain, &[], seed);
+            let (rule, seed) = (self.rule(&layout), a.ino.0.rotate_left(32) ^ u64::from(i));
+            let v = self.placing().choose(usize::from(layout.norm), rule, &[], seed);
             chunks.push((i, v));
         }
         // A new leader learns within moments which servers there are; till then the asker asks again.

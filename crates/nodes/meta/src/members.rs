@@ -187,7 +187,7 @@ impl MetaServer {
     pub(crate) fn members_refuse(&self, op: &MetaOp) -> Option<MetaError> {
         let MetaOp::RmMds { mds } = op else { return None };
         let known = self.state.member(*mds).is_some();
-        (known && !self.weighed(|k| k.can_leave(*mds))).then_some(MetaError::Quorum)
+        (known && self.cfg.rules.quorum_is_kept && !self.weighed(|k| k.can_leave(*mds))).then_some(MetaError::Quorum)
     }
 
     /// Brings the group a step nearer to what was asked for.

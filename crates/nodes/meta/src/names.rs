@@ -8,7 +8,7 @@ use crate::propose::{PendingRead, Then};
 use crate::{MetaServer, lease};
 use host::node::Effects;
 use marks::mark;
-use meta_state::{Command, Duty, Outcome, ROOT};
+use meta_state::{Command, Outcome, ROOT};
 use replica::rules::Rules;
 use std::collections::BTreeSet;
 use types::{Incarnation, InodeId, LeaseEpoch, OpId, SessionId, Term};
@@ -101,6 +101,7 @@ fn named(op: &MetaOp) -> Vec<InodeId> {
         // Nobody else can know a file without a name; the others tell nothing that attributes tell.
         MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
         MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
+        MetaOp::SetTier { .. } | MetaOp::MaintainCs { .. } => vec![],
         MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
         MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
         MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
@@ -362,7 +363,10 @@ impl MetaServer {
         let Some(l) = &mut self.leader else { return };
         l.end(&op, &touches);
         let deferred = std::mem::take(&mut l.deferred);
-        if matches!(&op, MetaOp::SetLayout { change, .. } if change.domain.is_some()) {
+        if matches!(
+            &op,
+            MetaOp::SetLayout { .. } | MetaOp::SetTier { .. } | MetaOp::Configure { .. } | MetaOp::ReleaseCs { .. }
+        ) {
             self.look_anew();
         }
         if let Some(ino) = file {
@@ -432,7 +436,9 @@ impl MetaServer {
         let Some(layout) = self.state.inode(ROOT).map(|i| i.layout) else {
             return MetaOutcome::Statfs { total: 0, free: 0, files: 0 };
         };
-        let there = self.servers.values().filter(|s| s.known && !s.dead(self.now) && s.duty == Duty::Serves);
+        let rule = self.rule(&layout);
+        let there =
+            self.servers.values().filter(|s| s.known && !s.dead(self.now) && s.duty.stays() && rule.allows(s.tier()));
         let (total, free): (Vec<u64>, Vec<u64>) = there
             .map(|s| {
                 let usable = s.space.capacity.saturating_sub(s.kept);

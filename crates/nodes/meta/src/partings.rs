@@ -65,7 +65,7 @@ impl MetaServer {
         let leave: Vec<CsId> = servers.iter().copied().filter(|cs| self.leaving.contains(cs)).collect();
         // Of those that leave one that does not run goes first: the others still are copies.
         let gone = leave.iter().copied().find(|cs| !self.runs(*cs)).or(leave.first().copied());
-        let worst = || self.placing().worst(self.domain_of(c), usize::from(rec.norm), &servers);
+        let worst = || self.placing().worst(self.rule_of(c), &servers);
         let goes = gone.or_else(worst)?;
         rec.view.members.iter().copied().find(|m| m.cs == goes)
     }

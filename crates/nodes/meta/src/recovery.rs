@@ -1,5 +1,5 @@
 //! Which chunks get a further copy and which lose one too many, in the order of need: chunks that lack copies, copies on
-//! servers that are to leave or stay away, copies that share a domain without need, and fill that is uneven.
+//! servers that are to leave or stay away, copies that share a domain without need or stand on another tier, and fill that is uneven.
 
 use crate::MetaServer;
 use crate::leader::{Leader, Server};
@@ -10,9 +10,9 @@ use crate::takeovers::start_takeover;
 use host::node::Effects;
 use marks::mark;
 use meta_state::{ChunkRecord, Command, Duty, ROOT, ViewChange};
-use placement::Domain;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Member, Nanos, ViewVer};
+use wire::jobs::Job;
 use wire::names::{MetaError, MetaOp};
 use wire::settings::{FILL_MARGIN, FREE_MARGIN, OFFLINE, OFFLINE_HOSTS, RESTART, Setting};
 
@@ -76,11 +76,23 @@ enum Why {
 }
 
 impl MetaServer {
-    /// What may hold only one copy of a file is something else than before: all chunks are looked at again.
+    /// Files ask for something else than before: all chunks are looked at again.
     pub(crate) fn look_anew(&mut self) {
+        self.leader.iter_mut().for_each(|l| l.jobs.count_anew());
         (self.looks.drift.found, self.looks.drift.again) = (true, Nanos::ZERO);
     }
-    fn number(&self, setting: &Setting) -> u64 {
+    /// Chunks are gone through for better places, or are to be again.
+    pub(crate) fn drifts(&self) -> bool {
+        self.looks.drift.looking || self.looks.drift.found
+    }
+    pub(crate) fn paused(&self, job: Job) -> bool {
+        self.number(job.paused()) == 1
+    }
+    /// People have said that it will be back.
+    fn maintained(&self, s: &Server) -> bool {
+        s.duty == Duty::Maintenance && self.cfg.rules.maintenance_is_waited_for
+    }
+    pub(crate) fn number(&self, setting: &Setting) -> u64 {
         self.state.setting(setting.name).and_then(|v| setting.read(&v).ok()).unwrap_or(setting.usual)
     }
     /// Bytes of a chunk server that new copies leave free.
@@ -91,7 +103,7 @@ impl MetaServer {
     /// Servers that were silent for so long that nobody waits for them any more.
     pub(crate) fn offline(&self) -> BTreeSet<CsId> {
         let patience = Nanos::from_millis(self.number(&OFFLINE));
-        let long = |s: &Server| s.dead(self.now) && self.now.since(s.heard) >= patience;
+        let long = |s: &Server| s.dead(self.now) && self.now.since(s.heard) >= patience && !self.maintained(s);
         self.servers.iter().filter(|(_, s)| s.duty != Duty::Dropped && long(s)).map(|(cs, _)| *cs).collect()
     }
     /// So many hosts are offline that it may be the network: nothing is made anew on account of that, until people say so.
@@ -132,7 +144,7 @@ impl MetaServer {
         let mut t = Turn::default();
         let many: Vec<ChunkId> = self.state.surplus_after(looks.many).take(LACK_LOOKS).collect();
         looks.many = many.last().copied().filter(|_| many.len() == LACK_LOOKS).unwrap_or_default();
-        for c in many {
+        for c in many.into_iter().filter(|_| !self.paused(Job::Trim)) {
             match self.one_too_many(l, c) {
                 Some(Surplus::Goes(ver, m)) => t.part.push((c, ver, m)),
                 Some(Surplus::Unclear) if t.more_takeovers(l) => t.suspect.push(c),
@@ -152,6 +164,9 @@ impl MetaServer {
             if !room(&t, JOINS_MAX) {
                 return t;
             }
+            if self.paused(Job::Replicate) {
+                break;
+            }
             self.further_copy(l, c, Why::Lacks, &mut t, |rec| {
                 let members: Vec<CsId> = rec.view.members.iter().map(|m| m.cs).collect();
                 // One that is being restarted lacks little when it is back; any other one would have to get the whole chunk.
@@ -163,7 +178,7 @@ impl MetaServer {
             });
         }
         looks.leave.retain(|cs, _| self.leaving.contains(cs));
-        for cs in &self.leaving {
+        for cs in self.leaving.iter().filter(|cs| !self.paused(self.job_for(**cs))) {
             let from = looks.leave.entry(*cs).or_default();
             let some: Vec<ChunkId> = self.state.chunks_on(*cs, ChunkId(from.0 + 1)).take(LEAVE_LOOKS).collect();
             let end = some.len() < LEAVE_LOOKS;
@@ -187,10 +202,15 @@ impl MetaServer {
         }
         t
     }
-    /// Servers that have been away for a moment only.
+    /// The job that takes the copies of a server that leaves or is offline.
+    pub(crate) fn job_for(&self, cs: CsId) -> Job {
+        if self.state.duty(cs) == Duty::Releasing { Job::Release } else { Job::Replicate }
+    }
+    /// Servers that have been away for a moment only, or for maintenance.
     fn back_soon(&self) -> Vec<CsId> {
         let soon = Nanos::from_millis(self.number(&RESTART).min(self.number(&OFFLINE)));
-        let recent = |s: &Server| s.duty == Duty::Serves && s.dead(self.now) && self.now.since(s.heard) < soon;
+        let recent =
+            |s: &Server| s.duty.stays() && s.dead(self.now) && (self.now.since(s.heard) < soon || self.maintained(s));
         self.servers.iter().filter(|(_, s)| recent(s)).map(|(cs, _)| *cs).collect()
     }
     /// Goes through all chunks when servers have come or gone, or fill is uneven.
@@ -204,7 +224,7 @@ impl MetaServer {
             let open: BTreeSet<CsId> = p.all_open().collect();
             let came = !open.is_subset(&d.open);
             d.open = open;
-            let due = self.now >= d.again && (d.found || self.uneven());
+            let due = self.now >= d.again && (d.found || self.uneven() > 0);
             if !came && !due {
                 return;
             }
@@ -231,10 +251,10 @@ impl MetaServer {
         }
     }
 
-    /// Does a server lack much of its share, of files that are laid out as usual?
-    fn uneven(&self) -> bool {
+    /// Bytes that servers lack of their shares, of files that are laid out as usual.
+    pub(crate) fn uneven(&self) -> u64 {
         let root = self.state.inode(ROOT).map(|i| i.layout).unwrap_or_default();
-        self.placing().uneven(Domain::from_layout(root.domain), root.norm.into())
+        self.placing().lacking(self.rule(&root))
     }
 
     /// What has to be done so that a chunk gets a copy at `to`, unless something else goes on with it.
@@ -290,47 +310,41 @@ impl MetaServer {
             return None;
         }
         mark!("recovery.elsewhere");
-        self.place_beside(c, &stay, &go)
+        self.placing().choose_but(&go, 1, self.rule_of(c), &stay, self.seed(c)).first().copied()
+    }
+    /// The servers of a chunk, if all run and stay. Who is away may be back soon; until then nothing is certain about it.
+    pub(crate) fn at_rest(&self, rec: &ChunkRecord) -> Option<Vec<CsId>> {
+        rec.view.members.iter().map(|m| (self.runs(m.cs) && !self.leaving.contains(&m.cs)).then_some(m.cs)).collect()
     }
     /// Where a copy stands better than one that is there, if it is worth the while.
     fn place_better(&self, c: ChunkId, rec: &ChunkRecord) -> Option<CsId> {
-        let members: Vec<CsId> = rec.view.members.iter().map(|m| m.cs).collect();
-        // Who is away may be back soon; until then nothing is certain about this chunk.
-        let away = |cs: &CsId| self.servers.get(cs).is_none_or(|s| !s.known || s.dead(self.now));
-        if members.iter().any(|cs| away(cs) || self.leaving.contains(cs)) {
-            return None;
-        }
-        let (domain, p) = (self.domain_of(c), self.placing());
-        if let Some(extra) = p.together(domain, &members) {
-            let stay: Vec<CsId> = members.iter().copied().filter(|cs| *cs != extra).collect();
-            let to = self.place_beside(c, &stay, &[extra])?;
-            // Where there is no further domain, another place in the same ones is no better.
-            if p.spread(domain, &[stay.as_slice(), &[to]].concat()) <= p.spread(domain, &members) {
-                return None;
-            }
+        let members = self.at_rest(rec).filter(|_| !rec.short())?;
+        let (rule, p) = (self.rule_of(c), self.placing());
+        if let Some((_, to)) = p.relocate(rule, &members, self.seed(c)) {
             mark!("recovery.apart");
-            return Some(to);
+            return Some(to).filter(|_| !self.paused(Job::Relocate));
         }
-        let to = p.even_out(domain, usize::from(rec.norm), &members, self.seed(c))?;
+        let to = p.even_out(rule, &members, self.seed(c)).filter(|_| self.may_balance())?;
         mark!("recovery.evener");
         Some(to)
     }
-    fn place_beside(&self, c: ChunkId, stay: &[CsId], not: &[CsId]) -> Option<CsId> {
-        self.placing().choose_but(not, 1, self.domain_of(c), stay, self.seed(c)).first().copied()
-    }
-
-    fn seed(&self, c: ChunkId) -> u64 {
-        c.0.rotate_left(32) ^ self.next_proposal
+    /// Fill is evened out last: what other jobs move changes it, and goes to the emptier servers anyway.
+    fn may_balance(&self) -> bool {
+        !self.paused(Job::Balance) && self.leader.as_ref().is_some_and(|l| !l.jobs.others_move())
     }
 
     /// What speaks against releasing a server, for the leader alone to know.
     pub(crate) fn release_refused(&self, op: &MetaOp) -> Option<MetaError> {
         let MetaOp::ReleaseCs { cs, force: false } = op else { return None };
-        let this = self.servers.get(cs).filter(|_| self.state.duty(*cs) == Duty::Serves)?;
+        let this = self.servers.get(cs).filter(|_| self.state.duty(*cs).stays())?;
         let root = self.state.inode(ROOT)?.layout;
-        let (domain, norm) = (Domain::from_layout(root.domain), usize::from(root.norm));
+        // What it holds belongs on its own tier, as far as is known without a look at every file.
+        let rule = self.rule(&types::Layout { tier: this.tier(), ..root });
+        let (domain, norm) = (rule.domain, rule.copies);
         let others = |all: bool| -> Vec<CsId> {
-            let stays = |id: &CsId, s: &Server| self.state.duty(*id) == Duty::Serves && s.known && !s.dead(self.now);
+            let stays = |id: &CsId, s: &Server| {
+                self.state.duty(*id).stays() && rule.allows(s.tier()) && s.known && !s.dead(self.now)
+            };
             self.servers.iter().filter(|(id, s)| stays(id, s) && (all || *id != cs)).map(|(id, _)| *id).collect()
         };
         let (before, after) = (others(true), others(false));

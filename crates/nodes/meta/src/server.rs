@@ -2,12 +2,14 @@
 
 use crate::MetaServer;
 use crate::leader::Server;
-use crate::limits::{DELETES_MAX, DRAGS, SLOW_KEPT, SLOW_US, SLOWER};
+use crate::limits::{DELETES_MAX, DRAGS, PROBE, SLOW_KEPT, SLOW_US, SLOWER};
 use crate::propose::Then;
 use crate::takeovers;
 use host::node::Effects;
+use marks::mark;
 use meta_state::{Command, Duty, Outcome, RegisterResult};
 use types::{ChunkId, CopyId, CsId, Incarnation, Nanos, NodeId};
+use wire::events::Kind;
 use wire::load::Load;
 use wire::server::Space;
 use wire::{CsToMds, FromMds, MdsToCs, Msg};
@@ -18,6 +20,9 @@ pub(crate) fn unknown(addr: &str, host: &str, now: Nanos) -> Server {
         incarnation: Incarnation::NONE,
         addr: addr.into(),
         host: host.into(),
+        site: None,
+        filling: Vec::new(),
+        charges: Default::default(),
         heard: now,
         reset: None,
         certified: false,
@@ -46,7 +51,9 @@ impl MetaServer {
             s.heard = now;
         }
         match m {
-            CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, space, steward } if cs == from => {
+            CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site, space, steward }
+                if cs == from =>
+            {
                 if self.state.duty(cs) == Duty::Dropped {
                     return fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Dropped { cs })));
                 }
@@ -61,6 +68,7 @@ impl MetaServer {
                 let s = self.servers.entry(cs).or_insert_with(|| unknown(&addr, &host, now));
                 s.addr = addr.clone();
                 s.host = host.clone();
+                s.site = Some(site);
                 (s.space, s.kept) = (space, kept);
                 s.copies = copies;
                 s.steward = steward;
@@ -89,7 +97,7 @@ impl MetaServer {
                 }
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::InventoryOk { incarnation, part })));
             }
-            CsToMds::Heartbeat { cs, incarnation, space, load, trouble, tails } if cs == from => {
+            CsToMds::Heartbeat { cs, incarnation, space, load, trouble, tails, filling, stalled } if cs == from => {
                 if !self.current(cs, incarnation) {
                     // Not registered with this leader: it must say first who and where it is.
                     fx.send.push((
@@ -100,8 +108,12 @@ impl MetaServer {
                 }
                 let servers = self.addresses();
                 let low_water = self.state.low_water();
-                let Some(l) = &self.leader else { return };
-                let term = l.term;
+                let Some(l) = &mut self.leader else { return };
+                // Two heartbeats a second.
+                let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
+                l.throttle.fetched(space.fetched.saturating_sub(before).saturating_mul(2));
+                let (term, allowance) = (l.term, l.throttle.allowance());
+                self.fills(cs, filling);
                 let (copies, kept) = (self.state.copies_on(cs), self.kept(space.capacity));
                 let drags = self.drags(cs, &load);
                 let settings = self.state.settings().filter(|(name, _)| name.starts_with("cs.")).collect();
@@ -113,9 +125,13 @@ impl MetaServer {
                     }
                     s.copies = copies;
                     s.trouble = trouble;
+                    s.charges.stalled = stalled;
+                    if stalled >= PROBE {
+                        s.charges.stalled_at = Some(now);
+                    }
                     s.reset = None;
                 }
-                let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings };
+                let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance };
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
                 self.sweep_unclean(cs, space.unclean);
                 for chunk in tails {
@@ -230,8 +246,18 @@ impl MetaServer {
 
     /// Copies that nobody counts on are to be forgotten.
     fn reconcile(&mut self, cs: CsId, copies: &[(ChunkId, CopyId)], fx: &mut Effects) {
-        let index = self.state.position().index;
-        for (chunk, copy) in copies {
+        let (known, newer): (Vec<&(ChunkId, CopyId)>, Vec<_>) =
+            copies.iter().partition(|c| self.state.handed_out(c.0, c.1));
+        if !newer.is_empty() {
+            mark!("delete.unknown-here");
+            let text = format!(
+                "chunk server {cs} holds {} copies that are newer than the metadata, and keeps them: was a metadata server restored from \
+                 an old backup? Stop the clients, and start the metadata servers with the newest state",
+                newer.len()
+            );
+            self.event(Kind::MdsDiffer, cs.to_string(), text);
+        }
+        for (chunk, copy) in known {
             let busy = self.leader.as_ref().is_some_and(|l| l.taking(*chunk) || l.changing.contains(chunk));
             let wanted = self.state.chunk(*chunk).is_some_and(|r| {
                 let v = &r.view;
@@ -241,10 +267,14 @@ impl MetaServer {
                 counted || v.on(cs).is_some_and(|m| *copy > m.copy) || r.short() && v.on(cs).is_none()
             });
             if !wanted && !busy {
-                let m = MdsToCs::Delete { chunk: *chunk, copy: *copy, index };
-                fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
+                self.delete(cs, *chunk, *copy, fx);
             }
         }
+    }
+    fn delete(&self, cs: CsId, chunk: ChunkId, copy: CopyId, fx: &mut Effects) {
+        let Some(l) = &self.leader else { return };
+        let m = MdsToCs::Delete { chunk, copy, term: l.term, trash: self.state.chunk(chunk).is_none() };
+        fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
     }
 
     /// A parent saw its child die.
@@ -294,13 +324,12 @@ impl MetaServer {
         if now.since(l.since).as_millis() % 500 > 60 {
             return; // twice a second is enough for what follows
         }
-        let index = self.state.position().index;
         for (cs, s) in &self.servers {
             if s.dead(now) || !s.known {
                 continue;
             }
             for (chunk, copy, _) in self.state.tombstones(*cs).take(DELETES_MAX) {
-                fx.send.push((NodeId::Cs(*cs), Msg::MdsToCs(MdsToCs::Delete { chunk, copy, index })));
+                self.delete(*cs, chunk, copy, fx);
             }
         }
     }

@@ -18,6 +18,14 @@ use wire::{FromMds, Msg};
 /// Newest events in a report.
 const EVENTS: usize = 100;
 
+/// Chunks with members on servers that are away, as [`ClusterReport`] counts them.
+#[derive(Default)]
+struct Away {
+    standby: u64,
+    blocked: u64,
+    offline: u64,
+}
+
 impl MetaServer {
     /// Answers a client.
     pub(crate) fn status(&mut self, client: Incarnation, id: u64, fx: &mut Effects) {
@@ -64,18 +72,24 @@ impl MetaServer {
 
     /// Chunks whose writes wait: fewer living members than `min`.
     pub(crate) fn blocked_chunks(&self) -> u64 {
+        self.away().blocked
+    }
+    fn away(&self) -> Away {
         let now = self.now;
         let dead = |cs| self.servers.get(&cs).is_none_or(|s| !s.known || s.dead(now));
         if self.leader.is_none() || !self.servers.keys().any(|cs| dead(*cs)) {
-            return 0;
+            return Away::default();
         }
-        let mut n = 0;
+        let mut n = Away::default();
         for cs in self.servers.keys().filter(|cs| dead(**cs)) {
             for c in self.state.chunks_on(*cs, types::ChunkId::NONE) {
                 let Some(r) = self.state.chunk(c) else { continue };
                 let alive = r.view.members.iter().filter(|m| !dead(m.cs)).count();
-                let counted_before = r.view.members.iter().any(|m| m.cs < *cs && dead(m.cs));
-                n += u64::from(alive < usize::from(r.min) && !counted_before);
+                // Each chunk once: with the first of its servers that are away.
+                if r.view.members.iter().map(|m| m.cs).filter(|cs| dead(*cs)).min() == Some(*cs) {
+                    *(if alive < usize::from(r.min) { &mut n.blocked } else { &mut n.standby }) += 1;
+                    n.offline += u64::from(alive == 0);
+                }
             }
         }
         n
@@ -95,6 +109,7 @@ impl MetaServer {
     fn cs_state(&self, cs: CsId, s: &Server, offline: &BTreeSet<CsId>) -> CsState {
         match (self.state.duty(cs), s.known && !s.dead(self.now)) {
             (Duty::Releasing | Duty::Dropped, _) => CsState::Releasing,
+            (Duty::Maintenance, _) => CsState::Maintenance,
             (_, true) if s.trouble.is_empty() && s.slow(self.now) => CsState::Slow,
             (_, true) if s.trouble.is_empty() => CsState::Active,
             (_, true) => CsState::Failed,
@@ -136,6 +151,8 @@ impl MetaServer {
                 id: *id,
                 addr: x.addr.clone(),
                 host: x.host.clone(),
+                site: x.site.clone().unwrap_or_default(),
+                trash: x.space.trash,
                 alive: x.known && !x.dead(now),
                 state: self.cs_state(*id, x, &offline),
                 capacity: x.space.capacity,
@@ -156,6 +173,7 @@ impl MetaServer {
         let waits = locks.waits().map(|(ino, family, w)| LockReport { ino, family, lock: w.lock, waits: true });
         let (name, id) = s.cluster().map(|c| (c.name.clone(), format!("{:032x}", c.id.0))).unwrap_or_default();
         let (clients, load) = self.clients();
+        let away = self.away();
         ClusterReport {
             name,
             id,
@@ -169,7 +187,15 @@ impl MetaServer {
             chunks: counts.chunks,
             healthy: counts.healthy,
             degraded: counts.degraded,
-            blocked: self.blocked_chunks(),
+            blocked: away.blocked,
+            offline: away.offline,
+            standby: away.standby,
+            urgent: s.urgent() as u64,
+            overcommitted: s.surplus().len() as u64,
+            braked: self.braked(&offline).map(|(hosts, _)| hosts),
+            jobs: self.jobs(),
+            counting: self.leader.as_ref().is_none_or(|l| l.jobs.counting()),
+            allowance: self.leader.as_ref().and_then(|l| l.throttle.allowance()),
             single: counts.single,
             joining: counts.joining,
             inodes: counts.inodes,

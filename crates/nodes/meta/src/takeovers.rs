@@ -41,7 +41,7 @@ impl MetaServer {
                         self.propose(&Command::Batch(vec![change, loss, event]), then);
                     } else {
                         for m in drop.iter().filter(|m| !add.iter().any(|a| a.cs == m.cs)) {
-                            self.watch.seen.drops(self.now, m.cs, chunk, "it was silent or had lost them");
+                            self.note_drop(chunk, ver, m.cs, "it was silent or had lost them", SessionId::GROUP);
                         }
                         // A copy that was being filled is given up, so that its server may take a whole one.
                         let joiner = rec.view.joiner.map(|j| (ver, ViewChange::JoinCancel(j)));
@@ -134,7 +134,7 @@ impl MetaServer {
         }
     }
     fn step(&mut self, chunk: ChunkId, fx: &mut Effects) {
-        let (now, domain) = (self.now, self.domain_of(chunk));
+        let (now, rule) = (self.now, self.rule_of(chunk));
         let placing =
             Placing { servers: &self.servers, places: &self.places, without: &self.leaving, state: &self.state, now };
         let Some(l) = &mut self.leader else { return };
@@ -155,7 +155,7 @@ impl MetaServer {
         let heard = !self.cfg.rules.fences_heard_before_growth || l.may_grow(&rec.view, rec.min, now);
         let holders_gone = gone && heard;
         let Some(r) = l.takeovers.get_mut(&chunk) else { return };
-        let s = ServersFor { placing, domain, seed: r.takeover.epoch().0, holders_gone };
+        let s = ServersFor { placing, rule, seed: r.takeover.epoch().0, holders_gone };
         let actions = r.takeover.step(now, &s);
         self.turn_takeover(chunk, actions, fx);
     }

@@ -2,13 +2,13 @@
 
 use crate::MetaServer;
 use crate::leader::{Accusation, GroupJoin, Recalled};
-use crate::limits::{ACCUSATION_KEPT, ACCUSED};
+use crate::limits::ACCUSATION_KEPT;
 use crate::propose::Then;
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, Outcome, ViewChange, ViewResult};
 use replica::sequencer::Sequencer;
-use types::{ChunkId, InodeId, LeaseEpoch, Member, Nanos, SessionId, View, ViewVer};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, Nanos, SessionId, View, ViewVer};
 use wire::meta::{DropReason, ViewWish};
 use wire::{FromMds, Refusal};
 
@@ -43,29 +43,31 @@ impl MetaServer {
                 self.change(chunk, ver, ViewChange::JoinCommit(m));
             }
             ViewWish::Cancel(m) if view.joiner == Some(m) => self.change(chunk, ver, ViewChange::JoinCancel(m)),
-            ViewWish::Drop(m, DropReason::Late) if view.has(m) => self.spare(chunk, m),
+            ViewWish::Drop(m, DropReason::Late) if view.has(m) => self.spare(session, chunk, m),
             ViewWish::Drop(m, reason) if view.has(m) => {
-                self.accuse(chunk, m, reason, fx);
+                self.accuse(session, chunk, m, reason, fx);
             }
             _ => {}
         }
     }
-    /// A holder asks to drop a member of the view. Proof, or its silence for some time, is wanted.
-    fn accuse(&mut self, chunk: ChunkId, m: Member, reason: DropReason, fx: &mut Effects) {
+    /// A holder asks to drop a member of the view. Proof is wanted, or a witness.
+    fn accuse(&mut self, by: SessionId, chunk: ChunkId, m: Member, reason: DropReason, fx: &mut Effects) {
         let now = self.now;
         let Some(rec) = self.state.chunk(chunk) else { return };
         let (ino, view) = (rec.ino, rec.view);
         let proof = matches!(reason, DropReason::Refused(_));
         let dead = |o: &Member| self.servers.get(&o.cs).is_none_or(|s| s.dead(now));
+        let others = || view.members.iter().filter(|o| o.cs != m.cs);
+        let (gone, alone) = (dead(&m), others().all(dead));
         let Some(l) = &mut self.leader else { return };
         let a = l.accused.entry((chunk, m)).or_insert(Accusation { first: now, newest: now });
         a.newest = now;
-        let long = now.since(a.first) >= ACCUSED;
-        if !(proof || dead(&m) || long) {
+        let first = a.first;
+        if !(proof || gone || self.witnessed(&view, m.cs, by, first, fx)) {
             return;
         }
-        let others = || view.members.iter().filter(|o| o.cs != m.cs);
-        if !proof && others().all(dead) && self.cfg.rules.somebody_stays {
+        let Some(l) = &mut self.leader else { return };
+        if !proof && alone && self.cfg.rules.somebody_stays {
             // Who is silent as all others are may be the last good copy. It is dropped, or the lease taken back, when it can be
             // known what the others are; until then the holder keeps what it has under way.
             mark!("views.all-silent");
@@ -77,7 +79,7 @@ impl MetaServer {
         let doubtful = others().any(|o| l.doubts(chunk, o));
         let lost = matches!(reason, DropReason::Refused(Refusal::Unclean | Refusal::NoCopy)) || doubtful;
         if view.members.len() > usize::from(rec.min) && !lost {
-            self.watch.seen.drops(now, m.cs, chunk, why(reason));
+            self.note_drop(chunk, view.ver, m.cs, why(reason), by);
             self.change(chunk, view.ver, ViewChange::Drop(m));
         } else {
             // At its smallest the lease is taken back, and the merge or a replacement makes the chunk whole.
@@ -90,7 +92,7 @@ impl MetaServer {
     }
     /// A holder finds a member late. That alone is nothing; together with what the server measures of its disk it is reason to go on
     /// without it, where enough others are left that are whole.
-    fn spare(&mut self, chunk: ChunkId, m: Member) {
+    fn spare(&mut self, by: SessionId, chunk: ChunkId, m: Member) {
         let now = self.now;
         let (Some(l), Some(rec)) = (&self.leader, self.state.chunk(chunk)) else { return };
         let dead = |o: &Member| self.servers.get(&o.cs).is_none_or(|s| s.dead(now));
@@ -99,9 +101,17 @@ impl MetaServer {
         let enough = rec.view.members.len() > usize::from(rec.min) && !others().all(dead);
         if slow && enough && !others().any(|o| l.doubts(chunk, o)) {
             mark!("views.spared");
-            self.watch.seen.drops(now, m.cs, chunk, why(DropReason::Late));
+            self.note_drop(chunk, rec.view.ver, m.cs, why(DropReason::Late), by);
             self.change(chunk, rec.view.ver, ViewChange::Drop(m));
         }
+    }
+    /// A chunk goes on without its copy on `cs`. Each one is in this server's log; the event log sums them up.
+    pub(crate) fn note_drop(&mut self, chunk: ChunkId, ver: ViewVer, cs: CsId, why: &'static str, by: SessionId) {
+        let client = self.leader.as_ref().and_then(|l| l.attached.get(&by));
+        let by = client.map_or("a takeover".into(), |a| format!("client {} ({})", by.0, a.about));
+        let detail = format!("view {} becomes {}, reported by {by}", ver.0, ver.next().0);
+        self.log.push(format!("chunk {chunk} drops chunk server {cs}: {why}; {detail}"));
+        self.watch.seen.drops(self.now, cs, chunk, why, detail);
     }
     /// May a further copy of this chunk count, for all that fenced sessions may still read?
     pub(crate) fn may_grow(&self, chunk: ChunkId) -> bool {

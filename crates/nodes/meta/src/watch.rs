@@ -64,6 +64,8 @@ struct Dropped {
     chunks: u64,
     first: ChunkId,
     why: &'static str,
+    /// Versions and reporter of the first one.
+    detail: String,
 }
 
 impl Seen {
@@ -77,8 +79,8 @@ impl Seen {
         l.newest = life;
     }
     /// A chunk goes on without its copy on this server.
-    pub fn drops(&mut self, now: Nanos, cs: CsId, chunk: ChunkId, why: &'static str) {
-        let new = || Dropped { since: now, chunks: 0, first: chunk, why };
+    pub fn drops(&mut self, now: Nanos, cs: CsId, chunk: ChunkId, why: &'static str, detail: String) {
+        let new = || Dropped { since: now, chunks: 0, first: chunk, why, detail };
         self.dropped.entry(cs).or_insert_with(new).chunks += 1;
     }
     /// A new chunk needs `min` servers and finds so many.
@@ -112,6 +114,7 @@ impl MetaServer {
     /// Tells people what has changed, if this server leads. For whoever runs it, after each turn. True = something was proposed, which
     /// the next turn sends.
     pub fn tell_people(&mut self, now: Nanos) -> bool {
+        self.count_jobs();
         let Some(term) = self.leader.as_ref().map(|l| l.term).filter(|_| now >= self.watch.next) else { return false };
         self.now = self.now.max(now);
         let mut w = std::mem::take(&mut self.watch);
@@ -276,10 +279,10 @@ impl MetaServer {
         let now = self.now;
         w.seen.dropped.retain(|cs, d| {
             let text = || match (d.chunks, d.first, d.why) {
-                (1, c, why) => format!("chunk {c} goes on without its copy on chunk server {cs}: {why}"),
+                (1, c, why) => format!("chunk {c} goes on without its copy on chunk server {cs}: {why}; {}", d.detail),
                 (n, c, why) => {
                     format!(
-                        "{n} chunks go on without their copies on chunk server {cs}: {why}; the first was chunk {c}"
+                        "{n} chunks go on without their copies on chunk server {cs}: {why}; the first was chunk {c}: {}", d.detail
                     )
                 }
             };

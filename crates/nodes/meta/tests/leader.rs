@@ -117,6 +117,7 @@ impl Group {
     fn register_life(&mut self, n: u64, incarnation: Incarnation, lost_memory: bool, space: Space) {
         let cs = CsId(1025 + n as u32);
         let register = CsToMds::Register {
+            site: Default::default(),
             cs,
             incarnation,
             boot: BootVerifier(n + 1),
@@ -135,7 +136,16 @@ impl Group {
     fn beat_with(&mut self, n: u64, load: Load) {
         let (cs, incarnation) = (CsId(1025 + n as u32), Incarnation(70 + n));
         let space = Space { capacity: 100_000, ..Space::default() };
-        let m = CsToMds::Heartbeat { cs, incarnation, space, load, trouble: String::new(), tails: vec![] };
+        let m = CsToMds::Heartbeat {
+            cs,
+            incarnation,
+            space,
+            load,
+            trouble: String::new(),
+            tails: vec![],
+            filling: vec![],
+            stalled: Nanos::ZERO,
+        };
         self.message(NodeId::Cs(cs), Msg::CsToMds(m));
     }
     /// Lets seconds pass in which these chunk servers answer; what people were told since the group was founded.

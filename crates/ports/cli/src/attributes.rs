@@ -7,11 +7,13 @@ use crate::{make, units};
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 use types::{CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, InodeId, Layout, LayoutChange};
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::status::CsReport;
 
 /// Failure domains as people call them; the place is the number in a layout.
 const DOMAINS: [&str; 5] = ["disk", "host", "rack", "row", "room"];
@@ -45,11 +47,12 @@ pub struct GetAttr {
 
 Attributes:
   replicas=NORM[:MIN]     copies wanted, and those without which no write is answered; MIN alone is NORM - 1
-  failure-domain=WHAT     what may hold only one copy of a thing: disk, host
+  failure-domain=WHAT     what may hold only one copy of a thing: disk, host, rack, row, room
+  tier=0..3               the group of disks that copies stand on, as chunk servers were given by `make-cs -t`
   chunk-size=BYTES        of files made from now on: a power of two, as 64M
   durability=WHAT         what an answer promises: flush (survives killed processes), sync (is on disk)
 
-The command returns when the attributes are set. Copies are made, moved and removed in the background: `pstorage status` shows
+The command returns when the attributes are set. Copies are made, moved and removed in the background: `pstorage jobs` shows
 how far that is. A file that is in use goes on after a moment. A folder without -R changes what is made in it later, and nothing
 that is there.")]
 pub struct SetAttr {
@@ -84,8 +87,23 @@ fn size(text: &str) -> Option<u8> {
     n.is_power_of_two().then(|| n.trailing_zeros() as u8)
 }
 
-fn parse(changes: &[String]) -> Result<LayoutChange> {
-    let mut c = LayoutChange::default();
+/// What is to change.
+#[derive(Clone, Copy)]
+struct Change {
+    layout: LayoutChange,
+    tier: Option<u8>,
+}
+
+impl Change {
+    /// The tier comes first: copies that the rest asks for are made there at once.
+    fn ops(self, ino: InodeId) -> impl Iterator<Item = MetaOp> {
+        let layout = (self.layout != LayoutChange::default()).then_some(MetaOp::SetLayout { ino, change: self.layout });
+        self.tier.map(|tier| MetaOp::SetTier { ino, tier }).into_iter().chain(layout)
+    }
+}
+
+fn parse(changes: &[String]) -> Result<Change> {
+    let (mut c, mut tier) = (LayoutChange::default(), None);
     for text in changes {
         let (name, value) =
             text.split_once('=').with_context(|| format!("`{text}`: write NAME=VALUE, as replicas=3:2"))?;
@@ -93,9 +111,8 @@ fn parse(changes: &[String]) -> Result<LayoutChange> {
             "replicas" => c.replicas = Some(make::parse_replicas(value)?),
             "durability" => c.durability = Some(make::parse_durability(value)?),
             "failure-domain" => match DOMAINS.iter().position(|d| *d == value) {
-                Some(n @ 0..2) => c.domain = Some(n as u8),
-                Some(_) => bail!("failure-domain `{value}`: where hosts stand is not known yet; use disk or host"),
-                None => bail!("failure-domain `{value}`: use disk or host"),
+                Some(n) => c.domain = Some(n as u8),
+                None => bail!("failure-domain `{value}`: use one of {}", DOMAINS.join(", ")),
             },
             "chunk-size" => {
                 let log2 = size(value).filter(|l| (CHUNK_LOG2_MIN..=CHUNK_LOG2_MAX).contains(l));
@@ -104,11 +121,11 @@ fn parse(changes: &[String]) -> Result<LayoutChange> {
                     .with_context(|| format!("chunk-size `{value}`: a power of two from {least} to {most}, as 64M"))?;
                 c.chunk_log2 = Some(log2);
             }
-            "tier" => bail!("attribute `tier`: disk groups are not there yet"),
-            _ => bail!("attribute `{name}` is not known: replicas, failure-domain, chunk-size, durability are"),
+            "tier" => tier = Some(make::parse_tier(value)?),
+            _ => bail!("attribute `{name}` is not known: replicas, failure-domain, tier, chunk-size, durability are"),
         }
     }
-    Ok(c)
+    Ok(Change { layout: c, tier })
 }
 
 /// A connection with the cluster that the path is in, and the inode.
@@ -149,7 +166,7 @@ pub fn get_attr(at: &At, a: &GetAttr) -> Result<()> {
     if a.json {
         let v = json!({
             "path": a.target, "folder": kind == FileKind::Dir, "replicas": replicas, "failure-domain": domain,
-            "chunk-size": l.chunk_bytes(), "durability": durability,
+            "tier": l.tier, "chunk-size": l.chunk_bytes(), "durability": durability,
         });
         println!("{v}");
         return Ok(());
@@ -157,6 +174,7 @@ pub fn get_attr(at: &At, a: &GetAttr) -> Result<()> {
     println!("{}: {}", a.target, if kind == FileKind::Dir { "folder" } else { "file" });
     println!("  replicas={replicas}");
     println!("  failure-domain={domain}");
+    println!("  tier={}", l.tier);
     println!("  chunk-size={}", l.chunk_bytes());
     println!("  durability={durability}");
     Ok(())
@@ -165,11 +183,16 @@ pub fn get_attr(at: &At, a: &GetAttr) -> Result<()> {
 pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
     let change = parse(&a.changes)?;
     let (mut link, ino) = open(at, a.path, &a.target)?;
-    let set = link.meta(MetaOp::SetLayout { ino, change })?;
+    let mut set = Ok(MetaOutcome::Done);
+    for op in change.ops(ino) {
+        set = set.and(link.meta(op)?);
+    }
     let changed = match set {
         Ok(_) if a.recursive && layout(&mut link, ino)?.0 == FileKind::Dir => below(&mut link, ino, change, a.quiet),
         Ok(_) => Ok(1),
-        Err(MetaError::Invalid) if change.chunk_log2.is_some() && layout(&mut link, ino)?.0 == FileKind::File => {
+        Err(MetaError::Invalid)
+            if change.layout.chunk_log2.is_some() && layout(&mut link, ino)?.0 == FileKind::File =>
+        {
             Err(anyhow::anyhow!(
                 "`{}` has content, and its chunks stay as they are; set chunk-size on a folder and copy the file",
                 a.target
@@ -177,22 +200,12 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
         }
         Err(e) => Err(anyhow::anyhow!("`{}`: {e}", a.target)),
     };
-    let run = link.status().map(|r| r.cs.iter().filter(|c| c.alive).count());
+    let (wanted, report) = (layout(&mut link, ino), link.status());
     let closed = link.close();
     let changed = changed?;
     closed?;
-    if let (Some((norm, min)), Ok(run)) = (change.replicas, run)
-        && run < usize::from(norm)
-    {
-        let missing = match usize::from(norm) - run {
-            1 => "1 is missing".to_owned(),
-            n => format!("{n} are missing"),
-        };
-        let writes =
-            if run < usize::from(min) { format!("; files cannot grow before {min} run") } else { String::new() };
-        eprintln!(
-            "pstorage: {norm} copies are wanted, and {run} chunk servers run, {missing}: the others are made when more have joined{writes}"
-        );
+    if let (Ok((_, wanted)), Ok(report)) = (wanted, report) {
+        lacks(change, &wanted, &report.cs).iter().for_each(|what| eprintln!("pstorage: {what}"));
     }
     if changed > 1 {
         println!("Files and folders changed: {changed}.");
@@ -200,11 +213,43 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
     Ok(())
 }
 
+/// What the chunk servers that run cannot give of what was just asked for.
+fn lacks(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
+    let (norm, min, mut said) = (usize::from(l.norm), usize::from(l.min), vec![]);
+    let alive = || servers.iter().filter(|c| c.alive);
+    let run = alive().count();
+    if change.layout.replicas.is_some() && run < norm {
+        let missing = if norm - run == 1 { "1 is missing".to_owned() } else { format!("{} are missing", norm - run) };
+        let writes = if run < min { format!("; files cannot grow before {min} run") } else { String::new() };
+        said.push(format!(
+            "{norm} copies are wanted, and {run} chunk servers run, {missing}: the others are made when more have joined{writes}"
+        ));
+    }
+    let (tier, on_tier) = (l.tier, alive().filter(|c| c.site.tier == l.tier).count());
+    if change.tier.is_some() && on_tier < norm {
+        said.push(format!(
+            "{norm} copies are wanted, and {on_tier} chunk servers of tier {tier} run: the others go there when more were made with \
+             `make-cs -t {tier}`"
+        ));
+    }
+    if let Some(domain @ 2..) = change.layout.domain.map(usize::from) {
+        let there = alive().map(|c| &c.site.location[..DOMAINS.len() - domain]).collect::<BTreeSet<_>>().len();
+        if there < norm {
+            said.push(format!(
+                "{norm} copies are wanted, and chunk servers run in {there} {}(s), so some share one: write ROOM.ROW.RACK into \
+                 /etc/pstorage/location on each host and restart its chunk servers",
+                DOMAINS[domain]
+            ));
+        }
+    }
+    said
+}
+
 /// Changes everything below a folder; says how much that was, the folder included.
-fn below(link: &mut Link, root: InodeId, change: LayoutChange, quiet: bool) -> Result<u64> {
+fn below(link: &mut Link, root: InodeId, change: Change, quiet: bool) -> Result<u64> {
     let bar = fs::progress_bar(quiet, "changed");
     // Chunks that are there stay as they are cut.
-    let for_files = LayoutChange { chunk_log2: None, ..change };
+    let for_files = Change { layout: LayoutChange { chunk_log2: None, ..change.layout }, ..change };
     let (mut done, mut todo) = (1, vec![root]);
     while let Some(dir) = todo.pop() {
         let mut pages = fs::Pages::of(dir);
@@ -218,13 +263,12 @@ fn below(link: &mut Link, root: InodeId, change: LayoutChange, quiet: bool) -> R
                 if e.attr.kind == FileKind::Dir {
                     todo.push(e.attr.ino);
                 }
-                if change != LayoutChange::default() {
-                    let op = MetaOp::SetLayout { ino: e.attr.ino, change };
+                done += u64::from(change.ops(e.attr.ino).next().is_some());
+                for op in change.ops(e.attr.ino) {
                     link.submit(ClientOp::Meta { op, want: LeaseKind::None });
-                    done += 1;
-                    link.settle(ASKED)?;
-                    bar.set_position(done);
                 }
+                link.settle(ASKED)?;
+                bar.set_position(done);
             }
         }
     }
@@ -238,19 +282,21 @@ mod tests {
     use super::*;
 
     fn one(text: &str) -> Result<LayoutChange> {
-        parse(&[text.into()])
+        Ok(parse(&[text.into()])?.layout)
     }
 
     #[test]
     fn attributes_as_people_write_them() {
         let all = ["replicas=3:2", "failure-domain=disk", "chunk-size=64M", "durability=sync"].map(String::from);
-        let c = parse(&all).unwrap();
+        let c = parse(&all).unwrap().layout;
+        assert_eq!(parse(&["tier=3".into()]).unwrap().tier, Some(3));
+        assert_eq!(one("failure-domain=room").unwrap().domain, Some(4));
         assert_eq!((c.replicas, c.domain, c.chunk_log2), (Some((3, 2)), Some(0), Some(26)));
         for (text, log2) in [("chunk-size=67108864", 26), ("chunk-size=1MiB", 20), ("chunk-size=1024k", 20)] {
             assert_eq!(one(text).unwrap().chunk_log2, Some(log2), "{text}");
         }
         for bad in
-            ["replicas", "replicas=0", "copies=3", "chunk-size=3M", "chunk-size=1T", "failure-domain=rack", "tier=1"]
+            ["replicas", "replicas=0", "copies=3", "chunk-size=3M", "chunk-size=1T", "failure-domain=town", "tier=4"]
         {
             assert!(one(bad).is_err(), "{bad}");
         }

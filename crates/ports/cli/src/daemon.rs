@@ -253,13 +253,16 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     }
     let listen = repo::address(&path, &desc.addr)?;
     // A free port is taken before the node is made, because it tells everybody where it is.
-    let listen = if listen.port() == 0 { free_port(listen)? } else { listen };
+    let listen = if listen.port() == 0 { free_port(here(cs, listen, &mds))? } else { listen };
+    let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     let (steward, tell_steward) = steward(cs, cluster, &desc.cluster, listen, &peers, stewards)?;
     let mut own_pace = pace(&path, desc.scrub_days)?;
     let cfg = ChunkConfig {
         addr: listen.to_string(),
-        host: desc.host.clone(),
+        host,
+        site,
+        wall_base: link::wall_base(),
         mds: mds.iter().map(|m| m.0).collect(),
         cache_bytes: desc.cache_bytes as usize,
         pace: own_pace,
@@ -467,6 +470,15 @@ fn verifier(boot: &BootId) -> BootVerifier {
     let h =
         boot.as_str().bytes().fold(0xcbf2_9ce4_8422_2325u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     BootVerifier(h.max(1))
+}
+/// The address that a chunk server was made with; the one from which the cluster is reached, if this host does not have that.
+fn here(cs: CsId, made: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
+    let moved = std::net::UdpSocket::bind(made).is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable);
+    let Some(ip) = mds.iter().filter(|_| moved).find_map(|(_, a)| crate::make::own_address(*a).ok()) else {
+        return made;
+    };
+    eprintln!("chunk server {cs}: {} is no address of this host; it listens at {ip}", made.ip());
+    SocketAddr::new(ip, 0)
 }
 fn free_port(a: SocketAddr) -> Result<SocketAddr> {
     let l = std::net::TcpListener::bind(a).with_context(|| format!("listen at {a}"))?;

@@ -152,6 +152,7 @@ pub fn dev(a: Dev) -> Result<()> {
             id,
             addr,
             host,
+            tier: 0,
             mds: mds.clone(),
             journal: JOURNAL,
             segment: SEGMENT,

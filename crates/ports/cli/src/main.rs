@@ -18,10 +18,12 @@ mod find;
 mod founding;
 mod fs;
 mod inspect;
+mod jobs;
 mod keys;
 mod known;
 mod link;
 mod locks;
+mod maintenance;
 mod make;
 mod mount;
 mod notify;
@@ -33,6 +35,7 @@ mod repo;
 mod report;
 mod scrub;
 mod service;
+mod site;
 mod stat;
 mod status;
 mod table;
@@ -88,6 +91,8 @@ enum Command {
     /// Take a metadata server out of the cluster.
     RmMds(make::RmMds),
     RmCs(release::RmCs),
+    Maintenance(maintenance::Maintenance),
+    Jobs(jobs::Jobs),
     GetAttr(attributes::GetAttr),
     SetAttr(attributes::SetAttr),
     /// Run a metadata server.
@@ -149,6 +154,8 @@ fn main() -> ExitCode {
         Command::AuthNode(a) => auth::auth_node(&at, &a),
         Command::RmMds(a) => make::rm_mds(&at, &a),
         Command::RmCs(a) => release::rm_cs(&at, &a),
+        Command::Maintenance(a) => maintenance::maintenance(&at, &a),
+        Command::Jobs(a) => jobs::jobs(&at, &a),
         Command::GetAttr(a) => attributes::get_attr(&at, &a),
         Command::SetAttr(a) => attributes::set_attr(&at, &a),
         Command::Mdsd(a) => daemon::mdsd(&a),

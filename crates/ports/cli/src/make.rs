@@ -67,7 +67,10 @@ pub struct MakeCs {
     /// Without a password also where others than this host reach it.
     #[arg(long)]
     no_password: bool,
-    /// Host it stands on, for placement; this host's name unless given.
+    /// Its group of disks, by convention the higher the faster; files choose theirs by `set-attr tier=N`.
+    #[arg(short, long, value_name = "0..3", default_value_t = 0, value_parser = parse_tier)]
+    tier: u8,
+    /// Host it stands on, for placement; the one that it is started on unless given.
     #[arg(long)]
     host: Option<String>,
     /// Journal, MiB.
@@ -93,6 +96,11 @@ pub fn parse_replicas(text: &str) -> Result<(u8, u8)> {
         (1..=n).contains(&m).then_some((n, m))
     });
     parsed.with_context(|| format!("replicas `{text}`: NORM[:MIN] with 1 to 15 copies and MIN at most NORM, as 3:2"))
+}
+
+/// The number of a tier.
+pub fn parse_tier(text: &str) -> Result<u8> {
+    text.parse().ok().filter(|t| *t < types::TIERS).with_context(|| format!("tier `{text}`: a number from 0 to 3"))
 }
 
 /// A new cluster's layout.
@@ -356,8 +364,10 @@ pub struct NewCs<'a> {
     pub id: CsId,
     /// Where it listens.
     pub addr: SocketAddr,
-    /// Host.
+    /// Host; empty = the one that it is started on.
     pub host: String,
+    /// Its group of disks.
+    pub tier: u8,
     /// Metadata servers with lower ports.
     pub mds: Vec<(u32, SocketAddr)>,
     /// Sizes in bytes.
@@ -387,6 +397,7 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
         id: new.id.0,
         addr: new.addr.to_string(),
         host: new.host.clone(),
+        tier: new.tier,
         mds: new.mds.iter().map(|(i, a)| (*i, a.to_string())).collect(),
         secured: new.secured,
         ring_bytes: new.ring,
@@ -425,10 +436,11 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
         let secured = link.key().is_some();
         check_open(name, secured, a.no_password, addr, &link.group)?;
         let id = new_cs_id(&mut link)?;
-        let host = a.host.clone().unwrap_or_else(host_name);
+        let (host, tier) = (a.host.clone().unwrap_or_default(), a.tier);
         let (journal, segment) = (a.journal << 20, a.segment << 20);
         let (ring, cache) = (a.ring << 20, a.cache << 20);
-        let new = NewCs { name, cluster: link.cluster, id, addr, host, mds, journal, segment, ring, cache, secured };
+        let new =
+            NewCs { name, cluster: link.cluster, id, addr, host, tier, mds, journal, segment, ring, cache, secured };
         new_cs(&a.repository, &new)?;
         warn_single(name, &mut link)?;
         link.close()?;
@@ -461,7 +473,7 @@ fn warn_single(name: &str, link: &mut Link) -> Result<()> {
 }
 
 /// The address from which this host reaches `to`.
-fn own_address(to: SocketAddr) -> Result<std::net::IpAddr> {
+pub fn own_address(to: SocketAddr) -> Result<std::net::IpAddr> {
     let any: SocketAddr = if to.is_ipv4() { "0.0.0.0:0".parse()? } else { "[::]:0".parse()? };
     let s = std::net::UdpSocket::bind(any)?;
     s.connect(to)?;

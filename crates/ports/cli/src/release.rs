@@ -3,11 +3,10 @@
 use crate::cluster::At;
 use crate::link::Link;
 use crate::units;
-use anyhow::{Context, Result, bail};
-use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write};
-use std::time::{Duration, Instant};
+use anyhow::{Result, bail};
+use std::time::Duration;
 use types::CsId;
+use wire::jobs::Job;
 use wire::names::{MetaError, MetaOp};
 use wire::status::{ClusterReport, CsReport, CsState};
 
@@ -62,18 +61,19 @@ pub fn rm_cs(at: &At, a: &RmCs) -> Result<()> {
         return Ok(());
     }
     if a.wait {
-        follow(name, &mut link, &ids)?;
+        crate::jobs::follow(name, &mut link, &[Job::Release, Job::Trim], |r| gone(r, &ids))?;
         link.close()?;
         println!("Chunk servers that were dropped: {}. Their folders can be removed.", list(&ids));
         return Ok(());
     }
     link.close()?;
     println!("Chunk servers that give up their copies: {}.", list(&ids));
-    println!("How far they are is shown by `pstorage -c {name} status`; with --wait this command waits for the end.");
+    println!("How far they are is shown by `pstorage -c {name} jobs`; with --wait this command waits for the end.");
     Ok(())
 }
 
-fn list(ids: &[CsId]) -> String {
+/// Ids as people read them.
+pub fn list(ids: &[CsId]) -> String {
     ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
@@ -107,87 +107,11 @@ fn refused(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) ->
     }
 }
 
-/// Work that a copy costs beside its bytes, as bytes.
-const EACH: u64 = 256 << 10;
-/// Between looks.
-const STEP: Duration = Duration::from_millis(300);
-/// Between lines where nobody looks at a terminal.
-const LINE: Duration = Duration::from_secs(10);
-
-/// Copies and bytes that servers hold.
-type Holds = BTreeMap<CsId, (u64, u64)>;
-
-/// What these servers still hold, by what they held at `first`. None = they are gone.
-fn left(r: &ClusterReport, ids: &[CsId], first: &Holds) -> Option<Holds> {
-    let those = r.cs.iter().filter(|c| ids.contains(&c.id));
-    let holds = |c: &CsReport| match first.get(&c.id) {
-        // What one that does not answer said last gets no less; its copies do.
-        Some((copies, bytes)) if !c.alive => (c.copies, bytes / (*copies).max(1) * c.copies),
-        _ => (c.copies, c.allocated),
-    };
-    let left: Holds = those.map(|c| (c.id, holds(c))).collect();
-    (!left.is_empty()).then_some(left)
-}
-
-/// Time that the rest takes if it goes on as since the beginning.
-fn rest(begun: u64, left: u64, since: Duration) -> Option<Duration> {
-    let done = begun.checked_sub(left).filter(|d| *d > begun / 50)?;
-    Some(since.mul_f64(left as f64 / done as f64))
-}
-
-fn follow(name: &str, link: &mut Link, ids: &[CsId]) -> Result<()> {
-    let terminal = std::io::stderr().is_terminal();
-    let hint = || format!("the release goes on without this command; `pstorage -c {name} status` shows how far it is");
-    let mut first = Holds::new();
-    let mut begun: Option<(Instant, u64)> = None;
-    let mut told: Option<Instant> = None;
-    loop {
-        let r = link.status().with_context(hint)?;
-        if r.current {
-            let states: BTreeMap<CsId, CsState> = r.cs.iter().map(|c| (c.id, c.state)).collect();
-            if let Some(cs) = ids.iter().find(|cs| states.get(cs).is_some_and(|s| *s != CsState::Releasing)) {
-                bail!("chunk server {} stays: somebody undid its release", cs.0);
-            }
-            let Some(holds) = left(&r, ids, &first) else { break };
-            let (copies, bytes) = holds.values().fold((0, 0), |(c, b), x| (c + x.0, b + x.1));
-            let work = bytes + copies * EACH;
-            if first.is_empty() {
-                first = holds;
-            }
-            let (since, all) = *begun.get_or_insert((Instant::now(), work));
-            let time = match rest(all, work, since.elapsed()) {
-                Some(t) => format!("about {} to go", units::duration(t)),
-                None => "how long it takes is not known yet".into(),
-            };
-            let done = 100.0 * all.saturating_sub(work) as f64 / all.max(1) as f64;
-            let line = format!("{done:.1} % done; {copies} copies, {} left; {time}", units::bytes(bytes));
-            if terminal {
-                eprint!("\r{line}\x1b[K");
-                std::io::stderr().flush()?;
-            } else if told.is_none_or(|t| t.elapsed() >= LINE) {
-                eprintln!("{line}");
-                told = Some(Instant::now());
-            }
-        }
-        let turn = Instant::now();
-        while turn.elapsed() < STEP {
-            link.turn(STEP.saturating_sub(turn.elapsed())).with_context(hint)?;
-        }
+/// Have all of these been dropped? An error if one of them is not going to be.
+fn gone(r: &ClusterReport, ids: &[CsId]) -> Result<bool> {
+    let mut there = r.cs.iter().filter(|c| ids.contains(&c.id));
+    if let Some(c) = there.clone().find(|c| c.state != CsState::Releasing) {
+        bail!("chunk server {} stays: somebody undid its release", c.id);
     }
-    if terminal {
-        eprintln!();
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_rest_follows_from_what_is_done() {
-        assert_eq!(rest(1000, 995, Duration::from_secs(1)), None, "too early to tell");
-        assert_eq!(rest(1000, 900, Duration::from_secs(10)), Some(Duration::from_secs(90)));
-        assert_eq!(rest(1000, 1100, Duration::from_secs(10)), None, "it has grown");
-    }
+    Ok(there.next().is_none())
 }

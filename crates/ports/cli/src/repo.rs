@@ -54,8 +54,11 @@ pub struct CsRepo {
     pub id: u32,
     /// Where it listens; port 0 = any free one at every start.
     pub addr: String,
-    /// Host for placement.
+    /// Host for placement; empty = the one that it is started on.
     pub host: String,
+    /// Its group of disks.
+    #[serde(default)]
+    pub tier: u8,
     /// Metadata servers known: (id, address with the lower port).
     pub mds: Vec<(u32, String)>,
     /// The cluster has a password: without a key of this host the server does not start.

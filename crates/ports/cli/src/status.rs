@@ -53,7 +53,7 @@ pub fn judge(name: &str, r: &ClusterReport) -> Verdict {
     let mut healthy = true;
     let safe = if r.norm == 1 {
         next.push(format!(
-            "data has one copy: with three chunk servers, `pstorage -c {name} set-attr -p -R / replicas=3:2` makes it three"
+            "[one-copy] data has one copy: with three chunk servers, `pstorage -c {name} set-attr -p -R / replicas=3:2` makes it three"
         ));
         "yes, but only while no disk fails: every chunk has one copy".into()
     } else if r.blocked > 0 {
@@ -72,7 +72,7 @@ pub fn judge(name: &str, r: &ClusterReport) -> Verdict {
     let safe = if lost > 0 {
         healthy = false;
         next.push(
-            "see the events for the chunks; restore these files from a backup, or bring back a server that has them"
+            "[lost] `pstorage get-event` names the chunks; restore these files from a backup, or bring back a server that has them"
                 .into(),
         );
         format!("no: {lost} blocks are damaged in every copy; the rest: {safe}")
@@ -81,8 +81,10 @@ pub fn judge(name: &str, r: &ClusterReport) -> Verdict {
     };
     let available = if alive < usize::from(r.min) {
         healthy = false;
-        next.push(format!("start chunk servers: {alive} run, a new chunk needs {}", r.min));
+        next.push(format!("[too-few-cs] start chunk servers: {alive} run, a new chunk needs {}, {} missing: `service pstorage-csd start` on their hosts", r.min, usize::from(r.min) - alive));
         format!("no: {alive} chunk servers run, a write needs {}", r.min)
+    } else if r.offline > 0 {
+        format!("partly: writes to {} chunks wait, and reads of {} of them", r.blocked, r.offline)
     } else if r.blocked > 0 {
         format!("partly: writes to {} chunks wait", r.blocked)
     } else {
@@ -92,7 +94,7 @@ pub fn judge(name: &str, r: &ClusterReport) -> Verdict {
         Some((_, with_room)) if with_room < usize::from(r.min) && alive >= usize::from(r.min) => {
             healthy = false;
             next.push(format!(
-                "no room is left for new data: remove files, or add a server with `pstorage -c {name} make-cs -r DIR`"
+                "[full] no room is left for new data: remove files, or add a server with `pstorage -c {name} make-cs -r DIR`"
             ));
             format!(
                 "{available}, but nothing new can be written: {with_room} chunk servers have room, and {} are needed",
@@ -101,32 +103,36 @@ pub fn judge(name: &str, r: &ClusterReport) -> Verdict {
         }
         Some((percent, _)) if percent >= FILL_WARNED => {
             next.push(format!(
-                "{percent} % of the room is taken: remove files soon, or add a server with `pstorage -c {name} make-cs -r DIR`"
+                "[filling] {percent} % of the room is taken: remove files soon, or add a server with `pstorage -c {name} make-cs -r DIR`"
             ));
             available
         }
         _ => available,
     };
     if !dead_cs.is_empty() {
-        next.push(format!("start or replace chunk servers {}", dead_cs.join(", ")));
+        next.push(format!(
+            "[cs-away] start or replace chunk servers {}: `service pstorage-csd start` there, or `pstorage -c {name} rm-cs ID`",
+            dead_cs.join(", ")
+        ));
     }
+    next.extend(held_up(name, r));
     if !dead_mds.is_empty() {
         healthy = false;
         let voters = r.mds.iter().filter(|m| m.voter).count();
         let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
         let spare = run.saturating_sub(voters / 2 + 1);
         next.push(format!(
-            "start metadata servers {}, or have others made with `make-mds` and these removed with `rm-mds`; {}",
+            "[mds-away] start metadata servers {}, or have others made with `make-mds` and these removed with `rm-mds`; {}",
             dead_mds.join(", "),
             if spare == 0 { "one more failure stops the cluster" } else { "the others hold the majority" }
         ));
     }
     for c in r.cs.iter().filter(|c| c.state == CsState::Slow) {
-        next.push(format!("look at the disk of chunk server {} ({}): it is slow, and is spared", c.id, c.addr));
+        next.push(format!("[cs-slow] look at the disk of chunk server {} ({}): it is slow, and is spared; `pstorage -c {name} rm-cs {0}` empties it", c.id, c.addr));
     }
     for c in r.cs.iter().filter(|c| !c.trouble.is_empty()) {
         healthy = false;
-        next.push(format!("chunk server {}: {}", c.id, c.trouble));
+        next.push(format!("[cs-trouble] chunk server {}: {}; see `pstorage -c {name} get-event`", c.id, c.trouble));
     }
     for c in &r.cleanups {
         let servers: Vec<String> = c.servers.iter().map(|s| s.to_string()).collect();
@@ -134,12 +140,55 @@ pub fn judge(name: &str, r: &ClusterReport) -> Verdict {
             (false, _) => format!("chunk servers {} have yet to refuse it", servers.join(", ")),
             (true, n) => format!("{n} chunks that it wrote last are being looked at"),
         };
-        next.push(format!("nothing: a mount is gone (session {}), its locks are free; {waits}", c.session.0));
+        next.push(format!("[cleanup] nothing: a mount is gone (session {}), its locks are free; {waits}", c.session.0));
     }
-    if r.joining > 0 {
-        next.push(format!("nothing: {} copies are being made", r.joining));
+    Verdict { safe, available, next, healthy: healthy && r.blocked == 0 }
+}
+
+/// What keeps the cluster from repairing itself.
+fn held_up(name: &str, r: &ClusterReport) -> Vec<String> {
+    let mut next = vec![];
+    if let Some(hosts) = r.braked {
+        next.push(format!(
+            "[braked] {hosts} hosts are offline, so their copies are not made anew: look at the network; if they are gone for good, \
+             `pstorage -c {name} set-config mds.wd.max_offline_cs_hosts={hosts}`"
+        ));
     }
-    Verdict { safe, available, next, healthy }
+    let kept: Vec<String> = r.cs.iter().filter(|c| c.state == CsState::Maintenance).map(|c| c.id.to_string()).collect();
+    if !kept.is_empty() {
+        let ids = kept.join(" ");
+        next.push(format!(
+            "[maintenance] chunk servers are waited for until `pstorage -c {name} maintenance --end {ids}`"
+        ));
+    }
+    let paused: Vec<&str> = r.jobs.iter().filter(|j| j.paused).map(|j| j.job.name()).collect();
+    if !paused.is_empty() {
+        next.push(format!("[paused] jobs rest until `pstorage -c {name} jobs resume {}`", paused.join(" ")));
+    }
+    let stuck: u64 = r.jobs.iter().map(|j| j.stuck).sum();
+    if stuck > 0 && r.cs.iter().all(|c| c.alive) {
+        next.push(format!(
+            "[no-place] no chunk server can take {stuck} copies: add one with `pstorage -c {name} make-cs -r DIR`"
+        ));
+    }
+    next
+}
+
+/// How many chunks are in which state, as far as there are any.
+fn chunk_states(r: &ClusterReport) -> String {
+    let states = [
+        (r.standby, "standby"),
+        (r.degraded.saturating_sub(r.urgent), "degraded"),
+        (r.urgent, "urgent"),
+        (r.blocked.saturating_sub(r.offline), "blocked"),
+        (r.offline, "offline"),
+        (r.joining, "replicating"),
+        (r.overcommitted, "overcommitted"),
+    ];
+    states
+        .iter()
+        .filter(|s| s.0 > 0)
+        .fold(format!("{} in all", r.chunks), |all, (n, state)| format!("{all}, {n} {state}"))
 }
 
 pub fn status(at: &At, a: &Status) -> Result<ExitCode> {
@@ -187,6 +236,8 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
         "  next:      {}",
         if v.next.is_empty() { "nothing to do".into() } else { v.next.join("\n             ") }
     );
+    println!("  chunks:    {}", chunk_states(r));
+    r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::jobs::line(j)));
     println!("  protected: {}", protection(r, sealed));
     println!("\n  {} files and folders, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {
@@ -205,11 +256,14 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
         };
         println!("  {:<4} {:<22} {state}", m.id.0, m.addr);
     }
-    println!("\n  CS    address                state            used        of          copies");
+    println!("\n  CS    address                state            used        of          copies  tier  place");
     for c in &r.cs {
         let state = view::state(c.state);
         let (used, of) = (units::bytes(c.allocated), units::bytes(c.capacity));
-        println!("  {:<5} {:<22} {state:<16} {used:<11} {of:<11} {}", c.id.0, c.addr, c.copies);
+        let place: Vec<&str> =
+            c.site.location.iter().chain([&c.host]).map(String::as_str).filter(|n| !n.is_empty()).collect();
+        let (id, addr, copies, tier, place) = (c.id.0, &c.addr, c.copies, c.site.tier, place.join("."));
+        println!("  {id:<5} {addr:<22} {state:<16} {used:<11} {of:<11} {copies:<7} {tier:<5} {place}");
     }
     println!("\n  CS    looked at (this look)   found      whole again  wanted   lost     looks");
     for c in &r.cs {
@@ -262,7 +316,11 @@ mod tests {
         r.cleanups.clear();
         fill(&mut r, 3, 80);
         let v = judge("x", &r);
-        assert!(v.healthy && v.available == "yes" && v.next[0].starts_with("84 % of the room"), "{:?}", v.next);
+        assert!(
+            v.healthy && v.available == "yes" && v.next[0].starts_with("[filling] 84 % of the room"),
+            "{:?}",
+            v.next
+        );
         fill(&mut r, 2, 95);
         let v = judge("x", &r);
         assert!(!v.healthy && v.available.contains("1 chunk servers have room, and 2 are needed"), "{}", v.available);

@@ -444,6 +444,9 @@ impl App for Application {
             let op = match what {
                 Operate::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
                 Operate::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
+                Operate::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
+                Operate::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
+                Operate::Tier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
                 Operate::Copies(ino, replicas) => {
                     let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };
                     MetaOp::SetLayout { ino: InodeId(ino), change }

@@ -29,6 +29,9 @@ pub use switches::Switches;
 const CHUNK_LOG2: u8 = types::CHUNK_LOG2_MIN;
 const CHUNK_BLOCKS: u32 = (1 << CHUNK_LOG2) / types::BLOCK;
 const METADATA: u32 = 3;
+/// Metadata servers that are made beyond these where the group changes. The first follows from the beginning; each other one is
+/// started when somebody has left.
+const SUCCESSORS: u32 = 3;
 const CHUNK_SERVERS: u32 = 4;
 const RING: usize = 1 << 20;
 
@@ -55,6 +58,8 @@ pub struct Shape {
     pub pages: bool,
     /// A server that is away is waited for before others get whole copies for it.
     pub patient: bool,
+    /// Metadata servers leave and others take their places; the last chunk server is of tier 1, and files change tiers.
+    pub changing: bool,
 }
 
 impl Default for Shape {
@@ -70,6 +75,7 @@ impl Default for Shape {
             keeps: true,
             pages: false,
             patient: false,
+            changing: false,
         }
     }
 }
@@ -81,6 +87,8 @@ pub struct Crew {
     spare: Vec<CsId>,
     /// Slots in which another one stands since this was looked at.
     renewed: Vec<usize>,
+    /// Metadata servers, by slot.
+    mds: Vec<MdsId>,
 }
 type Staff = Rc<RefCell<Crew>>;
 
@@ -95,6 +103,10 @@ pub struct Cluster {
     over: Over,
     /// Somebody has asked a server to leave.
     operated: bool,
+    /// A disk was so slow that it takes no copies for the rest of the run.
+    sick: bool,
+    /// How often a metadata server was asked to leave.
+    retired: u32,
 }
 /// Where metadata servers say so.
 type Over = Rc<RefCell<BTreeSet<u64>>>;
@@ -102,7 +114,7 @@ type Over = Rc<RefCell<BTreeSet<u64>>>;
 impl Cluster {
     /// A cluster of this shape.
     pub fn new(shape: Shape) -> Cluster {
-        Cluster { shape, survey: Survey::default(), over: Over::default(), operated: false }
+        Cluster { shape, survey: Survey::default(), over: Over::default(), operated: false, sick: false, retired: 0 }
     }
     /// Files that the load uses: those that all write to, and the one of counters.
     fn files(&self) -> u32 {
@@ -122,30 +134,43 @@ impl Cluster {
 
 impl System for Cluster {
     fn build(&mut self, world: &mut World) {
-        let mds: Vec<MdsId> = (1..=METADATA).map(MdsId).collect();
-        let state = servers::founded(self.layout(), CHUNK_SERVERS + SPARE, self.shape.patient);
+        let mds: Vec<MdsId> = (1..=METADATA + u32::from(self.shape.changing)).map(MdsId).collect();
+        let state = servers::founded(self.layout(), CHUNK_SERVERS + SPARE, &self.shape);
         let id = |i: u32| CsId(servers::FIRST_CS + i);
         let staff = self.survey.staff.clone();
         let spare = (CHUNK_SERVERS..CHUNK_SERVERS + SPARE).rev().map(id).collect();
-        *staff.borrow_mut() = Crew { ids: (0..CHUNK_SERVERS).map(id).collect(), spare, renewed: vec![] };
+        *staff.borrow_mut() =
+            Crew { ids: (0..CHUNK_SERVERS).map(id).collect(), spare, renewed: vec![], mds: mds.clone() };
         let rules = self.shape.switches.rules;
         for i in 0..CHUNK_SERVERS {
             let host = world.add_host();
             if let Some(id) = mds.get(i as usize).copied() {
-                let (all, state, over) = (mds.clone(), state.clone(), self.over.clone());
+                let (crew, state, over) = (staff.clone(), state.clone(), self.over.clone());
                 let switches = self.shape.switches;
-                let maker = move |birth| servers::metadata(birth, id, &all, &state, switches, over.clone());
-                world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 4096, Box::new(maker));
+                let maker = move |birth| {
+                    let all = &crew.borrow().mds;
+                    servers::metadata(birth, all[i as usize], all, &state, switches, over.clone())
+                };
+                let slot = world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 4096, Box::new(maker));
+                let crew = staff.clone();
+                let leaves = move |why: &str| {
+                    let all = &mut crew.borrow_mut().mds;
+                    all[i as usize] = MdsId(all.iter().map(|m| m.0).max().unwrap_or(0) + 1);
+                    why.contains("has left the group")
+                };
+                world.may_leave(slot, Box::new(leaves));
             }
-            let (cs, all) = (id(i), mds.clone());
+            let (cs, site) = (id(i), (i, u8::from(self.shape.changing && i + 1 == CHUNK_SERVERS)));
             let pace = if self.shape.damage { servers::RESTLESS } else { chunk::Pace::default() };
             let steward = Rc::new(Cell::new(Incarnation::NONE));
-            let (told, peers) = (steward.clone(), mds.clone());
+            let (told, peers) = (steward.clone(), staff.clone());
             let crew = staff.clone();
-            let who = move || crew.borrow().ids[i as usize];
-            let maker = move |birth| servers::chunks(birth, who(), i, &all, rules, pace, steward.get());
+            let maker = move |birth| {
+                let crew = crew.borrow();
+                servers::chunks(birth, crew.ids[i as usize], site, &crew.mds, rules, pace, steward.get())
+            };
             let slot = world.add_slot(&format!("cs {}", cs.0), Role::Cs, host, RING, Box::new(maker));
-            let maker = move |birth| servers::steward(birth, &peers, rules, &told);
+            let maker = move |birth| servers::steward(birth, &peers.borrow().mds, rules, &told);
             let part = world.add_slot(&format!("steward {}", cs.0), Role::Steward, host, 4096, Box::new(maker));
             world.join(slot, part);
             let crew = staff.clone();
@@ -161,9 +186,9 @@ impl System for Cluster {
             world.may_leave(slot, Box::new(leaves));
         }
         for i in 0..self.shape.clients {
-            let (host, all) = (world.add_host(), mds.clone());
+            let (host, crew) = (world.add_host(), staff.clone());
             let keeps = (self.shape.keeps, self.shape.pages && i % 2 == 1);
-            let maker = move |birth| application::open(birth, all.clone(), rules, keeps);
+            let maker = move |birth| application::open(birth, crew.borrow().mds.clone(), rules, keeps);
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }
@@ -191,9 +216,16 @@ impl System for Cluster {
     fn operate(&mut self, world: &mut World, rng: &mut Rng) -> Option<Operate> {
         self.survey.refresh(world, self.files());
         // One disk less, and the others are as many as copies are wanted.
-        let less = world.slots_of(Role::Cs).iter().any(|s| world.slot(*s).gone);
-        if less {
+        if self.sick || world.all_slots().iter().any(|s| world.slot(*s).gone) {
             return None;
+        }
+        if self.shape.changing && self.retired + 1 < SUCCESSORS && rng.percent(60) {
+            (self.operated, self.retired) = (true, self.retired + 1);
+            return rng.pick(&self.survey.staff.borrow().mds).map(|m| Operate::Retire(m.0));
+        }
+        if self.shape.changing && rng.percent(40) {
+            let tier = rng.below(2) as u8;
+            return rng.pick(self.survey.chunks()).map(|c| Operate::Tier(c.ino.0, tier));
         }
         if rng.percent(50) {
             // One server may be leaving while another one is away.
@@ -206,12 +238,22 @@ impl System for Cluster {
             return None;
         }
         self.operated = true;
+        if rng.percent(15) {
+            return rng.pick(&crew.ids).map(|cs| Operate::Maintain(cs.0));
+        }
         let leaving = self.survey.leaving.first().filter(|_| rng.percent(60));
         leaving.map(|cs| Operate::Keep(cs.0)).or_else(|| rng.pick(&crew.ids).map(|cs| Operate::Release(cs.0)))
     }
 
+    fn may_sicken(&mut self, world: &mut World) -> bool {
+        // One disk of four can be done without.
+        let may = !self.operated && !self.sick && !world.all_slots().iter().any(|s| world.slot(*s).gone);
+        self.sick |= may;
+        may
+    }
+
     fn may_lose_disk(&mut self, world: &mut World, slot: SlotId) -> bool {
-        if self.operated {
+        if self.operated || self.sick {
             return false;
         }
         self.survey.refresh(world, self.files());

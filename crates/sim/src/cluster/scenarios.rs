@@ -4,6 +4,7 @@ mod cases;
 mod cast;
 mod compare;
 mod content;
+mod digests;
 mod drains;
 mod fences;
 mod joins;
@@ -16,6 +17,8 @@ mod repairs;
 mod rot;
 mod share;
 mod takeover;
+mod upkeep;
+mod witnesses;
 
 use self::cast::{cast, same};
 use crate::actor::AppAnswer;
@@ -39,6 +42,9 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(cases::all());
     all.extend(rot::all());
     all.extend(drains::all());
+    all.extend(digests::all());
+    all.extend(upkeep::all());
+    all.extend(witnesses::all());
     all.extend(layouts::all());
     all.extend(share::all());
     all.extend(compare::all());
@@ -234,9 +240,20 @@ fn leader_change(mutant: Option<&str>) -> Result<(), String> {
 
 /// (rule, scenario) of scenarios that must fail without that rule; each rule of the protocol stands here.
 pub const FINDS: &[(&str, &str)] = &[
+    ("unclean_are_compared", "compared-after-power-loss"),
+    ("digests_are_strong", "same-checksum-other-bytes"),
+    ("holes_are_copied", "hole-while-away"),
+    ("slow_joins_go_on", "join-over-a-slow-link"),
+    ("deletes_name_terms", "delete-of-an-old-leader"),
+    ("accused_are_probed", "silent-for-everybody"),
+    ("hiccups_are_waited_for", "disk-holds-its-breath"),
+    ("drops_have_a_budget", "silent-for-one-holder"),
+    ("maintenance_is_waited_for", "away-for-maintenance"),
+    ("quorum_is_kept", "last-majority-stays"),
     ("own_ends_known", "length-behind-own-writes"),
     ("layouts_wait_for_readers", "fewer-copies-behind-a-reader"),
     ("ack_by_all", "acknowledged-then-one-left"),
+    ("epochs", "buffered-and-deposed"),
     ("epochs", "late-write-of-a-live-session"),
     ("merge_tails", "tail-on-one-member"),
     ("merge_tails", "two-tails-one-number"),
@@ -267,7 +284,7 @@ pub const FINDS: &[(&str, &str)] = &[
     ("merges_of_this_fence", "case-05-merge-of-an-older-fence"),
     ("no_older_copy", "older-join-begins-again"),
     ("silent_not_replaced", "acknowledged-then-one-left"),
-    ("fresh_is_empty", "filled-over-an-unclean-copy"),
+    ("fresh_is_empty", "hole-lost-by-two"),
     ("tails_are_missed", "case-18-filled-twice"),
     ("missed_since_member", "place-taken-meanwhile"),
     ("all_heard_before_crown", "case-17-clean-but-silent"),

@@ -1,10 +1,11 @@
 //! Metadata and chunk servers as actors, and the state a group is founded with.
 
-use super::{Over, RING, Switches};
+use super::{METADATA, Over, RING, SUCCESSORS, Shape, Switches};
 use crate::actor::{Actor, Birth};
 use chunk::{ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
 use host::disk::Folder;
+use host::disk_load::DiskLoad;
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
 use meta::{MetaConfig, MetaServer};
@@ -22,10 +23,11 @@ const LOG_SEGMENT: u64 = 1 << 20;
 const DATA_SEGMENT: u64 = 4 << 20;
 
 /// The state, encoded, that every member of the group starts with: founded, with ids for `servers` chunk servers.
-pub fn founded(layout: Layout, servers: u32, patient: bool) -> Vec<u8> {
+pub fn founded(layout: Layout, servers: u32, shape: &Shape) -> Vec<u8> {
     let time = 1_800_000_000_000_000_000;
     let open = || State::open(MemoryKv::default()).expect("an empty table can be read");
-    let found = Command::Init { cluster: CLUSTER, name: "sim".into(), layout, mds: Vec::new(), time };
+    let mds = (1..=METADATA).map(|m| (MdsId(m), format!("mds{m}"))).collect();
+    let found = Command::Init { cluster: CLUSTER, name: "sim".into(), layout, mds, time };
     let session = Command::OpenSession { incarnation: Incarnation(1), may_cache: false, time };
     let Outcome::Batch(outcomes) = open().apply(1, &Command::Batch(vec![found.clone(), session.clone()])) else {
         panic!("a batch has a batch of outcomes")
@@ -33,15 +35,16 @@ pub fn founded(layout: Layout, servers: u32, patient: bool) -> Vec<u8> {
     let Some(Outcome::Session(Ok(id))) = outcomes.last() else { panic!("a new cluster opens sessions: {outcomes:?}") };
     let id: SessionId = *id;
     let mut all = vec![found, session];
-    for i in 1..=servers {
-        let op = MetaOp::NewCs { nonce: u64::from(i) };
+    let successors = (METADATA + 1..=METADATA + SUCCESSORS).filter(|_| shape.changing);
+    let successors = successors.map(|m| MetaOp::NewMds { nonce: m.into(), addr: format!("mds{m}") });
+    for (op, i) in (1..=servers).map(|i| MetaOp::NewCs { nonce: i.into() }).chain(successors).zip(1..) {
         let op_id = OpId { session: id, slot: 0, seq: i };
         all.push(Command::Op { id: op_id, time, op, place: None, keepers: vec![] });
     }
     all.push(Command::CloseSession { session: id, time });
     // Within a run some servers are away for longer.
     all.push(Command::SetSetting { key: "mds.wd.offline_tout".into(), value: "8000".into() });
-    let restart = if patient { "5000" } else { "0" };
+    let restart = if shape.patient { "5000" } else { "0" };
     all.push(Command::SetSetting { key: "mds.wd.restart_tout".into(), value: restart.into() });
     let mut state = open();
     // One command, because the members' logs hand out their entries from index 2 on.
@@ -63,7 +66,8 @@ pub fn metadata(
 ) -> Result<Box<dyn Actor>, String> {
     let mut disk = birth.disk;
     if empty(&mut disk)? {
-        let config = consensus::Config { cluster: CLUSTER, me: id, voters: all.to_vec(), segment_bytes: LOG_SEGMENT };
+        let voters = (1..=METADATA).map(MdsId).collect();
+        let config = consensus::Config { cluster: CLUSTER, me: id, voters, segment_bytes: LOG_SEGMENT };
         consensus::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
     let options =
@@ -97,14 +101,14 @@ pub const RESTLESS: Pace = Pace {
 /// Longest record of a client: the journals here are small.
 pub const RECORD_MAX: u32 = 64 << 10;
 
-/// A chunk server.
-pub struct Chunks(pub ChunkServer);
+/// A chunk server, what it asks of its disk, and when it was told that last.
+pub struct Chunks(pub ChunkServer, DiskLoad, Nanos);
 
 /// Starts a chunk server, formatting its folder in the slot's first life.
 pub fn chunks(
     birth: Birth,
     cs: CsId,
-    host: u32,
+    (host, tier): (u32, u8),
     mds: &[MdsId],
     rules: Rules,
     pace: Pace,
@@ -124,6 +128,8 @@ pub fn chunks(
     let cfg = ChunkConfig {
         addr: format!("cs{}", cs.0),
         host: format!("host{host}"),
+        site: wire::server::Site { tier, ..Default::default() },
+        wall_base: birth.wall.saturating_sub_unsigned(birth.now.0),
         mds: mds.to_vec(),
         rules,
         overlay_bytes: 1 << 20,
@@ -133,7 +139,7 @@ pub fn chunks(
         ..ChunkConfig::new(cs, CLUSTER, birth.incarnation, birth.boot, birth.now)
     };
     let server = ChunkServer::open(&mut disk, Some(Box::new(birth.ring)), cfg).map_err(|e| e.to_string())?;
-    Ok(Box::new(Chunks(server)))
+    Ok(Box::new(Chunks(server, DiskLoad::new(birth.now), birth.now)))
 }
 
 /// Starts the client that writes files for others, the steward, beside a chunk server, which says in `told` who it is.
@@ -179,16 +185,27 @@ impl Node for Chunks {
         self.0.id()
     }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
+        if let Input::Disk(tag, _) = &input {
+            self.1.ends(now, *tag);
+        }
         self.0.input(now, input, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.0.settle(now, fx);
+        fx.disk.iter().for_each(|(tag, op)| self.1.begins(now, *tag, op));
+        if now.since(self.2) >= Nanos::from_secs(1) {
+            self.2 = now;
+            self.0.set_load(self.1.load(now));
+        }
     }
     fn deadline(&self) -> Nanos {
         self.0.deadline()
     }
 }
 impl Actor for Chunks {
+    fn disk_is_full(&mut self, full: bool) {
+        self.0.withhold_space(full);
+    }
     fn stop(&mut self, now: Nanos, fx: &mut Effects) -> bool {
         self.0.stop(now, fx);
         true

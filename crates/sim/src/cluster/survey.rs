@@ -167,6 +167,9 @@ impl Survey {
         if counts.degraded > 0 || counts.joining > 0 {
             return Err(format!("{} chunks have too few copies, {} joins", counts.degraded, counts.joining));
         }
+        if let Some((id, _)) = m.0.state().members().find(|(_, member)| member.leaving) {
+            return Err(format!("metadata server {id} has not left"));
+        }
         if let Some(c) = m.0.state().surplus().next() {
             return Err(format!("chunk {c} has a copy too many"));
         }

@@ -18,6 +18,15 @@ pub enum Duty {
     Releasing,
     /// It is out of the cluster for ever.
     Dropped,
+    /// It serves, and is waited for however long it is away.
+    Maintenance,
+}
+
+impl Duty {
+    /// It keeps its copies and takes new ones.
+    pub fn stays(self) -> bool {
+        matches!(self, Duty::Serves | Duty::Maintenance)
+    }
 }
 
 /// A server of which something else is wanted than that it serves.
@@ -39,7 +48,7 @@ pub fn duty<K: Kv>(kv: &K, cs: CsId) -> Duty {
 
 /// Servers that have registered and are to go on.
 pub fn serving<K: Kv>(kv: &K) -> impl Iterator<Item = CsId> {
-    let serves = |(cs, s): &(CsId, Server)| s.incarnation.is_some() && duty(kv, *cs) == Duty::Serves;
+    let serves = |(cs, s): &(CsId, Server)| s.incarnation.is_some() && duty(kv, *cs).stays();
     servers(kv).filter(serves).map(|(cs, _)| cs)
 }
 
@@ -55,6 +64,7 @@ pub(super) fn put_duty<K: Kv>(kv: &mut K, cs: CsId, to: Duty, time: i64) -> Resu
     match (now, to) {
         (a, b) if a == b => return Ok(false),
         (Duty::Dropped, _) => return Err(MetaError::NoCs),
+        (Duty::Releasing, Duty::Maintenance) => return Err(MetaError::Invalid),
         (_, Duty::Serves) => {
             kv.delete(&key(cs));
         }

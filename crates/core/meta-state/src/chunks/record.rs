@@ -105,6 +105,11 @@ pub fn get<K: Kv>(kv: &K, chunk: ChunkId) -> Option<ChunkRecord> {
     table::get(kv, &chunk_key(chunk))
 }
 
+/// Can this state have handed out that copy? If not, a newer state has.
+pub fn handed_out<K: Kv>(kv: &K, chunk: ChunkId, copy: CopyId) -> bool {
+    chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1) && get(kv, chunk).is_none_or(|c| copy.0 < c.next_copy)
+}
+
 /// All chunks by id, from behind `after` on.
 pub fn all_after<K: Kv>(kv: &K, after: ChunkId) -> impl Iterator<Item = ChunkId> {
     let from = chunk_key(ChunkId(after.0.saturating_add(1)));

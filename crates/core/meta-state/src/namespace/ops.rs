@@ -158,6 +158,7 @@ impl Namespace {
             MetaOp::Setxattr { ino, name, value, mode } => self.set_xattr(kv, *ino, name, value, *mode, time).map(done),
             MetaOp::Removexattr { ino, name } => self.remove_xattr(kv, *ino, name, time).map(done),
             MetaOp::SetLayout { ino, change } => self.set_layout(kv, *ino, *change, stored, time).map(done),
+            MetaOp::SetTier { ino, tier } => self.set_tier(kv, *ino, *tier).map(done),
             MetaOp::Lookup { .. }
             | MetaOp::Getattr { .. }
             | MetaOp::Parent { .. }
@@ -178,6 +179,7 @@ impl Namespace {
             | MetaOp::RmMds { .. }
             | MetaOp::ReleaseCs { .. }
             | MetaOp::KeepCs { .. }
+            | MetaOp::MaintainCs { .. }
             | MetaOp::ChangePassword { .. }
             | MetaOp::Revoke { .. }
             | MetaOp::Settings
@@ -207,6 +209,16 @@ impl Namespace {
         }
         inode.layout = layout;
         inode.ctime = time;
+        self.rewrite(kv, ino, inode.size, &inode);
+        Ok(())
+    }
+
+    fn set_tier<K: Kv>(&mut self, kv: &mut K, ino: InodeId, tier: u8) -> Result<(), MetaError> {
+        let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
+        if !matches!(inode.kind, FileKind::File | FileKind::Dir) || tier >= types::TIERS {
+            return Err(MetaError::Invalid);
+        }
+        inode.layout.tier = tier;
         self.rewrite(kv, ino, inode.size, &inode);
         Ok(())
     }

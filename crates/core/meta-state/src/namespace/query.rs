@@ -63,6 +63,8 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         | MetaOp::RmMds { .. }
         | MetaOp::ReleaseCs { .. }
         | MetaOp::KeepCs { .. }
+        | MetaOp::MaintainCs { .. }
+        | MetaOp::SetTier { .. }
         | MetaOp::ChangePassword { .. }
         | MetaOp::Revoke { .. }
         | MetaOp::Settings

@@ -82,6 +82,8 @@ pub(crate) struct Care {
     pub stage: Stage,
     /// A look is under way.
     looking: bool,
+    /// People have paused the look at everything; what is suspected is looked at all the same.
+    pub paused: bool,
     /// Units to be looked at block by block; true = a look at the whole unit saw something.
     doubts: BTreeMap<(ChunkId, u32), bool>,
     /// Newest look that was asked for, as the leader says.
@@ -109,6 +111,7 @@ impl Care {
             counts,
             stage: Stage::Structures(Structure::Super),
             looking: false,
+            paused: false,
             doubts: BTreeMap::new(),
             wanted: 0,
             pass_bytes: 0,
@@ -153,6 +156,7 @@ impl Care {
             _ if self.looking => Nanos::NEVER,
             _ if !self.doubts.is_empty() => now,
             Stage::Compare | Stage::Settle => Nanos::NEVER,
+            _ if self.paused => Nanos::NEVER,
             _ => self.clock.deadline(now),
         };
         let look = if self.looking { look } else { look.min(self.looks.deadline()) };

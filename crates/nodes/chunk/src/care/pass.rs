@@ -34,7 +34,7 @@ impl ChunkServer {
                 }
             }
             Stage::Settle => self.settle_asked(now),
-            _ if !self.care.clock.due(now) => {}
+            _ if self.care.paused || !self.care.clock.due(now) => {}
             Stage::Structures(what) => self.look_at_structures(what),
             Stage::Rest => {
                 self.care.stage = Stage::Structures(Structure::Super);

@@ -214,6 +214,7 @@ impl World {
                 MdsToCs::InventoryOk { incarnation: *incarnation, part: *part }
             }
             Msg::CsToMds(CsToMds::Heartbeat { incarnation, .. }) => MdsToCs::HeartbeatOk {
+                allowance: None,
                 incarnation: *incarnation,
                 term: Term(1),
                 low_water: SessionId::NONE,

@@ -201,6 +201,7 @@ pub fn state(s: CsState) -> &'static str {
         CsState::Failed => "failed",
         CsState::Releasing => "releasing",
         CsState::Slow => "slow",
+        CsState::Maintenance => "maintenance",
     }
 }
 

@@ -47,6 +47,10 @@ pub fn cast_as(shape: Shape, mutant: Option<&str>) -> Result<Cast, String> {
 pub fn same(what: &str, seen: Seen, value: u64) -> Result<(), String> {
     if seen == Seen::Value(value) { Ok(()) } else { Err(format!("{what}: {seen:?} instead of value {value}")) }
 }
+/// Err with `wrong` unless it holds.
+pub fn must(holds: bool, wrong: impl Into<String>) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(wrong.into()) }
+}
 /// The first chunk of file 0, by the newest records.
 pub fn first_chunk(stage: &mut Stage<Cluster>) -> Option<Chunk> {
     let survey = &mut stage.system.survey;

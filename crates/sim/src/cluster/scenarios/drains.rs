@@ -2,7 +2,7 @@
 
 use super::super::Shape;
 use super::cast::{Cast, cast, cast_as, same};
-use crate::actor::{AppOp, SlotId};
+use crate::actor::{AppOp, Operate, SlotId};
 use crate::disks::Tear;
 use crate::kept::Script;
 use crate::world::{MS, S};
@@ -125,12 +125,19 @@ fn two_leave_at_once(mutant: Option<&str>) -> Result<(), String> {
 
 impl Cast {
     /// Somebody asks for this chunk server to leave.
-    fn release(&mut self, slot: SlotId) -> Result<(), String> {
+    pub(super) fn release(&mut self, slot: SlotId) -> Result<(), String> {
         let cs = self.id_of(slot)?;
         self.left.insert(slot, cs);
-        let op = AppOp::Operate(crate::actor::Operate::Release(cs.0));
-        let ticket = (1 << 47) + u64::from(cs.0);
-        self.stage.world.submit(self.clients[1], ticket, op).then_some(()).ok_or("no client runs".into())
+        self.operate(Operate::Release(cs.0))
+    }
+    /// Somebody asks this of the cluster, and does not wait.
+    pub(super) fn operate(&mut self, what: Operate) -> Result<(), String> {
+        let ticket = (1 << 47) + self.stage.value() % (1 << 40);
+        self.stage
+            .world
+            .submit(self.clients[1], ticket, AppOp::Operate(what))
+            .then_some(())
+            .ok_or("no client runs".into())
     }
     /// Has the server that was here when it was released been dropped?
     fn has_left(&mut self, slot: SlotId) -> bool {
@@ -138,7 +145,7 @@ impl Cast {
         self.stage.system.survey.refresh(&mut self.stage.world, 1);
         before.is_some_and(|cs| self.id_of(slot) != Ok(cs))
     }
-    fn until_left(&mut self, slot: SlotId) -> Result<(), String> {
+    pub(super) fn until_left(&mut self, slot: SlotId) -> Result<(), String> {
         for _ in 0..300 {
             if self.has_left(slot) {
                 return Ok(());
@@ -147,7 +154,7 @@ impl Cast {
         }
         Err("the server still holds copies after 30 s".into())
     }
-    fn id_of(&self, slot: SlotId) -> Result<types::CsId, String> {
+    pub(super) fn id_of(&self, slot: SlotId) -> Result<types::CsId, String> {
         let at = self.cs.iter().position(|s| *s == slot).ok_or("no chunk server")?;
         Ok(self.stage.system.survey.staff.borrow().ids[at])
     }

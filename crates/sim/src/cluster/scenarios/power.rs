@@ -224,8 +224,8 @@ fn lost_more_than_the_tail(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A record that nobody else has reaches one member, whose host loses power then, and the record does not get lost. An unclean
-/// copy is nothing to start from: what is filled in its place begins empty.
+/// A record that nobody else has reaches one member, whose host loses power then, and the record does not get lost. What is filled in
+/// its place must not show it.
 fn filled_over_an_unclean_copy(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);

@@ -1,6 +1,6 @@
 //! What a node asks of its disk, and how long that takes.
 
-use host::disk::{DiskOp, Tag};
+use crate::disk::{DiskOp, Tag};
 use std::collections::HashMap;
 use types::Nanos;
 use wire::load::{Load, Meter, Work};
@@ -14,9 +14,11 @@ pub struct DiskLoad {
 }
 
 impl DiskLoad {
+    /// Nothing is under way.
     pub fn new(now: Nanos) -> DiskLoad {
         DiskLoad { meter: Meter::new(now), open: HashMap::new(), busy: now }
     }
+    /// A request goes to the disk.
     pub fn begins(&mut self, now: Nanos, tag: Tag, op: &DiskOp) {
         if self.open.is_empty() {
             self.busy = now;
@@ -29,6 +31,7 @@ impl DiskLoad {
         };
         self.open.insert(tag, (now, work));
     }
+    /// It is answered.
     pub fn ends(&mut self, now: Nanos, tag: Tag) {
         let Some((since, work)) = self.open.remove(&tag) else { return };
         if let Some((work, bytes)) = work {
@@ -38,6 +41,7 @@ impl DiskLoad {
             self.meter.was_busy(now, now.since(self.busy));
         }
     }
+    /// The sums.
     pub fn load(&mut self, now: Nanos) -> Load {
         if !self.open.is_empty() {
             self.meter.was_busy(now, now.since(self.busy));
@@ -50,7 +54,7 @@ impl DiskLoad {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use host::disk::FileId;
+    use crate::disk::FileId;
 
     #[test]
     fn time_with_something_under_way_counts_once() {

@@ -1,0 +1,49 @@
+//! Joins that start from an earlier copy of which nobody knows what it lacks: source and joiner both read a piece, and only
+//! pages whose digests differ cross the network.
+//!
+//! Keeping a page is the same as fetching it at the moment the source read it: a block of the joiner changes only by a record of
+//! this join, and then it is not fetched either.
+
+use crate::fill::asked_by;
+use crate::server::{ChunkServer, Work, as_cs};
+use chunk_store::Ticket;
+use marks::mark;
+use sha2::{Digest, Sha256};
+use types::{ChunkId, CopyId, NodeId, UNIT};
+use wire::CopyAns;
+
+/// SHA-256 (FIPS 180-4) of a page.
+pub(crate) type PageDigest = [u8; 32];
+
+impl ChunkServer {
+    /// Digests of each 64 KiB. The stored checksums will not do: all blocks that end with their own CRC32C have the same one.
+    pub(crate) fn digests(&self, data: &[u8]) -> Vec<PageDigest> {
+        let of = |page: &[u8]| match self.cfg.rules.digests_are_strong {
+            true => Sha256::digest(page).into(),
+            false => Sha256::digest(checksum::crc32c(page).to_le_bytes()).into(),
+        };
+        data.chunks(UNIT as usize).map(of).collect()
+    }
+    /// A source has read a piece: now this server does.
+    pub(crate) fn source_digests(&mut self, from: NodeId, ans: &CopyAns, id: u64, theirs: Vec<PageDigest>) {
+        let (chunk, (to, id), ticket) = (ans.chunk, asked_by(id), self.ticket());
+        let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to && p.epoch == ans.epoch) else { return };
+        let Some((offset, length)) = as_cs(from).and_then(|cs| p.piece(id, cs)) else { return };
+        if ans.refusal.is_none() && self.store.read(Ticket(ticket), chunk, offset, length, true, &mut self.sfx).is_ok()
+        {
+            p.storing(id);
+            self.works.insert(ticket, Work::Compare { chunk, to, id, theirs });
+        } else {
+            // Whatever is wrong, fetching knows how to deal with it.
+            p.compared(id, |_| false);
+        }
+    }
+    /// This server has read it too; `own` is empty if it could not.
+    pub(crate) fn compare_piece(&mut self, chunk: ChunkId, to: CopyId, id: u32, theirs: &[PageDigest], own: &[u8]) {
+        let own = self.digests(own);
+        if let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to) {
+            mark!("pull.compared");
+            p.compared(id, |page| own.get(page).is_some_and(|d| theirs.get(page) == Some(d)));
+        }
+    }
+}

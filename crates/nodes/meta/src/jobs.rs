@@ -1,0 +1,221 @@
+//! How far background jobs are. Nothing lists what is to be done, so it is counted: while there is any, the leader goes through
+//! all chunks again and again, a few at a time. Progress, rate and the time that is left follow from how the counts fall.
+
+use crate::MetaServer;
+use crate::limits::{DRIFT_LOOKS, TICK};
+use std::collections::{BTreeMap, VecDeque};
+use types::{ChunkId, CsId, Nanos};
+use wire::jobs::{Job, JobReport};
+use wire::server::COPY_COST;
+
+/// Between the end of a count and the next one.
+const REST: Nanos = Nanos::from_millis(500);
+/// The pace is that of so long a time, …
+const WINDOW: Nanos = Nanos::from_secs(120);
+/// … and of at least this.
+const EARLY: Nanos = Nanos::from_secs(2);
+
+/// What a job has left to do.
+#[derive(Clone, Copy, Default, PartialEq, Debug)]
+struct Left {
+    copies: u64,
+    bytes: u64,
+    stuck: u64,
+}
+impl Left {
+    fn work(&self) -> u64 {
+        self.bytes + self.copies * COPY_COST
+    }
+}
+
+/// A job that has something to do.
+#[derive(Default)]
+struct Progress {
+    left: Left,
+    /// Work that is done.
+    done: u64,
+    /// The counts since it began to fall, oldest first.
+    counts: VecDeque<(Nanos, Left)>,
+}
+
+impl Progress {
+    fn note(&mut self, now: Nanos, left: Left) {
+        self.done += self.left.work().saturating_sub(left.work());
+        // More work has come, or none was begun yet: that says nothing of the pace.
+        let grown = left.work() > self.left.work() + self.left.work() / 20;
+        if grown || self.counts.front().is_some_and(|(_, first)| left.work() >= first.work()) {
+            self.counts.clear();
+        }
+        self.left = left;
+        self.counts.push_back((now, left));
+        while self.counts.get(1).is_some_and(|(at, _)| now.since(*at) >= WINDOW) {
+            self.counts.pop_front();
+        }
+    }
+    fn report(&self, job: Job, paused: bool) -> JobReport {
+        let Left { copies, bytes, stuck } = self.left;
+        let work = self.left.work();
+        let span = self.counts.front().zip(self.counts.back()).map(|(a, b)| (b.0.since(a.0), a.1));
+        let span = span.filter(|(time, _)| *time >= EARLY && !paused).map(|(time, first)| (time.as_millis(), first));
+        let rate = span.map_or(0, |(ms, first)| first.bytes.saturating_sub(bytes) / ms * 1000);
+        let pace = span.filter(|_| stuck == 0).map(|(ms, first)| first.work().saturating_sub(work) / ms * 1000);
+        let done = (u128::from(self.done) * 1000 / u128::from(self.done + work).max(1)) as u64;
+        JobReport {
+            job,
+            paused,
+            copies,
+            bytes,
+            stuck,
+            done,
+            rate,
+            eta: pace.filter(|p| *p > 0).map(|p| work.div_ceil(p)),
+        }
+    }
+}
+
+/// All jobs, and the count that is under way.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    open: BTreeMap<Job, Progress>,
+    /// Up to which chunk, and what was found so far.
+    at: ChunkId,
+    found: BTreeMap<Job, Left>,
+    next: Nanos,
+    /// Counts that have ended since something has changed; the first may have begun before.
+    ended: u8,
+    others_move: bool,
+}
+
+impl Jobs {
+    /// Something has changed that the count under way may have passed already.
+    pub fn count_anew(&mut self) {
+        self.ended = 0;
+    }
+    /// What there is to do is not known at the moment.
+    pub fn counting(&self) -> bool {
+        self.ended < 2
+    }
+    /// Some job moves copies for a better reason than even fill.
+    pub fn others_move(&self) -> bool {
+        self.others_move
+    }
+}
+
+impl MetaServer {
+    /// Counts some more.
+    pub(crate) fn count_jobs(&mut self) {
+        let now = self.now;
+        let Some(l) = self.leader.as_mut().filter(|l| now >= l.jobs.next) else { return };
+        let mut jobs = std::mem::take(&mut l.jobs);
+        let known = self.state.degraded().len() + self.state.surplus().len() + self.leaving.len() > 0;
+        let any = known
+            || self.drifts()
+            || jobs.counting()
+            || jobs.at.is_some()
+            || jobs.open.keys().any(|j| *j != Job::Scrub);
+        let some: Vec<ChunkId> = self.state.chunks_after(jobs.at).take(if any { DRIFT_LOOKS } else { 0 }).collect();
+        some.iter().for_each(|c| self.count_chunk(*c, &mut jobs.found));
+        (jobs.at, jobs.next) = match some.get(DRIFT_LOOKS - 1) {
+            Some(last) => (*last, now + TICK),
+            None => {
+                self.end_count(&mut jobs);
+                (ChunkId::NONE, now + REST)
+            }
+        };
+        if let Some(l) = &mut self.leader {
+            l.jobs = jobs;
+        }
+    }
+    fn end_count(&self, jobs: &mut Jobs) {
+        let mut found = std::mem::take(&mut jobs.found);
+        // Many chunks could move to make fill even; only so many bytes have to.
+        found.entry(Job::Balance).and_modify(|left| *left = Left { bytes: self.uneven(), ..Left::default() });
+        found.insert(Job::Scrub, Left { bytes: self.unscrubbed(), ..Left::default() });
+        found.retain(|_, left| left.work() > 0);
+        let moves = |(job, left): (&Job, &Left)| *job < Job::Balance && left.stuck < left.copies && !self.paused(*job);
+        jobs.others_move = found.iter().any(moves);
+        jobs.ended = jobs.ended.saturating_add(1);
+        jobs.open.retain(|job, _| found.contains_key(job));
+        for (job, left) in found {
+            let progress = jobs.open.entry(job).or_default();
+            if self.paused(job) {
+                progress.counts.clear();
+            }
+            progress.note(self.now, left);
+        }
+    }
+    fn count_chunk(&self, c: ChunkId, found: &mut BTreeMap<Job, Left>) {
+        let Some(rec) = self.state.chunk(c) else { return };
+        let (p, rule) = (self.placing(), self.rule_of(c));
+        let size = p.bytes_of(c);
+        let filling = rec.view.joiner.and_then(|j| self.servers.get(&j.cs)?.filling.iter().find(|f| f.0 == c));
+        let mut has = filling.map_or(0, |f| f.1);
+        let mut add = |job: Job, stuck: bool| {
+            let left = found.entry(job).or_default();
+            left.copies += 1;
+            left.bytes += size.saturating_sub(std::mem::take(&mut has));
+            left.stuck += u64::from(stuck);
+        };
+        let (mut stay, go): (Vec<CsId>, Vec<CsId>) =
+            rec.view.members.iter().map(|m| m.cs).partition(|cs| !self.leaving.contains(cs));
+        let lack = rule.copies.saturating_sub(stay.len());
+        if lack > 0 {
+            let source = rec.view.members.iter().any(|m| self.runs(m.cs));
+            let places = if source { p.choose_but(&go, lack, rule, &stay, c.0).len() } else { 0 };
+            return (0..lack).for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| self.job_for(*cs)), n >= places));
+        }
+        (rule.copies..rec.view.members.len()).for_each(|_| add(Job::Trim, false));
+        if self.at_rest(&rec).is_none() {
+            return;
+        }
+        while stay.len() > rule.copies
+            && let Some(worst) = p.worst(rule, &stay)
+        {
+            stay.retain(|cs| *cs != worst);
+        }
+        // Each move makes it strictly better, so they come to an end.
+        while let Some((from, to)) = p.relocate(rule, &stay, c.0) {
+            stay.retain(|cs| *cs != from);
+            stay.push(to);
+            add(Job::Relocate, false);
+        }
+        if p.even_out(rule, &stay, c.0).is_some() {
+            add(Job::Balance, false);
+        }
+    }
+    /// Bytes that a look which somebody has asked for has yet to read.
+    fn unscrubbed(&self) -> u64 {
+        let asked = self.reports.iter().filter(|(cs, r)| r.integrity.asked != 0 && self.runs(**cs));
+        asked
+            .map(|(cs, r)| self.servers[cs].space.allocated / 1000 * 1000u64.saturating_sub(r.integrity.done.into()))
+            .sum()
+    }
+
+    /// Jobs that have something to do or are paused. Only the leader knows.
+    pub(crate) fn jobs(&self) -> Vec<JobReport> {
+        let Some(l) = &self.leader else { return Vec::new() };
+        let idle = Progress::default();
+        let report = |job: Job| l.jobs.open.get(&job).unwrap_or(&idle).report(job, self.paused(job));
+        Job::ALL.into_iter().map(report).filter(|r| r.paused || r.is_open()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rest_follows_from_how_the_counts_fall() {
+        let mut p = Progress::default();
+        let mut note = |second: u64, gb: u64, stuck: u64| {
+            p.note(Nanos::from_secs(second), Left { copies: 0, bytes: gb * 1_000_000_000, stuck });
+            let r = p.report(Job::Release, false);
+            (r.done, r.rate / 1_000_000, r.eta)
+        };
+        assert_eq!([note(0, 100, 0), note(30, 100, 0)], [(0, 0, None); 2], "it has not begun");
+        assert_eq!(note(40, 90, 0), (100, 1000, Some(90)));
+        assert_eq!(note(41, 190, 0), (50, 0, None), "more has come");
+        assert_eq!(note(51, 170, 0), (150, 2000, Some(85)));
+        assert_eq!(note(52, 168, 1).2, None, "what finds no place has no end");
+    }
+}

@@ -1,0 +1,74 @@
+//! Scenarios about a member that does not answer a holder: who bears witness, and how much it loses.
+
+use super::super::CHUNK_BLOCKS;
+use super::cast::{cast, must};
+use crate::kept::Script;
+use crate::world::{MS, S};
+
+/// (name, what happens, script) of every scenario of this file.
+pub fn all() -> Vec<(&'static str, &'static str, Script)> {
+    vec![
+        (
+            "silent-for-everybody",
+            "a server stands still: the leader asks it, and writes go on before it counts as dead",
+            silent_for_everybody as Script,
+        ),
+        ("disk-holds-its-breath", "a flush takes seconds on one disk: its copy stays", disk_holds_its_breath as Script),
+        (
+            "silent-for-one-holder",
+            "one client cannot reach a server that is well: that costs it 16 copies at a time",
+            silent_for_one_holder as Script,
+        ),
+    ]
+}
+
+fn silent_for_everybody(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cast(mutant)?;
+    let writer = c.clients[0];
+    c.settled_write(writer, 0)?;
+    let [_, silent, _] = c.three()?;
+    let beats = c.stage.rule_count(move |m| m.from == silent && matches!(m.msg, wire::Msg::CsToMds(_)));
+    c.stage.run_until("a heartbeat", S, |_| beats.get() > 0)?;
+    c.stage.world.freeze(silent, 10 * S);
+    let since = c.stage.world.now();
+    c.stage.write(writer, 0, 0)?;
+    let took = (c.stage.world.now() - since) / MS;
+    must(took < 1600, format!("a write waited {took} ms"))?;
+    c.stage.finish()
+}
+
+fn disk_holds_its_breath(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cast(mutant)?;
+    let writer = c.clients[0];
+    c.settled_write(writer, 0)?;
+    let (before, [_, slow, _]) = (c.first_chunk()?.members, c.three()?);
+    let since = c.stage.world.now();
+    c.stage.world.slot_mut(slow).disk.stuck_until = since + 5 * S;
+    c.stage.flush(writer, 0)?;
+    must(c.first_chunk()?.members == before, "the view has changed")?;
+    must(c.stage.world.now() >= since + 5 * S, "the flush did not wait for the disk")?;
+    // One that does not breathe again is done without.
+    c.settled_write(writer, 0)?;
+    c.stage.world.slot_mut(slow).disk.stuck_until = since + 20 * S;
+    c.stage.flush(writer, 0)?;
+    must(c.stage.world.now() < since + 14 * S, "a disk that is stuck was waited for")?;
+    c.stage.finish()
+}
+
+fn silent_for_one_holder(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cast(mutant)?;
+    let (writer, server) = (c.clients[0], c.cs[3]);
+    let blocks = || (0..40).map(|chunk| chunk * CHUNK_BLOCKS);
+    blocks().try_for_each(|block| c.stage.write(writer, 0, block).map(drop))?;
+    c.stage.run_for(S);
+    c.first_chunk()?;
+    let (before, cs) = (c.stage.system.survey.chunks().to_vec(), c.id_of(server)?);
+    c.stage.cut(writer, server);
+    blocks().try_for_each(|block| c.stage.begin_write(writer, 0, block).map(drop))?;
+    c.stage.run_for(6 * S);
+    c.first_chunk()?;
+    let both = before.iter().zip(c.stage.system.survey.chunks());
+    let lost = both.filter(|(a, b)| a.members.iter().any(|m| m.cs == cs && !b.members.contains(m))).count();
+    must(lost == 16, format!("the server has lost {lost} copies"))?;
+    c.stage.finish()
+}
