@@ -139,7 +139,7 @@ impl ChunkStore {
     /// Done when everything accepted before this call is durable, data included.
     pub fn flush(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
         self.usable()?;
-        self.answer_when(ticket, ChunkId::NONE, self.next_idx - 1, Answer::Durable, fx);
+        self.answer_paced(ticket, ChunkId::NONE, self.next_idx - 1, Answer::Durable, fx);
         self.pump(fx);
         Ok(())
     }
@@ -232,7 +232,7 @@ impl ChunkStore {
         };
         let head = RecordHead { header: c.header, ext, crcs: c.crcs, payload_len };
         self.enqueue(Rec { idx, head, payload, cost: 0 });
-        self.answer_when(ticket, chunk, idx, if durable { Answer::Durable } else { Answer::Kept }, fx);
+        self.answer_paced(ticket, chunk, idx, if durable { Answer::Durable } else { Answer::Kept }, fx);
         self.pump(fx);
         Ok(())
     }

@@ -7,6 +7,7 @@
 use crate::config::Geometry;
 use crate::error::StoreError;
 use crate::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART};
+use crate::pace::WHOLE;
 use crate::record::{take_ops, with_ops};
 use crate::store::{ChunkStore, Effects, Pending, Ticket};
 use crate::superblock::{SLOT, Superblock};
@@ -36,6 +37,10 @@ pub(crate) struct Checkpoint {
     phase: Phase,
     target: u64,
     barrier: u64,
+    /// Where the journal ended when it began.
+    pub begun_at: u64,
+    /// Units or leaves with which the present phase began.
+    planned: usize,
     units: VecDeque<(ChunkId, u32)>,
     pub merging: usize,
     pub left: u32,
@@ -54,6 +59,17 @@ impl Checkpoint {
     pub fn idle(&self) -> bool {
         self.phase == Phase::Idle
     }
+    /// How far it has come, of [`WHOLE`]; None = none is under way. Merges count for three quarters and leaves for one.
+    pub fn progress(&self) -> Option<u64> {
+        let done = |left: usize| WHOLE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
+        match self.phase {
+            Phase::Idle => None,
+            Phase::Settle => Some(0),
+            Phase::Merge => Some(done(self.units.len() + self.merging) * 3 / 4),
+            Phase::Leaves => Some((WHOLE * 3 + done(self.left as usize)) / 4),
+            Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(WHOLE),
+        }
+    }
     /// A unit is to be merged once more.
     pub fn again(&mut self, unit: (ChunkId, u32)) {
         self.units.push_back(unit);
@@ -63,6 +79,8 @@ impl Checkpoint {
             phase: Phase::Idle,
             target: 0,
             barrier: 0,
+            begun_at: 0,
+            planned: 0,
             units: VecDeque::new(),
             merging: 0,
             left: 0,
@@ -114,6 +132,7 @@ impl ChunkStore {
                     self.checkpoint.target = self.next_idx - 1;
                     self.checkpoint.barrier = self.next_gather;
                     self.durable_wanted = self.durable_wanted.max(self.checkpoint.target);
+                    self.checkpoint.begun_at = self.space.head + self.promised;
                     self.checkpoint.phase = Phase::Settle;
                 }
                 Phase::Settle => {
@@ -124,6 +143,7 @@ impl ChunkStore {
                     let mut units: Vec<_> = self.over.units.iter().map(|u| (self.place_of(*u), *u)).collect();
                     units.sort_unstable();
                     self.checkpoint.units = units.into_iter().map(|u| u.1).collect();
+                    self.checkpoint.planned = self.checkpoint.units.len();
                     self.checkpoint.phase = Phase::Merge;
                 }
                 Phase::Merge => {
@@ -141,6 +161,7 @@ impl ChunkStore {
                         self.fail(format!("checkpoint: {e}"), fx);
                         return;
                     }
+                    self.checkpoint.planned = self.checkpoint.left as usize;
                     self.checkpoint.phase = Phase::Leaves;
                 }
                 Phase::Leaves => {
@@ -220,6 +241,7 @@ impl ChunkStore {
         // Merged data is covered by a round that starts from now on.
         self.checkpoint.round = self.rounds_started + 1;
         self.round_forced = true;
+        self.dirty_segs.append(&mut self.merged_segs);
         self.committing.append(&mut self.quarantine);
 
         let mut dirty = std::mem::take(&mut self.dirty_parts);

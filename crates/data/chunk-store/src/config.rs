@@ -52,7 +52,7 @@ impl OpenOptions {
     }
 }
 
-/// Sizes fixed at format.
+/// Sizes fixed at format; that of the journal changes with its file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Geometry {
     /// Bytes of the ring.
@@ -64,9 +64,7 @@ pub(crate) struct Geometry {
 }
 impl Geometry {
     pub fn new(c: &StoreConfig) -> Result<Geometry, StoreError> {
-        if !c.journal_bytes.is_multiple_of(u64::from(BLOCK)) || c.journal_bytes < 256 << 10 {
-            return Err(StoreError::Config("journal_bytes must be a multiple of 4096 and at least 256 KiB"));
-        }
+        check_journal(c.journal_bytes)?;
         if !c.segment_bytes.is_multiple_of(u64::from(UNIT)) || c.segment_bytes < 256 << 10 || c.segment_bytes > 1 << 30
         {
             return Err(StoreError::Config("segment_bytes must be a multiple of 64 KiB, 256 KiB to 1 GiB"));
@@ -126,6 +124,14 @@ impl Geometry {
     pub fn record_limit(&self) -> u64 {
         self.journal_bytes / 4
     }
+}
+
+/// May a journal have this size?
+pub(crate) fn check_journal(bytes: u64) -> Result<(), StoreError> {
+    if !bytes.is_multiple_of(u64::from(BLOCK)) || bytes < 256 << 10 {
+        return Err(StoreError::Config("journal_bytes must be a multiple of 4096 and at least 256 KiB"));
+    }
+    Ok(())
 }
 
 /// Name of a data segment.

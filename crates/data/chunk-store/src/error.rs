@@ -1,5 +1,6 @@
 //! Why the store refused or gave up.
 
+use crate::journal_file::JournalFile;
 use host::disk::DiskError;
 use types::{ChunkId, ClusterId, CsId};
 
@@ -12,6 +13,15 @@ pub enum StoreError {
     Missing(String),
     /// A structure without which nothing can be read is damaged.
     Damaged(String),
+    /// A journal that may lie on another device is not the one that the store left; nothing was changed.
+    Journal {
+        /// Which.
+        journal: JournalFile,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// The journal cannot be replaced, because it may hold records.
+    NotDrained,
     /// The folder belongs to another cluster.
     WrongCluster {
         /// Whose it is.
@@ -90,6 +100,10 @@ impl std::fmt::Display for StoreError {
             }
             StoreError::Missing(x) => write!(f, "open: {x}; restore the file or replace this disk"),
             StoreError::Damaged(x) => write!(f, "open: {x}; replace this disk, its copies are rebuilt from others"),
+            StoreError::Journal { journal, why } => {
+                write!(f, "open: `{}` {why}; bring the right file back", journal.name())
+            }
+            StoreError::NotDrained => write!(f, "the journal may hold records; start the server and stop it in order"),
             StoreError::WrongCluster { found, expected } => {
                 write!(f, "open: folder belongs to cluster {:032x}, not {:032x}; check the path", found.0, expected.0)
             }

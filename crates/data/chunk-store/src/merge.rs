@@ -229,7 +229,7 @@ impl ChunkStore {
 
     /// A write of merge `id` has completed.
     pub(crate) fn merge_written(&mut self, id: u64, seg: usize) {
-        self.dirty_segs.insert(seg);
+        self.merged_segs.insert(seg);
         let job = self.jobs.get_mut(&id).expect("a merge lives until its writes end");
         job.left -= 1;
         if job.left > 0 {

@@ -5,6 +5,7 @@ use crate::cache::Cache;
 use crate::checkpoint::{Checkpoint, StateItem, decode_state, leaf_count, super_at};
 use crate::config::{Geometry, OpenOptions, StoreConfig, map_name, segment_name};
 use crate::error::StoreError;
+use crate::journal_file;
 use crate::leaf::{self, Key, Leaves, UNIT_PARTS};
 use crate::store::{ChunkStore, Done, Effects, Files, Growth, Ticket};
 use crate::superblock::{BadSuper, FileKind, SLOT, ScrubMark, Superblock, file_header};
@@ -76,6 +77,8 @@ pub fn format(folder: &mut dyn Folder, config: &StoreConfig) -> Result<(), Store
         bitmap_len: bitmap.len() as u32,
         bitmap_crc: checksum::crc32c(&bitmap),
         scrub: ScrubMark::default(),
+        journal_number: 0,
+        journal_life: 0,
         geometry,
     };
     // The superblock last: a folder without it is not a store.
@@ -143,7 +146,7 @@ fn open_file(
 }
 
 /// Refuses what could not be read again, so that whatever opens does so at the next start too.
-fn write_super(folder: &mut dyn Folder, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
+pub(crate) fn write_super(folder: &mut dyn Folder, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
     let data = sb.encode();
     if Superblock::decode(&data) != Ok(*sb) {
         return Err(StoreError::Damaged("the numbers in the superblock make no sense".into()));
@@ -153,7 +156,7 @@ fn write_super(folder: &mut dyn Folder, file: FileId, sb: &Superblock) -> Result
 }
 
 /// Opens the store. `ring` is the host's shared memory for it, with whatever it holds. Rules: `docs/formats/
-/// chunk-store.md`, section on starting. Errors: Missing, Damaged, WrongCluster, WrongServer, Incompatible, NoSpace, Disk.
+/// chunk-store.md`, section on starting. Errors: Missing, Damaged, Journal, WrongCluster, WrongServer, Incompatible, NoSpace, Disk.
 pub fn open(
     folder: &mut dyn Folder,
     ring: Option<Box<dyn Ring>>,
@@ -170,7 +173,10 @@ pub fn open(
     let geo = found.geometry;
     let events = &mut report.events;
     let size = JOURNAL_DATA_START + geo.journal_bytes;
-    let journal_file = open_file(folder, "journal", size, FileKind::Journal, 0, &found, events)?;
+    let journal_file = match found.journal_number {
+        0 => open_file(folder, "journal", size, FileKind::Journal, 0, &found, events)?,
+        _ => journal_file::open(folder, &found)?,
+    };
     let (mut maps, mut segs) = (Vec::new(), Vec::new());
     let listed: BTreeMap<String, u64> = folder.list()?.into_iter().collect();
     for n in 0..geo.max_segments {
@@ -243,6 +249,7 @@ pub fn open(
         durable: sb.covered,
         claim: u64::MAX,
         dirty_segs: BTreeSet::new(),
+        merged_segs: BTreeSet::new(),
         round_left: 0,
         round_target: 0,
         rounds_started: 0,
@@ -250,6 +257,7 @@ pub fn open(
         round_forced: false,
         durable_wanted: 0,
         hard: BTreeMap::new(),
+        paced: VecDeque::new(),
         soft: BTreeMap::new(),
         lagging: VecDeque::new(),
         gathers: BTreeMap::new(),
@@ -315,6 +323,9 @@ pub fn open(
         }
         (None, None) => None,
     };
+    if sb.journal_number != 0 {
+        journal_file::stamp(folder, journal_file, &mut store.superblock)?;
+    }
     // Both slots: an older one that says "clean" must not come back if the newest is damaged later.
     // What earlier lives left in front of the journal's head must not count any more: a torn batch of theirs may become
     // whole again when a torn batch of this life happens to supply the missing sectors.

@@ -200,6 +200,9 @@ pub struct ChunkStore {
     /// Most that a batch may claim as durable: while a start recovers, records that it cut are not.
     pub(crate) claim: u64,
     pub(crate) dirty_segs: BTreeSet<usize>,
+    /// Segments that merges wrote to. Only their checkpoint needs them flushed: the journal has the same blocks until then, and
+    /// may be on a much faster device.
+    pub(crate) merged_segs: BTreeSet<usize>,
     pub(crate) round_left: u32,
     pub(crate) round_target: u64,
     pub(crate) rounds_started: u64,
@@ -207,6 +210,8 @@ pub struct ChunkStore {
     pub(crate) round_forced: bool,
     pub(crate) durable_wanted: u64,
     pub(crate) hard: BTreeMap<(u64, Ticket), ()>,
+    /// Answers that wait for the checkpoint to get on.
+    pub(crate) paced: VecDeque<crate::pace::Paced>,
     pub(crate) soft: BTreeMap<(ChunkId, u64), Ticket>,
     pub(crate) lagging: VecDeque<(u64, ChunkId)>,
 
@@ -398,6 +403,7 @@ impl ChunkStore {
         }
         self.reclaim();
         self.step_checkpoint(fx);
+        self.step_pace(fx);
         self.step_rounds(fx);
         self.grow(fx);
     }
@@ -411,6 +417,7 @@ impl ChunkStore {
         self.failed = Some(reason);
         let mut tickets: Vec<Ticket> = std::mem::take(&mut self.hard).into_keys().map(|k| k.1).collect();
         tickets.extend(std::mem::take(&mut self.soft).into_values());
+        tickets.extend(self.paced.drain(..).map(|p| p.ticket));
         tickets.append(&mut self.checkpoint_tickets);
         tickets.extend(self.stopping);
         tickets.extend(std::mem::take(&mut self.gathers).into_values().filter_map(|g| g.ticket()));

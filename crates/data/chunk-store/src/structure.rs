@@ -3,6 +3,7 @@
 
 use crate::checkpoint::encode_state;
 use crate::error::StoreError;
+use crate::journal_file;
 use crate::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART};
 use crate::read::{Purpose, Source};
 use crate::store::{ChunkStore, Done, Effects, Ticket};
@@ -163,10 +164,13 @@ impl ChunkStore {
         let mut bad = Vec::new();
         for (n, piece) in numbers.iter().zip(pieces) {
             let Some((file, kind, number)) = files.get(*n as usize).copied() else { continue };
-            let want = file_header(kind, number, cluster, cs);
+            let want = match kind {
+                FileKind::Journal => journal_file::header(&self.superblock),
+                _ => file_header(kind, number, cluster, cs),
+            };
             if piece.as_ref().is_none_or(|p| **p != want[..]) {
                 bad.push(format!("header of {kind:?} {number}"));
-                // It never changes, so writing it again can do no harm.
+                // It never changes while the store runs, so writing it again can do no harm.
                 let data = vec![host::buffer::AlignedBuf::from_slice(&want).freeze()];
                 self.submit(crate::store::Pending::Rewrite, DiskOp::Write { file, offset: 0, data }, fx);
             }

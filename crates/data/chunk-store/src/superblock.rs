@@ -12,8 +12,10 @@ const MAGIC: u32 = 0x5553_5350; // "PSSU"
 const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
 /// Format this program writes.
 pub(crate) const FORMAT: u16 = 1;
-/// Incompatible features this program knows: none yet.
-pub(crate) const KNOWN_INCOMPAT: u64 = 0;
+/// Feature: the journal is not the one that the store was made with.
+const LATER_JOURNAL: u64 = 1;
+/// Incompatible features this program knows.
+pub(crate) const KNOWN_INCOMPAT: u64 = LATER_JOURNAL;
 const KNOWN_RO: u64 = 0;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -51,6 +53,8 @@ struct Raw {
     scrub_passes: U64,
     scrub_run: U64,
     scrub_asked: U64,
+    journal_number: U32,
+    journal_life: U32,
 }
 
 /// How far the inspection of this disk has come.
@@ -88,6 +92,10 @@ pub(crate) struct Superblock {
     pub bitmap_crc: u32,
     pub geometry: Geometry,
     pub scrub: ScrubMark,
+    /// Which file is the journal; 0 = the one made with the store.
+    pub journal_number: u32,
+    /// Its header names this life or a later one.
+    pub journal_life: u32,
 }
 
 /// Why a slot does not count.
@@ -110,7 +118,7 @@ impl Superblock {
             cs: self.cs.0.into(),
             compat: 0.into(),
             ro_compat: 0.into(),
-            incompat: 0.into(),
+            incompat: if self.journal_number == 0 { 0 } else { LATER_JOURNAL }.into(),
             cluster: self.cluster.0.into(),
             generation: self.generation.into(),
             covered: self.covered.into(),
@@ -134,6 +142,8 @@ impl Superblock {
             scrub_passes: self.scrub.passes.into(),
             scrub_run: self.scrub.run.into(),
             scrub_asked: self.scrub.asked.into(),
+            journal_number: self.journal_number.into(),
+            journal_life: self.journal_life.into(),
         };
         let mut b = vec![0; SLOT];
         b[..size_of::<Raw>()].copy_from_slice(raw.as_bytes());
@@ -163,6 +173,8 @@ impl Superblock {
             && raw.refcount_len.get() == 0
             && raw.bitmap_slot < 2
             && raw.clean < 2
+            && (raw.incompat.get() & LATER_JOURNAL != 0) == (raw.journal_number.get() != 0)
+            && raw.journal_life.get() <= if raw.journal_number.get() == 0 { 0 } else { raw.life.get() }
             && (64..=1 << 18).contains(&geometry.segment_blocks)
             && (1..=4096).contains(&geometry.max_segments)
             && (1..=geometry.max_segments).contains(&raw.segments.get())
@@ -200,6 +212,8 @@ impl Superblock {
             bitmap_len: raw.bitmap_len.get(),
             bitmap_crc: raw.bitmap_crc.get(),
             geometry,
+            journal_number: raw.journal_number.get(),
+            journal_life: raw.journal_life.get(),
             scrub: ScrubMark {
                 chunk: ChunkId(raw.scrub_chunk.get()),
                 unit: raw.scrub_unit.get(),

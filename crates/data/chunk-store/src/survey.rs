@@ -2,6 +2,7 @@
 
 use crate::config::map_name;
 use crate::error::StoreError;
+use crate::journal_file::JournalFile;
 use crate::leaf::{self, UNIT_PARTS};
 use crate::open::read_super;
 use crate::record::Ext;
@@ -80,7 +81,7 @@ pub fn survey(folder: &mut dyn Folder) -> Result<Survey, StoreError> {
 }
 
 fn survey_journal(folder: &mut dyn Folder, sb: &Superblock, out: &mut Survey) -> Result<(), StoreError> {
-    let file = folder.open("journal")?;
+    let file = folder.open(&JournalFile::of(sb).name())?;
     let found = scan(folder, file, sb.geometry.journal_bytes, sb.replay)?;
     let space = Space { size: sb.geometry.journal_bytes, tail: sb.replay.pos, head: found.end.pos };
     let mut newest: BTreeMap<(ChunkId, u32), (u64, u32)> = BTreeMap::new();
