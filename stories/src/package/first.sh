@@ -42,6 +42,12 @@ must 0 "" mount /mnt/testcl
 echo here >/mnt/testcl/test
 upgrade
 
+# The unit may write where its journal is, now and after the next boot.
+mkdir "/srv/fast disk"
+must 0 "" pstorage service csd stop /var/lib/pstorage/cs
+must 0 "/srv/fast disk" pstorage configure-cs -r /var/lib/pstorage/cs -a "/srv/fast disk" -s 72
+must 0 "" pstorage service csd start /var/lib/pstorage/cs
+
 # Servers that die, and that hang.
 old=$(server $csd)
 kill -9 "$old"

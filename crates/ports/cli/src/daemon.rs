@@ -271,7 +271,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         ..ChunkConfig::new(cs, cluster, life, verifier(&boot), host::clock::now())
     };
     let node = ChunkServer::open(&mut disk.folder(), Some(ring), cfg)
-        .map_err(|e| anyhow!("chunk server {cs} in `{}`: {e}", dir.display()))?;
+        .map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), life);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![listen];

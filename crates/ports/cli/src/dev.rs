@@ -155,6 +155,7 @@ pub fn dev(a: Dev) -> Result<()> {
             tier: 0,
             mds: mds.clone(),
             journal: JOURNAL,
+            journal_on: None,
             segment: SEGMENT,
             ring: RING,
             cache: CACHE,

@@ -36,6 +36,7 @@ mod report;
 mod scrub;
 mod service;
 mod site;
+mod ssd;
 mod stat;
 mod status;
 mod table;
@@ -87,6 +88,8 @@ enum Command {
     MakeMds(make::MakeMds),
     /// Create the repository of a chunk server.
     MakeCs(make::MakeCs),
+    ConfigureCs(ssd::configure::ConfigureCs),
+    AdviseConfiguration(ssd::advise::Advise),
     AuthNode(auth::AuthNode),
     /// Take a metadata server out of the cluster.
     RmMds(make::RmMds),
@@ -151,6 +154,8 @@ fn main() -> ExitCode {
     let result = match args.command {
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
+        Command::ConfigureCs(a) => ssd::configure::configure_cs(&a),
+        Command::AdviseConfiguration(a) => ssd::advise::advise(&at, &a),
         Command::AuthNode(a) => auth::auth_node(&at, &a),
         Command::RmMds(a) => make::rm_mds(&at, &a),
         Command::RmCs(a) => release::rm_cs(&at, &a),

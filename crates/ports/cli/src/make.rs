@@ -6,6 +6,7 @@ use crate::link::Link;
 use crate::probe::Group;
 use crate::register::Kind;
 use crate::repo::{self, CsRepo, MdsRepo, REPO_VERSION};
+use crate::ssd::journal;
 use crate::{founding, service, units};
 use anyhow::{Context, Result, bail};
 use host::lock::FolderLock;
@@ -54,9 +55,8 @@ pub struct MakeMds {
 
 /// Create the repository of a chunk server.
 #[derive(clap::Args)]
-#[command(
-    after_help = "Example:\n  pstorage -c mycl -b 10.0.0.1 make-cs -r /var/lib/pstorage/cs\n  service pstorage-csd start"
-)]
+#[command(after_help = "Example:\n  pstorage -c mycl -b 10.0.0.1 make-cs -r /var/lib/pstorage/cs\n  \
+                  pstorage -c mycl make-cs -r /disk2/cs -j /ssd -s 1024    (its journal on an SSD)\n  service pstorage-csd start")]
 pub struct MakeCs {
     /// Its repository, an empty or new folder on the disk it is to use.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
@@ -73,8 +73,11 @@ pub struct MakeCs {
     /// Host it stands on, for placement; the one that it is started on unless given.
     #[arg(long)]
     host: Option<String>,
+    /// Put its journal below this folder of a faster device; several servers may name the same one.
+    #[arg(short = 'j', long, value_name = "PATH")]
+    journal_on: Option<PathBuf>,
     /// Journal, MiB.
-    #[arg(long, value_name = "MIB", default_value_t = 256)]
+    #[arg(short = 's', long, value_name = "MIB", default_value_t = 256)]
     journal: u64,
     /// Data segments, MiB each.
     #[arg(long, value_name = "MIB", default_value_t = 256)]
@@ -370,6 +373,8 @@ pub struct NewCs<'a> {
     pub tier: u8,
     /// Metadata servers with lower ports.
     pub mds: Vec<(u32, SocketAddr)>,
+    /// Folder of another device for its journal.
+    pub journal_on: Option<&'a Path>,
     /// Sizes in bytes.
     pub journal: u64,
     pub segment: u64,
@@ -385,11 +390,15 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
     let config = chunk_store::StoreConfig {
         cluster: new.cluster,
         cs: new.id,
-        journal_bytes: new.journal,
+        // One that is replaced at once need not be large.
+        journal_bytes: if new.journal_on.is_some() { 1 << 20 } else { new.journal },
         segment_bytes: new.segment,
         max_segments: None,
     };
     chunk_store::format(&mut disk.folder(), &config).with_context(|| format!("format `{}`", dir.display()))?;
+    if let Some(device) = new.journal_on {
+        journal::replace(dir, Some(&journal::home(device, new.cluster, new.id)), new.journal, || Ok(()))?;
+    }
     let desc = CsRepo {
         version: REPO_VERSION,
         cluster: new.name.into(),
@@ -420,7 +429,9 @@ pub fn new_cs_id(link: &mut Link) -> Result<CsId> {
 pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
     let name = at.name()?;
     check_name(name)?;
-    for (what, mib, least) in [("journal", a.journal, 72), ("segment", a.segment, 8), ("ring", a.ring, 1)] {
+    let journal = journal::size(a.journal)?;
+    let device = a.journal_on.as_deref().map(journal::device).transpose()?;
+    for (what, mib, least) in [("segment", a.segment, 8), ("ring", a.ring, 1)] {
         if mib < least {
             bail!("--{what} {mib}: at least {least} MiB");
         }
@@ -437,10 +448,23 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
         check_open(name, secured, a.no_password, addr, &link.group)?;
         let id = new_cs_id(&mut link)?;
         let (host, tier) = (a.host.clone().unwrap_or_default(), a.tier);
-        let (journal, segment) = (a.journal << 20, a.segment << 20);
+        let (journal_on, segment) = (device.as_deref(), a.segment << 20);
         let (ring, cache) = (a.ring << 20, a.cache << 20);
-        let new =
-            NewCs { name, cluster: link.cluster, id, addr, host, tier, mds, journal, segment, ring, cache, secured };
+        let new = NewCs {
+            name,
+            cluster: link.cluster,
+            id,
+            addr,
+            host,
+            tier,
+            mds,
+            journal_on,
+            journal,
+            segment,
+            ring,
+            cache,
+            secured,
+        };
         new_cs(&a.repository, &new)?;
         warn_single(name, &mut link)?;
         link.close()?;
@@ -450,12 +474,13 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
         Ok(id) => id,
         Err(e) => {
             // Nothing of ours may stay behind: the next try finds an empty folder again.
+            let _ = journal::discard(&a.repository);
             let _ = std::fs::remove_dir_all(repo::store_folder(&a.repository));
             let _ = std::fs::remove_file(a.repository.join(host::lock::LOCK_NAME));
             return Err(e);
         }
     };
-    let size = units::bytes(a.journal << 20);
+    let size = units::bytes(journal) + &device.map_or(String::new(), |d| format!(" below {}", d.display()));
     println!("Chunk server {id} of cluster `{name}` in {} (journal {size}).", a.repository.display());
     service::made(Kind::Cs, name, id.0, &a.repository);
     Ok(())

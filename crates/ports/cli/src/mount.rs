@@ -1,5 +1,6 @@
 //! `mount`: the cluster as a file system of this host.
 
+mod cache;
 mod guard;
 
 use crate::cluster::At;
@@ -30,6 +31,7 @@ const READY: &str = "mounted";
 #[command(after_help = "Examples:
   pstorage -c mycl mount /mnt/mycl
   pstorage-mount -c mycl -o ro,allow_other /mnt/mycl
+  pstorage-mount -c mycl -C /ssd/cache -R 20000 /mnt/mycl
   umount /mnt/mycl                               writes out what is in memory, then ends
 
 In fstab, with a link `mount.fuse.pstorage` to this program in /sbin (packages have it):
@@ -39,6 +41,7 @@ In fstab, with a link `mount.fuse.pstorage` to this program in /sbin (packages h
 Options of its own beside the usual ones: cache=auto|strict|none (auto: the kernel keeps pages under a lease, names and
 attributes for a second, or until another host changes them; strict: names and attributes never; none: nothing, and writes
 go straight to the servers),
+cache=/PATH,cachesize=MIB (a read cache in that file, as -C and -R; see pstorage-ssd(7)),
 soft=SECONDS (operations that have no answer by then fail with an I/O error instead of waiting for the cluster),
 full=error|wait (error: who writes where there is no room is told so; wait: it waits until there is some),
 queue=auto|device (auto: the kernel hands requests over by io_uring, if `echo Y > /sys/module/fuse/parameters/enable_uring` was done
@@ -50,6 +53,8 @@ pub struct MountArgs {
     /// Mount options, separated by commas.
     #[arg(short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
+    #[command(flatten)]
+    read_cache: cache::CacheArgs,
     /// File for messages.
     #[arg(short = 'l', long = "log", value_name = "FILE")]
     log: Option<PathBuf>,
@@ -94,6 +99,7 @@ struct Wanted {
     waits_for_room: bool,
     over_io_uring: bool,
     root: Option<SetAttr>,
+    read_cache: cache::CacheArgs,
 }
 
 pub fn mount(at: At, a: &MountArgs) -> Result<()> {
@@ -131,6 +137,7 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
         options.allow_other = true;
     }
     let (mut soft, mut waits_for_room, mut over_io_uring) = (None, false, true);
+    let mut read_cache = a.read_cache.clone();
     for text in &a.options {
         for o in text.split(',') {
             match o.strip_prefix("soft=") {
@@ -144,6 +151,7 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
                 None if o == "queue=device" => over_io_uring = false,
                 None if o == "queue=auto" => over_io_uring = true,
                 None if o.starts_with("queue=") => bail!("-o {o}: queue is auto or device"),
+                None if read_cache.take(o)? => {}
                 None => options.parse(o)?,
             }
         }
@@ -153,6 +161,7 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
         Cache::Strict => Caching::Strict,
         Cache::None => Caching::None,
     };
+    read_cache.check(cache)?;
     let root = SetAttr {
         mode: a.mode.as_deref().map(mode).transpose()?,
         uid: a.user.as_deref().map(|u| id("/etc/passwd", "user", u)).transpose()?,
@@ -161,7 +170,7 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
     };
     let root = (root != SetAttr::default()).then_some(root);
     let settings = Settings { cache, read_only: options.read_only(), soft };
-    Ok(Wanted { at, point: point.clone(), options, settings, waits_for_room, over_io_uring, root })
+    Ok(Wanted { at, point: point.clone(), options, settings, waits_for_room, over_io_uring, root, read_cache })
 }
 fn mode(text: &str) -> Result<u16> {
     let mode = u16::from_str_radix(text, 8).ok().filter(|m| *m <= 0o7777);
@@ -228,6 +237,12 @@ fn detach(told: &str) {
 fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> {
     crate::daemon::follow_parent(a.with_parent)?;
     let mut log = log(a.log.as_deref())?;
+    let read_cache = w.read_cache.open(|warning| {
+        log(warning);
+        if a.log.is_some() {
+            eprintln!("pstorage: {warning}");
+        }
+    });
     let pages = w.settings.cache != Caching::None;
     let front = Front { pages, shares: !pages, waits_for_room: w.waits_for_room };
     let mut link = Link::open_mount(&w.at, PATIENCE, front, &std::path::absolute(&w.point)?)?;
@@ -247,6 +262,7 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
         options: &w.options,
         settings: w.settings,
         over_io_uring: w.over_io_uring,
+        read_cache,
         stop: &stop,
         log: &mut log,
         learnt: &mut learnt,

@@ -73,6 +73,9 @@ pub struct Entry {
     pub id: u32,
     /// Its folder.
     pub repository: PathBuf,
+    /// Folders outside of it with a journal of its: units are made before any disk is mounted that could tell.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub journals: Vec<PathBuf>,
 }
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -12,6 +12,7 @@ pub use systemd::generate;
 use crate::exit::NOT_SET_UP;
 use crate::register::{self, Entry, Kind};
 use crate::repo::{self, CsRepo, MdsRepo};
+use crate::ssd::journal;
 use anyhow::{Context, Result, bail};
 use clap::ValueEnum;
 use std::path::{Path, PathBuf};
@@ -206,10 +207,20 @@ fn forget(which: Option<&str>) -> Result<ExitCode> {
 fn set_up(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
     let repository = dir.canonicalize().with_context(|| format!("`{}`", dir.display()))?;
     let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
-    register::add(Entry { kind, cluster: cluster.into(), id, repository })?;
+    register::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::homes(dir) })?;
     systemd::look_again();
     let packaged = rustix::process::geteuid().is_root() && by_hand::script(kind).exists();
     Ok(if packaged { format!("service {} start", kind.service()) } else { direct })
+}
+
+/// Lets the host know where the journals of the repository `dir` are now, if it starts that server.
+pub fn journals_changed(dir: &Path) -> Result<()> {
+    let journals = journal::homes(dir);
+    if let Some(e) = register::read()?.into_iter().find(|e| e.repository == dir && e.journals != journals) {
+        register::add(Entry { journals, ..e })?;
+        systemd::look_again();
+    }
+    Ok(())
 }
 
 /// Says how to start a repository that was just made, and lets the host know it.

@@ -19,6 +19,7 @@ mod known;
 mod locks;
 mod names;
 mod pages;
+pub mod read_cache;
 mod recent;
 pub mod serve;
 mod system;

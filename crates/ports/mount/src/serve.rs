@@ -1,5 +1,6 @@
 //! The loop around the file system: one thread with the client, its sockets and the kernel's queue.
 
+use crate::read_cache::{CacheFile, Outcome, ReadCache, Workers};
 use crate::system::{After, FileSystem, Settings, Shell};
 use bytes::Bytes;
 use client::{Client, ClientOp, FileView};
@@ -96,6 +97,8 @@ pub struct Plan<'a> {
     pub settings: Settings,
     /// Requests come by io_uring where the kernel offers it.
     pub over_io_uring: bool,
+    /// Where what is read is kept; not with [`crate::Cache::None`], whose leases are taken without waiting.
+    pub read_cache: Option<CacheFile>,
     /// Shall the mount end?
     pub stop: &'a dyn Fn() -> bool,
     /// Takes lines for the log.
@@ -120,11 +123,16 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
     let notifier = Notifier::new(device, NOTICES)?;
     client.watch(queue.as_fd())?;
     client.watch(notifier.bell().as_fd())?;
+    let cache = plan.read_cache.take().map(CacheFile::start).transpose()?;
+    if let Some((_, workers)) = &cache {
+        client.watch(workers.bell.as_fd())?;
+    }
     let mut server = Server {
         files: FileSystem::new(plan.settings),
         kernel: Kernel {
             client,
             queue,
+            cache,
             epochs: features.has_epochs(),
             tickets: HashMap::new(),
             notifier,
@@ -133,7 +141,7 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
         },
     };
     ready();
-    let ended = server.run(plan.stop, plan.learnt, mounted);
+    let ended = server.run(plan.stop, plan.learnt, plan.log, mounted);
     let finished = server.finish(plan.log);
     ended.and(finished)
 }
@@ -180,6 +188,8 @@ struct Server {
 struct Kernel {
     client: Loop<Client>,
     queue: Box<dyn Queue>,
+    /// Stands in front of the client.
+    cache: Option<(ReadCache, Workers)>,
     /// The kernel can be told that all names are old.
     epochs: bool,
     /// Rights to answer, by request.
@@ -190,6 +200,20 @@ struct Kernel {
     next: u64,
 }
 
+impl Kernel {
+    fn ask_client(&mut self, ticket: u64, op: ClientOp) {
+        let now = self.client.now();
+        let mut fx = Effects::default();
+        self.client.node_mut().submit(now, ticket, op, &mut fx);
+        self.client.apply(fx);
+    }
+}
+
+/// The lease under which content of a file may be shown. By the clock itself: this process may have stood still since its turn.
+fn lease(client: &Loop<Client>) -> impl Fn(InodeId) -> Option<FileView> {
+    |ino| client.node().view_of(ino).filter(|_| client.node().in_contact(host::clock::now()))
+}
+
 impl Shell for Kernel {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
         let Some(ticket) = self.tickets.remove(&unique) else { return };
@@ -197,10 +221,12 @@ impl Shell for Kernel {
         let _ = self.queue.reply(ticket, &reply);
     }
     fn submit(&mut self, ticket: u64, op: ClientOp) {
-        let now = self.client.now();
-        let mut fx = Effects::default();
-        self.client.node_mut().submit(now, ticket, op, &mut fx);
-        self.client.apply(fx);
+        if let Some((cache, workers)) = &mut self.cache
+            && cache.takes(self.client.now(), ticket, &op, lease(&self.client))
+        {
+            return workers.begin(&mut cache.jobs);
+        }
+        self.ask_client(ticket, op);
     }
     fn view(&self, ino: InodeId) -> Option<FileView> {
         self.client.node().view_of(ino)
@@ -238,11 +264,13 @@ impl Server {
         &mut self,
         stop: &dyn Fn() -> bool,
         learnt: &mut dyn FnMut(&[(MdsId, String)]),
+        log: &mut dyn FnMut(&str),
         mounted: Mount,
     ) -> Result<(), ServeError> {
         let mut mounted = Some(mounted);
         loop {
             self.turn(NAP)?;
+            self.loaded(log);
             if let Some(all) = self.kernel.client.node_mut().new_metadata_servers() {
                 learnt(&all);
             }
@@ -278,6 +306,9 @@ impl Server {
     fn events(&mut self) {
         for event in self.kernel.client.node_mut().events() {
             let now = self.kernel.client.now();
+            if let Some((cache, _)) = &mut self.kernel.cache {
+                cache.event(&event);
+            }
             self.files.event(now, event, &mut self.kernel);
             self.answers();
         }
@@ -291,8 +322,28 @@ impl Server {
             }
             let now = self.kernel.client.now();
             for (ticket, answer) in answers {
+                if let Some((cache, workers)) = &mut self.kernel.cache {
+                    cache.answered(ticket, &answer, lease(&self.kernel.client));
+                    workers.begin(&mut cache.jobs);
+                }
                 self.files.finished(now, ticket, answer, &mut self.kernel);
             }
+        }
+    }
+    /// Hands on what has come of reads that the cache took.
+    fn loaded(&mut self, log: &mut dyn FnMut(&str)) {
+        let Some((_, workers)) = &self.kernel.cache else { return };
+        let (now, mut ended) = (self.kernel.client.now(), workers.reap().into_iter());
+        while let Some((cache, _)) = &mut self.kernel.cache {
+            let next = ended.find_map(|done| cache.done(now, done, lease(&self.kernel.client)));
+            match next.or_else(|| cache.overdue(now)) {
+                Some(Outcome::Hit(ticket, data)) => {
+                    self.files.finished(now, ticket, Ok(client::ClientAnswer::Data(data)), &mut self.kernel)
+                }
+                Some(Outcome::Miss(ticket, op)) => self.kernel.ask_client(ticket, op),
+                None => return cache.notes.drain(..).for_each(|note| log(&format!("read cache: {note}"))),
+            }
+            self.answers();
         }
     }
     /// Takes requests. True: there is no mount any more.
@@ -354,6 +405,10 @@ impl Server {
     fn finish(&mut self, log: &mut dyn FnMut(&str)) -> Result<(), ServeError> {
         // A queue without a mount is readable for ever.
         self.kernel.client.unwatch(self.kernel.queue.as_fd())?;
+        if let Some((cache, workers)) = self.kernel.cache.take() {
+            self.kernel.client.unwatch(workers.bell.as_fd())?;
+            log(&format!("read cache: {}", cache.summary()));
+        }
         let flushed = self.wait(ClientOp::Flush { ino: None }, PATIENCE, log)?;
         self.wait(ClientOp::Detach, Duration::from_secs(3), log)?;
         self.kernel.client.turn(Some(Duration::ZERO))?;

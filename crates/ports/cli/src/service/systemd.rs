@@ -78,6 +78,12 @@ pub fn generate(normal: &Path) -> Result<()> {
         let Some(template) = template(e.kind) else { continue };
         let wants = normal.join(format!("{}.service.wants", e.kind.service()));
         std::fs::create_dir_all(&wants).with_context(|| format!("make `{}`", wants.display()))?;
+        if !e.journals.is_empty() {
+            let folder = normal.join(format!("{}.d", unit(&e)));
+            std::fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
+            let text: String = e.journals.iter().map(|home| with_journal(home)).collect();
+            std::fs::write(folder.join("50-journal.conf"), text).context("journal of a chunk server")?;
+        }
         let link = wants.join(unit(&e));
         if !link.exists() {
             symlink(template, &link).with_context(|| format!("make `{}`", link.display()))?;
@@ -91,6 +97,13 @@ pub fn generate(normal: &Path) -> Result<()> {
         std::fs::write(folder.join("50-pstorage.conf"), order).context("order of a mount")?;
     }
     Ok(())
+}
+
+/// Lets a unit wait for the device of a journal and write there. Where the folder is missing the server says what to do; and a
+/// start that empties a large journal onto a slow disk would begin anew each time it is cut short.
+fn with_journal(home: &Path) -> String {
+    let path = home.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
+    format!("[Unit]\nRequiresMountsFor=\"{path}\"\n[Service]\nReadWritePaths=\"-{path}\"\nTimeoutStartSec=infinity\n")
 }
 
 /// Where fstab mounts clusters, once there is a network: those have to wait for the servers of this host, and to end before them.
