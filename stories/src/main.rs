@@ -10,9 +10,9 @@ use stories::arguments::Arguments;
 use stories::forget::writer;
 use stories::forgetfs::{Forgetting, Loss, Options};
 use stories::{
-    apart, back, bench, databases, direct, discovery, drains, forget, full, host, hosts, idle, kills, lost, manual,
-    members, memory, mounted, package, posix, ready, registers, resume, rot, scrubcost, seeing, share, shared, sick,
-    small, storm, trust, versus,
+    apart, back, bench, databases, direct, discovery, drains, forget, full, guests, host, hosts, idle, kills, lost,
+    manual, members, memory, mounted, package, posix, ready, registers, resume, rot, scrubcost, seeing, share, shared,
+    sick, small, ssd, storm, trust, versus,
 };
 
 const USAGE: &str = "\
@@ -25,7 +25,7 @@ usage: stories forgetfs MOUNTPOINT BACKING [--seed N] [--lose mixed|all] [--memo
        stories direct --dir FOLDER [--ops N] [--seed N]
          changes a file in FOLDER at random with O_DIRECT and compares it with a model
        stories ready|share|kills|forget|bench|mounted|posix|small|memory|databases|rot|back|resume|idle|scrubcost|shared|
-               members|rebuild|registers|drains|discovery|trust|package|manual|
+               members|rebuild|registers|drains|discovery|trust|package|manual|ssd|guests|
                seeing|lost|full|sick|storm [--dir FOLDER] [--seed N] [--rounds N] [--size MIB] [--seconds N] [--only PART]
                [--options MOUNT-OPTIONS] [--keep]
          plays a story with the program built beside this one; says its figures, fails beyond its limits
@@ -65,6 +65,8 @@ fn main() -> ExitCode {
         Some(name @ "mounted") => story(name, &args[1..], mounted::run),
         Some(name @ "package") => story(name, &args[1..], package::run),
         Some(name @ "posix") => story(name, &args[1..], posix::run),
+        Some(name @ "ssd") => story(name, &args[1..], ssd::run),
+        Some(name @ "guests") => story(name, &args[1..], guests::run),
         Some(name @ "small") => story(name, &args[1..], small::run),
         Some(name @ "memory") => story(name, &args[1..], memory::run),
         Some(name @ "rot") => story(name, &args[1..], rot::run),

@@ -63,6 +63,21 @@ pub fn debian() -> Result<PathBuf> {
     Ok(done)
 }
 
+/// Debian's kernel for virtual machines, unpacked once into a folder beside the builds of this workspace. It is not installed:
+/// that would change how this machine boots.
+pub fn guest_kernel() -> Result<PathBuf> {
+    let folder = beside_builds()?.join("tools");
+    let (done, begun) = (folder.join("kernel"), folder.join(format!("kernel-{}", std::process::id())));
+    if !done.is_dir() {
+        std::fs::create_dir_all(&begun).with_context(|| format!("make `{}`", begun.display()))?;
+        let script = "apt-get download $(apt-cache depends linux-image-cloud-amd64 | sed -n 's/.*Depends: //p')
+                      dpkg-deb -x linux-image-*.deb .; rm ./*.deb";
+        run_in(&begun, "sh", ["-ec", script]).context("Debian's kernel cannot be fetched; try `apt-get update`")?;
+        std::fs::rename(&begun, &done).context("the unpacked kernel")?;
+    }
+    Ok(done)
+}
+
 /// An example program of a package of this workspace, in this program's profile. It is built first when cargo started
 /// this process.
 pub fn example(package: &str, name: &str) -> Result<PathBuf> {

@@ -52,6 +52,22 @@ const MANUAL: &[Line] = &[
         minutes: 30.0,
     },
     Line {
+        id: "guests",
+        what: "QEMU boots from raw and qcow2 on the mount and is live-migrated under fio, I/O pause at most 1 s, nothing copied; a \
+               container moves; a loop device with ext4 grows and outlives a chunk server and the leader",
+        cargo: &["run", "--release", "-p", "stories", "--", "guests"],
+        figure: Figure::After("guests:"),
+        minutes: 30.0,
+    },
+    Line {
+        id: "ssd",
+        what: "journals on a fast device, and the second pass over 2 GiB with a read cache: each at least 5 times as fast; a damaged \
+               cache serves no wrong byte, a lost journal device loses no acknowledged write",
+        cargo: &["run", "--release", "-p", "stories", "--", "ssd"],
+        figure: Figure::After("ssd:"),
+        minutes: 30.0,
+    },
+    Line {
         id: "manners",
         what: "every command shows an example and has a page, every page that is named exists, exit codes are those of the manual",
         cargo: &["test", "--release", "-p", "cli", "--test", "manners"],

@@ -27,6 +27,10 @@ const EVIDENCE: &[Need] = &[
     Need { program: "psql", package: "postgresql-client", why: "databases on a mount" },
     Need { program: "sqlite3", package: "sqlite3", why: "databases on a mount" },
     Need { program: "fio", package: "fio", why: "reading and writing with checksums" },
+    Need { program: "qemu-system-x86_64", package: "qemu-system-x86", why: "virtual machines on a mount" },
+    Need { program: "qemu-img", package: "qemu-utils", why: "virtual machines on a mount" },
+    Need { program: "/usr/share/doc/busybox-static/copyright", package: "busybox-static", why: "small guests" },
+    Need { program: "resize2fs", package: "e2fsprogs", why: "block devices on a mount" },
     Need { program: "git", package: "git", why: "repositories on a mount" },
     Need { program: "rsync", package: "rsync", why: "trees kept in step" },
     Need { program: "getfattr", package: "attr", why: "extended attributes of trees" },
@@ -80,6 +84,12 @@ fn provide(needs: &[Need]) -> Vec<String> {
         // An old index is the usual reason for a first failure.
         if !apt(&["install"], &packages) && apt(&["update"], &[]) {
             apt(&["install"], &packages);
+        }
+        // One may have pushed out another that came from a newer release, as the parts of QEMU do.
+        let displaced: Vec<&str> =
+            needs.iter().filter(absent).map(|n| n.package).filter(|p| !packages.contains(p)).collect();
+        if !displaced.is_empty() {
+            apt(&["install"], &displaced);
         }
     }
     for need in needs.iter().filter(absent) {

@@ -12,6 +12,7 @@
 
 mod cluster;
 pub mod dns;
+mod fio;
 mod host;
 mod image;
 pub mod inside;
@@ -23,6 +24,7 @@ pub mod slow;
 mod space;
 
 pub use cluster::{Cluster, carry};
+pub use fio::{Figures, Fio, Way};
 pub use host::{Host, Make};
 pub use links::{BESIDE, address};
 pub use player::Player;

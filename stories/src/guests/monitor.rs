@@ -1,0 +1,36 @@
+//! Questions to a running QEMU, by its machine protocol (QMP).
+
+use super::PATIENCE;
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+
+/// A connection to one.
+pub(super) struct Monitor(BufReader<UnixStream>);
+
+impl Monitor {
+    pub fn over(stream: UnixStream) -> Result<Monitor> {
+        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut monitor = Monitor(BufReader::new(stream));
+        monitor.ask("qmp_capabilities", json!({}))?;
+        Ok(monitor)
+    }
+    pub fn ask(&mut self, command: &str, arguments: Value) -> Result<Value> {
+        self.0.get_mut().write_all(json!({"execute": command, "arguments": arguments}).to_string().as_bytes())?;
+        loop {
+            let line = (&mut self.0).lines().next().with_context(|| format!("{command}: QEMU has ended"))??;
+            let mut said: Value = serde_json::from_str(&line)?;
+            ensure!(said["error"].is_null(), "{command}: {said}");
+            // Everything else is a greeting or an event.
+            if let Some(answer) = said.get_mut("return") {
+                return Ok(answer.take());
+            }
+        }
+    }
+    /// Reads and writes of the guest that have ended in this process.
+    pub fn done(&mut self) -> Result<(u64, u64)> {
+        let stats = self.ask("query-blockstats", json!({}))?[0]["stats"].take();
+        stats["rd_operations"].as_u64().zip(stats["wr_operations"].as_u64()).context("the guest has no disk")
+    }
+}

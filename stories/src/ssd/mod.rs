@@ -1,0 +1,53 @@
+//! Fast devices beside slow disks and networks: what journals and read caches gain, and that their loss costs no data.
+
+mod cache;
+mod journal;
+mod lost;
+mod throttle;
+
+use crate::arguments::Arguments;
+use crate::hosts::{Cluster, Hosts};
+use crate::product::Product;
+use crate::stage::Stage;
+use crate::tools;
+use anyhow::{Context, Result};
+use std::path::Path;
+use std::time::Duration;
+
+const NAME: &str = "ssd";
+const PATIENCE: Duration = Duration::from_secs(120);
+/// A fast device has to make things so many times as fast.
+const GAIN: f64 = 5.0;
+
+type Part = fn(&Arguments, &Product, &Path) -> Result<String>;
+const PARTS: [(&str, Part); 3] = [("journal", journal::run), ("lost", lost::run), ("cache", cache::run)];
+
+/// Plays it; `--size` is the set that is read through the cache, `--seconds` how long writes go on with a full journal.
+pub fn run(a: &Arguments) -> Result<String> {
+    a.parts(&PARTS.map(|p| p.0))?;
+    tools::package("fio", "fio")?;
+    let stage = Stage::set(a)?;
+    let product = Product::copied(stage.dir())?;
+    let mut figures = vec![];
+    for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
+        let dir = stage.dir().join(name);
+        std::fs::create_dir_all(dir.join("ssd"))?;
+        figures.push(part(a, &product, &dir).context(name).inspect(|line| eprintln!("{line}"))?);
+    }
+    stage.clear()?;
+    Ok(figures.join("; "))
+}
+
+/// Moves the journal of a running chunk server to the folder `ssd`, as an operator does.
+fn attach(cluster: &Cluster, hosts: &mut Hosts, number: usize, repo: &str, ssd: &Path) -> Result<()> {
+    hosts.host(number).process(repo).context("no such chunk server")?.terminate(PATIENCE)?;
+    let dir = hosts.host(number).disk().join(repo);
+    cluster.must(
+        hosts,
+        number,
+        &["configure-cs", "-r", &dir.to_string_lossy(), "-a", &ssd.to_string_lossy()],
+        PATIENCE,
+    )?;
+    cluster.start(hosts, number, repo)?;
+    cluster.wait_healthy(hosts, number).map(drop)
+}
