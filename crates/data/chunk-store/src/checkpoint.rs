@@ -27,6 +27,7 @@ enum Phase {
     Merge,
     /// Leaves and bitmap are on their way, a flush round covers the data.
     Leaves,
+    /// Maps and merged data are flushed, apart from the rounds that writers wait for.
     MapFlush,
     Super,
     SuperFlush,
@@ -59,14 +60,15 @@ impl Checkpoint {
     pub fn idle(&self) -> bool {
         self.phase == Phase::Idle
     }
-    /// How far it has come, of [`WHOLE`]; None = none is under way. Merges count for three quarters and leaves for one.
+    /// How far it has come, of [`WHOLE`]; None = none is under way. The flushes at its end show no progress,
+    /// so the last quarter counts when they begin.
     pub fn progress(&self) -> Option<u64> {
         let done = |left: usize| WHOLE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
         match self.phase {
             Phase::Idle => None,
             Phase::Settle => Some(0),
-            Phase::Merge => Some(done(self.units.len() + self.merging) * 3 / 4),
-            Phase::Leaves => Some((WHOLE * 3 + done(self.left as usize)) / 4),
+            Phase::Merge => Some(done(self.units.len() + self.merging) * 5 / 8),
+            Phase::Leaves => Some((WHOLE * 5 + done(self.left as usize)) / 8),
             Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(WHOLE),
         }
     }
@@ -167,9 +169,9 @@ impl ChunkStore {
                 Phase::Leaves => {
                     let c = &self.checkpoint;
                     let rules = self.options.rules;
-                    let merged = self.rounds_done >= c.round || !rules.data_before_leaves;
+                    let grown = self.rounds_done >= c.round || !rules.data_before_leaves;
                     let covered = self.durable >= c.covered || !rules.covered_is_durable;
-                    if (c.left > 0 && rules.map_before_super) || !merged || !covered {
+                    if (c.left > 0 && rules.map_before_super) || !grown || !covered {
                         return;
                     }
                     let dirty = std::mem::take(&mut self.checkpoint.dirty_maps);
@@ -177,6 +179,10 @@ impl ChunkStore {
                         let file = self.files.maps[n];
                         self.checkpoint.left += 1;
                         self.submit(Pending::MapFlush, DiskOp::Flush { file }, fx);
+                    }
+                    for n in std::mem::take(&mut self.merged_segs).into_iter().filter(|_| rules.data_before_leaves) {
+                        self.checkpoint.left += 1;
+                        self.submit(Pending::MapFlush, DiskOp::Flush { file: self.files.segs[n] }, fx);
                     }
                     self.checkpoint.phase = Phase::MapFlush;
                 }
@@ -238,10 +244,9 @@ impl ChunkStore {
         self.checkpoint.covered = self.next_idx - 1;
         self.checkpoint.oldest = self.over.oldest().unwrap_or(self.next_idx);
         self.durable_wanted = self.durable_wanted.max(self.checkpoint.covered);
-        // Merged data is covered by a round that starts from now on.
+        // Headers of new segments are covered by a round that starts from now on; merged data is flushed with the maps.
         self.checkpoint.round = self.rounds_started + 1;
         self.round_forced = true;
-        self.dirty_segs.append(&mut self.merged_segs);
         self.committing.append(&mut self.quarantine);
 
         let mut dirty = std::mem::take(&mut self.dirty_parts);
