@@ -1,6 +1,6 @@
 # Makes a small guest in $1: guest.kernel and guest.initrd from the kernel unpacked in $2, guest.raw with busybox, fio and resize2fs.
 cd "$1"
-modules="virtio virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk"
+modules="virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk"
 for tree in initrd system; do
 	mkdir -p $tree/bin $tree/dev $tree/proc $tree/sys $tree/mnt
 	cp /bin/busybox $tree/bin/
@@ -12,8 +12,9 @@ for module in $modules; do
 done
 cat >initrd/init <<END
 #!/bin/sh
-busybox --install -s /bin
-for module in $modules; do insmod /\$module.ko*; done
+/bin/busybox --install -s /bin
+# Twice, because which of them needs which differs between kernels.
+for module in $modules $modules; do insmod /\$module.ko* 2>/errors; done
 mount -t devtmpfs dev /dev
 mount -t ext4 /dev/vda /mnt
 exec switch_root /mnt /init
@@ -23,7 +24,7 @@ END
 # system grows to the size of its disk, and the work ends.
 cat >system/init <<'END'
 #!/bin/sh
-busybox --install -s /bin
+/bin/busybox --install -s /bin
 mount -t devtmpfs dev /dev
 mount -t proc proc /proc
 mount -t sysfs sys /sys
