@@ -13,6 +13,9 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const QEMU: &str = "qemu-system-x86_64";
+/// No multiple of 256 KiB. With one, QEMU 7.2 collects changed pages by a shorter way that misses writes of an emulated processor,
+/// and the guest may arrive with stale memory.
+const MEMORY: &str = "262152k";
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Between two looks at what the guest has done.
 const LOOK: Duration = Duration::from_millis(20);
@@ -36,7 +39,8 @@ impl Machine {
         let files = g.dir.join(format!("{format}{host}"));
         let (stem, point) = (files.display(), g.cluster.point());
         let mut c = g.hosts.host(host).command(QEMU)?;
-        c.args("-accel tcg -m 256 -nodefaults -display none -no-reboot -serial chardev:console".split(' ')).args(more);
+        c.args("-accel tcg -nodefaults -display none -no-reboot -serial chardev:console".split(' ')).args(more);
+        c.args(["-m", MEMORY]);
         c.arg("-kernel").arg(point.join("guest.kernel")).arg("-initrd").arg(point.join("guest.initrd"));
         c.args(["-append", "console=ttyS0 quiet panic=-1 mitigations=off no_timer_check cryptomgr.notests"]);
         c.args(["-drive", &format!("file={}/guest.{format},format={format},if=virtio,cache=none", point.display())]);
@@ -133,6 +137,8 @@ fn install(g: &mut Ground, format: &str) -> Result<()> {
 ///
 /// The guest's own clock stands still while it moves, so the pause is taken from outside, and rounded up to whole looks.
 fn migrate(from: &mut Monitor, to: &mut Monitor, uri: &str) -> Result<(Duration, u64)> {
+    // Milliseconds that QEMU itself plans to stop the guest for.
+    from.ask("migrate-set-parameters", json!({"downtime-limit": 100}))?;
     let begun = Instant::now();
     let mut seen = (from.done()?, to.done()?);
     from.ask("migrate", json!({"uri": uri}))?;
