@@ -150,7 +150,7 @@ impl Ground {
                 let (left, rate, allowed) = (j.bytes >> 20, j.rate >> 20, r.allowance.map(|a| a >> 20));
                 let (at, name, p99) = (from.elapsed().as_secs(), j.job.name(), r.load.p99[0]);
                 println!(
-                    "{at:>5} s {name}: {} copies, {left} MiB, {rate} MiB/s (each {allowed:?}), eta {:?}, p99 {p99} µs",
+                    "{at:>5} s {name}: {} copies, {left} MiB, {rate} MiB/s (of {allowed:?}), eta {:?}, p99 {p99} µs",
                     j.copies, j.eta
                 );
             }

@@ -27,7 +27,7 @@ pub struct Space {
 }
 
 /// What a copy costs beside its bytes, as bytes: three flushes on its server and two commits of the group.
-pub const COPY_COST: u64 = 512 << 10;
+pub const COPY_COST: u64 = 1 << 20;
 
 /// Where a chunk server stands, for placement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

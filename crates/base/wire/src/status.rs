@@ -193,7 +193,7 @@ pub struct ClusterReport {
     pub jobs: Vec<JobReport>,
     /// Something has changed, and what there is to do has not been counted since.
     pub counting: bool,
-    /// Bytes a second that each chunk server may fetch for them; None = no client is in the way.
+    /// Bytes a second that all chunk servers together may fetch for them; None = no client is in the way.
     pub allowance: Option<u64>,
     /// Chunks with one copy left or wanted.
     pub single: u64,

@@ -79,7 +79,7 @@ pub const GRANT_CHUNKS: usize = 64;
 /// Chunks answered by one Map.
 pub const MAP_CHUNKS: u32 = 256;
 /// … so many when they are no repair: what is under way then must not be in the way of those.
-pub const MOVES_MAX: usize = 8;
+pub const MOVES_MAX: usize = 24;
 /// Chunks with one member too many beyond which nothing is moved: first these are to lose it.
 pub const SURPLUS_MAX: usize = 64;
 /// Members that are to vouch for their copies are asked again after this.

@@ -126,6 +126,7 @@ impl MetaServer {
         let turn = self.look(l, &mut looks, under_way);
         self.looks = looks;
         if !turn.begin.is_empty() {
+            self.leader.iter_mut().for_each(|l| l.throttle.spent(turn.begin.len() as u64 * wire::server::COPY_COST));
             self.places.changed();
         }
         for (c, ver, to) in turn.begin {

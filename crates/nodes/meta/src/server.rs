@@ -109,10 +109,9 @@ impl MetaServer {
                 let servers = self.addresses();
                 let low_water = self.state.low_water();
                 let Some(l) = &mut self.leader else { return };
-                // Two heartbeats a second.
                 let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
-                l.throttle.fetched(space.fetched.saturating_sub(before).saturating_mul(2));
-                let (term, allowance) = (l.term, l.throttle.allowance());
+                l.throttle.spent(space.fetched.saturating_sub(before));
+                let (term, allowance) = (l.term, l.throttle.share());
                 self.fills(cs, filling);
                 let (copies, kept) = (self.state.copies_on(cs), self.kept(space.capacity));
                 let drags = self.drags(cs, &load);

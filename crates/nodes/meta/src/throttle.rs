@@ -2,8 +2,8 @@
 //! operations takes; the leader compares that with what it took while no copy was made, and allows chunk servers more or less.
 
 use crate::MetaServer;
-use std::collections::BTreeMap;
-use types::{Nanos, SessionId};
+use std::collections::{BTreeMap, BTreeSet};
+use types::{CsId, Nanos, SessionId};
 use wire::load::{Load, RECENT};
 use wire::settings::LATENCY_GROWTH;
 
@@ -11,10 +11,10 @@ use wire::settings::LATENCY_GROWTH;
 const STEP: Nanos = Nanos::from_secs(1);
 /// What clients say may be about something that ended so long ago.
 const LAG: Nanos = Nanos::from_secs(RECENT + 2);
-/// Bytes a second for each server before anything is known, …
-const FIRST: u64 = 32 << 20;
+/// Bytes a second for all servers together before anything is known, …
+const FIRST: u64 = 96 << 20;
 /// … and whatever clients say: redundancy has to come back.
-const LEAST: u64 = 8 << 20;
+const LEAST: u64 = 48 << 20;
 
 /// The controller.
 pub(crate) struct Throttle {
@@ -26,8 +26,10 @@ pub(crate) struct Throttle {
     /// Until then what clients say is not usual.
     disturbed: Nanos,
     next: Nanos,
-    /// The most that a server has filled in a second since the last decision.
+    /// What was spent of it since the last decision.
     used: u64,
+    /// Servers that fill copies.
+    filling: u64,
 }
 
 impl Default for Throttle {
@@ -39,18 +41,23 @@ impl Default for Throttle {
             disturbed: Nanos::ZERO,
             next: Nanos::ZERO,
             used: 0,
+            filling: 0,
         }
     }
 }
 
 impl Throttle {
-    /// Bytes a second that each server may fetch; None = no limit.
+    /// Bytes a second that all servers together may fetch; None = no limit.
     pub fn allowance(&self) -> Option<u64> {
         self.felt.then_some(self.rate)
     }
-    /// A server has fetched at this rate.
-    pub fn fetched(&mut self, rate: u64) {
-        self.used = self.used.max(rate);
+    /// The same for one of them.
+    pub fn share(&self) -> Option<u64> {
+        self.allowance().map(|rate| rate / self.filling.max(1))
+    }
+    /// So many bytes were fetched, or work was begun that counts as much.
+    pub fn spent(&mut self, bytes: u64) {
+        self.used = self.used.saturating_add(bytes);
     }
     /// One decision. `limit`: percent that latency may grow by, 0 = any.
     fn step(&mut self, now: Nanos, limit: u64, clients: impl Iterator<Item = (SessionId, Load)>) {
@@ -80,8 +87,8 @@ impl Throttle {
         if self.felt && now < self.disturbed {
             // Small steps, for the effect is heard of seconds later; none near the aim, so that times can be foretold.
             match (sum / weights) as u64 * 100 / limit {
-                0..40 if used >= self.rate / 2 => self.rate += self.rate / 6,
-                80.. => self.rate = (self.rate - self.rate / 6).max(LEAST),
+                0..50 if used >= self.rate / 2 => self.rate += self.rate / 10,
+                90.. => self.rate = (self.rate - self.rate / 10).max(LEAST),
                 _ => {}
             }
         }
@@ -92,7 +99,10 @@ impl MetaServer {
     pub(crate) fn sweep_throttle(&mut self) {
         let (now, limit) = (self.now, self.number(&LATENCY_GROWTH));
         let Some(l) = &mut self.leader else { return };
-        if self.state.joining().len() > 0 {
+        let filling: BTreeSet<CsId> =
+            self.state.joining().filter_map(|c| Some(self.state.chunk(c)?.view.joiner?.cs)).collect();
+        l.throttle.filling = filling.len() as u64;
+        if !filling.is_empty() {
             l.throttle.disturbed = now + LAG;
         }
         if now >= l.throttle.next {
@@ -116,7 +126,7 @@ mod tests {
         t.disturbed = Nanos::NEVER;
         let mut rates = vec![FIRST; RECENT as usize];
         for second in 0..60 {
-            t.fetched(t.rate.min(2000 << 20));
+            t.spent(t.rate.min(2000 << 20));
             t.step(Nanos::from_secs(second as u64), limit, client(p99(rates[second] >> 20)));
             rates.push(t.rate);
         }
@@ -127,7 +137,7 @@ mod tests {
     fn the_rate_is_what_clients_can_bear() {
         assert!(matches!(settles(100, |rate| 1000 + 2 * rate), Some(200..=500)));
         assert!(matches!(settles(20, |rate| 1000 + 2 * rate), Some(40..=100)));
-        assert!(matches!(settles(100, |rate| 1000 + 50 * rate), Some(8..=20)));
+        assert!(matches!(settles(100, |rate| 1000 + 15 * rate), Some(48..=66)));
         assert!(matches!(settles(100, |_| 1000), Some(2000..=5000)), "no further than twice what is used");
         assert_eq!(settles(100, |_| 900_000), Some(LEAST >> 20), "recovery ends whatever clients say");
         assert_eq!((settles(100, |_| 0), settles(0, |_| 5000)), (None, None));

@@ -84,7 +84,7 @@ pub fn jobs(at: &At, a: &Jobs) -> Result<()> {
     } else {
         table(&r.jobs).lines("  ").iter().for_each(|l| println!("{l}"));
         if let Some(rate) = r.allowance {
-            println!("\nClients are at work: each chunk server fetches at most {}/s.", units::bytes(rate));
+            println!("\nClients are at work: copies are made at no more than {}/s.", units::bytes(rate));
         }
     }
     Ok(())
