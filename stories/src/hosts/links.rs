@@ -71,8 +71,13 @@ impl Links {
     }
     /// Connects a host whose first process this is. `life` counts its starts.
     pub fn plug(&self, host: usize, life: u32, first: Pid) -> Result<()> {
-        // The link of a life before goes when the kernel comes round to it. A host keeps its hardware address, so nobody has
-        // to learn a new one.
+        // Sockets that are still closing keep the network of the life before, which would take this one's packets and reset its
+        // connections. An error means that it is gone already.
+        if life > 1 {
+            let _ =
+                feed(self.space.on_network("ip").args(["-batch", "-"]), &format!("link del host{host}-{}\n", life - 1));
+        }
+        // A host keeps its hardware address, so nobody has to learn a new one.
         let port = format!("host{host}-{life}");
         let ip = format!(
             "link add {port} type veth peer name eth0 address 02:00:00:00:00:{host:02x} netns {first}\n\
