@@ -21,6 +21,8 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/init.d/pstorage-csd", "etc/init.d/", 0o755),
     ("package/init.d/pstorage-mounts", "etc/init.d/", 0o755),
     ("package/etc/pstorage.conf", "etc/pstorage/", 0o644),
+    ("package/etc/mds.config", "etc/pstorage/", 0o644),
+    ("package/etc/cs.config", "etc/pstorage/", 0o644),
     ("package/etc/logrotate", "etc/logrotate.d/pstorage", 0o644),
     ("package/etc/bs.list", "usr/share/doc/pstorage/examples/", 0o644),
     ("package/debian/copyright", "usr/share/doc/pstorage/", 0o644),
@@ -34,6 +36,8 @@ const LINKS: &[(&str, &str)] = &[
     ("usr/bin/csd", "pstorage"),
     ("usr/bin/pstorage-mount", "pstorage"),
     ("usr/bin/pstorage-eventlog", "pstorage"),
+    ("usr/bin/pstorage-stat", "pstorage"),
+    ("usr/bin/pstorage-hwflush-check", "pstorage"),
     ("usr/sbin/mount.fuse.pstorage", "../bin/pstorage"),
     ("lib/systemd/system-generators/pstorage-generator", "/usr/bin/pstorage"),
 ];

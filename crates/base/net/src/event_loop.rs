@@ -103,6 +103,8 @@ pub struct Loop<N: Node> {
     events: Vec<Event>,
     done: Vec<(Tag, DiskDone)>,
     fatal: Option<String>,
+    /// Every message that arrives is logged.
+    trace: bool,
 }
 
 impl<N: Node> Loop<N> {
@@ -134,6 +136,7 @@ impl<N: Node> Loop<N> {
             events: Vec::new(),
             done: Vec::new(),
             fatal: None,
+            trace: false,
         })
     }
 
@@ -153,6 +156,18 @@ impl<N: Node> Loop<N> {
     /// Where this process listens.
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
         self.links.addresses()
+    }
+    /// From now on this takes the lines for the log.
+    pub fn set_log(&mut self, log: Box<dyn FnMut(&str) + Send>) {
+        self.links.quiet = Quiet::new(log);
+    }
+    /// Writes a line into the log.
+    pub fn log(&mut self, line: &str) {
+        self.links.quiet.always(line);
+    }
+    /// Whether kind and sender of every message that arrives are logged.
+    pub fn set_trace(&mut self, on: bool) {
+        self.trace = on;
     }
     /// Counters so far.
     pub fn stats(&self) -> Stats {
@@ -257,9 +272,12 @@ impl<N: Node> Loop<N> {
         self.now();
         self.links.stats.turns += 1;
 
-        let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, .. } = self;
+        let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, trace, .. } = self;
         let now = *now;
         let mut sink = |input| {
+            if *trace && let Input::Message(from, msg) = &input {
+                fx.log.push(format!("message {} from {from}", crate::trace::kind(msg)));
+            }
             *touched = true;
             node.input(now, input, fx);
         };

@@ -17,6 +17,7 @@ mod signals;
 mod socket;
 mod stats;
 mod stop;
+mod trace;
 
 pub use event_loop::{Loop, LoopConfig, LoopError};
 pub use line::{Line, LineError};

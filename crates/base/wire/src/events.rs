@@ -144,6 +144,8 @@ kinds! {
     NoRoom = "no-room", Mds, Err;
     /// A client said where a file ends before it may.
     EndIgnored = "end-ignored", Clnt, Warn;
+    /// An operator has ended the session of a client.
+    Revoked = "revoked", Clnt, Warn;
     /// The password was changed, or a change of it has ended.
     Password = "password", Auth, Info;
     /// A host has got a key.

@@ -380,6 +380,8 @@ pub enum FromMds {
         settled: LeaseEpoch,
         /// Where servers are, and all metadata servers.
         servers: Vec<(NodeId, String)>,
+        /// Settings for clients that are not as usual.
+        settings: Vec<(String, String)>,
         /// The request's.
         stamp: u64,
     },

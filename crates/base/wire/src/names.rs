@@ -505,6 +505,17 @@ pub enum MetaOp {
         /// Which.
         cs: types::CsId,
     },
+    /// Whose programs hold locks on these files? Outcome: Lockers.
+    Lockers {
+        /// The files.
+        inos: Vec<InodeId>,
+    },
+    /// Another session ends as if it had expired, and its locks with it. The leader blocks it by a command of its own and
+    /// answers when that is committed; this operation never stands in the log. Outcome: Done.
+    EndSession {
+        /// Which.
+        session: SessionId,
+    },
 }
 
 impl MetaOp {
@@ -523,6 +534,8 @@ impl MetaOp {
                 | MetaOp::Open { .. }
                 | MetaOp::Info { .. }
                 | MetaOp::TestLock { .. }
+                | MetaOp::Lockers { .. }
+                | MetaOp::EndSession { .. }
                 | MetaOp::Waiting { .. }
                 | MetaOp::Settings
         )
@@ -538,6 +551,7 @@ impl MetaOp {
                 | MetaOp::KeepCs { .. }
                 | MetaOp::MaintainCs { .. }
                 | MetaOp::ChangePassword { .. }
+                | MetaOp::EndSession { .. }
                 | MetaOp::Revoke { .. }
                 | MetaOp::Configure { .. }
         )
@@ -663,6 +677,8 @@ pub enum MetaOutcome {
         /// (name, value), by name.
         set: Vec<(String, String)>,
     },
+    /// Sessions that hold locks, each once: with its host and mount point as far as the leader knows them, and one of the files.
+    Lockers(Vec<(SessionId, String, InodeId)>),
 }
 
 /// Why an operation was refused.

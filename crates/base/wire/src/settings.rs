@@ -14,6 +14,27 @@ pub struct Setting {
     pub what: &'static str,
 }
 
+/// How much metadata servers say.
+pub const MDS_LOG: Setting = Setting {
+    name: "mds.log.level",
+    usual: 0,
+    range: (0, 4),
+    what: "What metadata servers log: 1 starts and failures, 2 what happens, 3 also their load, 4 also every message. 0 = as each was started.",
+};
+/// How much chunk servers say.
+pub const CS_LOG: Setting = Setting {
+    name: "cs.log.level",
+    usual: 0,
+    range: (0, 4),
+    what: "What chunk servers log: 1 starts and failures, 2 what happens, 3 also their load, 4 also every message. 0 = as each was started.",
+};
+/// How much mounts say.
+pub const CLIENT_LOG: Setting = Setting {
+    name: "client.log.level",
+    usual: 0,
+    range: (0, 4),
+    what: "What mounts log: 1 starts and failures, 2 what happens, 3 also their load, 4 also every message. 0 = level 2.",
+};
 /// Room that is kept, in percent.
 pub const FILL_MARGIN: Setting = Setting {
     name: "mds.alloc.fill_margin",
@@ -96,13 +117,16 @@ pub const SCRUB_DAYS: Setting = Setting {
 };
 
 /// All of them, by name.
-pub const ALL: [Setting; 15] = [
+pub const ALL: [Setting; 18] = [
+    CLIENT_LOG,
+    CS_LOG,
     PAUSED[5],
     SCRUB_DAYS,
     TRASH_HOURS,
     FILL_MARGIN,
     FREE_MARGIN,
     STRICT_TIER,
+    MDS_LOG,
     PAUSED[3],
     PAUSED[1],
     PAUSED[2],

@@ -421,7 +421,7 @@ impl ChunkServer {
         ((u.capacity_blocks + more) * block, u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block)
     }
     /// How full it is, for the group.
-    pub(crate) fn space(&self) -> Space {
+    pub fn space(&self) -> Space {
         let (capacity, taken) = self.room();
         Space {
             capacity,

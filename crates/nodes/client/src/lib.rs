@@ -173,6 +173,7 @@ pub struct Client {
     stats: ClientStats,
     /// What programs waited for lately.
     meter: Meter,
+    settings: Vec<(String, String)>,
 }
 
 /// A file as its holder knows it.
@@ -253,6 +254,7 @@ impl Client {
             wake: Nanos::ZERO,
             stats: ClientStats::default(),
             meter: Meter::new(now),
+            settings: Vec::new(),
         }
     }
 

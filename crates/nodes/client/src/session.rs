@@ -354,6 +354,15 @@ impl Client {
         fx.address.extend(servers);
     }
 
+    /// Settings of the cluster for clients, as the leader said with the last renewal.
+    pub fn settings(&self) -> &[(String, String)] {
+        &self.settings
+    }
+    /// What its programs have waited for lately.
+    pub fn load(&mut self, now: Nanos) -> wire::load::Load {
+        self.meter.load(now)
+    }
+
     /// All metadata servers with their addresses for clients, once after the leader has said that they are others than before.
     /// Whoever starts this client again should know them.
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
@@ -406,8 +415,9 @@ impl Client {
                 self.pump_calls(fx);
                 self.tick_files(fx);
             }
-            FromMds::RenewOk { term, settled, servers, stamp } => {
+            FromMds::RenewOk { term, settled, servers, settings, stamp } => {
                 if term == self.link.term && self.link.attached {
+                    self.settings = settings;
                     self.link.settled = self.link.settled.max(settled);
                     self.link.session_until = self.link.session_until.max(Nanos(stamp) + SESSION);
                     self.addresses(servers, fx);

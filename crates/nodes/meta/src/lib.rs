@@ -28,6 +28,7 @@ mod placing;
 mod propose;
 mod recovery;
 mod reign;
+mod revoke;
 mod said;
 mod server;
 mod session;

@@ -256,7 +256,13 @@ impl MetaServer {
         let Some(l) = &self.leader else { return };
         let (term, servers) = (l.term, self.addresses());
         for session in l.attached.keys() {
-            let m = wire::FromMds::RenewOk { term, settled: l.settled(*session), servers: servers.clone(), stamp: 0 };
+            let m = wire::FromMds::RenewOk {
+                term,
+                settled: l.settled(*session),
+                servers: servers.clone(),
+                settings: self.client_settings(),
+                stamp: 0,
+            };
             self.send_session(*session, m, fx);
         }
     }

@@ -105,6 +105,7 @@ fn named(op: &MetaOp) -> Vec<InodeId> {
         MetaOp::ChangePassword { .. } | MetaOp::Revoke { .. } | MetaOp::Configure { .. } => vec![],
         MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. } => vec![],
         MetaOp::TestLock { .. } | MetaOp::Waiting { .. } => vec![],
+        MetaOp::Lockers { .. } | MetaOp::EndSession { .. } => vec![],
         MetaOp::Lookup { .. }
         | MetaOp::Getattr { .. }
         | MetaOp::Parent { .. }
@@ -165,6 +166,9 @@ impl Leader {
 impl MetaServer {
     /// A namespace operation of a session.
     pub(crate) fn meta_op(&mut self, r: PendingRead, fx: &mut Effects) {
+        if let MetaOp::EndSession { session } = r.op {
+            return self.end_session(session, r, fx);
+        }
         if !r.op.is_write() {
             return self.read(r);
         }
@@ -421,6 +425,9 @@ impl MetaServer {
     pub(crate) fn answer_question(&self, asks: SessionId, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         if *op == MetaOp::Statfs {
             return Ok(self.statfs());
+        }
+        if let Some(answer) = self.about_revoking(op) {
+            return answer;
         }
         let mut found = self.state.query(op)?;
         if let MetaOutcome::Names { entries, .. } = &mut found {

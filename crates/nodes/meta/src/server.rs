@@ -221,7 +221,13 @@ impl MetaServer {
         // Everybody who may want to speak with it learns where it is now.
         let Some(l) = &self.leader else { return };
         for (session, _) in l.attached.iter() {
-            let m = FromMds::RenewOk { term, settled: l.settled(*session), servers: servers.clone(), stamp: 0 };
+            let m = FromMds::RenewOk {
+                term,
+                settled: l.settled(*session),
+                servers: servers.clone(),
+                settings: self.client_settings(),
+                stamp: 0,
+            };
             self.send_session(*session, m, fx);
         }
         if lost_memory {

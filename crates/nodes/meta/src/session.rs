@@ -223,12 +223,15 @@ impl MetaServer {
             self.servers.iter().filter(|(_, s)| !s.addr.is_empty()).map(|(cs, s)| (NodeId::Cs(*cs), s.addr.clone()));
         self.peers().into_iter().map(|(m, a)| (NodeId::Mds(m), a)).chain(cs).collect()
     }
+    pub(crate) fn client_settings(&self) -> Vec<(String, String)> {
+        self.state.settings().filter(|(name, _)| name.starts_with("client.")).collect()
+    }
 
     fn renew(&mut self, session: SessionId, ends: Vec<FileEnd>, stamp: u64, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
         let (term, settled) = (l.term, l.settled(session));
-        let servers = self.addresses();
-        self.send_session(session, FromMds::RenewOk { term, settled, servers, stamp }, fx);
+        let (servers, settings) = (self.addresses(), self.client_settings());
+        self.send_session(session, FromMds::RenewOk { term, settled, servers, settings, stamp }, fx);
         self.tell_nameless(session, fx);
         let (held, late): (Vec<FileEnd>, Vec<FileEnd>) = ends.into_iter().partition(|e| self.writes(session, e));
         if !held.is_empty() {

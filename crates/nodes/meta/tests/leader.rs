@@ -731,6 +731,35 @@ fn a_slow_disk_is_done_without_where_enough_are_left() {
     assert!(after.len() == before - 1 && !after.contains(&slow), "{after:?} without {slow:?}");
 }
 
+/// Locks are free when the operator hears so, and a new leader does not end a session before its pages have lapsed (C5).
+#[test]
+fn an_operator_ends_the_session_that_holds_a_lock() {
+    use wire::locks::{Family, Lock, LockKind, LockOwner};
+    let mut g = Group::new();
+    let (ino, _) = g.create(A, "f", LeaseKind::None);
+    let (session, own) = (g.sessions[&A], g.sessions[&B]);
+    let lock = Lock { owner: LockOwner { session, key: 1 }, kind: LockKind::Write, start: 0, end: 1, pid: 1 };
+    g.ask(A, MetaOp::Lock { ino, family: Family::Bytes, lock, wait: None }).unwrap();
+    let lockers = |g: &mut Group, ino| g.ask(B, MetaOp::Lockers { inos: vec![ino] }).unwrap();
+    assert_eq!(lockers(&mut g, ino), MetaOutcome::Lockers(vec![(session, String::new(), ino)]));
+    assert_eq!(lockers(&mut g, ROOT), MetaOutcome::Lockers(vec![]));
+    assert_eq!(g.ask(B, MetaOp::EndSession { session: own }), Err(MetaError::Invalid));
+
+    g.succeed();
+    g.attach(B, own);
+    let (end, begun) = (MetaOp::EndSession { session }, g.now);
+    assert!(end.is_for_operators());
+    let seq = g.begin(B, end.clone(), LeaseKind::None);
+    while g.answered(B, seq).is_none() {
+        g.repeat(B, seq, end.clone(), LeaseKind::None);
+        g.pass(2);
+    }
+    assert!((2_800..3_500).contains(&g.now.since(begun).as_millis()), "{:?}", g.now.since(begun));
+    assert_eq!(g.answer(B, seq).0, Ok(MetaOutcome::Done));
+    assert_eq!(lockers(&mut g, ino), MetaOutcome::Lockers(vec![]));
+    assert_eq!(g.watched(0, &[]), [(Kind::Revoked, session.to_string())]);
+}
+
 /// Who comes and goes is told once, whoever leads meanwhile, and not before it has lasted.
 #[test]
 fn people_are_told_once_who_is_away() {

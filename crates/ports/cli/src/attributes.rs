@@ -129,7 +129,7 @@ fn parse(changes: &[String]) -> Result<Change> {
 }
 
 /// A connection with the cluster that the path is in, and the inode.
-fn open(at: &At, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> {
+pub fn open(at: &At, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> {
     if in_cluster {
         let mut link = Link::open(at, PATIENCE)?;
         let ino = fs::attributes(&mut link, target)?.ino;

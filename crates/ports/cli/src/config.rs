@@ -27,7 +27,7 @@ pub struct GetConfig {
     json: bool,
 }
 
-/// Change settings of the cluster. All servers act on them within seconds.
+/// Change settings of the cluster. All servers and mounts act on them within seconds.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl set-config mds.wd.offline_tout=600000     wait 10 minutes for a chunk server that is away

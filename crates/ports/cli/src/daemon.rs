@@ -1,6 +1,14 @@
 //! `mdsd` and `csd`: run one server in the foreground.
 
+mod options;
+mod syslog;
+mod user;
+
+pub use options::file as options_file;
+
 use crate::cluster::{At, client_address, lower_address, parse_bootstrap};
+use crate::observe::{self, Observer, Ports};
+use crate::register::Kind;
 use crate::repo::{self, CsRepo, MdsRepo};
 use crate::vitals::Pulse;
 use crate::{find, founding, keys, link, notify, probe};
@@ -17,10 +25,12 @@ use host::shm::{SHM_FOLDER, ShmRing};
 use meta::{MetaConfig, MetaServer};
 use meta_state::{Command, MemoryKv, State};
 use net::{HangupFlag, Loop, LoopConfig, stop_on_signals};
+use options::HostOptions;
 use replica::rules::Rules;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use syslog::Forwarder;
 use trust::{Keeper, Key};
 use types::{BootVerifier, CsId, Incarnation, MdsId, NodeId};
 use wire::hello::Hello;
@@ -32,9 +42,13 @@ use wire::settings::SCRUB_DAYS;
   mdsd -r /var/lib/pstorage/mds             a metadata server, until a signal ends it
   csd -r /disk1/cs                          a chunk server
   csd -D -l /var/log/cs1.log -r /disk1/cs   in the background
+  csd -v --metrics 127.0.0.1:2530 -r /disk1/cs
 
 `make-mds` and `make-cs` make repositories, and the host starts those servers by itself: see `pstorage service --help`. SIGTERM
-stops a server in order. At SIGHUP it reads what of its description may change while it runs.")]
+stops a server in order. At SIGHUP it reads what of its description may change while it runs.
+
+`mds.config` and `cs.config` hold options for all servers of a host: see pstorage-config-files(7). The settings mds.log.level and
+cs.log.level (`pstorage set-config`) change the level of all servers while they run.")]
 pub struct Daemon {
     /// Its repository.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
@@ -45,6 +59,18 @@ pub struct Daemon {
     /// File for messages.
     #[arg(short = 'l', long, value_name = "FILE")]
     log: Option<PathBuf>,
+    /// What is logged: 1 starts and failures, 2 what happens (the default), 3 also the load, 4 also every message.
+    #[arg(short = 'd', long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..=i64::from(observe::MESSAGES)))]
+    log_level: Option<u8>,
+    /// One level more, each time it is given.
+    #[arg(short = 'v', long, action = clap::ArgAction::Count)]
+    verbose: u8,
+    /// Run as this user, who must own the repository and /etc/pstorage/clusters/NAME.
+    #[arg(short = 'u', long, value_name = "USER")]
+    user: Option<String>,
+    /// Serve metrics for Prometheus here, at the first free port.
+    #[arg(long, value_name = "ADDR:PORT[-PORT]")]
+    metrics: Option<Ports>,
     /// Stop in order when the process that started this one ends.
     #[arg(long)]
     pub with_parent: bool,
@@ -71,6 +97,9 @@ fn incarnation() -> Result<Incarnation> {
 }
 fn log(who: String) -> Box<dyn FnMut(&str) + Send> {
     Box::new(move |line| {
+        if !observe::logs() {
+            return;
+        }
         let now = link::wall_base().saturating_add_unsigned(host::clock::now().0);
         eprintln!("{} {who}: {line}", crate::units::time(now));
     })
@@ -91,15 +120,19 @@ fn run<N: Node>(looped: &mut Loop<N>, who: &str, mut after: impl FnMut(&mut Loop
     Ok(())
 }
 
-/// The same command in the background, if that is wanted: true = it runs there.
+/// The same command in the background and as another user, if that is wanted: true = it runs in another process.
 fn elsewhere(a: &Daemon) -> Result<bool> {
-    let Some(log) = &a.log else { return Ok(false) };
-    if !a.daemonize || notify::in_background() {
+    if let Some(log) = a.log.as_ref().filter(|_| !user::changed()) {
+        if a.daemonize && !notify::in_background() {
+            notify::start(notify::same_command()?, log)?;
+            return Ok(true);
+        }
         notify::log_to(log)?;
-        return Ok(false);
     }
-    notify::start(notify::same_command()?, log)?;
-    Ok(true)
+    if let Some(name) = &a.user {
+        user::change(name, &a.repository)?;
+    }
+    Ok(false)
 }
 
 pub fn mdsd(a: &Daemon) -> Result<()> {
@@ -165,7 +198,11 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let mut pulse = Pulse::new(host::clock::now());
     let hangup = HangupFlag::install().context("signal handlers")?;
     let who = format!("metadata server {me} of cluster `{}` listens at {own}", desc.cluster);
+    let HostOptions { level, metrics, syslog } = HostOptions::read(Kind::Mds, a);
+    let mut observer = Observer::new(&mut looped, &desc.cluster, level, metrics.as_ref());
+    let mut forwarder = syslog.map(|to| Forwarder::begin(&desc.cluster, dir, to)).transpose()?;
     run(&mut looped, &who, |looped| {
+        observer.turned(looped);
         if secured {
             watch.look(looped);
         }
@@ -177,8 +214,12 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
             let (applied, disk, mut fx) = (looped.node().applied(), looped.disk_load(), Effects::default());
             looped.node_mut().set_vitals(pulse.look(now, applied, disk), &mut fx);
             looped.apply(fx);
+            if let Some(f) = &mut forwarder {
+                f.look(looped.node().state());
+            }
         }
         if hangup.take() {
+            observer.own_level = HostOptions::read(Kind::Mds, a).level;
             match repo::read::<MdsRepo>(dir, "mds.json", "make-mds") {
                 Ok(new) if new.announce == announced.is_some() => {}
                 Ok(new) => announced = begin(new.announce),
@@ -287,7 +328,10 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     // What the cluster wants, if anything.
     let mut days = SCRUB_DAYS.usual;
     let mut looked = Instant::now();
+    let HostOptions { level, metrics, .. } = HostOptions::read(Kind::Cs, a);
+    let mut observer = Observer::new(&mut looped, &desc.cluster, level, metrics.as_ref());
     run(&mut looped, &who, |looped| {
+        observer.turned(looped);
         if looked.elapsed() >= LOOK {
             looked = Instant::now();
             let load = looped.disk_load();
@@ -316,6 +360,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         if !hangup.take() {
             return;
         }
+        observer.own_level = HostOptions::read(Kind::Cs, a).level;
         match reload(dir) {
             Ok(pace) => {
                 own_pace = pace;

@@ -31,15 +31,19 @@ pub const SHOWN: [&str; 7] = [
     "clnt.sort",
 ];
 
-/// Lines of `NAME = VALUE`; `#` begins a comment. Returns what it says and what is wrong with it.
+/// Lines of `NAME = VALUE`, with their places from 0 on; `#` begins a comment.
+pub fn assignments(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
+    let lines = text.lines().map(|l| l.split('#').next().unwrap_or_default().trim()).enumerate();
+    lines.filter(|(_, l)| !l.is_empty()).map(|(i, line)| {
+        let (name, value) = line.split_once('=').unwrap_or((line, ""));
+        (i, name.trim(), value.trim())
+    })
+}
+
+/// What the file says and what is wrong with it.
 fn parse(text: &str) -> (Said, Vec<String>) {
     let (mut said, mut wrong) = (Said::default(), vec![]);
-    for (i, line) in text.lines().enumerate() {
-        let line = line.split('#').next().unwrap_or_default().trim();
-        if line.is_empty() {
-            continue;
-        }
-        let (name, value) = line.split_once('=').map_or((line, ""), |(n, v)| (n.trim(), v.trim()));
+    for (i, name, value) in assignments(text) {
         match name {
             "cluster" if discovery::is_name(value) => said.cluster = Some(value.into()),
             "find-by" => match value.split(',').map(|w| Way::from_str(w.trim(), false)).collect() {

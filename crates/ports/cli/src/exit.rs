@@ -6,6 +6,8 @@ use std::process::ExitCode;
 pub const UNHEALTHY: u8 = 3;
 /// One of the servers or mounts that were asked for does not run: what service(8) expects.
 pub const NOT_RUNNING: u8 = 3;
+/// A disk has lost what it had reported as flushed.
+pub const DISK_LOSES: u8 = 3;
 /// Nothing of the kind is set up on this host: what service(8) expects.
 pub const NOT_SET_UP: u8 = 6;
 /// What mount(8) expects of a helper that was used wrongly.
@@ -23,7 +25,7 @@ pub const CODES: [(u8, &str); 6] = [
     (2, "Wrong usage: the arguments are not understood, and nothing was done."),
     (
         UNHEALTHY,
-        "The cluster answers but is not healthy (status, scrub); or a server or mount that was asked for does not run (service).",
+        "The cluster answers but is not healthy (status, scrub); a disk has lost what was flushed (hwflush-check); or a server or mount that was asked for does not run (service).",
     ),
     (NOT_SET_UP, "No server of that kind is set up on this host (service)."),
     (HELPER_FAILED, "A mount helper called by mount(8) could not mount."),

@@ -23,7 +23,12 @@ pub fn place(name: &str) -> Result<PathBuf> {
     places(name).into_iter().next().context("no configuration folder: set HOME or XDG_CONFIG_HOME")
 }
 fn read_at(path: &Path) -> Result<Option<Key>> {
-    Key::read(path).map_err(|e| anyhow!("key `{}` {e}", path.display()))
+    Key::read(path).map_err(|e| match e {
+        trust::KeyError::Io(e) if e.kind() == std::io::ErrorKind::PermissionDenied => {
+            anyhow!("key `{}`: {e}; run this as root, or as the user who owns that file", path.display())
+        }
+        e => anyhow!("key `{}` {e}", path.display()),
+    })
 }
 /// This host's key; None = it has none, and the cluster no password as far as is known here.
 pub fn find(name: &str) -> Result<Option<Key>> {
@@ -38,8 +43,7 @@ pub fn find(name: &str) -> Result<Option<Key>> {
 /// A new id for a client on this host, which nobody can take who has a key of another host.
 pub fn client_id(name: &str) -> Result<Incarnation> {
     let drawn = Incarnation(host::random::nonzero_u64().context("random numbers")?);
-    // A key that cannot be read is told of where it is needed.
-    Ok(find(name).ok().flatten().map_or(drawn, |key| trust::admission::client_id(&key.facts.host, drawn)))
+    Ok(find(name)?.map_or(drawn, |key| trust::admission::client_id(&key.facts.host, drawn)))
 }
 
 /// Seconds since 1970.

@@ -17,6 +17,7 @@ mod exit;
 mod find;
 mod founding;
 mod fs;
+mod hwflush;
 mod inspect;
 mod jobs;
 mod keys;
@@ -27,12 +28,15 @@ mod maintenance;
 mod make;
 mod mount;
 mod notify;
+mod observe;
 mod pages;
 mod probe;
+mod prometheus;
 mod register;
 mod release;
 mod repo;
 mod report;
+mod revoke;
 mod scrub;
 mod service;
 mod site;
@@ -117,6 +121,8 @@ enum Command {
     SetConfig(config::SetConfig),
     ListServices(service::ListServices),
     MakeReport(report::MakeReport),
+    Revoke(revoke::Revoke),
+    HwflushCheck(hwflush::HwflushCheck),
     /// Locks that programs hold on files, and who waits.
     Locks(locks::Locks),
     /// Look at everything that is stored, now, and say what was found.
@@ -173,6 +179,8 @@ fn main() -> ExitCode {
         Command::SetConfig(a) => config::set_config(&at, &a),
         Command::ListServices(a) => service::list_services(&a),
         Command::MakeReport(a) => report::make_report(&at, &a),
+        Command::Revoke(a) => revoke::revoke(&at, &a),
+        Command::HwflushCheck(a) => return ended(hwflush::check(&a, &at.bootstrap), helper),
         Command::Locks(a) => locks::locks(&at, &a),
         Command::Scrub(a) => return ended(scrub::scrub(&at, &a), helper),
         Command::Mount(a) => mount::mount(at, &a),
@@ -195,6 +203,8 @@ fn command_of(name: &str) -> Option<&'static str> {
         "mdsd" => Some("mdsd"),
         "csd" => Some("csd"),
         "pstorage-eventlog" => Some("get-event"),
+        "pstorage-stat" => Some("stat"),
+        "pstorage-hwflush-check" => Some("hwflush-check"),
         "pstorage-generator" => Some("generate-units"),
         "pstorage-mount" | "mount.pstorage" | "mount.fuse.pstorage" => Some("mount"),
         _ => None,

@@ -4,6 +4,7 @@ mod guard;
 
 use crate::cluster::At;
 use crate::link::{self, Front, Link};
+use crate::observe::{self, Observer, Ports};
 use crate::{known, notify};
 use anyhow::{Context, Result, anyhow, bail};
 use client::ClientError;
@@ -15,7 +16,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::time::Duration;
-use types::{Incarnation, InodeId, MdsId, Nanos};
+use types::{Incarnation, InodeId, Nanos};
 use wire::names::{MetaOp, SetAttr};
 
 /// What a helper of mount(8) is told instead of its -f, which means something else here.
@@ -40,6 +41,7 @@ Options of its own beside the usual ones: cache=auto|strict|none (auto: the kern
 attributes for a second, or until another host changes them; strict: names and attributes never; none: nothing, and writes
 go straight to the servers),
 soft=SECONDS (operations that have no answer by then fail with an I/O error instead of waiting for the cluster),
+metrics=ADDR:PORT[-PORT] (serve metrics for Prometheus at the first free port),
 full=error|wait (error: who writes where there is no room is told so; wait: it waits until there is some),
 queue=auto|device (auto: the kernel hands requests over by io_uring, if `echo Y > /sys/module/fuse/parameters/enable_uring` was done
 before the mount; device: never).")]
@@ -91,6 +93,7 @@ struct Wanted {
     point: PathBuf,
     options: Options,
     settings: Settings,
+    metrics: Option<Ports>,
     waits_for_room: bool,
     over_io_uring: bool,
     root: Option<SetAttr>,
@@ -131,8 +134,13 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
         options.allow_other = true;
     }
     let (mut soft, mut waits_for_room, mut over_io_uring) = (None, false, true);
+    let mut metrics = None;
     for text in &a.options {
         for o in text.split(',') {
+            if let Some(ports) = o.strip_prefix("metrics=") {
+                metrics = Some(ports.parse().map_err(|e| anyhow!("-o metrics: {e}"))?);
+                continue;
+            }
             match o.strip_prefix("soft=") {
                 Some(s) => {
                     let s: u64 = s.parse().with_context(|| format!("-o {o}: not a number of seconds"))?;
@@ -161,7 +169,7 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
     };
     let root = (root != SetAttr::default()).then_some(root);
     let settings = Settings { cache, read_only: options.read_only(), soft };
-    Ok(Wanted { at, point: point.clone(), options, settings, waits_for_room, over_io_uring, root })
+    Ok(Wanted { at, point: point.clone(), options, settings, metrics, waits_for_room, over_io_uring, root })
 }
 fn mode(text: &str) -> Result<u16> {
     let mode = u16::from_str_radix(text, 8).ok().filter(|m| *m <= 0o7777);
@@ -227,7 +235,7 @@ fn detach(told: &str) {
 
 fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> {
     crate::daemon::follow_parent(a.with_parent)?;
-    let mut log = log(a.log.as_deref())?;
+    let (mut log, mut clients_log) = (log(a.log.as_deref())?, log(a.log.as_deref())?);
     let pages = w.settings.cache != Caching::None;
     let front = Front { pages, shares: !pages, waits_for_room: w.waits_for_room };
     let mut link = Link::open_mount(&w.at, PATIENCE, front, &std::path::absolute(&w.point)?)?;
@@ -238,7 +246,17 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
     let stop = net::SignalFlag::install().context("signal handlers")?;
     let stop = || stop.is_set();
     let (name, cluster) = (w.at.name()?.to_owned(), link.cluster);
-    let mut learnt = |all: &[(MdsId, String)]| {
+    let (me, mut looped) = (link.me, link.into_loop());
+    looped.set_log(Box::new(move |line| {
+        if observe::logs() {
+            clients_log(line);
+        }
+    }));
+    let mut observer = Observer::new(&mut looped, &name, observe::USUAL, w.metrics.as_ref());
+    let mut look = |looped: &mut net::Loop<client::Client>| {
+        observer.turned(looped);
+        // The next mount has to find them.
+        let Some(all) = looped.node_mut().new_metadata_servers() else { return };
         let mds: Vec<_> = all.iter().filter_map(|(m, a)| Some((*m, a.parse().ok()?))).collect();
         known::remember(&name, cluster, &mds);
     };
@@ -249,15 +267,14 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
         over_io_uring: w.over_io_uring,
         stop: &stop,
         log: &mut log,
-        learnt: &mut learnt,
+        look: &mut look,
     };
-    let me = link.me;
-    serve(link.into_loop(), plan, || ready(me))?;
+    serve(looped, plan, || ready(me))?;
     Ok(())
 }
 
 /// Takes lines for the log: a file, or the terminal.
-fn log(path: Option<&Path>) -> Result<Box<dyn FnMut(&str)>> {
+fn log(path: Option<&Path>) -> Result<Box<dyn FnMut(&str) + Send>> {
     let Some(path) = path else { return Ok(Box::new(|line| eprintln!("pstorage: {line}"))) };
     let mut file = notify::open_log(path)?;
     Ok(Box::new(move |line| {

@@ -23,6 +23,8 @@ const SEE: &[(&str, &str)] = &[
     ("pstorage-make-cs", "csd(1), pstorage-service(1), pstorage-rm-cs(1), pstorage-ssd(7)"),
     ("pstorage-mount", "mount(8), umount(8), fstab(5), pstorage-service(1)"),
     ("pstorage-service", "mdsd(1), csd(1), pstorage-make-mds(1), pstorage-make-cs(1), pstorage-config-files(7)"),
+    ("pstorage-revoke", "pstorage-locks(1), pstorage-auth-node(1)"),
+    ("pstorage-hwflush-check", "pstorage-ssd(7), pstorage-make-cs(1), hdparm(8)"),
     ("pstorage-discover", "pstorage-discovery(7)"),
     ("pstorage-auth-node", "pstorage-config-files(7)"),
     ("pstorage-get-event", "pstorage-eventlog(1), pstorage-status(1), journalctl(1)"),

@@ -2,7 +2,7 @@
 
 use crate::cluster::{At, config_folders};
 use crate::link::Link;
-use crate::register;
+use crate::register::{self, Kind};
 use crate::repo;
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
@@ -61,6 +61,7 @@ pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
         {
             keep(&file, &dir)?;
         }
+        [Kind::Mds, Kind::Cs].into_iter().try_for_each(|k| keep(&folder.join(crate::daemon::options_file(k)), &dir))?;
         logs(&folder.join("log"), name, &dir)?;
     }
     logs(Path::new("/var/log/pstorage"), name, &dir)?;

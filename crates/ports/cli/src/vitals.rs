@@ -46,7 +46,7 @@ impl Pulse {
 }
 
 /// Bytes of memory that this process has.
-fn memory() -> u64 {
+pub fn memory() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = text.split(' ').nth(1).and_then(|w| w.parse().ok()).unwrap_or(0);
     pages * rustix::param::page_size() as u64

@@ -5,6 +5,7 @@ mod page;
 
 use crate::cluster::At;
 use crate::link::Link;
+use crate::prometheus::TYPE as METRICS;
 use crate::stat::{ask, view::Allocatable};
 use anyhow::{Context, Result, anyhow};
 use std::net::SocketAddr;
@@ -72,8 +73,6 @@ fn answer(request: Request, known: &Known) -> std::io::Result<()> {
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
-/// Version of the format that Prometheus reads.
-const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Status, type and content for a path.
 fn told(path: &str, known: &Known) -> (u16, &'static str, String) {

@@ -21,7 +21,7 @@ use std::fmt;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use types::{InodeId, MdsId, Nanos, SessionId};
+use types::{InodeId, Nanos, SessionId};
 
 /// Requests taken in one turn, so that answers of the cluster are not kept waiting.
 const TURN: usize = 64;
@@ -100,8 +100,8 @@ pub struct Plan<'a> {
     pub stop: &'a dyn Fn() -> bool,
     /// Takes lines for the log.
     pub log: &'a mut dyn FnMut(&str),
-    /// Is told where the metadata servers are, whenever that changes: the next mount has to find them.
-    pub learnt: &'a mut dyn FnMut(&[(MdsId, String)]),
+    /// Looks at the client after each turn: for what it has learnt of the cluster, and what people want to know of it.
+    pub look: &'a mut dyn FnMut(&mut Loop<Client>),
 }
 
 /// Mounts, serves until somebody unmounts or `stop` says so, writes out what is in memory and ends the session.
@@ -133,7 +133,7 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
         },
     };
     ready();
-    let ended = server.run(plan.stop, plan.learnt, mounted);
+    let ended = server.run(plan.stop, plan.look, mounted);
     let finished = server.finish(plan.log);
     ended.and(finished)
 }
@@ -237,15 +237,13 @@ impl Server {
     fn run(
         &mut self,
         stop: &dyn Fn() -> bool,
-        learnt: &mut dyn FnMut(&[(MdsId, String)]),
+        look: &mut dyn FnMut(&mut Loop<Client>),
         mounted: Mount,
     ) -> Result<(), ServeError> {
         let mut mounted = Some(mounted);
         loop {
             self.turn(NAP)?;
-            if let Some(all) = self.kernel.client.node_mut().new_metadata_servers() {
-                learnt(&all);
-            }
+            look(&mut self.kernel.client);
             if stop()
                 && let Some(mut m) = mounted.take()
             {

@@ -174,6 +174,8 @@ impl Namespace {
             | MetaOp::Unwait { .. }
             | MetaOp::TestLock { .. }
             | MetaOp::Waiting { .. }
+            | MetaOp::Lockers { .. }
+            | MetaOp::EndSession { .. }
             | MetaOp::NewCs { .. }
             | MetaOp::NewMds { .. }
             | MetaOp::RmMds { .. }

@@ -58,6 +58,8 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         | MetaOp::Unwait { .. }
         | MetaOp::TestLock { .. }
         | MetaOp::Waiting { .. }
+        | MetaOp::Lockers { .. }
+        | MetaOp::EndSession { .. }
         | MetaOp::NewCs { .. }
         | MetaOp::NewMds { .. }
         | MetaOp::RmMds { .. }

@@ -13,6 +13,9 @@ use view::{Allocatable, CLIENTS, CS, MDS, Scarce};
 use wire::names::{MetaOp, MetaOutcome};
 use wire::status::ClusterReport;
 
+/// A table that is wider than the usual terminal moves its columns together.
+const COLUMNS: usize = 80;
+
 /// How tables are to look.
 #[derive(clap::Args, Clone)]
 pub struct Looks {
@@ -131,7 +134,8 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
     }
     for t in &tables {
         lines.push(String::new());
-        lines.extend(t.lines("  "));
+        let wide = t.lines("  ");
+        lines.extend(if wide.iter().all(|l| l.chars().count() <= COLUMNS) { wide } else { t.lines(" ") });
     }
     println!("{}", lines.join("\n"));
     if r.clients.is_empty() && !r.current {

@@ -1,33 +1,14 @@
-//! Metrics in the text format of Prometheus, version 0.0.4. Labels are ids of servers: as many as there are servers.
+//! Metrics of the whole cluster. Labels are ids of servers: as many as there are servers.
 
+use crate::prometheus::Metrics;
 use crate::stat::view::Allocatable;
-use std::fmt::Write;
 use wire::status::{ClusterReport, CsState};
-
-/// One metric: name, what it says, and its values with their labels.
-struct Metric<'a> {
-    out: &'a mut String,
-    cluster: &'a str,
-}
-impl Metric<'_> {
-    fn gauge(&mut self, name: &str, help: &str, values: impl IntoIterator<Item = (String, f64)>) {
-        let _ = writeln!(self.out, "# HELP pstorage_{name} {help}\n# TYPE pstorage_{name} gauge");
-        for (labels, value) in values {
-            let _ = writeln!(self.out, "pstorage_{name}{{cluster=\"{}\"{labels}}} {value}", self.cluster);
-        }
-    }
-    fn one(&mut self, name: &str, help: &str, value: f64) {
-        self.gauge(name, help, [(String::new(), value)]);
-    }
-}
 
 /// All of them; without a report only that there is none.
 pub fn text(cluster: &str, report: Option<(&ClusterReport, Allocatable)>) -> String {
-    let mut out = String::new();
-    // A cluster's name has no character that a label would have to escape.
-    let mut m = Metric { out: &mut out, cluster };
+    let mut m = Metrics::new(cluster, "");
     m.one("answers", "1 if a metadata server answers.", f64::from(u8::from(report.is_some())));
-    let Some((r, space)) = report else { return out };
+    let Some((r, space)) = report else { return m.text() };
     let yes = |b: bool| f64::from(u8::from(b));
     m.one("leader", "1 if a majority of the metadata servers has a leader.", yes(r.current));
     m.one("allocatable_free_bytes", "What files can still take.", space.free as f64);
@@ -86,5 +67,5 @@ pub fn text(cluster: &str, report: Option<(&ClusterReport, Allocatable)>) -> Str
     );
     m.gauge("cs_damaged_blocks_found", "Damaged blocks found since it was started.", cs(|c| c.integrity.found as f64));
     m.gauge("cs_lost_blocks", "Blocks that no server has any more.", cs(|c| c.integrity.lost as f64));
-    out
+    m.text()
 }

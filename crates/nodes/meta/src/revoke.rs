@@ -1,0 +1,60 @@
+//! An operator takes files from a client that has locked them. Locks end with their session and in no other way, because only
+//! then does their client stop what programs do under them (P7, P10).
+
+use crate::MetaServer;
+use crate::limits::ATTACH;
+use crate::names::Answer;
+use crate::propose::PendingRead;
+use host::node::Effects;
+use std::collections::BTreeMap;
+use types::{InodeId, SessionId};
+use wire::events::Kind;
+use wire::locks::Family;
+use wire::names::{MetaError, MetaOp, MetaOutcome};
+
+impl MetaServer {
+    fn lives(&self, session: SessionId) -> bool {
+        self.state.session(session).is_some_and(|s| s.block.is_none())
+    }
+    /// Host and mount point of a session.
+    fn about(&self, session: SessionId) -> &str {
+        self.leader.as_ref().and_then(|l| l.attached.get(&session)).map_or("not connected", |a| &a.about)
+    }
+
+    /// Blocks `session` for whoever asks. That client repeats its question, and is answered once the block is committed.
+    pub(crate) fn end_session(&mut self, session: SessionId, asks: PendingRead, fx: &mut Effects) {
+        if session == asks.session || !self.lives(session) {
+            return self.read(asks);
+        }
+        let Some(l) = &self.leader else { return };
+        // C5: its kernel may still show what the leader before this one vouched for.
+        let too_soon = !l.attached.contains_key(&session) && self.now.since(l.since) < ATTACH;
+        if too_soon || l.fences.contains_key(&session) || l.leaving.contains(&session) {
+            return;
+        }
+        let (whom, by) = (self.about(session), self.about(asks.session));
+        let text = format!("client {session} ({whom}) loses its session and all its locks, by `revoke` on {by}");
+        self.block(session, fx);
+        self.event(Kind::Revoked, session, text);
+    }
+
+    /// The answer, if this is a question of `revoke`.
+    pub(crate) fn about_revoking(&self, op: &MetaOp) -> Option<Answer> {
+        match op {
+            MetaOp::Lockers { inos } => Some(Ok(self.lockers(inos))),
+            MetaOp::EndSession { session } if self.lives(*session) => Some(Err(MetaError::Invalid)),
+            MetaOp::EndSession { .. } => Some(Ok(MetaOutcome::Done)),
+            _ => None,
+        }
+    }
+    fn lockers(&self, inos: &[InodeId]) -> MetaOutcome {
+        let mut all = BTreeMap::new();
+        for ino in inos {
+            let files = [Family::Bytes, Family::Whole].map(|family| self.state.locks().file(*ino, family));
+            for lock in files.into_iter().flatten().flat_map(|(held, _)| held) {
+                all.entry(lock.owner.session).or_insert(*ino);
+            }
+        }
+        MetaOutcome::Lockers(all.into_iter().map(|(s, ino)| (s, self.about(s).to_owned(), ino)).collect())
+    }
+}
