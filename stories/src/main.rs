@@ -25,7 +25,7 @@ usage: stories forgetfs MOUNTPOINT BACKING [--seed N] [--lose mixed|all] [--memo
        stories direct --dir FOLDER [--ops N] [--seed N]
          changes a file in FOLDER at random with O_DIRECT and compares it with a model
        stories ready|share|kills|forget|bench|mounted|posix|small|memory|databases|rot|back|resume|idle|scrubcost|shared|
-               members|rebuild|registers|drains|discovery|trust|package|manual|
+               members|rebuild|registers|drains|discovery|trust|package|manual|commands|events|hwflush|tour|
                seeing|lost|full|sick|storm [--dir FOLDER] [--seed N] [--rounds N] [--size MIB] [--seconds N] [--only PART]
                [--options MOUNT-OPTIONS] [--keep]
          plays a story with the program built beside this one; says its figures, fails beyond its limits
@@ -73,6 +73,10 @@ fn main() -> ExitCode {
         Some(name @ "idle") => story(name, &args[1..], idle::run),
         Some(name @ "scrubcost") => story(name, &args[1..], scrubcost::run),
         Some(name @ "seeing") => story(name, &args[1..], seeing::run),
+        Some(name @ "commands") => story(name, &args[1..], stories::commands::run),
+        Some(name @ "events") => story(name, &args[1..], stories::events::run),
+        Some(name @ "hwflush") => story(name, &args[1..], stories::hwflush::run),
+        Some(name @ "tour") => story(name, &args[1..], stories::tour::run),
         Some(name @ "apart") => story(name, &args[1..], apart::run),
         Some(name @ "manual") => story(name, &args[1..], manual::run),
         Some(name @ "members") => story(name, &args[1..], members::run),

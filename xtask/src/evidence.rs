@@ -52,6 +52,35 @@ const MANUAL: &[Line] = &[
         minutes: 30.0,
     },
     Line {
+        id: "commands",
+        what: "the effect of commands: stat within 10 % of fio, set-config in every process, a report without secrets, revoke, services, \
+               hosts and servers that come and go",
+        cargo: &["run", "--release", "-p", "stories", "--", "commands"],
+        figure: Figure::After("commands:"),
+        minutes: 20.0,
+    },
+    Line {
+        id: "events",
+        what: "each kind of trouble is provoked and told in one order on all hosts and in syslog, also after the leader's death and a restart",
+        cargo: &["run", "--release", "-p", "stories", "--", "events"],
+        figure: Figure::After("events:"),
+        minutes: 20.0,
+    },
+    Line {
+        id: "hwflush",
+        what: "pstorage-hwflush-check across power cuts clears an honest disk and convicts one that drops flushes",
+        cargo: &["run", "--release", "-p", "stories", "--", "hwflush"],
+        figure: Figure::After("hwflush:"),
+        minutes: 15.0,
+    },
+    Line {
+        id: "tour",
+        what: "mistakes of a new user are answered with the next step; stat and top fit into 80 by 24",
+        cargo: &["run", "--release", "-p", "stories", "--", "tour"],
+        figure: Figure::After("tour:"),
+        minutes: 15.0,
+    },
+    Line {
         id: "manners",
         what: "every command shows an example and has a page, every page that is named exists, exit codes are those of the manual",
         cargo: &["test", "--release", "-p", "cli", "--test", "manners"],

@@ -2,7 +2,6 @@
 //! `step` runs commands for all of them and `source` reads Rust for the checks.
 #![forbid(unsafe_code)]
 
-mod bench;
 mod budget;
 mod ci;
 mod deb;
@@ -14,6 +13,7 @@ mod ledger;
 mod setup;
 mod source;
 mod step;
+mod story;
 mod suite;
 mod tidy;
 
@@ -28,6 +28,8 @@ usage: cargo xtask TASK
   tidy              direction of dependencies and rules for sources and documents
   sim ARGS          the simulator, release build (seeds, run, scenarios, mutants)
   images ARGS       crash images, release build
+  story NAME [--only PART] [--keep]
+                    one story with real processes, release build: manual, package, commands, tour, ...
   bench [--peers NAME,...] [--only ROW,...] [--all] [--rounds N] [--seconds N] [--size MIB] [--out FOLDER] [--busy]
                     pstorage beside other systems in turns, as a table in docs/performance
   fuzz [--minutes N] [--seed S] [TARGET...]
@@ -48,7 +50,11 @@ fn main() -> ExitCode {
         "tidy" => none(rest).map(|()| tidy_alone(&root)),
         "sim" => Ok(pass_through(&root, "sim", &[], rest)),
         "images" => Ok(pass_through(&root, "sim", &["images"], rest)),
-        "bench" => Err(bench::run(&root, rest)),
+        "bench" => Err(story::run(&root, "versus", rest)),
+        "story" => Err(match rest {
+            [name, rest @ ..] => story::run(&root, name, rest),
+            [] => format!("which story? Such as: cargo xtask story manual\n{USAGE}"),
+        }),
         "fuzz" => Ok(fuzz::run(&root, rest)),
         "deb" => deb::run(&root, rest).map(|package| {
             println!("{}", package.display());

@@ -35,6 +35,8 @@ const EVIDENCE: &[Need] = &[
     Need { program: "avahi-daemon", package: "avahi-daemon", why: "finding clusters by multicast" },
     Need { program: "debootstrap", package: "debootstrap", why: "clean systems for the package" },
     Need { program: "systemd-nspawn", package: "systemd-container", why: "clean systems for the package" },
+    Need { program: "tmux", package: "tmux", why: "a terminal for the tour" },
+    Need { program: "curl", package: "curl", why: "asking for metrics" },
     Need { program: "lintian", package: "lintian", why: "judging the package" },
     Need { program: "avahi-browse", package: "avahi-utils", why: "finding clusters by multicast" },
 ];

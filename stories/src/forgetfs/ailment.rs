@@ -15,6 +15,10 @@ pub struct Ailment {
     pub unreadable: u64,
     /// No flush ends as long as it is so.
     pub stuck: bool,
+    /// An fsync of a file succeeds and does nothing.
+    pub drops_flushes: bool,
+    /// Every write and flush fails with EIO.
+    pub unwritable: bool,
 }
 
 /// What is asked of a disk.
@@ -45,6 +49,9 @@ impl Ailing {
         std::thread::sleep(a.slow);
         while io == Io::Flush && self.now().stuck {
             std::thread::sleep(LOOK);
+        }
+        if io != Io::Read && a.unwritable {
+            return Err(Errno::EIO.into());
         }
         if io == Io::Read && a.unreadable > 0 && chance.one_in(a.unreadable) {
             return Err(Errno::EIO.into());

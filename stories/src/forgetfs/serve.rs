@@ -299,6 +299,9 @@ impl Filesystem for Serve {
     }
     fn fsync(&self, _: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
         suffer!(self, Io::Flush, reply);
+        if self.0.ailing.now().drops_flushes {
+            return reply.ok();
+        }
         answer!(self, reply, self.0.handle(fh.0).and_then(|h| self.0.sync_file(h.key)), send_ok)
     }
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {

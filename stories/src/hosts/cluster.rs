@@ -26,7 +26,7 @@ const REST_MAX: Duration = Duration::from_secs(600);
 /// Nothing was made for so long: nothing more will be.
 const QUIET: Duration = Duration::from_secs(5);
 /// Sizes for tests, MiB: what a cluster of three occupies on one machine's disk is three times these.
-const SIZES: [&str; 8] = ["--journal", "72", "--segment", "32", "--ring", "8", "--cache", "16"];
+pub(super) const SIZES: [&str; 8] = ["--journal", "72", "--segment", "32", "--ring", "8", "--cache", "16"];
 /// The host with the first metadata server.
 const FIRST: usize = 1;
 /// Metadata and chunk servers that `dev` makes.

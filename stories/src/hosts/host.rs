@@ -21,7 +21,7 @@ use std::time::Duration;
 pub struct Make {
     /// Their disks forget at a power cut what was not flushed; None = nothing is ever forgotten.
     pub forget: Option<Options>,
-    /// Size of each disk that forgets nothing, MiB; None = what there is.
+    /// Size of each disk, MiB; None = what there is.
     pub disk_mib: Option<u64>,
 }
 
@@ -48,18 +48,15 @@ impl Host {
         }
         // Where it is not there, hosts' folders could not stand in its place.
         std::fs::create_dir_all(CONFIG).with_context(|| format!("make `{CONFIG}`"))?;
+        let backing = dir.join(if make.forget.is_some() { "backing" } else { "disk" });
+        std::fs::create_dir_all(&backing)?;
+        let image = make.disk_mib.map(|mib| Image::mount(&dir.join("image"), mib, &backing)).transpose()?;
         let disk = match &make.forget {
             None => None,
             Some(o) => {
-                let backing = dir.join("backing");
-                std::fs::create_dir(&backing)?;
                 let options = Options { seed: o.seed.wrapping_mul(31).wrapping_add(number as u64), ..*o };
                 Some(Forgetting::mount(&backing, &dir.join("disk"), &options)?)
             }
-        };
-        let image = match make.disk_mib.filter(|_| disk.is_none()) {
-            None => None,
-            Some(mib) => Some(Image::mount(&dir.join("image"), mib, &dir.join("disk"))?),
         };
         let (tool, boot_id) = (tool.to_path_buf(), new_boot_id());
         Ok(Host { number, tool, dir, life: 0, boot_id, processes: Vec::new(), space: None, disk, _image: image })

@@ -5,7 +5,7 @@
 //! A staircase: `inside` runs in the namespaces and `space` is a handle for one set of them, `links` is the bridge, `slow` a
 //! link that takes its time, `host` one host, `shell` a way to do many things in it one after the other, `player` a
 //! program of a story in it; [`Hosts`] is all of
-//! them, `cluster` a cluster on them.
+//! them, `cluster` a cluster on them, `operator` one that is run by command lines alone.
 //!
 //! Nothing is left behind, however a story ends: namespaces live as long as their first process, which dies with its keeper,
 //! which dies with the story. What a killed story has mounted outside of them is cleaned up by the next one.
@@ -17,6 +17,7 @@ mod image;
 pub mod inside;
 mod leftovers;
 mod links;
+mod operator;
 mod player;
 mod shell;
 pub mod slow;
@@ -25,6 +26,7 @@ mod space;
 pub use cluster::{Cluster, carry};
 pub use host::{Host, Make};
 pub use links::{BESIDE, address};
+pub use operator::{Operator, PASSWORD};
 pub use player::Player;
 pub use shell::{Shell, Told};
 pub use slow::Slow;

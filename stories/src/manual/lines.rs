@@ -66,7 +66,7 @@ pub const AFTER: [Line; 9] = [
     // The password and what this host proves itself with stand in no file of it.
     on(
         1,
-        "tar -xzf report.tar.gz; sed -n 's/^private //p' /etc/pstorage/clusters/testcl/auth_digest.key > keys; \
+        "set -e; tar -xzf report.tar.gz; sed -n 's/^private //p' /etc/pstorage/clusters/testcl/auth_digest.key > keys; \
          echo 'other secret' >> keys; test $(wc -l < keys) -gt 1; test -s pstorage-testcl-host1/events.json; \
          ! grep -raqFf keys pstorage-testcl-host1 && echo none",
         "none",

@@ -57,6 +57,7 @@ kill -STOP "$old"
 another $mdsd "$old"
 
 must 0 "here" cat /mnt/testcl/test
+must 0 "cs-started: chunk server 1025" journalctl -t pstorage-event
 must 0 "" service pstorage-csd reload
 must 0 "" service pstorage-csd restart
 # Nobody flushes this: the host ends in order.

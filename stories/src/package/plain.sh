@@ -25,6 +25,9 @@ for page in pstorage-overview pstorage-discovery pstorage-iscsi pstorage-ssd pst
 	must 0 "/man7/$page.7" man -w 7 "$page"
 done
 
+must 0 "MDS nodes: 1 of 1" pstorage-stat
+must 2 "--server" pstorage-hwflush-check
+
 # In use: it stays.
 exec 8</mnt/testcl/test
 must 1 "fuser -vm /mnt/testcl" dpkg -r pstorage

@@ -112,6 +112,37 @@ fn every_command_shows_an_example() {
     }
 }
 
+#[test]
+fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step() {
+    /// They need no cluster.
+    const LOCAL: [&str; 7] = ["dev", "discover", "list-services", "service", "mdsd", "csd", "hwflush-check"];
+    let host = Fresh::new("wrong");
+    std::fs::write(host.dir.join("file"), "x").unwrap();
+    for command in all_commands(&host) {
+        let mut args: Vec<&str> = command.iter().map(String::as_str).collect();
+        host.says(&[&args[..], &["--nonsense"]].concat(), 2, &["--nonsense", "--help"]);
+        let needed: &[&str] = match args[..] {
+            [first, ..] if LOCAL.contains(&first) => continue,
+            ["make-mds" | "make-cs"] => &["-a", &host.address, "-r", "new"],
+            ["rm-mds" | "rm-cs"] => &["1025"],
+            ["get-attr" | "revoke"] => &["-p", "/"],
+            ["set-attr"] => &["-p", "/", "replicas=3"],
+            ["set-config"] => &["cs.log.level=3"],
+            ["mount"] => &["."],
+            ["fs", "put"] => &["file", "/b"],
+            ["fs", "get" | "cp" | "mv"] => &["/a", "/b"],
+            ["fs", _] => &["/a"],
+            _ => &[],
+        };
+        args.extend(needed);
+        match host.call(&args) {
+            (2, text) if needed.is_empty() => assert!(text.contains("--help"), "{args:?}: {text}"),
+            said if args == ["top"] => expect(&args, said, 1, &["stat"]),
+            said => expect(&args, said, 1, &["which cluster?", "pstorage discover"]),
+        }
+    }
+}
+
 /// Pages that a page names under SEE ALSO, in any way of writing them.
 fn see_also(page: &str) -> BTreeSet<String> {
     let text =
