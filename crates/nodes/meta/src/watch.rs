@@ -174,7 +174,8 @@ impl MetaServer {
                 _ => {}
             }
             let lacks = self.consensus.last().saturating_sub(self.consensus.matched(m).unwrap_or(0));
-            if lacks <= BEHIND || !answers(m) {
+            // One with a slow disk or link answers in bursts: a pause does not begin the count anew.
+            if lacks <= BEHIND || now.since(heard(m)) >= PATIENCE {
                 w.behind.remove(&m);
             }
             let long = lacks > BEHIND && answers(m) && now.since(*w.behind.entry(m).or_insert(now)) >= PATIENCE;
