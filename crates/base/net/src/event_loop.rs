@@ -103,6 +103,8 @@ pub struct Loop<N: Node> {
     events: Vec<Event>,
     done: Vec<(Tag, DiskDone)>,
     fatal: Option<String>,
+    /// What the node wanted sent when it said that it must end.
+    unsent: Vec<(NodeId, Msg)>,
     /// Every message that arrives is logged.
     trace: bool,
 }
@@ -136,6 +138,7 @@ impl<N: Node> Loop<N> {
             events: Vec::new(),
             done: Vec::new(),
             fatal: None,
+            unsent: Vec::new(),
             trace: false,
         })
     }
@@ -310,6 +313,15 @@ impl<N: Node> Loop<N> {
         self.start()
     }
 
+    /// Nothing is sent for a node that must end, for its answers may vouch for what has just failed. This sends those of its last
+    /// messages that are `harmless`, as far as connections take them at once.
+    pub fn last_words(&mut self, harmless: impl Fn(&Msg) -> bool) {
+        for (peer, msg) in self.unsent.drain(..).filter(|(_, m)| harmless(m)) {
+            self.links.send(peer, &msg, self.now, &mut drop);
+        }
+        self.links.flush(self.now, &mut drop);
+    }
+
     /// How long the next wait may be.
     fn wait_time(&mut self, limit: Option<Duration>) -> Option<Nanos> {
         let ready = self.touched
@@ -337,6 +349,7 @@ impl<N: Node> Loop<N> {
         }
         if let Some(why) = effects.fatal.take() {
             *fatal = Some(why);
+            self.unsent = effects.send;
             return;
         }
         for (peer, text) in effects.address.drain(..) {

@@ -89,6 +89,8 @@ pub fn follow_parent(on: bool) -> Result<()> {
     Ok(())
 }
 
+/// A server that fails leaves its peers this time to read why, before its connections are reset.
+const LAST_WORDS: Duration = Duration::from_millis(100);
 /// A stop in order may take so long before the process ends without it.
 const STOP: Duration = Duration::from_secs(20);
 
@@ -115,7 +117,12 @@ fn run<N: Node>(looped: &mut Loop<N>, who: &str, mut after: impl FnMut(&mut Loop
         watchdog.turned();
         after(looped);
     };
-    looped.run_with(turned).map_err(|e| anyhow!("{e}"))?;
+    if let Err(e) = looped.run_with(turned) {
+        // By such a report a chunk server tells the event log why it ends.
+        looped.last_words(|m| matches!(m, wire::Msg::Care(wire::integrity::Care::Report { .. })));
+        std::thread::sleep(LAST_WORDS);
+        bail!("{e}");
+    }
     notify::stopping();
     Ok(())
 }
