@@ -58,6 +58,38 @@ fn copies_come_and_go_as_files_want_them() {
     y.call(&["set-attr", "in", "replicas=2"]).refused(&["`in`", "no mount"]);
 }
 
+#[test]
+fn a_job_waits_while_it_is_paused_and_what_was_removed_can_be_rescued() {
+    let mut y = Yard::new("jobs");
+    y.found(NAME, "mds", 0);
+    for (i, cs) in ["cs1", "cs2"].into_iter().enumerate() {
+        y.make_cs(NAME, cs, 0, i + 1).good();
+        y.start(cs, &["csd", "-r", cs], "listens at");
+    }
+    y.wait_servers(NAME, 0, 2);
+    let content: Vec<u8> = (0..1u32 << 19).flat_map(u32::to_le_bytes).collect();
+    fs::write(y.at("image"), &content).unwrap();
+    let says = |words: &str| y.ask(NAME, 0, &words.split(' ').collect::<Vec<_>>()).text;
+    says("fs put image /image");
+    says("jobs pause replicate");
+    assert!(says("set-attr -p /image replicas=2 tier=3").contains("make-cs -t 3"));
+    wait_until("a count", PATIENCE, || says("jobs").contains("2.0 MiB")).unwrap();
+    assert!(says("status").contains("jobs resume replicate"));
+    assert_eq!(copies(&y, "/image"), [1]);
+    says("jobs resume");
+    assert!(says("jobs wait").contains("No job"));
+    assert_eq!(copies(&y, "/image"), [2]);
+
+    says("fs rm /image");
+    wait_until("the trash", PATIENCE, || says("status --json").matches("\"trash\":2097152").count() == 2).unwrap();
+    y.call(&["trash", "-r", "cs1"]).refused(&["in use", "service csd stop"]);
+    y.stop("cs1");
+    let before = fs::read(y.at("cs1/store/super")).unwrap();
+    y.call(&["trash", "-r", "cs1", "--to", "out"]).good();
+    let rescued: Vec<_> = fs::read_dir(y.at("out")).unwrap().map(|e| fs::read(e.unwrap().path()).unwrap()).collect();
+    assert!(rescued == [content] && fs::read(y.at("cs1/store/super")).unwrap() == before);
+}
+
 /// The writer of a file knows its time better than the group, unless it asks the group what time it is.
 #[test]
 fn a_touched_file_is_as_young_as_that() {

@@ -21,5 +21,6 @@ mod pool;
 pub mod random;
 pub mod real;
 pub mod shm;
+pub mod unchanged;
 mod uring;
 pub mod wake;

@@ -37,7 +37,8 @@ impl File {
         out
     }
 }
-fn overlay(out: &mut [u8], offset: u64, at: u64, data: &[u8]) {
+/// Puts what `data`, written at `at`, covers of `out`, read at `offset`, in its place.
+pub(crate) fn overlay(out: &mut [u8], offset: u64, at: u64, data: &[u8]) {
     let (a0, a1) = (offset, offset + out.len() as u64);
     let (b0, b1) = (at, at + data.len() as u64);
     let (s, e) = (a0.max(b0), a1.min(b1));

@@ -44,6 +44,7 @@ mod ssd;
 mod stat;
 mod status;
 mod table;
+mod trash;
 mod units;
 mod vitals;
 mod web;
@@ -100,6 +101,7 @@ enum Command {
     RmCs(release::RmCs),
     Maintenance(maintenance::Maintenance),
     Jobs(jobs::Jobs),
+    Trash(trash::Trash),
     GetAttr(attributes::GetAttr),
     SetAttr(attributes::SetAttr),
     /// Run a metadata server.
@@ -167,6 +169,7 @@ fn main() -> ExitCode {
         Command::RmCs(a) => release::rm_cs(&at, &a),
         Command::Maintenance(a) => maintenance::maintenance(&at, &a),
         Command::Jobs(a) => jobs::jobs(&at, &a),
+        Command::Trash(a) => trash::trash(&a),
         Command::GetAttr(a) => attributes::get_attr(&at, &a),
         Command::SetAttr(a) => attributes::set_attr(&at, &a),
         Command::Mdsd(a) => daemon::mdsd(&a),

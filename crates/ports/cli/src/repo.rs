@@ -1,6 +1,7 @@
 //! Repositories of daemons: a folder with a description (`mds.json` or `cs.json`), a lock and the store's own folder.
 
 use anyhow::{Context, Result, bail};
+use host::lock::{FolderLock, LockError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -80,6 +81,20 @@ fn is_false(x: &bool) -> bool {
 /// The log or the store below a repository.
 pub fn store_folder(repo: &Path) -> PathBuf {
     repo.join("store")
+}
+
+/// The lock of a chunk server that has to be stopped for what follows.
+pub fn lock_stopped(dir: &Path, desc: &CsRepo) -> Result<FolderLock> {
+    match FolderLock::take(dir) {
+        Err(LockError::Held { .. }) => {
+            bail!(
+                "chunk server {} in `{}` is in use: stop it with `pstorage service csd stop {1}`",
+                desc.id,
+                dir.display()
+            )
+        }
+        taken => Ok(taken?),
+    }
 }
 
 /// Creates the folder of a new repository; it must be empty (a `lost+found` does not count).

@@ -4,7 +4,6 @@ use super::journal;
 use crate::repo::{self, CsRepo};
 use crate::{service, units};
 use anyhow::{Context, Result, bail};
-use host::lock::{FolderLock, LockError};
 use std::path::PathBuf;
 use types::CsId;
 
@@ -41,12 +40,7 @@ pub fn configure_cs(a: &ConfigureCs) -> Result<()> {
     let desc: CsRepo = repo::read(&a.repository, "cs.json", "make-cs")?;
     let dir = &a.repository.canonicalize()?;
     let who = format!("chunk server {} in `{}`", desc.id, dir.display());
-    let _lock = match FolderLock::take(dir) {
-        Err(LockError::Held { .. }) => {
-            bail!("{who} is in use: stop it with `pstorage service csd stop {}`", dir.display())
-        }
-        taken => taken?,
-    };
+    let _lock = repo::lock_stopped(dir, &desc)?;
     let old = journal::in_force(dir).context(who.clone())?;
     // Recovery is left to the server: what it finds has to reach the cluster with its registration.
     if !old.drained {

@@ -1,0 +1,91 @@
+//! `trash`: lists what a stopped chunk server keeps of removed files, and copies it out.
+
+use crate::repo::{self, CsRepo};
+use crate::table::{Cell, Table};
+use crate::units;
+use anyhow::{Context, Result, ensure};
+use chunk_store::{ChunkStore, OpenOptions};
+use host::disk::Folder;
+use host::folder::RealFolder;
+use host::unchanged::Unchanged;
+use serde_json::json;
+use std::fs::File;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use types::{BLOCK, BootVerifier, ChunkId};
+
+/// Bytes read at once.
+const PIECE: u32 = 1 << 20;
+
+/// List the chunks of removed files that a stopped chunk server still has, or copy them out.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:
+  pstorage service csd stop /disk1/cs
+  pstorage trash -r /disk1/cs
+  pstorage trash -r /disk1/cs --inode 4711 --to /srv/rescued
+
+The repository is not changed. Each chunk becomes a file INODE-CHUNK; other chunks of the inode may be on other servers. Chunks of a
+file that was written from front to back are in the order of their names: join them, and cut the result to the largest FILE_END.")]
+pub struct Trash {
+    /// Its repository.
+    #[arg(short = 'r', long = "repository", value_name = "DIR")]
+    repository: PathBuf,
+    /// Only chunks of this inode.
+    #[arg(long, value_name = "NUMBER")]
+    inode: Option<u64>,
+    /// Copy them into this folder.
+    #[arg(long, value_name = "FOLDER")]
+    to: Option<PathBuf>,
+    /// As JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+pub fn trash(a: &Trash) -> Result<()> {
+    let dir = &a.repository;
+    let desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
+    let _lock = repo::lock_stopped(dir, &desc)?;
+    let mut folder = Unchanged::new(RealFolder::open(&repo::store_folder(dir), true, 0)?);
+    let opened = chunk_store::open(&mut folder, None, OpenOptions::new(BootVerifier(1)));
+    let (store, _) = opened.map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
+    let mut chunks: Vec<_> = store.trash().filter(|c| a.inode.is_none_or(|ino| c.file.0 == ino)).collect();
+    chunks.sort_by_key(|c| (c.file, c.chunk));
+    let bytes = |chunk| store.allocated(chunk).iter().map(|r| u64::from(r.1)).sum::<u64>();
+    if let Some(to) = &a.to {
+        repo::make_folder(to)?;
+        let bar = crate::fs::progress_bar(a.json, "copied");
+        for c in bar.wrap_iter(chunks.iter()) {
+            let path = to.join(format!("{}-{:012}", c.file.0, c.chunk.0));
+            copy_out(&store, &mut folder, c.chunk, &path).with_context(|| format!("make `{}`", path.display()))?;
+        }
+        bar.finish_and_clear();
+    }
+    if a.json {
+        let all = chunks.iter().map(|c| {
+            json!({"inode": c.file.0, "chunk": c.chunk.0, "bytes": bytes(c.chunk), "file_end": c.file_end, "removed": c.mtime})
+        });
+        println!("{}", json!(all.collect::<Vec<_>>()));
+    } else {
+        let rows = chunks.iter().map(|c| {
+            let numbers = [c.file.0, c.chunk.0, bytes(c.chunk), c.file_end].map(|n| Cell::number(n, n as f64));
+            numbers.into_iter().chain([Cell::text(units::time(c.mtime))]).collect()
+        });
+        let table = Table { columns: &["INODE", "CHUNK", "BYTES", "FILE_END", "REMOVED"], rows: rows.collect() };
+        table.lines("  ").iter().for_each(|l| println!("{l}"));
+    }
+    Ok(())
+}
+
+fn copy_out(store: &ChunkStore, folder: &mut dyn Folder, chunk: ChunkId, path: &Path) -> Result<()> {
+    // Whose file it was is not known any more.
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+    for (offset, length) in store.allocated(chunk) {
+        for at in (offset..offset + length).step_by(PIECE as usize) {
+            let (data, crcs) = store.read_now(folder, chunk, at, PIECE.min(offset + length - at))?;
+            let whole = data.chunks(BLOCK as usize).map(checksum::crc32c).eq(crcs);
+            ensure!(whole, "chunk {chunk} is damaged behind byte {at}: take it from another chunk server");
+            file.write_all_at(&data, at.into())?;
+        }
+    }
+    Ok(file.sync_all()?)
+}
