@@ -95,6 +95,8 @@ impl Ground {
     }
 
     pub(super) fn moved(&mut self) -> Result<String> {
+        self.sh(USER, &format!("head -c 16M /dev/urandom > {}/moved", self.point.display()))?;
+        let mut fetched = 0;
         self.sh(USER, &self.put("moved", 4, "carried"))?;
         let id = self.of_server(3, "id")?;
         self.cluster.must(&mut self.hosts, USER, &["maintenance", "host3"], PATIENCE)?;
@@ -111,9 +113,13 @@ impl Ground {
             ensure!(self.cluster.servers_on(&mut self.hosts, USER, to)? == [id], "{id} is not at {}", address(to));
             self.sh(USER, &self.put("moved", 40, "written"))?;
             self.holds("moved", 4, "carried")?;
-            ensure!(self.of_server(to, "fetched")? == 0, "a disk that was carried has fetched something");
+            fetched += self.of_server(to, "fetched")?;
         }
+        // Chunks that were taken over while it was on its way lack their tails.
+        ensure!(fetched < 1 << 20, "a disk that was carried has fetched {fetched} bytes");
         self.cluster.must(&mut self.hosts, USER, &["maintenance", "--end", "host3"], PATIENCE)?;
-        Ok("a disk carried to another host and back, in maintenance: the same server, nothing moved".into())
+        Ok(format!(
+            "a disk with 16 MiB carried to another host and back, in maintenance: the same server, {fetched} bytes moved"
+        ))
     }
 }
