@@ -54,7 +54,8 @@ pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&["restarts", "hiccup"])?;
     let stage = Stage::set(a)?;
     let product = Product::copied(stage.dir())?;
-    let forget = Some(Options { threads: 8, seed: a.seed, ..Options::default() });
+    // Flushes that stand still must not take all threads of the disk.
+    let forget = Some(Options { threads: 48, seed: a.seed, ..Options::default() });
     let mut hosts = Hosts::new(&stage.dir().join("hosts"), USER, &Make { forget, ..Make::default() })?;
     let cluster = Cluster::on_some(&mut hosts, &product, "mycl", "3:2", HOSTS)?;
     cluster.double(&mut hosts)?;

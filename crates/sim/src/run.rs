@@ -179,22 +179,22 @@ impl Run<'_> {
         }
         let took = self.world.now() - from;
         self.resumed = whole.then_some(took);
+        // Being late fails a run at its end: whatever else is wrong with it matters more.
+        let mut late = None;
         if whole && took > RESUME {
-            self.judge()?;
             let ms = took / MS;
             let what = format!("every chunk had enough clean copies, and operations flowed again only after {ms} ms");
-            return Err(self.stalled(&what, RESUME));
+            late = Some(self.stalled(&what, RESUME));
         }
         if !self.until(from + plan.recover, |run| run.locks_flow(from))? {
             self.judge()?;
             return Err(self.stalled("locks are not granted after the last fault", plan.recover));
         }
         let took = self.world.now() - from;
-        if whole && theirs && took > RESUME {
-            self.judge()?;
+        if whole && theirs && took > RESUME && late.is_none() {
             let what =
                 format!("no lock was held by anybody who is gone, and they were granted only after {} ms", took / MS);
-            return Err(self.stalled(&what, RESUME));
+            late = Some(self.stalled(&what, RESUME));
         }
         self.locked = (whole && theirs).then_some(took);
         self.work.quiet = true;
@@ -216,7 +216,8 @@ impl Run<'_> {
         if !settled {
             return Err(self.stalled(&format!("not settled: {last}"), plan.settle));
         }
-        self.system.inspect(&mut self.world).map_err(failure)
+        self.system.inspect(&mut self.world).map_err(failure)?;
+        late.map_or(Ok(()), Err)
     }
 
     /// Runs until `done` or until `at`; says whether `done`. `done` is asked every 50 ms.

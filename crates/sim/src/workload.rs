@@ -161,9 +161,8 @@ impl Workload {
 
     /// The turn of one client's application: starts an operation, perhaps. Returns when to be called next.
     pub fn turn(&mut self, world: &mut World, slot: SlotId) -> u64 {
-        // When it is measured how soon everybody goes on, nobody is slow for the number of others.
-        let crowd = if self.eager { u64::from(self.load.clients.max(2)) } else { 2 };
-        let pause = MS + self.rng.below(self.pause * 2 / crowd);
+        // When it is measured how soon everybody goes on, that is not to be the time which the load takes to ask.
+        let pause = MS + self.rng.below(if self.eager && !self.quiet { self.pause.min(10 * MS) } else { self.pause });
         self.refresh(world, slot);
         let mut programs = self.programs.take();
         if let Some(p) = &mut programs {

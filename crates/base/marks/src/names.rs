@@ -154,6 +154,7 @@ pub const NAMES: &[&str] = &[
     "session.lease-unheld",
     "session.left-with-locks",
     "session.not-attached",
+    "session.old-tail",
     "session.redeclared-over-others",
     "session.redeclared-too-late",
     "session.settled",

@@ -339,6 +339,8 @@ pub(crate) struct Leader {
     pub tells: u64,
     /// Sessions that are blocked as soon as no steward can carry out anything for them.
     pub leaving: BTreeSet<SessionId>,
+    /// Sessions that have left in order, until that is applied.
+    pub closing: BTreeSet<SessionId>,
     pub throttle: crate::throttle::Throttle,
     pub jobs: crate::jobs::Jobs,
 }
@@ -379,6 +381,7 @@ impl Leader {
             reaping: false,
             tells: 0,
             leaving: BTreeSet::new(),
+            closing: BTreeSet::new(),
             throttle: Default::default(),
             jobs: Default::default(),
         }

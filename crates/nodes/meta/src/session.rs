@@ -272,8 +272,10 @@ impl MetaServer {
         if holds {
             mark!("session.detach-while-holding");
             self.block(session, fx);
-        } else {
-            self.propose(&Command::CloseSession { session, time }, Then::Nothing);
+        } else if self.propose(&Command::CloseSession { session, time }, Then::Nothing)
+            && let Some(l) = &mut self.leader
+        {
+            l.closing.insert(session);
         }
     }
 
@@ -371,7 +373,14 @@ impl MetaServer {
         for r in &reports {
             let Some(rec) = self.state.chunk(r.chunk) else { continue };
             let member = rec.view.members.iter().any(|m| m.cs == cs && m.copy == r.copy);
-            let plain = r.tail.is_empty() && !r.unclean && !r.joining;
+            // A restart makes a server forget that all members have its last records. Where that is known here and nobody has
+            // written since, the end of some session is no reason to take the chunk over, and to drop whoever is slow to answer.
+            let idle = l.files.get(&rec.ino).is_none_or(|f| f.writer().is_none() && f.deposed.is_empty());
+            let old = !r.tail.is_empty() && idle && r.session != session && l.lasts.get(&r.chunk) == Some(&r.last);
+            if old {
+                mark!("session.old-tail");
+            }
+            let plain = (r.tail.is_empty() || old) && !r.unclean && !r.joining;
             if member && !plain {
                 listed.push(r.chunk);
             }
@@ -416,6 +425,7 @@ impl MetaServer {
             .sessions()
             .filter(|(s, x)| x.block.is_none() && !l.attached.contains_key(s) && !l.fences.contains_key(s))
             .map(|(s, _)| s)
+            .filter(|s| !l.closing.contains(s))
             .collect()
     }
 
@@ -432,6 +442,7 @@ impl MetaServer {
     pub(crate) fn sweep_sessions(&mut self, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
+        l.closing.retain(|s| self.state.session(*s).is_some());
         let since = l.since;
         let expired: Vec<SessionId> =
             l.attached.iter().filter(|(_, a)| now.since(a.heard) >= SESSION_KEPT).map(|(s, _)| *s).collect();

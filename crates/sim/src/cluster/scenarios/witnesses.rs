@@ -19,6 +19,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "one client cannot reach a server that is well: that costs it 16 copies at a time",
             silent_for_one_holder as Script,
         ),
+        (
+            "old-tail-and-a-dead-client",
+            "a client dies while a server stands still: idle chunks of others keep their copies",
+            old_tail_and_a_dead_client as Script,
+        ),
     ]
 }
 
@@ -70,5 +75,24 @@ fn silent_for_one_holder(mutant: Option<&str>) -> Result<(), String> {
     let both = before.iter().zip(c.stage.system.survey.chunks());
     let lost = both.filter(|(a, b)| a.members.iter().any(|m| m.cs == cs && !b.members.contains(m))).count();
     must(lost == 16, format!("the server has lost {lost} copies"))?;
+    c.stage.finish()
+}
+
+fn old_tail_and_a_dead_client(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cast(mutant)?;
+    let (writer, other) = (c.clients[0], c.clients[1]);
+    // The members never hear that all of them have the record.
+    c.hold(|_, _, m| matches!(m, wire::Msg::Data(wire::DataCtl::Stable(_))));
+    c.stage.write(writer, 0, 0)?;
+    let ino = c.first_chunk()?.ino;
+    c.operate(crate::actor::Operate::Copies(ino.0, (3, 2)))?;
+    c.stage.run_for(S);
+    let (before, [_, silent, _]) = (c.first_chunk()?.members, c.three()?);
+    c.kill(&[other]);
+    let fences = c.stage.rule_count(|m| matches!(m.msg, wire::Msg::MdsToCs(wire::MdsToCs::FenceSession { .. })));
+    c.stage.run_until("the end of its session", 40 * S, |_| fences.get() > 0)?;
+    c.stage.world.freeze(silent, 4 * S);
+    c.stage.run_for(6 * S);
+    must(c.first_chunk()?.members == before, "the view has changed")?;
     c.stage.finish()
 }
