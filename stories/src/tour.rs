@@ -44,8 +44,8 @@ const SCREENS: &[(&str, &str, &str, &str)] = &[
     ("`pstorage stat`", "'pstorage stat' Enter", "CLID", "h help"),
     ("`pstorage top`", "clear Enter 'pstorage top' Enter", "h help", "pstorage top"),
     ("`top`: `c` for chunk servers, `/host2` as a filter", "c /host2 Enter", "1026", "1025"),
-    ("`top`: `e` for events", "/ Enter e", "has started", "CSID"),
-    ("`top`: `h` for help", "h", "sort", "has started"),
+    ("`top`: `e` for events", "/ Enter e", "password", "CSID"),
+    ("`top`: `h` for help", "h", "this help", "AUTH"),
 ];
 
 struct Tour {

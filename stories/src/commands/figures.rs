@@ -11,14 +11,14 @@ const OFF_MAX: f64 = 10.0;
 const REACHED_MAX: Duration = Duration::from_secs(15);
 
 pub fn stat(o: &mut Operator) -> Result<String> {
-    // At a fixed rate: fio's average is about 30 s, that of `stat` about 20 of them.
+    // At a rate that a busy machine keeps too: fio's average is about 24 s, that of `stat` about 20 of them.
     o.must(USER, "dd if=/dev/urandom of=/mnt/mycl/fio bs=1M count=16 conv=fsync")?;
     let own = metric(2590, "io_per_second.*write");
     o.must(
         USER,
         &format!(
-            "fio --name=x --filename=/mnt/mycl/fio --direct=1 --bs=16k --time_based --runtime=30 --rw=randread --rate_iops=90 \
-                 --name=y --filename=/mnt/mycl/fio --direct=1 --bs=8k --time_based --runtime=30 --rw=randwrite --rate_iops=40 \
+            "fio --name=x --filename=/mnt/mycl/fio --direct=1 --bs=16k --time_based --ramp_time=6 --runtime=24 --rw=randread --rate_iops=25 \
+                 --name=y --filename=/mnt/mycl/fio --direct=1 --bs=8k --time_based --ramp_time=6 --runtime=24 --rw=randwrite --rate_iops=10 \
                  --output-format=json --output=fio.json &
              sleep 29; pstorage stat --json > stat.json; {own} > own.json; wait $!; rm /mnt/mycl/fio"
         ),

@@ -45,7 +45,7 @@ fn take(o: &mut Operator, frozen: bool) -> Result<Duration> {
     if frozen {
         o.hosts.thaw(USER)?;
     }
-    holder("! echo stale | dd conv=fsync status=none >&7")?;
+    holder("! echo stale | dd conv=fsync 2>/dev/null >&7")?;
     holder("exec 7>&-")?;
     let whole = format!("seq 10002 | cmp - {image}");
     o.until(USER, &whole)?;

@@ -11,7 +11,7 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, Ke
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::Line;
-use ratatui::widgets::{Paragraph, Sparkline};
+use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 use ratatui::{DefaultTerminal, Frame};
 use std::collections::VecDeque;
 use std::io::IsTerminal;
@@ -215,11 +215,14 @@ impl Screen {
             let newest = history.iter().skip(history.len().saturating_sub(area.width.into())).copied();
             f.render_widget(Sparkline::default().data(newest.collect::<Vec<_>>()).style(Style::new().fg(colour)), area);
         }
-        self.above = self.above.min(body.len().saturating_sub(rest.height.into()));
+        // What an event says stands at its end, so it takes several rows; rows of tables are cut.
+        let wraps = self.part == Part::Events;
+        self.above = self.above.min(body.len().saturating_sub(if wraps { 1 } else { rest.height.into() }));
         let title = Style::new().add_modifier(Modifier::REVERSED);
         let line = |(marked, text): (bool, String)| if marked { Line::styled(text, title) } else { Line::from(text) };
         let lines: Vec<Line<'_>> = body.into_iter().skip(self.above).map(line).collect();
-        f.render_widget(Paragraph::new(lines), rest);
+        let text = Paragraph::new(lines);
+        f.render_widget(if wraps { text.wrap(Wrap { trim: true }) } else { text }, rest);
         f.render_widget(Paragraph::new(self.foot()).style(Style::new().add_modifier(Modifier::DIM)), foot);
     }
 }
