@@ -96,12 +96,15 @@ impl Ground {
         self.o.must(3, "kill -9 $(cat cs/lock)")?;
         let rewrite = "seq 3000000 | dd of=/mnt/mycl/kept bs=1M iflag=fullblock conv=notrunc,fsync";
         self.provoke(USER, rewrite, &["cs-silent", "copies-dropped", "cs-offline", "repair-stuck"])?;
-        // So that the copies are under way for longer than the leader takes to look.
-        self.o.hosts.host(USER).ail(Ailment { slow: Duration::from_millis(100), ..Ailment::default() })?;
+        // Otherwise the copies may be made between two looks of the leader.
+        self.o.must(USER, "pstorage set-config mds.pause.replicate=1 mds.pause.release=1 mds.pause.relocate=1")?;
         self.o.add_cs(USER)?;
-        self.o.until(USER, "pstorage get-event --json --kind repair | grep .")?;
-        self.o.hosts.host(USER).ail(Ailment::default())?;
-        self.told(&["repair", "repaired"])?;
+        self.told(&["repair"])?;
+        self.provoke(
+            USER,
+            "pstorage set-config mds.pause.replicate= mds.pause.release= mds.pause.relocate=",
+            &["repaired"],
+        )?;
         self.o.hosts.host(USER).ail(Ailment { unwritable: true, ..Ailment::default() })?;
         self.provoke(USER, rewrite, &["cs-failed", "failed"])?;
         self.o.hosts.host(USER).ail(Ailment::default())?;

@@ -22,7 +22,7 @@ const NO_CLUSTER: &[Try] = &[
     ("pstorage-hwflush-check -s host1 -d /mnt", 1, "pstorage-hwflush-check -l"),
 ];
 const NO_KEY: &[Try] =
-    &[("pstorage -c mycl stat", 1, "auth-node"), ("echo guess | pstorage -c mycl auth-node -P", 1, "password")];
+    &[("pstorage -c mycl stat", 1, "auth-node"), ("echo guess | pstorage -c mycl auth-node -P", 1, "try again")];
 const MISTAKES: &[Try] = &[
     ("pstorage set-attr /mnt/mycl copies=3", 1, "replicas"),
     ("pstorage get-attr /etc", 1, "use -p"),

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use trust::change;
 use trust::enrol::{EnrolError, enrol};
-use trust::password::{PASSWORD_MAX, Record};
+use trust::password::{PASSWORD_MAX, PasswordError, Record};
 use trust::{Authority, Key, Role};
 use types::{Incarnation, NodeId};
 use wire::Msg;
@@ -177,6 +177,14 @@ impl Newcomer<'_> {
             Ok(key) => Ok(key),
             Err(e) => Err(match e.downcast_ref::<EnrolError>() {
                 Some(EnrolError::Refused(Why::NotHere)) => Closed::Yet(format!("{address}: {e}")),
+                Some(EnrolError::Password(PasswordError::Wrong) | EnrolError::Refused(Why::Password)) => {
+                    Closed::For(anyhow::anyhow!(
+                        "host {} is not let into cluster `{}`: {e}; try again, or set another one with `auth-node --change-password` on a host \
+                     that has a key",
+                        self.host,
+                        self.name
+                    ))
+                }
                 Some(_) => {
                     Closed::For(e.context(format!("host {} is not let into cluster `{}`", self.host, self.name)))
                 }
