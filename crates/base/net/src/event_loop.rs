@@ -103,6 +103,10 @@ pub struct Loop<N: Node> {
     events: Vec<Event>,
     done: Vec<(Tag, DiskDone)>,
     fatal: Option<String>,
+    /// What the node wanted sent when it said that it must end.
+    unsent: Vec<(NodeId, Msg)>,
+    /// Every message that arrives is logged.
+    trace: bool,
 }
 
 impl<N: Node> Loop<N> {
@@ -134,6 +138,8 @@ impl<N: Node> Loop<N> {
             events: Vec::new(),
             done: Vec::new(),
             fatal: None,
+            unsent: Vec::new(),
+            trace: false,
         })
     }
 
@@ -153,6 +159,18 @@ impl<N: Node> Loop<N> {
     /// Where this process listens.
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
         self.links.addresses()
+    }
+    /// From now on this takes the lines for the log.
+    pub fn set_log(&mut self, log: Box<dyn FnMut(&str) + Send>) {
+        self.links.quiet = Quiet::new(log);
+    }
+    /// Writes a line into the log.
+    pub fn log(&mut self, line: &str) {
+        self.links.quiet.always(line);
+    }
+    /// Whether kind and sender of every message that arrives are logged.
+    pub fn set_trace(&mut self, on: bool) {
+        self.trace = on;
     }
     /// Counters so far.
     pub fn stats(&self) -> Stats {
@@ -257,9 +275,12 @@ impl<N: Node> Loop<N> {
         self.now();
         self.links.stats.turns += 1;
 
-        let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, .. } = self;
+        let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, trace, .. } = self;
         let now = *now;
         let mut sink = |input| {
+            if *trace && let Input::Message(from, msg) = &input {
+                fx.log.push(format!("message {} from {from}", crate::trace::kind(msg)));
+            }
             *touched = true;
             node.input(now, input, fx);
         };
@@ -292,6 +313,15 @@ impl<N: Node> Loop<N> {
         self.start()
     }
 
+    /// Nothing is sent for a node that must end, for its answers may vouch for what has just failed. This sends those of its last
+    /// messages that are `harmless`, as far as connections take them at once.
+    pub fn last_words(&mut self, harmless: impl Fn(&Msg) -> bool) {
+        for (peer, msg) in self.unsent.drain(..).filter(|(_, m)| harmless(m)) {
+            self.links.send(peer, &msg, self.now, &mut drop);
+        }
+        self.links.flush(self.now, &mut drop);
+    }
+
     /// How long the next wait may be.
     fn wait_time(&mut self, limit: Option<Duration>) -> Option<Nanos> {
         let ready = self.touched
@@ -319,6 +349,7 @@ impl<N: Node> Loop<N> {
         }
         if let Some(why) = effects.fatal.take() {
             *fatal = Some(why);
+            self.unsent = effects.send;
             return;
         }
         for (peer, text) in effects.address.drain(..) {

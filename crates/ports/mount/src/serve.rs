@@ -22,7 +22,7 @@ use std::fmt;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use types::{InodeId, MdsId, Nanos, SessionId};
+use types::{InodeId, Nanos, SessionId};
 
 /// Requests taken in one turn, so that answers of the cluster are not kept waiting.
 const TURN: usize = 64;
@@ -103,8 +103,8 @@ pub struct Plan<'a> {
     pub stop: &'a dyn Fn() -> bool,
     /// Takes lines for the log.
     pub log: &'a mut dyn FnMut(&str),
-    /// Is told where the metadata servers are, whenever that changes: the next mount has to find them.
-    pub learnt: &'a mut dyn FnMut(&[(MdsId, String)]),
+    /// Looks at the client after each turn: for what it has learnt of the cluster, and what people want to know of it.
+    pub look: &'a mut dyn FnMut(&mut Loop<Client>),
 }
 
 /// Mounts, serves until somebody unmounts or `stop` says so, writes out what is in memory and ends the session.
@@ -141,7 +141,7 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
         },
     };
     ready();
-    let ended = server.run(plan.stop, plan.learnt, plan.log, mounted);
+    let ended = server.run(plan.stop, plan.look, plan.log, mounted);
     let finished = server.finish(plan.log);
     ended.and(finished)
 }
@@ -263,7 +263,7 @@ impl Server {
     fn run(
         &mut self,
         stop: &dyn Fn() -> bool,
-        learnt: &mut dyn FnMut(&[(MdsId, String)]),
+        look: &mut dyn FnMut(&mut Loop<Client>),
         log: &mut dyn FnMut(&str),
         mounted: Mount,
     ) -> Result<(), ServeError> {
@@ -271,9 +271,7 @@ impl Server {
         loop {
             self.turn(NAP)?;
             self.loaded(log);
-            if let Some(all) = self.kernel.client.node_mut().new_metadata_servers() {
-                learnt(&all);
-            }
+            look(&mut self.kernel.client);
             if stop()
                 && let Some(mut m) = mounted.take()
             {
