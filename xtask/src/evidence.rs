@@ -34,6 +34,7 @@ const TABLES: &[(&str, &[Line])] = &[
     ("mount", MOUNT),
     ("survive", SURVIVE),
     ("hosts", HOSTS),
+    ("seeds", SEEDS),
     ("members", MEMBERS),
     ("recovery", RECOVERY),
     ("discovery", DISCOVERY),
@@ -252,14 +253,21 @@ const MOUNT: &[Line] = &[
     },
 ];
 
+macro_rules! thousands {
+    ($($first:literal)+) => {
+        &[$(Line {
+            id: concat!("from-", $first),
+            what: "1000 seeds of the simulator without a violation; all settle; operations flow again within 5 s where enough clean copies are left",
+            cargo: &["run", "--release", "-p", "sim", "--all-features", "--", "seeds", "--first", $first, "--count", "1000"],
+            figure: Figure::LastLine,
+            minutes: 120.0,
+        }),+]
+    };
+}
+/// 10,000 seeds, in parts: they take an hour, and a run that is broken off goes on.
+const SEEDS: &[Line] = thousands!("1" "1001" "2001" "3001" "4001" "5001" "6001" "7001" "8001" "9001");
+
 const SURVIVE: &[Line] = &[
-    Line {
-        id: "sim",
-        what: "10,000 seeds of the simulator without a violation; operations flow again within 5 s where enough clean copies are left",
-        cargo: &["run", "--release", "-p", "sim", "--all-features", "--", "seeds", "--count", "10000"],
-        figure: Figure::LastLine,
-        minutes: 480.0,
-    },
     Line {
         id: "damage",
         what: "1000 seeds with disks that change what they hold, and lose and misplace writes: nothing wrong is served, all is mended",

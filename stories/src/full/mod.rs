@@ -144,6 +144,12 @@ impl Ground {
     }
     /// A folder wants three copies, and never less; two servers run.
     fn too_few(&mut self) -> Result<String> {
+        self.timely("rm log")?;
+        wait_until("room on all servers", PATIENCE, || {
+            self.cluster
+                .servers(&mut self.hosts, USER)
+                .is_ok_and(|all| all.iter().all(|c| c["free"].as_u64() > Some(0)))
+        })?;
         for host in [2, EMPTY] {
             self.hosts.host(host).process("cs").context("no chunk server")?.kill9()?;
         }

@@ -43,9 +43,6 @@ pub fn run(a: &Arguments) -> Result<String> {
     let point = cluster.mount(&mut hosts, USER, "")?;
     let mut g = Ground { hosts, cluster, point, scratch: stage.dir().into(), arguments: a.clone() };
     let mut said = vec![];
-    if a.wants("tail") {
-        said.push(g.late_tail()?);
-    }
     if a.wants("frozen") {
         said.push(g.frozen_replacement()?);
     }
@@ -54,6 +51,9 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     if a.wants("two") {
         said.push(g.two()?);
+    }
+    if a.wants("tail") {
+        said.push(g.late_tail()?);
     }
     if a.wants("host") {
         g.cluster.double(&mut g.hosts)?;

@@ -632,6 +632,11 @@ impl Client {
         let Some(c) = self.files.get_mut(&ino).and_then(|f| f.chunks.get_mut(&index)) else { return };
         let chunk = c.id;
         let Some(s) = &mut c.seq else { return };
+        // At its smallest a view is read by the promise of any one member. A complaint would only have the lease taken back, and
+        // with a member dead nobody could read until it is replaced.
+        if data && s.promises_needed() <= 1 {
+            return;
+        }
         let silent: Vec<CsId> = s
             .view()
             .members
