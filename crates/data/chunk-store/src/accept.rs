@@ -244,6 +244,8 @@ impl ChunkStore {
         let coming = self.quarantined + if growing { u64::from(self.geo.data_blocks()) } else { 0 };
         if self.quarantined > 0 {
             self.checkpoint_wanted = true;
+        } else if growing && matches!(self.growth, crate::store::Growth::Idle) {
+            self.growth_owed = true;
         }
         self.pump(fx);
         StoreError::NoSpace { need, free: self.alloc.free(), coming }

@@ -275,6 +275,7 @@ pub fn open(
         committing: Vec::new(),
         quarantined: 0,
         starved: false,
+        growth_owed: false,
         withheld: false,
         limbo: VecDeque::new(),
         growth: Growth::Idle,

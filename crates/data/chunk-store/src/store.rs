@@ -235,6 +235,8 @@ pub struct ChunkStore {
     pub(crate) quarantined: u64,
     /// A write of a whole unit found no room for it in one piece and went through the journal.
     pub(crate) starved: bool,
+    /// A write was refused and promised a new segment. Much may be free all the same, in pieces too short for it.
+    pub(crate) growth_owed: bool,
     pub(crate) withheld: bool,
     /// Committed, but reads that started before gather n may still look: (n, runs, journal tail).
     pub(crate) limbo: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
@@ -438,9 +440,9 @@ impl ChunkStore {
         // What comes back soon counts, unless writes had to do without it: then there is more given up between two
         // checkpoints than there is room for.
         let coming = if self.starved { 0 } else { self.quarantined };
-        let low = self.alloc.free() + coming < u64::from(self.geo.segment_blocks) / 2;
+        let low = self.growth_owed || self.alloc.free() + coming < u64::from(self.geo.segment_blocks) / 2;
         if matches!(self.growth, Growth::Idle) && low && n < self.geo.max_segments && !self.stopped {
-            self.starved = false;
+            (self.starved, self.growth_owed) = (false, false);
             self.growth = Growth::Map;
             if let Some(map) = self.spare_map.take() {
                 return self.created(true, map, fx);

@@ -1,0 +1,35 @@
+//! Free space that lies in small pieces does not keep the data area from growing.
+
+#[allow(dead_code, reason = "other tests use the rest of the bench")]
+mod bench;
+
+use bench::{Bench, CHUNK};
+use chunk_store::{StoreError, Ticket};
+use wire::WriteHeader;
+
+#[test]
+fn room_that_is_promised_comes() {
+    let mut b = Bench::new(1 << 20);
+    // Every other unit outgrows its place, and leaves a gap that is too short for a whole one.
+    for unit in (0..24).step_by(2) {
+        b.write(unit * 16, 15, 1);
+        b.write((unit + 1) * 16, 1, 1);
+    }
+    b.checkpoint();
+    (0..24).step_by(2).for_each(|unit| b.write(unit * 16, 16, 2));
+    b.checkpoint();
+    let mut refusals = 0;
+    for unit in 24..56 {
+        let seq = b.store.copy(CHUNK).unwrap().last.next();
+        let epoch = types::LeaseEpoch(1);
+        let h = WriteHeader { chunk: CHUNK, seq, epoch, offset: unit << 16, length: 1 << 16, ..WriteHeader::default() };
+        let (crcs, mut taken) = (vec![checksum::crc32c(&[3; 4096]); 16], Ok(()));
+        b.run(|s, fx| taken = s.write(Ticket(2), &h, crcs, vec![3; 1 << 16].into(), fx));
+        if let Err(e) = taken {
+            assert!(matches!(e, StoreError::NoSpace { coming: 1.., free: 128.., .. }), "{e}");
+            refusals += 1;
+            b.write(unit * 16, 16, 3);
+        }
+    }
+    assert!(refusals > 0, "the gaps were never all that was left");
+}
