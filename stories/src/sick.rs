@@ -1,5 +1,5 @@
-//! Story: one disk of five is sick. First everything takes it 200 ms longer, and clients must hardly notice soon after; then one
-//! read in a hundred fails, and nobody may be told of it but the event log.
+//! Story: one disk of five is sick. First one read in a hundred fails, and nobody may be told of it but the event log; then
+//! everything takes it 200 ms longer, and clients must hardly notice soon after.
 
 use crate::arguments::Arguments;
 use crate::files::Files;
@@ -31,7 +31,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Runs it; the line to print.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["slow", "unreadable"])?;
+    a.parts(&["unreadable", "slow"])?;
     tools::package("fio", "fio")?;
     let stage = Stage::set(a)?;
     let product = Product::copied(stage.dir())?;
@@ -43,17 +43,18 @@ pub fn run(a: &Arguments) -> Result<String> {
     let point = cluster.mount(&mut hosts, USER, "")?;
     let mut said = vec![];
     let mut missed = vec![];
-    if a.wants("slow") {
-        let (line, wrong) = slow(&mut hosts, &point, stage.dir())?;
-        println!("told    {line}");
-        said.push(line);
-        missed.extend(wrong);
-    }
+    // In this order: clients keep away from a disk that was slow, and would not meet the reads that fail.
     if a.wants("unreadable") {
         let mib = a.size.unwrap_or(SIZE_MIB);
         let line = unreadable(&mut hosts, &cluster, &point, stage.dir(), (mib, a.rounds.unwrap_or(ROUNDS)))?;
         println!("held    {line}");
         said.push(line);
+    }
+    if a.wants("slow") {
+        let (line, wrong) = slow(&mut hosts, &point, stage.dir())?;
+        println!("told    {line}");
+        said.push(line);
+        missed.extend(wrong);
     }
     cluster.unmount(&mut hosts, USER)?;
     drop(hosts);
