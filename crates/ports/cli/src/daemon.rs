@@ -301,7 +301,8 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     }
     let listen = repo::address(&path, &desc.addr)?;
     // A free port is taken before the node is made, because it tells everybody where it is.
-    let listen = if listen.port() == 0 { free_port(here(cs, listen, &mds))? } else { listen };
+    let reserved = (listen.port() == 0).then(|| reserve_port(here(cs, listen, &mds))).transpose()?;
+    let listen = reserved.as_ref().map_or(listen, |(_, at)| *at);
     let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     let (steward, tell_steward) = steward(cs, cluster, &desc.cluster, listen, &peers, stewards)?;
@@ -328,6 +329,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     config.log = log(format!("cs {cs}"));
     config.trust = trust;
     let mut looped = Loop::new(node, config).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
+    drop(reserved);
     let who = format!("chunk server {cs} of cluster `{}` listens at {listen}", desc.cluster);
     let hangup = HangupFlag::install().context("signal handlers")?;
     let newest = |l: &Loop<ChunkServer>| l.key().map(|k| (k.facts.number, k.facts.until));
@@ -532,7 +534,14 @@ fn here(cs: CsId, made: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
     eprintln!("chunk server {cs}: {} is no address of this host; it listens at {ip}", made.ip());
     SocketAddr::new(ip, 0)
 }
-fn free_port(a: SocketAddr) -> Result<SocketAddr> {
-    let l = std::net::TcpListener::bind(a).with_context(|| format!("listen at {a}"))?;
-    Ok(l.local_addr()?)
+/// A free port, and a socket that keeps the kernel from handing it to the steward or another server meanwhile. The socket does
+/// not listen, so whoever names the port can (socket(7), SO_REUSEADDR).
+fn reserve_port(a: SocketAddr) -> Result<(std::os::fd::OwnedFd, SocketAddr)> {
+    use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt};
+    let family = if a.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    bind(&socket, &a).with_context(|| format!("listen at {a}"))?;
+    let at = getsockname(&socket)?.try_into()?;
+    Ok((socket, at))
 }
