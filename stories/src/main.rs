@@ -114,9 +114,11 @@ fn inside(result: anyhow::Result<ExitCode>) -> ExitCode {
 
 fn story(name: &str, args: &[OsString], run: fn(&Arguments) -> anyhow::Result<String>) -> Result<(), String> {
     let arguments = Arguments::parse(name, args).map_err(|e| format!("{e:#}\n{USAGE}"))?;
-    let line = run(&arguments).map_err(|e| format!("{name}: {e:#}"))?;
+    // Figures that were missed belong into the evidence too, which is taken from the standard output.
+    let outcome = run(&arguments).map_err(|e| format!("{e:#}"));
+    let (Ok(line) | Err(line)) = &outcome;
     println!("{name}: {line}");
-    Ok(())
+    outcome.map(drop).map_err(|_| format!("the story `{name}` has failed"))
 }
 
 /// The writing client of the story `forget`; started by it alone.

@@ -27,6 +27,8 @@ const SLOWER_MAX: f64 = 3.0;
 const SIZE_MIB: u64 = 256;
 /// Times that everything is read while reads fail.
 const ROUNDS: u64 = 4;
+/// By then a server has told what it mended: it sums that up for 5 s.
+const SUMMED: Duration = Duration::from_secs(8);
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Runs it; the line to print.
@@ -109,6 +111,7 @@ fn unreadable(
     }
     hosts.host(SICK).ail(Ailment::default())?;
     cluster.rest(hosts, USER, "reads have failed")?;
+    std::thread::sleep(SUMMED);
     let status = cluster.status(hosts, USER)?;
     let all = status["report"]["cs"].as_array().context("`status` names no chunk servers")?;
     let of = |what: &str| {
@@ -118,7 +121,8 @@ fn unreadable(
     let (found, pending, lost) = (of("found")?, of("pending")?, of("lost")?);
     let events = status["report"]["events"].as_array().context("`status` tells no events")?;
     let about = format!("chunk server {sick}");
-    let event = events.iter().filter_map(|e| e["text"].as_str()).find(|t| t.contains(&about) && !t.contains("joined"));
+    let event =
+        events.iter().filter_map(|e| e["text"].as_str()).find(|t| t.contains(&about) && t.contains("whole again"));
     let event = event.with_context(|| format!("no event tells of reads that failed: {events:?}"))?;
     ensure!(found > 0 && pending == 0 && lost == 0, "{found} blocks found, {pending} not mended, {lost} lost");
     Ok(format!(

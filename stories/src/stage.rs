@@ -31,6 +31,18 @@ impl Stage {
         }
         std::fs::remove_dir_all(&self.dir).with_context(|| format!("remove `{}`", self.dir.display()))
     }
+    /// Ends a story of independent parts with one line about all, so that a missed figure hides no other. The line is an error,
+    /// and the folder stays, if any part has failed.
+    pub fn conclude(self, parts: &[(&str, Result<String>)]) -> Result<String> {
+        let tell = |(name, outcome): &(&str, Result<String>)| match outcome {
+            Ok(line) => format!("[{name}] {line}"),
+            Err(e) => format!("[{name}] FAILED: {e:#}"),
+        };
+        let line = parts.iter().map(tell).collect::<Vec<_>>().join("; ");
+        anyhow::ensure!(parts.iter().all(|(_, outcome)| outcome.is_ok()), "{line}");
+        self.clear()?;
+        Ok(line)
+    }
 }
 impl Drop for Stage {
     fn drop(&mut self) {

@@ -62,13 +62,10 @@ pub fn run(a: &Arguments) -> Result<String> {
         cluster.mount(&mut hosts, host, &a.options)?;
     }
     let mut ground = Ground { hosts, cluster, dir: stage.dir().into() };
-    let mut figures = vec![];
+    let mut outcomes = vec![];
     for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let line = format!("{name} {}", part(&mut ground).context(name)?);
-        eprintln!("{line}");
-        figures.push(line);
+        outcomes.push((name, part(&mut ground)));
     }
     drop(ground);
-    stage.clear()?;
-    Ok(figures.join("; "))
+    stage.conclude(&outcomes)
 }

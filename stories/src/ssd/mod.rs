@@ -28,14 +28,13 @@ pub fn run(a: &Arguments) -> Result<String> {
     tools::package("fio", "fio")?;
     let stage = Stage::set(a)?;
     let product = Product::copied(stage.dir())?;
-    let mut figures = vec![];
+    let mut outcomes = vec![];
     for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
         let dir = stage.dir().join(name);
         std::fs::create_dir_all(dir.join("ssd"))?;
-        figures.push(part(a, &product, &dir).context(name).inspect(|line| eprintln!("{line}"))?);
+        outcomes.push((name, part(a, &product, &dir)));
     }
-    stage.clear()?;
-    Ok(figures.join("; "))
+    stage.conclude(&outcomes)
 }
 
 /// Moves the journal of a running chunk server to the folder `ssd`, as an operator does.
