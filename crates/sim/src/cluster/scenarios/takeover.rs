@@ -350,6 +350,11 @@ fn late_write_of_a_live_session(mutant: Option<&str>) -> Result<(), String> {
     });
     c.stage.begin_write(old, 0, 1)?;
     c.stage.begin_write(old, 0, 2)?;
+    // Else it has the lease back at once, and sends the same bytes under that number itself.
+    let asks = c.stage.rule(move |m| match m.msg {
+        Msg::ToMds(ToMds::Meta { .. }) if m.from == old => Verdict::Drop,
+        _ => Verdict::Pass,
+    });
     c.settled_write(new, 0)?;
     c.stage.world.remove_rule(rule);
     c.deliver("the old holder's second write", old, first)?;
@@ -357,6 +362,7 @@ fn late_write_of_a_live_session(mutant: Option<&str>) -> Result<(), String> {
     let value = c.stage.write(new, 0, 0)?;
     let seen = c.stage.read(new, 0, 0)?;
     same("after the write of the next holder", seen, value)?;
+    c.stage.world.remove_rule(asks);
     c.stage.finish()
 }
 
