@@ -231,7 +231,10 @@ impl System for Cluster {
             // One server may be leaving while another one is away.
             let norm = rng.range(1, 4) as u8;
             let min = rng.range(1, u64::from(norm.min(2)) + 1) as u8;
-            return rng.pick(self.survey.chunks()).map(|c| Operate::Copies(c.ino.0, (norm, min)));
+            // Nothing can mend the only copy, and damage is bounded to what can be mended.
+            let least = if self.shape.damage { 2 } else { 1 };
+            let replicas = (norm.max(least), min.max(least));
+            return rng.pick(self.survey.chunks()).map(|c| Operate::Copies(c.ino.0, replicas));
         }
         let crew = self.survey.staff.borrow();
         if crew.spare.len() < 2 {
