@@ -137,7 +137,7 @@ fn even_out(all: &mut [Place], chunks: &mut [Vec<CsId>], copies: usize, d: Domai
 
 #[test]
 fn little_moves_when_a_server_comes_or_goes() {
-    let (mut tried, mut worst) = (0, [0f64; 2]);
+    let (mut tried, mut worst, mut missed) = (0, [0f64; 2], vec![]);
     // An optimized build has the time for a thousand.
     for seed in 0..if cfg!(debug_assertions) { 60 } else { 1500 } {
         let mut draw = Draw::new(seed);
@@ -159,10 +159,7 @@ fn little_moves_when_a_server_comes_or_goes() {
         let level = Level::new(&t, d, copies);
         let least = level.share(t.position(cs).unwrap());
         let moved = even_out(&mut all, &mut chunks, copies, d, &mut draw);
-        assert!(moved as f64 <= 1.1 * least as f64, "seed {seed}: {moved} moved for {least}");
-        worst[0] = worst[0].max(moved as f64 / least as f64);
-        let off = uneven(&all, d, copies);
-        assert!(off <= 0.05, "seed {seed}: {off} after a server came");
+        let came = [moved as f64 / least as f64, uneven(&all, d, copies)];
         // One goes: its copies, and hardly any others.
         let gone = all.remove(draw.below(all.len() as u64) as usize).server;
         let mut made = 0;
@@ -175,12 +172,20 @@ fn little_moves_when_a_server_comes_or_goes() {
         }
         assert_eq!(made, gone.used);
         let moved = even_out(&mut all, &mut chunks, copies, d, &mut draw);
-        assert!((made + moved) as f64 <= 1.1 * made as f64, "seed {seed}: {moved} moved beside {made}");
-        worst[1] = worst[1].max((made + moved) as f64 / made as f64);
-        assert!(uneven(&all, d, copies) <= 0.05, "seed {seed}: after one went");
+        let went = [(made + moved) as f64 / made as f64, uneven(&all, d, copies)];
+        for (what, [times, off]) in [("came", came), ("went", went)] {
+            worst = [worst[0].max(times), worst[1].max(off)];
+            if times > 1.1 || off > 0.05 {
+                missed.push(format!("seed {seed}, one {what}: {times:.3} times the least, {off:.4} from even"));
+            }
+        }
     }
     assert!(tried > 20);
-    println!("placement: {tried} topologies: at most {worst:.3?} times the least moved when one comes, and goes");
+    let ([times, off], n) = (worst, missed.len());
+    println!(
+        "placement: one comes and one goes in {tried}: at most {times:.3} times the least moved, {off:.4} from even; {n} missed"
+    );
+    assert!(missed.is_empty(), "{missed:#?}");
 }
 
 #[test]
