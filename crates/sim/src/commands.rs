@@ -68,8 +68,11 @@ impl Choice {
                 let patient = seed % 5 < 2;
                 // In two of seven metadata servers are replaced, and one chunk server is of another tier.
                 let changing = seed % 7 < 2;
+                // In about half records are relayed, and in another half servers keep what they read.
+                let (relays, caches) = (seed % 11 < 6, seed % 13 < 6);
                 let damage = self.plan.damage;
-                let shape = Shape { changing, switches, clients, damage, pages, patient, ..Shape::default() };
+                let shape =
+                    Shape { changing, switches, clients, damage, pages, patient, relays, caches, ..Shape::default() };
                 Ok(Box::new(sim::cluster::Cluster::new(shape)))
             }
             (other, _) => Err(format!("no system `{other}`; there are {SYSTEMS:?}")),

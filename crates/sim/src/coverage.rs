@@ -24,6 +24,7 @@ kinds! {
     // What links say among themselves, below the nodes.
     Msg::Hello(_) | Msg::Trust(_) => "Hello",
     Msg::Write(_) => "Write",
+    Msg::Relay(_) => "Relay",
     Msg::Read(_) => "Read (answer)",
     Msg::Copy(_) => "Copy (answer)",
     Msg::Raft(_) => "Raft",

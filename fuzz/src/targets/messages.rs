@@ -37,8 +37,12 @@ fn frames() -> Vec<Vec<u8>> {
     };
     let (session, incarnation) = (SessionId(7), Incarnation(8));
     let op = MetaOp::Lookup { parent: InodeId(1), name: b"name".to_vec() };
+    let header = WriteHeader { kind: wire::WriteKind::Zero, chunk: req.chunk, length: 4096, ..WriteHeader::default() };
+    let write = wire::WriteMsg { header, crcs: vec![], payload: Bytes::new() };
+    let onward = vec![types::Member { cs: CsId(1026), copy: req.copy }];
     let messages = [
         Msg::Hello(Box::new(Hello::new(ClusterId(1), "a cluster", NodeId::Cs(CsId(1025)), incarnation))),
+        Msg::Relay(Box::new(wire::RelayMsg { write, holder: incarnation, onward })),
         Msg::Data(DataCtl::Flush { reqs: vec![req, req], id: 3 }),
         Msg::Data(DataCtl::Read { req, id: 1, offset: 4096, length: 8192 }),
         Msg::ToMds(ToMds::Meta { session, incarnation, slot: 1, seq: 2, op, want: LeaseKind::Write }),

@@ -7,6 +7,8 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 /// Bytes that a checksum takes in a record.
 pub const LEN: usize = 4;
+/// Records up to so many bytes are copied rather than taken in parts.
+const SHORT: usize = 256;
 
 /// Of `data`.
 pub fn crc32c(data: &[u8]) -> u32 {
@@ -22,6 +24,12 @@ pub fn of_parts(parts: &[&[u8]]) -> u32 {
 
 /// Of a record whose own checksum stands at `at`: its [`LEN`] bytes count as zero. At least so many follow `at`.
 pub fn around(record: &[u8], at: usize) -> u32 {
+    // Every frame has such a header, and setting up a digest takes longer than the checksum of a short copy.
+    if let Some(copy) = [0; SHORT].get_mut(..record.len()) {
+        copy.copy_from_slice(record);
+        copy[at..at + LEN].fill(0);
+        return crc32c(copy);
+    }
     of_parts(&[&record[..at], &[0; LEN], &record[at + LEN..]])
 }
 

@@ -29,6 +29,9 @@ pub fn keep_freed_memory() {
 const LOOK: Duration = Duration::from_secs(1);
 #[cfg(target_env = "gnu")]
 const LOOKS: u32 = 30;
+/// A process that has used less of a processor between two looks has nothing to do, and keeps no freed memory.
+#[cfg(target_env = "gnu")]
+const IDLE: types::Nanos = types::Nanos::from_millis(20);
 
 /// Starts a thread that gives freed memory back to the system whenever the process has more of it than is kept. The
 /// allocator by itself gives back only the end of its heap: after a burst of large payloads, of which one small block
@@ -38,12 +41,17 @@ pub fn give_back_freed_memory() -> io::Result<()> {
     std::thread::Builder::new().name("memory".into()).spawn(|| {
         let (mut floor, mut looks) = (0, 0);
         loop {
+            let used = crate::clock::process_cpu();
             std::thread::sleep(LOOK);
             let now = resident();
             floor = floor.min(now);
             looks += 1;
             if now >= floor + KEEP as usize || looks >= LOOKS {
-                give_back();
+                if looks >= LOOKS && crate::clock::process_cpu().since(used) < IDLE {
+                    give_back_all()
+                } else {
+                    give_back()
+                }
                 (floor, looks) = (resident(), 0);
             }
         }
@@ -70,6 +78,14 @@ fn give_back() {
         // SAFETY: gives free pages back under the allocator's own locks; nobody has a pointer to them.
         unsafe { libc::malloc_trim(KEEP as usize) };
     }
+}
+
+#[cfg(target_env = "gnu")]
+fn give_back_all() {
+    crate::pages::release();
+    crate::large::release();
+    // SAFETY: as in `give_back`.
+    unsafe { libc::malloc_trim(0) };
 }
 
 #[cfg(all(test, target_env = "gnu", target_os = "linux"))]

@@ -35,23 +35,20 @@ impl AlignedBuf {
     }
     /// `len` bytes to be overwritten: zeros, or what an earlier buffer held. For what fills all of it before anybody reads.
     pub fn unwritten(len: usize) -> AlignedBuf {
-        match large::is_large(len) {
-            true => AlignedBuf { ptr: large::take(len), len },
-            false => Self::zeroed(len),
+        if large::is_large(len) {
+            AlignedBuf { ptr: large::take(len), len }
+        } else if Self::is_page(len) {
+            AlignedBuf { ptr: pages::take(), len }
+        } else {
+            Self::zeroed(len)
         }
     }
     /// `len` zero bytes.
     pub fn zeroed(len: usize) -> AlignedBuf {
-        if large::is_large(len) {
+        if large::is_large(len) || Self::is_page(len) {
             let mut b = Self::unwritten(len);
             b.fill(0);
             return b;
-        }
-        if Self::is_page(len) {
-            let ptr = pages::take();
-            // SAFETY: the page is ours and at least as long.
-            unsafe { ptr.write_bytes(0, len) };
-            return AlignedBuf { ptr, len };
         }
         let layout = Self::layout(len);
         // SAFETY: the layout has a non-zero size.
@@ -93,7 +90,7 @@ impl DerefMut for AlignedBuf {
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
         if Self::is_page(self.len) {
-            // SAFETY: taken in `zeroed`, as the same length says, and nobody sees it after this.
+            // SAFETY: taken in `unwritten`, as the same length says, and nobody sees it after this.
             return unsafe { pages::give(self.ptr) };
         }
         if large::is_large(self.len) {

@@ -22,6 +22,15 @@ const CREATING: &str = ".creating";
 /// Bytes written at once where data is copied or zeros are written.
 const STEP: usize = 1 << 20;
 
+/// How the zeros of a new file come about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Zeros {
+    /// They are written, so that no later flush has to wait for the file system's own journal: for logs.
+    Written,
+    /// Its blocks are only set aside, where the file system can do that: for bulk data, which would else be written twice.
+    Allocated,
+}
+
 /// A file as the disk sees it. Its size never changes while it is open.
 pub(crate) struct OpenFile {
     path: PathBuf,
@@ -260,7 +269,7 @@ impl RealFolder {
     }
 
     /// Creates `name` durably with `size` zeros, blocking. Used by [`Folder::create`] and by the helper thread.
-    pub(crate) fn create_file(&self, name: &str, size: u64) -> Result<FileId, DiskError> {
+    pub(crate) fn create_file(&self, name: &str, size: u64, zeros: Zeros) -> Result<FileId, DiskError> {
         let path = self.name_ok("create", name)?;
         let exists = || wrong(DiskErrorKind::Denied, "create", &path, "exists");
         if fs::statat(&self.0.fd, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
@@ -271,7 +280,7 @@ impl RealFolder {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let plain = retry(|| fs::openat(&self.0.fd, young.as_str(), flags, Mode::RUSR | Mode::WUSR))
             .map_err(|e| failed("create", &path, e))?;
-        let made = self.fill(&plain, &young, &path, size).and_then(|()| {
+        let made = self.fill(&plain, &young, &path, size, zeros).and_then(|()| {
             step("rename");
             match fs::renameat_with(&self.0.fd, young.as_str(), &self.0.fd, name, RenameFlags::NOREPLACE) {
                 Ok(()) => Ok(()),
@@ -308,17 +317,17 @@ impl RealFolder {
         Ok(())
     }
 
-    fn fill(&self, plain: &OwnedFd, young: &str, path: &Path, size: u64) -> Result<(), DiskError> {
+    fn fill(&self, plain: &OwnedFd, young: &str, path: &Path, size: u64, zeros: Zeros) -> Result<(), DiskError> {
         let error = |e| failed("create", path, e);
         if size > 0 {
             step("fallocate");
             match retry(|| fs::fallocate(plain, FallocateFlags::empty(), 0, size)) {
+                Ok(()) if zeros == Zeros::Allocated => return retry(|| fs::fsync(plain)).map_err(error),
                 Ok(()) => {}
                 // The zeros below allocate as well, only less contiguously.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => fs::ftruncate(plain, size).map_err(error)?,
                 Err(e) => return Err(error(e)),
             }
-            // Zeros, because allocated but never written blocks would need a journal commit at their first flush.
             let (fd, _) = self.open_fd(young, path)?;
             let zeros = AlignedBuf::zeroed(STEP);
             let whole = size - size % ALIGN as u64;
@@ -355,7 +364,7 @@ impl Folder for RealFolder {
         Ok(v)
     }
     fn create(&mut self, name: &str, size: u64) -> Result<FileId, DiskError> {
-        self.create_file(name, size)
+        self.create_file(name, size, Zeros::Written)
     }
     fn open(&mut self, name: &str) -> Result<FileId, DiskError> {
         let path = self.name_ok("open", name)?;

@@ -61,6 +61,16 @@ pub(crate) fn take(len: usize) -> *mut u8 {
     ptr
 }
 
+/// Those that nobody uses go back to the allocator.
+pub(crate) fn release() {
+    let mut l = large();
+    l.bytes = 0;
+    for (place, free) in l.free.iter_mut().enumerate() {
+        // SAFETY: allocated in `take` with the length of this place, and nobody else has a pointer to it.
+        free.drain(..).for_each(|Free(ptr)| unsafe { dealloc(ptr, layout(LEAST << place)) });
+    }
+}
+
 /// Takes them back.
 ///
 /// # Safety

@@ -3,7 +3,7 @@
 
 use crate::buffer::ALIGN;
 use rustix::mm::{Advice, madvise};
-use std::alloc::{Layout, alloc, handle_alloc_error};
+use std::alloc::{Layout, alloc_zeroed, handle_alloc_error};
 use std::sync::{Mutex, MutexGuard};
 
 /// Bytes of a page.
@@ -34,7 +34,7 @@ impl Pages {
         }
         let layout = Layout::from_size_align(PIECE * PAGE, ALIGN).expect("a piece has a proper size");
         // SAFETY: the layout has a non-zero size.
-        let piece = unsafe { alloc(layout) };
+        let piece = unsafe { alloc_zeroed(layout) };
         if piece.is_null() {
             handle_alloc_error(layout);
         }
@@ -46,9 +46,14 @@ impl Pages {
         if self.warm.len() < KEEP {
             return self.warm.push(page);
         }
-        // SAFETY: a whole page of ours that nobody reads before it is written again. Locked memory stays, which is only more
-        // than has to be kept.
-        let _ = unsafe { madvise(page.0.cast(), PAGE, Advice::LinuxDontNeed) };
+        self.chill(page);
+    }
+    fn chill(&mut self, page: Free) {
+        // SAFETY: asks for a number. Where the system's pages are longer, it would take this one's neighbours along.
+        if unsafe { libc::sysconf(libc::_SC_PAGESIZE) } == PAGE as libc::c_long {
+            // SAFETY: a whole page of ours that nobody uses. Locked memory stays, which is only more than has to be kept.
+            let _ = unsafe { madvise(page.0.cast(), PAGE, Advice::LinuxDontNeed) };
+        }
         self.cold.push(page);
     }
 }
@@ -57,9 +62,15 @@ fn free() -> MutexGuard<'static, Pages> {
     FREE.lock().expect("nothing panics while it holds the free pages")
 }
 
-/// A page with anything in it, aligned, the caller's until it is given back.
+/// A page with zeros or what an earlier buffer held, aligned, the caller's until it is given back.
 pub(crate) fn take() -> *mut u8 {
     free().take()
+}
+
+/// The memory of all free pages goes back to the system; one by one, so that nobody waits long for a page.
+pub(crate) fn release() {
+    let warm = std::mem::take(&mut free().warm);
+    warm.into_iter().for_each(|page| free().chill(page));
 }
 
 /// Takes a page back.

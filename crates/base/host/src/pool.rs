@@ -2,7 +2,7 @@
 //! refused.
 
 use crate::disk::{DiskDone, DiskError, Tag};
-use crate::folder::{OpenFile, RealFolder};
+use crate::folder::{OpenFile, RealFolder, Zeros};
 use crate::wake::Waker;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ pub(crate) enum Work {
     Read { file: Arc<OpenFile>, offset: u64, len: usize },
     Write { file: Arc<OpenFile>, offset: u64, data: Vec<Bytes> },
     Flush { file: Arc<OpenFile> },
-    Create { name: String, size: u64 },
+    Create { name: String, size: u64, zeros: Zeros },
     Remove { name: String },
 }
 
@@ -131,7 +131,7 @@ impl Shared {
             Work::Read { file, offset, len } => file.read_at(offset, len).map(DiskDone::Data),
             Work::Write { file, offset, data } => file.write_at(offset, data).map(|()| DiskDone::Ok),
             Work::Flush { file } => file.sync().map(|()| DiskDone::Ok),
-            Work::Create { name, size } => self.folder.create_file(&name, size).map(DiskDone::Created),
+            Work::Create { name, size, zeros } => self.folder.create_file(&name, size, zeros).map(DiskDone::Created),
             Work::Remove { name } => self.folder.remove_file(&name).map(|()| DiskDone::Ok),
         }
     }

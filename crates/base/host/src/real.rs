@@ -1,7 +1,7 @@
 //! The disk of a real machine: io_uring where the kernel allows it, threads where not, with the same behaviour.
 
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, Tag};
-use crate::folder::RealFolder;
+use crate::folder::{RealFolder, Zeros};
 use crate::pool::{Pool, Work};
 use crate::uring::Uring;
 use bytes::Bytes;
@@ -38,10 +38,12 @@ pub struct Options {
     pub queue: u32,
     /// Bytes that new files leave free on the disk, for others who use it too.
     pub reserve: u64,
+    /// Of files that [`DiskOp::Create`] makes.
+    pub zeros: Zeros,
 }
 impl Default for Options {
     fn default() -> Self {
-        Options { direct: Use::Auto, uring: Use::Auto, queue: 256, reserve: 0 }
+        Options { direct: Use::Auto, uring: Use::Auto, queue: 256, reserve: 0, zeros: Zeros::Written }
     }
 }
 
@@ -56,6 +58,7 @@ pub struct RealDisk {
     ended: Vec<(Tag, DiskDone)>,
     in_flight: usize,
     how: String,
+    zeros: Zeros,
 }
 
 impl RealDisk {
@@ -91,7 +94,7 @@ impl RealDisk {
             (None, Some(why)) => format!("{threads} threads ({why})"),
             (None, None) => format!("{threads} threads"),
         };
-        Ok(RealDisk { folder, ring, pool, ended: Vec::new(), in_flight: 0, how })
+        Ok(RealDisk { folder, ring, pool, ended: Vec::new(), in_flight: 0, how, zeros: options.zeros })
     }
     /// Blocking access to the same files, under the same ids.
     pub fn folder(&self) -> RealFolder {
@@ -127,7 +130,7 @@ impl RealDisk {
                 Work::Write { file, offset, data }
             }
             DiskOp::Flush { file } => Work::Flush { file: self.folder.get(file)? },
-            DiskOp::Create { name, size } => Work::Create { name, size },
+            DiskOp::Create { name, size } => Work::Create { name, size, zeros: self.zeros },
             DiskOp::Remove { name } => Work::Remove { name },
         };
         match (&mut self.ring, work) {

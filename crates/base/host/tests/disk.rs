@@ -23,6 +23,7 @@ fn kinds() -> Vec<(&'static str, Options)> {
     vec![
         ("uring-direct", auto),
         ("uring-buffered", Options { direct: Use::Never, ..auto }),
+        ("uring-allocated-direct", Options { zeros: host::folder::Zeros::Allocated, ..auto }),
         ("uring-tiny", Options { queue: 8, ..auto }),
         ("pool-direct", Options { uring: Use::Never, ..auto }),
         ("pool-buffered", Options { direct: Use::Never, uring: Use::Never, ..auto }),

@@ -145,6 +145,7 @@ pub const NAMES: &[&str] = &[
     "sequencer.memory-lost",
     "sequencer.new-life",
     "sequencer.old-view",
+    "sequencer.relay-left",
     "sequencer.server-down",
     "session.attach-after-block",
     "session.detach-while-holding",

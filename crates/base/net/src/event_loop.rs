@@ -302,7 +302,13 @@ impl<N: Node> Loop<N> {
             *touched = true;
             node.input(now, Input::Time, fx);
         }
-        if std::mem::take(touched) {
+        self.settle()
+    }
+
+    /// The end of a turn: lets the node settle and starts what it wants. After [`Self::apply`] it saves a turn, and its look at
+    /// the sockets.
+    pub fn settle(&mut self) -> Result<(), LoopError> {
+        if std::mem::take(&mut self.touched) {
             // Later than all that came in this turn: the process may have been frozen since it began.
             self.now();
             let Loop { node, fx, now, .. } = self;

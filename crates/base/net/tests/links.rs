@@ -208,7 +208,7 @@ fn strangers_are_refused_with_the_reason_on_both_sides() {
     let cases = [
         (name, "belongs to cluster `other`, not `test`", "belongs to cluster `test`, not `other`"),
         (id, "another cluster that is also called `test`", "another cluster that is also called `test`"),
-        (version, "client3 speaks protocol 7 to 9, this program 1 to 1: update the older one", "closed by the peer"),
+        (version, "client3 speaks protocol 7 to 9, this program 2 to 2: update the older one", "closed by the peer"),
         (feature, "client4 needs features 0x10000000000", "closed by the peer"),
         (security, "uses security mode Sealed, this side None", "uses security mode None, this side Sealed"),
         (twin, "calls itself cs1025, which is this process's own name", "calls itself cs1025"),

@@ -43,7 +43,7 @@ pub enum Refusal {
 }
 
 /// What every request to a copy names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CopyReq {
     /// Which chunk.
     pub chunk: ChunkId,
@@ -68,7 +68,7 @@ pub struct CopyReq {
 }
 
 /// What every answer of a copy names.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CopyAns {
     /// Which chunk.
     pub chunk: ChunkId,
@@ -103,6 +103,21 @@ pub struct WriteMsg {
     pub crcs: Vec<u32>,
     /// `header.length` bytes for data, nothing otherwise.
     pub payload: Bytes,
+}
+
+/// A write that its first member hands on to the next one, so that it crosses each link once. Everybody answers the holder itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RelayMsg {
+    /// As the receiver would have got it from the holder.
+    pub write: WriteMsg,
+    /// The client that sent it. Counts only where a chunk server says so.
+    pub holder: Incarnation,
+    /// Who is to get it after the receiver, in order; at most [`RelayMsg::ONWARD_MAX`].
+    pub onward: Vec<Member>,
+}
+impl RelayMsg {
+    /// Longer ways are refused: one message must not keep servers busy without end.
+    pub const ONWARD_MAX: usize = 15;
 }
 
 /// Answers that carry bytes.

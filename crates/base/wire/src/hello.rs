@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, Incarnation, NodeId};
 
 /// Lowest protocol version understood.
-pub const PROTOCOL_MIN: u16 = 1;
+pub const PROTOCOL_MIN: u16 = 2;
 /// Highest protocol version understood.
-pub const PROTOCOL_MAX: u16 = 1;
+pub const PROTOCOL_MAX: u16 = 2;
 /// Incompatible features this program knows; a peer that sets another bit is refused.
 pub const INCOMPAT_KNOWN: u64 = 0;
 

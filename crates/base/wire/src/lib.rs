@@ -21,7 +21,7 @@ pub mod status;
 pub mod trust;
 mod write_header;
 
-pub use data::{CopyAns, CopyReport, CopyReq, DataCtl, DataMsg, OpDone, RangeRec, Refusal, WriteMsg};
+pub use data::{CopyAns, CopyReport, CopyReq, DataCtl, DataMsg, OpDone, RangeRec, Refusal, RelayMsg, WriteMsg};
 pub use meta::{FromMds, LeaseKind, ToMds};
 pub use msg::{Encoded, Msg};
 pub use server::{CsToMds, MdsToCs};

@@ -1,6 +1,6 @@
 //! A message of any kind, and its frame.
 
-use crate::data::{DataCtl, DataMsg, WriteMsg};
+use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
 use crate::hello::Hello;
 use crate::integrity::{Care, MendMsg};
@@ -20,6 +20,8 @@ pub enum Msg {
     Hello(Box<Hello>),
     /// Holder → CS.
     Write(WriteMsg),
+    /// Holder → CS → CS.
+    Relay(Box<RelayMsg>),
     /// CS → holder: bytes read.
     Read(DataMsg),
     /// CS → CS: bytes copied.
@@ -70,6 +72,7 @@ mod opcode {
     pub const MEND: u16 = 12;
     pub const SHARE: u16 = 13;
     pub const TRUST: u16 = 14;
+    pub const RELAY: u16 = 15;
 }
 
 impl Msg {
@@ -77,15 +80,8 @@ impl Msg {
     pub fn encode(&self) -> Encoded {
         match self {
             Msg::Hello(m) => plain(opcode::HELLO, m, Bytes::new()),
-            Msg::Write(m) => {
-                let mut head = Vec::with_capacity(FRAME_HEADER_LEN + WRITE_HEADER_LEN + 4 * m.crcs.len());
-                head.resize(FRAME_HEADER_LEN, 0);
-                head.extend_from_slice(&m.header.encode());
-                for c in &m.crcs {
-                    head.extend_from_slice(&c.to_le_bytes());
-                }
-                finish(opcode::WRITE, head, m.payload.clone())
-            }
+            Msg::Write(m) => write(opcode::WRITE, head(&()), m),
+            Msg::Relay(m) => write(opcode::RELAY, head(&(m.holder, &m.onward)), &m.write),
             Msg::Read(m) => plain(opcode::READ, m, m.payload.clone()),
             Msg::Copy(m) => plain(opcode::COPY, m, m.payload.clone()),
             Msg::Data(m) => plain(opcode::DATA, m, Bytes::new()),
@@ -110,13 +106,15 @@ impl Msg {
         if checksum::crc32c(body) != header.body_crc {
             return Err(DecodeError::BodyCrc);
         }
-        let carries = [opcode::WRITE, opcode::READ, opcode::COPY, opcode::MEND, opcode::SHARE].contains(&header.opcode);
+        let carries = [opcode::WRITE, opcode::RELAY, opcode::READ, opcode::COPY, opcode::MEND, opcode::SHARE]
+            .contains(&header.opcode);
         if !carries && !payload.is_empty() {
             return Err(DecodeError::Field("payload"));
         }
         Ok(match header.opcode {
             opcode::HELLO => Msg::Hello(Box::new(from(body)?)),
             opcode::WRITE => Msg::Write(decode_write(body, payload)?),
+            opcode::RELAY => Msg::Relay(Box::new(decode_relay(body, payload)?)),
             opcode::READ => Msg::Read(decode_data(body, payload)?),
             opcode::COPY => Msg::Copy(decode_data(body, payload)?),
             opcode::DATA => Msg::Data(from(body)?),
@@ -157,10 +155,22 @@ impl Msg {
     }
 }
 
+/// Room for the frame header, and `m` behind it.
+fn head<T: Serialize>(m: &T) -> Vec<u8> {
+    // Enough for what is sent most often: the head of a short write, and everything smaller.
+    let mut head = Vec::with_capacity(FRAME_HEADER_LEN + WRITE_HEADER_LEN + 16);
+    head.resize(FRAME_HEADER_LEN, 0);
+    postcard::to_extend(m, head).expect("messages hold nothing that postcard cannot encode")
+}
+
 fn plain<T: Serialize>(opcode: u16, m: &T, payload: Bytes) -> Encoded {
-    let head = vec![0; FRAME_HEADER_LEN];
-    let head = postcard::to_extend(m, head).expect("messages hold nothing that postcard cannot encode");
-    finish(opcode, head, payload)
+    finish(opcode, head(m), payload)
+}
+
+fn write(opcode: u16, mut head: Vec<u8>, m: &WriteMsg) -> Encoded {
+    head.extend_from_slice(&m.header.encode());
+    head.extend(m.crcs.iter().flat_map(|c| c.to_le_bytes()));
+    finish(opcode, head, m.payload.clone())
 }
 
 fn finish(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
@@ -198,6 +208,15 @@ fn decode_write(body: &[u8], payload: Bytes) -> Result<WriteMsg, DecodeError> {
     }
     let crcs = crcs.as_chunks::<4>().0.iter().map(|c| u32::from_le_bytes(*c)).collect();
     Ok(WriteMsg { header, crcs, payload })
+}
+
+fn decode_relay(body: &[u8], payload: Bytes) -> Result<RelayMsg, DecodeError> {
+    let ((holder, onward), rest): ((_, Vec<_>), _) =
+        postcard::take_from_bytes(body).map_err(|_| DecodeError::Field("body"))?;
+    if onward.len() > RelayMsg::ONWARD_MAX {
+        return Err(DecodeError::Field("members to relay to"));
+    }
+    Ok(RelayMsg { write: decode_write(rest, payload)?, holder, onward })
 }
 
 fn decode_data(body: &[u8], payload: Bytes) -> Result<DataMsg, DecodeError> {

@@ -14,6 +14,7 @@ pub mod ops;
 pub mod orders;
 pub mod promises;
 pub mod regions;
+mod route;
 pub mod rules;
 pub mod sequencer;
 pub mod takeover;

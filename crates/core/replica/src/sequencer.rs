@@ -2,7 +2,9 @@
 //! One [`Sequencer`] per (chunk, lease). The client runs it under a write lease, the metadata leader for idle chunks.
 
 use crate::copy::{TAIL_BYTES_MAX, TAIL_MAX};
+use crate::route::Route;
 use crate::rules::Rules;
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,7 +13,7 @@ use types::{
     BootVerifier, ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, View, ViewVer,
 };
 use wire::meta::{DropReason, ViewWish};
-use wire::{CopyAns, CopyReq, DataCtl, Msg, Refusal, WriteHeader, WriteMsg, flags};
+use wire::{CopyAns, CopyReq, DataCtl, Msg, Refusal, RelayMsg, WriteHeader, WriteMsg, flags};
 
 /// A record that was not answered for so long is sent again.
 pub const RESEND: Nanos = Nanos::from_millis(250);
@@ -78,6 +80,7 @@ struct Join {
 struct Record {
     msg: WriteMsg,
     token: u64,
+    issued: Nanos,
 }
 
 /// What came of an input.
@@ -91,6 +94,8 @@ pub struct SeqOut {
     pub wishes: Vec<ViewWish>,
     /// A server says that the lease is over.
     pub fenced: bool,
+    /// Records that were relayed had to be sent again.
+    pub relay_failed: bool,
 }
 
 /// The holder's side of one chunk.
@@ -113,6 +118,7 @@ pub struct Sequencer {
     outstanding_bytes: u64,
     peers: BTreeMap<CsId, Peer>,
     join: Option<Join>,
+    route: Route,
     /// When members were called late last.
     late: Nanos,
 }
@@ -151,6 +157,7 @@ impl Sequencer {
             outstanding_bytes: 0,
             peers,
             join: None,
+            route: Route::default(),
             late: Nanos::ZERO,
         };
         s.take_joiner(view.joiner, now);
@@ -188,7 +195,7 @@ impl Sequencer {
     /// Is there room for a record of `length` bytes?
     pub fn room(&self, length: u32) -> bool {
         self.next.0 - self.done.0 < TAIL_MAX as u64
-            && (self.quiet() || self.outstanding_bytes + u64::from(length) <= TAIL_BYTES_MAX)
+            && (self.quiet() || (self.outstanding_bytes + u64::from(length) <= TAIL_BYTES_MAX && !self.route.turns()))
     }
     /// Does a write in flight (not yet acknowledged) touch this range? (R1, R2)
     pub fn overlaps(&self, offset: u32, length: u32) -> bool {
@@ -228,9 +235,16 @@ impl Sequencer {
         }
     }
 
+    /// Records of `least` bytes or more are relayed from member to member; None = no record is. Each member needs a connection to
+    /// this holder, for its answers.
+    pub fn relay_from(&mut self, least: Option<u32>) {
+        self.route.least = least.filter(|_| (2..=RelayMsg::ONWARD_MAX).contains(&self.view.members.len()));
+    }
+
     /// Issues a write. `header` carries kind, range, file end and times; the rest is filled in. The caller has checked
     /// [`Self::room`]. `token` comes back when it is acknowledged. Returns its number.
     pub fn write(&mut self, mut msg: WriteMsg, token: u64, now: Nanos, out: &mut SeqOut) -> Seq {
+        self.route.choose(msg.payload.len(), self.quiet());
         let seq = self.next;
         self.next = seq.next();
         let h = &mut msg.header;
@@ -240,13 +254,10 @@ impl Sequencer {
         h.epoch = self.epoch;
         h.seq = seq;
         self.outstanding_bytes += u64::from(h.length);
-        let idle: Vec<CsId> = self.peers.values().filter(|p| p.last.next() == seq).map(|p| p.member.cs).collect();
-        for cs in idle {
-            if let Some(p) = self.peers.get_mut(&cs) {
-                p.progress = now;
-            }
+        for p in self.peers.values_mut().filter(|p| p.last.next() == seq) {
+            p.progress = now;
         }
-        self.records.insert(seq, Record { msg, token });
+        self.records.insert(seq, Record { msg, token, issued: now });
         self.last_issue = now;
         self.send_from(seq, now, out);
         seq
@@ -254,6 +265,9 @@ impl Sequencer {
 
     /// Sends record `seq` to every target that has got everything before it sent.
     fn send_from(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
+        if self.route.is_relayed() {
+            self.relay(seq, now, out);
+        }
         let targets: Vec<CsId> = self.peers.keys().copied().collect();
         for cs in targets {
             let p = &self.peers[&cs];
@@ -263,6 +277,29 @@ impl Sequencer {
         }
         self.announced = self.done;
     }
+    /// Sends record `seq` to the first member for all of them, if all have got everything before it sent.
+    fn relay(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
+        let in_step = |m: &Member| self.peers.get(&m.cs).is_some_and(|p| p.sent.next() == seq && !p.reset);
+        let way = self.view.members.split_first().filter(|_| self.view.members.iter().all(in_step));
+        let Some((first, onward)) = way else { return self.leave_relay(now, out) };
+        let Some(write) = self.addressed(*first, seq, now) else { return };
+        let relayed = RelayMsg { write, holder: Incarnation::NONE, onward: onward.to_vec() };
+        out.send.push((first.cs, Msg::Relay(Box::new(relayed))));
+        for p in self.peers.values_mut().filter(|p| self.view.has(p.member)) {
+            p.sent = seq;
+        }
+    }
+    /// Whoever stands behind a member in trouble must not look silent for it: each gets what it lacks from the holder itself.
+    fn leave_relay(&mut self, now: Nanos, out: &mut SeqOut) {
+        if !self.route.leave() || self.quiet() {
+            return;
+        }
+        mark!("sequencer.relay-left");
+        out.relay_failed = true;
+        for m in self.view.members.clone() {
+            self.resend(m.cs, now, out);
+        }
+    }
     /// Joiners hear nothing before their join has begun.
     fn listens(&self, p: &Peer) -> bool {
         match &self.join {
@@ -271,20 +308,35 @@ impl Sequencer {
         }
     }
     fn send_one(&mut self, cs: CsId, seq: Seq, now: Nanos, out: &mut SeqOut) {
-        let short = if self.short() { flags::SHORT } else { 0 };
-        let Some(r) = self.records.get(&seq) else { return };
-        let Some(p) = self.peers.get_mut(&cs) else { return };
-        let mut msg = r.msg.clone();
+        let Some(msg) = self.peers.get(&cs).and_then(|p| self.addressed(p.member, seq, now)) else { return };
+        self.peers.entry(cs).and_modify(|p| p.sent = p.sent.max(seq));
+        out.send.push((cs, Msg::Write(msg)));
+    }
+    /// Record `seq` as it is sent `to` a member or the joiner.
+    fn addressed(&self, to: Member, seq: Seq, now: Nanos) -> Option<WriteMsg> {
+        let mut msg = self.records.get(&seq)?.msg.clone();
         let h: &mut WriteHeader = &mut msg.header;
-        h.copy = p.member.copy;
+        h.copy = to.copy;
         h.ver = self.view.ver;
         h.stable = self.done;
         h.flushed = self.flushed;
         h.stamp = now.0;
-        let member = if self.view.has(p.member) { flags::MEMBER } else { 0 };
+        let member = if self.view.has(to) { flags::MEMBER } else { 0 };
+        let short = if self.short() { flags::SHORT } else { 0 };
         h.flags = h.flags & flags::DURABLE | member | short;
-        p.sent = p.sent.max(seq);
-        out.send.push((cs, Msg::Write(msg)));
+        Some(msg)
+    }
+
+    /// Servers that still answer what was sent before the record they owe are not late with it: it stands in a queue, and sent
+    /// again it would make that longer. `newest`: when the newest request that a server has answered was sent, and when answered.
+    pub fn queued(&mut self, newest: impl Fn(CsId) -> Option<(Nanos, Nanos)>) {
+        for (cs, p) in &mut self.peers {
+            if let (Some(owed), Some((sent, answered))) = (self.records.get(&p.last.next()), newest(*cs))
+                && sent < owed.issued
+            {
+                p.progress = p.progress.max(answered);
+            }
+        }
     }
 
     /// Takes an answer of a server.
@@ -399,6 +451,7 @@ impl Sequencer {
             return;
         }
         let joiner = view.joiner;
+        let others = view.members != self.view.members;
         self.peers.retain(|_, p| view.members.contains(&p.member) || joiner == Some(p.member));
         for m in &view.members {
             // A member we never spoke to has everything that was acknowledged (I1); its answers tell the rest.
@@ -415,6 +468,9 @@ impl Sequencer {
             p.wished = Nanos::ZERO;
         }
         self.complete(out);
+        if others {
+            self.leave_relay(now, out);
+        }
         self.drive_join(now, out);
     }
     fn take_joiner(&mut self, joiner: Option<Member>, now: Nanos) {
@@ -430,6 +486,9 @@ impl Sequencer {
 
     /// A connection broke.
     pub fn reset(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
+        if self.view.members.iter().any(|m| m.cs == cs) {
+            self.leave_relay(now, out);
+        }
         let owes = self.issued();
         if let Some(p) = self.peers.get_mut(&cs) {
             p.sent = p.last;
@@ -558,7 +617,11 @@ impl Sequencer {
             if p.last < last_issued && self.listens(&p) {
                 let window_open = p.sent < last_issued && p.sent.0 < p.last.0 + 64;
                 if now.since(p.resent.max(p.progress)) >= RESEND || window_open {
-                    self.resend(cs, now, out);
+                    if self.route.is_relayed() && self.view.has(p.member) {
+                        self.leave_relay(now, out);
+                    } else {
+                        self.resend(cs, now, out);
+                    }
                 }
                 let owes = now.since(p.progress);
                 if p.reset || owes >= SILENCE {

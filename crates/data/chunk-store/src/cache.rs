@@ -1,61 +1,92 @@
-//! A bounded cache of blocks of the data area, by location, with second chance.
+//! A bounded cache of runs of blocks of the data area, by location, with second chance.
+//!
+//! A run is kept as it was read, without a copy, and only when it is read for the second time while it would still have been here:
+//! a stream, or a load that is spread over far more than the cache holds, costs nothing and pushes nothing out.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use types::BLOCK;
 
-/// Blocks as they were read. Whoever writes or frees a location makes the cache forget it first.
+struct Run {
+    data: Bytes,
+    /// It was asked for since the clock came by.
+    used: bool,
+}
+fn blocks(data: &[u8]) -> u32 {
+    (data.len() / BLOCK as usize) as u32
+}
+
+/// Runs as they were read; none overlaps another. Whoever writes or frees a location makes the cache forget it first.
 pub(crate) struct Cache {
-    limit: usize,
-    blocks: BTreeMap<u32, (Bytes, bool)>,
+    /// In blocks, as `held` and `offered`.
+    limit: u64,
+    held: u64,
+    offered: u64,
+    runs: BTreeMap<u32, Run>,
     clock: VecDeque<u32>,
+    /// Runs that were turned away, by a hash of their location: location, and `offered` at that time.
+    seen: Vec<(u32, u64)>,
 }
 impl Cache {
     pub fn new(bytes: usize) -> Cache {
-        Cache { limit: bytes / BLOCK as usize, blocks: BTreeMap::new(), clock: VecDeque::new() }
+        let limit = bytes / BLOCK as usize;
+        let seen = vec![(0, 0); 2 * limit];
+        Cache { limit: limit as u64, held: 0, offered: 0, runs: BTreeMap::new(), clock: VecDeque::new(), seen }
     }
-    /// The block at `loc`.
-    pub fn get(&mut self, loc: u32) -> Option<Bytes> {
-        let e = self.blocks.get_mut(&loc)?;
-        e.1 = true;
-        Some(e.0.clone())
+    /// `count` blocks from `loc` on, if one run has them all.
+    pub fn get(&mut self, loc: u32, count: u32) -> Option<Bytes> {
+        let (first, run) = self.runs.range_mut(..=loc).next_back()?;
+        let skip = loc - first;
+        (skip + count <= blocks(&run.data)).then(|| {
+            run.used = true;
+            run.data.slice((skip * BLOCK) as usize..((skip + count) * BLOCK) as usize)
+        })
     }
-    /// Keeps `data`, the blocks from `loc` on. Each block is copied out, so that a long read is not pinned by one block.
-    pub fn keep(&mut self, loc: u32, data: &[u8]) {
-        if self.limit == 0 {
+    /// `data`, the blocks from `loc` on, has been read.
+    pub fn offer(&mut self, loc: u32, data: &Bytes) {
+        let count = blocks(data);
+        if u64::from(count) * 4 > self.limit || !self.seen_lately(loc, count) {
             return;
         }
-        for (i, b) in data.chunks_exact(BLOCK as usize).enumerate() {
-            let at = loc + i as u32;
-            if self.blocks.contains_key(&at) {
-                continue;
+        self.forget(loc, count);
+        self.held += u64::from(count);
+        while self.held > self.limit {
+            let Some(old) = self.clock.pop_front() else { break };
+            match self.runs.get_mut(&old).map(|run| std::mem::take(&mut run.used)) {
+                Some(true) => self.clock.push_back(old),
+                Some(false) => self.forget(old, 1),
+                None => {}
             }
-            while self.blocks.len() >= self.limit {
-                let Some(old) = self.clock.pop_front() else { break };
-                match self.blocks.get_mut(&old) {
-                    Some(e) if e.1 => {
-                        e.1 = false;
-                        self.clock.push_back(old);
-                    }
-                    _ => {
-                        self.blocks.remove(&old);
-                    }
-                }
-            }
-            self.blocks.insert(at, (host::buffer::AlignedBuf::from_slice(b).freeze(), false));
-            self.clock.push_back(at);
         }
-        // Forgotten blocks leave their mark in the clock; too many of them and it is made anew.
-        if self.clock.len() > 2 * self.limit + 64 {
-            self.clock = self.blocks.keys().copied().collect();
+        self.runs.insert(loc, Run { data: data.clone(), used: false });
+        self.clock.push_back(loc);
+        // Forgotten runs leave their mark in the clock; too many of them and it is made anew.
+        if self.clock.len() > 2 * self.runs.len() + 64 {
+            self.clock = self.runs.keys().copied().collect();
         }
     }
-    /// Forgets `len` blocks from `loc` on.
+    fn seen_lately(&mut self, loc: u32, count: u32) -> bool {
+        self.offered += u64::from(count);
+        // Fibonacci hashing (Knuth, volume 3, 6.4): locations are often multiples of a power of two.
+        let slot = (u64::from(loc.wrapping_mul(0x9e37_79b9)) * self.seen.len() as u64) >> 32;
+        let seen = &mut self.seen[slot as usize];
+        let lately = seen.0 != 0 && self.offered - seen.1 <= self.limit;
+        // Of two that share a slot the first one stays, or each would push out the other for ever.
+        if !lately {
+            *seen = (loc, self.offered);
+        } else if seen.0 == loc {
+            *seen = (0, 0);
+            return true;
+        }
+        false
+    }
+    /// Forgets every run that has any of the `len` blocks from `loc` on.
     pub fn forget(&mut self, loc: u32, len: u32) {
-        if self.limit > 0 {
-            for at in loc..loc + len {
-                self.blocks.remove(&at);
-            }
+        while let Some((&first, run)) = self.runs.range(..loc + len).next_back()
+            && first + blocks(&run.data) > loc
+        {
+            self.held -= u64::from(blocks(&run.data));
+            self.runs.remove(&first);
         }
     }
 }
@@ -63,21 +94,42 @@ impl Cache {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn twice(c: &mut Cache, loc: u32, count: u8) {
+        let data: Bytes = (0..count).flat_map(|b| [b; BLOCK as usize]).collect();
+        c.offer(loc, &data);
+        c.offer(loc, &data);
+    }
+
     #[test]
-    fn bounded_and_forgetful() {
-        let mut c = Cache::new(4 * 4096);
-        c.keep(10, &[7; 4 * 4096]);
-        assert!(c.get(10).is_some());
-        c.keep(20, &[8; 4096]);
-        assert!(c.get(10).is_some() && c.get(11).is_none() && c.get(20).is_some(), "a touched block stays");
-        c.forget(10, 1);
-        assert!(c.get(10).is_none());
+    fn a_run_serves_its_parts_and_goes_with_any_of_them() {
+        let mut c = Cache::new(16 * 4096);
+        twice(&mut c, 10, 4);
+        assert_eq!(c.get(12, 2).map(|b| (b[0], b[8191], b.len())), Some((2, 3, 8192)));
+        assert!(c.get(9, 2).is_none() && c.get(13, 2).is_none());
+        c.forget(9, 1);
+        c.forget(14, 1);
+        assert!(c.get(10, 4).is_some());
+        c.forget(13, 1);
+        assert!(c.get(10, 1).is_none() && c.held == 0);
+    }
+
+    #[test]
+    fn it_is_bounded_and_what_is_used_stays() {
+        let mut c = Cache::new(16 * 4096);
+        twice(&mut c, 10, 1);
         for i in 0..1000 {
-            c.keep(100 + i, &[9; 4096]);
-            assert!(c.blocks.len() <= 4 && c.clock.len() < 100);
+            c.offer(100 + i % 100, &vec![0; 4096].into());
         }
+        assert_eq!(c.held, 1, "a stream passes by");
+        for i in 0..1000 {
+            assert!(c.get(10, 1).is_some());
+            twice(&mut c, 1000 + 2 * i, 2);
+            assert!(c.held <= 16 && c.clock.len() < 100);
+        }
+        assert_eq!(c.held, 15);
         let mut off = Cache::new(0);
-        off.keep(1, &[1; 4096]);
-        assert!(off.get(1).is_none());
+        twice(&mut off, 1, 1);
+        assert!(off.get(1, 1).is_none());
     }
 }

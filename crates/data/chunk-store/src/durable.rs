@@ -76,9 +76,19 @@ impl ChunkStore {
         }
     }
 
+    /// While held, records gather as they do behind a slow disk. [`Self::idle`] sends them off afterwards.
+    pub fn hold_batches(&mut self, held: bool) {
+        self.batches_held = held;
+    }
+    /// Nothing waits for the journal to get the records that have gathered, and a batch has room for more.
+    pub fn batch_may_wait(&self) -> bool {
+        let answered = self.hard.is_empty() && self.kept() + 1 == self.next_idx;
+        answered && self.durable_wanted <= self.durable && self.stopping.is_none() && self.promised < BATCH_BYTES / 2
+    }
+
     /// Forms batches while there are records and room for batches in flight.
     pub(crate) fn form_batches(&mut self, fx: &mut Effects) {
-        while self.writing < BATCHES_MAX && !self.queue.is_empty() {
+        while !self.batches_held && self.writing < BATCHES_MAX && !self.queue.is_empty() {
             let (mut n, mut bytes) = (0, 0);
             for r in &self.queue {
                 if n == BATCH_RECORDS || (n > 0 && bytes + r.cost > BATCH_BYTES) {

@@ -237,6 +237,8 @@ impl ChunkStore {
         }
         let job = self.jobs.remove(&id).expect("looked up above");
         self.checkpoint.merging -= 1;
+        // Once more: a slow read may have brought the old content in meanwhile.
+        self.cache.forget(job.loc, job.len);
         self.unread.remove(&(job.chunk, job.unit));
         let mut found = self.copies.remove(&job.chunk);
         let current = found.as_ref().is_some_and(|c| match job.moved {

@@ -241,6 +241,7 @@ pub fn open(
         next_idx: sb.covered + 1,
         batches: VecDeque::new(),
         queue: VecDeque::new(),
+        batches_held: false,
         promised: 0,
         writing: 0,
         journaled: sb.covered,

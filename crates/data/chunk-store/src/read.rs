@@ -218,7 +218,7 @@ impl ChunkStore {
                     continue;
                 }
                 Source::Disk { loc, count } => {
-                    if let (true, Some(b)) = (user && count == 1, self.cache.get(loc)) {
+                    if user && let Some(b) = self.cache.get(loc, count) {
                         g.pieces.push(Some(b));
                         g.locs.push(None);
                         continue;
@@ -230,8 +230,7 @@ impl ChunkStore {
                 Source::File { file, offset, len } => (file, offset, len / BLOCK, None),
             };
             g.pieces.push(None);
-            // Long reads stream past the cache: they are what the disk does best.
-            g.locs.push(loc.filter(|_| user && count <= BLOCKS_PER_UNIT));
+            g.locs.push(loc.filter(|_| user));
             g.left += 1;
             let op = DiskOp::Read { file, offset, len: count * BLOCK };
             self.submit(Pending::Read { gather: id, slot }, op, fx);
@@ -250,7 +249,7 @@ impl ChunkStore {
         match r {
             Ok(b) => {
                 if let Some(loc) = g.locs[slot] {
-                    self.cache.keep(loc, &b);
+                    self.cache.offer(loc, &b);
                 }
                 g.pieces[slot] = Some(b);
             }
@@ -277,7 +276,7 @@ impl ChunkStore {
                 let data = if pieces.len() == 1 && aligned(&pieces[0]) {
                     pieces.swap_remove(0)
                 } else {
-                    let mut buf = AlignedBuf::zeroed(crcs.len() * BLOCK as usize);
+                    let mut buf = AlignedBuf::unwritten(crcs.len() * BLOCK as usize);
                     let mut at = 0;
                     for p in pieces {
                         buf[at..at + p.len()].copy_from_slice(&p);

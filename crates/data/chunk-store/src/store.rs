@@ -187,6 +187,8 @@ pub struct ChunkStore {
     pub(crate) next_idx: u64,
     pub(crate) batches: VecDeque<BatchInfo>,
     pub(crate) queue: VecDeque<Rec>,
+    /// No batch is formed of them for now.
+    pub(crate) batches_held: bool,
     pub(crate) promised: u64,
     pub(crate) writing: usize,
     /// Every record up to here has its journal write completed.

@@ -11,6 +11,7 @@ mod config;
 mod digests;
 mod fill;
 mod group;
+mod linger;
 mod live;
 mod merge;
 mod pull;

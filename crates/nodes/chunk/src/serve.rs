@@ -8,7 +8,7 @@ use host::node::Effects;
 use replica::copy::CopyState;
 use replica::member::{Access, Act, Verdict, report, write_request};
 use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, Nanos, NodeId, Seq};
-use wire::{CopyReq, CsToMds, DataCtl, DataMsg, Msg, Refusal, WriteHeader, WriteKind, WriteMsg, flags};
+use wire::{CopyReq, CsToMds, DataCtl, DataMsg, Msg, Refusal, RelayMsg, WriteHeader, WriteKind, WriteMsg, flags};
 
 /// Most bytes of one read.
 const READ_MAX: u32 = 16 << 20;
@@ -21,6 +21,10 @@ pub(crate) type Content = Result<(Bytes, Vec<u32>), Refusal>;
 impl ChunkServer {
     /// A write: taken at once, or put behind those that wait for room.
     pub(crate) fn write(&mut self, now: Nanos, from: NodeId, msg: WriteMsg, fx: &mut Effects) {
+        self.care.clock.serve(now);
+        self.linger.written(now);
+        // All writes of this turn share a batch.
+        self.store.hold_batches(true);
         let msg = if self.held_back.is_empty() && !self.store.busy() {
             match self.try_write(now, from, msg, fx) {
                 Some(m) => m,
@@ -34,6 +38,21 @@ impl ChunkServer {
             self.held_bytes += bytes;
             self.held_back.push_back((from, msg));
         }
+    }
+    /// A write that others are to get too. It goes on before it is looked at: each member judges for itself.
+    pub(crate) fn relayed(&mut self, now: Nanos, from: NodeId, msg: RelayMsg, fx: &mut Effects) {
+        let holder = match from {
+            NodeId::Client(holder) => holder,
+            NodeId::Cs(_) => msg.holder,
+            NodeId::Mds(_) => return,
+        };
+        if let Some((next, onward)) = msg.onward.split_first() {
+            let mut write = msg.write.clone();
+            write.header.copy = next.copy;
+            fx.send
+                .push((NodeId::Cs(next.cs), Msg::Relay(Box::new(RelayMsg { write, holder, onward: onward.to_vec() }))));
+        }
+        self.write(now, NodeId::Client(holder), msg.write, fx);
     }
     /// Writes that waited, in order, as far as there is room.
     pub(crate) fn retry_writes(&mut self, now: Nanos, fx: &mut Effects) {
@@ -261,6 +280,7 @@ impl ChunkServer {
 
     pub(crate) fn flush(&mut self, now: Nanos, from: NodeId, reqs: &[CopyReq], id: u64, fx: &mut Effects) {
         let mut parts = Vec::with_capacity(reqs.len());
+        self.linger.flushed();
         for req in reqs {
             let part = match self.enter(req, Access::Flush) {
                 Ok(_) => Ok(self.store.copy(req.chunk).map_or(Seq(0), |c| c.last)),

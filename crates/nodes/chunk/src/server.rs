@@ -6,6 +6,7 @@ use crate::config::ChunkConfig;
 use crate::digests::PageDigest;
 use crate::fill::Wanted;
 use crate::group::Group;
+use crate::linger::Linger;
 use crate::live::{Asker, Live};
 use crate::pull::Pull;
 use crate::tails::Tails;
@@ -117,6 +118,7 @@ pub struct ChunkServer {
     pub(crate) outstanding: BTreeMap<SessionId, u64>,
     pub(crate) held_back: VecDeque<(NodeId, WriteMsg)>,
     pub(crate) held_bytes: u64,
+    pub(crate) linger: Linger,
     pub(crate) flushes: Vec<FlushJob>,
     pub(crate) vouches: Vec<VouchJob>,
     /// Pieces of copies that are filled for which there was no room when they came.
@@ -180,6 +182,7 @@ impl ChunkServer {
             outstanding: BTreeMap::new(),
             held_back: VecDeque::new(),
             held_bytes: 0,
+            linger: Linger::default(),
             flushes: Vec::new(),
             vouches: Vec::new(),
             held_pieces: VecDeque::new(),
@@ -583,10 +586,8 @@ impl Node for ChunkServer {
         }
         match input {
             Input::Message(from, msg) => match msg {
-                Msg::Write(m) => {
-                    self.care.clock.serve(now);
-                    self.write(now, from, m, fx)
-                }
+                Msg::Write(m) => self.write(now, from, m, fx),
+                Msg::Relay(m) => self.relayed(now, from, *m, fx),
                 Msg::Data(ctl) => self.data_ctl(now, from, ctl, fx),
                 Msg::Copy(m) => self.source_gives(from, m, fx),
                 Msg::Care(m) => self.care_message(now, from, m, fx),
@@ -615,8 +616,10 @@ impl Node for ChunkServer {
             self.step_pulls(now, fx);
             if !self.stopping {
                 self.step_trash(now);
-                self.store.idle(&mut self.sfx);
             }
+            let gathers = self.linger.goes_on(now, self.store.batch_may_wait());
+            self.store.hold_batches(gathers);
+            self.store.idle(&mut self.sfx);
             self.drain(now, fx);
             self.advance_fences(now, fx);
             self.send_owed(now, fx);
@@ -668,7 +671,7 @@ impl Node for ChunkServer {
         if self.ready() {
             d = d.min(soon(self.care.deadline(now)));
         }
-        d
+        d.min(self.linger.deadline())
     }
 }
 

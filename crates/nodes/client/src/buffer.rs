@@ -2,7 +2,7 @@
 //! none across a window, so that an extent is never longer than a record.
 
 use bytes::{Bytes, BytesMut};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Dirty bytes of a file.
 #[derive(Debug)]
@@ -11,6 +11,9 @@ pub(crate) struct Buffer {
     /// By first byte.
     extents: BTreeMap<u64, BytesMut>,
     bytes: u64,
+    /// Dirty bytes of each window that has any, and the windows that have nothing else.
+    filled: BTreeMap<u64, u64>,
+    full: BTreeSet<u64>,
 }
 
 /// Consecutive bytes to be written, within one window.
@@ -23,7 +26,13 @@ pub(crate) struct Run {
 impl Buffer {
     /// An empty buffer; `window` is the longest record in bytes.
     pub fn new(window: u32) -> Buffer {
-        Buffer { window: u64::from(window), extents: BTreeMap::new(), bytes: 0 }
+        Buffer {
+            window: u64::from(window),
+            extents: BTreeMap::new(),
+            bytes: 0,
+            filled: BTreeMap::new(),
+            full: BTreeSet::new(),
+        }
     }
     pub fn is_empty(&self) -> bool {
         self.extents.is_empty()
@@ -43,7 +52,13 @@ impl Buffer {
         while !data.is_empty() {
             let room = self.window - offset % self.window;
             let n = (data.len() as u64).min(room) as usize;
+            let before = self.bytes;
             self.put(offset, &data[..n]);
+            let filled = self.filled.entry(offset / self.window).or_default();
+            *filled += self.bytes - before;
+            if *filled == self.window {
+                self.full.insert(offset / self.window);
+            }
             offset += n as u64;
             data = &data[n..];
         }
@@ -120,17 +135,18 @@ impl Buffer {
     /// Takes everything out, neighbours within a window joined.
     pub fn take(&mut self) -> Vec<Run> {
         self.bytes = 0;
+        self.filled.clear();
+        self.full.clear();
         join(std::mem::take(&mut self.extents), self.window)
     }
     /// Takes out the windows that are dirty from end to end.
     pub fn take_full(&mut self) -> Vec<Run> {
-        let mut sums: BTreeMap<u64, u64> = BTreeMap::new();
-        for (at, e) in &self.extents {
-            *sums.entry(at / self.window).or_default() += e.len() as u64;
+        let mut taken = BTreeMap::new();
+        for n in std::mem::take(&mut self.full) {
+            self.filled.remove(&n);
+            self.bytes -= self.window;
+            taken.extend(self.extents.extract_if(n * self.window..(n + 1) * self.window, |_, _| true));
         }
-        let full = |at: &u64| sums.get(&(at / self.window)) == Some(&self.window);
-        let taken: BTreeMap<u64, BytesMut> = self.extents.extract_if(.., |at, _| full(at)).collect();
-        self.bytes -= taken.values().map(|e| e.len() as u64).sum::<u64>();
         join(taken, self.window)
     }
 }

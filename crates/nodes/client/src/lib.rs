@@ -29,6 +29,7 @@ mod small;
 mod stage;
 mod steward;
 mod truncate;
+mod ways;
 mod write;
 mod writeout;
 
@@ -62,6 +63,8 @@ pub struct ClientConfig {
     pub wall_base: i64,
     /// Longest record of a write in bytes, a multiple of 64 KiB.
     pub record_max: u32,
+    /// Records of so many bytes or more go from member to member, and leave this host once; None = all go to each member.
+    pub relay_min: Option<u32>,
     /// Dirty bytes that buffered writes may keep in memory; beyond it they wait.
     pub buffer_max: u64,
     /// How long they stay there at most before they are written out.
@@ -90,6 +93,7 @@ impl ClientConfig {
             incarnation,
             wall_base,
             record_max: 1 << 20,
+            relay_min: Some(128 << 10),
             buffer_max: 32 << 20,
             buffer_age: Nanos::from_secs(1),
             may_cache: false,
@@ -154,6 +158,7 @@ pub struct Client {
     starved: BTreeSet<InodeId>,
     /// Servers that left a read waiting for another member's answer are asked last until then.
     late: BTreeMap<CsId, Nanos>,
+    ways: ways::Ways,
     /// Bytes each server will take.
     credits: BTreeMap<CsId, u64>,
     /// Bytes the cluster has left, and when it said so.
@@ -241,6 +246,7 @@ impl Client {
             buffered: 0,
             starved: BTreeSet::new(),
             late: BTreeMap::new(),
+            ways: ways::Ways::default(),
             credits: BTreeMap::new(),
             space: None,
             space_asked: Nanos::ZERO,
@@ -319,6 +325,9 @@ impl Client {
         if !out.wishes.is_empty() {
             self.wish(ino, chunk, out.wishes, fx);
         }
+        if out.relay_failed {
+            self.ways.relay_failed(self.now);
+        }
         if out.fenced {
             self.unsettled(ino, chunk, fx);
         }
@@ -354,6 +363,7 @@ impl Client {
     /// An answer of a copy: promise, progress, refusals.
     fn copy_answer(&mut self, cs: CsId, ans: &CopyAns, fx: &mut Effects) {
         self.credits.insert(cs, ans.credit);
+        self.ways.heard(cs, Nanos(ans.stamp), self.now);
         let Some(&(ino, index)) = self.chunks.get(&ans.chunk) else { return };
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -421,6 +431,7 @@ impl Client {
     }
     /// Connection to a chunk server broke; `dead`: the group knows that it is gone.
     pub(crate) fn server_reset(&mut self, cs: CsId, dead: bool, fx: &mut Effects) {
+        self.ways.reset(cs);
         let now = self.now;
         let mut outs = vec![];
         for (ino, f) in &mut self.files {
@@ -497,6 +508,7 @@ impl Client {
                     && s.deadline(now) <= now + Nanos::from_millis(50)
                 {
                     let mut out = SeqOut::default();
+                    s.queued(|cs| self.ways.newest(cs));
                     s.tick(now, &mut out);
                     outs.push((*ino, c.id, out));
                 }

@@ -19,6 +19,10 @@ use wire::{CopyAns, DataCtl, DataMsg, LeaseKind, Msg};
 const HEDGE: Nanos = Nanos::from_millis(50);
 /// … and that server is asked last for so long, where others have the bytes too.
 const LATE: Nanos = Nanos::from_secs(10);
+/// Answers queue on this host's link: each byte that is asked for adds so many nanoseconds to [`HEDGE`], twice what it takes at
+/// 1 Gbit/s. Asking twice there makes every other read late as well.
+const BYTE: u64 = 16;
+const HEDGE_MAX: Nanos = Nanos::from_millis(600);
 /// A member that leaves a read unanswered for so long is reported.
 const SILENT: Nanos = Nanos::from_millis(1000);
 /// Bytes that no member has undamaged for so long are lost.
@@ -603,6 +607,8 @@ impl Client {
     }
     pub(crate) fn tick_reads(&mut self, fx: &mut Effects) {
         let now = self.now;
+        let coming = self.reads.values().filter(|r| r.chunk.is_some() && r.got.is_none() && !r.extents);
+        let hedge = (HEDGE + Nanos(BYTE * coming.map(|r| u64::from(r.length)).sum::<u64>())).min(HEDGE_MAX);
         let ids: Vec<u64> = self.reads.iter().filter(|(_, r)| r.chunk.is_some()).map(|(id, _)| *id).collect();
         for id in ids {
             let Some(r) = self.reads.get(&id) else { continue };
@@ -614,7 +620,7 @@ impl Client {
                 self.accuse(id, fx);
             }
             let Some(r) = self.reads.get(&id) else { continue };
-            if r.got.is_none() && now.since(r.asked_at) >= HEDGE {
+            if r.got.is_none() && now.since(r.asked_at) >= hedge {
                 if let Some(cs) = r.asked.last() {
                     self.late.insert(*cs, now + LATE);
                 }

@@ -291,6 +291,7 @@ impl Client {
         if let Some(a) = self.stewardship.asks.get_mut(&t.ticket) {
             a.issued = true;
         }
+        s.relay_from(self.cfg.relay_min.filter(|_| self.ways.may_relay(&s.view().members, now)));
         t.seq = s.write(msg, id, now, &mut out);
         if let Some(ops) = &mut c.ops {
             ops.note(&WriteHeader { seq: t.seq, ..header });

@@ -152,7 +152,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let _lock = lock(dir)?;
     let path = dir.join("mds.json");
     let cluster = repo::cluster_id(&path, &desc.cluster_id)?;
-    let disk = open_disk(dir, 0)?;
+    let disk = open_disk(dir, Options::default())?;
     let seed = host::random::nonzero_u64()?;
     let owner = Some(MdsId(desc.id));
     let options = consensus::OpenOptions { cluster: Some(cluster), owner, seed, ..consensus::OpenOptions::default() };
@@ -268,7 +268,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         .with_context(|| format!("chunk server {cs}"))?;
     let ring: Box<dyn Ring> = Box::new(ring);
     let reserve = reserve(dir);
-    let disk = open_disk(dir, reserve)?;
+    let disk = open_disk(dir, Options { reserve, zeros: host::folder::Zeros::Allocated, ..Options::default() })?;
     let life = incarnation()?;
     let mut lower = vec![];
     for (id, text) in &desc.mds {
@@ -508,9 +508,9 @@ fn disk_free(dir: &Path, reserve: u64) -> Option<u64> {
     Some((s.f_bavail * s.f_frsize).saturating_sub(reserve))
 }
 
-fn open_disk(dir: &Path, reserve: u64) -> Result<RealDisk> {
+fn open_disk(dir: &Path, options: Options) -> Result<RealDisk> {
     let store = repo::store_folder(dir);
-    RealDisk::open(&store, Options { reserve, ..Options::default() }).map_err(|e| match e.kind {
+    RealDisk::open(&store, options).map_err(|e| match e.kind {
         DiskErrorKind::Missing => anyhow!(
             "`{}` is missing: restore it from a copy, or make the repository anew in another folder",
             store.display()

@@ -61,17 +61,20 @@ pub struct Application {
     locking: Locking,
 }
 
-/// Starts a client. `keeps`: attributes; `pages`: with a kernel above it that keeps what it reads.
+/// Starts a client. `keeps`: attributes; `pages`: with a kernel above it that keeps what it reads; `relays`: records of
+/// more than one block.
 pub fn open(
     birth: Birth,
     mds: Vec<MdsId>,
     rules: Rules,
     (keeps, pages): (bool, bool),
+    relays: bool,
 ) -> Result<Box<dyn Actor>, String> {
     let wall_base = birth.wall.saturating_sub_unsigned(birth.now.0);
     let cfg = ClientConfig {
         rules,
         record_max: RECORD_MAX,
+        relay_min: relays.then_some(2 * types::BLOCK),
         may_cache: keeps,
         keeps_pages: pages,
         shares: !pages,

@@ -60,6 +60,10 @@ pub struct Shape {
     pub patient: bool,
     /// Metadata servers leave and others take their places; the last chunk server is of tier 1, and files change tiers.
     pub changing: bool,
+    /// Records of more than one block are relayed.
+    pub relays: bool,
+    /// Chunk servers have a read cache.
+    pub caches: bool,
 }
 
 impl Default for Shape {
@@ -76,6 +80,8 @@ impl Default for Shape {
             pages: false,
             patient: false,
             changing: false,
+            relays: false,
+            caches: false,
         }
     }
 }
@@ -161,13 +167,13 @@ impl System for Cluster {
                 world.may_leave(slot, Box::new(leaves));
             }
             let (cs, site) = (id(i), (i, u8::from(self.shape.changing && i + 1 == CHUNK_SERVERS)));
-            let pace = if self.shape.damage { servers::RESTLESS } else { chunk::Pace::default() };
+            let shape = self.shape;
             let steward = Rc::new(Cell::new(Incarnation::NONE));
             let (told, peers) = (steward.clone(), staff.clone());
             let crew = staff.clone();
             let maker = move |birth| {
                 let crew = crew.borrow();
-                servers::chunks(birth, crew.ids[i as usize], site, &crew.mds, rules, pace, steward.get())
+                servers::chunks(birth, crew.ids[i as usize], site, &crew.mds, rules, &shape, steward.get())
             };
             let slot = world.add_slot(&format!("cs {}", cs.0), Role::Cs, host, RING, Box::new(maker));
             let maker = move |birth| servers::steward(birth, &peers.borrow().mds, rules, &told);
@@ -187,8 +193,9 @@ impl System for Cluster {
         }
         for i in 0..self.shape.clients {
             let (host, crew) = (world.add_host(), staff.clone());
+            let relays = self.shape.relays;
             let keeps = (self.shape.keeps, self.shape.pages && i % 2 == 1);
-            let maker = move |birth| application::open(birth, crew.borrow().mds.clone(), rules, keeps);
+            let maker = move |birth| application::open(birth, crew.borrow().mds.clone(), rules, keeps, relays);
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }

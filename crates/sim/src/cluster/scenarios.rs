@@ -13,6 +13,7 @@ mod locks;
 mod names;
 mod pages;
 mod power;
+mod relay;
 mod repairs;
 mod rot;
 mod share;
@@ -48,6 +49,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(layouts::all());
     all.extend(share::all());
     all.extend(compare::all());
+    all.extend(relay::all());
     all.extend([
         ("write-read", "one client writes, the other reads: the lease moves", write_read as Script),
         (
@@ -320,7 +322,7 @@ pub const FINDS: &[(&str, &str)] = &[
     ("pages_dropped_first", "slow-to-drop"),
     ("latecomers_wait", "written-without-a-pause"),
     ("latecomers_wait", "asked-while-others-take-turns"),
-    ("granted_then_recalled", "three-take-turns"),
+    ("granted_then_recalled", "asked-while-others-take-turns"),
     ("reads_are_compared", "damaged-block-read"),
     ("mends_match", "mended-after-it-was-written"),
     ("locks_conflict", "locks-side-by-side"),

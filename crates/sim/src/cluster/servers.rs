@@ -88,7 +88,7 @@ pub fn metadata(
 }
 
 /// Looks at everything every few seconds, and compares copies as often.
-pub const RESTLESS: Pace = Pace {
+const RESTLESS: Pace = Pace {
     period: Nanos::from_secs(10),
     compare: Nanos::from_secs(10),
     least: 16 << 20,
@@ -111,7 +111,7 @@ pub fn chunks(
     (host, tier): (u32, u8),
     mds: &[MdsId],
     rules: Rules,
-    pace: Pace,
+    shape: &Shape,
     steward: Incarnation,
 ) -> Result<Box<dyn Actor>, String> {
     let mut disk = birth.disk;
@@ -133,8 +133,8 @@ pub fn chunks(
         mds: mds.to_vec(),
         rules,
         overlay_bytes: 1 << 20,
-        cache_bytes: 0,
-        pace,
+        cache_bytes: if shape.caches { 256 << 10 } else { 0 },
+        pace: if shape.damage { RESTLESS } else { Pace::default() },
         steward: (steward, String::new()),
         ..ChunkConfig::new(cs, CLUSTER, birth.incarnation, birth.boot, birth.now)
     };
