@@ -50,7 +50,7 @@ impl Arguments {
                 "--seed" => a.seed = number()?,
                 "--dir" => a.dir = std::path::absolute(value?).context("--dir")?,
                 "--options" => a.options = value?.to_string_lossy().into_owned(),
-                "--only" => a.only.push(value?.to_string_lossy().into_owned()),
+                "--only" => a.only.extend(value?.to_string_lossy().split(',').map(String::from)),
                 _ => bail!("unknown option {arg}"),
             }
         }

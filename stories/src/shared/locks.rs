@@ -60,6 +60,18 @@ impl Model {
     }
 }
 
+/// Many programs on one processor wait for a lock, and its holder gives it back there: no request may have to wait for theirs.
+pub(super) fn waiters(ground: &mut Ground, _: &Arguments) -> Result<String> {
+    const WAITERS: u32 = 100;
+    let script = format!(
+        "exec 9>$0; flock 9; for i in $(seq {WAITERS}); do flock $0 echo 9>&- & stat -f $0 >/dev/null; done; flock -u 9; wait"
+    );
+    let file = ground.point.join("waiters").display().to_string();
+    let said = ground.hosts.host(1).must(&["taskset", "1", "sh", "-c", &script, &file], super::PATIENCE)?;
+    anyhow::ensure!(said.out.len() == WAITERS as usize, "{} of {WAITERS} got the lock: {}", said.out.len(), said.err);
+    Ok(format!("{WAITERS} programs waited on one processor, and each got the lock"))
+}
+
 /// A process on one of the hosts.
 struct Owners {
     player: Player,

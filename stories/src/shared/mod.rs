@@ -33,7 +33,7 @@ const ROUNDS: u64 = 1000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Part = fn(&mut Ground, &Arguments) -> Result<String>;
-const PARTS: [(&str, Part); 14] = [
+const PARTS: [(&str, Part); 16] = [
     ("manual", manual::manual),
     ("grow", alternate::grow),
     ("replace", alternate::replace),
@@ -44,6 +44,8 @@ const PARTS: [(&str, Part); 14] = [
     ("handover", handover::handover),
     ("folder", folder::folder),
     ("records", records::records),
+    ("borders", records::borders),
+    ("waiters", locks::waiters),
     ("locks", locks::locks),
     ("halves", halves::halves),
     ("git", git::git),

@@ -10,9 +10,10 @@ use crate::flags::init::OVER_IO_URING;
 use crate::init::Features;
 use crate::queue::{Delivery, Incoming, Queue, QueueError, Ticket};
 use crate::reply::Reply;
-use host::buffer::{ALIGN, AlignedBuf};
+use host::buffer::ALIGN;
 use io_uring::types::{CancelBuilder, Fd, Timespec};
 use io_uring::{IoUring, cqueue, opcode, squeue};
+use memmap2::MmapMut;
 use rustix::event::epoll;
 use rustix::io::Errno;
 use std::collections::VecDeque;
@@ -34,9 +35,14 @@ const PAYLOAD_SIZE: Range<usize> = 272..276;
 /// Where `len` stands in a `struct io_uring_sqe`.
 const SQE_LEN: usize = 24;
 
-/// Entries of all queues together, if that is enough for each to have [`DEPTH_MIN`].
-const ENTRIES: usize = 64;
-const DEPTH_MIN: usize = 4;
+/// Entries that wait for a request in each queue. A request keeps its entry until it is answered, and one for a lock may wait for
+/// another request, so there are as many more as are in use. Not too few: what finds none waits for the next answer in its
+/// queue, for a new entry takes only new requests.
+const SPARE: usize = 32;
+/// Commands handed over at once.
+const SUBMISSIONS: u32 = 256;
+/// Entries of all queues beyond the spare ones: the ring has room for the completions of all.
+const MORE: usize = 4096;
 /// The kernel sends nothing with a shorter payload buffer (`FUSE_MIN_READ_BUFFER`).
 const PAYLOAD_MIN: usize = 8192;
 /// The device is looked at after so many requests of the ring, however many more there are.
@@ -51,15 +57,13 @@ impl Ring {
     /// None: this kernel or its rules for this process have none.
     pub fn new() -> Option<Ring> {
         let cpus = possible_cpus(&std::fs::read_to_string("/sys/devices/system/cpu/possible").ok()?)?;
-        let entries = u32::try_from(cpus * depth(cpus)).ok()?.next_power_of_two();
-        let ring = IoUring::builder().dontfork().setup_coop_taskrun().build(entries).ok()?;
+        let completions = u32::try_from(cpus * SPARE + MORE).ok()?;
+        let ring =
+            IoUring::builder().dontfork().setup_coop_taskrun().setup_cqsize(completions).build(SUBMISSIONS).ok()?;
         Some(Ring { ring, cpus })
     }
 }
 
-fn depth(cpus: usize) -> usize {
-    (ENTRIES / cpus.max(1)).max(DEPTH_MIN)
-}
 /// How many CPUs `0-3,8` are.
 fn possible_cpus(list: &str) -> Option<usize> {
     let count = |part: &str| {
@@ -72,7 +76,7 @@ fn possible_cpus(list: &str) -> Option<usize> {
 /// A place for one request at a time.
 struct Entry {
     /// [`HEAD`] on the first page, the payload behind it.
-    memory: AlignedBuf,
+    memory: MmapMut,
     /// Where the two are, for the kernel.
     parts: Box<[libc::iovec; 2]>,
     queue: u16,
@@ -83,15 +87,15 @@ struct Entry {
 unsafe impl Send for Entry {}
 
 impl Entry {
-    fn new(queue: u16, payload: usize) -> Entry {
+    fn new(queue: u16, payload: usize) -> std::io::Result<Entry> {
         // Pages that no request has needed yet take no memory.
-        let mut memory = AlignedBuf::unwritten(ALIGN + payload);
+        let mut memory = MmapMut::map_anon(ALIGN + payload)?;
         let head = memory.as_mut_ptr();
         let parts = Box::new([
             libc::iovec { iov_base: head.cast(), iov_len: HEAD },
             libc::iovec { iov_base: head.wrapping_add(ALIGN).cast(), iov_len: payload },
         ]);
-        Entry { memory, parts, queue, lent: false }
+        Ok(Entry { memory, parts, queue, lent: false })
     }
     /// Header, first argument and payload of the request in it. Where the kernel's sizes do not fit, only as much as does: reading
     /// the request finds it too short.
@@ -144,6 +148,10 @@ pub struct RingQueue {
     ring: IoUring<squeue::Entry128, cqueue::Entry>,
     /// Emptied only by [`Drop`].
     entries: Vec<Entry>,
+    /// Bytes of payload that each has room for.
+    payload: usize,
+    /// Entries that the kernel has, by queue.
+    lent: Vec<usize>,
     /// Entries with a request that nobody has taken yet.
     ready: VecDeque<usize>,
     /// Holds the device's queue and the ring, so that users watch one descriptor.
@@ -170,12 +178,11 @@ impl RingQueue {
             Ok(fd)
         };
         let epoll = watch().map_err(|errno| QueueError::System { what: "watch the mount's ring", errno })?;
-        let queues = (0..cpus as u16).flat_map(|q| std::iter::repeat_n(q, depth(cpus)));
-        let entries: Vec<Entry> = queues.map(|q| Entry::new(q, payload)).collect();
         let fd = device.device().as_fd().as_raw_fd();
-        let mut queue = RingQueue { device, fd, ring, entries, ready: VecDeque::new(), epoll, taken: 0 };
-        for i in 0..queue.entries.len() {
-            queue.push(i, REGISTER)?;
+        let (entries, lent, ready) = (Vec::new(), vec![0; cpus], VecDeque::new());
+        let mut queue = RingQueue { device, fd, ring, entries, payload, lent, ready, epoll, taken: 0 };
+        for cpu in 0..cpus as u16 {
+            queue.provide(cpu)?;
         }
         queue.commit()?;
         // What the kernel does not take it refuses at once.
@@ -186,7 +193,18 @@ impl RingQueue {
         Ok(Box::new(queue))
     }
 
+    /// Sees to it that a queue has its spare entries.
+    fn provide(&mut self, queue: u16) -> Result<(), QueueError> {
+        while self.lent[usize::from(queue)] < SPARE && self.entries.len() < self.lent.len() * SPARE + MORE {
+            let entry = Entry::new(queue, self.payload)
+                .map_err(|_| QueueError::System { what: "find memory for requests", errno: Errno::NOMEM })?;
+            self.entries.push(entry);
+            self.push(self.entries.len() - 1, REGISTER)?;
+        }
+        Ok(())
+    }
     fn push(&mut self, i: usize, what: u32) -> Result<(), QueueError> {
+        self.lent[usize::from(self.entries[i].queue)] += 1;
         let command = self.entries[i].command(self.fd, what, i);
         loop {
             // SAFETY: the device is open as long as this queue, the memory that the command names belongs to the entry and does
@@ -202,6 +220,7 @@ impl RingQueue {
         let c = self.ring.completion().next()?;
         let i = c.user_data() as usize;
         self.entries[i].lent = false;
+        self.lent[usize::from(self.entries[i].queue)] -= 1;
         Some((i, if c.result() < 0 { Err(Errno::from_raw_os_error(-c.result())) } else { Ok(()) }))
     }
     fn next(&mut self) -> Option<Incoming> {
@@ -215,6 +234,8 @@ impl RingQueue {
         // Without a buffer it waits here until one comes back.
         let incoming = self.device.copied(&self.entries[i].request(), i as u32 + 1)?;
         self.ready.pop_front();
+        // Without memory for more, requests wait in the kernel until an entry is answered.
+        let _ = self.provide(self.entries[i].queue);
         Some(incoming)
     }
 }
@@ -290,6 +311,5 @@ mod tests {
         assert_eq!(possible_cpus("0"), Some(1));
         assert_eq!(possible_cpus("0-3,8-9,12"), Some(7));
         assert_eq!([possible_cpus(""), possible_cpus("3-x"), possible_cpus("5-1")], [None; 3]);
-        assert_eq!((depth(2), depth(128)), (32, 4));
     }
 }

@@ -63,6 +63,13 @@ impl FileSystem {
                 }
                 self.succeeded(unique, Then::Written { ino, size, sync, believed: None }, ClientAnswer::Done, sh);
             }
+            (Then::Appended { ino, at, size, sync }, a) => {
+                let at = if let ClientAnswer::Placed(placed) = a { placed } else { at };
+                if !sync {
+                    return self.appended(unique, ino, (at, size), sh);
+                }
+                self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::Appended { ino, at, size, sync: false });
+            }
             (Then::Written { ino, size, sync: true, .. }, _) => {
                 self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::WrittenThrough { size });
             }
@@ -94,11 +101,11 @@ impl FileSystem {
                 self.entered(unique, parent, &name, &attr, sh);
             }
             (Then::Attr, MetaOutcome::Attr { attr, .. }) => {
-                let a = attr::kernel(&attr, sh.view(attr.ino));
+                let a = attr::kernel(&attr, self.shown(attr.ino, sh));
                 sh.reply(unique, Reply::attr(&a, self.valid(attr.ino, sh)));
             }
             (Then::Statx, MetaOutcome::Attr { attr, .. }) => {
-                let a = attr::kernel(&attr, sh.view(attr.ino));
+                let a = attr::kernel(&attr, self.shown(attr.ino, sh));
                 sh.reply(unique, Reply::statx(&a, self.valid(attr.ino, sh)));
             }
             (Then::AttrAfter(ino, set), MetaOutcome::Attr { .. }) => self.change(unique, ino, *set, sh),
@@ -159,6 +166,10 @@ impl FileSystem {
             (Then::Nothing | Then::NotOpened | Then::Unwanted | Then::LockUnwanted(_), _) => {}
             (Then::Fetched { directory, .. }, _) => self.known.fetched(directory),
             (Then::LastLook { op, .. }, _) => self.ask(sh, unique, *op, Then::Done),
+            (Then::Appended { ino, .. }, e) => self.append_ends(unique, ino, Reply::error(errors::of(e)), sh),
+            (Then::Cleared { then, .. }, e) if matches!(*then, Then::Appended { .. }) => {
+                self.failed(unique, *then, e, sh)
+            }
             (Then::RemovedDir { directory }, e) => {
                 self.directory_stays(directory);
                 sh.reply(unique, Reply::error(errors::of(e)));
@@ -202,6 +213,7 @@ impl FileSystem {
             Then::Locked(c) => Then::LockUnwanted(c),
             Then::Cleared { ino, op, then } => Then::Cleared { ino, op, then: Box::new(self.undo(*then)) },
             Then::AttrAfter(..)
+            | Then::Appended { .. }
             | Then::Grow { .. }
             | Then::Removed { .. }
             | Then::LastLook { .. }

@@ -73,7 +73,7 @@ impl FileSystem {
         Entry {
             nodeid: attr.ino.0,
             generation: u64::from(attr.generation),
-            attr: kernel(attr, sh.view(attr.ino)),
+            attr: kernel(attr, self.shown(attr.ino, sh)),
             entry_valid: self.valid(attr.ino, sh),
             attr_valid: self.valid(attr.ino, sh),
         }
@@ -90,11 +90,11 @@ impl FileSystem {
         }
         match r.op {
             Op::GetAttr { .. } => match self.told_of(ino, sh) {
-                Some(a) => sh.reply(r.unique, Reply::attr(&kernel(&a, sh.view(ino)), self.valid(ino, sh))),
+                Some(a) => sh.reply(r.unique, Reply::attr(&kernel(&a, self.shown(ino, sh)), self.valid(ino, sh))),
                 None => self.ask_meta(sh, r.unique, MetaOp::Getattr { ino }, Then::Attr),
             },
             Op::Statx { .. } => match self.told_of(ino, sh) {
-                Some(a) => sh.reply(r.unique, Reply::statx(&kernel(&a, sh.view(ino)), self.valid(ino, sh))),
+                Some(a) => sh.reply(r.unique, Reply::statx(&kernel(&a, self.shown(ino, sh)), self.valid(ino, sh))),
                 None => self.ask_meta(sh, r.unique, MetaOp::Getattr { ino }, Then::Statx),
             },
             Op::StatFs => self.ask_meta(sh, r.unique, MetaOp::Statfs, Then::StatFs),

@@ -1,5 +1,6 @@
 //! Open files: opening, reading, writing, making durable, letting go.
 
+use crate::appends::PAST_PAGES;
 use crate::names::new_inode;
 use crate::pages::Pages;
 use crate::system::{After, Cache, FileSystem, Shell};
@@ -52,14 +53,13 @@ impl FileSystem {
                 if name.len() > 255 {
                     return sh.reply(unique, Reply::error(Errno::NAMETOOLONG));
                 }
-                let op = MetaOp::Create {
+                // With neither a body nor a first chunk, as Create would give it: where the content stands, its first writes decide.
+                let op = MetaOp::Mknod {
                     parent: ino,
                     name: name.to_vec(),
                     new: new_inode(r, mode),
-                    // Small files stay in the inode; one that grows gets chunks then.
-                    body: Some(Vec::new()),
-                    layout: None,
-                    exclusive: true,
+                    kind: FileKind::File,
+                    rdev: 0,
                 };
                 let then = Then::Created { parent: ino, name: name.to_vec(), flags };
                 self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, then);
@@ -87,9 +87,15 @@ impl FileSystem {
                     false if w.from_cache && buffered => ClientOp::WritePage { ino, offset: w.offset, data: payload },
                     false => ClientOp::Write { ino, offset: w.offset, data: payload, buffered },
                 };
-                let then = Then::Written { ino, size: w.size, sync, believed };
+                let past_pages = w.fh & PAST_PAGES != 0 && !w.from_cache;
+                let then = if past_pages {
+                    self.append_begins(ino, sh);
+                    Then::Appended { ino, at: w.offset, size: w.size, sync }
+                } else {
+                    Then::Written { ino, size: w.size, sync, believed }
+                };
                 self.ask_cleared(unique, ino, w.kill_suidgid, op, then, sh);
-                if !direct {
+                if !direct && !past_pages {
                     self.pages_written(ino, w.offset, w.size, sh);
                 }
             }
@@ -153,7 +159,7 @@ impl FileSystem {
         self.created(unique, attr, flags, sh);
     }
     /// Counts one opening more; what the kernel is told of it. It says when a process closes the file, because of locks.
-    fn hold(&mut self, ino: InodeId, _flags: u32, sh: &mut impl Shell) -> Opened {
+    fn hold(&mut self, ino: InodeId, flags: u32, sh: &mut impl Shell) -> Opened {
         self.stop_idling(ino);
         self.open.entry(ino).or_default().count += 1;
         let fh = self.next_handle;
@@ -166,6 +172,9 @@ impl FileSystem {
             self.background(sh, ClientOp::Cached { ino });
         }
         let keep = if known { open::KEEP_CACHE } else { 0 };
+        if flags & APPEND != 0 && flags & ACCESS != 0 {
+            return Opened { fh: fh | PAST_PAGES, flags: keep | open::DIRECT_IO };
+        }
         Opened { fh, flags: keep | open::PARALLEL_DIRECT_WRITES }
     }
 
@@ -273,6 +282,7 @@ impl FileSystem {
             // Somebody has read or written in the meantime, so there may be pages again.
             After::Revoked(ino, _) if self.cached.contains(&ino) => self.drop_pages(ino, after, sh),
             After::Revoked(ino, epoch) => self.background(sh, ClientOp::Revoked { ino, epoch }),
+            After::Appended { unique, ino, size } => self.append_ends(unique, ino, Reply::written(size), sh),
             After::Forgotten(number) => self.background(sh, ClientOp::Forgotten { number }),
         }
     }

@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod answers;
+mod appends;
 mod attributes;
 mod changes;
 mod copying;

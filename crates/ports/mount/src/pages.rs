@@ -48,6 +48,16 @@ impl Pages {
         let end = offset.saturating_add(bytes).div_ceil(PAGE);
         self.runs.range(..end).next_back().is_some_and(|(_, e)| *e > offset / PAGE)
     }
+    /// The pages of these bytes are dropped. False: none of them had content.
+    pub fn take(&mut self, offset: u64, bytes: u64) -> bool {
+        let (first, end) = (offset / PAGE, offset.saturating_add(bytes).div_ceil(PAGE));
+        let met: Vec<(u64, u64)> = self.runs.extract_if(..end, |_, e| *e > first).collect();
+        for (f, e) in &met {
+            self.add(*f, first);
+            self.add(end, *e);
+        }
+        !met.is_empty()
+    }
     /// (first byte, bytes) of each run.
     pub fn ranges(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.runs.iter().map(|(f, e)| (f * PAGE, (e - f) * PAGE))

@@ -137,6 +137,7 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
             tickets: HashMap::new(),
             notifier,
             after: BTreeMap::new(),
+            unsent: Vec::new(),
             next: 1,
         },
     };
@@ -197,6 +198,8 @@ struct Kernel {
     notifier: Notifier,
     /// What follows a notification.
     after: BTreeMap<u64, After>,
+    /// Programs that wait for a notification for which there was no room.
+    unsent: Vec<After>,
     next: u64,
 }
 
@@ -255,6 +258,8 @@ impl Shell for Kernel {
         let sent = self.notifier.send(tag, notice).is_ok();
         if sent && after != After::Nothing {
             self.after.insert(tag, after);
+        } else if let After::Appended { .. } = after {
+            self.unsent.push(after);
         }
     }
 }
@@ -289,8 +294,6 @@ impl Server {
     }
     /// One turn of the client, and what comes of it.
     fn turn(&mut self, limit: Duration) -> Result<(), ServeError> {
-        // Requests, too, lead to events: nothing would wake this thread for them.
-        self.events();
         let now = self.kernel.client.now();
         let wait = Duration::from_nanos(self.files.deadline().since(now).0).min(limit);
         self.kernel.client.turn(Some(wait))?;
@@ -355,6 +358,11 @@ impl Server {
             }
             self.answers();
         }
+        // Servers first: they work while the kernel copies replies.
+        self.kernel.client.settle()?;
+        self.answers();
+        // Requests, too, lead to events: nothing would wake this thread for them.
+        self.events();
         self.kernel.queue.commit()?;
         Ok(false)
     }
@@ -391,11 +399,11 @@ impl Server {
     fn notified(&mut self) {
         let mut done = Vec::new();
         self.kernel.notifier.reap(&mut done);
-        for (tag, _) in done {
-            if let Some(after) = self.kernel.after.remove(&tag) {
-                let now = self.kernel.client.now();
-                self.files.dropped(now, after, &mut self.kernel);
-            }
+        let mut due = std::mem::take(&mut self.kernel.unsent);
+        due.extend(done.iter().filter_map(|(tag, _)| self.kernel.after.remove(tag)));
+        for after in due {
+            let now = self.kernel.client.now();
+            self.files.dropped(now, after, &mut self.kernel);
         }
     }
 

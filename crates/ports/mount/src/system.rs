@@ -53,6 +53,15 @@ pub enum After {
     Revoked(InodeId, LeaseEpoch),
     /// What this demand of the group named is forgotten, by this notice and those before it.
     Forgotten(u64),
+    /// A write that went past the pages is answered.
+    Appended {
+        /// The request.
+        unique: u64,
+        /// The file.
+        ino: InodeId,
+        /// Bytes written.
+        size: u32,
+    },
 }
 
 /// What the file system needs of whoever runs it.
@@ -94,6 +103,8 @@ pub struct FileSystem {
     pub(crate) cached: BTreeSet<InodeId>,
     /// Which pages.
     pub(crate) pages: BTreeMap<InodeId, Pages>,
+    /// Files that are being written past the pages, as they were before.
+    pub(crate) appending: BTreeMap<InodeId, FileView>,
     pub(crate) locks: Locks,
     pub(crate) directories: BTreeMap<u64, Directory>,
     pub(crate) next_handle: u64,
@@ -115,6 +126,7 @@ impl FileSystem {
             idle_since: BTreeMap::new(),
             cached: BTreeSet::new(),
             pages: BTreeMap::new(),
+            appending: BTreeMap::new(),
             locks: Locks::default(),
             directories: BTreeMap::new(),
             next_handle: 1,

@@ -8,6 +8,7 @@ use client::{ClientAnswer, ClientError, ClientOp, LockCall};
 use fuse::Errno;
 use fuse::reply::Reply;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use types::{InodeId, Nanos};
 use wire::names::{MetaOp, MetaOutcome};
 
@@ -54,6 +55,8 @@ pub(crate) enum Then {
     Data { ino: InodeId, offset: u64, size: u32 },
     /// So many bytes are written. `believed`: they were to go to the end, which the kernel believes to be there.
     Written { ino: InodeId, size: u32, sync: bool, believed: Option<u64> },
+    /// So many bytes are written past the kernel's pages: `at` this offset, unless the answer names another.
+    Appended { ino: InodeId, at: u64, size: u32, sync: bool },
     /// They are on disk too.
     WrittenThrough { size: u32 },
     /// Target of a symbolic link.
@@ -93,7 +96,7 @@ pub(crate) enum Then {
 impl Then {
     /// Does the kernel have pages with content by this answer?
     fn fills_pages(&self) -> bool {
-        matches!(self, Then::Data { .. } | Then::Written { .. } | Then::WrittenThrough { .. })
+        matches!(self, Then::Data { .. } | Then::Written { .. } | Then::WrittenThrough { .. } | Then::Appended { .. })
     }
     fn may_open(&self, file: InodeId) -> bool {
         match self {
@@ -157,6 +160,15 @@ impl Waits {
     /// May an answer to come open this file?
     pub fn may_open(&self, ino: InodeId) -> bool {
         self.waits.values().any(|w| w.then.may_open(ino))
+    }
+    /// May an answer to come fill pages with any of these bytes?
+    pub fn reads(&self, file: InodeId, bytes: Range<u64>) -> bool {
+        self.waits.values().any(|w| match w.then {
+            Then::Data { ino, offset, size } => {
+                ino == file && offset < bytes.end && bytes.start < offset + u64::from(size)
+            }
+            _ => false,
+        })
     }
     /// `change`: what it touches, and the directory of that name before.
     pub fn begin(

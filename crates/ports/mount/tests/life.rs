@@ -272,6 +272,42 @@ fn an_append_finds_its_place_when_its_turn_comes() {
 }
 
 #[test]
+fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
+    let mut b = bench();
+    b.open(9);
+    let view = FileView { size: 23, mtime: 0, kind: LeaseKind::Write, epoch: LeaseEpoch(1), dirty: false };
+    b.record.views.insert(InodeId(9), view);
+    let number = |body: &[u8], at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("eight bytes"));
+    let u = b.ask(9, Op::Open { flags: 0o2001, kill_suidgid: false });
+    let opened = b.reply(u).expect("the lease is held");
+    assert_ne!(number(&opened, 8) as u32 & fuse::flags::open::DIRECT_IO, 0, "pages would cut it at their borders");
+    let append = |b: &mut Bench, at: u64| {
+        let Op::Write(w, data) = write(at, 0o2000, false) else { panic!("no write") };
+        let u = b.ask(9, Op::Write(fuse::request::Write { fh: number(&opened, 0), ..w }, data));
+        b.record.views.insert(InodeId(9), FileView { size: at + u64::from(w.size), ..view });
+        b.answer(Ok(ClientAnswer::Placed(at)));
+        u
+    };
+    let size = |b: &mut Bench| {
+        let u = b.ask(9, Op::GetAttr { fh: None });
+        b.answer_attr(file(9));
+        number(&b.reply(u).expect("attributes"), 24)
+    };
+
+    b.ask(9, Op::Read(fuse::request::Read { fh: 0, offset: 0, size: 4096, flags: 0, lock_owner: None }));
+    b.answer(Ok(ClientAnswer::Data(vec![1; 23].into())));
+    let u = append(&mut b, 23);
+    assert!(!b.replied(u) && size(&mut b) == 23, "a reader would find zeros in its page");
+    let (_, after) = b.record.notices.pop().expect("the page is dropped");
+    b.fs.dropped(b.now, after, &mut b.record);
+    let end = size(&mut b);
+    assert!(b.reply(u).is_ok() && end > 23);
+
+    let u = append(&mut b, end);
+    assert!(b.reply(u).is_ok() && b.record.notices.is_empty(), "nobody has read since");
+}
+
+#[test]
 fn privileges_are_gone_before_the_write_is_done() {
     let mut b = bench();
     b.open(9);
