@@ -4,12 +4,24 @@ use crate::dev::Dev;
 use crate::process::{Process, wait_until};
 use anyhow::{Context, Result, bail};
 use nix::sys::stat::stat;
+use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 const MOUNT_MAX: Duration = Duration::from_secs(30);
 const UNMOUNT_MAX: Duration = Duration::from_secs(120);
+
+/// Lets mounts from now on take their requests by io_uring, where the kernel can. [`queue_of`] tells what has come of it.
+pub fn allow_ring() {
+    let _ = std::fs::write("/sys/module/fuse/parameters/enable_uring", "Y");
+}
+/// How the kernel's requests come to the mount that these processes serve: a mount has no other use for a ring.
+pub fn queue_of(processes: impl IntoIterator<Item = Pid>) -> &'static str {
+    let mut open = processes.into_iter().flat_map(|p| std::fs::read_dir(format!("/proc/{p}/fd"))).flatten().flatten();
+    let ring = open.any(|fd| std::fs::read_link(fd.path()).is_ok_and(|to| to.as_os_str() == "anon_inode:[io_uring]"));
+    if ring { "io_uring" } else { "the classic queue" }
+}
 
 /// A mount.
 pub struct Attached {

@@ -1,8 +1,10 @@
-//! Story: a cluster after load, with nothing to do: processor time and memory of all its processes.
+//! Story: a mounted cluster after load, with nothing to do: processor time and memory of all its processes.
 
 use crate::arguments::Arguments;
+use crate::attached::allow_ring;
 use crate::content::random_file;
 use crate::dev::Dev;
+use crate::mounted::mount_process;
 use crate::proc::{proportional, ticks};
 use crate::product::Product;
 use crate::stage::Stage;
@@ -23,27 +25,30 @@ const SERVERS: [&str; 6] = ["mds1", "mds2", "mds3", "cs1", "cs2", "cs3"];
 pub fn run(a: &Arguments) -> Result<String> {
     let stage = Stage::set(a)?;
     let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush");
+    let point = stage.dir().join("mount");
+    std::fs::create_dir(&point)?;
+    allow_ring();
+    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush").mounted_on(&point);
     dev.start()?;
-    let (file, back) = (stage.dir().join("file"), stage.dir().join("back"));
+    let file = stage.dir().join("file");
     random_file(&file, a.size.unwrap_or(SIZE_MIB), a.seed)?;
-    dev.must(&["fs", "put", "-q", &file.to_string_lossy(), "/file"], PATIENCE)?;
-    dev.must(&["fs", "put", "-r", "-q", "/usr/share/doc", "/doc"], PATIENCE)?;
-    dev.must(&["fs", "get", "-q", "/file", &back.to_string_lossy()], PATIENCE)?;
-    run_in(stage.dir(), "cmp", [file.as_os_str(), back.as_os_str()])?;
+    let load = "cp -r file /usr/share/doc mount && sync -f mount && dd if=mount/file bs=1M iflag=direct | cmp - file";
+    run_in(stage.dir(), "sh", ["-c", load])?;
     dev.wait_healthy(PATIENCE)?;
     std::thread::sleep(REST);
-    let pids =
+    let mut pids =
         SERVERS.iter().map(|s| dev.pid(s).with_context(|| format!("{s} does not run"))).collect::<Result<Vec<_>>>()?;
+    pids.push(mount_process(&point)?);
     let before = ticks(&pids)?;
     std::thread::sleep(WATCHED);
     let per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("ticks a second")? as u64;
     let used = (ticks(&pids)? - before) * 1000 / per_second / WATCHED.as_secs();
-    let each = pids.iter().map(|p| proportional(*p).context("a server has ended")).collect::<Result<Vec<_>>>()?;
+    let each = pids.iter().map(|p| proportional(*p).context("a process has ended")).collect::<Result<Vec<_>>>()?;
     let memory = each.iter().sum::<u64>() >> 10;
     dev.check()?;
     dev.stop()?;
-    let parts: Vec<String> = SERVERS.iter().zip(&each).map(|(s, kib)| format!("{s} {}", kib >> 10)).collect();
+    let parts: Vec<String> =
+        SERVERS.iter().chain(&["mount"]).zip(&each).map(|(s, kib)| format!("{s} {}", kib >> 10)).collect();
     let line = format!(
         "{}.{} % of one processor, {memory} MiB (proportional, shared memory included; {})",
         used / 10,

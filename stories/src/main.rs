@@ -30,7 +30,7 @@ usage: stories forgetfs MOUNTPOINT BACKING [--seed N] [--lose mixed|all] [--memo
                seeing|lost|full|sick|storm [--dir FOLDER] [--seed N] [--rounds N] [--size MIB] [--seconds N] [--only PART]
                [--options MOUNT-OPTIONS] [--keep]
          plays a story with the program built beside this one; says its figures, fails beyond its limits
-       stories versus [--peers NAME,...] [--only ROW,...] [--all] [--out FOLDER] [--busy]
+       stories versus [--peers NAME,...] [--only ROW,...] [--all] [--out FOLDER] [--busy] [--profile NAME]
                [--rounds N] [--seconds N] [--size MIB] [--dir FOLDER] [--keep]
          measures it beside other systems and writes a table";
 
@@ -53,6 +53,8 @@ fn main() -> ExitCode {
         Some("shared-folder") => return inside(shared::folder::crowd(&args[1..])),
         Some("shared-handover") => return inside(shared::handover::player(&args[1..])),
         Some("shared-locks") => return inside(shared::locks::player(&args[1..])),
+        Some("versus-library") => return inside(versus::library::load(&args[1..])),
+        Some("versus-memory") => return inside(versus::transport::serve(&args[1..])),
         Some("shared-records") => return inside(shared::records::writer(&args[1..])),
         Some(name @ "discovery") => story(name, &args[1..], discovery::run),
         Some(name @ "trust") => story(name, &args[1..], trust::run),

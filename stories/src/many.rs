@@ -18,6 +18,10 @@ pub fn each(
     step: impl Fn(&Path) -> Result<()> + Sync,
 ) -> Result<Duration> {
     let paths: Vec<PathBuf> = (0..files).map(|i| folder.join(format!("f{i}"))).collect();
+    each_of(&paths, threads, step)
+}
+/// The same with these files: the first thread gets the first one, the second thread the second, and so on around.
+pub fn each_of(paths: &[PathBuf], threads: usize, step: impl Fn(&Path) -> Result<()> + Sync) -> Result<Duration> {
     let begun = Instant::now();
     std::thread::scope(|s| {
         let share = |t| paths.iter().skip(t).step_by(threads).try_for_each(|p| step(p));

@@ -26,10 +26,17 @@ pub fn cargo() -> Command {
 /// Where the program of the crate `name` is, in exactly this version: on the path, or built from the registry into a
 /// folder beside the builds of this workspace, where the next run finds it.
 pub fn crate_program(name: &str, version: &str) -> Result<PathBuf> {
+    installed((name, version), name, |found| says_version(found, version))
+}
+/// The same for a program that has another name than its crate, and does not tell its version.
+pub fn program_of_crate(name: &str, version: &str, program: &str) -> Result<PathBuf> {
+    installed((name, version), program, Path::is_file)
+}
+fn installed((name, version): (&str, &str), program: &str, fits: impl Fn(&Path) -> bool) -> Result<PathBuf> {
     let own = beside_builds()?.join("tools");
-    let built = own.join("bin").join(name);
-    for found in on_path(name).into_iter().chain([built.clone()]) {
-        if says_version(&found, version) {
+    let built = own.join("bin").join(program);
+    for found in on_path(program).into_iter().chain([built.clone()]) {
+        if fits(&found) {
             return Ok(found);
         }
     }
@@ -37,7 +44,7 @@ pub fn crate_program(name: &str, version: &str) -> Result<PathBuf> {
     c.args(["install", "--quiet", "--force", "--version", version, name, "--root"]).arg(&own);
     c.env("CARGO_TARGET_DIR", own.join("target"));
     let status = c.status().context("cargo install")?;
-    if !status.success() || !says_version(&built, version) {
+    if !status.success() || !fits(&built) {
         bail!("`cargo install {name} --version {version}` ended with {status} and left no such program");
     }
     Ok(built)

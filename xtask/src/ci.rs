@@ -2,10 +2,10 @@
 
 use crate::budget::Budget;
 use crate::step::{Report, Step, cargo};
-use crate::{docs, suite, tidy};
+use crate::{counts, docs, suite, tidy};
 use std::path::Path;
 
-const CHECKS: [&str; 5] = ["format", "lints", "tidy", "documents", "api-docs"];
+const CHECKS: [&str; 6] = ["format", "lints", "tidy", "documents", "api-docs", "counts"];
 
 /// Names of all steps, in order: the keys of the budget.
 pub fn steps() -> Vec<&'static str> {
@@ -32,6 +32,7 @@ pub fn run(root: &Path) -> Result<Report, String> {
     let env = deny.map(|(k, v)| (k.to_string(), v.to_string())).to_vec();
     let minutes = budget.minutes(CHECKS[4]);
     report.run(root, Step { name: CHECKS[4].into(), program: cargo(), args, minutes, env });
+    report.check(CHECKS[5], budget.minutes(CHECKS[5]), || counts::run(root, false));
     report.extend(suite::run(root, Some(&budget)));
     Ok(report)
 }

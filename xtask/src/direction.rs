@@ -8,7 +8,7 @@ use std::process::Command;
 /// Folders under `crates`, lowest first. A crate may use the floors below its own.
 const FLOORS: [&str; 6] = ["base", "core", "data", "nodes", "ports", "sim"];
 /// Packages above all floors: they may use everything and nobody may use them.
-const ROOF: [&str; 3] = ["stories", "xtask", "fuzz"];
+const ROOF: [&str; 4] = ["stories", "xtask", "fuzz", "counts"];
 /// Edges between crates of one floor: (from, to).
 const SAME_FLOOR: &[(&str, &str)] = &[
     ("wire", "types"),

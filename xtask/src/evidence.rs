@@ -40,6 +40,45 @@ const TABLES: &[(&str, &[Line])] = &[
     ("discovery", DISCOVERY),
     ("trust", TRUST),
     ("manual", MANUAL),
+    ("speed", SPEED),
+];
+
+const SPEED: &[Line] = &[
+    Line {
+        id: "table",
+        what: "every row at least as fast as its rivals, a third of their CPU, near the limits of disk and transport, within 30 minutes",
+        cargo: &["xtask", "bench"],
+        figure: Figure::After("versus:"),
+        minutes: 30.0,
+    },
+    Line {
+        id: "counts",
+        what: "instructions of 1,000 walks of each path: at most 3 % more than are written down",
+        cargo: &["xtask", "counts"],
+        figure: Figure::Each("counted:"),
+        minutes: 10.0,
+    },
+    Line {
+        id: "ring",
+        what: "pjdfstest, fsx and fio with checksums, with FUSE over io_uring",
+        cargo: &["xtask", "story", "posix", "--only", "pjdfstest,fsx,fio"],
+        figure: Figure::After("posix: by io_uring;"),
+        minutes: 90.0,
+    },
+    Line {
+        id: "classic",
+        what: "the same with the classic queue",
+        cargo: &["xtask", "story", "posix", "--only", "pjdfstest,fsx,fio", "--options", "queue=device"],
+        figure: Figure::After("posix: by the classic queue;"),
+        minutes: 90.0,
+    },
+    Line {
+        id: "idle",
+        what: "three metadata servers, three chunk servers and a mount after load: at most 2 % of a processor and 300 MiB",
+        cargo: &["xtask", "story", "idle"],
+        figure: Figure::After("idle:"),
+        minutes: 15.0,
+    },
 ];
 
 /// What surrounds the program on a host, as the manual says it.
@@ -666,7 +705,11 @@ pub fn run(root: &Path, args: &[String]) -> Result<Report, String> {
     }
     let commit = git(root, &["rev-parse", "HEAD"])?;
     // What is recorded while running must not make the next line unclean.
-    let clean = git(root, &["status", "--porcelain", "--", ".", ":(exclude)docs/evidence"])?.is_empty();
+    let clean = git(
+        root,
+        &["status", "--porcelain", "--", ".", ":(exclude)docs/evidence", ":(exclude)docs/performance/figures.*"],
+    )?
+    .is_empty();
     if !clean {
         println!("the tree differs from {commit}: results are recorded but prove nothing");
     }

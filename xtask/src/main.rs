@@ -4,6 +4,7 @@
 
 mod budget;
 mod ci;
+mod counts;
 mod deb;
 mod direction;
 mod docs;
@@ -31,7 +32,9 @@ usage: cargo xtask TASK
   story NAME [--only PART] [--keep]
                     one story with real processes, release build: manual, package, commands, tour, ...
   bench [--peers NAME,...] [--only ROW,...] [--all] [--rounds N] [--seconds N] [--size MIB] [--out FOLDER] [--busy]
+        [--profile NAME]
                     pstorage beside other systems in turns, as a table in docs/performance
+  counts [--record] instructions of the paths of every I/O: at most 3 % more than are written down
   fuzz [--minutes N] [--seed S] [TARGET...]
                     everything that reads bytes from outside, guided by coverage; what fails is kept in fuzz/corpus
   deb [--program FILE]
@@ -54,6 +57,11 @@ fn main() -> ExitCode {
         "story" => Err(match rest {
             [name, rest @ ..] => story::run(&root, name, rest),
             [] => format!("which story? Such as: cargo xtask story manual\n{USAGE}"),
+        }),
+        "counts" => none(rest.strip_prefix(&["--record".into()]).unwrap_or(rest)).map(|()| {
+            let mut report = Report::default();
+            report.check("counts", None, || counts::run(&root, !rest.is_empty()));
+            report
         }),
         "fuzz" => Ok(fuzz::run(&root, rest)),
         "deb" => deb::run(&root, rest).map(|package| {

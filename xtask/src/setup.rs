@@ -66,15 +66,33 @@ pub fn evidence(deny: bool) -> Vec<String> {
     let mut wrong = run();
     wrong.extend(provide(EVIDENCE));
     // Looks dependencies up in the list of known weaknesses. The registry has it, Debian does not.
-    if deny && !on_path("cargo-deny") {
-        println!("installing cargo-deny");
-        let installed = Command::new("cargo").args(["install", "--quiet", "--locked", "cargo-deny"]).status();
-        if !installed.is_ok_and(|s| s.success()) {
-            wrong
-                .push("cargo-deny is missing, needed for known weaknesses: `cargo install --locked cargo-deny`".into());
-        }
+    if deny {
+        wrong.extend(from_registry("cargo-deny", &["cargo-deny"], "known weaknesses"));
     }
     wrong
+}
+/// What counting instructions needs.
+pub fn counts() -> Vec<String> {
+    let why = "counting instructions";
+    let mut wrong = provide(&[Need { program: "valgrind", package: "valgrind", why }]);
+    // It only reads what valgrind writes: optimizing it would take longer than all its runs.
+    wrong.extend(from_registry(
+        "gungraun-runner",
+        &["--debug", "--config=profile.dev.debug=false", "gungraun-runner@0.20.1"],
+        why,
+    ));
+    wrong
+}
+
+/// `cargo install`, unless the program is there; what is wrong if that fails.
+fn from_registry(program: &str, args: &[&str], why: &str) -> Option<String> {
+    if on_path(program) {
+        return None;
+    }
+    println!("installing {program}");
+    let installed = Command::new("cargo").args(["install", "--quiet", "--locked"]).args(args).status();
+    let wrong = || format!("{program} is missing, needed for {why}: `cargo install --locked {}`", args.join(" "));
+    (!installed.is_ok_and(|s| s.success())).then(wrong)
 }
 
 fn provide(needs: &[Need]) -> Vec<String> {

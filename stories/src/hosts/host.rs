@@ -30,7 +30,7 @@ pub struct Host {
     number: usize,
     tool: PathBuf,
     dir: PathBuf,
-    life: u32,
+    pub(super) life: u32,
     boot_id: String,
     /// Before what they run in.
     processes: Vec<Process>,

@@ -88,6 +88,13 @@ impl Links {
         let network = format!("--net=/proc/{first}/ns/net");
         feed(Command::new("nsenter").args([&network, "ip", "-batch", "-"]), &ip)
     }
+    /// Holds both ends of a host's link to a rate, by token buckets (tc-tbf(8)).
+    pub fn narrow(&self, host: usize, life: u32, inside: &Space, megabits: u32) -> Result<()> {
+        [(&self.space, format!("host{host}-{life}")), (inside, "eth0".into())].iter().try_for_each(|(space, end)| {
+            let rule = format!("qdisc replace dev {end} root tbf rate {megabits}mbit burst 256kb latency 50ms\n");
+            feed(space.on_network("tc").args(["-batch", "-"]), &rule)
+        })
+    }
     /// From now on everything is lost that one host sends to another.
     pub fn cut(&self, from: usize, to: usize) -> Result<()> {
         self.element("add", "cut", &format!("{} . {}", address(from), address(to)))

@@ -126,6 +126,11 @@ impl Hosts {
     pub fn rejoin(&mut self, number: usize) -> Result<()> {
         self.links.unsilence(number)
     }
+    /// Its link carries so many Mbit/s each way, until the host is started anew.
+    pub fn narrow(&mut self, number: usize, megabits: u32) -> Result<()> {
+        let host = &self.hosts[number - 1];
+        self.links.narrow(number, host.life, host.space()?, megabits)
+    }
     /// Connections that begin from now on, from this host or to it, take their time.
     pub fn slow(&mut self, number: usize, slow: Slow) -> Result<()> {
         self.hosts[number - 1].slow(slow)

@@ -27,7 +27,7 @@ const KINDS: [Kind; 3] = [
 
 pub(super) fn run(p: &Place<'_>) -> Result<String> {
     let program = tools::crate_program("fsx", VERSION)?;
-    let plain = Attached::of(p.dev, "cache=none", &p.local.join("plain"))?;
+    let plain = Attached::of(p.dev, &format!("cache=none,{}", p.options), &p.local.join("plain"))?;
     let begun = Instant::now();
     let mut runs = Vec::new();
     for kind in &KINDS {

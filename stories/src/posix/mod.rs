@@ -1,17 +1,19 @@
 //! Story: what other people's test programs say of a mount: `pjdfstest` beside the local disk, `fsx` with caching, with
 //! mmap and without caching, `direct`, and `fio` with checksums. `--only` names a part; `--rounds` is for a shorter run:
-//! thousands of operations of `fsx` and `direct`, 200 by default, and 1.5 s of `fio` each.
+//! thousands of operations of `fsx` and `direct`, 200 by default, and 1.5 s of `fio` each. `--options` are those of the mount.
 
 mod fio;
 mod fsx;
 mod pjdfstest;
 
 use crate::arguments::Arguments;
+use crate::attached::{Attached, allow_ring, queue_of};
 use crate::dev::Dev;
 use crate::direct;
 use crate::product::Product;
 use crate::stage::Stage;
 use anyhow::{Result, bail};
+use nix::unistd::Pid;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -20,8 +22,10 @@ const THOUSANDS: u64 = 200;
 /// Where a part plays.
 struct Place<'a> {
     dev: &'a Dev,
-    /// The cluster, mounted as `dev` does it.
+    /// The cluster, mounted.
     point: &'a Path,
+    /// With these options.
+    options: &'a str,
     /// A folder on the local disk.
     local: &'a Path,
     thousands: u64,
@@ -37,15 +41,17 @@ pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
     let stage = Stage::set(a)?;
     let (point, local) = (stage.dir().join("m"), stage.dir().join("local"));
-    std::fs::create_dir(&point)?;
     std::fs::create_dir(&local)?;
     let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush").mounted_on(&point);
+    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush");
     dev.start()?;
-    let (mut said, mut wrong) = (Vec::new(), Vec::new());
+    allow_ring();
+    let mount = Attached::of(&dev, &a.options, &point)?;
+    let queue = queue_of(mount.pid().map(|p| Pid::from_raw(p.cast_signed())));
+    let (mut said, mut wrong) = (vec![format!("by {queue}")], Vec::new());
     for (name, part) in PARTS.iter().filter(|p| a.wants(p.0)) {
         let thousands = a.rounds.unwrap_or(THOUSANDS);
-        let place = Place { dev: &dev, point: &point, local: &local, thousands, seed: a.seed };
+        let place = Place { dev: &dev, point: &point, options: &a.options, local: &local, thousands, seed: a.seed };
         let begun = Instant::now();
         // A part that fails keeps no other part from telling what it finds.
         match part(&place) {
@@ -55,6 +61,7 @@ pub fn run(a: &Arguments) -> Result<String> {
         eprintln!("{name}: {:.0} s", begun.elapsed().as_secs_f64());
         dev.check()?;
     }
+    mount.detach()?;
     dev.wait_healthy(Duration::from_secs(60))?;
     dev.stop()?;
     if !wrong.is_empty() {

@@ -1,15 +1,18 @@
 //! Reads and writes in a large file, by fio.
 
 use super::cell::Done;
+use super::site::Site;
 use crate::product::call;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 /// The file; made once for each system.
-const FILE: &str = "large";
+pub const FILE: &str = "large";
+/// Loads that are to be served from a cache keep to so many MiB of it.
+pub const CACHED_MIB: u64 = 16;
 /// A slow system takes so long to fill the file, or to write out what a measurement left.
 const PATIENCE: Duration = Duration::from_secs(900);
 
@@ -24,10 +27,12 @@ pub struct Blocks {
     pub depth: u32,
     /// Processes at once.
     pub writers: u32,
-    /// Each write is followed by an fsync, and both are one operation.
-    pub fsync: bool,
+    /// An fsync follows after so many writes; 0 = never. With 1, both are one operation.
+    pub fsync: u32,
     /// Past the page cache (O_DIRECT).
     pub direct: bool,
+    /// In a part of the file that servers can keep in memory.
+    pub cached: bool,
 }
 
 /// How long and on how much.
@@ -41,40 +46,55 @@ pub struct Extent {
     pub seed: u64,
 }
 
+/// How fio gets at the file.
+pub enum Door<'a> {
+    /// It is in this folder, and this engine goes past the page cache.
+    Folder(PathBuf, &'static str),
+    /// Within a site, by these arguments.
+    Inside(&'a Site, Vec<String>),
+}
+
+/// Writes all of the file. `scratch` is a folder outside of the system.
+pub fn fill(door: &Door<'_>, e: &Extent, scratch: &Path) -> Result<()> {
+    let fill = ["--rw=write", "--bs=1m", "--iodepth=8", "--direct=1", "--end_fsync=1", "--fallocate=none"];
+    fio(door, e, &fill.map(String::from), scratch).context("fill the file").map(drop)
+}
+
 impl Blocks {
-    /// Fills the file in the folder if it is not there. `scratch` is a folder outside of the system.
-    pub fn prepare(&self, folder: &Path, e: &Extent, scratch: &Path) -> Result<()> {
-        if std::fs::metadata(folder.join(FILE)).is_ok_and(|m| m.len() == e.mib << 20) {
-            return Ok(());
-        }
-        let fill = ["--rw=write", "--bs=1m", "--ioengine=libaio", "--iodepth=8", "--direct=1", "--end_fsync=1"];
-        fio(folder, e, &fill.map(String::from), scratch).context("fill the file").map(drop)
-    }
-    /// Loads the folder.
-    pub fn run(&self, folder: &Path, e: &Extent, scratch: &Path) -> Result<Done> {
+    /// Loads the file.
+    pub fn run(&self, door: &Door<'_>, e: &Extent, scratch: &Path) -> Result<Done> {
+        let e = &Extent { mib: if self.cached { CACHED_MIB.min(e.mib) } else { e.mib }, ..*e };
         let mut args = vec![
             format!("--rw={}", self.how),
             format!("--bs={}", self.bytes),
-            format!("--ioengine={}", if self.direct { "libaio" } else { "psync" }),
             format!("--iodepth={}", self.depth),
             format!("--direct={}", u8::from(self.direct)),
             format!("--numjobs={}", self.writers),
             format!("--runtime={}", e.seconds),
+            format!("--fsync={}", self.fsync),
             "--time_based".into(),
         ];
-        if self.fsync {
-            args.push("--fsync=1".into());
+        if !self.direct {
+            args.push("--ioengine=psync".into());
         }
-        let said = fio(folder, e, &args, scratch)?;
-        done(&said, self.how.contains("read"), self.fsync)
+        let said = fio(door, e, &args, scratch)?;
+        done(&said, self.how.contains("read"), self.fsync == 1)
             .with_context(|| format!("fio's answer is not as expected; version 3 is needed: {said}"))
     }
 }
 
-fn fio(folder: &Path, e: &Extent, args: &[String], scratch: &Path) -> Result<Value> {
-    let mut command = Command::new("fio");
-    command.current_dir(folder).args(["--name=load", "--group_reporting", "--output-format=json"]);
-    command.args(["--lat_percentiles=1", "--clat_percentiles=0", &format!("--filename={FILE}")]);
+fn fio(door: &Door<'_>, e: &Extent, args: &[String], scratch: &Path) -> Result<Value> {
+    let mut command = match door {
+        Door::Folder(..) => Command::new("fio"),
+        Door::Inside(site, _) => site.command("fio"),
+    };
+    // Its own clock would be calibrated first, by a processor that spins.
+    command.args(["--clocksource=clock_gettime", "--name=load", "--group_reporting", "--output-format=json"]);
+    command.args(["--lat_percentiles=1", "--clat_percentiles=0"]);
+    match door {
+        Door::Folder(folder, engine) => command.current_dir(folder).args(["--filename", FILE, "--ioengine", engine]),
+        Door::Inside(_, words) => command.args(words),
+    };
     command.args([format!("--size={}m", e.mib), format!("--randseed={}", e.seed)]).args(args);
     let said = call(command, "fio", scratch, PATIENCE)?;
     if !said.status.success() {

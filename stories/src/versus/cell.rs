@@ -1,16 +1,18 @@
 //! One system under one load, once.
 
 use super::blocks::Extent;
-use super::meter::Meter;
+use super::meter::{self, Meter};
 use super::options::Options;
+use super::profile::Recording;
 use super::rows::{Load, Row};
 use super::systems::System;
 use anyhow::Result;
 use serde_json::{Value, json};
 use std::fmt;
 use std::path::Path;
+use std::time::Duration;
 
-/// What a load has got done.
+/// What a load has got done. Times that its program does not tell are NaN.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Done {
     /// Operations.
@@ -23,6 +25,17 @@ pub struct Done {
     pub p99_us: f64,
     /// Microseconds of the longest.
     pub max_us: f64,
+}
+
+impl Done {
+    /// Of operations that took so many microseconds each, and so long together.
+    pub fn of(mut times: Vec<f64>, took: Duration) -> Done {
+        times.sort_by(f64::total_cmp);
+        let at =
+            |part: f64| times.get((times.len().saturating_sub(1) as f64 * part) as usize).copied().unwrap_or(f64::NAN);
+        let per_s = times.len() as f64 / took.as_secs_f64();
+        Done { count: times.len() as u64, per_s, p50_us: at(0.5), p99_us: at(0.99), max_us: at(1.0) }
+    }
 }
 
 /// A measurement.
@@ -50,19 +63,27 @@ pub fn measure(s: &mut dyn System, row: &Row, round: u64, options: &Options, scr
     let folder = s.folder();
     let extent = Extent { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
     match &row.load {
-        Load::Blocks(b) => b.prepare(&folder, &extent, scratch)?,
+        Load::Blocks(_) => s.fill(&extent, scratch)?,
         Load::Names(n) => n.prepare(&folder)?,
     }
     // What one system has left in the page cache is not to be written out in the time of the next one.
     nix::unistd::sync();
+    meter::rest()?;
+    let recording = options.profile.as_ref().map(|_| Recording::begin(scratch)).transpose()?;
     let meter = Meter::start(s.processes())?;
     let done = match &row.load {
-        Load::Blocks(b) => b.run(&folder, &extent, scratch)?,
+        Load::Blocks(b) => s.load(b, &extent, scratch)?,
         Load::Names(n) => n.run(&folder)?,
     };
+    if let Some((recording, name)) = recording.zip(options.profile.as_ref()) {
+        let to = options.out.join(format!("profiles/{}-{name}.svg", row.name));
+        recording.draw(&format!("{}, {name}: {:.0}/s", row.title, done.per_s), &to)?;
+    }
+    // What a system puts off until later costs as much.
+    meter::rest()?;
     let spent = meter.stop()?;
     let cpu_us = spent.both * 1e6 / done.count.max(1) as f64;
-    Ok(Cell { row: row.name, system: s.name(), mode: s.mode().to_owned(), round, done, cpu_us, others: spent.others })
+    Ok(Cell { row: row.name, system: s.name(), mode: s.mode(), round, done, cpu_us, others: spent.others })
 }
 
 impl Cell {

@@ -1,11 +1,11 @@
 //! The table as a picture: a bar for each system that keeps copies, as long as its rate beside the highest one of its row.
 
-use super::systems::{LOCAL, OWN};
+use super::systems::{self, OWN};
 use super::table::{Line, rate};
 
 const WIDTH: u32 = 900;
 /// Where bars begin and how long they get; titles stand before, rates behind.
-const LEFT: u32 = 260;
+const LEFT: u32 = 290;
 const LONGEST: f64 = 440.0;
 const BAR: u32 = 14;
 /// Between the bars of two rows.
@@ -17,8 +17,8 @@ const COLOURS: [&str; 2] = ["#1f5fa8", "#b9bec6"];
 pub fn draw(lines: &[Line<'_>]) -> String {
     let mut shapes = String::new();
     let mut y = GAP;
-    // The local disk would leave the others no length.
-    let shown: Vec<&Line<'_>> = lines.iter().filter(|l| l.system != LOCAL).collect();
+    // Limits would leave the others no length.
+    let shown: Vec<&Line<'_>> = lines.iter().filter(|l| systems::keeps_copies(l.system)).collect();
     for row in shown.chunk_by(|a, b| a.row.name == b.row.name) {
         let highest = row.iter().map(|l| l.per_s).fold(f64::MIN_POSITIVE, f64::max);
         for (i, l) in row.iter().enumerate() {
@@ -50,6 +50,7 @@ pub fn draw(lines: &[Line<'_>]) -> String {
 mod tests {
     use super::super::table::{lines, tests::cell};
     use super::*;
+    use systems::LOCAL;
 
     #[test]
     fn the_fastest_has_the_longest_bar() {

@@ -5,13 +5,14 @@ use crate::tools::run_in;
 use anyhow::{Context, Result};
 use nix::sys::utsname::uname;
 use std::path::Path;
+use std::time::Duration;
 
 /// Pairs of what it is and its value, in order.
 pub struct Machine(pub Vec<(&'static str, String)>);
 
 impl Machine {
-    /// Looks.
-    pub fn look(options: &Options) -> Result<Machine> {
+    /// Looks, after a run that `took` so long.
+    pub fn look(options: &Options, took: Duration) -> Result<Machine> {
         let read = |path: &str| std::fs::read_to_string(path).with_context(|| format!("read `{path}`"));
         let processors = read("/proc/cpuinfo")?;
         let count = processors.lines().filter(|l| l.starts_with("processor")).count();
@@ -22,8 +23,10 @@ impl Machine {
         let kernel = uname().context("uname")?.release().to_string_lossy().into_owned();
         let date = run_in(Path::new("/"), "date", ["-u", "+%Y-%m-%d %H:%M UTC"])?.trim().to_owned();
         let load = format!(
-            "rounds: {}, in turns; {} s for each load of blocks, in a file of {} MiB",
+            "in {:.0} minutes; rounds: {}, near a bar {}, in turns; {} s for each load of blocks, in a file of {} MiB",
+            took.as_secs_f64() / 60.0,
             options.rounds(),
+            options.rounds_when_close(),
             options.seconds(),
             options.mib()
         );
@@ -46,7 +49,7 @@ fn value(text: &str, name: &str) -> Option<String> {
 fn commit() -> Result<String> {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR"));
     let commit = run_in(workspace, "git", ["rev-parse", "--short=12", "HEAD"])?.trim().to_owned();
-    let clean = run_in(workspace, "git", ["status", "--porcelain"])?.trim().is_empty();
+    let clean = run_in(workspace, "git", ["status", "--porcelain", "--", ":/", ":/!docs"])?.trim().is_empty();
     Ok(if clean { commit } else { format!("{commit} with changes") })
 }
 

@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
 use nix::unistd::{Pid, SysconfVar, sysconf};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// Kernel threads are children of this one.
 const KTHREADD: Pid = Pid::from_raw(2);
@@ -44,12 +44,42 @@ impl Meter {
     }
 }
 
+/// Waits until processors and disks have next to nothing to do, or for as long as that can be expected.
+pub fn rest() -> Result<()> {
+    const LOOK: Duration = Duration::from_millis(200);
+    const LOOKS: u32 = 25;
+    /// Processors.
+    const QUIET: f64 = 0.2;
+    let waited = || Ok::<_, anyhow::Error>(machine()? + seconds(io_wait(&stat()?))?);
+    let mut before = waited()?;
+    for _ in 0..LOOKS {
+        std::thread::sleep(LOOK);
+        let now = waited()?;
+        if now - std::mem::replace(&mut before, now) <= QUIET * LOOK.as_secs_f64() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn seconds(ticks: u64) -> Result<f64> {
+    Ok(ticks as f64 / sysconf(SysconfVar::CLK_TCK)?.context("ticks a second")? as f64)
+}
+fn machine() -> Result<f64> {
+    seconds(busy(&stat()?)?)
+}
+fn stat() -> Result<String> {
+    std::fs::read_to_string("/proc/stat").context("read `/proc/stat`")
+}
+/// Ticks in which a processor had nothing to do but wait for a disk.
+fn io_wait(stat: &str) -> u64 {
+    stat.split_whitespace().nth(5).and_then(|n| n.parse().ok()).unwrap_or(0)
+}
+
 fn all(system: &[Pid]) -> Result<[f64; 4]> {
-    let tick = sysconf(SysconfVar::CLK_TCK)?.context("ticks a second")? as f64;
-    let stat = std::fs::read_to_string("/proc/stat").context("read `/proc/stat`")?;
     // Those that end meanwhile are no matter: kernel threads come and go.
     let kernel: u64 = proc::children(KTHREADD).iter().filter_map(|p| proc::ticks(&[*p]).ok()).sum();
-    Ok([busy(&stat)? as f64 / tick, kernel as f64 / tick, proc::ticks(system)? as f64 / tick, load()?])
+    Ok([machine()?, seconds(kernel)?, seconds(proc::ticks(system)?)?, load()?])
 }
 
 /// Ticks in which a processor of this machine worked, or was taken away by the one that hosts it.

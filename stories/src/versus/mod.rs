@@ -2,22 +2,27 @@
 //! whatever else the machine does meets all of them alike.
 //!
 //! A staircase: `interrupt` and `meter` know nothing of the others, `site` is where a system runs, `systems` has a file for each,
-//! `rows` says what is compared, `blocks` and `names` load a folder, `cell` measures one system under one load, `table` and
-//! `chart` show what came out, and `publish` decides whether it may be shown to others.
+//! `rows` says what is compared, `blocks`, `library` and `names` are loads, `cell` measures one system under one load, `bars` judges,
+//! `table`, `chart` and `profile` show what came out, and `publish` decides whether it may be shown to others. `transport` is
+//! what the system `memory` runs.
 
+mod bars;
 mod blocks;
 mod cell;
 mod chart;
 mod interrupt;
+pub mod library;
 mod machine;
 mod meter;
 mod names;
 mod options;
+mod profile;
 mod publish;
 mod rows;
 mod site;
 mod systems;
 mod table;
+pub mod transport;
 
 use crate::stage::Stage;
 use anyhow::{Context, Result};
@@ -25,6 +30,7 @@ use cell::Cell;
 use machine::Machine;
 use options::Options;
 use std::ffi::OsString;
+use std::time::Instant;
 use systems::System;
 
 /// Everything that was measured, and on what.
@@ -45,14 +51,22 @@ pub fn run(args: &[OsString]) -> Result<()> {
     let cleared = stage.clear();
     let outcome = measured.map_err(interrupt::or_this)?;
     cleared?;
+    if options.profile.is_some() {
+        // Sampling takes its share of the processors.
+        return Ok(());
+    }
     publish::publish(&outcome, &options)
 }
 
 fn measure(stage: &Stage, options: &Options) -> Result<Outcome> {
-    let rows = options.rows();
+    let (mut rows, begun) = (options.rows(), Instant::now());
     let mut all = systems::start(stage, options, &rows)?;
     let mut cells = Vec::new();
-    for round in 0..options.rounds() {
+    for round in 0..options.rounds_when_close() {
+        if round == options.rounds() {
+            let verdicts = bars::judge(&cells);
+            rows.retain(|row| verdicts.iter().any(|v| v.row.name == row.name && v.is_close()));
+        }
         for row in &rows {
             let mut turns: Vec<&mut Box<dyn System>> =
                 all.iter_mut().filter(|s| options.takes_part(s.name(), row)).collect();
@@ -69,5 +83,5 @@ fn measure(stage: &Stage, options: &Options) -> Result<Outcome> {
         }
     }
     let systems = all.iter().map(|s| s.about()).collect::<Result<_>>()?;
-    Ok(Outcome { machine: Machine::look(options)?, systems, cells })
+    Ok(Outcome { machine: Machine::look(options, begun.elapsed())?, systems, cells })
 }

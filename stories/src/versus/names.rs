@@ -1,10 +1,10 @@
-//! Something done to many files of one folder.
+//! Something done to many files of one folder, or of one for each thread.
 
 use super::cell::Done;
 use super::interrupt;
-use crate::many::{self, each, forget_names};
+use crate::many::{self, each_of, forget_names};
 use anyhow::{Context, Result, anyhow};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Instant;
 
@@ -21,6 +21,8 @@ pub struct Names {
     pub files: usize,
     /// By how many threads.
     pub threads: usize,
+    /// Each thread has a folder of its own: the kernel lets only one at a time change a folder.
+    pub apart: bool,
     /// What has to be there.
     pub needs: Needs,
 }
@@ -40,19 +42,24 @@ impl Names {
     /// Sees to it that the folder holds what is needed, and that this kernel remembers none of its names.
     pub fn prepare(&self, top: &Path) -> Result<()> {
         let folder = top.join(FOLDER);
-        let there = std::fs::read_dir(&folder).map_or(0, Iterator::count);
-        if self.needs == Needs::Nothing || there != self.files {
+        let paths = self.paths(&folder);
+        // Not by a listing, from which a mount would learn all that is asked next.
+        let length = |at: Option<&PathBuf>| at.and_then(|p| std::fs::metadata(p).ok()).map(|m| m.len());
+        let wanted = if self.needs == Needs::Bytes { LEN as u64 } else { 0 };
+        if self.needs == Needs::Nothing || length(paths.last()) != Some(wanted) {
             if folder.exists() {
                 std::fs::remove_dir_all(&folder).with_context(|| format!("remove `{}`", folder.display()))?;
             }
-            std::fs::create_dir(&folder).with_context(|| format!("make `{}`", folder.display()))?;
+            for own in paths.iter().take(self.threads).filter_map(|p| p.parent()) {
+                std::fs::create_dir_all(own).with_context(|| format!("make `{}`", own.display()))?;
+            }
             let make = match self.needs {
                 Needs::Nothing => return Ok(()),
                 Needs::Names => many::create,
                 Needs::Bytes => many::write,
             };
             let data = data();
-            each(&folder, self.files, self.threads, |p| interrupt::check().and_then(|()| make(p, &data)))?;
+            each_of(&paths, self.threads, |p| interrupt::check().and_then(|()| make(p, &data)))?;
         }
         forget_names()
     }
@@ -66,23 +73,18 @@ impl Names {
     }
     fn measure(&self) -> Result<Done> {
         let (data, times) = (data(), Mutex::new(Vec::with_capacity(self.files)));
-        let took = each(Path::new(FOLDER), self.files, self.threads, |p| {
+        let took = each_of(&self.paths(Path::new(FOLDER)), self.threads, |p| {
             interrupt::check()?;
             let begun = Instant::now();
             (self.step)(p, &data)?;
             times.lock().map_err(|_| anyhow!("another thread panicked"))?.push(begun.elapsed().as_secs_f64() * 1e6);
             Ok(())
         })?;
-        let mut times = times.into_inner().map_err(|_| anyhow!("a thread panicked"))?;
-        times.sort_by(f64::total_cmp);
-        let at = |part: f64| times[((times.len() - 1) as f64 * part) as usize];
-        Ok(Done {
-            count: self.files as u64,
-            per_s: self.files as f64 / took.as_secs_f64(),
-            p50_us: at(0.5),
-            p99_us: at(0.99),
-            max_us: at(1.0),
-        })
+        Ok(Done::of(times.into_inner().map_err(|_| anyhow!("a thread panicked"))?, took))
+    }
+    fn paths(&self, folder: &Path) -> Vec<PathBuf> {
+        let name = |i| if self.apart { format!("d{}/f{i}", i % self.threads) } else { format!("f{i}") };
+        (0..self.files).map(|i| folder.join(name(i))).collect()
     }
 }
 
@@ -99,11 +101,11 @@ mod tests {
         let top = std::env::temp_dir().join(format!("versus-names-{}", std::process::id()));
         std::fs::create_dir_all(top.join(FOLDER)).unwrap();
         std::fs::write(top.join(FOLDER).join("left"), "x").unwrap();
-        let create = Names { step: many::create, files: 20, threads: 3, needs: Needs::Nothing };
+        let create = Names { step: many::create, files: 20, threads: 3, apart: false, needs: Needs::Nothing };
         create.prepare(&top).unwrap();
         let all = |files| assert_eq!(std::fs::read_dir(top.join(FOLDER)).unwrap().count(), files);
         all(0);
-        each(&top.join(FOLDER), 20, 2, |p| many::write(p, &data())).unwrap();
+        many::each(&top.join(FOLDER), 20, 2, |p| many::write(p, &data())).unwrap();
         all(20);
         std::fs::remove_dir_all(&top).unwrap();
     }

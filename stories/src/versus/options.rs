@@ -1,13 +1,14 @@
 //! What the benchmark is told on the command line.
 
 use super::rows::{self, Row};
-use super::systems::{OWN, PEERS};
+use super::systems::{self, OWN, PEERS};
 use crate::arguments::Arguments;
 use anyhow::{Context, Result, bail};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const ROUNDS: u64 = 3;
+const ROUNDS_WHEN_CLOSE: u64 = 5;
 const SECONDS: u64 = 3;
 const MIB: u64 = 1024;
 /// In the workspace.
@@ -23,16 +24,18 @@ pub struct Options {
     pub out: PathBuf,
     /// Write them though others kept the machine busy.
     pub busy: bool,
+    /// pstorage alone is measured, once, and a flame graph of each row is written under this name.
+    pub profile: Option<String>,
     /// Every row against every peer.
     all: bool,
 }
 
 impl Options {
-    /// Takes `--peers --all --busy --out`; the rest is for [`Arguments::parse`].
+    /// Takes `--peers --all --busy --out --profile`; the rest is for [`Arguments::parse`].
     pub fn parse(args: &[OsString]) -> Result<Options> {
         let (mut rest, mut peers) = (Vec::new(), PEERS.map(String::from).to_vec());
         let mut out = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name(OUT);
-        let (mut all, mut busy) = (false, false);
+        let (mut all, mut busy, mut profile) = (false, false, None);
         let mut args = args.iter();
         while let Some(arg) = args.next() {
             let mut value = || args.next().with_context(|| format!("{} needs a value", arg.display()));
@@ -40,18 +43,18 @@ impl Options {
                 Some("--all") => all = true,
                 Some("--busy") => busy = true,
                 Some("--peers") => peers = list(&value()?.to_string_lossy()),
+                Some("--profile") => profile = Some(value()?.to_string_lossy().into_owned()),
                 Some("--out") => out = value()?.into(),
                 _ => rest.push(arg.clone()),
             }
         }
-        let mut story = Arguments::parse("versus", &rest)?;
-        story.only = story.only.iter().flat_map(|o| list(o)).collect();
+        let story = Arguments::parse("versus", &rest)?;
         story.parts(&rows::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
         if let Some(other) = peers.iter().find(|p| !PEERS.contains(&p.as_str())) {
             bail!("--peers {other}: there are {}", PEERS.join(", "));
         }
         let out = std::path::absolute(out).context("--out")?;
-        let options = Options { story, peers, out, busy, all };
+        let options = Options { story, peers, out, busy, profile, all };
         if options.rows().is_empty() {
             bail!("no row that was asked for is meant for {}; --all compares them", options.peers.join(", "));
         }
@@ -59,16 +62,27 @@ impl Options {
     }
     /// What is measured, in order.
     pub fn rows(&self) -> Vec<&'static Row> {
-        let meant = |r: &&Row| self.peers.iter().any(|p| self.takes_part(p, r));
+        let meant = |r: &&Row| r.others().next().is_none() || self.peers.iter().any(|p| self.is_meant(p, r));
         rows::ALL.iter().filter(|r| self.story.wants(r.name)).filter(meant).collect()
     }
     /// Is this system measured in that row?
     pub fn takes_part(&self, system: &str, row: &Row) -> bool {
-        system == OWN || (self.peers.iter().any(|p| p == system) && (self.all || row.peers.contains(&system)))
+        system == OWN
+            || (self.profile.is_none() && self.peers.iter().any(|p| p == system) && self.is_meant(system, row))
+    }
+    fn is_meant(&self, system: &str, row: &Row) -> bool {
+        row.others().any(|other| other == system) || (self.all && systems::can(system, row))
     }
     /// How often each row is measured.
     pub fn rounds(&self) -> u64 {
-        self.story.rounds.unwrap_or(ROUNDS)
+        self.rounds_or(ROUNDS)
+    }
+    /// How often a row is measured that comes out near a bar.
+    pub fn rounds_when_close(&self) -> u64 {
+        self.rounds_or(ROUNDS_WHEN_CLOSE)
+    }
+    fn rounds_or(&self, usual: u64) -> u64 {
+        if self.profile.is_some() { 1 } else { self.story.rounds.unwrap_or(usual) }
     }
     /// How long a large file is read or written each time.
     pub fn seconds(&self) -> u64 {

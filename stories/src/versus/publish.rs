@@ -2,8 +2,8 @@
 
 use super::options::Options;
 use super::table::{Line, lines, page};
-use super::{Outcome, chart};
-use anyhow::{Context, Result};
+use super::{Outcome, bars, chart};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 /// Processors that others may keep busy. Above it, figures tell of them too.
@@ -11,14 +11,13 @@ const OTHERS_MAX: f64 = 0.3;
 /// Names of what is written.
 const FILES: [&str; 3] = ["figures.md", "figures.svg", "figures.jsonl"];
 
-/// Prints the table, and writes it with its chart and the raw figures.
+/// Prints the table, and writes it with its chart and the raw figures. An error, after that, if a bar is missed.
 pub fn publish(outcome: &Outcome, options: &Options) -> Result<()> {
     let lines = lines(&outcome.cells);
     let text = page(outcome, &lines, FILES[1]);
     println!("\n{text}");
     if let Some(why) = busy(&lines).filter(|_| !options.busy) {
-        println!("nothing was written, for {why}: run it again on a quiet machine, or with --busy");
-        return Ok(());
+        bail!("nothing was written, for {why}: run it again on a quiet machine, or with --busy");
     }
     std::fs::create_dir_all(&options.out).with_context(|| format!("make `{}`", options.out.display()))?;
     for (name, text) in FILES.iter().zip([text, chart::draw(&lines), raw(outcome)]) {
@@ -26,6 +25,16 @@ pub fn publish(outcome: &Outcome, options: &Options) -> Result<()> {
         std::fs::write(&path, text).with_context(|| format!("write `{}`", path.display()))?;
         println!("wrote {}", path.display());
     }
+    let verdicts = bars::judge(&outcome.cells);
+    let missed = verdicts.iter().filter(|v| !v.holds());
+    let missed: Vec<String> =
+        missed.map(|v| format!("; {}, {}: {:.2} for {}", v.row.name, v.what, v.reached, v.needed)).collect();
+    println!("versus: {} of {} bars hold{}", verdicts.len() - missed.len(), verdicts.len(), missed.concat());
+    ensure!(
+        missed.is_empty(),
+        "{} bars are missed; `--profile NAME --only ROW` shows where the time goes",
+        missed.len()
+    );
     Ok(())
 }
 

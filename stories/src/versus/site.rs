@@ -10,6 +10,7 @@ use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// The address of everything in it: servers of other makers refuse those that are for the loopback alone.
@@ -68,17 +69,27 @@ impl Site {
     pub fn processes(&self) -> Vec<Pid> {
         self.space.processes().into_iter().collect()
     }
+    /// A command that runs in it once it is started.
+    pub fn command(&self, program: &str) -> Command {
+        let mut command = self.space.command(program);
+        command.current_dir(&self.dir);
+        command
+    }
     /// Runs a command to its end; daemons that it leaves behind go on. Returns what it said; an error unless it succeeds.
     pub fn must(&self, words: &[&str]) -> Result<String> {
         let [program, args @ ..] = words else { bail!("no command") };
-        let mut command = self.space.command(program);
-        command.args(args).current_dir(&self.dir);
+        let mut command = self.command(program);
+        command.args(args);
         let said = call(command, &words.join(" "), &self.dir, PATIENCE)?;
         if !said.status.success() {
             let all = format!("{} {}", said.err.trim(), said.out.trim());
             bail!("`{}` ended with {}: {}", words.join(" "), said.status, all.trim());
         }
         Ok(said.out)
+    }
+    /// The same for words that have no blanks in them.
+    pub fn line(&self, words: &str) -> Result<String> {
+        self.must(&words.split_whitespace().collect::<Vec<_>>())
     }
     /// Starts a command that goes on until the place ends.
     pub fn begin(&self, program: impl AsRef<OsStr>, args: &[&str]) -> Result<Process> {

@@ -2,8 +2,8 @@
 
 use super::cell::Cell;
 use super::rows::{self, Load, Row};
-use super::systems::{LOCAL, OWN, PEERS};
-use super::{Outcome, publish};
+use super::systems::{OWN, PEERS};
+use super::{Outcome, bars, publish};
 
 /// One system under one load, all rounds together.
 pub struct Line<'a> {
@@ -45,7 +45,7 @@ pub fn lines(cells: &[Cell]) -> Vec<Line<'_>> {
                 wait_us: [
                     middle(|c| c.done.p50_us),
                     middle(|c| c.done.p99_us),
-                    of(system).map(|c| c.done.max_us).fold(0.0, f64::max),
+                    of(system).map(|c| c.done.max_us).fold(f64::NAN, f64::max),
                 ],
                 cpu_us: middle(|c| c.cpu_us),
                 others: middle(|c| c.others),
@@ -57,7 +57,7 @@ pub fn lines(cells: &[Cell]) -> Vec<Line<'_>> {
 }
 
 /// The middle one, or what lies between the two in the middle; 0 of nothing.
-fn median(mut all: Vec<f64>) -> f64 {
+pub fn median(mut all: Vec<f64>) -> f64 {
     all.sort_by(f64::total_cmp);
     match all.len() {
         0 => 0.0,
@@ -81,6 +81,13 @@ pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
         out += &format!("* {system}\n");
     }
     out += &format!("\n![operations per second]({chart})\n\n");
+    out += "## Bars\n\nOf rivals the better one counts, of limits the lower one.\n\n";
+    out += "| load | what | reached | at least | |\n|---|---|---:|---:|---|\n";
+    for v in bars::judge(&outcome.cells) {
+        let word = if v.holds() { "holds" } else { "**missed**" };
+        out += &format!("| {} | {} | {:.2} | {} | {word} |\n", v.row.title, v.what, v.reached, v.needed);
+    }
+    out += "\n## All figures\n\n";
     out += "Medians over the rounds, but the longest wait, which is that of all. The ratio is that of the same round; above 1 pstorage does more.\n\n";
     out += "| load | system | mode | rate | p50 ms | p99 ms | longest ms | CPU µs each | others' CPUs | ratio |\n";
     out += "|---|---|---|---:|---:|---:|---:|---:|---:|---:|\n";
@@ -101,10 +108,10 @@ pub fn rate(l: &Line<'_>) -> String {
     }
 }
 
-/// Where pstorage does less than a system that keeps copies too, that is said.
+/// Where pstorage does less than a rival, that is said.
 fn ratio(l: &Line<'_>) -> String {
     match l.ratio {
-        Some(r) if r < 1.0 && l.system != LOCAL => format!("**{r:.2}: slower**"),
+        Some(r) if r < 1.0 && l.row.rivals.contains(&l.system) => format!("**{r:.2}: slower**"),
         Some(r) => format!("{r:.2}"),
         None => String::new(),
     }
@@ -113,6 +120,7 @@ fn ratio(l: &Line<'_>) -> String {
 /// Three digits that mean something, where there are fractions.
 fn digits(n: f64) -> String {
     match n {
+        _ if n.is_nan() => "not told".into(),
         _ if n < 1.0 => format!("{n:.3}"),
         _ if n < 10.0 => format!("{n:.2}"),
         _ if n < 100.0 => format!("{n:.1}"),
@@ -125,6 +133,7 @@ pub(super) mod tests {
     use super::*;
     use crate::versus::cell::Done;
     use crate::versus::machine::Machine;
+    use crate::versus::systems::LOCAL;
 
     pub fn cell(system: &'static str, round: u64, per_s: f64, others: f64) -> Cell {
         let done = Done { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s };

@@ -1,15 +1,14 @@
 //! GlusterFS: three bricks under one glusterd, a volume that keeps three copies, its FUSE mount.
 
-use super::{System, packages};
+use super::{GLUSTER, System, packages};
 use crate::process::wait_until;
-use crate::versus::rows::Row;
+use crate::versus::rows::{Row, Setting};
 use crate::versus::site::{ADDRESS, Site};
 use anyhow::Result;
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const NAME: &str = "gluster";
 const VOLUME: &str = "versus";
 const BRICKS: [&str; 3] = ["brick1", "brick2", "brick3"];
 const START_MAX: Duration = Duration::from_secs(30);
@@ -25,7 +24,7 @@ impl Gluster {
     /// Installs and starts it.
     pub fn start(stage: &Path) -> Result<Gluster> {
         packages::install(&["glusterfs-server", "glusterfs-client"])?;
-        let site = Site::new(NAME, stage, &["/var/lib/glusterd"])?;
+        let site = Site::new(GLUSTER, stage, &["/var/lib/glusterd"])?;
         site.must(&["mkdir", "-p", "/run/gluster", "/var/log/glusterfs"])?;
         site.must(&["glusterd"])?;
         let asked = || site.must(&["gluster", "--mode=script", "pool", "list"]);
@@ -43,14 +42,14 @@ impl Gluster {
 
 impl System for Gluster {
     fn name(&self) -> &'static str {
-        NAME
+        GLUSTER
     }
     fn about(&self) -> Result<String> {
         let version = packages::version("glusterfs-server")?;
         Ok(format!("GlusterFS {version}: 3 bricks, replica 3, default options; rows to all copies: write-behind off"))
     }
-    fn mode(&self) -> &str {
-        if self.early { "write-behind, no TLS" } else { "no write-behind, no TLS" }
+    fn mode(&self) -> String {
+        if self.early { "write-behind, no TLS" } else { "no write-behind, no TLS" }.into()
     }
     fn folder(&self) -> PathBuf {
         self.site.folder()
@@ -60,17 +59,18 @@ impl System for Gluster {
     }
     /// Its cache for writes is an option of the volume, which a mount is sure to have once it is made anew.
     fn suit(&mut self, row: &Row) -> Result<()> {
-        if self.early == row.on_all {
+        let on_all = row.setting == Setting::OnAll;
+        if self.early == on_all {
             self.site.must(&["umount", &self.site.point()])?;
             let client = |p: &Pid| {
                 let line = std::fs::read(format!("/proc/{p}/cmdline")).unwrap_or_default();
                 line.split(|b| *b == 0).any(|w| w == self.site.point().as_bytes())
             };
             wait_until("the end of the mount", START_MAX, || !self.site.processes().iter().any(client))?;
-            let value = if row.on_all { "off" } else { "on" };
+            let value = if on_all { "off" } else { "on" };
             volume(&self.site, &["set", VOLUME, "performance.write-behind", value])?;
             mount(&self.site)?;
-            self.early = !row.on_all;
+            self.early = !on_all;
         }
         Ok(())
     }

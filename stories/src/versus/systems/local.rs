@@ -1,6 +1,6 @@
 //! A folder on the local disk: one copy, no network.
 
-use super::{LOCAL, System};
+use super::{Blocks, Done, Door, Extent, LOCAL, System};
 use crate::tools::run_in;
 use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
@@ -29,13 +29,18 @@ impl System for Local {
         LOCAL
     }
     fn about(&self) -> Result<String> {
-        Ok(format!("{LOCAL}: a folder on the disk that all others use too, one copy, no network"))
+        Ok(format!(
+            "{LOCAL}: a folder on the disk that all others use too, one copy, no network; by io_uring, as chunk servers use it"
+        ))
     }
-    fn mode(&self) -> &str {
-        "one copy"
+    fn mode(&self) -> String {
+        "one copy".into()
     }
     fn folder(&self) -> PathBuf {
         self.folder.clone()
+    }
+    fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
+        b.run(&Door::Folder(self.folder(), "io_uring"), e, scratch)
     }
     fn processes(&self) -> Vec<Pid> {
         Vec::new()

@@ -1,24 +1,57 @@
 //! The systems that are compared: each installs what it needs, starts, and is gone when dropped.
 
+mod ceph;
+mod gigabit;
 mod gluster;
 mod local;
+mod memory;
 mod moosefs;
-mod packages;
+pub mod packages;
 mod pstorage;
+mod targets;
 
+use super::blocks::{self, Blocks, Door, Extent, FILE};
+use super::cell::Done;
 use super::options::Options;
-use super::rows::Row;
+use super::rows::{Load, Row, Setting};
 use crate::stage::Stage;
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The name of the one that all others are compared with.
 pub const OWN: &str = "pstorage";
-/// The one that keeps no copies. It is there to show what the disk can do, and nobody is called slow beside it.
+/// The same with the classic queue of FUSE.
+pub const CLASSIC: &str = "classic";
+/// The same with a password, so that everything between its processes is encrypted.
+pub const SEALED: &str = "sealed";
+pub const GLUSTER: &str = "gluster";
+pub const MOOSEFS: &str = "moosefs";
+pub const CEPH: &str = "ceph";
+pub const NBDKIT: &str = "nbdkit";
+pub const TGT: &str = "tgt";
+/// The transport of pstorage without anything behind it.
+pub const MEMORY: &str = "memory";
+/// The disk that all of them use.
 pub const LOCAL: &str = "ext4";
-/// Names of the others.
-pub const PEERS: [&str; 3] = ["gluster", "moosefs", LOCAL];
+/// Names of all but [`OWN`].
+pub const PEERS: [&str; 9] = [CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, NBDKIT, TGT, MEMORY, LOCAL];
+
+/// The others are there to show what the machine can do.
+pub fn keeps_copies(system: &str) -> bool {
+    [OWN, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
+}
+/// Can this peer be put under that load at all?
+pub fn can(system: &str, row: &Row) -> bool {
+    match (system, &row.load, row.setting) {
+        (_, _, Setting::Gigabit) | (NBDKIT | TGT | MEMORY, Load::Names(_), _) => false,
+        (_, _, Setting::Library) => system == CEPH,
+        (TGT, Load::Blocks(b), _) => b.how.contains("read") && !b.cached,
+        (NBDKIT, Load::Blocks(b), _) => b.direct,
+        (MEMORY, Load::Blocks(b), _) => b.direct && b.fsync == 0,
+        _ => true,
+    }
+}
 
 /// A system that runs.
 pub trait System {
@@ -27,7 +60,7 @@ pub trait System {
     /// Name, version, and how it keeps files.
     fn about(&self) -> Result<String>;
     /// In a few words what it promises of a write, and to whom it talks, as it is set up now.
-    fn mode(&self) -> &str;
+    fn mode(&self) -> String;
     /// Where its files are, as seen from this process.
     fn folder(&self) -> PathBuf;
     /// Its servers and what serves its mount.
@@ -36,6 +69,24 @@ pub trait System {
     fn suit(&mut self, _: &Row) -> Result<()> {
         Ok(())
     }
+    /// Sees to it that its large file is written all over. `scratch` is a folder outside of it.
+    fn fill(&mut self, e: &Extent, scratch: &Path) -> Result<()> {
+        fill_folder(self.folder(), e, scratch)
+    }
+    /// Puts that file under a load.
+    fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
+        b.run(&mounted(self.folder()), e, scratch)
+    }
+}
+
+fn mounted(folder: PathBuf) -> Door<'static> {
+    Door::Folder(folder, "libaio")
+}
+fn fill_folder(folder: PathBuf, e: &Extent, scratch: &Path) -> Result<()> {
+    if std::fs::metadata(folder.join(FILE)).is_ok_and(|m| m.len() >= e.mib << 20) {
+        return Ok(());
+    }
+    blocks::fill(&mounted(folder), e, scratch)
 }
 
 /// Starts those that take part in any of the rows, pstorage first.
@@ -48,9 +99,12 @@ pub fn start(stage: &Stage, options: &Options, rows: &[&Row]) -> Result<Vec<Box<
         }
         println!("{name} starts");
         let begun = match name {
-            OWN => pstorage::Pstorage::start(stage.dir()).map(|s| all.push(Box::new(s))),
-            "gluster" => gluster::Gluster::start(stage.dir()).map(|s| all.push(Box::new(s))),
-            "moosefs" => moosefs::Moosefs::start(stage.dir()).map(|s| all.push(Box::new(s))),
+            OWN | CLASSIC | SEALED => pstorage::Pstorage::start(name, stage.dir()).map(|s| all.push(Box::new(s))),
+            GLUSTER => gluster::Gluster::start(stage.dir()).map(|s| all.push(Box::new(s))),
+            MOOSEFS => moosefs::Moosefs::start(stage.dir()).map(|s| all.push(Box::new(s))),
+            CEPH => ceph::Ceph::start(stage.dir(), options.mib()).map(|s| all.push(Box::new(s))),
+            NBDKIT | TGT => targets::Target::start(name, stage.dir(), options.mib()).map(|s| all.push(Box::new(s))),
+            MEMORY => memory::Memory::start(stage.dir()).map(|s| all.push(Box::new(s))),
             _ => local::Local::start(stage.dir()).map(|s| all.push(Box::new(s))),
         };
         begun.with_context(|| format!("start {name}"))?;

@@ -1,6 +1,6 @@
 //! MooseFS: a master, three chunk servers, three copies of everything, its FUSE mount.
 
-use super::{System, packages};
+use super::{MOOSEFS, System, packages};
 use crate::process::wait_until;
 use crate::versus::site::{ADDRESS, Site};
 use anyhow::{Context, Result};
@@ -8,7 +8,6 @@ use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const NAME: &str = "moosefs";
 const SERVERS: u16 = 3;
 const START_MAX: Duration = Duration::from_secs(30);
 /// The state of a master that has never run.
@@ -25,7 +24,7 @@ impl Moosefs {
     /// Installs and starts it.
     pub fn start(stage: &Path) -> Result<Moosefs> {
         packages::install(&["moosefs-master", "moosefs-chunkserver", "moosefs-client", "moosefs-cli"])?;
-        let site = Site::new(NAME, stage, &[])?;
+        let site = Site::new(MOOSEFS, stage, &[])?;
         let state = site.make("master")?;
         std::fs::copy(EMPTY, Path::new(&state).join("metadata.mfs")).with_context(|| format!("copy `{EMPTY}`"))?;
         let exports = site.write("exports.cfg", "* / rw,alldirs,maproot=0\n")?;
@@ -60,14 +59,14 @@ fn ready(list: &str) -> usize {
 
 impl System for Moosefs {
     fn name(&self) -> &'static str {
-        NAME
+        MOOSEFS
     }
     fn about(&self) -> Result<String> {
         let version = packages::version("moosefs-master")?;
         Ok(format!("MooseFS {version}: 1 master, {SERVERS} chunk servers, goal {SERVERS}, default options"))
     }
-    fn mode(&self) -> &str {
-        "cached writes, no password"
+    fn mode(&self) -> String {
+        "cached writes, no password".into()
     }
     fn folder(&self) -> PathBuf {
         self.site.folder()

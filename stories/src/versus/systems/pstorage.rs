@@ -1,57 +1,95 @@
-//! pstorage as `dev` starts it: three metadata servers, three chunk servers, a mount.
+//! pstorage as the manual sets it up, with the usual sizes: three metadata servers, three chunk servers, a mount.
 
-use super::{OWN, System};
-use crate::process::Process;
+use super::gigabit::Gigabit;
+use super::{Blocks, CLASSIC, Done, Extent, FILE, Row, SEALED, Setting, System, mounted};
+use crate::attached::{allow_ring, queue_of};
+use crate::dev::wait_healthy;
+use crate::hosts::PASSWORD;
+use crate::process::wait_until;
 use crate::product::Product;
-use crate::versus::site::Site;
+use crate::versus::library;
+use crate::versus::site::{ADDRESS, Site};
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 use serde_json::Value;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const CLUSTER: &str = "versus";
 /// Where clusters' names are written to.
 const CONFIG: &str = "/etc/pstorage";
+/// The folder whose files have the durability `sync`.
+const SYNC: &str = "sync";
+/// Of each kind.
+const SERVERS: usize = 3;
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// A cluster.
 pub struct Pstorage {
+    name: &'static str,
     site: Site,
+    product: Product,
     exe: String,
-    dev: Process,
-    mode: String,
+    dir: String,
+    /// How the kernel's requests come.
+    queue: &'static str,
+    protection: String,
+    setting: Setting,
+    /// Another cluster, once a row has needed it.
+    gigabit: Option<Gigabit>,
 }
 
 impl Pstorage {
-    /// Starts it from the program that was built beside this one.
-    pub fn start(stage: &Path) -> Result<Pstorage> {
+    /// Starts it from the program that was built beside this one; as [`CLASSIC`] with that queue, as [`SEALED`] with a password.
+    pub fn start(name: &'static str, stage: &Path) -> Result<Pstorage> {
         std::fs::create_dir_all(CONFIG).with_context(|| format!("make `{CONFIG}`, which is to be covered"))?;
-        let site = Site::new(OWN, stage, &[CONFIG])?;
-        let exe = Product::copied(Path::new(&site.make("program")?))?.exe().display().to_string();
-        let dir = site.make("data")?;
-        let mut dev = site.begin(&exe, &["dev", "--name", CLUSTER, "--dir", &dir, "--mount", &site.point()])?;
-        dev.wait_for(" is ready ", 0, START_MAX)?;
-        let mut own = Pstorage { site, exe, dev, mode: String::new() };
-        let status = own.status()?;
-        own.mode =
-            format!("{}, protection {}", durability(&status), status["protection"].as_str().unwrap_or("unknown"));
+        allow_ring();
+        let site = Site::new(name, stage, &[CONFIG])?;
+        let product = Product::copied(Path::new(&site.make("program")?))?;
+        let (exe, dir) = (product.exe().display().to_string(), site.make("data")?);
+        let (protection, setting) = (String::new(), Setting::Usual);
+        let mut own = Pstorage { name, site, product, exe, dir, queue: "", protection, setting, gigabit: None };
+        own.make_servers()?;
+        let servers = own.site.processes();
+        own.say(&format!("mount -o queue={} {}", if name == CLASSIC { "device" } else { "auto" }, own.site.point()))?;
+        own.queue = queue_of(own.site.processes().into_iter().filter(|p| !servers.contains(p)));
+        std::fs::create_dir(own.site.folder().join(SYNC)).context("make a folder on the mount")?;
+        own.say(&format!("set-attr -p /{SYNC} durability=sync"))?;
+        own.protection = own.status()?["protection"].as_str().unwrap_or("unknown").into();
         Ok(own)
     }
+    fn make_servers(&self) -> Result<()> {
+        let trust = if self.name == SEALED { "-P" } else { "--no-password" };
+        for n in 1..=SERVERS {
+            let first = if n == 1 { format!("-I --replicas 3:2 {trust}") } else { String::new() };
+            self.say(&format!("make-mds {first} --no-announce -a {ADDRESS}:{} -r data/mds{n}", 2500 + 10 * n))?;
+            self.say(&format!("mdsd -D -l data/mds{n}.log -r data/mds{n}"))?;
+            self.say(&format!("make-cs --host host{n} -r data/cs{n}"))?;
+            self.say(&format!("csd -D -l data/cs{n}.log -r data/cs{n}"))?;
+        }
+        wait_healthy(START_MAX, || self.status())?;
+        let voters =
+            |s: Value| s["report"]["mds"].as_array().map(|all| all.iter().filter(|m| m["voter"] == true).count());
+        wait_until("metadata servers that decide", START_MAX, || self.status().ok().and_then(voters) == Some(SERVERS))?;
+        Ok(())
+    }
+    /// A command of pstorage, which may read the password.
+    fn say(&self, words: &str) -> Result<String> {
+        self.site.must(&["sh", "-c", &format!("echo {PASSWORD} | \"$0\" -c {CLUSTER} -b {ADDRESS} {words}"), &self.exe])
+    }
+    fn on_hosts(&self) -> Option<&Gigabit> {
+        self.gigabit.as_ref().filter(|_| self.setting == Setting::Gigabit)
+    }
     fn status(&self) -> Result<Value> {
-        let said = self.site.must(&[&self.exe, "-c", CLUSTER, "status", "--json"])?;
+        let said = self.say("status --json")?;
         serde_json::from_str(&said).context("what `status` said")
     }
 }
 
-/// What an answered write promises.
-fn durability(status: &Value) -> &'static str {
-    if status["report"]["sync"] == true { "durability sync" } else { "durability flush" }
-}
-
 impl System for Pstorage {
     fn name(&self) -> &'static str {
-        OWN
+        self.name
     }
     fn about(&self) -> Result<String> {
         let version = self.site.must(&[&self.exe, "--version"])?;
@@ -59,29 +97,43 @@ impl System for Pstorage {
         let report = &status["report"];
         let servers = |kind: &str| report[kind].as_array().map_or(0, Vec::len);
         Ok(format!(
-            "{}: {} metadata servers, {} chunk servers, replicas {}:{}, {}",
+            "{}: {}, {} metadata servers, {} chunk servers, replicas {}:{}, FUSE by {}, protection {}",
+            self.name,
             version.trim(),
             servers("mds"),
             servers("cs"),
             report["norm"],
             report["min"],
-            self.mode,
+            self.queue,
+            self.protection,
         ))
     }
-    fn mode(&self) -> &str {
-        &self.mode
+    fn mode(&self) -> String {
+        let (durability, way) =
+            if self.setting == Setting::Library { ("sync", "library") } else { ("flush", self.queue) };
+        format!("durability {durability}, {way}, protection {}", self.protection)
     }
     fn folder(&self) -> PathBuf {
-        self.site.folder()
+        match self.setting {
+            Setting::Library => self.site.folder().join(SYNC),
+            _ => self.on_hosts().map_or_else(|| self.site.folder(), |g| g.folder.clone()),
+        }
     }
     fn processes(&self) -> Vec<Pid> {
-        self.site.processes()
+        self.on_hosts().map_or_else(|| self.site.processes(), |g| g.processes.clone())
     }
-}
-impl Drop for Pstorage {
-    fn drop(&mut self) {
-        if !matches!(self.dev.ended(), Ok(None)) {
-            eprintln!("pstorage ended by itself; it said: {}", self.dev.output().unwrap_or_default().trim());
+    fn suit(&mut self, row: &Row) -> Result<()> {
+        self.setting = row.setting;
+        if row.setting == Setting::Gigabit && self.gigabit.is_none() {
+            self.gigabit = Some(Gigabit::start(&Path::new(&self.dir).with_file_name("hosts"), &self.product)?);
         }
+        Ok(())
+    }
+    fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
+        if self.setting != Setting::Library {
+            return b.run(&mounted(self.folder()), e, scratch);
+        }
+        let ino = std::fs::metadata(self.folder().join(FILE)).context("the large file")?.ino();
+        library::run(&self.site, &format!("{}/mds1", self.dir), ino, b, e)
     }
 }

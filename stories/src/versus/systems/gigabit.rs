@@ -1,0 +1,34 @@
+//! pstorage on four hosts, each behind a link of 1 Gbit/s: three with the servers, one with the mount alone.
+
+use crate::hosts::{Cluster, Hosts, Make};
+use crate::product::Product;
+use anyhow::Result;
+use nix::unistd::Pid;
+use std::path::{Path, PathBuf};
+
+const CLIENT: usize = 4;
+const MEGABITS: u32 = 1000;
+
+/// The hosts, running.
+pub struct Gigabit {
+    _hosts: Hosts,
+    /// The mount, as seen from this process.
+    pub folder: PathBuf,
+    /// Everything that runs on them.
+    pub processes: Vec<Pid>,
+}
+
+impl Gigabit {
+    /// Makes the folder `dir` and everything in it.
+    pub fn start(dir: &Path, product: &Product) -> Result<Gigabit> {
+        let mut hosts = Hosts::new(dir, CLIENT, &Make::default())?;
+        let point = Cluster::of_three(&mut hosts, product, "gigabit", "flush")?.mount(&mut hosts, CLIENT, "")?;
+        let mut processes = Vec::new();
+        for n in 1..=CLIENT {
+            hosts.narrow(n, MEGABITS)?;
+            processes.extend(hosts.host(n).space()?.processes());
+        }
+        let folder = format!("/proc/{}/root{}", hosts.host(CLIENT).space()?.first(), point.display()).into();
+        Ok(Gigabit { _hosts: hosts, folder, processes })
+    }
+}
