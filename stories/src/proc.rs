@@ -42,6 +42,11 @@ pub fn ticks(pids: &[Pid]) -> Result<u64> {
     Ok(sum)
 }
 
+/// Ticks of a process and of all children that it has waited for. 0 when it is gone: they are its parent's then.
+pub fn ticks_with_children(pid: Pid) -> u64 {
+    stat(pid).iter().flatten().skip(11).take(4).filter_map(|f| f.parse::<u64>().ok()).sum()
+}
+
 /// Memory of a process in KiB: a line of its `status`, such as `VmRSS` or `VmHWM`. None when it has ended.
 pub fn memory(pid: Pid, line: &str) -> Option<u64> {
     in_kib(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, line)

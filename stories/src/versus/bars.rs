@@ -56,6 +56,12 @@ pub fn judge(cells: &[Cell]) -> Vec<Verdict> {
     .collect()
 }
 
+/// Does any bar of the row need figures of this system?
+pub fn depend_on(row: &Row, system: &str) -> bool {
+    let limit = |bar: &Bar| matches!(bar, Bar::Limit(_, of) if of.iter().any(|(s, _)| *s == system));
+    system == OWN || row.rivals.contains(&system) || row.bars.iter().any(limit)
+}
+
 impl Bar {
     fn wants(&self, row: &Row) -> (String, f64) {
         let rivals = row.rivals.join(" or ");

@@ -9,14 +9,17 @@ use std::time::{Duration, Instant};
 
 /// Kernel threads are children of this one.
 const KTHREADD: Pid = Pid::from_raw(2);
+/// Fields of `/proc/stat`: ticks in which a processor only waited for a disk, and in which the host had taken it.
+const IO_WAIT: usize = 5;
+const STOLEN: usize = 8;
 
 /// What was spent.
 #[derive(Clone, Copy, Debug)]
 pub struct Spent {
     /// Seconds of the system and of what loads it.
     pub both: f64,
-    /// Processors that others kept busy, on the average. The kernel's own threads are not among them: they write out for
-    /// whoever is measured.
+    /// Processors that other processes kept busy, or that the machine's host took away, on the average. Interrupts and the kernel's
+    /// own threads are not among them: they work for whoever is measured.
     pub others: f64,
 }
 
@@ -24,8 +27,8 @@ pub struct Spent {
 pub struct Meter {
     system: Vec<Pid>,
     begun: Instant,
-    /// Seconds of everybody, of the kernel's threads, of the system, of the load.
-    before: [f64; 4],
+    /// Seconds of others, of the system, of the load.
+    before: [f64; 3],
 }
 
 impl Meter {
@@ -38,8 +41,8 @@ impl Meter {
     pub fn stop(self) -> Result<Spent> {
         let seconds = self.begun.elapsed().as_secs_f64();
         let after = all(&self.system).context("the system under test")?;
-        let [machine, kernel, system, load] = std::array::from_fn(|i| after[i] - self.before[i]);
-        let others = (machine - kernel.max(0.0) - system - load).max(0.0) / seconds;
+        let [others, system, load] = std::array::from_fn(|i| after[i] - self.before[i]);
+        let others = others.max(0.0) / seconds;
         Ok(Spent { both: system + load, others })
     }
 }
@@ -47,10 +50,10 @@ impl Meter {
 /// Waits until processors and disks have next to nothing to do, or for as long as that can be expected.
 pub fn rest() -> Result<()> {
     const LOOK: Duration = Duration::from_millis(200);
-    const LOOKS: u32 = 25;
-    /// Processors.
-    const QUIET: f64 = 0.2;
-    let waited = || Ok::<_, anyhow::Error>(machine()? + seconds(io_wait(&stat()?))?);
+    const LOOKS: u32 = 15;
+    /// Processors. Idle peers poll.
+    const QUIET: f64 = 0.3;
+    let waited = || Ok::<_, anyhow::Error>(machine()? + seconds(field(&stat()?, IO_WAIT))?);
     let mut before = waited()?;
     for _ in 0..LOOKS {
         std::thread::sleep(LOOK);
@@ -71,15 +74,14 @@ fn machine() -> Result<f64> {
 fn stat() -> Result<String> {
     std::fs::read_to_string("/proc/stat").context("read `/proc/stat`")
 }
-/// Ticks in which a processor had nothing to do but wait for a disk.
-fn io_wait(stat: &str) -> u64 {
-    stat.split_whitespace().nth(5).and_then(|n| n.parse().ok()).unwrap_or(0)
+fn field(stat: &str, which: usize) -> u64 {
+    stat.split_whitespace().nth(which).and_then(|n| n.parse().ok()).unwrap_or(0)
 }
 
-fn all(system: &[Pid]) -> Result<[f64; 4]> {
-    // Those that end meanwhile are no matter: kernel threads come and go.
-    let kernel: u64 = proc::children(KTHREADD).iter().filter_map(|p| proc::ticks(&[*p]).ok()).sum();
-    Ok([machine()?, seconds(kernel)?, seconds(proc::ticks(system)?)?, load()?])
+fn all(system: &[Pid]) -> Result<[f64; 3]> {
+    let ours = [&proc::children(KTHREADD), system, &[KTHREADD, Pid::this()]].concat();
+    let others: u64 = proc::all().into_iter().filter(|p| !ours.contains(p)).map(proc::ticks_with_children).sum();
+    Ok([seconds(others + field(&stat()?, STOLEN))?, seconds(proc::ticks(system)?)?, load()?])
 }
 
 /// Ticks in which a processor of this machine worked, or was taken away by the one that hosts it.

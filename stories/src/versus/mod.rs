@@ -70,6 +70,7 @@ fn measure(stage: &Stage, options: &Options) -> Result<Outcome> {
         for row in &rows {
             let mut turns: Vec<&mut Box<dyn System>> =
                 all.iter_mut().filter(|s| options.takes_part(s.name(), row)).collect();
+            turns.retain(|s| round < options.rounds() || bars::depend_on(row, s.name()));
             if round % 2 == 1 {
                 turns.reverse();
             }

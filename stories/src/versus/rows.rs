@@ -90,9 +90,7 @@ const BOTH: Systems = &[GLUSTER, MOOSEFS];
 
 /// All rows, in an order in which each leaves behind what the next one needs.
 pub const ALL: &[Row] = &[
-    blocks("read-qd1", "4K random read, QD1", READ)
-        .against(BOTH, &[CLASSIC, MEMORY, LOCAL, NBDKIT, TGT])
-        .reaching(&[Bar::Cpu]),
+    blocks("read-qd1", "4K random read, QD1", READ).against(BOTH, &[CLASSIC, MEMORY, LOCAL]).reaching(&[Bar::Cpu]),
     blocks("read-qd32", "4K random read, QD32", READ_32)
         .against(BOTH, &[CLASSIC, SEALED, LOCAL, NBDKIT, TGT])
         .reaching(&[Bar::Cpu, Bar::Limit(0.6, &[(LOCAL, 1.0)])]),
