@@ -7,6 +7,7 @@ use super::profile::Recording;
 use super::rows::{Load, Row};
 use super::systems::System;
 use anyhow::Result;
+use nix::unistd::Pid;
 use serde_json::{Value, json};
 use std::fmt;
 use std::path::Path;
@@ -55,10 +56,21 @@ pub struct Cell {
     pub cpu_us: f64,
     /// Processors that others kept busy meanwhile.
     pub others: f64,
+    /// Processors that the machine's host took away.
+    pub stolen: f64,
+    /// Processors of the systems that waited for their turn.
+    pub resting: f64,
 }
 
-/// Measures. `scratch` is a folder outside of the system.
-pub fn measure(s: &mut dyn System, row: &Row, round: u64, options: &Options, scratch: &Path) -> Result<Cell> {
+/// Measures. `every`: processes of all systems; `scratch` is a folder outside of the system.
+pub fn measure(
+    s: &mut dyn System,
+    every: &[Pid],
+    row: &Row,
+    round: u64,
+    options: &Options,
+    scratch: &Path,
+) -> Result<Cell> {
     s.suit(row)?;
     let folder = s.folder();
     let extent = Extent { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
@@ -70,7 +82,7 @@ pub fn measure(s: &mut dyn System, row: &Row, round: u64, options: &Options, scr
     nix::unistd::sync();
     meter::rest()?;
     let recording = options.profile.as_ref().map(|_| Recording::begin(scratch)).transpose()?;
-    let meter = Meter::start(s.processes())?;
+    let meter = Meter::start(s.processes(), every)?;
     let done = match &row.load {
         Load::Blocks(b) => s.load(b, &extent, scratch)?,
         Load::Names(n) => n.run(&folder)?,
@@ -83,7 +95,17 @@ pub fn measure(s: &mut dyn System, row: &Row, round: u64, options: &Options, scr
     meter::rest()?;
     let spent = meter.stop()?;
     let cpu_us = spent.both * 1e6 / done.count.max(1) as f64;
-    Ok(Cell { row: row.name, system: s.name(), mode: s.mode(), round, done, cpu_us, others: spent.others })
+    Ok(Cell {
+        row: row.name,
+        system: s.name(),
+        mode: s.mode(),
+        round,
+        done,
+        cpu_us,
+        others: spent.others,
+        stolen: spent.stolen,
+        resting: spent.resting,
+    })
 }
 
 impl Cell {
@@ -93,6 +115,7 @@ impl Cell {
         json!({
             "row": self.row, "system": self.system, "mode": self.mode, "round": self.round, "count": d.count, "per_s": d.per_s,
             "p50_us": d.p50_us, "p99_us": d.p99_us, "max_us": d.max_us, "cpu_us": self.cpu_us, "others": self.others,
+            "stolen": self.stolen, "resting": self.resting,
         })
     }
 }
@@ -100,6 +123,10 @@ impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (d, round) = (&self.done, self.round + 1);
         write!(f, "round {round}  {:14} {:9} {:9.0}/s  p50 {:8.0} us  ", self.row, self.system, d.per_s, d.p50_us)?;
-        write!(f, "p99 {:8.0} us  cpu {:6.0} us  others {:.2}", d.p99_us, self.cpu_us, self.others)
+        write!(
+            f,
+            "p99 {:8.0} us  cpu {:6.0} us  stolen {:.2}  others {:.2}",
+            d.p99_us, self.cpu_us, self.stolen, self.others
+        )
     }
 }

@@ -18,32 +18,38 @@ const STOLEN: usize = 8;
 pub struct Spent {
     /// Seconds of the system and of what loads it.
     pub both: f64,
-    /// Processors that other processes kept busy, or that the machine's host took away, on the average. Interrupts and the kernel's
-    /// own threads are not among them: they work for whoever is measured.
+    /// Processors that processes outside of the benchmark kept busy, on the average. Interrupts and the kernel's own threads are not among them: they
+    /// work for whoever is measured.
     pub others: f64,
+    /// Processors that the host of this machine took away, for its other guests or to be this one's disk.
+    pub stolen: f64,
+    /// Processors of the systems that wait for their turn.
+    pub resting: f64,
 }
 
 /// A measurement that has begun.
 pub struct Meter {
     system: Vec<Pid>,
+    resting: Vec<Pid>,
     begun: Instant,
-    /// Seconds of others, of the system, of the load.
-    before: [f64; 3],
+    /// Seconds of others, of the host, of resting systems, of the system, of the load.
+    before: [f64; 5],
 }
 
 impl Meter {
-    /// Begins; `system` are the processes of the system.
-    pub fn start(system: Vec<Pid>) -> Result<Meter> {
-        let before = all(&system)?;
-        Ok(Meter { system, begun: Instant::now(), before })
+    /// Begins; `system` are the processes of the system, `every` those of all systems.
+    pub fn start(system: Vec<Pid>, every: &[Pid]) -> Result<Meter> {
+        let resting: Vec<Pid> = every.iter().copied().filter(|p| !system.contains(p)).collect();
+        let before = all(&system, &resting)?;
+        Ok(Meter { system, resting, begun: Instant::now(), before })
     }
     /// Ends. Every process of the system must still run.
     pub fn stop(self) -> Result<Spent> {
         let seconds = self.begun.elapsed().as_secs_f64();
-        let after = all(&self.system).context("the system under test")?;
-        let [others, system, load] = std::array::from_fn(|i| after[i] - self.before[i]);
+        let after = all(&self.system, &self.resting).context("the system under test")?;
+        let [others, stolen, resting, system, load] = std::array::from_fn(|i| after[i] - self.before[i]);
         let others = others.max(0.0) / seconds;
-        Ok(Spent { both: system + load, others })
+        Ok(Spent { both: system + load, others, stolen: stolen / seconds, resting: resting.max(0.0) / seconds })
     }
 }
 
@@ -78,10 +84,17 @@ fn field(stat: &str, which: usize) -> u64 {
     stat.split_whitespace().nth(which).and_then(|n| n.parse().ok()).unwrap_or(0)
 }
 
-fn all(system: &[Pid]) -> Result<[f64; 3]> {
-    let ours = [&proc::children(KTHREADD), system, &[KTHREADD, Pid::this()]].concat();
+fn all(system: &[Pid], resting: &[Pid]) -> Result<[f64; 5]> {
+    let ours = [&proc::children(KTHREADD), system, resting, &[KTHREADD, Pid::this()]].concat();
     let others: u64 = proc::all().into_iter().filter(|p| !ours.contains(p)).map(proc::ticks_with_children).sum();
-    Ok([seconds(others + field(&stat()?, STOLEN))?, seconds(proc::ticks(system)?)?, load()?])
+    let resting = resting.iter().copied().map(proc::ticks_with_children).sum();
+    Ok([
+        seconds(others)?,
+        seconds(field(&stat()?, STOLEN))?,
+        seconds(resting)?,
+        seconds(proc::ticks(system)?)?,
+        load()?,
+    ])
 }
 
 /// Ticks in which a processor of this machine worked, or was taken away by the one that hosts it.
@@ -116,7 +129,7 @@ mod tests {
 
     #[test]
     fn own_work_is_not_that_of_others() {
-        let meter = Meter::start(Vec::new()).unwrap();
+        let meter = Meter::start(Vec::new(), &[]).unwrap();
         let begun = Instant::now();
         let mut n = 0u64;
         while begun.elapsed().as_millis() < 200 {

@@ -68,6 +68,7 @@ fn measure(stage: &Stage, options: &Options) -> Result<Outcome> {
             rows.retain(|row| verdicts.iter().any(|v| v.row.name == row.name && v.is_close()));
         }
         for row in &rows {
+            let every: Vec<_> = all.iter().flat_map(|s| s.processes()).collect();
             let mut turns: Vec<&mut Box<dyn System>> =
                 all.iter_mut().filter(|s| options.takes_part(s.name(), row)).collect();
             turns.retain(|s| round < options.rounds() || bars::depend_on(row, s.name()));
@@ -76,7 +77,7 @@ fn measure(stage: &Stage, options: &Options) -> Result<Outcome> {
             }
             for system in turns {
                 interrupt::check()?;
-                let cell = cell::measure(system.as_mut(), row, round, options, stage.dir())
+                let cell = cell::measure(system.as_mut(), &every, row, round, options, stage.dir())
                     .with_context(|| format!("{} on {}", row.name, system.name()))?;
                 println!("{cell}");
                 cells.push(cell);

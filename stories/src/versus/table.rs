@@ -21,6 +21,10 @@ pub struct Line<'a> {
     pub cpu_us: f64,
     /// Processors that others kept busy.
     pub others: f64,
+    /// Processors that the machine's host took away.
+    pub stolen: f64,
+    /// Processors of the systems that waited for their turn.
+    pub resting: f64,
     /// pstorage's operations per second divided by this system's in the same round.
     pub ratio: Option<f64>,
 }
@@ -49,6 +53,8 @@ pub fn lines(cells: &[Cell]) -> Vec<Line<'_>> {
                 ],
                 cpu_us: middle(|c| c.cpu_us),
                 others: middle(|c| c.others),
+                stolen: middle(|c| c.stolen),
+                resting: middle(|c| c.resting),
                 ratio: (system != OWN).then(|| median(pairs.collect())),
             });
         }
@@ -89,13 +95,13 @@ pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
     }
     out += "\n## All figures\n\n";
     out += "Medians over the rounds, but the longest wait, which is that of all. The ratio is that of the same round; above 1 pstorage does more.\n\n";
-    out += "| load | system | mode | rate | p50 ms | p99 ms | longest ms | CPU µs each | others' CPUs | ratio |\n";
-    out += "|---|---|---|---:|---:|---:|---:|---:|---:|---:|\n";
+    out += "| load | system | mode | rate | p50 ms | p99 ms | longest ms | CPU µs each | CPUs: others | resting | stolen | ratio |\n";
+    out += "|---|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n";
     for l in lines {
         let title = if l.system == OWN { l.row.title } else { "" };
         let [p50, p99, max] = l.wait_us.map(|us| digits(us / 1000.0));
         out += &format!("| {title} | {} | {} | {} | {p50} | {p99} | {max} ", l.system, l.mode, rate(l));
-        out += &format!("| {:.0} | {:.2} | {} |\n", l.cpu_us, l.others, ratio(l));
+        out += &format!("| {:.0} | {:.2} | {:.2} | {:.2} | {} |\n", l.cpu_us, l.others, l.resting, l.stolen, ratio(l));
     }
     out
 }
@@ -137,7 +143,17 @@ pub(super) mod tests {
 
     pub fn cell(system: &'static str, round: u64, per_s: f64, others: f64) -> Cell {
         let done = Done { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s };
-        Cell { row: "read-qd1", system, mode: "as is".into(), round, done, cpu_us: 7.0, others }
+        Cell {
+            row: "read-qd1",
+            system,
+            mode: "as is".into(),
+            round,
+            done,
+            cpu_us: 7.0,
+            others,
+            stolen: 0.0,
+            resting: 0.0,
+        }
     }
 
     #[test]
@@ -164,7 +180,9 @@ pub(super) mod tests {
         };
         let quiet = all(0.1);
         assert!(
-            quiet.contains("| 4K random read, QD1 | pstorage | as is | 10/s | 0.050 | 2.50 | 0.010 | 7 | 0.10 |  |"),
+            quiet.contains(
+                "| 4K random read, QD1 | pstorage | as is | 10/s | 0.050 | 2.50 | 0.010 | 7 | 0.10 | 0.00 | 0.00 |  |"
+            ),
             "{quiet}"
         );
         assert!(quiet.contains("**0.50: slower**") && quiet.contains("| 0.11 |"), "{quiet}");
