@@ -70,10 +70,11 @@ impl FileSystem {
                 }
                 self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::Appended { ino, at, size, sync: false });
             }
-            (Then::Written { ino, size, sync: true, .. }, _) => {
-                self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::WrittenThrough { size });
+            (Then::Written { ino, size, sync: true, believed }, _) => {
+                let flushed = Then::Written { ino, size, sync: false, believed };
+                self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, flushed);
             }
-            (Then::Written { size, .. } | Then::WrittenThrough { size }, _) => sh.reply(unique, Reply::written(size)),
+            (Then::Written { size, .. }, _) => sh.reply(unique, Reply::written(size)),
             (Then::Seek { offset, data }, ClientAnswer::Extents(runs)) => {
                 sh.reply(unique, crate::files::found(&runs, offset, data));
             }

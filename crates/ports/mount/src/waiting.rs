@@ -57,8 +57,6 @@ pub(crate) enum Then {
     Written { ino: InodeId, size: u32, sync: bool, believed: Option<u64> },
     /// So many bytes are written past the kernel's pages: `at` this offset, unless the answer names another.
     Appended { ino: InodeId, at: u64, size: u32, sync: bool },
-    /// They are on disk too.
-    WrittenThrough { size: u32 },
     /// Target of a symbolic link.
     Target,
     /// Value of an extended attribute, for so many bytes of room.
@@ -96,7 +94,7 @@ pub(crate) enum Then {
 impl Then {
     /// Does the kernel have pages with content by this answer?
     fn fills_pages(&self) -> bool {
-        matches!(self, Then::Data { .. } | Then::Written { .. } | Then::WrittenThrough { .. } | Then::Appended { .. })
+        matches!(self, Then::Data { .. } | Then::Written { .. } | Then::Appended { .. })
     }
     fn may_open(&self, file: InodeId) -> bool {
         match self {
