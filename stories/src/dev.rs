@@ -1,7 +1,7 @@
 //! A cluster that `pstorage dev` runs: started, asked, stopped, and cleaned up whatever happens.
 
 use crate::link::Place;
-use crate::process::Process;
+use crate::process::{Process, wait_until};
 use crate::product::{Product, Said, kill_servers_below, servers_below};
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
@@ -216,6 +216,16 @@ pub fn wait_healthy(most: Duration, mut status: impl FnMut() -> Result<Value>) -
         }
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// Waits until a status has so many metadata servers that vote and answer.
+pub fn wait_voters(count: usize, most: Duration, mut status: impl FnMut() -> Result<Value>) -> Result<()> {
+    let decides = |m: &&Value| m["voter"] == true && m["alive"] == true;
+    wait_until("metadata servers that decide", most, || {
+        let status = status().unwrap_or_default();
+        status["report"]["mds"].as_array().is_some_and(|all| all.iter().filter(decides).count() == count)
+    })?;
+    Ok(())
 }
 
 /// Where clients find the cluster of a metadata server's repository.

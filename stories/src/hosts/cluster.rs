@@ -7,7 +7,7 @@ use super::inside::{Own, POINTS};
 use super::links::feed;
 use super::space::Space;
 use super::{Hosts, address, tool};
-use crate::dev::wait_healthy;
+use crate::dev::{wait_healthy, wait_voters};
 use crate::link::Place;
 use crate::process::{Process, wait_until};
 use crate::product::{Product, Said};
@@ -92,12 +92,7 @@ impl Cluster {
     }
     /// Waits until so many metadata servers decide and answer, as asked on a host.
     pub fn wait_voters(&self, hosts: &mut Hosts, number: usize, count: usize) -> Result<()> {
-        let decides = |m: &&Value| m["voter"] == true && m["alive"] == true;
-        wait_until("metadata servers that decide", PATIENCE, || {
-            let status = self.status(hosts, number).unwrap_or_default();
-            status["report"]["mds"].as_array().is_some_and(|all| all.iter().filter(decides).count() == count)
-        })?;
-        Ok(())
+        wait_voters(count, PATIENCE, || self.status(hosts, number))
     }
     /// Makes a metadata server in this folder of a host's disk, and does not start it; its id.
     pub fn make_mds_only(&self, hosts: &mut Hosts, number: usize, repo: &str, port: u16) -> Result<u64> {

@@ -3,9 +3,8 @@
 use super::gigabit::Gigabit;
 use super::{Blocks, CLASSIC, Done, Extent, FILE, Row, SEALED, Setting, System, mounted};
 use crate::attached::{allow_ring, queue_of};
-use crate::dev::wait_healthy;
+use crate::dev::{wait_healthy, wait_voters};
 use crate::hosts::PASSWORD;
-use crate::process::wait_until;
 use crate::product::Product;
 use crate::versus::library;
 use crate::versus::site::{ADDRESS, Site};
@@ -69,10 +68,7 @@ impl Pstorage {
             self.say(&format!("csd -D -l data/cs{n}.log -r data/cs{n}"))?;
         }
         wait_healthy(START_MAX, || self.status())?;
-        let voters =
-            |s: Value| s["report"]["mds"].as_array().map(|all| all.iter().filter(|m| m["voter"] == true).count());
-        wait_until("metadata servers that decide", START_MAX, || self.status().ok().and_then(voters) == Some(SERVERS))?;
-        Ok(())
+        wait_voters(SERVERS, START_MAX, || self.status())
     }
     /// A command of pstorage, which may read the password.
     fn say(&self, words: &str) -> Result<String> {
