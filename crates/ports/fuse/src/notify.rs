@@ -123,9 +123,11 @@ pub enum Notified {
 }
 
 /// Sends notifications one after the other and tells when each is done.
+///
+/// It refuses none, for one that is left out leaves something stale in the kernel. They are as many as the things that the kernel
+/// was allowed to keep, and far smaller.
 pub struct Notifier {
     shared: Arc<Shared>,
-    limit: usize,
 }
 
 struct Shared {
@@ -145,27 +147,21 @@ struct State {
 }
 
 impl Notifier {
-    /// On `device`, with at most `limit` notifications waiting.
-    pub fn new(device: Device, limit: usize) -> io::Result<Notifier> {
+    /// On `device`.
+    pub fn new(device: Device) -> io::Result<Notifier> {
         let shared = Arc::new(Shared { device, state: Mutex::default(), more: Condvar::new(), bell: Waker::new()? });
         let thread = shared.clone();
         std::thread::Builder::new().name("fuse-notify".into()).spawn(move || thread.run())?;
-        Ok(Notifier { shared, limit })
+        Ok(Notifier { shared })
     }
     /// Rings while there are results.
     pub fn bell(&self) -> &Waker {
         &self.shared.bell
     }
-    /// Takes a notification; its result comes under `tag`. Back, if too many wait.
-    pub fn send(&self, tag: u64, notice: Notice) -> Result<(), Notice> {
-        let mut state = self.shared.state();
-        if state.queue.len() >= self.limit {
-            return Err(notice);
-        }
-        state.queue.push_back((tag, notice));
-        drop(state);
+    /// Takes a notification; its result comes under `tag`.
+    pub fn send(&self, tag: u64, notice: Notice) {
+        self.shared.state().queue.push_back((tag, notice));
         self.shared.more.notify_one();
-        Ok(())
     }
     /// Moves results to `out`, oldest first.
     pub fn reap(&self, out: &mut Vec<(u64, Notified)>) {

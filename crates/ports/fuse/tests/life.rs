@@ -308,10 +308,10 @@ fn notices_empty_caches() {
     memfs.open_flags = open::KEEP_CACHE;
     let node = memfs.put(b"f", b"old".to_vec());
     let s = Server::start(memfs);
-    let n = Notifier::new(s.device.clone(), 8).unwrap();
+    let n = Notifier::new(s.device.clone()).unwrap();
     let read = || fs::read(s.point.join("f")).unwrap();
     let tell = |notice| {
-        n.send(1, notice).unwrap();
+        n.send(1, notice);
         result(&n)
     };
     assert_eq!(read(), b"old");
@@ -345,7 +345,7 @@ fn notices_empty_caches() {
 }
 
 fn tell_after(n: &Notifier) -> Notified {
-    n.send(2, Notice::InvalInode { node: 1, offset: -1, len: 0 }).unwrap();
+    n.send(2, Notice::InvalInode { node: 1, offset: -1, len: 0 });
     result(n)
 }
 
@@ -357,27 +357,28 @@ fn a_notice_may_wait_for_a_request() {
     let s = Server::start(MemFs::new());
     fs::write(s.point.join("f"), b"x").unwrap();
     fs::create_dir(s.point.join("d")).unwrap();
-    let n = Notifier::new(s.device.clone(), 2).unwrap();
+    let n = Notifier::new(s.device.clone()).unwrap();
     let path = s.point.join("hang");
     // Holds the lock of the folder until it is answered.
     let maker = std::thread::spawn(move || fs::create_dir(path));
     until("mkdir arrives", || !s.fs.lock().unwrap().hung.is_empty());
     let entry = |name: &'static [u8]| Notice::InvalEntry { parent: 1, name: Bytes::from_static(name), expire: false };
-    n.send(1, entry(b"f")).unwrap();
+    n.send(1, entry(b"f"));
     std::thread::sleep(Duration::from_millis(100));
     assert_eq!(n.pending(), 1, "it waits for the lock");
     assert!(fs::metadata(s.point.join("d")).is_ok(), "and requests are served meanwhile");
-    n.send(2, entry(b"d")).and_then(|()| n.send(3, entry(b"f"))).unwrap();
-    assert!(n.send(4, entry(b"f")).is_err(), "as many wait as may");
+    // As when a mount with many files in the kernel's pages loses contact.
+    let last = 100_000;
+    (2..=last).for_each(|tag| n.send(tag, entry(b"d")));
     let ticket = s.fs.lock().unwrap().hung.pop().unwrap();
     s.device.send(ticket.unique(), &Reply::error(Errno::EXIST)).unwrap();
     assert_eq!(Errno::from_io_error(&maker.join().unwrap().unwrap_err()), Some(Errno::EXIST));
     let mut out = Vec::new();
     until("all are done", || {
         n.reap(&mut out);
-        out.len() == 3
+        out.len() as u64 == last
     });
-    assert_eq!(out.iter().map(|(tag, _)| *tag).collect::<Vec<_>>(), [1, 2, 3]);
+    assert!(out.iter().map(|(tag, _)| *tag).eq(1..=last), "none is left out, none overtakes");
     assert_eq!(out[0].1, Notified::Done);
     assert_eq!(s.end().0, Unmounted::Clean);
 }

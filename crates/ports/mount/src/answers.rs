@@ -66,7 +66,7 @@ impl FileSystem {
             (Then::Appended { ino, at, size, sync }, a) => {
                 let at = if let ClientAnswer::Placed(placed) = a { placed } else { at };
                 if !sync {
-                    return self.appended(unique, ino, (at, size), sh);
+                    return self.appended(unique, ino, (at, size), None, sh);
                 }
                 self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::Appended { ino, at, size, sync: false });
             }
@@ -167,7 +167,9 @@ impl FileSystem {
             (Then::Nothing | Then::NotOpened | Then::Unwanted | Then::LockUnwanted(_), _) => {}
             (Then::Fetched { directory, .. }, _) => self.known.fetched(directory),
             (Then::LastLook { op, .. }, _) => self.ask(sh, unique, *op, Then::Done),
-            (Then::Appended { ino, .. }, e) => self.append_ends(unique, ino, Reply::error(errors::of(e)), sh),
+            (Then::Appended { ino, at, size, .. }, e) => {
+                self.appended(unique, ino, (at, size), Some(errors::of(e)), sh)
+            }
             (Then::Cleared { then, .. }, e) if matches!(*then, Then::Appended { .. }) => {
                 self.failed(unique, *then, e, sh)
             }

@@ -8,6 +8,7 @@
 
 use crate::system::{After, FileSystem, Shell};
 use client::FileView;
+use fuse::Errno;
 use fuse::notify::Notice;
 use fuse::reply::Reply;
 use types::InodeId;
@@ -26,13 +27,21 @@ impl FileSystem {
     pub(crate) fn append_begins(&mut self, ino: InodeId, sh: &impl Shell) {
         self.appending.extend(sh.view(ino).map(|view| (ino, view)));
     }
-    /// Its `size` bytes stand `at` this offset.
-    pub(crate) fn appended(&mut self, unique: u64, ino: InodeId, (at, size): (u64, u32), sh: &mut impl Shell) {
+    /// Its `size` bytes stand `at` this offset. After an `error` they may all the same: perhaps only the flush has failed.
+    pub(crate) fn appended(
+        &mut self,
+        unique: u64,
+        ino: InodeId,
+        (at, size): (u64, u32),
+        error: Option<Errno>,
+        sh: &mut impl Shell,
+    ) {
+        let outcome = error.map_or(Ok(size), Err);
         let held = self.pages.get_mut(&ino).is_some_and(|p| p.take(at, u64::from(size)));
         // A read that is under way may have been cut at the old end. While a lease is held it has its answer soon.
         let coming = sh.view(ino).is_some() && self.waits.reads(ino, at..at + u64::from(size));
         if !held && !coming {
-            return self.append_ends(unique, ino, Reply::written(size), sh);
+            return self.append_ends(unique, ino, outcome, sh);
         }
         if let Some(view) = sh.view(ino).filter(|view| view.size == at + u64::from(size)) {
             // It may have had to get this lease first.
@@ -42,11 +51,11 @@ impl FileSystem {
             }
         }
         let (offset, len) = (i64::try_from(at).unwrap_or(0), i64::from(size));
-        sh.notify(Notice::InvalInode { node: ino.0, offset, len }, After::Appended { unique, ino, size });
+        sh.notify(Notice::InvalInode { node: ino.0, offset, len }, After::Appended { unique, ino, outcome });
     }
     /// The kernel hears how it has ended.
-    pub(crate) fn append_ends(&mut self, unique: u64, ino: InodeId, reply: Reply<'_>, sh: &mut impl Shell) {
+    pub(crate) fn append_ends(&mut self, unique: u64, ino: InodeId, outcome: Result<u32, Errno>, sh: &mut impl Shell) {
         self.appending.remove(&ino);
-        sh.reply(unique, reply);
+        sh.reply(unique, outcome.map_or_else(Reply::error, Reply::written));
     }
 }

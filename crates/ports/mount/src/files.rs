@@ -282,7 +282,7 @@ impl FileSystem {
             // Somebody has read or written in the meantime, so there may be pages again.
             After::Revoked(ino, _) if self.cached.contains(&ino) => self.drop_pages(ino, after, sh),
             After::Revoked(ino, epoch) => self.background(sh, ClientOp::Revoked { ino, epoch }),
-            After::Appended { unique, ino, size } => self.append_ends(unique, ino, Reply::written(size), sh),
+            After::Appended { unique, ino, outcome } => self.append_ends(unique, ino, outcome, sh),
             After::Forgotten(number) => self.background(sh, ClientOp::Forgotten { number }),
         }
     }

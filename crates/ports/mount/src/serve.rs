@@ -30,8 +30,6 @@ const TURN: usize = 64;
 const NAP: Duration = Duration::from_millis(200);
 /// Writes up to this length are copied out of the kernel's buffer, of which there are few.
 const COPIED: usize = 64 << 10;
-/// Invalidations that may wait.
-const NOTICES: usize = 1 << 16;
 /// How long the kernel has to begin.
 const GREETING: Duration = Duration::from_secs(10);
 /// After an unmount: how long what is in memory may take to reach the servers before the process says what is the matter.
@@ -120,7 +118,7 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
     };
     let Begun { mounted, device, queue, features } = begun?;
     protect_memory(plan.log);
-    let notifier = Notifier::new(device, NOTICES)?;
+    let notifier = Notifier::new(device)?;
     client.watch(queue.as_fd())?;
     client.watch(notifier.bell().as_fd())?;
     let cache = plan.read_cache.take().map(CacheFile::start).transpose()?;
@@ -137,7 +135,6 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
             tickets: HashMap::new(),
             notifier,
             after: BTreeMap::new(),
-            unsent: Vec::new(),
             next: 1,
         },
     };
@@ -198,8 +195,6 @@ struct Kernel {
     notifier: Notifier,
     /// What follows a notification.
     after: BTreeMap<u64, After>,
-    /// Programs that wait for a notification for which there was no room.
-    unsent: Vec<After>,
     next: u64,
 }
 
@@ -255,11 +250,9 @@ impl Shell for Kernel {
     fn notify(&mut self, notice: Notice, after: After) {
         let tag = self.next;
         self.next += 1;
-        let sent = self.notifier.send(tag, notice).is_ok();
-        if sent && after != After::Nothing {
+        self.notifier.send(tag, notice);
+        if after != After::Nothing {
             self.after.insert(tag, after);
-        } else if let After::Appended { .. } = after {
-            self.unsent.push(after);
         }
     }
 }
@@ -399,9 +392,8 @@ impl Server {
     fn notified(&mut self) {
         let mut done = Vec::new();
         self.kernel.notifier.reap(&mut done);
-        let mut due = std::mem::take(&mut self.kernel.unsent);
-        due.extend(done.iter().filter_map(|(tag, _)| self.kernel.after.remove(tag)));
-        for after in due {
+        for (tag, _) in done {
+            let Some(after) = self.kernel.after.remove(&tag) else { continue };
             let now = self.kernel.client.now();
             self.files.dropped(now, after, &mut self.kernel);
         }

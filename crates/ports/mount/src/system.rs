@@ -59,8 +59,8 @@ pub enum After {
         unique: u64,
         /// The file.
         ino: InodeId,
-        /// Bytes written.
-        size: u32,
+        /// Bytes written, or why it has failed.
+        outcome: Result<u32, Errno>,
     },
 }
 

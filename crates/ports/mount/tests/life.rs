@@ -281,8 +281,8 @@ fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
     let u = b.ask(9, Op::Open { flags: 0o2001, kill_suidgid: false });
     let opened = b.reply(u).expect("the lease is held");
     assert_ne!(number(&opened, 8) as u32 & fuse::flags::open::DIRECT_IO, 0, "pages would cut it at their borders");
-    let append = |b: &mut Bench, at: u64| {
-        let Op::Write(w, data) = write(at, 0o2000, false) else { panic!("no write") };
+    let append = |b: &mut Bench, at: u64, flags: u32| {
+        let Op::Write(w, data) = write(at, 0o2000 | flags, false) else { panic!("no write") };
         let u = b.ask(9, Op::Write(fuse::request::Write { fh: number(&opened, 0), ..w }, data));
         b.record.views.insert(InodeId(9), FileView { size: at + u64::from(w.size), ..view });
         b.answer(Ok(ClientAnswer::Placed(at)));
@@ -293,18 +293,34 @@ fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
         b.answer_attr(file(9));
         number(&b.reply(u).expect("attributes"), 24)
     };
+    let read = |b: &mut Bench, end: u64| {
+        b.ask(9, Op::Read(fuse::request::Read { fh: 0, offset: 0, size: 4096, flags: 0, lock_owner: None }));
+        b.answer(Ok(ClientAnswer::Data(vec![1; end as usize].into())));
+    };
+    let page_goes_first = |b: &mut Bench, u: u64, end: u64| {
+        assert!(!b.replied(u) && size(b) == end, "a reader would find zeros in its page");
+        let (_, after) = b.record.notices.pop().expect("the page is dropped");
+        b.fs.dropped(b.now, after, &mut b.record);
+        assert!(size(b) > end);
+    };
 
-    b.ask(9, Op::Read(fuse::request::Read { fh: 0, offset: 0, size: 4096, flags: 0, lock_owner: None }));
-    b.answer(Ok(ClientAnswer::Data(vec![1; 23].into())));
-    let u = append(&mut b, 23);
-    assert!(!b.replied(u) && size(&mut b) == 23, "a reader would find zeros in its page");
-    let (_, after) = b.record.notices.pop().expect("the page is dropped");
-    b.fs.dropped(b.now, after, &mut b.record);
+    read(&mut b, 23);
+    let u = append(&mut b, 23, 0);
+    page_goes_first(&mut b, u, 23);
+    assert!(b.reply(u).is_ok());
+
     let end = size(&mut b);
-    assert!(b.reply(u).is_ok() && end > 23);
-
-    let u = append(&mut b, end);
+    let u = append(&mut b, end, 0);
     assert!(b.reply(u).is_ok() && b.record.notices.is_empty(), "nobody has read since");
+
+    // O_DSYNC: the bytes are in the file, though the call fails.
+    let end = size(&mut b);
+    read(&mut b, end);
+    let u = append(&mut b, end, 0o10000);
+    assert!(matches!(b.op(), ClientOp::Flush { .. }));
+    b.refuse(MetaError::NoSpace);
+    page_goes_first(&mut b, u, end);
+    assert_eq!(b.reply(u), Err(Errno::NOSPC.raw_os_error()));
 }
 
 #[test]
