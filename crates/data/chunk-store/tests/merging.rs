@@ -1,4 +1,4 @@
-//! Changes that come while a unit is merged, at every moment of it.
+//! Changes and reads that come while a unit is merged, at every moment of it.
 
 mod bench;
 use bench::{Bench, CHUNK};
@@ -42,4 +42,25 @@ fn zeros_stay_while_their_unit_moves() {
         moments += 1;
     }
     assert!(moments > 5);
+}
+
+/// The disk has read a block, and tells so only when it has been written anew and a checkpoint is due. Had the merge not waited, the
+/// old content would enter the cache behind it.
+#[test]
+fn a_slow_read_leaves_nothing_old_in_the_cache() {
+    let mut b = Bench::new(1 << 20);
+    b.write(0, 4, 7);
+    b.checkpoint();
+    // The cache takes what is read for the second time.
+    assert_eq!(b.first_bytes(1, 1), [7]);
+    let mut slow = Effects::default();
+    b.store.read(Ticket(7), CHUNK, 4096, 4096, true, &mut slow).unwrap();
+    let (tag, op) = slow.ops.pop().expect("it goes to the disk");
+    let old = b.disk.run(op);
+
+    b.write(1, 1, 8);
+    let mut done = b.run(|s, fx| s.checkpoint(Ticket(3), fx).unwrap());
+    done.extend(b.run(|s, fx| s.complete(tag, old, fx)));
+    assert!(done.len() == 2 && done.contains(&Done::Ok), "{done:?}");
+    assert_eq!(b.first_bytes(1, 1), [8]);
 }
