@@ -1,7 +1,7 @@
 //! A cluster across hosts, found by a list of addresses on each, served and mounted by the commands that people use.
 //!
-//! There are two ways to make one: by the manual, which today gives one metadata server, or with three of them, which only
-//! `pstorage dev` can make: it runs once, with the hosts' addresses, and what it made is carried to the hosts.
+//! There are two ways to make one: by the manual, server after server, or at once by
+//! `pstorage dev`: it runs once, with the hosts' addresses, and what it made is carried to the hosts.
 
 use super::inside::{Own, POINTS};
 use super::links::feed;
@@ -73,7 +73,7 @@ impl Cluster {
         cluster.says(hosts, FIRST, &found, "mds")?;
         cluster.start(hosts, FIRST, "mds")?;
         (1..=servers).try_for_each(|n| cluster.make_cs(hosts, n).map(drop))?;
-        cluster.wait_healthy(hosts, FIRST)?;
+        cluster.wait_servers(hosts, servers)?;
         Ok(cluster)
     }
     /// A cluster that was made with chunk servers on three hosts gets a second one on each, and a metadata server on each.
@@ -88,6 +88,11 @@ impl Cluster {
             self.start(hosts, n, "cs2")?;
         }
         self.wait_voters(hosts, FIRST, THREE)?;
+        self.wait_servers(hosts, 2 * THREE)
+    }
+    /// Waits until it is healthy with so many chunk servers: it does not miss one that has never been there.
+    fn wait_servers(&self, hosts: &mut Hosts, count: usize) -> Result<()> {
+        wait_until("new chunk servers", PATIENCE, || self.servers(hosts, FIRST).is_ok_and(|all| all.len() >= count))?;
         self.wait_healthy(hosts, FIRST).map(drop)
     }
     /// Waits until so many metadata servers decide and answer, as asked on a host.
