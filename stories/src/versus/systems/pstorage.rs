@@ -35,6 +35,8 @@ pub struct Pstorage {
     queue: &'static str,
     protection: String,
     setting: Setting,
+    /// Of the setting's folder, by the cluster's own word.
+    durability: String,
     /// Another cluster, once a row has needed it.
     gigabit: Option<Gigabit>,
 }
@@ -47,8 +49,9 @@ impl Pstorage {
         let site = Site::new(name, stage, &[CONFIG])?;
         let product = Product::copied(Path::new(&site.make("program")?))?;
         let (exe, dir) = (product.exe().display().to_string(), site.make("data")?);
-        let (protection, setting) = (String::new(), Setting::Usual);
-        let mut own = Pstorage { name, site, product, exe, dir, queue: "", protection, setting, gigabit: None };
+        let (protection, durability, setting) = (String::new(), String::new(), Setting::Usual);
+        let mut own =
+            Pstorage { name, site, product, exe, dir, queue: "", protection, setting, durability, gigabit: None };
         own.make_servers()?;
         let servers = own.site.processes();
         own.say(&format!("mount -o queue={} {}", if name == CLASSIC { "device" } else { "auto" }, own.site.point()))?;
@@ -76,6 +79,15 @@ impl Pstorage {
     }
     fn on_hosts(&self) -> Option<&Gigabit> {
         self.gigabit.as_ref().filter(|_| self.setting == Setting::Gigabit)
+    }
+    fn ask_durability(&mut self) -> Result<String> {
+        let question = format!("get-attr --json -p /{}", if self.setting == Setting::Library { SYNC } else { "" });
+        let said = match &mut self.gigabit {
+            Some(other) if self.setting == Setting::Gigabit => other.say(&question)?,
+            _ => self.say(&question)?,
+        };
+        let attributes: Value = serde_json::from_str(&said).context("what `get-attr` said")?;
+        Ok(attributes["durability"].as_str().context("`get-attr` names no durability")?.into())
     }
     fn status(&self) -> Result<Value> {
         let said = self.say("status --json")?;
@@ -105,9 +117,8 @@ impl System for Pstorage {
         ))
     }
     fn mode(&self) -> String {
-        let (durability, way) =
-            if self.setting == Setting::Library { ("sync", "library") } else { ("flush", self.queue) };
-        format!("durability {durability}, {way}, protection {}", self.protection)
+        let way = if self.setting == Setting::Library { "library" } else { self.queue };
+        format!("durability {}, {way}, protection {}", self.durability, self.protection)
     }
     fn folder(&self) -> PathBuf {
         match self.setting {
@@ -123,6 +134,7 @@ impl System for Pstorage {
         if row.setting == Setting::Gigabit && self.gigabit.is_none() {
             self.gigabit = Some(Gigabit::start(&Path::new(&self.dir).with_file_name("hosts"), &self.product)?);
         }
+        self.durability = self.ask_durability()?;
         Ok(())
     }
     fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
