@@ -139,6 +139,7 @@ impl Faults {
         let servers = up(world, false);
         let clients = up(world, true);
         let everyone = world.all_slots();
+        system.look(world);
         world.note(|| format!("FAULT {fault:?}"));
         let until = world.now() + 50 * MS + self.rng.skewed(6 * S);
         let span = until - world.now();

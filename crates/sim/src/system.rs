@@ -44,6 +44,8 @@ pub trait System {
     fn operate(&mut self, _world: &mut World, _rng: &mut Rng) -> Option<Operate> {
         None
     }
+    /// A fault is about to strike: what only running processes can tell is noted now, for the next fault may find them dead.
+    fn look(&mut self, _world: &mut World) {}
     /// These hosts are about to lose power: regions (file, first block, blocks) all of whose copies thereby lose their
     /// memory, so that unflushed writes may be lost.
     fn losses(&mut self, world: &mut World, hosts: &[HostId]) -> Vec<(u32, u32, u32)>;

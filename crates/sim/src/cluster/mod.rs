@@ -283,6 +283,10 @@ impl System for Cluster {
         self.survey.damage(world, rng)
     }
 
+    fn look(&mut self, world: &mut World) {
+        self.survey.refresh(world, self.files());
+    }
+
     fn losses(&mut self, world: &mut World, hosts: &[HostId]) -> Vec<(u32, u32, u32)> {
         self.survey.refresh(world, self.files());
         let mut lost = Vec::new();
