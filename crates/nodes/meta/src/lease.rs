@@ -324,11 +324,15 @@ impl MetaServer {
             takeovers::start_takeover(self, c);
         }
         let Some(l) = &self.leader else { return true };
+        // The last holder may have asked for its joiner to count. The next one would take it for a joiner still, and not wait for it.
+        let joining = |c: ChunkId| {
+            self.cfg.rules.joins_end_before_grants && self.state.chunk(c).is_some_and(|r| r.view.joiner.is_some())
+        };
         l.busy(ino)
             || chunks.iter().any(|c| {
                 l.joins.get(c).is_some_and(in_the_way)
                     || l.takeover_queue.contains(c)
-                    || (l.changing.contains(c) && !l.takeovers.is_empty())
+                    || (l.changing.contains(c) && (!l.takeovers.is_empty() || joining(*c)))
             })
     }
 

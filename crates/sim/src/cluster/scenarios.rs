@@ -301,6 +301,7 @@ pub const FINDS: &[(&str, &str)] = &[
     ("silent_sessions_fenced", "case-15-one-dead-client"),
     ("lease_floors", "silent-member-ahead"),
     ("readers_leave_before_join", "case-11-join-behind-a-reader"),
+    ("joins_end_before_grants", "join-ends-between-two-writers"),
     ("others_vouch_first", "old-copy-goes-last"),
     ("fences_heard_before_growth", "fenced-before-it-runs-out"),
     ("doubts_end", "flush-and-a-dead-member"),

@@ -1,11 +1,11 @@
 //! Scenarios about copies that are being filled while their chunk is written.
 
-use super::cast::{Cast, cast, same};
+use super::cast::{Cast, cast, must, same};
 use crate::actor::{AppOp, SlotId};
 use crate::block::Seen;
 use crate::kept::Script;
 use crate::world::{MS, S, Verdict};
-use wire::Msg;
+use wire::{Msg, ToMds};
 
 /// (name, what happens, script) of every scenario of this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
@@ -14,6 +14,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "case-02-joiner-behind-at-commit",
             "a joiner has copied everything but lacks a write that was acknowledged meanwhile",
             joiner_behind_at_commit as Script,
+        ),
+        (
+            "join-ends-between-two-writers",
+            "a writer's wish that its joiner counts is committed after its lease has come back",
+            join_ends_between_two_writers as Script,
         ),
         (
             "copied-data-after-newer-write",
@@ -101,6 +106,41 @@ fn joiner_behind_at_commit(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
+/// The wish rests on what the first writer has seen. A second one that begins before it is applied has writes acknowledged without
+/// the joiner, which then becomes a member.
+fn join_ends_between_two_writers(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cast(mutant)?;
+    let (first, second) = (c.clients[0], c.clients[1]);
+    let (_, joiner, copying) = begin_join(&mut c)?;
+    let returns = |m: &Msg| matches!(m, Msg::ToMds(ToMds::Return { .. }));
+    let wishes = |m: &Msg| matches!(m, Msg::ToMds(ToMds::ViewChange { .. }));
+    let returned = c.stage.rule_count(move |m| m.from == first && returns(m.msg));
+    let held = c.hold(move |from, _, m| from == first && (returns(m) || wishes(m)));
+    c.stage.world.remove_rule(copying);
+    c.stage.world.release(true, |_, to, _| to == joiner);
+    c.until_held("the wish", 5 * S)?;
+    // A new end of the file: the lease counts as back when that is committed.
+    c.stage.write(first, 0, 2)?;
+    let lossy = c.lose_writes(second, &[joiner]);
+    let (write, value) = c.stage.begin_write(second, 0, 0)?;
+    c.stage.run_until("the lease to be given back", 5 * S, |_| returned.get() > 0)?;
+
+    // A commit takes 40 ms; the wish comes 30 ms behind the lease.
+    let group = c.mds.clone();
+    let within = move |from, to| group.contains(&from) && group.contains(&to);
+    let slow = c.stage.rule(move |m| if within(m.from, m.to) { Verdict::Delay(20 * MS) } else { Verdict::Pass });
+    c.stage.world.release(true, |_, _, m| returns(m));
+    c.stage.run_for(30 * MS);
+    c.stage.world.release(true, |_, _, m| wishes(m));
+    c.until_three("the joiner to count", 200 * MS)?;
+    must(c.stage.answer(write).is_none(), "a member lacks a write that was acknowledged")?;
+
+    [held, lossy, slow].into_iter().for_each(|rule| c.stage.world.remove_rule(rule));
+    c.stage.wait(write)?;
+    same("the second writer's block", c.stage.read(first, 0, 0)?, value)?;
+    c.stage.finish()
+}
+
 /// What a source had when it was asked may be older than what the joiner got from the writer since: copied data enters
 /// only where nothing is yet, however often it comes.
 fn copied_data_after_newer_write(mutant: Option<&str>) -> Result<(), String> {
@@ -136,7 +176,7 @@ fn joiner_without_a_record(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.stage.rule(move |m| match m.msg {
-        Msg::ToMds(wire::ToMds::Renew { .. }) if m.from == writer => Verdict::Drop,
+        Msg::ToMds(ToMds::Renew { .. }) if m.from == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
     let ([a, b, dead], joiner, held) = begin_join(&mut c)?;
