@@ -74,6 +74,9 @@ fn unused() -> usize {
 }
 #[cfg(target_env = "gnu")]
 fn give_back() {
+    if crate::large::unused() > 2 * KEEP as usize {
+        crate::large::release();
+    }
     if unused() > 2 * KEEP as usize {
         // SAFETY: gives free pages back under the allocator's own locks; nobody has a pointer to them.
         unsafe { libc::malloc_trim(KEEP as usize) };
