@@ -5,13 +5,19 @@ use super::meter::{self, Meter};
 use super::options::Options;
 use super::profile::Recording;
 use super::rows::{Load, Row};
-use super::systems::System;
-use anyhow::Result;
+use super::systems::{Copies, System};
+use crate::process::wait_until;
+use anyhow::{Result, bail};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use std::fmt;
 use std::path::Path;
 use std::time::Duration;
+
+/// How often a load is put on a system that loses copies under it.
+const TRIES: u32 = 3;
+/// Copies are back within this time; a server whose disk was slow gets none for five minutes.
+const RECOVERY_MAX: Duration = Duration::from_secs(420);
 
 /// What a load has got done. Times that its program does not tell are NaN.
 #[derive(Clone, Copy, Debug, Default)]
@@ -72,6 +78,31 @@ pub fn measure(
     scratch: &Path,
 ) -> Result<Cell> {
     s.suit(row)?;
+    with_all_copies(s, System::copies, |s| once(s, every, row, round, options, scratch))
+}
+
+/// A system that goes on without a server has less to write, so what it does meanwhile does not count.
+fn with_all_copies<S: ?Sized, T>(
+    s: &mut S,
+    copies: impl Fn(&mut S) -> Result<Copies>,
+    mut measure: impl FnMut(&mut S) -> Result<T>,
+) -> Result<T> {
+    for _ in 0..TRIES {
+        let mut before = Ok(Copies::default());
+        wait_until("all copies", RECOVERY_MAX, || {
+            before = copies(s);
+            !before.as_ref().is_ok_and(|c| c.lacking > 0)
+        })?;
+        let (before, measured) = (before?, measure(s)?);
+        if copies(s)? == before {
+            return Ok(measured);
+        }
+        println!("a copy was lacking meanwhile, so this does not count");
+    }
+    bail!("copies were lost in each of {TRIES} tries: does the disk stand still for seconds?")
+}
+
+fn once(s: &mut dyn System, every: &[Pid], row: &Row, round: u64, options: &Options, scratch: &Path) -> Result<Cell> {
     let folder = s.folder();
     let extent = Extent { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
     match &row.load {
@@ -128,5 +159,31 @@ impl fmt::Display for Cell {
             "p99 {:8.0} us  cpu {:6.0} us  stolen {:.2}  others {:.2}",
             d.p99_us, self.cpu_us, self.stolen, self.others
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Which try counts for a system that says this, one after the other: (lacking, fetched).
+    fn counted(said: &[(u64, u64)]) -> Result<u32> {
+        let (mut said, mut tries) = (said.iter(), 0);
+        let next = |said: &mut std::slice::Iter<'_, _>| {
+            let &(lacking, fetched) = said.next().expect("it is asked once too often");
+            Ok(Copies { lacking, fetched })
+        };
+        with_all_copies(&mut said, next, |_| {
+            tries += 1;
+            Ok(tries)
+        })
+    }
+
+    #[test]
+    fn only_what_was_done_with_all_copies_counts() {
+        assert_eq!(counted(&[(1, 0), (0, 5), (0, 5)]).unwrap(), 1, "it waits for what was lost before");
+        assert_eq!(counted(&[(0, 0), (1, 0), (0, 5), (0, 5)]).unwrap(), 2, "one is lacking afterwards");
+        assert_eq!(counted(&[(0, 0), (0, 5), (0, 5), (0, 5)]).unwrap(), 2, "one was lost, and is back already");
+        assert!(counted(&[(0, 0), (0, 1), (0, 1), (0, 2), (0, 2), (0, 3)]).is_err());
     }
 }

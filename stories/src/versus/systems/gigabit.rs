@@ -4,6 +4,7 @@ use crate::hosts::{Cluster, Hosts, Make};
 use crate::product::Product;
 use anyhow::Result;
 use nix::unistd::Pid;
+use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,6 +35,10 @@ impl Gigabit {
         }
         let folder = format!("/proc/{}/root{}", hosts.host(CLIENT).space()?.first(), point.display()).into();
         Ok(Gigabit { hosts, cluster, folder, processes })
+    }
+    /// What `status` says there, healthy or not.
+    pub fn status(&mut self) -> Result<Value> {
+        self.cluster.status(&mut self.hosts, CLIENT)
     }
     /// What a command of pstorage says on the host with the mount.
     pub fn say(&mut self, words: &str) -> Result<String> {

@@ -53,6 +53,15 @@ pub fn can(system: &str, row: &Row) -> bool {
     }
 }
 
+/// Whether a system keeps as many copies as it is said to. It did all the time between two of these that are equal and lack nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Copies {
+    /// Chunks that lack one now.
+    pub lacking: u64,
+    /// Bytes that servers have fetched so far to make up for lost ones.
+    pub fetched: u64,
+}
+
 /// A system that runs.
 pub trait System {
     /// How the command line calls it.
@@ -68,6 +77,10 @@ pub trait System {
     /// Sets it up as the row wants it.
     fn suit(&mut self, _: &Row) -> Result<()> {
         Ok(())
+    }
+    /// What it says of its copies. Peers are not asked: one that does without a copy only gains by it.
+    fn copies(&mut self) -> Result<Copies> {
+        Ok(Copies::default())
     }
     /// Sees to it that its large file is written all over. `scratch` is a folder outside of it.
     fn fill(&mut self, e: &Extent, scratch: &Path) -> Result<()> {

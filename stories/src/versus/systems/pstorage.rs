@@ -1,7 +1,7 @@
 //! pstorage as the manual sets it up, with the usual sizes: three metadata servers, three chunk servers, a mount.
 
 use super::gigabit::Gigabit;
-use super::{Blocks, CLASSIC, Done, Extent, FILE, Row, SEALED, Setting, System, mounted};
+use super::{Blocks, CLASSIC, Copies, Done, Extent, FILE, Row, SEALED, Setting, System, mounted};
 use crate::attached::{allow_ring, queue_of};
 use crate::dev::{wait_healthy, wait_voters};
 use crate::hosts::PASSWORD;
@@ -22,6 +22,8 @@ const CONFIG: &str = "/etc/pstorage";
 const SYNC: &str = "sync";
 /// Of each kind.
 const SERVERS: usize = 3;
+/// The exit code of a `status` that has its answer.
+const UNHEALTHY: u8 = 3;
 const START_MAX: Duration = Duration::from_secs(60);
 
 /// A cluster.
@@ -90,7 +92,7 @@ impl Pstorage {
         Ok(attributes["durability"].as_str().context("`get-attr` names no durability")?.into())
     }
     fn status(&self) -> Result<Value> {
-        let said = self.say("status --json")?;
+        let said = self.say(&format!("status --json || [ $? = {UNHEALTHY} ]"))?;
         serde_json::from_str(&said).context("what `status` said")
     }
 }
@@ -136,6 +138,18 @@ impl System for Pstorage {
         }
         self.durability = self.ask_durability()?;
         Ok(())
+    }
+    fn copies(&mut self) -> Result<Copies> {
+        let status = match &mut self.gigabit {
+            Some(other) if self.setting == Setting::Gigabit => other.status()?,
+            _ => self.status()?,
+        };
+        let report = &status["report"];
+        let read = || {
+            let fetched = report["cs"].as_array()?.iter().map(|cs| cs["fetched"].as_u64()).sum::<Option<u64>>()?;
+            Some(Copies { lacking: report["degraded"].as_u64()?, fetched })
+        };
+        read().context("`status` tells nothing of copies")
     }
     fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
         if self.setting != Setting::Library {
