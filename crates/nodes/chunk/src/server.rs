@@ -426,13 +426,14 @@ impl ChunkServer {
     /// How full it is, for the group.
     pub fn space(&self) -> Space {
         let (capacity, taken) = self.room();
+        let (copies, unclean) = self.store.copies().fold((0, 0), |n, c| (n.0 + 1, n.1 + u64::from(c.unclean)));
         Space {
             capacity,
             allocated: taken.saturating_sub(self.trash.bytes),
             trash: self.trash.bytes,
             overhead: self.store.usage().journal_size,
-            copies: self.store.copies().count() as u64,
-            unclean: self.store.copies().filter(|c| c.unclean).count() as u64,
+            copies,
+            unclean,
             fetched: self.fetched,
         }
     }
