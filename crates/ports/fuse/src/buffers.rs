@@ -2,8 +2,9 @@
 
 use crate::abi::{IN_HEADER, MIN_READ, WriteIn};
 use bytes::Bytes;
-use host::buffer::{ALIGN, AlignedBuf};
+use host::buffer::ALIGN;
 use host::wake::Waker;
+use memmap2::MmapMut;
 use rustix::io::Errno;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +30,10 @@ struct Shared {
 #[derive(Default)]
 struct Free {
     /// The one used last, whose pages are warmest, at the end.
-    list: Vec<Memory>,
+    list: Vec<MmapMut>,
     made: usize,
+    /// So many at the start of the list have not been used since the pool last shed any.
+    untouched: usize,
     /// Somebody was refused; the next buffer that comes back rings.
     starved: bool,
 }
@@ -44,7 +47,9 @@ impl Pool {
         let mut free = Free::default();
         if locked {
             for _ in 0..limit {
-                free.list.push(Memory::locked(size)?);
+                let memory = map(size)?;
+                memory.lock().map_err(errno)?;
+                free.list.push(memory);
             }
             free.made = limit;
         }
@@ -67,6 +72,17 @@ impl Pool {
             self.0.rung.store(false, Ordering::Release);
         }
     }
+    /// Frees the buffers that nobody has needed since the last call, unless they are locked: a burst leaves many behind.
+    pub fn shed(&self) {
+        if self.0.locked {
+            return;
+        }
+        let mut free = self.0.free();
+        let untouched = free.untouched;
+        free.list.drain(..untouched);
+        free.made -= untouched;
+        free.untouched = free.list.len();
+    }
     /// Buffers in use now.
     pub fn in_use(&self) -> usize {
         let free = self.0.free();
@@ -82,11 +98,14 @@ impl Shared {
     fn take(self: &Arc<Shared>, ring: bool) -> Option<Buffer> {
         let mut free = self.free();
         let memory = match free.list.pop() {
-            Some(memory) => memory,
+            Some(memory) => {
+                free.untouched = free.untouched.min(free.list.len());
+                memory
+            }
             None if free.made < self.limit => {
                 free.made += 1;
                 drop(free);
-                Memory { buf: AlignedBuf::zeroed(self.size), locked: false }
+                map(self.size).expect("there is memory for a request, as for any other allocation")
             }
             None => {
                 free.starved |= ring;
@@ -100,40 +119,28 @@ impl Shared {
     }
 }
 
-struct Memory {
-    buf: AlignedBuf,
-    locked: bool,
+/// A mapping of its own: pages that no request has needed take no memory, and all of them go back to the system with it, which
+/// the heap of a process that has locked its memory cannot do.
+fn map(size: usize) -> Result<MmapMut, Errno> {
+    MmapMut::map_anon(size).map_err(errno)
 }
-impl Memory {
-    fn locked(size: usize) -> Result<Memory, Errno> {
-        let mut buf = AlignedBuf::zeroed(size);
-        // SAFETY: locking changes nothing about what may be done with the range, which `buf` owns.
-        unsafe { rustix::mm::mlock(buf.as_mut_ptr().cast(), size) }?;
-        Ok(Memory { buf, locked: true })
-    }
-}
-impl Drop for Memory {
-    fn drop(&mut self) {
-        if self.locked {
-            // SAFETY: the range was locked as a whole and is still owned. A refusal leaves it locked, which harms nobody.
-            let _ = unsafe { rustix::mm::munlock(self.buf.as_mut_ptr().cast(), self.buf.len()) };
-        }
-    }
+fn errno(e: std::io::Error) -> Errno {
+    Errno::from_io_error(&e).unwrap_or(Errno::NOMEM)
 }
 
 /// One buffer of a pool, which gets it back when it is dropped.
 pub struct Buffer {
     /// None only while it is dropped.
-    memory: Option<Memory>,
+    memory: Option<MmapMut>,
     pool: Arc<Shared>,
 }
 impl Buffer {
-    fn buf(&self) -> &AlignedBuf {
-        &self.memory.as_ref().expect("a buffer has its memory until it is dropped").buf
+    fn buf(&self) -> &[u8] {
+        self.memory.as_ref().expect("a buffer has its memory until it is dropped")
     }
     /// Room for a request.
     pub(crate) fn room(&mut self) -> &mut [u8] {
-        &mut self.memory.as_mut().expect("a buffer has its memory until it is dropped").buf[START..]
+        &mut self.memory.as_mut().expect("a buffer has its memory until it is dropped")[START..]
     }
     /// The first `len` bytes of that room.
     pub(crate) fn request(&self, len: usize) -> &[u8] {
@@ -190,6 +197,25 @@ mod tests {
         pool.silence();
         drop(b);
         assert!(!rings(&bell), "nobody waits");
+    }
+
+    #[test]
+    fn what_a_burst_left_behind_is_shed_and_what_goes_around_stays() {
+        for (locked, left) in [(false, 2), (true, 8)] {
+            let pool = Pool::new(4096, 8, locked, Waker::new().unwrap()).unwrap();
+            let burst = |n| (0..n).map(|_| pool.take().unwrap()).collect::<Vec<_>>();
+            drop(burst(8));
+            pool.shed();
+            assert_eq!(pool.0.free().made, 8, "they were needed a moment ago");
+            let held = pool.take().unwrap();
+            drop(burst(1));
+            pool.shed();
+            assert_eq!(pool.0.free().made, left);
+            assert_eq!(pool.in_use(), 1);
+            drop(held);
+            let all = burst(8);
+            assert!(pool.take().is_none() && pool.in_use() == all.len());
+        }
     }
 
     #[test]

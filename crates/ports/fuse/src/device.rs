@@ -14,6 +14,7 @@ use std::io::IoSlice;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 /// The descriptor of a mounted file system. Clones share it; replies may be sent from any thread. When the last clone is
 /// dropped, the connection ends and the mount is dead.
@@ -135,6 +136,8 @@ const DEVICE: u64 = 0;
 const BELLS: u64 = 1;
 /// Bytes that count as one request more.
 const HEAVY: usize = 16 << 10;
+/// Buffers that were not needed for so long are freed.
+const SHED: Duration = Duration::from_secs(5);
 
 /// The queue of one mount. Its descriptor is readable when [`Queue::receive`] may have something.
 pub struct DeviceQueue {
@@ -147,6 +150,8 @@ pub struct DeviceQueue {
     readers: Readers,
     /// A buffer for the next read.
     spare: Option<Buffer>,
+    /// When the pool last shed buffers.
+    shed: Instant,
     burst: u32,
     end: Option<QueueError>,
 }
@@ -175,7 +180,17 @@ impl DeviceQueue {
         let epoll = watch().map_err(fail("watch /dev/fuse (raise ulimit -n if files are short)"))?;
         let readers = Readers::start(config.readers, config.wake_after.max(1), device.clone(), pool.clone(), handed)
             .map_err(fail("start a thread that reads requests"))?;
-        Ok(DeviceQueue { device, pool, epoll, watched: true, readers, spare: None, burst: 0, end: None })
+        Ok(DeviceQueue {
+            device,
+            pool,
+            epoll,
+            watched: true,
+            readers,
+            spare: None,
+            shed: Instant::now(),
+            burst: 0,
+            end: None,
+        })
     }
     /// The device, for answers from other threads and for notifications.
     pub fn device(&self) -> &Device {
@@ -264,6 +279,10 @@ impl Queue for DeviceQueue {
             Got::Nothing(buffer) => {
                 self.spare = Some(buffer);
                 self.burst = 0;
+                if self.shed.elapsed() >= SHED {
+                    self.pool.shed();
+                    self.shed = Instant::now();
+                }
                 Ok(None)
             }
             Got::End(e) => Err(self.ended(e)),
