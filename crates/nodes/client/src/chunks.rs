@@ -44,7 +44,7 @@ impl Client {
                 locked: vec![],
                 full: false,
             };
-            f.chunks.insert(g.index, c);
+            f.chunks.insert(g.index, Box::new(c));
             // What copies know of operations only they can tell.
             if let Some(last) = g.last.filter(|_| !asks) {
                 settle(f, g.index, &l, last, self.link.session, self.cfg.rules, now);

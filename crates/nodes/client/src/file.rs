@@ -196,7 +196,8 @@ pub(crate) struct File {
     pub stage: Stage,
     /// Calls to the group that count only under this lease.
     pub calls: u32,
-    pub chunks: BTreeMap<u32, Chunk>,
+    /// Boxed: most files have one, and a map makes room for eleven.
+    pub chunks: BTreeMap<u32, Box<Chunk>>,
     /// Places of chunks for which time has to pass.
     pub busy: BTreeSet<u32>,
     /// Places without a chunk, and when the group was asked about them: an answer counts only for reads begun before.
@@ -413,7 +414,7 @@ impl File {
     }
     /// Looks again whether a chunk needs time.
     pub fn note(&mut self, index: u32) {
-        if self.chunks.get(&index).is_some_and(Chunk::busy) {
+        if self.chunks.get(&index).is_some_and(|c| c.busy()) {
             self.busy.insert(index);
         } else {
             self.busy.remove(&index);

@@ -72,7 +72,7 @@ impl Client {
         let chunk = f.chunks.get(&((offset >> f.layout.chunk_log2) as u32));
         let of =
             |c: &crate::file::Chunk| c.view.members.iter().map(|m| self.credits.get(&m.cs).copied()).min().flatten();
-        if let Some(c) = chunk.and_then(of) {
+        if let Some(c) = chunk.and_then(|c| of(c)) {
             return Some(c);
         }
         let now = self.now;
