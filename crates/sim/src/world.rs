@@ -298,7 +298,13 @@ impl World {
         let mut stopping = None;
         for work in std::mem::take(&mut s.inbox) {
             match work {
-                Work::Input(input) => node.input(local, *input, &mut fx),
+                Work::Input(input) => {
+                    // The simulated network has no connections; every process runs this version.
+                    if let Input::Message(from, _) = &*input {
+                        node.connected(*from, wire::hello::Features::SUPPORTED);
+                    }
+                    node.input(local, *input, &mut fx);
+                }
                 Work::Submit(ticket, op) => {
                     if let Some(app) = node.app() {
                         app.submit(local, ticket, op, &mut fx);

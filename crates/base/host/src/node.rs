@@ -4,6 +4,7 @@
 use crate::disk::{DiskDone, DiskOp, Tag};
 use types::{Nanos, NodeId};
 use wire::Msg;
+use wire::hello::Features;
 
 /// What may happen to a node.
 #[derive(Clone, Debug)]
@@ -39,6 +40,8 @@ pub struct Effects {
 pub trait Node {
     /// Who it is.
     fn id(&self) -> NodeId;
+    /// Reports the features of `peer` when a connection is established, before its first message.
+    fn connected(&mut self, _peer: NodeId, _features: Features) {}
     /// Takes one input. `now` never goes back.
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects);
     /// Called once after a batch of inputs: here the node batches what it can (log writes, acknowledgements).

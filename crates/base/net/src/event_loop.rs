@@ -1,6 +1,6 @@
 //! The event loop: one thread that runs one node.
 
-use crate::links::{Event, Limits, Links};
+use crate::links::{Event, Limits, Links, Report};
 use crate::quiet::Quiet;
 use crate::stats::Stats;
 use crate::stop::Stop;
@@ -214,9 +214,9 @@ impl<N: Node> Loop<N> {
     pub fn set_ground(&mut self, ground: Ground) {
         let now = self.now();
         let Loop { node, links, fx, touched, .. } = self;
-        links.set_ground(ground, now, &mut |input| {
+        links.set_ground(ground, now, &mut |report| {
             *touched = true;
-            node.input(now, input, fx);
+            report.deliver(node, now, fx);
         });
     }
     /// Who was refused or let in since the last call, for people: each once in a while.
@@ -277,12 +277,12 @@ impl<N: Node> Loop<N> {
 
         let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, trace, .. } = self;
         let now = *now;
-        let mut sink = |input| {
-            if *trace && let Input::Message(from, msg) = &input {
+        let mut sink = |report: Report| {
+            if *trace && let Report::Input(Input::Message(from, msg)) = &report {
                 fx.log.push(format!("message {} from {from}", crate::trace::kind(msg)));
             }
             *touched = true;
-            node.input(now, input, fx);
+            report.deliver(node, now, fx);
         };
         for event in events.drain(..) {
             links.handle(event, now, &mut sink);
@@ -292,11 +292,11 @@ impl<N: Node> Loop<N> {
             disk.reap(done);
             for (tag, result) in done.drain(..) {
                 disk_load.ends(now, tag);
-                sink(Input::Disk(tag, result));
+                sink(Report::Input(Input::Disk(tag, result)));
             }
         }
         for msg in std::mem::take(own) {
-            sink(Input::Message(links.own_id(), msg));
+            sink(Report::Input(Input::Message(links.own_id(), msg)));
         }
         if node.deadline() <= now {
             *touched = true;
@@ -380,9 +380,9 @@ impl<N: Node> Loop<N> {
                 own.push(msg);
                 continue;
             }
-            links.send(peer, &msg, now, &mut |input| {
+            links.send(peer, &msg, now, &mut |report| {
                 *touched = true;
-                node.input(now, input, fx);
+                report.deliver(node, now, fx);
             });
         }
         if !*touched {
@@ -399,9 +399,9 @@ impl<N: Node> Loop<N> {
         }
         let Loop { node, links, disk, now, fx, touched, .. } = self;
         let now = *now;
-        links.flush(now, &mut |input| {
+        links.flush(now, &mut |report| {
             *touched = true;
-            node.input(now, input, fx);
+            report.deliver(node, now, fx);
         });
         disk.as_mut().map_or(Ok(()), RealDisk::commit).map_err(LoopError::Disk)
     }

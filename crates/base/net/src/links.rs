@@ -9,7 +9,7 @@ use crate::peers::{Dialling, Peers};
 use crate::quiet::Quiet;
 use crate::socket;
 use crate::stats::Stats;
-use host::node::Input;
+use host::node::{Effects, Input, Node};
 use host::wake::Waker;
 use rustix::event::{Timespec, epoll};
 use rustix::io::Errno;
@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use trust::Keeper;
 use types::{Nanos, NodeId};
-use wire::hello::Hello;
+use wire::hello::{Features, Hello};
 use wire::{Msg, ToMds};
 
 /// A connection must stand and be greeted within this.
@@ -56,6 +56,21 @@ pub(crate) struct Event {
     token: u64,
     read: bool,
     write: bool,
+}
+
+/// What the links report to the node.
+#[allow(clippy::large_enum_variant)] // moved once; a box would cost an allocation for every message
+pub(crate) enum Report {
+    Input(Input),
+    Connected(NodeId, Features),
+}
+impl Report {
+    pub(crate) fn deliver(self, node: &mut impl Node, now: Nanos, fx: &mut Effects) {
+        match self {
+            Report::Input(input) => node.input(now, input, fx),
+            Report::Connected(peer, features) => node.connected(peer, features),
+        }
+    }
 }
 
 pub(crate) struct Limits {
@@ -252,7 +267,7 @@ impl Links {
     }
 
     /// Does what `event` asks for; inputs for the node go to `sink`.
-    pub(crate) fn handle(&mut self, event: Event, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(crate) fn handle(&mut self, event: Event, now: Nanos, sink: &mut impl FnMut(Report)) {
         match event.token {
             WAKER => {
                 self.waker.drain();
@@ -319,7 +334,7 @@ impl Links {
         }
     }
 
-    fn writable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Input)) {
+    fn writable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
         let guarded = self.trust.is_some();
         let Some(c) = self.conn_mut(token) else { return };
         if c.stage == Stage::Connecting {
@@ -335,7 +350,7 @@ impl Links {
         self.mark(token);
     }
 
-    fn readable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Input)) {
+    fn readable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         if conn.stage == Stage::Connecting {
             return self.put(conn);
@@ -356,7 +371,7 @@ impl Links {
             }
             (Some(node), Got::Msg(msg)) => {
                 self.stats.frames_in += 1;
-                sink(Input::Message(node, msg));
+                sink(Report::Input(Input::Message(node, msg)));
                 Ok(())
             }
         });
@@ -377,7 +392,7 @@ impl Links {
         conn: &mut Conn,
         hello: Box<Hello>,
         now: Nanos,
-        sink: &mut impl FnMut(Input),
+        sink: &mut impl FnMut(Report),
     ) -> Result<(), Broken> {
         hello.accept(&self.hello).map_err(Broken::Refused)?;
         let node = hello.node;
@@ -403,6 +418,7 @@ impl Links {
         conn.stage = Stage::Live;
         conn.receiver.greet();
         conn.since = now;
+        let features = hello.features();
         conn.hello = Some(hello);
         let peer = self.peers.entry(node);
         peer.live.push(conn.token);
@@ -411,7 +427,7 @@ impl Links {
             peer.address.iter_mut().for_each(Address::worked);
         }
         let news = self.trust.as_ref().and_then(|t| t.news()).map(|m| Msg::Trust(m).encode());
-        news.into_iter().chain(std::mem::take(&mut peer.held).frames).for_each(|f| conn.queue.push(f));
+        news.into_iter().chain(std::mem::take(&mut peer.held).readable_with(features)).for_each(|f| conn.queue.push(f));
         if !conn.dirty && !conn.queue.is_empty() {
             conn.dirty = true;
             self.dirty.push(conn.token);
@@ -419,16 +435,17 @@ impl Links {
         if std::mem::take(&mut peer.owed) {
             self.reset(node, sink);
         }
+        sink(Report::Connected(node, features));
         Ok(())
     }
 
-    fn reset(&mut self, node: NodeId, sink: &mut impl FnMut(Input)) {
+    fn reset(&mut self, node: NodeId, sink: &mut impl FnMut(Report)) {
         self.stats.resets += 1;
-        sink(Input::Reset(node));
+        sink(Report::Input(Input::Reset(node)));
     }
 
     /// Ends a connection and tells whom it concerns.
-    fn close(&mut self, token: u64, why: Broken, now: Nanos, sink: &mut impl FnMut(Input)) {
+    fn close(&mut self, token: u64, why: Broken, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         self.free.push(index(token));
         if !matches!(conn.stage, Stage::Live | Stage::Connecting) {
@@ -462,7 +479,7 @@ impl Links {
     }
 
     /// Sends `msg` to `node` over its newest connection, or dials; see the crate's rules for what is dropped.
-    pub(crate) fn send(&mut self, node: NodeId, msg: &Msg, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(crate) fn send(&mut self, node: NodeId, msg: &Msg, now: Nanos, sink: &mut impl FnMut(Report)) {
         let most = self.limits.queue;
         let Some(peer) = self.peers.get_mut(node) else {
             self.stats.dropped += 1;
@@ -470,6 +487,10 @@ impl Links {
         };
         if let Some(&token) = peer.live.last() {
             let conn = self.conn_mut(token).expect("a peer's live connections exist until they are closed");
+            if conn.hello.as_ref().is_some_and(|h| !h.features().contains(msg.required_features())) {
+                self.stats.dropped += 1;
+                return;
+            }
             if conn.queue.bytes() > most {
                 let why = format!("does not take what is sent: {} bytes wait", conn.queue.bytes());
                 return self.close(token, Broken::Refused(why), now, sink);
@@ -490,7 +511,7 @@ impl Links {
                 }
                 return;
             }
-            peer.held.push(msg.encode());
+            peer.held.push(msg);
             self.stats.frames_out += 1;
             return self.begin_dial(node, now, sink);
         }
@@ -498,11 +519,11 @@ impl Links {
             let why = format!("{node} is not reached: {} bytes wait for it", peer.held.bytes());
             return self.give_up(node, &why, now, sink);
         }
-        peer.held.push(msg.encode());
+        peer.held.push(msg);
         self.stats.frames_out += 1;
     }
 
-    fn begin_dial(&mut self, node: NodeId, now: Nanos, sink: &mut impl FnMut(Input)) {
+    fn begin_dial(&mut self, node: NodeId, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(peer) = self.peers.get_mut(node) else { return };
         let Some(address) = &mut peer.address else { return };
         if address.is_name() {
@@ -518,7 +539,7 @@ impl Links {
         text: &str,
         found: Result<Vec<SocketAddr>, String>,
         now: Nanos,
-        sink: &mut impl FnMut(Input),
+        sink: &mut impl FnMut(Report),
     ) {
         let Some(peer) = self.peers.get_mut(node) else { return };
         if peer.dialling != Dialling::LookUp {
@@ -538,7 +559,7 @@ impl Links {
         }
     }
     /// Dials the next address of `node`; after the last one gives up because of `why`.
-    fn try_next(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Input)) {
+    fn try_next(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
         let mut why = why.to_string();
         loop {
             let candidate = self.peers.get_mut(node).and_then(|p| p.address.as_mut()).and_then(Address::candidate);
@@ -555,7 +576,7 @@ impl Links {
         }
     }
     /// `node` is not reached now: the frames for it are lost, the node hears of it, and a pause begins.
-    fn give_up(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Input)) {
+    fn give_up(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
         self.quiet.line(now, why);
         let peer = self.peers.entry(node);
         peer.held = crate::send::Held::default();
@@ -578,7 +599,7 @@ impl Links {
     }
 
     /// Does what is due.
-    pub(crate) fn expire(&mut self, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(crate) fn expire(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         while let Some((at, timer)) = self.timers.first().copied() {
             if at > now {
                 return;
@@ -613,7 +634,7 @@ impl Links {
     }
 
     /// Sends what waits, one system call per connection where the socket takes it all.
-    pub(crate) fn flush(&mut self, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(crate) fn flush(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for token in dirty.drain(..) {
             let Some(mut conn) = self.take(token) else { continue };

@@ -8,7 +8,8 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::os::fd::BorrowedFd;
 use trust::Sealer;
-use wire::Encoded;
+use wire::hello::Features;
+use wire::{Encoded, Msg};
 
 /// Pieces handed over in one system call; the kernel takes up to 1024.
 const PIECES: usize = 128;
@@ -26,7 +27,7 @@ pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
 /// Frames for a connection that does not stand yet.
 #[derive(Default)]
 pub(crate) struct Held {
-    pub(crate) frames: Vec<Encoded>,
+    frames: Vec<(Encoded, Features)>,
     bytes: usize,
 }
 impl Held {
@@ -34,9 +35,14 @@ impl Held {
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
-    pub(crate) fn push(&mut self, frame: Encoded) {
+    pub(crate) fn push(&mut self, msg: &Msg) {
+        let frame = msg.encode();
         self.bytes += frame.head.len() + frame.payload.len();
-        self.frames.push(frame);
+        self.frames.push((frame, msg.required_features()));
+    }
+    /// The frames that a peer with `features` can decode.
+    pub(crate) fn readable_with(self, features: Features) -> impl Iterator<Item = Encoded> {
+        self.frames.into_iter().filter(move |(_, required)| features.contains(*required)).map(|(frame, _)| frame)
     }
 }
 

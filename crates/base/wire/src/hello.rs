@@ -10,6 +10,27 @@ pub const PROTOCOL_MAX: u16 = 2;
 /// Incompatible features this program knows; a peer that sets another bit is refused.
 pub const INCOMPAT_KNOWN: u64 = 0;
 
+/// Optional protocol features: the bits of [`Hello::compat`]. A peer closes the connection on a message that it cannot
+/// decode, so each message added after the first release belongs to a feature (see [`crate::Msg::required_features`]).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Features(pub u64);
+
+impl Features {
+    /// What the first release advertises.
+    pub const NONE: Features = Features(0);
+    /// Every feature of this program.
+    pub const SUPPORTED: Features = Features::NONE;
+
+    /// Both sets together.
+    pub const fn union(self, other: Features) -> Features {
+        Features(self.0 | other.0)
+    }
+    /// Whether all of `other` are in this set.
+    pub const fn contains(self, other: Features) -> bool {
+        self.0 & other.0 == other.0
+    }
+}
+
 /// How a connection is protected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Security {
@@ -52,7 +73,7 @@ impl Hello {
         Hello {
             min: PROTOCOL_MIN,
             max: PROTOCOL_MAX,
-            compat: 0,
+            compat: Features::SUPPORTED.0,
             incompat: 0,
             cluster,
             name: name.into(),
@@ -61,6 +82,10 @@ impl Hello {
             security: Security::None,
             location: String::new(),
         }
+    }
+    /// The optional features that the sender supports.
+    pub fn features(&self) -> Features {
+        Features(self.compat)
     }
     /// May we speak with the sender of `self`? Otherwise a sentence that names both sides' versions.
     pub fn accept(&self, mine: &Hello) -> Result<(), String> {

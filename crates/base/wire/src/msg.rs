@@ -2,7 +2,7 @@
 
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
-use crate::hello::Hello;
+use crate::hello::{Features, Hello};
 use crate::integrity::{Care, MendMsg};
 use crate::meta::{FromMds, ToMds};
 use crate::raft::RaftMessage;
@@ -146,6 +146,11 @@ impl Msg {
             Msg::ToMds(ToMds::Scrub { .. }) => true,
             _ => false,
         }
+    }
+
+    /// The features that a peer must advertise to receive this message. The link layer drops it for other peers.
+    pub fn required_features(&self) -> Features {
+        Features::NONE
     }
 
     /// Reads one whole frame from contiguous bytes; for tests, tools and the simulator.

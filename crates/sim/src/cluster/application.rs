@@ -474,6 +474,9 @@ impl App for Application {
 }
 
 impl Node for Application {
+    fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
+        self.client.connected(peer, features);
+    }
     fn id(&self) -> NodeId {
         self.client.id()
     }

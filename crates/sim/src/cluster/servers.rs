@@ -156,6 +156,9 @@ fn empty(disk: &mut MemoryDisk) -> Result<bool, String> {
 }
 
 impl Node for Metadata {
+    fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
+        self.0.connected(peer, features);
+    }
     fn id(&self) -> NodeId {
         self.0.id()
     }
@@ -181,6 +184,9 @@ impl Actor for Metadata {
 }
 
 impl Node for Chunks {
+    fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
+        self.0.connected(peer, features);
+    }
     fn id(&self) -> NodeId {
         self.0.id()
     }

@@ -1,9 +1,9 @@
 //! Connections of a cluster with a password: handshakes, strangers who prove the password, rules and new certificates.
 
+use super::Report;
 use super::{Links, Timer};
 use crate::conn::{Broken, Conn, Guard, Stage};
 use crate::incoming::Incoming;
-use host::node::Input;
 use std::net::IpAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 use trust::{Facts, Ground, Keeper, Key, Opener, Proved, Refusal, Role, Sealer, Step, handshake, sealed};
@@ -203,7 +203,7 @@ impl Links {
         Ok(())
     }
 
-    pub(crate) fn set_ground(&mut self, ground: Ground, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(crate) fn set_ground(&mut self, ground: Ground, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(trust) = &mut self.trust else { return };
         if let Err(e) = trust.set_ground(ground, wall()) {
             self.quiet.always(&format!("this host's key is not renewed: {e}"));
@@ -214,7 +214,7 @@ impl Links {
         self.tell_rules();
         self.part_with_revoked(now, sink);
     }
-    pub(super) fn look_at_trust(&mut self, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(super) fn look_at_trust(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         if let Some(ground) = self.trust.as_mut().and_then(|t| t.take_ground()) {
             self.set_ground(ground, now, sink);
         }
@@ -231,7 +231,7 @@ impl Links {
         }
     }
     /// Closes connections with hosts that are shut out.
-    pub(super) fn part_with_revoked(&mut self, now: Nanos, sink: &mut impl FnMut(Input)) {
+    pub(super) fn part_with_revoked(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(trust) = &self.trust else { return };
         let out = |c: &Conn| c.facts().and_then(|f| trust.admit(f).err()).map(|e| (c.token, e));
         let all: Vec<(u64, Refusal)> = self.conns.iter().flatten().filter_map(|c| out(c)).collect();

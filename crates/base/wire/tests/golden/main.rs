@@ -1,0 +1,103 @@
+//! Pins the bytes of every message, so that no change breaks communication with a released version.
+//!
+//! `messages/NN.tsv` holds the samples of opcode NN, one per line: the variants it covers, the body in hexadecimal, the
+//! features it requires, and its decoded value. Run the test with `PIN_MESSAGES=1` after adding a message or renaming a field.
+//! That appends samples for new variants and rewrites the decoded values; it never changes pinned bytes.
+
+mod sample;
+
+use sample::Sampler;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use wire::frame::{FRAME_HEADER_LEN, FrameHeader};
+use wire::{Msg, RelayMsg, WriteHeader, WriteKind, WriteMsg};
+
+/// Enough for the deepest nesting of enums.
+const SAMPLES: usize = 5000;
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|b| format!("{b:02x}")).collect()
+}
+fn unhex(text: &str) -> Vec<u8> {
+    (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
+}
+fn line(opcode: u16, variants: &str, msg: &Msg) -> String {
+    let head = msg.encode().head;
+    assert_eq!(FrameHeader::decode(&head).unwrap().opcode, opcode);
+    format!("{variants}\t{}\t{}\t{msg:?}\n", hex(&head[FRAME_HEADER_LEN..]), msg.required_features().0)
+}
+
+/// Checks the pinned samples of `opcode`, and that they cover every variant that occurs in `samples`.
+fn check(opcode: u16, decode: impl Fn(&[u8]) -> Msg, samples: impl Iterator<Item = (Msg, Vec<String>)>) {
+    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/messages/{opcode:02}.tsv"));
+    let pinned = std::fs::read_to_string(&path).unwrap_or_default();
+    let (mut text, mut covered) = (String::new(), BTreeSet::new());
+    for old in pinned.lines() {
+        let columns: Vec<&str> = old.split('\t').collect();
+        let new = line(opcode, columns[0], &decode(&unhex(columns[1])));
+        assert_eq!(new.split('\t').take(3).collect::<Vec<_>>(), columns[..3], "a released message has changed");
+        covered.extend(columns[0].split(',').map(String::from));
+        text += &new;
+    }
+    for (msg, mut variants) in samples {
+        variants.retain(|v| covered.insert(v.clone()));
+        if !variants.is_empty() {
+            text += &line(opcode, &variants.join(","), &msg);
+        }
+    }
+    if std::env::var_os("PIN_MESSAGES").is_some() {
+        return std::fs::write(&path, text).unwrap();
+    }
+    let mut pinned = pinned.lines();
+    for new in text.lines() {
+        assert_eq!(Some(new), pinned.next(), "{}: after adding or renaming, run with PIN_MESSAGES=1", path.display());
+    }
+}
+
+fn check_postcard<T: DeserializeOwned>(opcode: u16, wrap: fn(T) -> Msg) {
+    let mut sampler = Sampler::default();
+    let samples = (0..SAMPLES).map(|_| sampler.next::<T>()).map(|(value, variants)| (wrap(value), variants));
+    check(opcode, |body| wrap(postcard::from_bytes(body).expect("a released message no longer decodes")), samples);
+}
+
+#[test]
+fn postcard_bodies_are_unchanged() {
+    check_postcard(1, Msg::Hello);
+    check_postcard(3, Msg::Read);
+    check_postcard(4, Msg::Copy);
+    check_postcard(5, Msg::Data);
+    check_postcard(6, Msg::ToMds);
+    check_postcard(7, Msg::FromMds);
+    check_postcard(8, Msg::CsToMds);
+    check_postcard(9, Msg::MdsToCs);
+    check_postcard(10, Msg::Raft);
+    check_postcard(11, Msg::Care);
+    check_postcard(12, Msg::Mend);
+    check_postcard(13, Msg::Share);
+    check_postcard(14, Msg::Trust);
+}
+
+#[test]
+fn writes_are_unchanged() {
+    let header = WriteHeader {
+        kind: WriteKind::Zero,
+        chunk: types::ChunkId(7),
+        copy: types::CopyId(2),
+        seq: types::Seq(9),
+        offset: 8192,
+        length: 4096,
+        ..WriteHeader::default()
+    };
+    let write = WriteMsg { header, crcs: Vec::new(), payload: bytes::Bytes::new() };
+    let ((holder, onward), _) = Sampler::default().next();
+    let relay = Msg::Relay(Box::new(RelayMsg { write: write.clone(), holder, onward }));
+    for (opcode, msg) in [(2, Msg::Write(write)), (15, relay)] {
+        let decode = |body: &[u8]| {
+            let frame =
+                FrameHeader { opcode, body_len: body.len() as u32, payload_len: 0, body_crc: checksum::crc32c(body) };
+            Msg::decode(&frame, body, bytes::Bytes::new()).expect("a released message no longer decodes")
+        };
+        check(opcode, decode, [(msg, vec![".".into()])].into_iter());
+    }
+}
