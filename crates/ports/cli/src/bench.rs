@@ -274,6 +274,9 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
         );
     }
     for case in CASES.iter().filter(|c| a.case.as_ref().is_none_or(|text| c.name.contains(text))) {
+        if crate::output::is_closed() {
+            break;
+        }
         let x = run(&mut c, case, size, a.seconds, &cpu_of_all)?;
         let own = || host::clock::process_cpu().0 as f64 / 1e9;
         let y = run(&mut raw, case, size, a.seconds, &own)?;

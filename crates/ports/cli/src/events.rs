@@ -5,7 +5,6 @@ use crate::link::Link;
 use crate::units;
 use anyhow::Result;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
-use std::io::{ErrorKind, Write};
 use std::time::Duration;
 use wire::events::{Kind, Severity};
 use wire::status::EventReport;
@@ -61,17 +60,14 @@ impl GetEvent {
             && self.since.is_none_or(|t| e.time >= t)
             && self.until.is_none_or(|t| e.time < t)
     }
-    /// False = nobody reads on.
-    fn print(&self, events: &[&EventReport]) -> Result<bool> {
-        let mut out = std::io::stdout().lock();
-        let done = events.iter().try_for_each(|e| match self.json {
-            true => writeln!(out, "{}", serde_json::to_string(e)?),
-            false => writeln!(out, "{}", row(&units::time(e.time), &e.source, &e.severity, &e.text)),
-        });
-        match done.and_then(|()| out.flush()) {
-            Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
-            done => Ok(done.map(|()| true)?),
+    fn print(&self, events: &[&EventReport]) -> Result<()> {
+        for e in events {
+            match self.json {
+                true => println!("{}", serde_json::to_string(e)?),
+                false => println!("{}", row(&units::time(e.time), &e.source, &e.severity, &e.text)),
+            }
         }
+        Ok(())
     }
 }
 
@@ -97,13 +93,13 @@ fn tell(link: &mut Link, a: &GetEvent) -> Result<()> {
         println!("{}", row("TIME", "SYS", "SEV", "MESSAGE"));
     }
     let first = a.lines.map_or(0, |n| wanted.len().saturating_sub(n));
-    let mut read = a.print(&wanted[first..])?;
+    a.print(&wanted[first..])?;
     let mut newest = all.last().map_or(0, |e| e.seq);
-    while read && a.follow {
+    while a.follow && !crate::output::is_closed() {
         link.rest(STEP)?;
         let news = link.events(newest)?;
         newest = news.last().map_or(newest, |e| e.seq);
-        read = a.print(&news.iter().filter(|e| a.wants(e)).collect::<Vec<_>>())?;
+        a.print(&news.iter().filter(|e| a.wants(e)).collect::<Vec<_>>())?;
     }
     Ok(())
 }

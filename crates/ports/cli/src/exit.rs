@@ -37,8 +37,10 @@ pub fn failed(helper: bool) -> ExitCode {
 }
 /// Says why arguments are not understood, or what was asked about them.
 pub fn usage(e: &clap::Error, helper: bool) -> ExitCode {
-    // Whoever closed the terminal does not want to read it.
-    let _ = e.print();
+    let printed = e.print();
+    if !e.use_stderr() {
+        crate::output::record(printed);
+    }
     match e.exit_code() {
         0 => ExitCode::SUCCESS,
         _ if helper => ExitCode::from(HELPER_USAGE),

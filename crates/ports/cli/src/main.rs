@@ -3,6 +3,10 @@
 // Help texts print optional parts in brackets, which are no links.
 #![allow(rustdoc::broken_intra_doc_links)]
 
+// First, so that its macros are in scope in every other module.
+#[macro_use]
+mod output;
+
 mod attributes;
 mod auth;
 mod bench;
@@ -12,6 +16,7 @@ mod daemon;
 mod defaults;
 mod dev;
 mod discover;
+mod escape;
 mod events;
 mod exit;
 mod find;
@@ -148,9 +153,13 @@ enum Command {
 fn main() -> ExitCode {
     host::allocator::keep_freed_memory();
     let (args, helper) = by_name();
-    let args = match Args::try_parse_from(args) {
+    let args = match Args::try_parse_from(&args) {
         Ok(args) => args,
-        Err(e) => return exit::usage(&e, helper),
+        Err(e) => {
+            // The message quotes arguments, so it is taken from a second pass over escaped ones.
+            let escaped = Args::try_parse_from(args.iter().map(|a| escape::bytes(a.as_encoded_bytes())));
+            return ended(Ok(exit::usage(&escaped.err().unwrap_or(e), helper)), helper);
+        }
     };
     if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_))
         && let Err(e) = host::allocator::give_back_freed_memory()
@@ -200,7 +209,7 @@ fn main() -> ExitCode {
 }
 
 fn ended(r: anyhow::Result<ExitCode>, helper: bool) -> ExitCode {
-    r.unwrap_or_else(|e| {
+    r.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|e| {
         eprintln!("pstorage: {e:#}");
         exit::failed(helper)
     })

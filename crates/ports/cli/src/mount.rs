@@ -296,6 +296,6 @@ fn log(path: Option<&Path>) -> Result<Box<dyn FnMut(&str) + Send>> {
     Ok(Box::new(move |line| {
         let now = link::wall_base().saturating_add_unsigned(host::clock::now().0);
         // A log that cannot be written must not stop the mount.
-        let _ = writeln!(file, "{} {line}", crate::units::time(now));
+        let _ = writeln!(file, "{} {}", crate::units::time(now), crate::escape::text(line));
     }))
 }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 /// Its media type.
 pub const TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page of metrics. Labels are names of clusters, numbers and constants: none has a character to be escaped.
+/// A page of metrics. Labels are validated cluster names, numbers and constants: none has a character to be escaped.
 pub struct Metrics {
     text: String,
     labels: String,

@@ -6,7 +6,7 @@ use crate::link::Link;
 use anyhow::{Result, bail};
 use client::{ClientAnswer, ClientOp};
 use serde_json::json;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
 use wire::integrity::Integrity;
@@ -118,8 +118,10 @@ fn follow(link: &mut Link, run: u64, bar: bool) -> Result<Box<ClusterReport>> {
         let whole = complete(&report, run);
         if bar {
             let share = if whole { 1000 } else { done(&report, run) };
-            eprint!("\rlooking: {:>3}.{} %{}", share / 10, share % 10, if whole { "\n" } else { "" });
-            std::io::stderr().flush()?;
+            eprint!("\rlooking: {:>3}.{} %", share / 10, share % 10);
+            if whole {
+                eprintln!();
+            }
         }
         if whole {
             return Ok(report);

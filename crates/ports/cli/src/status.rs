@@ -232,10 +232,8 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
     );
     println!("  safe:      {}", v.safe);
     println!("  available: {}", v.available);
-    println!(
-        "  next:      {}",
-        if v.next.is_empty() { "nothing to do".into() } else { v.next.join("\n             ") }
-    );
+    println!("  next:      {}", v.next.first().map_or("nothing to do", String::as_str));
+    v.next.iter().skip(1).for_each(|step| println!("             {step}"));
     println!("  chunks:    {}", chunk_states(r));
     r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::jobs::line(j)));
     println!("  protected: {}", protection(r, sealed));

@@ -11,27 +11,11 @@ impl Cell {
         Cell { shown: shown.to_string(), order: order.into() }
     }
     pub fn text(shown: impl ToString) -> Cell {
-        Cell { shown: shown.to_string(), order: f64::NAN }
+        Cell { shown: crate::escape::text(&shown.to_string()).into_owned(), order: f64::NAN }
     }
     fn is_text(&self) -> bool {
         self.order.is_nan()
     }
-}
-
-/// Text for XML and HTML.
-pub fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            '\'' => out.push_str("&apos;"),
-            c => out.push(c),
-        }
-    }
-    out
 }
 
 /// Columns and rows.

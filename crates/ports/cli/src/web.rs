@@ -79,10 +79,10 @@ fn told(path: &str, known: &Known) -> (u16, &'static str, String) {
     let path = path.split('?').next().unwrap_or_default();
     match (path, &known.report) {
         ("/metrics", report) => (200, METRICS, metrics::text(&known.name, report.as_ref().ok().map(|r| (&*r.0, r.1)))),
-        ("/" | "/status.json", Err(e)) => (503, TEXT, format!("{e:#}\n")),
+        ("/" | "/status.json", Err(e)) => (503, TEXT, format!("{}\n", crate::escape::text(&format!("{e:#}")))),
         ("/", Ok((r, space))) => (200, HTML, page::html(&known.name, r, *space)),
         ("/status.json", Ok((r, _))) => match serde_json::to_string(&**r) {
-            Ok(json) => (200, "application/json", json),
+            Ok(json) => (200, "application/json", crate::escape::text(&json).into_owned()),
             Err(e) => (500, TEXT, format!("{e}\n")),
         },
         _ => (404, TEXT, "there are /, /metrics and /status.json\n".into()),

@@ -65,7 +65,7 @@ fn line(cluster: &str, seq: u64, time: i64, event: &str) -> String {
         Severity::Info => 6,
     };
     // Events quote what peers call themselves, and a peer must not be able to begin a line.
-    let text: String = e.text.chars().take(TEXT_MAX).map(|c| if c.is_control() { ' ' } else { c }).collect();
+    let text: String = crate::escape::text(e.text).chars().take(TEXT_MAX).collect();
     let (priority, pid, time) = (FACILITY + severity, std::process::id(), crate::units::time(time));
     format!("<{priority}>pstorage-event[{pid}]: {cluster} #{seq} {time} {}: {text}", e.kind)
 }

@@ -14,7 +14,6 @@ use serde_json::json;
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
 use std::fs::{File, Permissions};
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -333,10 +332,9 @@ pub fn cat(link: &mut Link, source: &str) -> Result<()> {
     if attr.kind != FileKind::File {
         bail!("`{source}` is not a file");
     }
-    let mut out = std::io::stdout().lock();
     let mut under_way = VecDeque::new();
     let mut next = 0;
-    loop {
+    while !crate::output::is_closed() {
         while under_way.len() < PIECES && next < attr.size {
             let length = (attr.size - next).min(u64::from(PIECE)) as u32;
             under_way.push_back(link.submit(ClientOp::Read { ino: attr.ino, offset: next, length }));
@@ -344,13 +342,9 @@ pub fn cat(link: &mut Link, source: &str) -> Result<()> {
         }
         let Some(t) = under_way.pop_front() else { break };
         match link.wait(t)?? {
-            ClientAnswer::Data(d) => match out.write_all(&d) {
-                Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
-                r => r.context("standard output")?,
-            },
+            ClientAnswer::Data(d) => crate::output::write_raw(&d),
             other => bail!("read of `{source}`: the cluster answered {other:?}"),
         }
     }
-    out.flush().context("standard output")?;
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! `fs ls`, `rm`, `mkdir`, `info`.
 
 use super::path;
+use crate::escape;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
 use serde_json::json;
-use std::io::Write;
 use wire::LeaseKind;
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
 
@@ -33,11 +33,13 @@ fn mode(a: &Attr) -> String {
     }
     s.into_iter().collect()
 }
-fn attr_json(name: &str, a: &Attr) -> serde_json::Value {
-    json!({
-        "name": name, "inode": a.ino.0, "kind": format!("{:?}", a.kind).to_lowercase(), "mode": format!("{:04o}", a.mode),
+fn attr_json(name: &[u8], a: &Attr) -> serde_json::Value {
+    let mut object = json!({
+        "inode": a.ino.0, "kind": format!("{:?}", a.kind).to_lowercase(), "mode": format!("{:04o}", a.mode),
         "uid": a.uid, "gid": a.gid, "links": a.nlink, "size": a.size, "mtime_ns": a.mtime, "ctime_ns": a.ctime,
-    })
+    });
+    escape::set_json_name(&mut object, "name", name);
+    object
 }
 
 pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
@@ -48,27 +50,20 @@ pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
         let name = path::names(at)?.last().map(|n| n.to_vec()).unwrap_or_default();
         vec![DirEntry { name, attr, certain: true, bare: false }]
     };
-    let mut out = std::io::stdout().lock();
-    let mut print = || -> std::io::Result<()> {
-        if as_json {
-            let v: Vec<_> = entries.iter().map(|e| attr_json(&String::from_utf8_lossy(&e.name), &e.attr)).collect();
-            return writeln!(out, "{}", serde_json::Value::from(v));
-        }
-        for e in &entries {
-            let a = &e.attr;
-            if long {
-                let (mode, time) = (mode(a), units::time(a.mtime));
-                write!(out, "{mode} {:>3} {:>5} {:>5} {:>12} {time} ", a.nlink, a.uid, a.gid, a.size)?;
-            }
-            out.write_all(&e.name)?;
-            writeln!(out)?;
-        }
-        Ok(())
-    };
-    match print() {
-        Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(()),
-        r => r.context("standard output"),
+    if as_json {
+        println!("{}", entries.iter().map(|e| attr_json(&e.name, &e.attr)).collect::<serde_json::Value>());
+        return Ok(());
     }
+    for e in &entries {
+        let (a, name) = (&e.attr, escape::bytes(&e.name));
+        if long {
+            let (mode, time) = (mode(a), units::time(a.mtime));
+            println!("{mode} {:>3} {:>5} {:>5} {:>12} {time} {name}", a.nlink, a.uid, a.gid, a.size);
+        } else {
+            println!("{name}");
+        }
+    }
+    Ok(())
 }
 
 pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
@@ -157,7 +152,7 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
             })
             .collect();
         let v = json!({
-            "path": at, "attr": attr_json(at, &attr), "inline": inline,
+            "path": at, "attr": attr_json(at.as_bytes(), &attr), "inline": inline,
             "replicas": format!("{}:{}", layout.norm, layout.min), "chunk_bytes": layout.chunk_bytes(),
             "durability": format!("{:?}", layout.durability).to_lowercase(), "chunks": chunks,
         });

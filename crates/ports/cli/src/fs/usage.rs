@@ -3,11 +3,10 @@
 use super::path;
 use crate::link::Link;
 use crate::units;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use client::{ClientAnswer, ClientOp, Extent};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::Write;
 use std::time::Duration;
 use types::{ChunkId, InodeId, View};
 use wire::LeaseKind;
@@ -98,7 +97,7 @@ pub fn du(link: &mut Link, a: &Du) -> Result<()> {
             c.tree(attr.ino, name.as_bytes().to_vec())?;
         } else {
             let sum = c.files(vec![attr])?;
-            c.out.line(name.as_bytes(), &sum)?;
+            c.out.line(name.as_bytes(), &sum);
         }
     }
     c.out.end()
@@ -109,6 +108,9 @@ impl Counting<'_> {
     fn tree(&mut self, ino: InodeId, path: Vec<u8>) -> Result<()> {
         let mut open = vec![self.open(ino, path)?];
         while let Some(top) = open.last_mut() {
+            if crate::output::is_closed() {
+                break;
+            }
             if let Some((ino, name)) = top.todo.pop() {
                 let path = [top.path.strip_suffix(b"/").unwrap_or(&top.path), b"/", &name].concat();
                 let next = self.open(ino, path)?;
@@ -117,7 +119,7 @@ impl Counting<'_> {
             }
             let Some(done) = open.pop() else { break };
             if open.len() <= self.lines {
-                self.out.line(&done.path, &done.sum)?;
+                self.out.line(&done.path, &done.sum);
             }
             if let Some(above) = open.last_mut() {
                 above.sum.add(done.sum);
@@ -226,27 +228,17 @@ impl Out {
     fn size(&self, n: u64) -> String {
         if self.human { units::bytes(n) } else { n.to_string() }
     }
-    fn line(&mut self, path: &[u8], s: &Sum) -> Result<()> {
+    fn line(&mut self, path: &[u8], s: &Sum) {
         if self.json {
             let allocated = self.allocated.then_some(s.allocated);
-            self.all.push(json!({ "path": String::from_utf8_lossy(path), "bytes": s.bytes, "allocated": allocated,
-                "files": s.files, "folders": s.folders }));
-            return Ok(());
+            let mut object =
+                json!({ "bytes": s.bytes, "allocated": allocated, "files": s.files, "folders": s.folders });
+            crate::escape::set_json_name(&mut object, "path", path);
+            self.all.push(object);
+            return;
         }
-        let mut out = std::io::stdout().lock();
-        let mut print = || -> std::io::Result<()> {
-            write!(out, "{:>14} ", self.size(s.bytes))?;
-            if self.allocated {
-                write!(out, "{:>14} ", self.size(s.allocated))?;
-            }
-            write!(out, "{:>9} ", s.files)?;
-            out.write_all(path)?;
-            writeln!(out)
-        };
-        match print() {
-            Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => bail!("standard output was closed"),
-            r => r.context("standard output"),
-        }
+        let allocated = if self.allocated { format!("{:>14} ", self.size(s.allocated)) } else { String::new() };
+        println!("{:>14} {allocated}{:>9} {}", self.size(s.bytes), s.files, crate::escape::bytes(path));
     }
     fn end(self) -> Result<()> {
         if self.json {

@@ -61,6 +61,6 @@ pub fn list_services(a: &ListServices) -> Result<()> {
         ]
     };
     let t = Table { columns: COLUMNS, rows: found.iter().map(row).collect() };
-    println!("{}", t.lines("  ").join("\n"));
+    t.lines("  ").iter().for_each(|line| println!("{line}"));
     Ok(())
 }

@@ -116,7 +116,7 @@ pub fn advise(at: &At, a: &Advise) -> Result<()> {
             lines.push(format!("pstorage -c {name} mount -C {file} -R {cache} {}", word(point)?));
         }
     }
-    println!("{}", lines.join("\n"));
+    lines.iter().for_each(|line| println!("{line}"));
     Ok(())
 }
 

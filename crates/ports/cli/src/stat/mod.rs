@@ -5,8 +5,9 @@ pub mod view;
 
 use crate::cluster::At;
 use crate::defaults;
+use crate::escape::markup;
 use crate::link::Link;
-use crate::table::{Order, Table, escaped, order, word};
+use crate::table::{Order, Table, order, word};
 use anyhow::{Context, Result, anyhow, bail};
 use std::time::Duration;
 use view::{Allocatable, CLIENTS, CS, MDS, Scarce};
@@ -129,7 +130,7 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
         lines.extend(view::more(&r));
     }
     if a.xml {
-        println!("{}", xml(name, &lines, &tables));
+        xml(name, &lines, &tables).lines().for_each(|line| println!("{line}"));
         return Ok(());
     }
     for t in &tables {
@@ -137,7 +138,7 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
         let wide = t.lines("  ");
         lines.extend(if wide.iter().all(|l| l.chars().count() <= COLUMNS) { wide } else { t.lines(" ") });
     }
-    println!("{}", lines.join("\n"));
+    lines.iter().for_each(|line| println!("{line}"));
     if r.clients.is_empty() && !r.current {
         bail!("only a leader knows the clients, and there is none: start the metadata servers that are missing");
     }
@@ -146,14 +147,14 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
 
 /// Elements with the titles of columns as attributes, in small letters.
 fn xml(name: &str, head: &[String], tables: &[Table; 3]) -> String {
-    let mut out = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<cluster name=\"{}\">\n", escaped(name));
+    let mut out = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<cluster name=\"{}\">\n", markup(name));
     for line in head {
-        out.push_str(&format!("  <line>{}</line>\n", escaped(line)));
+        out.push_str(&format!("  <line>{}</line>\n", markup(line)));
     }
     for (element, t) in ["mds", "cs", "client"].into_iter().zip(tables) {
         for row in &t.rows {
             let cells = t.columns.iter().zip(row).map(|(c, cell)| {
-                format!(" {}=\"{}\"", word(c), escaped(&cell.shown.split_whitespace().collect::<Vec<_>>().join(" ")))
+                format!(" {}=\"{}\"", word(c), markup(&cell.shown.split_whitespace().collect::<Vec<_>>().join(" ")))
             });
             out.push_str(&format!("  <{element}{}/>\n", cells.collect::<String>()));
         }

@@ -3,6 +3,7 @@
 use super::{Looks, Shape, ask, view};
 use crate::cluster::At;
 use crate::defaults;
+use crate::escape;
 use crate::link::Link;
 use crate::table::{Key, Table};
 use crate::units;
@@ -181,7 +182,7 @@ impl Screen {
                 let wanted = |l: &String| l.to_lowercase().contains(&self.filter.to_lowercase());
                 let newest = r.events.iter().rev();
                 let line = |e: &wire::status::EventReport| {
-                    format!("{}  {:<4}  {:<4}  {}", units::time(e.time), e.source, e.severity, e.text)
+                    format!("{}  {:<4}  {:<4}  {}", units::time(e.time), e.source, e.severity, escape::text(&e.text))
                 };
                 plain(newest.map(line).filter(wanted).collect())
             }
@@ -189,7 +190,7 @@ impl Screen {
     }
     fn foot(&self) -> String {
         match (&self.trouble, self.typing, self.filter.is_empty()) {
-            (Some(why), ..) => why.clone(),
+            (Some(why), ..) => escape::text(why).into_owned(),
             (_, true, _) => format!("only rows with: {}_", self.filter),
             (_, false, false) => format!("only rows with `{}` (/ changes it)   h help   q quit", self.filter),
             _ => "a all  m mds  c cs  t clients  e events  s sort  r turn  / filter  h help  q".into(),

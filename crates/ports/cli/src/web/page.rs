@@ -1,7 +1,8 @@
 //! The page.
 
+use crate::escape::markup;
 use crate::stat::view::{self, Allocatable, Scarce};
-use crate::table::{Table, escaped};
+use crate::table::Table;
 use crate::units;
 use std::fmt::Write;
 use wire::status::ClusterReport;
@@ -15,10 +16,10 @@ pub fn html(name: &str, r: &ClusterReport, space: Allocatable) -> String {
     let mut out = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
          <meta http-equiv=refresh content=5><title>{0}</title><style>{STYLE}</style><h1>{0}</h1>",
-        escaped(name)
+        markup(name)
     );
     for line in view::head(name, r, space, Scarce::default()).iter().chain(&view::more(r)) {
-        let _ = write!(out, "<div>{}</div>", escaped(line));
+        let _ = write!(out, "<div>{}</div>", markup(line));
     }
     for (title, t) in [
         ("Metadata servers", view::mds(r, false)),
@@ -33,10 +34,10 @@ pub fn html(name: &str, r: &ClusterReport, space: Allocatable) -> String {
         let _ = write!(
             out,
             "<tr class={}><td>{}<td>{}<td>{}",
-            escaped(&e.severity),
+            markup(&e.severity),
             units::time(e.time),
-            escaped(&e.source),
-            escaped(&e.text)
+            markup(&e.source),
+            markup(&e.text)
         );
     }
     out.push_str("</table>");
@@ -47,12 +48,12 @@ fn table(out: &mut String, t: &Table) {
     let class = |right: bool| if right { " class=n" } else { "" };
     out.push_str("<table><tr>");
     for (i, title) in t.columns.iter().enumerate() {
-        let _ = write!(out, "<th{}>{}", class(t.is_right(i)), escaped(title));
+        let _ = write!(out, "<th{}>{}", class(t.is_right(i)), markup(title));
     }
     for row in &t.rows {
         out.push_str("<tr>");
         for (i, cell) in row.iter().enumerate() {
-            let _ = write!(out, "<td{}>{}", class(t.is_right(i)), escaped(&cell.shown));
+            let _ = write!(out, "<td{}>{}", class(t.is_right(i)), markup(&cell.shown));
         }
     }
     out.push_str("</table>");
