@@ -12,6 +12,7 @@ mod evidence;
 mod fuzz;
 mod ledger;
 mod setup;
+mod soak;
 mod source;
 mod step;
 mod story;
@@ -26,6 +27,7 @@ const USAGE: &str = "\
 usage: cargo xtask TASK
   test              installs what is missing, then all tests: workspace, simulator seeds, crash images
   ci                formatting, lints, tidy, documentation, test; with the minutes of .ci/budget.toml
+  soak              long tests: 2,000 simulator seeds in each of two sizes, and end-to-end tests too slow for CI
   tidy              direction of dependencies and rules for sources and documents
   sim ARGS          the simulator, release build (seeds, run, scenarios, mutants)
   images ARGS       crash images, release build
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
     let result = match task {
         "test" => none(rest).map(|()| suite::run(&root, None)),
         "ci" => none(rest).and_then(|()| ci::run(&root)),
+        "soak" => none(rest).map(|()| soak::run(&root)),
         "tidy" => none(rest).map(|()| tidy_alone(&root)),
         "sim" => Ok(pass_through(&root, "sim", &[], rest)),
         "images" => Ok(pass_through(&root, "sim", &["images"], rest)),

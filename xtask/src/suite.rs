@@ -7,8 +7,9 @@ use crate::step::{Report, Step, cargo};
 use std::path::Path;
 
 /// Names of the steps, in order.
-pub const STEPS: [&str; 6] = ["setup", "workspace-tests", "seeds", "damage", "images", "mutants"];
-const SEEDS: &str = "1000";
+pub const STEPS: [&str; 7] = ["setup", "workspace-tests", "seeds", "large-seeds", "damage", "images", "mutants"];
+const SEEDS: &str = "100";
+const LARGE_SEEDS: &str = "10";
 const DAMAGE: &str = "20";
 const IMAGES: &str = "5000";
 
@@ -29,8 +30,9 @@ pub fn run(root: &Path, budget: Option<&Budget>) -> Report {
     step(STEPS[1], cargo(), &["test", "--workspace", "--all-features", "--no-fail-fast"]);
     let sim = built("sim");
     step(STEPS[2], sim.clone(), &["seeds", "--count", SEEDS]);
-    step(STEPS[3], sim.clone(), &["seeds", "--damage", "--count", DAMAGE]);
-    step(STEPS[4], sim.clone(), &["images", "--count", IMAGES]);
-    step(STEPS[5], sim, &["mutants"]);
+    step(STEPS[3], sim.clone(), &["seeds", "--large", "--count", LARGE_SEEDS]);
+    step(STEPS[4], sim.clone(), &["seeds", "--damage", "--count", DAMAGE]);
+    step(STEPS[5], sim.clone(), &["images", "--count", IMAGES]);
+    step(STEPS[6], sim, &["mutants"]);
     report
 }
