@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 const VALUES: [&str; 10] = ["images", "clocks", "only", "count", "first", "jobs", "mutant", "seed", "limit", "system"];
-const SWITCHES: [&str; 5] = ["trace", "stop", "coverage", "json", "damage"];
+const SWITCHES: [&str; 6] = ["trace", "stop", "coverage", "json", "damage", "large"];
 
 /// A parsed command line.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -42,7 +42,7 @@ impl Choice {
                 percent => Plan { rates: percent * 10_000, ..Plan::default() },
             },
         };
-        let choice = Choice { plan: Plan { damage: a.has("damage"), ..choice.plan }, ..choice };
+        let choice = Choice { plan: Plan { damage: a.has("damage"), large: a.has("large"), ..choice.plan }, ..choice };
         if a.command != "images" {
             choice.make(0)?;
         }
@@ -58,7 +58,7 @@ impl Choice {
             }
             #[cfg(feature = "cluster")]
             ("cluster", m) => {
-                use sim::cluster::{Shape, Switches};
+                use sim::cluster::{Shape, Sizes, Switches};
                 let switches = Switches::without(m).ok_or_else(|| unknown(m.unwrap_or_default()))?;
                 // Every third run has three clients.
                 let clients = if seed.is_multiple_of(3) { 3 } else { 2 };
@@ -71,8 +71,19 @@ impl Choice {
                 // In about half records are relayed, and in another half servers keep what they read.
                 let (relays, caches) = (seed % 11 < 6, seed % 13 < 6);
                 let damage = self.plan.damage;
-                let shape =
-                    Shape { changing, switches, clients, damage, pages, patient, relays, caches, ..Shape::default() };
+                let sizes = if self.plan.large { Sizes::LARGE } else { Sizes::SMALL };
+                let shape = Shape {
+                    changing,
+                    switches,
+                    clients,
+                    damage,
+                    pages,
+                    patient,
+                    relays,
+                    caches,
+                    sizes,
+                    ..Shape::default()
+                };
                 Ok(Box::new(sim::cluster::Cluster::new(shape)))
             }
             (other, _) => Err(format!("no system `{other}`; there are {SYSTEMS:?}")),

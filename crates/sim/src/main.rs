@@ -12,6 +12,7 @@ usage: sim COMMAND [--system cluster|quorum] ...
   seeds --count N [--first S] [--jobs J] [--mutant NAME] [--stop]   run N seeds (--stop: until the first failure)
         [--coverage] [--json]                                       what was passed and what never, as a table or JSON
         [--clocks PERCENT]                                          clock rates off by up to that: reads may be stale
+        [--large]                                                   production sizes, bursts of multi-megabyte operations
   run --seed N [--mutant NAME] [--trace]                            run one seed, with every event if wanted
   scenarios [--mutant NAME] [--only NAME] [--trace]                 run the steered scenarios
   mutants [--limit SEEDS] [--images N] [--jobs J] [--only NAME]     first scenario, seed or image that finds each mutant;

@@ -29,11 +29,13 @@ pub struct Plan {
     pub rates: u64,
     /// Disks change what they hold, and lie about writes.
     pub damage: bool,
+    /// The system has production sizes, and the load includes bursts of large operations.
+    pub large: bool,
 }
 
 impl Default for Plan {
     fn default() -> Self {
-        Plan { storm: 60 * S, recover: 60 * S, settle: 120 * S, rates: RATE_MAX, damage: false }
+        Plan { storm: 60 * S, recover: 60 * S, settle: 120 * S, rates: RATE_MAX, damage: false, large: false }
     }
 }
 
@@ -136,7 +138,8 @@ pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>)
     let (resumed, locked, forsaken, stale) = (None, None, false, Cell::new(0));
     let mut run = Run { world, system, work, faults, calm: false, calm_at: 0, resumed, locked, forsaken, stale, rates };
     let failure = run.all(plan).err().map(|mut f| {
-        let how = if plan.damage { " --damage" } else { "" };
+        let how = [(plan.damage, " --damage"), (plan.large, " --large")];
+        let how: String = how.iter().filter(|(on, _)| *on).map(|(_, flag)| *flag).collect();
         f.detail = format!("seed {seed}; replay with: sim run --seed {seed}{how} --trace\n{}", f.detail);
         f
     });

@@ -12,6 +12,8 @@ pub struct Load {
     pub files: u32,
     /// Ranges of blocks (first, length) that are used, in every file. Operations stay within one range.
     pub ranges: Vec<(u32, u32)>,
+    /// Ranges of file 0 for bursts of multi-megabyte reads and writes; may be empty.
+    pub bulk: Vec<(u32, u32)>,
     /// Operations on names are part of the load.
     pub names: bool,
     /// Truncations, zeros and buffered writes are part of the load.

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 /// Directories that all clients use, one operation after the other; any other one belongs to one client.
 const SHARED: std::ops::Range<u32> = 1000..1002;
 
+/// Mean time between two bursts of a client, in nanoseconds.
+const BURST_INTERVAL: u64 = 15_000 * MS;
+
 #[derive(Default)]
 struct Application {
     life: u32,
@@ -177,7 +180,29 @@ impl Workload {
                 self.submit(world, slot, op);
             }
         }
+        if !self.quiet && !self.load.bulk.is_empty() && self.rng.below(BURST_INTERVAL) < pause {
+            self.burst(world, slot);
+        }
         world.now() + pause
+    }
+
+    /// Submits a deep queue of large operations at once. Most are adjacent, as in a sequential transfer.
+    fn burst(&mut self, world: &mut World, slot: SlotId) {
+        // A client that is still stuck with its last burst only adds memory use.
+        if self.apps.get(&slot).is_some_and(|a| a.open.len() as u64 > self.depth) {
+            return;
+        }
+        let (reads, buffered) = (self.rng.percent(25), self.rng.percent(30));
+        let mut index = self.rng.below(self.load.bulk.len() as u64) as usize;
+        for _ in 0..self.rng.range(2, 9) {
+            let (block, count) = self.load.bulk[index % self.load.bulk.len()];
+            index += if self.rng.percent(85) { 1 } else { 1 + self.rng.below(16) as usize };
+            let op = match reads {
+                true => AppOp::Read { file: 0, block, count },
+                false => AppOp::Write { file: 0, block, values: (0..count).map(|_| self.value()).collect(), buffered },
+            };
+            self.submit(world, slot, op);
+        }
     }
 
     fn choose(&mut self, slot: SlotId) -> Option<AppOp> {

@@ -35,7 +35,7 @@ pub struct LoopConfig {
     pub dial: bool,
     /// Connections at once, of both kinds; more are refused.
     pub max_connections: usize,
-    /// Bytes that may wait for one peer before the next frame closes the connection.
+    /// Bytes that may wait for one peer. Beyond them the connection is closed if the peer stops reading, and at eight times as many.
     pub max_queue: usize,
     /// Takes lines for the log.
     pub log: Box<dyn FnMut(&str) + Send>,

@@ -491,7 +491,7 @@ impl Links {
                 self.stats.dropped += 1;
                 return;
             }
-            if conn.queue.bytes() > most {
+            if conn.queue.is_stuck(most, now) {
                 let why = format!("does not take what is sent: {} bytes wait", conn.queue.bytes());
                 return self.close(token, Broken::Refused(why), now, sink);
             }

@@ -8,11 +8,16 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::os::fd::BorrowedFd;
 use trust::Sealer;
+use types::Nanos;
 use wire::hello::Features;
 use wire::{Encoded, Msg};
 
 /// Pieces handed over in one system call; the kernel takes up to 1024.
 const PIECES: usize = 128;
+/// A peer that takes nothing from a congested queue for this long has stopped reading.
+const STUCK: Nanos = Nanos::from_secs(5);
+/// A peer that keeps reading may fall behind by this multiple of the congestion limit.
+const BACKLOG_FACTOR: usize = 8;
 
 /// A frame as it crosses a link that is sealed. The payload is encrypted while it is copied: others may share the original.
 pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
@@ -55,8 +60,16 @@ pub(crate) struct SendQueue {
     /// Bytes of the first piece that are gone.
     done: usize,
     bytes: usize,
+    /// When the queue was first seen congested since the peer last took something.
+    congested_since: Option<Nanos>,
 }
 impl SendQueue {
+    /// Whether the connection must be closed. Above `limit` bytes the queue is congested, which a peer that is only slow survives:
+    /// a closed connection counts as a failure, and makes the peer repeat its requests.
+    pub(crate) fn is_stuck(&mut self, limit: usize, now: Nanos) -> bool {
+        self.bytes > limit
+            && (self.bytes / BACKLOG_FACTOR > limit || now.since(*self.congested_since.get_or_insert(now)) >= STUCK)
+    }
     /// Bytes waiting.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -108,6 +121,7 @@ impl SendQueue {
     }
     fn advance(&mut self, mut sent: usize) {
         self.bytes -= sent;
+        self.congested_since = None;
         while let Some(first) = self.pieces.front() {
             let left = first.len() - self.done;
             if sent < left {
@@ -124,6 +138,19 @@ impl SendQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn congestion_closes_a_connection_only_without_progress_or_far_above_the_limit() {
+        let mut q = SendQueue::default();
+        let start = Nanos::from_secs(1);
+        q.raw(vec![0; 400].into());
+        assert!(!q.is_stuck(100, start));
+        q.advance(1);
+        assert!(!q.is_stuck(100, start + STUCK));
+        assert!(q.is_stuck(100, start + STUCK + STUCK));
+        q.advance(1);
+        assert!(q.is_stuck(40, start + STUCK + STUCK));
+    }
 
     #[test]
     fn forgets_exactly_what_was_sent() {

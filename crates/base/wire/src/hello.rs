@@ -18,8 +18,10 @@ pub struct Features(pub u64);
 impl Features {
     /// What the first release advertises.
     pub const NONE: Features = Features(0);
+    /// As leader, the sender commits a lease floor before it gives a revoked writer's file to another session.
+    pub const LEASE_RECLAIM: Features = Features(1 << 7);
     /// Every feature of this program.
-    pub const SUPPORTED: Features = Features::NONE;
+    pub const SUPPORTED: Features = Features::LEASE_RECLAIM;
 
     /// Both sets together.
     pub const fn union(self, other: Features) -> Features {

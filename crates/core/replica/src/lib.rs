@@ -17,4 +17,5 @@ pub mod regions;
 mod route;
 pub mod rules;
 pub mod sequencer;
+pub mod tails;
 pub mod takeover;

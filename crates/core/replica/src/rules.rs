@@ -49,6 +49,18 @@ marks::switches! {
     merged_stay_tail,
     /// A merge enters a copy whole, in one record, or not at all.
     merge_in_one_record,
+    /// A merge leaves out records that all members have, and a replica that differs by more than one merge is re-replicated.
+    merges_are_bounded,
+    /// When a replica cannot take unacknowledged records, the next attempt rolls the other replicas back to it.
+    failed_merges_roll_back,
+    /// A writer whose lease was revoked gets the file back before any other session.
+    revoked_writers_reclaim,
+    /// A writer with unfinished writes declares its revoked lease to a new leader.
+    revoked_leases_are_declared,
+    /// Before another session gets the file, a lease floor is committed that invalidates such a declaration.
+    floor_before_other_grants,
+    /// A client limits its outstanding reads and writes.
+    requests_are_bounded,
     /// A merge counts only under the newest fence that the copy has answered.
     merges_of_this_fence,
     /// A server never goes back to an older copy id.

@@ -194,8 +194,13 @@ impl Sequencer {
     }
     /// Is there room for a record of `length` bytes?
     pub fn room(&self, length: u32) -> bool {
-        self.next.0 - self.done.0 < TAIL_MAX as u64
-            && (self.quiet() || (self.outstanding_bytes + u64::from(length) <= TAIL_BYTES_MAX && !self.route.turns()))
+        self.room_after(0, 0, length)
+    }
+    /// The same, after `records` further records of `bytes` in total that are certain to be issued.
+    pub fn room_after(&self, records: usize, bytes: u64, length: u32) -> bool {
+        let fits = self.outstanding_bytes + bytes + u64::from(length) <= TAIL_BYTES_MAX;
+        self.next.0 - self.done.0 + (records as u64) < TAIL_MAX as u64
+            && if self.quiet() { records == 0 || fits } else { fits && !self.route.turns() }
     }
     /// Does a write in flight (not yet acknowledged) touch this range? (R1, R2)
     pub fn overlaps(&self, offset: u32, length: u32) -> bool {
@@ -332,7 +337,7 @@ impl Sequencer {
     pub fn queued(&mut self, newest: impl Fn(CsId) -> Option<(Nanos, Nanos)>) {
         for (cs, p) in &mut self.peers {
             if let (Some(owed), Some((sent, answered))) = (self.records.get(&p.last.next()), newest(*cs))
-                && sent < owed.issued
+                && sent <= owed.issued
             {
                 p.progress = p.progress.max(answered);
             }

@@ -3,6 +3,7 @@
 
 use crate::copy::RangeRec;
 use crate::rules::Rules;
+use crate::tails::{self, Rollback};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
@@ -14,10 +15,14 @@ use wire::{CopyReport, MdsToCs};
 pub const WAIT_FOR_REST: Nanos = Nanos::from_millis(760);
 /// How long a fence waits for members before it prepares replacements.
 pub const WAIT_FOR_MEMBERS: Nanos = Nanos::from_millis(1500);
-/// A merge or replacement that makes no progress for so long starts again with a new fence.
+/// A merge that takes this long, plus the time for its data at [`MERGE_RATE`], starts again with a new fence.
 pub const MERGE_TIMEOUT: Nanos = Nanos::from_millis(2000);
+/// Bytes per second that a merge is expected to copy at least.
+const MERGE_RATE: u64 = 4 << 20;
 /// A replacement copies a whole chunk and gets longer.
 pub const REPLACE_TIMEOUT: Nanos = Nanos::from_secs(30);
+/// Both timeouts double with each restart that they cause, this many times, so that slow servers and large chunks finish too.
+const DOUBLINGS_MAX: u32 = 5;
 /// A copy that could be clean after all has so long to become it; then it is dropped.
 pub const CLEAR_TIMEOUT: Nanos = Nanos::from_millis(1500);
 const AGAIN: Nanos = Nanos::from_millis(200);
@@ -93,6 +98,13 @@ pub struct Seal {
     pub last: Seq,
 }
 
+/// What a takeover that must restart hands to its next attempt.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Retry {
+    timeouts: u32,
+    rollback: Option<Rollback>,
+}
+
 /// A server outside the view: whatever it holds is older than the copy minted for it, and nobody counts on it.
 const OUTSIDE: CopyId = CopyId(u32::MAX);
 
@@ -132,6 +144,7 @@ pub struct Takeover {
     sealed: Option<Seal>,
     /// A copy has to be made anew, and holders that were shut out have not said that they are gone.
     held_up: bool,
+    retry: Retry,
 }
 
 impl Takeover {
@@ -166,7 +179,16 @@ impl Takeover {
             accused: Vec::new(),
             sealed: None,
             held_up: false,
+            retry: Retry::default(),
         }
+    }
+    /// Continues after a failed attempt. No lease may have been granted in between.
+    pub fn retrying(self, retry: Retry) -> Takeover {
+        Takeover { retry, ..self }
+    }
+    /// What the next attempt needs to know after [`Action::Restart`].
+    pub fn retry(&self) -> Retry {
+        self.retry
     }
     /// Does it wait for holders to say that they are gone?
     pub fn held_up(&self) -> bool {
@@ -183,7 +205,7 @@ impl Takeover {
     }
     /// What is to be remembered of this one when it is done: something if it left a silent member.
     pub fn seal(&self) -> Option<Seal> {
-        let w = self.answers.values().max_by_key(|r| self.rank(r.written, r.last))?;
+        let w = (!self.answers.is_empty()).then(|| self.winner())?;
         let before = self.sealed.filter(|s| (s.to, s.last) == (w.written, w.last));
         let was = before.map_or(w.written, |s| s.was);
         (self.leaves_silent()).then_some(Seal { was, to: self.epoch, last: w.last })
@@ -267,6 +289,9 @@ impl Takeover {
         let Phase::Converge { waiting, .. } = &mut self.phase else { return vec![] };
         if !ok {
             mark!("takeover.pull-failed");
+            let floor = tails::common_prefix(self.answers.values());
+            let failed = self.answers.get(&cs).filter(|_| self.rules.failed_merges_roll_back);
+            self.retry.rollback = failed.and_then(|r| Rollback::to(r, self.winner(), floor));
             return self.restart("a copy could not pull from the winner");
         }
         waiting.remove(&cs);
@@ -353,7 +378,39 @@ impl Takeover {
     }
     fn winner(&self) -> &CopyReport {
         let rank = |r: &CopyReport| self.rank(r.written, r.last);
-        self.answers.values().max_by_key(|r| rank(r)).expect("asked for only with at least one answer")
+        let rollback = self.retry.rollback.and_then(|to| self.answers.values().find(|r| to.is_target(r)));
+        rollback.or(self.answers.values().max_by_key(|r| rank(r))).expect("asked for only with at least one answer")
+    }
+    /// The ranges in which the answering replicas may differ.
+    fn ranges(&self) -> Vec<RangeRec> {
+        if !self.rules.merge_tails {
+            return vec![];
+        }
+        // A replica that missed the news that its tail is stable would otherwise add that tail to every later merge.
+        let floor = if self.rules.merges_are_bounded { tails::common_prefix(self.answers.values()) } else { Seq(0) };
+        tails::union_above(self.answers.values(), floor, self.winner().last)
+    }
+    /// Whether `report` describes the same content as the winner's (I3).
+    fn equals_winner(&self, report: &CopyReport) -> bool {
+        let w = self.winner();
+        self.rank(report.written, report.last) == self.rank(w.written, w.last) && !report.joining && report.ops == w.ops
+    }
+    /// If the differences exceed one merge, replicas that differ from the winner are treated as unclean and re-replicated.
+    fn discard_unmergeable(&mut self) {
+        if self.answers.is_empty() || !self.rules.merges_are_bounded || tails::fits_one_merge(&self.ranges()) {
+            return;
+        }
+        let differing: Vec<CsId> =
+            self.answers.iter().filter(|(_, r)| !self.equals_winner(r)).map(|(cs, _)| *cs).collect();
+        for cs in differing {
+            self.unclean.extend(self.answers.remove_entry(&cs));
+        }
+    }
+    /// Whether the current phase, which normally gets `limit`, has run out of time. If so, the next attempt gets more.
+    fn times_out(&mut self, now: Nanos, limit: Nanos) -> bool {
+        let late = now.since(self.since) > Nanos(limit.0 << self.retry.timeouts.min(DOUBLINGS_MAX));
+        self.retry.timeouts += u32::from(late);
+        late
     }
     /// What decides which answer wins.
     fn rank(&self, written: LeaseEpoch, last: Seq) -> (LeaseEpoch, Seq) {
@@ -370,13 +427,14 @@ impl Takeover {
         match self.phase.clone() {
             Phase::Fence => self.step_fence(now, servers),
             Phase::Replacing { targets, heir, .. } => {
-                if now.since(self.since) > REPLACE_TIMEOUT || targets.iter().any(|(t, _)| servers.dead(t.cs)) {
+                if self.times_out(now, REPLACE_TIMEOUT) || targets.iter().any(|(t, _)| servers.dead(t.cs)) {
                     return self.restart("a replacement took too long");
                 }
                 self.send_replaces(&targets, heir, now)
             }
             Phase::Converge { winner, last, ranges, waiting } => {
-                if now.since(self.since) > MERGE_TIMEOUT || waiting.iter().any(|cs| servers.dead(*cs)) {
+                let copying = Nanos::from_millis(tails::bytes(&ranges) * 1000 / MERGE_RATE);
+                if self.times_out(now, MERGE_TIMEOUT + copying) || waiting.iter().any(|cs| servers.dead(*cs)) {
                     return self.restart("a copy did not answer the merge");
                 }
                 self.send_converge(winner, last, &ranges, &waiting, now)
@@ -411,7 +469,7 @@ impl Takeover {
             return out;
         }
         // A copy that ends below what another knows to be on all members is not what it says it is.
-        let floor = self.answers.values().map(|r| r.stable).max().unwrap_or(Seq(0));
+        let floor = tails::common_prefix(self.answers.values());
         if self.rules.unclean {
             for r in self.answers.values().filter(|r| r.last < floor).cloned().collect::<Vec<_>>() {
                 if let Some(cs) = self.view.members.iter().find(|m| m.copy == r.copy).map(|m| m.cs) {
@@ -421,6 +479,7 @@ impl Takeover {
                 }
             }
         }
+        self.discard_unmergeable();
         let clear = self.clear_equals(now);
         if clear.is_some() {
             out.extend(clear.into_iter().flatten());
@@ -487,9 +546,8 @@ impl Takeover {
     fn merge(&mut self, now: Nanos) -> Vec<Action> {
         let w = self.winner();
         let (written, last) = (w.written, w.last);
-        let (best, ops) = (self.rank(written, last), &w.ops);
         // Copies that end at the same record hold the same (I3), whether or not anybody has told them that all have it.
-        let equal = self.answers.values().all(|r| self.rank(r.written, r.last) == best && !r.joining && r.ops == *ops);
+        let equal = self.answers.values().all(|r| self.equals_winner(r));
         // A silent member may have a record of the old holder that nobody here has. It must not win later, when others have
         // read what is here: those that answered get a written epoch above all it can have.
         let seals = self.leaves_silent();
@@ -507,17 +565,7 @@ impl Takeover {
             .find(|m| self.answers.get(&m.cs).is_some_and(|r| (r.written, r.last) == (written, last)))
             .copied()
             .expect("the winner is a member");
-        let mut ranges: Vec<RangeRec> = vec![];
-        if self.rules.merge_tails {
-            let all: BTreeSet<(u32, u32)> =
-                self.answers.values().flat_map(|r| &r.tail).map(|r| (r.offset, r.offset + r.length)).collect();
-            for (s, e) in all {
-                match ranges.last_mut() {
-                    Some(r) if r.offset + r.length >= s => r.length = r.length.max(e - r.offset),
-                    _ => ranges.push(RangeRec { seq: last, offset: s, length: e - s }),
-                }
-            }
-        }
+        let ranges = self.ranges();
         mark!("takeover.merge");
         let waiting: BTreeSet<CsId> = self.answers.keys().copied().collect();
         self.since = now;

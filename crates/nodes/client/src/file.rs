@@ -51,6 +51,11 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
+    /// Whether one more record of `length` bytes fits. A partial write that is still reading has its place reserved.
+    pub fn has_room(&self, length: u32) -> bool {
+        let reserved = self.locked.iter().map(|(_, length, _)| u64::from(*length)).sum();
+        self.seq.as_ref().is_some_and(|s| s.room_after(self.locked.len(), reserved, length))
+    }
     /// Time has to pass for it, or an answer has to come.
     fn busy(&self) -> bool {
         match &self.seq {
@@ -226,6 +231,8 @@ pub(crate) struct File {
     pub in_flight: usize,
     /// The lease that it held last, or holds.
     pub own: LeaseEpoch,
+    /// The write lease `own` was revoked, and every leader since has kept it from other sessions.
+    pub reclaimable: bool,
     /// The present lease continues the one before it.
     pub continued: bool,
     pub recalled: bool,
@@ -311,6 +318,7 @@ impl File {
             stalled_reads: BTreeSet::new(),
             in_flight: 0,
             own: LeaseEpoch::NONE,
+            reclaimable: false,
             continued: false,
             recalled: false,
             leaves: None,
@@ -339,6 +347,15 @@ impl File {
     /// A write lease is held.
     pub fn writes(&self) -> bool {
         self.lease.as_ref().is_some_and(|l| l.kind == LeaseKind::Write)
+    }
+    /// The revoked write lease that a new leader should continue. After news of a later grant that never arrived, the client
+    /// cannot know who has held the file.
+    pub fn revoked_lease(&self) -> Option<LeaseEpoch> {
+        (self.reclaimable && self.deaf == self.own && self.has_unfinished_writes()).then_some(self.own)
+    }
+    /// Whether writes exist that fail if another session holds the file before this one does.
+    pub fn has_unfinished_writes(&self) -> bool {
+        !self.limbo.is_empty() || self.dirty() || self.pieces.iter().any(|p| p.told)
     }
     pub fn epoch(&self) -> Option<LeaseEpoch> {
         self.lease.as_ref().map(|l| l.epoch)

@@ -299,6 +299,7 @@ impl Client {
                 f.limbo.push(Limbo { index: *index, chunk: c.id, epoch, seq, token, msg, full: c.full });
             }
         }
+        f.reclaimable = f.writes() && f.returning.is_none() && !self.cfg.steward && self.link.leader_reclaims();
         f.in_flight = 0;
         f.owe_end();
         self.requeue_rmw(ino, true);
@@ -380,6 +381,13 @@ impl Client {
                 f.recalled = true;
                 self.dirty.insert(ino);
             }
+            // Returning it would pass the file on while writes from before the revocation are unfinished.
+            None if f.has_unfinished_writes() => {
+                f.deaf = f.deaf.max(epoch);
+                f.asking = None;
+                self.dirty.insert(ino);
+                self.say_gone(ino, epoch, fx);
+            }
             None => {
                 mark!("client.recall-of-nothing");
                 // Its grant never came, or the lease is gone: answered, and deaf to that grant from now on.
@@ -423,7 +431,11 @@ impl Client {
         }
         self.give_up_steward(g.ino, false);
         let named = self.cfg.rules.chains_named;
+        let detaching = self.link.detaching.is_some();
         let f = self.file(g.ino);
+        // A revoked writer gets its lease back without asking.
+        f.closing |= detaching;
+        f.reclaimable = false;
         f.deaf = g.epoch;
         f.asking = None;
         f.alone = false;
@@ -575,6 +587,7 @@ impl Client {
                 f.asking = None;
                 f.alone = false;
                 f.deaf = LeaseEpoch::NONE;
+                f.reclaimable = false;
                 let held = f.lease.is_some();
                 if held {
                     self.lose(ino, ClientError::SessionLost);

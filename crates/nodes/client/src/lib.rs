@@ -30,6 +30,7 @@ mod stage;
 mod steward;
 mod truncate;
 mod ways;
+mod window;
 mod write;
 mod writeout;
 
@@ -131,8 +132,8 @@ pub struct Client {
     chunks: BTreeMap<ChunkId, (InodeId, u32)>,
     promises: BTreeMap<CsId, Promise>,
     ops: BTreeMap<u64, op::Op>,
-    tokens: BTreeMap<u64, write::Token>,
-    reads: BTreeMap<u64, read::Reading>,
+    tokens: window::Window<write::Token>,
+    reads: window::Window<read::Reading>,
     flushes: Vec<flush::Flushing>,
     inspections: inspect::Inspections,
     next_id: u64,
@@ -229,8 +230,8 @@ impl Client {
             chunks: BTreeMap::new(),
             promises: BTreeMap::new(),
             ops: BTreeMap::new(),
-            tokens: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            tokens: window::Window::new(),
+            reads: window::Window::new(),
             flushes: Vec::new(),
             inspections: inspect::Inspections::new(),
             next_id: 1,
@@ -526,6 +527,11 @@ impl Client {
 impl Node for Client {
     fn id(&self) -> NodeId {
         NodeId::Client(self.cfg.incarnation)
+    }
+    fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
+        if let NodeId::Mds(mds) = peer {
+            self.link.features.insert(mds, features);
+        }
     }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.now = self.now.max(now);

@@ -66,6 +66,12 @@ enum Got {
 /// Longest part of a read that is asked for in one piece although it crosses a record's border.
 const PART_MAX: u64 = 2 << 20;
 
+impl crate::window::Request for Reading {
+    fn ino(&self) -> InodeId {
+        self.ino
+    }
+}
+
 impl Reading {
     fn new(ino: InodeId, index: u32, now: Nanos) -> Reading {
         Reading {
@@ -144,8 +150,13 @@ impl Client {
         let Some(f) = self.files.get(&ino) else { return };
         let mine = |id: &u64| !own || self.reads.get(id).is_some_and(|r| r.rmw.is_some());
         let stalled: Vec<u64> = f.stalled_reads.iter().copied().filter(mine).collect();
+        let mut admitted = true;
         for id in stalled {
-            self.try_read(id, fx);
+            // Reads for partial writes count against the window for writes.
+            admitted = admitted && (self.reads.admits(ino) || !self.cfg.rules.requests_are_bounded);
+            if admitted || self.reads.get(&id).is_some_and(|r| r.rmw.is_some()) {
+                self.try_read(id, fx);
+            }
         }
     }
     /// Cuts a read into parts. False = not now: where the file ends, or that what is in memory counts, must be confirmed
@@ -274,6 +285,9 @@ impl Client {
                     r.chunk = Some(chunk);
                     r.since = self.now;
                 }
+                if !own {
+                    self.reads.occupy(id, if extents { 0 } else { length });
+                }
                 self.ask(id, fx);
             }
         }
@@ -290,6 +304,7 @@ impl Client {
         let Some(r) = self.reads.get_mut(&id) else { return };
         r.fresh();
         let ino = r.ino;
+        self.reads.release(id);
         if let Some(f) = self.files.get_mut(&ino) {
             f.stalled_reads.insert(id);
         }
@@ -493,6 +508,9 @@ impl Client {
         let Some(r) = self.reads.remove(&id) else { return };
         if let Some(f) = self.files.get_mut(&r.ino) {
             f.stalled_reads.remove(&id);
+            if !f.stalled_reads.is_empty() {
+                self.dirty.insert(r.ino);
+            }
         }
         match (got, r.rmw) {
             (Got::Data(data), Some(token)) => return self.rmw_read(token, r.offset, data, vouched, fx),
@@ -620,7 +638,11 @@ impl Client {
                 self.accuse(id, fx);
             }
             let Some(r) = self.reads.get(&id) else { continue };
-            if r.got.is_none() && now.since(r.asked_at) >= hedge {
+            // One other member is tried in any case. Beyond that, asking again would only lengthen the queues.
+            let queued = r.bad.is_empty()
+                && r.asked.len() > 1
+                && r.asked.iter().any(|cs| self.ways.is_catching_up(*cs, r.asked_at, now));
+            if r.got.is_none() && now.since(r.asked_at) >= hedge && !queued {
                 if let Some(cs) = r.asked.last() {
                     self.late.insert(*cs, now + LATE);
                 }
@@ -634,6 +656,8 @@ impl Client {
         let Some(r) = self.reads.get(&id) else { return };
         let (ino, index, data) = (r.ino, r.index, r.got.is_some());
         let asked = r.asked.clone();
+        // A reply that spent long in a queue brings an expired read lease, but its server is not silent.
+        let backlog = Nanos(now.0.saturating_sub(crate::PROMISE.0));
         let promised: Vec<CsId> = self.promises.iter().filter(|(_, p)| p.until > now).map(|(cs, _)| *cs).collect();
         let Some(c) = self.files.get_mut(&ino).and_then(|f| f.chunks.get_mut(&index)) else { return };
         let chunk = c.id;
@@ -649,6 +673,7 @@ impl Client {
             .iter()
             .map(|m| m.cs)
             .filter(|cs| !promised.contains(cs) && (data || asked.contains(cs)))
+            .filter(|cs| !self.ways.is_catching_up(*cs, backlog, now))
             .collect();
         let mut out = SeqOut::default();
         for cs in silent {

@@ -7,6 +7,7 @@ use host::node::Effects;
 use marks::mark;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{InodeId, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
+use wire::hello::Features;
 use wire::meta::HeldLease;
 use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
 use wire::share::Sharing;
@@ -55,6 +56,8 @@ pub(crate) struct Asked {
 #[derive(Debug)]
 pub(crate) struct Link {
     pub mds: Vec<MdsId>,
+    /// What each metadata server advertised on its latest connection.
+    pub features: BTreeMap<MdsId, Features>,
     current: usize,
     attached: bool,
     pub term: Term,
@@ -88,6 +91,7 @@ impl Link {
     pub fn new(cfg: &ClientConfig) -> Link {
         Link {
             mds: cfg.mds.clone(),
+            features: BTreeMap::new(),
             current: 0,
             attached: false,
             term: Term(0),
@@ -134,6 +138,11 @@ impl Link {
     }
     fn leader(&self) -> NodeId {
         NodeId::Mds(self.mds[self.current % self.mds.len()])
+    }
+    /// Whether the current leader commits a lease floor before it gives a revoked writer's file to another session.
+    pub fn leader_reclaims(&self) -> bool {
+        let leader = self.mds[self.current % self.mds.len()];
+        self.features.get(&leader).is_some_and(|f| f.contains(Features::LEASE_RECLAIM))
     }
     /// A promise named a fence that is not settled with this session.
     pub fn fences_unsettled(&self) -> bool {
@@ -225,11 +234,15 @@ impl Client {
     }
 
     fn attach(&mut self, fx: &mut Effects) {
-        let held = self
-            .files
-            .values()
-            .filter_map(|f| f.lease.as_ref().map(|l| HeldLease { ino: f.ino, kind: l.kind, epoch: l.epoch }))
-            .collect();
+        let declared = |f: &File| {
+            let revoked = f
+                .revoked_lease()
+                .filter(|_| self.cfg.rules.revoked_leases_are_declared)
+                .map(|epoch| (LeaseKind::Write, epoch));
+            let (kind, epoch) = f.lease.as_ref().map(|l| (l.kind, l.epoch)).or(revoked)?;
+            Some(HeldLease { ino: f.ino, kind, epoch })
+        };
+        let held = self.files.values().filter_map(declared).collect();
         let m = ToMds::Attach {
             incarnation: self.cfg.incarnation,
             session: self.link.session,
@@ -403,6 +416,9 @@ impl Client {
                 self.link.settled = self.link.settled.max(settled);
                 self.link.session_until = self.link.session_until.max(Nanos(stamp) + SESSION);
                 self.link.renew_due = self.now + RENEW;
+                if !self.link.leader_reclaims() {
+                    self.files.values_mut().for_each(|f| f.reclaimable = false);
+                }
                 self.addresses(servers, fx);
                 for h in gone {
                     self.gone(h.ino, h.epoch, fx);

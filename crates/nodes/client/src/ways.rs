@@ -10,6 +10,11 @@ const PAUSE_MAX: Nanos = Nanos::from_secs(600);
 /// Relays that have worked for so long, and for as long as the last pause, begin with the shortest one again.
 const PROVED: Nanos = Nanos::from_secs(2);
 
+/// A request that took this long has waited in a queue.
+const QUEUED: Nanos = Nanos::from_millis(50);
+/// A server that answers nothing for this long is not just busy.
+const STALLED: Nanos = Nanos::from_millis(500);
+
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
     /// Of servers with a connection: when the newest request that they have answered was sent, and when answered.
@@ -22,7 +27,7 @@ impl Ways {
     /// A server answers a request that was `sent` then.
     pub fn heard(&mut self, cs: CsId, sent: Nanos, now: Nanos) {
         let newest = self.newest.entry(cs).or_default();
-        if sent > newest.0 {
+        if sent >= newest.0 {
             *newest = (sent, now);
         }
     }
@@ -33,6 +38,12 @@ impl Ways {
     /// See [`replica::sequencer::Sequencer::queued`].
     pub fn newest(&self, cs: CsId) -> Option<(Nanos, Nanos)> {
         self.newest.get(&cs).copied()
+    }
+    /// Whether the server is working through a backlog: it has just answered, late, a request sent at `sent` or earlier.
+    pub fn is_catching_up(&self, cs: CsId, sent: Nanos, now: Nanos) -> bool {
+        self.newest(cs).is_some_and(|(newest, answered)| {
+            newest <= sent && answered.since(newest) >= QUEUED && now.since(answered) < STALLED
+        })
     }
     /// May records be relayed among these? A server cannot connect to a client to answer it.
     pub fn may_relay(&self, members: &[Member], now: Nanos) -> bool {

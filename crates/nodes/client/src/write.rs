@@ -28,6 +28,11 @@ pub(crate) struct Token {
     /// As the piece names it.
     pub op: (OpId, u32),
 }
+impl crate::window::Request for Token {
+    fn ino(&self) -> InodeId {
+        self.ino
+    }
+}
 /// A write that covers its first or last block only partly.
 #[derive(Debug)]
 pub(crate) struct Rmw {
@@ -122,6 +127,10 @@ impl Client {
 
     /// Issues the first waiting piece. False = not now.
     fn issue_front(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
+        let bounded = self.cfg.rules.requests_are_bounded;
+        if bounded && !self.tokens.admits(ino) {
+            return false;
+        }
         let id = self.id();
         let Some(f) = self.files.get_mut(&ino) else { return false };
         let Some(p) = f.pieces.front() else { return false };
@@ -130,7 +139,8 @@ impl Client {
         let (first, last) = (start / BLOCK * BLOCK, end.div_ceil(BLOCK) * BLOCK);
         let Some(c) = f.chunks.get_mut(&p.index) else { return false };
         let Some(s) = &c.seq else { return false };
-        if !s.room(last - first) || c.locked.iter().any(|(o, l, _)| *o < last && first < o + l) {
+        let room = if bounded { c.has_room(last - first) } else { s.room(last - first) };
+        if !room || c.locked.iter().any(|(o, l, _)| *o < last && first < o + l) {
             return false;
         }
         // Bytes past the end of the file are zeros; only blocks that hold something must be read first.
@@ -154,6 +164,7 @@ impl Client {
         let token = Token { ino, index, ticket, issued: false, seq: Seq(0), rmw: None, op };
         if reads == 0 {
             self.tokens.insert(id, token);
+            self.tokens.occupy(id, if matches!(p.content, Content::Data(_)) { last - first } else { 0 });
             if let Content::Edge { .. } = p.content {
                 self.nothing_to_write(id); // behind the end everything is zero
                 return true;
@@ -175,6 +186,7 @@ impl Client {
             let (expected, file_end, head, tail) = (p.expected, p.file_end, None, None);
             let rmw = Rmw { offset: start, data, edge, expected, file_end, head, tail, reads_left: reads };
             self.tokens.insert(id, Token { rmw: Some(rmw), ..token });
+            self.tokens.occupy(id, last - first);
             for range in ranges.into_iter().flatten() {
                 self.read_for(id, ino, index, range, fx);
             }

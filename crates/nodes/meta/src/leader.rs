@@ -3,10 +3,11 @@
 
 use crate::limits::{DEAD_AFTER_RESET, RECALL_MOST, RECALL_STUCK, SERVER_SILENT};
 use crate::placing::Placing;
+use crate::reclaim::{Reclaims, RevokedWriter};
 use meta_state::Duty;
 use placement::Rule;
 use replica::sequencer::Sequencer;
-use replica::takeover::{Seal, Servers, Takeover};
+use replica::takeover::{Retry, Seal, Servers, Takeover};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, Term, View};
 use wire::LeaseKind;
@@ -44,12 +45,24 @@ pub(crate) struct Held {
     /// For a steward: whose operations it carries out.
     pub share: LeaseEpoch,
     pub recalled: Option<Recalled>,
+    pub reclaims: Reclaims,
 }
 
 impl Held {
     pub fn new(kind: LeaseKind, epoch: LeaseEpoch) -> Held {
         let (replaces, share) = (LeaseEpoch::NONE, LeaseEpoch::NONE);
-        Held { kind, epoch, unbroken: epoch, replaces, share, recalled: None }
+        Held { kind, epoch, unbroken: epoch, replaces, share, recalled: None, reclaims: Reclaims::default() }
+    }
+    /// What to remember when `session` loses this lease without returning it; None for a read lease.
+    pub fn revoked(&self, session: SessionId) -> Option<RevokedWriter> {
+        let Held { epoch, unbroken, reclaims, .. } = *self;
+        (self.kind == LeaseKind::Write).then_some(RevokedWriter {
+            session,
+            epoch,
+            unbroken,
+            reclaims,
+            floor_proposed: false,
+        })
     }
 }
 
@@ -125,8 +138,8 @@ pub(crate) struct FileLease {
     pub shown: BTreeMap<SessionId, Nanos>,
     /// Chunks to be taken over before the next grant.
     pub suspects: BTreeSet<ChunkId>,
-    /// The writer that was deposed last, while nobody else was granted anything since, and since when nobody was.
-    pub last_writer: Option<(SessionId, LeaseEpoch)>,
+    /// The writer that was deposed last, until the next grant.
+    pub last_writer: Option<RevokedWriter>,
     /// Questions about the file that wait for its writer.
     pub stats: Vec<crate::propose::PendingRead>,
     /// Sessions that have to forget the file's attributes before this one may write it.
@@ -205,6 +218,7 @@ pub(crate) struct Later {
     pub at: Nanos,
     /// How often it did.
     pub restarts: u32,
+    pub retry: Retry,
 }
 
 /// A join of a chunk nobody holds for writing, driven by the leader.

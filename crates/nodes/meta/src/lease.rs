@@ -3,6 +3,7 @@
 use crate::leader::{FileLease, GroupJoin, Held, Recalled, SessionFence, Waiter};
 use crate::limits::{AGAIN, CONTACT_KEPT, GONE, GONE_BARE, GRANT_CHUNKS, RECALL, RECALL_RESET, RECALL_SILENT};
 use crate::propose::{PendingRead, Then};
+use crate::reclaim::{RevokedWriter, Step};
 use crate::share::{Ended, Way};
 use crate::{MetaServer, joins, takeovers};
 use host::node::Effects;
@@ -11,6 +12,7 @@ use meta_state::{Command, EndSource};
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, Seq, SessionId};
 use wire::meta::{ChunkGrant, ChunkLoss, FileEnd, Grant};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
+use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
 
 /// Servers for the first chunk of a file about to be created.
@@ -199,7 +201,15 @@ impl MetaServer {
             if l.fences.values().any(|f| !f.committed) {
                 break;
             }
-            if self.prepare(ino, Some(w.want)) || !self.forgotten(ino, w.session, w.want, fx) {
+            if self.prepare(ino, Some(w.want)) {
+                break;
+            }
+            match serve_revoked_writer(self, ino, w.session) {
+                Step::Reclaim => continue,
+                Step::RaiseFloor(_) | Step::Wait => break,
+                Step::Proceed => {}
+            }
+            if !self.forgotten(ino, w.session, w.want, fx) {
                 break;
             }
             let share = self.share_of(ino, w.session);
@@ -211,12 +221,14 @@ impl MetaServer {
             let before = f.holders.get(&w.session);
             let replaces = before.map_or(LeaseEpoch::NONE, |h| h.epoch);
             let went_on = before.map(|h| h.unbroken);
-            let deposed = f.last_writer.take().filter(|(s, _)| *s == w.session).map(|(_, since)| since);
-            let unbroken = deposed.or(went_on).unwrap_or(epoch);
+            let deposed = f.last_writer.take().filter(|d| d.session == w.session);
+            let unbroken = deposed.map(|d| d.unbroken).or(went_on).unwrap_or(epoch);
+            let reclaims = deposed.filter(|_| !f.queue.is_empty()).map(|d| d.reclaims.and_one_more(now));
+            let reclaims = reclaims.unwrap_or_default();
             if before.is_some() {
                 mark!("lease.upgraded");
             }
-            f.holders.insert(w.session, Held { unbroken, replaces, share, ..Held::new(w.want, epoch) });
+            f.holders.insert(w.session, Held { unbroken, replaces, share, reclaims, ..Held::new(w.want, epoch) });
             self.share_granted(ino, w.session, epoch);
             if let Some(g) = self.grant_message(ino, w.session, w.want, epoch) {
                 grants.push(g);
@@ -480,13 +492,14 @@ impl MetaServer {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
         let fence = l.mint();
-        let Some(Held { kind, epoch, unbroken, .. }) = l.file(ino).holders.remove(&session) else { return };
+        let Some(held) = l.file(ino).holders.remove(&session) else { return };
+        let epoch = held.epoch;
         l.take_lease(ino, session, epoch, fence, (now, now));
         self.share_over(ino, session, epoch, Ended::Taken);
         self.may_show(ino, session);
         let Some(l) = &mut self.leader else { return };
-        if kind == LeaseKind::Write {
-            l.file(ino).last_writer = Some((session, unbroken));
+        if let Some(writer) = held.revoked(session) {
+            l.file(ino).last_writer = Some(writer);
             for (_, c, _) in self.state.all_chunks(ino) {
                 l.lasts.remove(&c);
             }
@@ -515,9 +528,9 @@ impl MetaServer {
         if f.deposed.iter().all(|d| d.session != session) {
             f.shown.remove(&session);
         }
-        // An older life of the grant that this answers is over as well.
+        // The session may still count as a holder: it missed a grant, or declared a lease that an earlier leader revoked.
         if f.holders.get(&session).is_some_and(|h| h.epoch <= epoch) {
-            f.holders.remove(&session);
+            f.last_writer = f.holders.remove(&session).and_then(|h| h.revoked(session)).or(f.last_writer);
         }
     }
     /// A holder does not say that its lease is over. Whoever leads later must not believe it then.
@@ -648,6 +661,37 @@ impl MetaServer {
             self.depose(ino, fx);
         }
     }
+}
+
+/// Carries out what the file's revoked writer is due before `waiter` gets the file.
+fn serve_revoked_writer(m: &mut MetaServer, ino: InodeId, waiter: SessionId) -> Step {
+    let (rules, floor) = (m.cfg.rules, m.state.inode(ino).map(|i| i.lease_floor));
+    let (Some(l), Some(floor)) = (&mut m.leader, floor) else { return Step::Proceed };
+    let Some(f) = l.files.get_mut(&ino) else { return Step::Proceed };
+    let Some(writer) = f.last_writer.filter(|w| w.session != waiter) else { return Step::Proceed };
+    let attached = l.attached.get(&writer.session);
+    // A write proxy needs neither: its clients retry under operation ids that the replicas remember.
+    if attached.is_some_and(|a| a.sharing == Sharing::Steward) {
+        return Step::Proceed;
+    }
+    let confirmed = f.deposed.iter().all(|d| d.session != writer.session);
+    let may_reclaim = confirmed && attached.is_some_and(|a| a.reset.is_none()) && rules.revoked_writers_reclaim;
+    let step = writer.before_other_grant(may_reclaim, floor, m.now);
+    match step {
+        Step::Reclaim => {
+            f.queue.retain(|w| w.session != writer.session);
+            f.queue.push_front(Waiter { session: writer.session, want: LeaseKind::Write });
+        }
+        Step::RaiseFloor(_) if !rules.floor_before_other_grants || !rules.lease_floors => return Step::Proceed,
+        Step::RaiseFloor(epoch) => {
+            let floor_proposed = m.propose(&Command::LeaseFloor { ino, epoch }, Then::Nothing);
+            if let Some(l) = &mut m.leader {
+                l.file(ino).last_writer = Some(RevokedWriter { floor_proposed, ..writer });
+            }
+        }
+        Step::Wait | Step::Proceed => {}
+    }
+    step
 }
 
 fn told(l: meta_state::Loss) -> ChunkLoss {

@@ -26,6 +26,7 @@ mod openers;
 mod partings;
 mod placing;
 mod propose;
+mod reclaim;
 mod recovery;
 mod reign;
 mod revoke;

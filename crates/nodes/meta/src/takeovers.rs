@@ -8,7 +8,7 @@ use crate::propose::Then;
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, EndSource, Outcome, ViewChange, ViewResult};
-use replica::takeover::{Action, Takeover};
+use replica::takeover::{Action, Retry, Takeover};
 use types::{ChunkId, CopyId, CsId, LeaseEpoch, Nanos, NodeId, SessionId};
 use wire::events::{self, Kind};
 use wire::meta::FileEnd;
@@ -88,7 +88,7 @@ impl MetaServer {
                     self.doubt_again(chunk);
                 }
                 Action::Restart(why) => {
-                    let restarts = r.restarts + 1;
+                    let (restarts, retry) = (r.restarts + 1, r.takeover.retry());
                     if restarts % 20 == 0 {
                         self.log
                             .push(format!("takeover of chunk {chunk} starts again for the {restarts}th time: {why}"));
@@ -96,7 +96,7 @@ impl MetaServer {
                     l.takeovers.remove(&chunk);
                     // At once the first time, then with longer and longer pauses.
                     let wait = Nanos::from_millis(if restarts < 3 { 0 } else { u64::from(restarts.min(20)) * 50 });
-                    l.takeovers_later.insert(chunk, Later { ino, at: self.now + wait, restarts });
+                    l.takeovers_later.insert(chunk, Later { ino, at: self.now + wait, restarts, retry });
                     return;
                 }
             }
@@ -114,13 +114,13 @@ impl MetaServer {
     fn start_again(&mut self) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
-        let due: Vec<(ChunkId, u32)> =
-            l.takeovers_later.iter().filter(|(_, a)| a.at <= now).map(|(c, a)| (*c, a.restarts)).collect();
-        for (c, restarts) in due {
+        let due: Vec<(ChunkId, Later)> =
+            l.takeovers_later.iter().filter(|(_, a)| a.at <= now).map(|(c, a)| (*c, *a)).collect();
+        for (c, later) in due {
             if let Some(l) = &mut self.leader {
                 l.takeovers_later.remove(&c);
             }
-            begin(self, c, restarts);
+            begin(self, c, later.restarts, later.retry);
         }
     }
     fn start_queued(&mut self) {
@@ -130,7 +130,7 @@ impl MetaServer {
                 return;
             }
             let Some(c) = l.takeover_queue.pop_front() else { return };
-            begin(self, c, 0);
+            begin(self, c, 0, Retry::default());
         }
     }
     fn step(&mut self, chunk: ChunkId, fx: &mut Effects) {
@@ -170,7 +170,7 @@ pub(crate) fn start_takeover(m: &mut MetaServer, chunk: ChunkId) {
         m.start_queued();
     }
 }
-fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32) {
+fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32, retry: Retry) {
     let now = m.now;
     let rules = m.cfg.rules;
     let Some(l) = &mut m.leader else { return };
@@ -180,7 +180,7 @@ fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32) {
     if l.changing.contains(&chunk) {
         mark!("takeover.waits-for-a-change");
         // What is proposed is the view that it has to begin from.
-        l.takeovers_later.insert(chunk, Later { ino: rec.ino, at: now + TICK, restarts });
+        l.takeovers_later.insert(chunk, Later { ino: rec.ino, at: now + TICK, restarts, retry });
         return;
     }
     l.joins.remove(&chunk);
@@ -194,7 +194,7 @@ fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32) {
     };
     let takeover = Takeover::new(rules, chunk, epoch, usize::from(rec.min), view, CopyId(rec.initial), against, now);
     let accused = l.unwanted.iter().filter(|(c, _)| *c == chunk).map(|(_, m)| *m).collect();
-    let takeover = takeover.accusing(accused).after(l.seals.get(&chunk).copied());
+    let takeover = takeover.accusing(accused).after(l.seals.get(&chunk).copied()).retrying(retry);
     l.takeovers.insert(chunk, Running { takeover, ino: rec.ino, restarts });
     m.next_sweep = m.next_sweep.min(now);
 }

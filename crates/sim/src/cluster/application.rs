@@ -2,7 +2,7 @@
 
 use super::locking::{Asks, Locking};
 use super::pages::Pages;
-use super::servers::RECORD_MAX;
+use super::sizes::Sizes;
 use crate::actor::{Actor, App, AppAnswer, AppOp, Birth, ByteOp, NameAnswer, NameOp, Operate};
 use crate::block;
 use crate::lock_op::{LockOp, LockSaid};
@@ -69,11 +69,12 @@ pub fn open(
     rules: Rules,
     (keeps, pages): (bool, bool),
     relays: bool,
+    sizes: Sizes,
 ) -> Result<Box<dyn Actor>, String> {
     let wall_base = birth.wall.saturating_sub_unsigned(birth.now.0);
     let cfg = ClientConfig {
         rules,
-        record_max: RECORD_MAX,
+        record_max: sizes.record,
         relay_min: relays.then_some(2 * types::BLOCK),
         may_cache: keeps,
         keeps_pages: pages,

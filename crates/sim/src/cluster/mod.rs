@@ -7,6 +7,7 @@ mod pages;
 mod rot;
 pub mod scenarios;
 mod servers;
+mod sizes;
 mod survey;
 mod switches;
 
@@ -23,17 +24,16 @@ use types::{CsId, Durability, Incarnation, Layout, MdsId};
 pub use application::Application;
 use pages::Pages;
 pub use servers::{Chunks, Metadata};
+pub use sizes::Sizes;
 pub use switches::Switches;
 
-/// Blocks of a chunk: the smallest chunk there is, so that several chunks cost little.
-const CHUNK_LOG2: u8 = types::CHUNK_LOG2_MIN;
-const CHUNK_BLOCKS: u32 = (1 << CHUNK_LOG2) / types::BLOCK;
+/// Blocks of a chunk in the default sizes.
+const CHUNK_BLOCKS: u32 = Sizes::SMALL.chunk_blocks();
 const METADATA: u32 = 3;
 /// Metadata servers that are made beyond these where the group changes. The first follows from the beginning; each other one is
 /// started when somebody has left.
 const SUCCESSORS: u32 = 3;
 const CHUNK_SERVERS: u32 = 4;
-const RING: usize = 1 << 20;
 
 /// What a cluster is like.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +64,8 @@ pub struct Shape {
     pub relays: bool,
     /// Chunk servers have a read cache.
     pub caches: bool,
+    /// Sizes of chunks, records and journals.
+    pub sizes: Sizes,
 }
 
 impl Default for Shape {
@@ -82,6 +84,7 @@ impl Default for Shape {
             changing: false,
             relays: false,
             caches: false,
+            sizes: Sizes::SMALL,
         }
     }
 }
@@ -128,8 +131,8 @@ impl Cluster {
     }
     fn layout(&self) -> Layout {
         Layout {
-            chunk_log2: CHUNK_LOG2,
-            stripe_log2: CHUNK_LOG2,
+            chunk_log2: self.shape.sizes.chunk_log2,
+            stripe_log2: self.shape.sizes.chunk_log2,
             norm: self.shape.norm,
             min: self.shape.min,
             durability: self.shape.durability,
@@ -175,8 +178,8 @@ impl System for Cluster {
                 let crew = crew.borrow();
                 servers::chunks(birth, crew.ids[i as usize], site, &crew.mds, rules, &shape, steward.get())
             };
-            let slot = world.add_slot(&format!("cs {}", cs.0), Role::Cs, host, RING, Box::new(maker));
-            let maker = move |birth| servers::steward(birth, &peers.borrow().mds, rules, &told);
+            let slot = world.add_slot(&format!("cs {}", cs.0), Role::Cs, host, shape.sizes.ring, Box::new(maker));
+            let maker = move |birth| servers::steward(birth, &peers.borrow().mds, rules, shape.sizes, &told);
             let part = world.add_slot(&format!("steward {}", cs.0), Role::Steward, host, 4096, Box::new(maker));
             world.join(slot, part);
             let crew = staff.clone();
@@ -193,18 +196,18 @@ impl System for Cluster {
         }
         for i in 0..self.shape.clients {
             let (host, crew) = (world.add_host(), staff.clone());
-            let relays = self.shape.relays;
+            let (relays, sizes) = (self.shape.relays, self.shape.sizes);
             let keeps = (self.shape.keeps, self.shape.pages && i % 2 == 1);
-            let maker = move |birth| application::open(birth, crew.borrow().mds.clone(), rules, keeps, relays);
+            let maker = move |birth| application::open(birth, crew.borrow().mds.clone(), rules, keeps, relays, sizes);
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }
 
     fn load(&self) -> Load {
+        let Shape { files, clients, sizes, .. } = self.shape;
         // Two chunks of each file; single blocks, a range across a unit's edge, a whole unit, and the chunks' border.
-        let ranges = vec![(0, 3), (14, 4), (32, 16), (CHUNK_BLOCKS - 2, 4)];
-        let Shape { files, clients, .. } = self.shape;
-        Load { files, ranges, names: true, cuts: true, clients, guarded: Some(files) }
+        let ranges = vec![(0, 3), (14, 4), (32, 16), (sizes.chunk_blocks() - 2, 4)];
+        Load { files, ranges, bulk: sizes.bulk_ranges(), names: true, cuts: true, clients, guarded: Some(files) }
     }
 
     fn may_cut(&mut self, world: &mut World, hosts: &[HostId]) -> bool {
@@ -295,7 +298,8 @@ impl System for Cluster {
                 if let Some(file) = c.file
                     && !c.members.iter().any(|m| self.survey.level(world, c, *m, hosts))
                 {
-                    lost.push((file, c.index * CHUNK_BLOCKS, CHUNK_BLOCKS));
+                    let blocks = self.shape.sizes.chunk_blocks();
+                    lost.push((file, c.index * blocks, blocks));
                 }
             }
         }
@@ -354,7 +358,7 @@ impl System for Cluster {
 
     fn inspect(&mut self, world: &mut World) -> Result<(), String> {
         self.survey.refresh(world, self.files());
-        let ranges = self.load().ranges;
-        self.survey.inspect(world, &ranges)
+        let Load { ranges, bulk, .. } = self.load();
+        self.survey.inspect(world, &[ranges, bulk].concat(), self.shape.sizes.chunk_blocks())
     }
 }

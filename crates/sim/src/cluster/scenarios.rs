@@ -13,10 +13,12 @@ mod locks;
 mod names;
 mod pages;
 mod power;
+mod reclaim;
 mod relay;
 mod repairs;
 mod rot;
 mod share;
+mod sizes;
 mod takeover;
 mod upkeep;
 mod witnesses;
@@ -50,6 +52,8 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(share::all());
     all.extend(compare::all());
     all.extend(relay::all());
+    all.extend(reclaim::all());
+    all.extend(sizes::all());
     all.extend([
         ("write-read", "one client writes, the other reads: the lease moves", write_read as Script),
         (
@@ -347,6 +351,14 @@ pub const FINDS: &[(&str, &str)] = &[
     ("retries_known", "shared-then-unanswered"),
     ("retries_known", "shared-appends"),
     ("ops_follow_records", "shared-on-one-member"),
+    ("merges_are_bounded", "tails-of-killed-writers"),
+    ("merges_are_bounded", "tails-beyond-one-merge"),
+    ("failed_merges_roll_back", "merge-onto-a-full-disk"),
+    ("requests_are_bounded", "many-partial-writes"),
+    ("requests_are_bounded", "deep-queues"),
+    ("revoked_writers_reclaim", "stall-between-two-writers"),
+    ("revoked_leases_are_declared", "revoked-then-new-leader"),
+    ("floor_before_other_grants", "revoked-and-overtaken"),
     ("chains_named", "grant-that-never-came"),
     ("compared_first", "compared-by-two"),
     ("compared_first", "compared-alone"),

@@ -1,6 +1,6 @@
 //! Metadata and chunk servers as actors, and the state a group is founded with.
 
-use super::{METADATA, Over, RING, SUCCESSORS, Shape, Switches};
+use super::{METADATA, Over, SUCCESSORS, Shape, Sizes, Switches};
 use crate::actor::{Actor, Birth};
 use chunk::{ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
@@ -20,7 +20,6 @@ use wire::names::MetaOp;
 pub const FIRST_CS: u32 = 1025;
 const CLUSTER: ClusterId = ClusterId(0x5157_0001);
 const LOG_SEGMENT: u64 = 1 << 20;
-const DATA_SEGMENT: u64 = 4 << 20;
 
 /// The state, encoded, that every member of the group starts with: founded, with ids for `servers` chunk servers.
 pub fn founded(layout: Layout, servers: u32, shape: &Shape) -> Vec<u8> {
@@ -98,9 +97,6 @@ const RESTLESS: Pace = Pace {
     rest: Nanos::from_secs(1),
 };
 
-/// Longest record of a client: the journals here are small.
-pub const RECORD_MAX: u32 = 64 << 10;
-
 /// A chunk server, what it asks of its disk, and when it was told that last.
 pub struct Chunks(pub ChunkServer, DiskLoad, Nanos);
 
@@ -119,9 +115,9 @@ pub fn chunks(
         let config = chunk_store::StoreConfig {
             cluster: CLUSTER,
             cs,
-            journal_bytes: RING as u64,
-            segment_bytes: DATA_SEGMENT,
-            max_segments: Some(8),
+            journal_bytes: shape.sizes.journal,
+            segment_bytes: shape.sizes.segment,
+            max_segments: Some(shape.sizes.segments),
         };
         chunk_store::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
@@ -143,10 +139,16 @@ pub fn chunks(
 }
 
 /// Starts the client that writes files for others, the steward, beside a chunk server, which says in `told` who it is.
-pub fn steward(birth: Birth, mds: &[MdsId], rules: Rules, told: &Cell<Incarnation>) -> Result<Box<dyn Actor>, String> {
+pub fn steward(
+    birth: Birth,
+    mds: &[MdsId],
+    rules: Rules,
+    sizes: Sizes,
+    told: &Cell<Incarnation>,
+) -> Result<Box<dyn Actor>, String> {
     let wall_base = birth.wall.saturating_sub_unsigned(birth.now.0);
     let usual = ClientConfig::new(mds.to_vec(), birth.incarnation, wall_base);
-    let cfg = ClientConfig { rules, record_max: RECORD_MAX, steward: true, ..usual };
+    let cfg = ClientConfig { rules, record_max: sizes.record, steward: true, ..usual };
     told.set(birth.incarnation);
     Ok(Box::new(Client::new(cfg, birth.now)))
 }

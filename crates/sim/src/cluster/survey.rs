@@ -3,7 +3,7 @@
 use super::application::file_name;
 use super::rot::Hit;
 use super::servers::{Chunks, Metadata};
-use super::{CHUNK_BLOCKS, METADATA, Staff};
+use super::{METADATA, Staff};
 use crate::actor::{HostId, Role, SlotId};
 use crate::block;
 use crate::world::World;
@@ -226,7 +226,7 @@ impl Survey {
     }
 
     /// Members are equal and whole, states of metadata servers agree and are consistent.
-    pub fn inspect(&self, world: &mut World, ranges: &[(u32, u32)]) -> Result<(), String> {
+    pub fn inspect(&self, world: &mut World, ranges: &[(u32, u32)], chunk_blocks: u32) -> Result<(), String> {
         for c in &self.chunks {
             let mut first: Option<(Member, Vec<u8>)> = None;
             let mut gone = 0;
@@ -236,7 +236,7 @@ impl Survey {
                     gone = 1;
                     continue;
                 }
-                let data = self.content(world, c, *m, ranges)?;
+                let data = self.content(world, c, *m, ranges, chunk_blocks)?;
                 match &first {
                     None => first = Some((*m, data)),
                     Some((other, d)) if *d != data => {
@@ -267,7 +267,14 @@ impl Survey {
     }
 
     /// Content of the used ranges of a member, read from its disk.
-    fn content(&self, world: &mut World, c: &Chunk, m: Member, ranges: &[(u32, u32)]) -> Result<Vec<u8>, String> {
+    fn content(
+        &self,
+        world: &mut World,
+        c: &Chunk,
+        m: Member,
+        ranges: &[(u32, u32)],
+        chunk_blocks: u32,
+    ) -> Result<Vec<u8>, String> {
         let Some(slot) = self.slot(m) else { return Err(format!("{m:?} stands on no known server")) };
         let mut disk = world.slot(slot).disk.memory.clone();
         let Some(s) = world.node::<Chunks>(slot) else { return Err(format!("the server of {m:?} is down")) };
@@ -275,14 +282,14 @@ impl Survey {
         let mut all = Vec::new();
         for (first, count) in ranges {
             for b in *first..first + count {
-                if b / CHUNK_BLOCKS != c.index {
+                if b / chunk_blocks != c.index {
                     continue;
                 }
                 if !written {
                     block::fill(0, &mut all);
                     continue;
                 }
-                let at = b % CHUNK_BLOCKS * BLOCK;
+                let at = b % chunk_blocks * BLOCK;
                 let (data, crcs) = s.0.store().read_now(&mut disk, c.id, at, BLOCK).map_err(|e| e.to_string())?;
                 if crcs != [checksum::crc32c(&data)] {
                     return Err(format!("{:?} {m:?}: block {b} does not match its checksum", c.id));

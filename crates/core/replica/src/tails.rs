@@ -1,0 +1,86 @@
+//! Compares the tails that replicas report to a takeover: which ranges a merge must copy, and which replica may be its source.
+
+use crate::copy::{RangeRec, TAIL_BYTES_MAX};
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use types::{CopyId, LeaseEpoch, Seq};
+use wire::CopyReport;
+
+/// The highest record that some replica knows to be on all members.
+pub fn common_prefix<'a>(reports: impl Iterator<Item = &'a CopyReport>) -> Seq {
+    reports.map(|r| r.stable).max().unwrap_or(Seq(0))
+}
+
+/// The union of all tail records above `floor`, as sorted, disjoint ranges numbered `last`.
+pub fn union_above<'a>(reports: impl Iterator<Item = &'a CopyReport>, floor: Seq, last: Seq) -> Vec<RangeRec> {
+    let records = reports.flat_map(|r| &r.tail).filter(|r| r.seq > floor);
+    let spans: BTreeSet<(u32, u32)> = records.map(|r| (r.offset, r.offset + r.length)).collect();
+    let mut ranges: Vec<RangeRec> = Vec::new();
+    for (start, end) in spans {
+        match ranges.last_mut() {
+            Some(r) if r.offset + r.length >= start => r.length = r.length.max(end - r.offset),
+            _ => ranges.push(RangeRec { seq: last, offset: start, length: end - start }),
+        }
+    }
+    ranges
+}
+
+/// Total length of `ranges`.
+pub fn bytes(ranges: &[RangeRec]) -> u64 {
+    ranges.iter().map(|r| u64::from(r.length)).sum()
+}
+
+/// A merge is one journal record, and chunk servers refuse one above [`TAIL_BYTES_MAX`].
+pub fn fits_one_merge(ranges: &[RangeRec]) -> bool {
+    bytes(ranges) <= TAIL_BYTES_MAX
+}
+
+/// A replica that could not take the winner's newer records, usually because its disk is full. Those records were never
+/// acknowledged or read, so the next attempt may roll the other replicas back to this one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Rollback {
+    copy: CopyId,
+    written: LeaseEpoch,
+    last: Seq,
+}
+
+impl Rollback {
+    /// Returns a rollback to `failed` if it provably holds a prefix of the winner's records. A replica with an older written
+    /// epoch may instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `floor`.
+    pub fn to(failed: &CopyReport, winner: &CopyReport, floor: Seq) -> Option<Rollback> {
+        let is_prefix = failed.last < winner.last && (failed.written == winner.written || failed.last == floor);
+        is_prefix.then_some(Rollback { copy: failed.copy, written: failed.written, last: failed.last })
+    }
+    /// Whether `report` is that replica, unchanged.
+    pub fn is_target(&self, report: &CopyReport) -> bool {
+        (report.copy, report.written, report.last) == (self.copy, self.written, self.last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::member::lost;
+    use types::ChunkId;
+
+    fn report(written: u64, stable: u64, last: u64) -> CopyReport {
+        let tail = (stable + 1..=last).map(|n| RangeRec { seq: Seq(n), offset: n as u32 * 4096, length: 4096 });
+        let (written, stable, last) = (LeaseEpoch(written), Seq(stable), Seq(last));
+        CopyReport { written, stable, last, tail: tail.collect(), ..lost(ChunkId(1), CopyId(1)) }
+    }
+
+    #[test]
+    fn records_on_all_members_are_not_merged() {
+        let reports = [report(1, 0, 8), report(2, 8, 10)];
+        let ranges = union_above(reports.iter(), common_prefix(reports.iter()), Seq(10));
+        assert_eq!(ranges, [RangeRec { seq: Seq(10), offset: 9 * 4096, length: 8192 }]);
+    }
+
+    #[test]
+    fn a_rollback_never_revives_a_discarded_record() {
+        let (winner, floor) = (report(3, 10, 12), Seq(10));
+        assert!(Rollback::to(&report(3, 10, 11), &winner, floor).is_some());
+        assert!(Rollback::to(&report(1, 9, 10), &winner, floor).is_some());
+        assert_eq!(Rollback::to(&report(1, 10, 11), &winner, floor), None);
+    }
+}

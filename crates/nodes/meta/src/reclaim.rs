@@ -1,0 +1,88 @@
+//! Decides who gets a file after its write lease was revoked.
+//!
+//! A lease is usually revoked because a chunk server failed, and its holder still has writes in flight or buffered. It can
+//! complete them only if no other session holds the file in between, so it gets the file back before any waiter.
+
+use types::{LeaseEpoch, Nanos, SessionId};
+
+/// A writer that cannot reach the chunk servers must not block the file for ever. It loses its priority after this many
+/// reclaims in a row, once [`RECLAIM_TIME`] has passed too. The count covers long outages, the time covers files with many chunks.
+const RECLAIMS_MAX: u32 = 3;
+const RECLAIM_TIME: Nanos = Nanos::from_secs(10);
+
+/// How often a writer got the file back while other sessions waited. Reset when it returns the lease.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Reclaims {
+    count: u32,
+    first: Nanos,
+}
+
+impl Reclaims {
+    pub fn and_one_more(self, now: Nanos) -> Reclaims {
+        Reclaims { count: self.count + 1, first: if self.count == 0 { now } else { self.first } }
+    }
+    fn are_exhausted(&self, now: Nanos) -> bool {
+        self.count >= RECLAIMS_MAX && now.since(self.first) >= RECLAIM_TIME
+    }
+}
+
+/// The writer whose lease was revoked last, until the next grant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RevokedWriter {
+    pub session: SessionId,
+    /// The revoked lease.
+    pub epoch: LeaseEpoch,
+    /// No other session has held the file since this epoch.
+    pub unbroken: LeaseEpoch,
+    pub reclaims: Reclaims,
+    /// A lease floor above `epoch` was proposed.
+    pub floor_proposed: bool,
+}
+
+/// What must happen before another session is granted the file.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Step {
+    /// Grant the file to the revoked writer.
+    Reclaim,
+    /// Commit this lease floor. The writer declares its revoked lease to the next leader, who must know that it cannot continue.
+    RaiseFloor(LeaseEpoch),
+    /// The floor is not committed yet.
+    Wait,
+    /// Nothing.
+    Proceed,
+}
+
+impl RevokedWriter {
+    /// `may_reclaim`: the writer is connected and has confirmed the revocation. `floor`: the file's committed lease floor.
+    pub fn before_other_grant(&self, may_reclaim: bool, floor: LeaseEpoch, now: Nanos) -> Step {
+        if may_reclaim && !self.reclaims.are_exhausted(now) {
+            Step::Reclaim
+        } else if floor > self.epoch {
+            Step::Proceed
+        } else if self.floor_proposed {
+            Step::Wait
+        } else {
+            Step::RaiseFloor(LeaseEpoch(self.epoch.0 + 1))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn priority_ends_after_both_limits_and_then_the_floor_comes_first() {
+        let (epoch, start) = (LeaseEpoch(7), Nanos::from_secs(1));
+        let late = start + RECLAIM_TIME;
+        let reclaims = Reclaims::default().and_one_more(start);
+        let mut w = RevokedWriter { session: SessionId(1), epoch, unbroken: epoch, reclaims, floor_proposed: false };
+        assert_eq!(w.before_other_grant(true, LeaseEpoch::NONE, late), Step::Reclaim);
+        w.reclaims = w.reclaims.and_one_more(start).and_one_more(start);
+        assert_eq!(w.before_other_grant(true, LeaseEpoch::NONE, start), Step::Reclaim);
+        assert_eq!(w.before_other_grant(true, epoch, late), Step::RaiseFloor(LeaseEpoch(8)));
+        w.floor_proposed = true;
+        assert_eq!(w.before_other_grant(false, epoch, start), Step::Wait);
+        assert_eq!(w.before_other_grant(false, LeaseEpoch(8), start), Step::Proceed);
+    }
+}
