@@ -113,6 +113,12 @@ impl Client {
     }
     fn set_body_answered(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64, outcome: Outcome) {
         let under = self.call_over(ino, epoch);
+        if outcome.is_err()
+            && let Some(f) = self.files.get_mut(&ino)
+        {
+            // The content is still only in memory, so a flush that waited for this call has to send it again.
+            f.handed_mark = 0;
+        }
         match outcome {
             Ok(_) if under => self.body_set(ino, version),
             Ok(_) => {}

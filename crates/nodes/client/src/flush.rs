@@ -1,6 +1,6 @@
 //! Flush: everything acknowledged before it becomes durable on all members, or the program learns once that it is lost.
 
-use crate::{Client, ClientError};
+use crate::{Client, ClientAnswer, ClientError};
 use host::node::Effects;
 use replica::sequencer::SeqOut;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +18,34 @@ const REQUESTS_MAX: usize = 512;
 /// Members that take so much longer than others are named, again and again.
 const LATE: Nanos = Nanos::from_millis(100);
 
+/// What a flush waits for and how it reports lost writes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    /// Waits for the disks; fails with the first loss.
+    Durable,
+    /// Waits for the disks; lists the losses per file.
+    PerFile,
+    /// Waits only until the servers have acknowledged; fails with the first loss.
+    WriteOut,
+    /// For a stage of a file. Leaves losses for the application's next flush.
+    Stage,
+    /// Started by the timer. Leaves losses for the application's next flush.
+    Periodic,
+}
+
+impl Kind {
+    fn reports_losses(self) -> bool {
+        !matches!(self, Kind::Stage | Kind::Periodic)
+    }
+}
+
+/// Timer of the background flush.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Periodic {
+    interval: Nanos,
+    due: Nanos,
+}
+
 /// A flush under way.
 #[derive(Debug)]
 pub(crate) struct Flushing {
@@ -27,9 +55,11 @@ pub(crate) struct Flushing {
     before: BTreeSet<u64>,
     /// Files with something in memory, and how much of it has to be written out first.
     unwritten: BTreeMap<InodeId, u64>,
+    /// The same marks once the write-out has begun: a small file's can be refused and must then be repeated.
+    handed: BTreeMap<InodeId, u64>,
     targets: Option<BTreeMap<ChunkId, (InodeId, Seq)>>,
-    /// Of this client itself: it tells nobody of losses.
-    own: bool,
+    kind: Kind,
+    /// A loss that a concurrent flush has reported.
     error: Option<ClientError>,
     sent: Nanos,
     /// Members are called late from here on.
@@ -42,14 +72,15 @@ pub(crate) struct Flushing {
 }
 
 impl Flushing {
-    fn new(ticket: u64, files: BTreeSet<InodeId>) -> Flushing {
+    fn new(ticket: u64, kind: Kind, files: BTreeSet<InodeId>) -> Flushing {
         Flushing {
             ticket,
             files,
             before: BTreeSet::new(),
             unwritten: BTreeMap::new(),
+            handed: BTreeMap::new(),
             targets: None,
-            own: false,
+            kind,
             error: None,
             sent: Nanos::ZERO,
             late_at: Nanos::NEVER,
@@ -61,7 +92,20 @@ impl Flushing {
 }
 
 impl Client {
+    /// Flushes acknowledged writes to disk in the background, once per `interval`.
+    pub fn flush_every(&mut self, interval: Nanos) {
+        self.periodic_flush = Some(Periodic { interval, due: self.now + interval });
+    }
     pub(crate) fn start_flush(&mut self, ticket: u64, ino: Option<InodeId>) {
+        self.begin_flush(ticket, Kind::Durable, ino);
+    }
+    pub(crate) fn start_write_out(&mut self, ticket: u64, ino: InodeId) {
+        self.begin_flush(ticket, Kind::WriteOut, Some(ino));
+    }
+    pub(crate) fn start_sync_all(&mut self, ticket: u64) {
+        self.begin_flush(ticket, Kind::PerFile, None);
+    }
+    fn begin_flush(&mut self, ticket: u64, kind: Kind, ino: Option<InodeId>) {
         let files: BTreeSet<InodeId> = match ino {
             Some(i) => [i].into(),
             None => {
@@ -71,11 +115,11 @@ impl Client {
         let dirty = |i: &InodeId| self.files.get(i).filter(|f| f.dirty()).map(|f| (*i, f.dirty_mark));
         let unwritten = files.iter().filter_map(dirty).collect();
         let before = self.changes_of(&files);
-        self.flushes.push(Flushing { before, unwritten, ..Flushing::new(ticket, files) });
+        self.flushes.push(Flushing { before, unwritten, ..Flushing::new(ticket, kind, files) });
     }
     /// A flush for a stage of a file: of what is acknowledged, whatever else is under way.
     pub(crate) fn start_own_flush(&mut self, ticket: u64, ino: InodeId) {
-        self.flushes.push(Flushing { own: true, ..Flushing::new(ticket, [ino].into()) });
+        self.flushes.push(Flushing::new(ticket, Kind::Stage, [ino].into()));
     }
     fn changes_of(&self, files: &BTreeSet<InodeId>) -> BTreeSet<u64> {
         let of = |o: &crate::op::Op| o.kind.changes().is_some_and(|i| files.contains(&i));
@@ -89,6 +133,9 @@ impl Client {
             let Some(f) = self.files.get(&ino) else { continue };
             if !f.dirty() || f.handed_mark >= mark {
                 handed.insert(ino);
+                fl.handed.insert(ino, mark);
+            } else if f.failed.is_some() && f.small.is_some() {
+                // Neither the inode nor a chunk takes the content: report that instead of retrying for ever.
             } else {
                 fl.unwritten.insert(ino, mark);
             }
@@ -100,6 +147,54 @@ impl Client {
         fl.unwritten.is_empty()
     }
 
+    /// Puts files whose write-out was refused back on the list. True if there are any.
+    fn requeue_refused(&self, fl: &mut Flushing) -> bool {
+        let refused =
+            |(ino, mark): &(InodeId, u64)| self.files.get(ino).is_some_and(|f| f.dirty() && f.handed_mark < *mark);
+        fl.unwritten.extend(std::mem::take(&mut fl.handed).into_iter().filter(refused));
+        !fl.unwritten.is_empty()
+    }
+    /// Answers a flush. Losses are taken only now, so that no later flush can succeed before they are reported.
+    fn end_flush(&mut self, fl: &Flushing, lost: &mut BTreeMap<InodeId, ClientError>) {
+        let mut losses = Vec::new();
+        for ino in &fl.files {
+            let Some(f) = self.files.get_mut(ino) else { continue };
+            if fl.kind.reports_losses() {
+                lost.extend(f.failed.take().map(|e| (*ino, e)));
+                losses.extend(lost.get(ino).map(|e| (*ino, *e)));
+            }
+            f.flush_wants &= fl.kind == Kind::WriteOut;
+            if f.unflushed.is_empty() && !f.dirty() && f.failed.is_none() {
+                self.unsynced.remove(ino);
+            }
+            if f.closing {
+                self.dirty.insert(*ino);
+            }
+        }
+        match fl.kind {
+            Kind::PerFile => self.answer(fl.ticket, Ok(ClientAnswer::Synced(losses))),
+            _ => self.op_part_done(fl.ticket, fl.error.or(losses.first().map(|l| l.1))),
+        }
+    }
+    /// Starts the background flush when it is due. One that is still running takes the newer writes along, so an
+    /// unavailable chunk does not keep other files from being flushed.
+    fn start_periodic_flush(&mut self) {
+        let now = self.now;
+        let Some(timer) = self.periodic_flush.as_mut().filter(|p| now >= p.due) else { return };
+        timer.due = now + timer.interval;
+        let has_unflushed = |ino: &&InodeId| self.files.get(ino).is_some_and(|f| !f.unflushed.is_empty());
+        let files: BTreeSet<InodeId> = self.unsynced.iter().filter(has_unflushed).copied().collect();
+        if let Some(running) = self.flushes.iter_mut().find(|f| f.kind == Kind::Periodic) {
+            running.files.extend(files);
+            running.targets = None;
+            // The new targets have not been requested yet, so their servers are not late.
+            (running.sent, running.late_at, running.rounds) = (Nanos::ZERO, Nanos::NEVER, 0);
+        } else if !files.is_empty() {
+            let ticket = self.own_ticket();
+            self.flushes.push(Flushing::new(ticket, Kind::Periodic, files));
+        }
+    }
+
     /// Sends what can be flushed and ends what is flushed.
     pub(crate) fn pump_flushes(&mut self, fx: &mut Effects) {
         if self.flushes.is_empty() {
@@ -109,7 +204,7 @@ impl Client {
         let mut lost = BTreeMap::new();
         flushes.retain_mut(|f| !self.pump_flush(f, &mut lost, fx));
         // What was lost is told once; but nobody who waits for it meanwhile may hear that it is durable.
-        for f in flushes.iter_mut().filter(|f| !f.own) {
+        for f in flushes.iter_mut().filter(|f| f.kind.reports_losses() && !lost.is_empty()) {
             f.error = f.error.or(f.files.iter().find_map(|ino| lost.get(ino)).copied());
         }
         flushes.append(&mut self.flushes);
@@ -128,8 +223,12 @@ impl Client {
         if most > FEW {
             fl.look_at = self.now + Nanos(LOOK.0 * most as u64);
         }
-        if !handed || !fl.before.is_empty() {
+        if !handed || !fl.before.is_empty() || self.requeue_refused(fl) {
             return false;
+        }
+        if fl.kind == Kind::WriteOut {
+            self.end_flush(fl, lost);
+            return true;
         }
         let targets = fl.targets.get_or_insert_with(|| {
             let files = fl.files.iter().filter_map(|i| self.files.get(i));
@@ -165,26 +264,8 @@ impl Client {
                 self.dirty.insert(*ino);
             }
         }
-        let empty = targets.is_empty();
-        for ino in fl.files.iter().filter(|_| !fl.own) {
-            if let Some(e) = self.files.get_mut(ino).and_then(|f| f.failed.take()) {
-                lost.insert(*ino, e);
-            }
-            fl.error = fl.error.or(lost.get(ino).copied());
-        }
-        if empty {
-            for ino in &fl.files {
-                if let Some(f) = self.files.get_mut(ino) {
-                    f.flush_wants = false;
-                    if f.unflushed.is_empty() && !f.dirty() && f.failed.is_none() {
-                        self.unsynced.remove(ino);
-                    }
-                    if f.closing {
-                        self.dirty.insert(*ino);
-                    }
-                }
-            }
-            self.op_part_done(fl.ticket, fl.error);
+        if targets.is_empty() {
+            self.end_flush(fl, lost);
             return true;
         }
         if self.now >= fl.late_at {
@@ -299,6 +380,7 @@ impl Client {
         }
     }
     pub(crate) fn tick_flushes(&mut self, fx: &mut Effects) {
+        self.start_periodic_flush();
         self.pump_flushes(fx);
     }
 }

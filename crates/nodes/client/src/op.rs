@@ -176,6 +176,14 @@ pub enum ClientOp {
     },
     /// Give everything back and end the session.
     Detach,
+    /// Send the buffered writes of a file to the servers and wait until they are acknowledged, without a disk flush. Reports
+    /// a failed buffered write once, as a flush does.
+    WriteOut {
+        /// File.
+        ino: InodeId,
+    },
+    /// Flush all files and report failed buffered writes per file. Answer: Synced.
+    SyncAll,
 }
 
 /// What came of it.
@@ -206,6 +214,8 @@ pub enum ClientAnswer {
         /// It does not answer, or no more.
         silent: bool,
     },
+    /// Everything is durable, except that writes to these files were lost.
+    Synced(Vec<(InodeId, ClientError)>),
 }
 
 /// A run of bytes of a file.
@@ -474,6 +484,14 @@ impl Client {
             ClientOp::Flush { ino } => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now).counts(Work::Flush, 0));
                 self.start_flush(ticket, ino);
+            }
+            ClientOp::WriteOut { ino } => {
+                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
+                self.start_write_out(ticket, ino);
+            }
+            ClientOp::SyncAll => {
+                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now).counts(Work::Flush, 0));
+                self.start_sync_all(ticket);
             }
             ClientOp::Close { ino } => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Close { ino }, self.now));

@@ -55,6 +55,7 @@ pub(crate) fn touch(op: &ClientOp, leads: impl Fn(InodeId, &[u8]) -> Option<Inod
         | ClientOp::Append { ino, .. }
         | ClientOp::CompareWrite { ino, .. }
         | ClientOp::Zero { ino, .. }
+        | ClientOp::WriteOut { ino }
         | ClientOp::Flush { ino: Some(ino) } => Some(Touch { content: true, ..Touch::one(*ino) }),
         ClientOp::Truncate { ino, .. }
         | ClientOp::Close { ino }
