@@ -44,6 +44,23 @@ pub mod init {
     pub const ALLOW_IDMAP: u64 = 1 << 40;
     pub const OVER_IO_URING: u64 = 1 << 41;
     pub const REQUEST_TIMEOUT: u64 = 1 << 42;
+    /// Since 7.47; offered only to a server with CAP_SYS_ADMIN in the initial user namespace.
+    pub const HAS_SYNCFS: u64 = 1 << 44;
+}
+
+/// Flags of open(2) as requests carry them. Their values depend on the architecture.
+#[allow(missing_docs)]
+pub mod file {
+    /// Mask of the access mode.
+    pub const ACCESS: u32 = (libc::O_WRONLY | libc::O_RDWR).cast_unsigned();
+    pub const READ_ONLY: u32 = libc::O_RDONLY.cast_unsigned();
+    pub const WRITE_ONLY: u32 = libc::O_WRONLY.cast_unsigned();
+    pub const EXCL: u32 = libc::O_EXCL.cast_unsigned();
+    pub const TRUNC: u32 = libc::O_TRUNC.cast_unsigned();
+    pub const APPEND: u32 = libc::O_APPEND.cast_unsigned();
+    /// O_SYNC includes this bit.
+    pub const DSYNC: u32 = libc::O_DSYNC.cast_unsigned();
+    pub const DIRECT: u32 = libc::O_DIRECT.cast_unsigned();
 }
 
 /// Which fields of [`crate::abi::SetattrIn`] count.

@@ -12,9 +12,8 @@ use std::fmt;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-const PAGE: u32 = 4096;
-/// Bytes of a request without MAX_PAGES.
-const OLD_MAX: u32 = 32 * PAGE;
+/// Pages of a request without MAX_PAGES.
+const OLD_MAX_PAGES: u32 = 32;
 /// Taken whenever it is offered: it costs nothing, or the rest of this crate counts on it.
 const ALWAYS: u64 = bit::ASYNC_READ
     | bit::BIG_WRITES
@@ -29,13 +28,14 @@ const ALWAYS: u64 = bit::ASYNC_READ
     | bit::DIRECT_IO_ALLOW_MMAP
     | bit::SETXATTR_EXT
     | bit::HAS_EXPIRE_ONLY
+    | bit::HAS_SYNCFS
     | bit::INIT_EXT
     | bit::CREATE_SUPP_GROUP;
 
 /// What a file system would like.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wishes {
-    /// Longest read or write in bytes, a multiple of 4096; the kernel's own limit is 1 MiB unless its administrator
+    /// Longest read or write in bytes, a multiple of the page size; the kernel's own limit is 1 MiB unless its administrator
     /// changed it (`fs.fuse.max_pages_limit`).
     pub max_write: u32,
     /// Bytes to read ahead at most.
@@ -157,6 +157,11 @@ enum Answer {
     TooOld,
 }
 
+/// The kernel counts request sizes in its own pages, which have 16 or 64 KiB on some arm64 and ppc64 hosts.
+fn page_size() -> u32 {
+    rustix::param::page_size() as u32
+}
+
 fn negotiate(offer: &Init, wishes: &Wishes) -> Answer {
     if offer.major > abi::MAJOR {
         return Answer::Again;
@@ -165,11 +170,12 @@ fn negotiate(offer: &Init, wishes: &Wishes) -> Answer {
         return Answer::TooOld;
     }
     let flags = offer.flags & wanted(wishes);
-    let room = if flags & bit::MAX_PAGES == 0 { OLD_MAX } else { u32::from(u16::MAX) * PAGE };
+    let page = page_size();
+    let room = page.saturating_mul(if flags & bit::MAX_PAGES == 0 { OLD_MAX_PAGES } else { u32::from(u16::MAX) });
     Answer::Agreed(Features {
         minor: offer.minor.min(abi::MINOR),
         flags,
-        max_write: (wishes.max_write / PAGE * PAGE).clamp(PAGE, room),
+        max_write: (wishes.max_write / page * page).clamp(page, room),
         max_readahead: wishes.max_readahead.min(offer.max_readahead),
     })
 }
@@ -196,7 +202,7 @@ fn answer(features: &Features, wishes: &Wishes) -> abi::InitOut {
         congestion_threshold: wishes.max_background - wishes.max_background / 4,
         max_write: features.max_write,
         time_gran: 1,
-        max_pages: u16::try_from(features.max_write / PAGE).unwrap_or(u16::MAX),
+        max_pages: u16::try_from(features.max_write / page_size()).unwrap_or(u16::MAX),
         ..abi::InitOut::default()
     }
 }

@@ -58,7 +58,8 @@ pub enum Notice {
         /// What the request called it.
         kh: u64,
     },
-    /// All names of the whole mount must be asked for again. Takes no locks. Since 7.44.
+    /// All names of the whole mount must be asked for again. Takes no locks, but detaches every file system
+    /// mounted below. Since 7.44.
     IncEpoch,
     /// Drop nodes that only the cache holds. Since 7.45.
     Prune {

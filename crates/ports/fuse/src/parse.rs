@@ -280,10 +280,10 @@ fn xattr<'a>(code: u32, b: &mut Body<'a>, dialect: Dialect) -> Result<Op<'a>, Fa
 }
 
 fn locks(code: u32, a: &abi::LkIn) -> Result<Op<'static>, Fault> {
-    let kind = match a.lk.kind {
-        0 => LockKind::Read,
-        1 => LockKind::Write,
-        2 => LockKind::Unlock,
+    let kind = match a.lk.kind.cast_signed() {
+        libc::F_RDLCK => LockKind::Read,
+        libc::F_WRLCK => LockKind::Write,
+        libc::F_UNLCK => LockKind::Unlock,
         _ => return Err(Fault::Value),
     };
     let flock = a.lk_flags & io::LK_FLOCK != 0;

@@ -261,10 +261,11 @@ impl<'a> Reply<'a> {
     /// Answers GETLK: the lock in the way, or one of kind Unlock.
     pub fn lock(lock: &Lock) -> Reply<'static> {
         let kind = match lock.kind {
-            LockKind::Read => 0,
-            LockKind::Write => 1,
-            LockKind::Unlock => 2,
-        };
+            LockKind::Read => libc::F_RDLCK,
+            LockKind::Write => libc::F_WRLCK,
+            LockKind::Unlock => libc::F_UNLCK,
+        }
+        .cast_unsigned();
         Reply::fixed(&abi::FileLock { start: lock.start, end: lock.end, kind, pid: lock.pid })
     }
     /// Answers LSEEK: the position found, in bytes.
