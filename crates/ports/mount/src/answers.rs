@@ -2,10 +2,12 @@
 
 use crate::attributes as attr;
 use crate::errors;
+use crate::sync::SyncCall;
 use crate::system::{After, FileSystem, Shell};
 use crate::waiting::Then;
-use client::{ClientAnswer, ClientError, ClientOp};
+use client::{ClientAnswer, ClientError};
 use fuse::Errno;
+use fuse::flags::file::EXCL;
 use fuse::notify::Notice;
 use fuse::reply::{Reply, StatFs};
 use types::InodeId;
@@ -21,9 +23,13 @@ type Answer = Result<ClientAnswer, ClientError>;
 
 impl FileSystem {
     pub(crate) fn answered(&mut self, unique: u64, then: Then, answer: Answer, sh: &mut impl Shell) {
-        match answer {
-            Ok(a) => self.succeeded(unique, then, a, sh),
-            Err(e) => self.failed(unique, then, e, sh),
+        match (then, answer) {
+            (Then::Synced(call), answer) => self.synced(unique, call, answer, sh),
+            (Then::Clearing(step, change), answer) => self.step_answered(unique, step, *change, answer, sh),
+            // An unlock fails only when the session or the file is gone, and the locks with it.
+            (Then::Unlocked { ino, fh }, _) => self.sync(unique, SyncCall::Close { ino, fh }, sh),
+            (then, Ok(a)) => self.succeeded(unique, then, a, sh),
+            (then, Err(e)) => self.failed(unique, then, e, sh),
         }
     }
 
@@ -35,12 +41,6 @@ impl FileSystem {
             (Then::NotOpened, Meta(MetaOutcome::Attr { attr, .. })) => self.start_idling(attr.ino),
             (Then::Unwanted, Meta(MetaOutcome::Attr { attr, .. })) => self.let_go(attr.ino, true, sh),
             (Then::NotOpened | Then::Unwanted, _) => {}
-            (Then::Cleared { ino, op, then }, _) => {
-                if let Some(f) = self.open.get_mut(&ino) {
-                    f.privileged = Some(false);
-                }
-                self.ask(sh, unique, *op, *then);
-            }
             (Then::LastLook { directory, op }, Meta(MetaOutcome::Attr { attr, .. })) => {
                 self.directory_goes(&attr, sh);
                 self.ask(sh, unique, *op, Then::RemovedDir { directory });
@@ -65,23 +65,22 @@ impl FileSystem {
             }
             (Then::Appended { ino, at, size, sync }, a) => {
                 let at = if let ClientAnswer::Placed(placed) = a { placed } else { at };
-                if !sync {
-                    return self.appended(unique, ino, (at, size), None, sh);
-                }
-                self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::Appended { ino, at, size, sync: false });
+                let Some(fh) = sync else { return self.appended(unique, ino, (at, size), None, sh) };
+                let then = Box::new(Then::Appended { ino, at, size, sync: None });
+                self.sync(unique, SyncCall::Write { ino, fh, then }, sh);
             }
-            (Then::Written { ino, size, sync: true, believed }, _) => {
-                let flushed = Then::Written { ino, size, sync: false, believed };
-                self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, flushed);
+            (Then::Written { ino, size, sync: Some(fh), believed }, _) => {
+                let then = Box::new(Then::Written { ino, size, sync: None, believed });
+                self.sync(unique, SyncCall::Write { ino, fh, then }, sh);
             }
             (Then::Written { size, .. }, _) => sh.reply(unique, Reply::written(size)),
             (Then::Seek { offset, data }, ClientAnswer::Extents(runs)) => {
                 sh.reply(unique, crate::files::found(&runs, offset, data));
             }
-            (Then::Locked(_), Meta(MetaOutcome::Lock(a))) => self.lock_answered(unique, a, sh),
+            (Then::Locked(r), Meta(MetaOutcome::Lock(a))) => self.lock_answered(unique, &r, a, sh),
             (Then::Locked(_), Meta(MetaOutcome::Done)) => sh.reply(unique, Reply::empty()),
             (Then::LockTested(c), Meta(MetaOutcome::Lock(a))) => self.lock_tested(unique, &c, a, sh),
-            (Then::LockUnwanted(c), Meta(MetaOutcome::Lock(LockAnswer::Held))) => self.give_back(*c, sh),
+            (Then::LockUnwanted(c), Meta(MetaOutcome::Lock(LockAnswer::Held))) => self.give_back(&c, sh),
             (Then::LockUnwanted(_), _) => {}
             (Then::CopyRead(c), Data(d)) => self.copy_write(unique, *c, d, sh),
             (Then::CopyWritten(c, n), _) => self.copy_on(unique, *c, n, sh),
@@ -103,20 +102,26 @@ impl FileSystem {
             }
             (Then::Attr, MetaOutcome::Attr { attr, .. }) => {
                 let a = attr::kernel(&attr, self.shown(attr.ino, sh));
-                sh.reply(unique, Reply::attr(&a, self.valid(attr.ino, sh)));
+                sh.reply(unique, Reply::attr(&a, self.attr_valid(&attr, sh)));
             }
             (Then::Statx, MetaOutcome::Attr { attr, .. }) => {
                 let a = attr::kernel(&attr, self.shown(attr.ino, sh));
-                sh.reply(unique, Reply::statx(&a, self.valid(attr.ino, sh)));
+                sh.reply(unique, Reply::statx(&a, self.attr_valid(&attr, sh)));
             }
             (Then::AttrAfter(ino, set), MetaOutcome::Attr { .. }) => self.change(unique, ino, *set, sh),
             (Then::Opened { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.open_answered(unique, ino, flags, &attr, sh)
             }
-            (Then::Cut { ino, flags }, MetaOutcome::Attr { .. }) => self.opened(unique, ino, flags, sh),
-            (Then::Created { parent, name, flags }, MetaOutcome::Attr { attr, .. }) => {
-                self.recent.learn(parent, &name, attr.ino);
-                self.created(unique, &attr, flags, sh);
+            (Then::Cut { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
+                self.write_errors.discarded(ino);
+                self.open_answered(unique, ino, flags, &attr, sh);
+            }
+            (Then::Created { parent, name, flags, .. }, MetaOutcome::Attr { attr, .. }) => {
+                let entry = self.created(unique, &attr, flags, sh);
+                self.note_entry(parent, &name, &entry);
+                if let Some(f) = self.open.get_mut(&attr.ino) {
+                    f.unprivileged.capabilities = Some(self.now);
+                }
             }
             (Then::Nameless { flags }, MetaOutcome::Attr { attr, .. }) => {
                 self.created(unique, &attr, flags, sh);
@@ -124,11 +129,17 @@ impl FileSystem {
                     f.nameless = true;
                 }
             }
-            (Then::Found { parent, name, flags }, MetaOutcome::Attr { attr, .. }) => {
-                self.recent.learn(parent, &name, attr.ino);
-                self.found_instead(unique, &attr, flags, sh);
+            (Then::Found { parent, name, flags, new }, MetaOutcome::Attr { attr, .. }) => {
+                self.found_instead(unique, (parent, name), &attr, flags, new.uid, sh);
             }
-            (Then::FoundCut { flags }, MetaOutcome::Attr { attr, .. }) => self.created(unique, &attr, flags, sh),
+            (Then::FoundCut { name, flags }, MetaOutcome::Attr { attr, .. }) => {
+                let entry = self.created(unique, &attr, flags, sh);
+                self.note_entry(name.0, &name.1, &entry);
+            }
+            (Then::Renamed { from, to, exchange, keep }, outcome) => {
+                self.dentries.renamed(self.now, &from, &to, exchange);
+                self.told(unique, Then::Removed { keep }, outcome, sh);
+            }
             (Then::Removed { keep }, MetaOutcome::Removed { gone }) => {
                 sh.reply(unique, Reply::empty());
                 if let Some(gone) = gone {
@@ -153,6 +164,7 @@ impl FileSystem {
                     name_max: 255,
                 };
                 sh.reply(unique, Reply::statfs(&s));
+                self.last_known.space = Some(s);
             }
             (Then::Names { handle, after, plus, offset, size }, MetaOutcome::Names { entries, end }) => {
                 self.page_came(handle, after, entries, end, sh.spell());
@@ -170,24 +182,28 @@ impl FileSystem {
             (Then::Appended { ino, at, size, .. }, e) => {
                 self.appended(unique, ino, (at, size), Some(errors::of(e)), sh)
             }
-            (Then::Cleared { then, .. }, e) if matches!(*then, Then::Appended { .. }) => {
-                self.failed(unique, *then, e, sh)
-            }
             (Then::RemovedDir { directory }, e) => {
                 self.directory_stays(directory);
                 sh.reply(unique, Reply::error(errors::of(e)));
             }
-            (Then::Created { parent, name, flags }, ClientError::Meta(MetaError::Exists))
-                if flags & crate::files::EXCL == 0 =>
-            {
+            (Then::Created { parent, name, flags, new }, ClientError::Meta(MetaError::Exists)) if flags & EXCL == 0 => {
                 let op = MetaOp::Lookup { parent, name: name.clone() };
-                self.ask_meta(sh, unique, op, Then::Found { parent, name, flags });
+                self.ask_meta(sh, unique, op, Then::Found { parent, name, flags, new });
+            }
+            // The other host has removed its file again.
+            (Then::Found { parent, name, flags, new }, ClientError::Meta(MetaError::NotFound)) => {
+                self.create(unique, parent, name, flags, new, sh);
             }
             // Whoever asks for an inode has it from a name. It has become another one's meanwhile: on another host the name
             // was removed, or given to another file. The kernel looks the name up again then, and does not where it hears
             // that there is nothing.
             (
-                Then::Opened { .. } | Then::Cut { .. } | Then::Attr | Then::Statx | Then::AttrAfter(..),
+                Then::Opened { .. }
+                | Then::Cut { .. }
+                | Then::FoundCut { .. }
+                | Then::Attr
+                | Then::Statx
+                | Then::AttrAfter(..),
                 ClientError::Meta(MetaError::NotFound),
             ) => sh.reply(unique, Reply::error(Errno::STALE)),
             // Directories have one name.
@@ -198,8 +214,8 @@ impl FileSystem {
     }
 
     pub(crate) fn entered(&mut self, unique: u64, parent: InodeId, name: &[u8], attr: &Attr, sh: &mut impl Shell) {
-        self.recent.learn(parent, name, attr.ino);
         let entry = self.entry(attr, sh);
+        self.note_entry(parent, name, &entry);
         sh.reply(unique, Reply::entry(&entry));
     }
 
@@ -214,12 +230,17 @@ impl FileSystem {
             | Then::FoundCut { .. } => Then::NotOpened,
             Then::Nameless { .. } => Then::Unwanted,
             Then::Locked(c) => Then::LockUnwanted(c),
-            Then::Cleared { ino, op, then } => Then::Cleared { ino, op, then: Box::new(self.undo(*then)) },
+            Then::Clearing(step, mut change) => {
+                change.then = self.undo(change.then);
+                Then::Clearing(step, change)
+            }
             Then::AttrAfter(..)
             | Then::Appended { .. }
             | Then::Grow { .. }
             | Then::Removed { .. }
-            | Then::LastLook { .. }
+            | Then::Renamed { .. }
+            | Then::Synced(_)
+            | Then::Unlocked { .. }
             | Then::RemovedDir { .. }
             | Then::Linked { .. } => then,
             _ => Then::Nothing,

@@ -1,5 +1,7 @@
 //! Attributes: reading and changing them, extended ones, and the space that is left.
 
+use crate::offline::ROOT;
+use crate::privileges::{CAPABILITY, has_set_id};
 use crate::system::{FileSystem, Shell};
 use crate::waiting::Then;
 use client::{ClientOp, FileView};
@@ -68,14 +70,37 @@ pub(crate) fn kernel(a: &names::Attr, view: Option<FileView>) -> Attr {
 }
 
 impl FileSystem {
-    /// An entry for what `attr` tells of.
+    /// An entry for what `attr` tells of. The caller passes it to [`Self::note_entry`] if the kernel gets it under a name.
     pub(crate) fn entry(&self, attr: &names::Attr, sh: &impl Shell) -> Entry {
         Entry {
             nodeid: attr.ino.0,
             generation: u64::from(attr.generation),
             attr: kernel(attr, self.shown(attr.ino, sh)),
-            entry_valid: self.valid(attr.ino, sh),
-            attr_valid: self.valid(attr.ino, sh),
+            entry_valid: if sh.can_expire_entries() { self.valid(attr.ino, sh) } else { Duration::ZERO },
+            attr_valid: self.attr_valid(attr, sh),
+        }
+    }
+    /// The kernel has got `entry` under this name.
+    pub(crate) fn note_entry(&mut self, parent: InodeId, name: &[u8], entry: &Entry) {
+        let ino = InodeId(entry.nodeid);
+        self.recent.learn(parent, name, ino);
+        if !entry.entry_valid.is_zero() && name != b"." && name != b".." {
+            self.dentries.cached(self.now, (parent, name.to_vec()), ino);
+        }
+    }
+    /// How long the kernel may cache `attr`. Never with set-user-ID or set-group-ID: the reply to the write that clears them
+    /// cannot tell the kernel so.
+    pub(crate) fn attr_valid(&self, attr: &names::Attr, sh: &impl Shell) -> Duration {
+        if has_set_id(attr) { Duration::ZERO } else { self.valid(attr.ino, sh) }
+    }
+    /// The cluster has reported these attributes, for whatever request.
+    pub(crate) fn note_attributes(&mut self, attr: &names::Attr) {
+        if attr.ino == ROOT {
+            self.last_known.root = Some(attr.clone());
+        } else if has_set_id(attr)
+            && let Some(f) = self.open.get_mut(&attr.ino)
+        {
+            f.unprivileged.mode = None;
         }
     }
 
@@ -90,11 +115,11 @@ impl FileSystem {
         }
         match r.op {
             Op::GetAttr { .. } => match self.told_of(ino, sh) {
-                Some(a) => sh.reply(r.unique, Reply::attr(&kernel(&a, self.shown(ino, sh)), self.valid(ino, sh))),
+                Some(a) => sh.reply(r.unique, Reply::attr(&kernel(&a, self.shown(ino, sh)), self.attr_valid(&a, sh))),
                 None => self.ask_meta(sh, r.unique, MetaOp::Getattr { ino }, Then::Attr),
             },
             Op::Statx { .. } => match self.told_of(ino, sh) {
-                Some(a) => sh.reply(r.unique, Reply::statx(&kernel(&a, self.shown(ino, sh)), self.valid(ino, sh))),
+                Some(a) => sh.reply(r.unique, Reply::statx(&kernel(&a, self.shown(ino, sh)), self.attr_valid(&a, sh))),
                 None => self.ask_meta(sh, r.unique, MetaOp::Getattr { ino }, Then::Statx),
             },
             Op::StatFs => self.ask_meta(sh, r.unique, MetaOp::Statfs, Then::StatFs),
@@ -131,6 +156,9 @@ impl FileSystem {
                 if !kept(name) {
                     return sh.reply(r.unique, Reply::error(Errno::OPNOTSUPP));
                 }
+                if let Some(f) = self.open.get_mut(&ino).filter(|_| name == CAPABILITY) {
+                    f.unprivileged.capabilities = None;
+                }
                 let op = MetaOp::Setxattr { ino, name: name.to_vec(), value: value.to_vec(), mode };
                 self.ask_meta(sh, r.unique, op, Then::Done);
             }
@@ -151,16 +179,12 @@ impl FileSystem {
     }
 
     /// Is it known to have no extended attributes?
-    fn bare(&mut self, ino: InodeId, sh: &impl Shell) -> bool {
+    pub(crate) fn bare(&mut self, ino: InodeId, sh: &impl Shell) -> bool {
         !self.valid(ino, sh).is_zero() && self.known.of(sh.spell()).bare(ino)
     }
 
     /// Changes attributes other than the size.
     pub(crate) fn change(&mut self, unique: u64, ino: InodeId, set: names::SetAttr, sh: &mut impl Shell) {
-        if let Some(f) = self.open.get_mut(&ino) {
-            // A mode that is set may bring the bits back; whether it does is seen with the next write.
-            f.privileged = set.mode.map_or(f.privileged, |m| Some(m & 0o6000 != 0));
-        }
         self.ask_meta(sh, unique, MetaOp::Setattr { ino, set }, Then::Attr);
     }
 }

@@ -120,6 +120,7 @@ impl FileSystem {
                 return sh.reply(unique, out.reply());
             }
         }
+        let mut listed = Vec::new();
         for (i, e) in d.page.iter().enumerate().skip(start) {
             let next = d.first + i as u64 + 1 + DOTS;
             let name = Name { ino: e.attr.ino.0, next, mode: kind_bits(e.attr.kind), name: &e.name };
@@ -129,10 +130,10 @@ impl FileSystem {
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
                 break;
             }
-            if entry.is_some() {
-                self.recent.learn(d.ino, &e.name, e.attr.ino);
-            }
+            listed.extend(entry.map(|entry| (e.name.clone(), entry)));
         }
+        let parent = d.ino;
+        listed.iter().for_each(|(name, entry)| self.note_entry(parent, name, entry));
         sh.reply(unique, out.reply());
     }
 

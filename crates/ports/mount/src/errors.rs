@@ -55,3 +55,8 @@ pub(crate) fn passes(e: ClientError) -> bool {
             | ClientError::Meta(MetaError::NotHeld | MetaError::SessionGone)
     )
 }
+
+/// For a buffered write that failed later. Programs expect only these numbers from close and fsync.
+pub(crate) fn of_lost_write(e: ClientError) -> Errno {
+    if of(e) == Errno::NOSPC { Errno::NOSPC } else { Errno::IO }
+}

@@ -1,27 +1,25 @@
 //! Open files: opening, reading, writing, making durable, letting go.
 
 use crate::appends::PAST_PAGES;
+use crate::changes::Name;
 use crate::names::new_inode;
 use crate::pages::Pages;
+use crate::privileges::{Unprivileged, has_set_id};
+use crate::sync::SyncCall;
 use crate::system::{After, Cache, FileSystem, Shell};
 use crate::waiting::Then;
 use bytes::Bytes;
 use client::{ClientOp, Event, Extent};
 use fuse::Errno;
+use fuse::flags::file::{ACCESS, APPEND, DIRECT, DSYNC, READ_ONLY, TRUNC, WRITE_ONLY};
 use fuse::flags::open;
 use fuse::notify::Notice;
-use fuse::reply::{Opened, Reply};
+use fuse::reply::{Entry, Opened, Reply};
 use fuse::request::{Op, Request};
 use types::{InodeId, Nanos};
 use wire::LeaseKind;
-use wire::names::{Attr, FileKind, MetaOp, SetAttr};
+use wire::names::{Attr, FileKind, MetaOp, NewInode};
 
-const ACCESS: u32 = 3;
-pub(crate) const EXCL: u32 = 0o200;
-const TRUNC: u32 = 0o1000;
-const APPEND: u32 = 0o2000;
-const DSYNC: u32 = 0o10000;
-const DIRECT: u32 = 0o40000;
 const KEEP_SIZE: u32 = 1;
 const PUNCH_HOLE: u32 = 2;
 const ZERO_RANGE: u32 = 16;
@@ -40,8 +38,7 @@ pub(crate) struct OpenFile {
     count: u32,
     /// It has no name any more.
     pub nameless: bool,
-    /// It has set-user-ID or set-group-ID; None = not known.
-    pub privileged: Option<bool>,
+    pub unprivileged: Unprivileged,
 }
 
 impl FileSystem {
@@ -53,16 +50,7 @@ impl FileSystem {
                 if name.len() > 255 {
                     return sh.reply(unique, Reply::error(Errno::NAMETOOLONG));
                 }
-                // With neither a body nor a first chunk, as Create would give it: where the content stands, its first writes decide.
-                let op = MetaOp::Mknod {
-                    parent: ino,
-                    name: name.to_vec(),
-                    new: new_inode(r, mode),
-                    kind: FileKind::File,
-                    rdev: 0,
-                };
-                let then = Then::Created { parent: ino, name: name.to_vec(), flags };
-                self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, then);
+                self.create(unique, ino, name.to_vec(), flags, new_inode(r, mode), sh);
             }
             Op::TmpFile { flags, mode, .. } => {
                 let op = MetaOp::Tmpfile { parent: ino, new: new_inode(r, mode), layout: None };
@@ -76,9 +64,9 @@ impl FileSystem {
                 if w.offset.saturating_add(payload.len() as u64) > FILE_MAX {
                     return sh.reply(unique, Reply::error(Errno::FBIG));
                 }
-                let sync = w.flags & DSYNC != 0;
+                let sync = (w.flags & DSYNC != 0).then_some(w.fh);
                 let direct = w.flags & DIRECT != 0 && !w.from_cache;
-                let buffered = self.settings.cache != Cache::None && !direct && !sync;
+                let buffered = self.settings.cache != Cache::None && !direct && sync.is_none();
                 // Also where the kernel is right about the end: until its turn comes another host may have written there.
                 let appends = w.flags & APPEND != 0 && !w.from_cache;
                 let believed = appends.then_some(w.offset);
@@ -94,18 +82,23 @@ impl FileSystem {
                 } else {
                     Then::Written { ino, size: w.size, sync, believed }
                 };
-                self.ask_cleared(unique, ino, w.kill_suidgid, op, then, sh);
+                if w.from_cache {
+                    // Stores through a mapping leave privileges alone, as on local file systems.
+                    self.ask(sh, unique, op, then);
+                } else {
+                    self.ask_cleared(unique, ino, w.kill_suidgid, op, then, sh);
+                }
                 if !direct && !past_pages {
                     self.pages_written(ino, w.offset, w.size, sh);
                 }
             }
-            // Closing writes nothing out and makes nothing durable.
-            Op::Flush { lock_owner, .. } => self.flush(unique, ino, lock_owner, sh),
-            Op::FSync { .. } => self.ask(sh, unique, ClientOp::Flush { ino: Some(ino) }, Then::Done),
-            Op::SyncFs => self.ask(sh, unique, ClientOp::Flush { ino: None }, Then::Done),
+            Op::Flush { fh, lock_owner } => self.close(unique, ino, fh, lock_owner, sh),
+            Op::FSync { fh, .. } => self.sync(unique, SyncCall::Fsync { ino, fh }, sh),
+            Op::SyncFs => self.sync(unique, SyncCall::SyncFs, sh),
             Op::Release { fh, .. } => {
                 sh.reply(unique, Reply::empty());
                 self.unlock_all(fh, sh);
+                self.write_errors.released(ino, fh);
                 self.release(ino, sh);
             }
             Op::FAllocate { offset, len, mode, .. } => self.allocate(r, (offset, len), mode, sh),
@@ -114,6 +107,19 @@ impl FileSystem {
         }
     }
 
+    pub(crate) fn create(
+        &mut self,
+        unique: u64,
+        parent: InodeId,
+        name: Vec<u8>,
+        flags: u32,
+        new: NewInode,
+        sh: &mut impl Shell,
+    ) {
+        // With neither a body nor a first chunk, as Create would give it: where the content stands, its first writes decide.
+        let op = MetaOp::Mknod { parent, name: name.clone(), new: new.clone(), kind: FileKind::File, rdev: 0 };
+        self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, Then::Created { parent, name, flags, new });
+    }
     fn open(&mut self, unique: u64, ino: InodeId, flags: u32, kill: bool, sh: &mut impl Shell) {
         if flags & TRUNC != 0 {
             let op = ClientOp::Truncate { ino, size: 0 };
@@ -130,7 +136,7 @@ impl FileSystem {
     pub(crate) fn open_answered(&mut self, unique: u64, ino: InodeId, flags: u32, attr: &Attr, sh: &mut impl Shell) {
         self.opened(unique, ino, flags, sh);
         if let Some(f) = self.open.get_mut(&ino) {
-            f.privileged = Some(attr.mode & 0o6000 != 0);
+            f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
     }
     /// A program has the file open.
@@ -138,32 +144,55 @@ impl FileSystem {
         let opened = self.hold(ino, flags, sh);
         sh.reply(unique, Reply::opened(opened));
     }
-    pub(crate) fn created(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) {
+    /// Answers CREATE or TMPFILE; returns the entry that the kernel got.
+    pub(crate) fn created(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) -> Entry {
         let opened = self.hold(attr.ino, flags, sh);
         if let Some(f) = self.open.get_mut(&attr.ino) {
-            f.privileged = Some(attr.mode & 0o6000 != 0);
+            f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
         let entry = self.entry(attr, sh);
         sh.reply(unique, Reply::created(&entry, opened));
+        entry
     }
-    /// A name that was to be given to a new file has been given to something else meanwhile.
-    pub(crate) fn found_instead(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) {
-        if attr.kind != FileKind::File {
-            // What the kernel believed of the name is outdated: it looks again.
+    /// Another host has created the name first. The kernel checks no permissions on a file that it takes for new, so ESTALE
+    /// makes it look the name up and open it the ordinary way. It retries only once, though: the plain case of a user's own
+    /// file is opened here, so that hosts which create and remove one name in turn never see ESTALE.
+    pub(crate) fn found_instead(
+        &mut self,
+        unique: u64,
+        name: Name,
+        attr: &Attr,
+        flags: u32,
+        uid: u32,
+        sh: &mut impl Shell,
+    ) {
+        let reads = flags & ACCESS != WRITE_ONLY;
+        let writes = flags & ACCESS != READ_ONLY || flags & TRUNC != 0;
+        let needed = if reads { 0o400 } else { 0 } | if writes { 0o200 } else { 0 };
+        if attr.kind != FileKind::File || attr.uid != uid || attr.mode & needed != needed || has_set_id(attr) {
             return sh.reply(unique, Reply::error(Errno::STALE));
         }
         if flags & TRUNC != 0 && attr.size > 0 {
             let ino = attr.ino;
-            return self.ask(sh, unique, ClientOp::Truncate { ino, size: 0 }, Then::FoundCut { flags });
+            return self.ask(sh, unique, ClientOp::Truncate { ino, size: 0 }, Then::FoundCut { name, flags });
         }
-        self.created(unique, attr, flags, sh);
+        let entry = self.created(unique, attr, flags, sh);
+        self.note_entry(name.0, &name.1, &entry);
     }
     /// Counts one opening more; what the kernel is told of it. It says when a process closes the file, because of locks.
     fn hold(&mut self, ino: InodeId, flags: u32, sh: &mut impl Shell) -> Opened {
         self.stop_idling(ino);
-        self.open.entry(ino).or_default().count += 1;
         let fh = self.next_handle;
         self.next_handle += 1;
+        self.write_errors.opened(ino, fh, flags & ACCESS != READ_ONLY);
+        let file = self.open.entry(ino).or_default();
+        file.count += 1;
+        if file.count == 1 && self.settings.cache != Cache::None && flags & APPEND == 0 {
+            // The kernel looks for capabilities itself before the first write through its page cache.
+            file.unprivileged.capabilities = Some(self.now);
+        } else if flags & ACCESS != READ_ONLY {
+            file.unprivileged.capabilities = None;
+        }
         if self.settings.cache == Cache::None {
             return Opened { fh, flags: open::DIRECT_IO | open::PARALLEL_DIRECT_WRITES };
         }
@@ -222,6 +251,10 @@ impl FileSystem {
         if nameless {
             return self.let_go(ino, true, sh);
         }
+        if sh.view(ino).is_some_and(|v| v.dirty) {
+            // Written through a mapping that outlived the last close.
+            self.sync(0, SyncCall::Background { ino }, sh);
+        }
         self.start_idling(ino);
         while self.idle.len() > IDLE_MAX
             && let Some((_, oldest)) = self.idle.first().copied()
@@ -235,6 +268,7 @@ impl FileSystem {
         self.cached.remove(&ino);
         self.pages.remove(&ino);
         self.stop_idling(ino);
+        self.write_errors.discarded(ino);
         self.background(sh, ClientOp::Drop { ino });
         if !kept {
             return;
@@ -269,7 +303,7 @@ impl FileSystem {
                 return cached.into_iter().for_each(|ino| self.drop_pages(ino, After::Nothing, sh));
             }
             Event::Nameless { ino } => return self.kept_without_name(ino, sh),
-            Event::Forget { number, inos } => return self.forget(number, &inos, sh),
+            Event::Forget { number, inos } => return self.invalidate(number, &inos, sh),
         };
         self.drop_pages(ino, after, sh);
     }
@@ -283,18 +317,8 @@ impl FileSystem {
             After::Revoked(ino, _) if self.cached.contains(&ino) => self.drop_pages(ino, after, sh),
             After::Revoked(ino, epoch) => self.background(sh, ClientOp::Revoked { ino, epoch }),
             After::Appended { unique, ino, outcome } => self.append_ends(unique, ino, outcome, sh),
-            After::Forgotten(number) => self.background(sh, ClientOp::Forgotten { number }),
+            After::Forgotten(id) => self.invalidated(id, sh),
         }
-    }
-
-    /// Attributes are about to change elsewhere. The kernel keeps nothing of what it asked before these notices and hears
-    /// after them.
-    fn forget(&mut self, number: u64, inos: &[InodeId], sh: &mut impl Shell) {
-        for ino in inos {
-            sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Nothing);
-        }
-        // Names one by one would need locks that a waiting request may hold.
-        sh.notify(Notice::IncEpoch, After::Forgotten(number));
     }
 
     /// The group keeps a file without a name for this session, which may not have it open at all. It says so again and
@@ -305,25 +329,6 @@ impl FileSystem {
             None if self.waits.may_open(ino) => {}
             None => self.let_go(ino, true, sh),
         }
-    }
-
-    /// Asks for a change of content. `kill`: somebody without privileges does it, so those of the file go first.
-    pub(crate) fn ask_cleared(
-        &mut self,
-        unique: u64,
-        ino: InodeId,
-        kill: bool,
-        op: ClientOp,
-        then: Then,
-        sh: &mut impl Shell,
-    ) {
-        let bare = self.open.get(&ino).is_some_and(|f| f.privileged == Some(false));
-        if !kill || bare {
-            return self.ask(sh, unique, op, then);
-        }
-        let set = SetAttr { clear_privileges: true, ..SetAttr::default() };
-        let then = Then::Cleared { ino, op: Box::new(op), then: Box::new(then) };
-        self.ask_meta(sh, unique, MetaOp::Setattr { ino, set }, then);
     }
 
     fn allocate(&mut self, r: &Request<'_>, (offset, length): (u64, u64), mode: u32, sh: &mut impl Shell) {

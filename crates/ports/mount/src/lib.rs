@@ -10,8 +10,10 @@
 mod answers;
 mod appends;
 mod attributes;
+mod caller;
 mod changes;
 mod copying;
+mod dentries;
 mod directories;
 mod errors;
 mod files;
@@ -19,10 +21,13 @@ mod folders;
 mod known;
 mod locks;
 mod names;
+mod offline;
 mod pages;
+mod privileges;
 pub mod read_cache;
 mod recent;
 pub mod serve;
+mod sync;
 mod system;
 mod waiting;
 

@@ -3,6 +3,7 @@
 //! The kernel says when a process closes a file (FLUSH, with the owner of its locks) and when an open file is gone (RELEASE);
 //! it does not say which locks there are to be given up, so the owners that may hold some are remembered here.
 
+use crate::sync::SyncCall;
 use crate::system::{FileSystem, Shell};
 use crate::waiting::Then;
 use client::{ClientOp, LockCall, LockWish};
@@ -16,30 +17,63 @@ use wire::locks::{Family, LockAnswer, TO_END};
 /// The kernel's last byte of a file.
 const LAST: u64 = i64::MAX as u64;
 
+/// A file, a family of locks, and the kernel's id of a process or an open file.
+type Owner = (InodeId, Family, u64);
+
+/// A request to set or clear a lock.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LockRequest {
+    call: LockCall,
+    fh: u64,
+    /// The owner may have held locks on the file before this request.
+    held_before: bool,
+}
+
+impl LockRequest {
+    pub fn waits(&self) -> bool {
+        matches!(self.call.wish, LockWish::Set { wait: true, .. })
+    }
+    fn owner(&self) -> Owner {
+        (self.call.ino, self.call.family, self.call.key)
+    }
+}
+
 /// Who may hold locks through this mount.
 #[derive(Default)]
 pub(crate) struct Locks {
-    /// Owners by file and family.
-    owners: BTreeMap<(InodeId, Family), BTreeSet<u64>>,
-    /// What was locked through an open file, by its handle: locks of an open file end with it, and nothing else says so.
-    through: BTreeMap<u64, BTreeSet<(InodeId, Family, u64)>>,
+    /// The handles through which each owner has locked since it last closed the file.
+    owners: BTreeMap<Owner, BTreeSet<u64>>,
+    /// The same by handle: locks of an open file end with it, and nothing else says so.
+    through: BTreeMap<u64, BTreeSet<Owner>>,
     /// Files on which locks were held when the session ended. Their programs believe that nobody else is there.
     lost: BTreeSet<InodeId>,
 }
 
 impl Locks {
-    fn note(&mut self, fh: u64, ino: InodeId, family: Family, key: u64) {
-        self.owners.entry((ino, family)).or_default().insert(key);
-        self.through.entry(fh).or_default().insert((ino, family, key));
+    fn note(&mut self, fh: u64, owner: Owner) {
+        self.owners.entry(owner).or_default().insert(fh);
+        self.through.entry(fh).or_default().insert(owner);
     }
-    /// The owner holds nothing on this file any more. True = it may have.
-    fn forget(&mut self, ino: InodeId, family: Family, key: u64) -> bool {
-        let Some(owners) = self.owners.get_mut(&(ino, family)) else { return false };
-        let was = owners.remove(&key);
-        if owners.is_empty() {
-            self.owners.remove(&(ino, family));
+    /// The owner holds nothing on this file any more. True = it may have. Its handles can live on in other processes, and
+    /// their release must not touch the locks it takes later.
+    fn forget(&mut self, owner: Owner) -> bool {
+        let Some(handles) = self.owners.remove(&owner) else { return false };
+        for fh in handles {
+            self.through.get_mut(&fh).map(|owners| owners.remove(&owner));
         }
-        was
+        true
+    }
+    /// A handle is gone; returns the owners whose locks end with it. The kernel reuses the id of an open file and does not
+    /// wait for RELEASE, so the same id may already have locked through a newer handle.
+    fn released(&mut self, fh: u64) -> Vec<Owner> {
+        let mut ended = Vec::new();
+        for owner in self.through.remove(&fh).unwrap_or_default() {
+            if self.owners.get_mut(&owner).is_some_and(|handles| handles.remove(&fh) && handles.is_empty()) {
+                self.owners.remove(&owner);
+                ended.push(owner);
+            }
+        }
+        ended
     }
     /// Reading and writing go on as if a lock were held that is not.
     pub fn are_lost(&self, ino: InodeId) -> bool {
@@ -51,7 +85,7 @@ impl Locks {
     }
     /// All locks are gone.
     pub fn session_lost(&mut self) {
-        self.lost.extend(std::mem::take(&mut self.owners).into_keys().map(|(ino, _)| ino));
+        self.lost.extend(std::mem::take(&mut self.owners).into_keys().map(|(ino, ..)| ino));
         self.through.clear();
     }
 }
@@ -84,11 +118,12 @@ impl FileSystem {
         if self.locks.are_lost(ino) && l.kind != LockKind::Unlock {
             return sh.reply(unique, Reply::error(Errno::IO));
         }
+        let (call, owner) = (call(ino, l, wait, false), (ino, family(l), l.owner));
+        let request = LockRequest { call, fh: l.fh, held_before: self.locks.owners.contains_key(&owner) };
         if l.kind != LockKind::Unlock {
-            self.locks.note(l.fh, ino, family(l), l.owner);
+            self.locks.note(l.fh, owner);
         }
-        let call = call(ino, l, wait, false);
-        self.ask(sh, unique, ClientOp::Lock(call), Then::Locked(Box::new(call)));
+        self.ask(sh, unique, ClientOp::Lock(call), Then::Locked(Box::new(request)));
     }
     pub(crate) fn test_lock(&mut self, unique: u64, ino: InodeId, l: &Lock, sh: &mut impl Shell) {
         let call = call(ino, l, false, true);
@@ -97,9 +132,19 @@ impl FileSystem {
         }
         self.ask(sh, unique, ClientOp::Lock(call), Then::LockTested(Box::new(call)));
     }
-    pub(crate) fn lock_answered(&mut self, unique: u64, answer: LockAnswer, sh: &mut impl Shell) {
+    pub(crate) fn lock_answered(
+        &mut self,
+        unique: u64,
+        request: &LockRequest,
+        answer: LockAnswer,
+        sh: &mut impl Shell,
+    ) {
         match answer {
-            LockAnswer::Held => sh.reply(unique, Reply::empty()),
+            LockAnswer::Held => {
+                // Another thread of the owner may have closed a descriptor during the wait.
+                self.locks.note(request.fh, request.owner());
+                sh.reply(unique, Reply::empty());
+            }
             LockAnswer::Busy(_) => sh.reply(unique, Reply::error(Errno::AGAIN)),
             LockAnswer::Circle => sh.reply(unique, Reply::error(Errno::DEADLK)),
             LockAnswer::Waits => sh.reply(unique, Reply::error(Errno::INTR)),
@@ -121,24 +166,24 @@ impl FileSystem {
         };
         sh.reply(unique, Reply::lock(&told));
     }
-    /// A lock has come for which nobody waits any more.
-    pub(crate) fn give_back(&mut self, call: LockCall, sh: &mut impl Shell) {
-        self.background(sh, ClientOp::Lock(LockCall { wish: LockWish::Clear, ..call }));
+    /// A lock has come for which nobody waits any more. If it may overlap one that the owner still relies on, it stays until
+    /// the owner unlocks or closes the file.
+    pub(crate) fn give_back(&mut self, request: &LockRequest, sh: &mut impl Shell) {
+        if !(request.held_before && self.locks.owners.contains_key(&request.owner())) {
+            self.background(sh, ClientOp::Lock(LockCall { wish: LockWish::Clear, ..request.call }));
+        }
     }
     /// A process closes the file: its locks on ranges end, through whichever open file they were set.
-    pub(crate) fn flush(&mut self, unique: u64, ino: InodeId, owner: u64, sh: &mut impl Shell) {
-        if !self.locks.forget(ino, Family::Bytes, owner) {
-            return sh.reply(unique, Reply::empty());
+    pub(crate) fn close(&mut self, unique: u64, ino: InodeId, fh: u64, owner: u64, sh: &mut impl Shell) {
+        if !self.locks.forget((ino, Family::Bytes, owner)) {
+            return self.sync(unique, SyncCall::Close { ino, fh }, sh);
         }
-        let call = clear(ino, Family::Bytes, owner);
-        self.ask(sh, unique, ClientOp::Lock(call), Then::Locked(Box::new(call)));
+        self.ask(sh, unique, ClientOp::Lock(clear(ino, Family::Bytes, owner)), Then::Unlocked { ino, fh });
     }
     /// An open file is gone, and all that was locked through it.
     pub(crate) fn unlock_all(&mut self, fh: u64, sh: &mut impl Shell) {
-        for (ino, family, key) in self.locks.through.remove(&fh).unwrap_or_default() {
-            if self.locks.forget(ino, family, key) {
-                self.background(sh, ClientOp::Lock(clear(ino, family, key)));
-            }
+        for (ino, family, key) in self.locks.released(fh) {
+            self.background(sh, ClientOp::Lock(clear(ino, family, key)));
         }
     }
 }

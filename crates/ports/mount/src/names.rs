@@ -89,8 +89,10 @@ impl FileSystem {
                 self.recent.forget(parent, name);
                 self.recent.forget(to_parent, new_name);
                 let (name, to_name) = (name.to_vec(), new_name.to_vec());
+                let (from, to) = ((parent, name.clone()), (to_parent, to_name.clone()));
+                let then = Then::Renamed { from, to, exchange: mode == RenameMode::Exchange, keep };
                 let op = MetaOp::Rename { parent, name, to_parent, to_name, mode, keep };
-                self.ask_meta(sh, r.unique, op, Then::Removed { keep });
+                self.ask_meta(sh, r.unique, op, then);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
         }

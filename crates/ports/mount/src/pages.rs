@@ -8,9 +8,13 @@
 
 use std::collections::BTreeMap;
 
-const PAGE: u64 = 4096;
 /// Runs that are told apart; with more, everything between the first and the last counts.
 const RUNS_MAX: usize = 64;
+
+/// Bytes in a page of the kernel.
+fn page() -> u64 {
+    rustix::param::page_size() as u64
+}
 
 /// Pages of one file; never fewer than have content.
 #[derive(Clone, Debug, Default)]
@@ -22,11 +26,11 @@ pub(crate) struct Pages {
 impl Pages {
     /// These bytes are told.
     pub fn read(&mut self, offset: u64, bytes: u64) {
-        self.add(offset / PAGE, offset.saturating_add(bytes).div_ceil(PAGE));
+        self.add(offset / page(), offset.saturating_add(bytes).div_ceil(page()));
     }
     /// These bytes were written: pages covered in part stay as they were.
     pub fn written(&mut self, offset: u64, bytes: u64) {
-        self.add(offset.div_ceil(PAGE), offset.saturating_add(bytes) / PAGE);
+        self.add(offset.div_ceil(page()), offset.saturating_add(bytes) / page());
     }
     fn add(&mut self, mut first: u64, mut end: u64) {
         if first >= end {
@@ -45,12 +49,12 @@ impl Pages {
     }
     /// May any of the pages of these bytes have content?
     pub fn holds(&self, offset: u64, bytes: u64) -> bool {
-        let end = offset.saturating_add(bytes).div_ceil(PAGE);
-        self.runs.range(..end).next_back().is_some_and(|(_, e)| *e > offset / PAGE)
+        let end = offset.saturating_add(bytes).div_ceil(page());
+        self.runs.range(..end).next_back().is_some_and(|(_, e)| *e > offset / page())
     }
     /// The pages of these bytes are dropped. False: none of them had content.
     pub fn take(&mut self, offset: u64, bytes: u64) -> bool {
-        let (first, end) = (offset / PAGE, offset.saturating_add(bytes).div_ceil(PAGE));
+        let (first, end) = (offset / page(), offset.saturating_add(bytes).div_ceil(page()));
         let met: Vec<(u64, u64)> = self.runs.extract_if(..end, |_, e| *e > first).collect();
         for (f, e) in &met {
             self.add(*f, first);
@@ -60,13 +64,15 @@ impl Pages {
     }
     /// (first byte, bytes) of each run.
     pub fn ranges(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.runs.iter().map(|(f, e)| (f * PAGE, (e - f) * PAGE))
+        self.runs.iter().map(|(f, e)| (f * page(), (e - f) * page()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const PAGE: u64 = 4096;
 
     fn runs(p: &Pages) -> Vec<(u64, u64)> {
         p.ranges().map(|(o, n)| (o / PAGE, n / PAGE)).collect()

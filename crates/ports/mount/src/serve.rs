@@ -1,10 +1,12 @@
 //! The loop around the file system: one thread with the client, its sockets and the kernel's queue.
 
+use crate::caller::Caller;
 use crate::read_cache::{CacheFile, Outcome, ReadCache, Workers};
 use crate::system::{After, FileSystem, Settings, Shell};
 use bytes::Bytes;
 use client::{Client, ClientOp, FileView};
 use fuse::device::{Device, DeviceQueue, QueueConfig};
+use fuse::flags::init::HAS_EXPIRE_ONLY;
 use fuse::init::{Features, InitError, Wishes, handshake};
 use fuse::mount::{Mount, mount};
 use fuse::notify::{Notice, Notifier};
@@ -34,6 +36,9 @@ const COPIED: usize = 64 << 10;
 const GREETING: Duration = Duration::from_secs(10);
 /// After an unmount: how long what is in memory may take to reach the servers before the process says what is the matter.
 const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Acknowledged writes are flushed to the servers' disks this often, like the commit interval of ext4.
+const FLUSH_INTERVAL: Nanos = Nanos::from_secs(5);
 
 /// Why a mount ended, or never began.
 #[derive(Debug)]
@@ -107,7 +112,7 @@ pub struct Plan<'a> {
 
 /// Mounts, serves until somebody unmounts or `stop` says so, writes out what is in memory and ends the session.
 /// `ready` is called once the mount can be used.
-pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> Result<(), ServeError> {
+pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> Result<(), ServeError> {
     let begun = match begin(&mut plan) {
         Err(ServeError::Queue(QueueError::System { what, errno })) if plan.over_io_uring => {
             (plan.log)(&format!("{what}: {errno}; without io_uring then"));
@@ -118,7 +123,9 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
     };
     let Begun { mounted, device, queue, features } = begun?;
     protect_memory(plan.log);
-    let notifier = Notifier::new(device)?;
+    let (notifier, entry_notifier) = (Notifier::new(device.clone())?, Notifier::new(device)?);
+    client.node_mut().flush_every(FLUSH_INTERVAL);
+    client.watch(entry_notifier.bell().as_fd())?;
     client.watch(queue.as_fd())?;
     client.watch(notifier.bell().as_fd())?;
     let cache = plan.read_cache.take().map(CacheFile::start).transpose()?;
@@ -131,13 +138,15 @@ pub fn serve(client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> 
             client,
             queue,
             cache,
-            epochs: features.has_epochs(),
+            expires_entries: features.has(HAS_EXPIRE_ONLY),
             tickets: HashMap::new(),
             notifier,
+            entry_notifier,
             after: BTreeMap::new(),
             next: 1,
         },
     };
+    server.files.start(server.kernel.client.now(), &mut server.kernel);
     ready();
     let ended = server.run(plan.stop, plan.look, plan.log, mounted);
     let finished = server.finish(plan.log);
@@ -188,11 +197,13 @@ struct Kernel {
     queue: Box<dyn Queue>,
     /// Stands in front of the client.
     cache: Option<(ReadCache, Workers)>,
-    /// The kernel can be told that all names are old.
-    epochs: bool,
+    /// The kernel has FUSE_EXPIRE_ONLY.
+    expires_entries: bool,
     /// Rights to answer, by request.
-    tickets: HashMap<u64, Ticket>,
+    tickets: HashMap<u64, (Ticket, Caller)>,
     notifier: Notifier,
+    /// Expiring an entry can wait for a directory's lock, which must not delay the return of a lease.
+    entry_notifier: Notifier,
     /// What follows a notification.
     after: BTreeMap<u64, After>,
     next: u64,
@@ -214,7 +225,7 @@ fn lease(client: &Loop<Client>) -> impl Fn(InodeId) -> Option<FileView> {
 
 impl Shell for Kernel {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
-        let Some(ticket) = self.tickets.remove(&unique) else { return };
+        let Some((ticket, _)) = self.tickets.remove(&unique) else { return };
         // Whether the mount still stands comes out with the next request.
         let _ = self.queue.reply(ticket, &reply);
     }
@@ -230,9 +241,16 @@ impl Shell for Kernel {
         self.client.node().view_of(ino)
     }
     fn kept(&self, ino: InodeId, now: Nanos) -> Duration {
-        // Without epochs the kernel could not be told that names are old.
-        let kept = if self.epochs { self.client.node().kept(ino, now) } else { Nanos::ZERO };
-        Duration::from_nanos(kept.0)
+        Duration::from_nanos(self.client.node().kept(ino, now).0)
+    }
+    fn can_expire_entries(&self) -> bool {
+        self.expires_entries
+    }
+    fn is_connected(&self) -> bool {
+        self.client.node().attached()
+    }
+    fn is_caller_dying(&self, unique: u64) -> bool {
+        self.tickets.get(&unique).is_some_and(|(_, caller)| caller.is_dying())
     }
     fn session(&self) -> SessionId {
         self.client.node().session()
@@ -250,7 +268,8 @@ impl Shell for Kernel {
     fn notify(&mut self, notice: Notice, after: After) {
         let tag = self.next;
         self.next += 1;
-        self.notifier.send(tag, notice);
+        let is_entry = matches!(notice, Notice::InvalEntry { .. });
+        if is_entry { &self.entry_notifier } else { &self.notifier }.send(tag, notice);
         if after != After::Nothing {
             self.after.insert(tag, after);
         }
@@ -365,22 +384,25 @@ impl Server {
             Ok(r) => r,
             Err(bad) => {
                 let ticket = incoming.ticket();
-                self.kernel.tickets.insert(ticket.unique(), ticket);
+                self.kernel.tickets.insert(ticket.unique(), (ticket, Caller { pid: 0, closes: false }));
                 return bad.head.iter().for_each(|head| self.kernel.reply(head.0, Reply::error(bad.errno())));
             }
         };
+        // Write-back must complete whatever becomes of the process that triggered it.
+        let pid = if matches!(request.op, Op::Write(w, _) if w.from_cache) { 0 } else { request.pid };
+        let caller = Caller { pid, closes: matches!(request.op, Op::Flush { .. }) };
         if let Op::Write(w, _) = request.op {
             let head = without_data(&request, w);
             let (ticket, payload) = incoming.split();
             let short = payload.data.len() <= COPIED;
             let data = if short { Bytes::copy_from_slice(&payload.data) } else { payload.data };
-            self.kernel.tickets.insert(ticket.unique(), ticket);
+            self.kernel.tickets.insert(ticket.unique(), (ticket, caller));
             return self.files.request(now, &head, data, &mut self.kernel);
         }
         let interrupt = matches!(request.op, Op::Interrupt { .. });
         if interrupt || request.op.is_answered() {
             let ticket = incoming.ticket();
-            self.kernel.tickets.insert(ticket.unique(), ticket);
+            self.kernel.tickets.insert(ticket.unique(), (ticket, caller));
         }
         self.files.request(now, &request, Bytes::new(), &mut self.kernel);
         if interrupt {
@@ -392,6 +414,7 @@ impl Server {
     fn notified(&mut self) {
         let mut done = Vec::new();
         self.kernel.notifier.reap(&mut done);
+        self.kernel.entry_notifier.reap(&mut done);
         for (tag, _) in done {
             let Some(after) = self.kernel.after.remove(&tag) else { continue };
             let now = self.kernel.client.now();
@@ -403,6 +426,8 @@ impl Server {
     fn finish(&mut self, log: &mut dyn FnMut(&str)) -> Result<(), ServeError> {
         // A queue without a mount is readable for ever.
         self.kernel.client.unwatch(self.kernel.queue.as_fd())?;
+        self.kernel.client.unwatch(self.kernel.notifier.bell().as_fd())?;
+        self.kernel.client.unwatch(self.kernel.entry_notifier.bell().as_fd())?;
         if let Some((cache, workers)) = self.kernel.cache.take() {
             self.kernel.client.unwatch(workers.bell.as_fd())?;
             log(&format!("read cache: {}", cache.summary()));
@@ -410,10 +435,8 @@ impl Server {
         let flushed = self.wait(ClientOp::Flush { ino: None }, PATIENCE, log)?;
         self.wait(ClientOp::Detach, Duration::from_secs(3), log)?;
         self.kernel.client.turn(Some(Duration::ZERO))?;
-        match flushed {
-            Some(Err(e)) => Err(ServeError::Unwritten(e)),
-            _ => Ok(()),
-        }
+        let loss = flushed.and_then(Result::err).or(self.files.unreported_loss());
+        loss.map_or(Ok(()), |e| Err(ServeError::Unwritten(e)))
     }
     /// Carries out one operation; None if it has no answer in time.
     fn wait(
@@ -429,7 +452,12 @@ impl Server {
         loop {
             self.kernel.client.turn(Some(Duration::from_millis(50)))?;
             let answers = self.kernel.client.node_mut().finished();
-            if let Some((_, answer)) = answers.into_iter().find(|(t, _)| *t == ticket) {
+            let (own, others): (Vec<_>, Vec<_>) = answers.into_iter().partition(|(t, _)| *t == ticket);
+            // A write-out that was still running may report a loss.
+            for (ticket, answer) in others {
+                self.files.finished(self.kernel.client.now(), ticket, answer, &mut self.kernel);
+            }
+            if let Some((_, answer)) = own.into_iter().next() {
                 return Ok(Some(answer));
             }
             if begun.elapsed() > limit {

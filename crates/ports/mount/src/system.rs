@@ -1,17 +1,21 @@
 //! The file system as a whole: what it is told at its start, what it keeps, which request goes where.
 
 use crate::changes;
+use crate::dentries::Dentries;
 use crate::directories::Directory;
 use crate::files::OpenFile;
 use crate::folders::Led;
 use crate::known::Known;
 use crate::locks::Locks;
+use crate::offline::LastKnown;
 use crate::pages::Pages;
 use crate::recent::Recent;
+use crate::sync::WriteErrors;
 use crate::waiting::{Held, Then, Waits};
 use bytes::Bytes;
 use client::{ClientOp, FileView};
 use fuse::Errno;
+use fuse::flags::file::ACCESS;
 use fuse::notify::Notice;
 use fuse::reply::Reply;
 use fuse::request::{Op, Request};
@@ -51,7 +55,7 @@ pub enum After {
     Nothing,
     /// The lease on this file may go back.
     Revoked(InodeId, LeaseEpoch),
-    /// What this demand of the group named is forgotten, by this notice and those before it.
+    /// One notification of the invalidation with this id is complete.
     Forgotten(u64),
     /// A write that went past the pages is answered.
     Appended {
@@ -82,9 +86,21 @@ pub trait Shell {
     fn seek_contact(&mut self);
     /// A number that is another one whenever something may not be kept any more that might be before.
     fn spell(&self) -> u64;
-    /// Tells the kernel to drop what it keeps, in the order of the calls; [`FileSystem::dropped`] hears when it has, if
-    /// anything follows.
+    /// Tells the kernel to drop what it keeps; [`FileSystem::dropped`] hears when it has, if anything follows. Notices about
+    /// inodes are carried out in the order of the calls, and never wait for those about names.
     fn notify(&mut self, notice: Notice, after: After);
+    /// Can the kernel expire a directory entry without detaching the mounts below it?
+    fn can_expire_entries(&self) -> bool {
+        true
+    }
+    /// Is the session attached to a metadata leader?
+    fn is_connected(&self) -> bool {
+        true
+    }
+    /// Is the process behind this request being killed or exiting, so that it will never see the reply?
+    fn is_caller_dying(&self, _unique: u64) -> bool {
+        false
+    }
 }
 
 /// The file system.
@@ -110,6 +126,9 @@ pub struct FileSystem {
     pub(crate) next_handle: u64,
     pub(crate) recent: Recent,
     pub(crate) known: Known,
+    pub(crate) dentries: Dentries,
+    pub(crate) write_errors: WriteErrors,
+    pub(crate) last_known: LastKnown,
     ended: bool,
 }
 
@@ -132,6 +151,9 @@ impl FileSystem {
             next_handle: 1,
             recent: Recent::default(),
             known: Known::default(),
+            dentries: Dentries::default(),
+            write_errors: WriteErrors::default(),
+            last_known: LastKnown::default(),
             ended: false,
         }
     }
@@ -243,11 +265,13 @@ impl FileSystem {
         }
     }
 
-    /// Time has passed.
+    /// Time has passed. Also to be called at least once a second while requests are unanswered.
     pub fn tick(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         self.give_up(sh);
+        self.give_up_slow(sh);
         self.let_out(sh);
+        self.advance_demands(sh);
         while let Some(&(at, ino)) = self.idle.first()
             && at <= self.now
         {
@@ -258,13 +282,12 @@ impl FileSystem {
     /// When [`Self::tick`] is wanted next.
     pub fn deadline(&self) -> Nanos {
         let idle = self.idle.first().map_or(Nanos::NEVER, |i| i.0);
-        idle.min(self.waits.deadline(self.settings.soft))
+        idle.min(self.waits.deadline(self.settings.soft)).min(self.dentries.deadline())
     }
 }
 
 /// Would it change something?
 fn is_change(op: &Op<'_>) -> bool {
-    const WRITES: u32 = 3;
     match op {
         Op::Symlink { .. }
         | Op::MkNod { .. }
@@ -281,7 +304,7 @@ fn is_change(op: &Op<'_>) -> bool {
         | Op::Write(..)
         | Op::FAllocate { .. }
         | Op::CopyFileRange(_) => true,
-        Op::Open { flags, .. } => flags & WRITES != 0,
+        Op::Open { flags, .. } => flags & ACCESS != 0,
         _ => false,
     }
 }

@@ -1,8 +1,12 @@
 //! Requests that wait for the cluster: what their answers will be made of, and when they are given up.
 
-use crate::changes::{Changes, Touch};
+use crate::changes::{Changes, Name, Touch};
 use crate::errors;
 use crate::known::Before;
+use crate::locks::LockRequest;
+use crate::offline::{OFFLINE_AFTER, RootQuery};
+use crate::privileges::{Deferred, Step};
+use crate::sync::SyncCall;
 use crate::system::{Cache, FileSystem, Shell};
 use client::{ClientAnswer, ClientError, ClientOp, LockCall};
 use fuse::Errno;
@@ -10,11 +14,13 @@ use fuse::reply::Reply;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use types::{InodeId, Nanos};
-use wire::names::{MetaOp, MetaOutcome};
+use wire::names::{MetaOp, MetaOutcome, NewInode};
 
 /// A request that was interrupted is answered EINTR when it has waited for so long: signals are common and most programs
 /// do not expect a read of a file to be interrupted, but a cluster that is away must not keep processes from being ended.
 const INTERRUPTIBLE: Nanos = Nanos::from_secs(5);
+/// Interval between scans of the requests that have waited long.
+const SCAN: Nanos = Nanos::from_millis(500);
 
 /// What an answer is made of.
 #[derive(Clone, Debug)]
@@ -32,11 +38,11 @@ pub(crate) enum Then {
     /// An opened file that was cut to nothing.
     Cut { ino: InodeId, flags: u32 },
     /// A created file.
-    Created { parent: InodeId, name: Vec<u8>, flags: u32 },
+    Created { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode },
     /// A file that was to be created and exists: it is opened.
-    Found { parent: InodeId, name: Vec<u8>, flags: u32 },
+    Found { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode },
     /// It was to be cut to nothing as well.
-    FoundCut { flags: u32 },
+    FoundCut { name: Name, flags: u32 },
     /// A file without a name.
     Nameless { flags: u32 },
     /// An entry for another name of a file.
@@ -45,18 +51,25 @@ pub(crate) enum Then {
     Done,
     /// A name is gone. `keep`: what it named is kept for this session if that was its last one.
     Removed { keep: bool },
+    /// An entry has moved; as `Removed` for the one it replaced.
+    Renamed { from: Name, to: Name, exchange: bool, keep: bool },
     /// Attributes of an open directory that is about to be removed; then it is.
     LastLook { directory: InodeId, op: Box<ClientOp> },
     /// A directory that is open is gone.
     RemovedDir { directory: InodeId },
-    /// Set-user-ID and its like are gone; now this.
-    Cleared { ino: InodeId, op: Box<ClientOp>, then: Box<Then> },
+    /// A step of removing the privileges of a file.
+    Clearing(Step, Box<Deferred>),
+    /// A write-out or a flush.
+    Synced(SyncCall),
+    /// The locks of a process that closes this handle are released; the write-out follows.
+    Unlocked { ino: InodeId, fh: u64 },
     /// Bytes of a file.
     Data { ino: InodeId, offset: u64, size: u32 },
     /// So many bytes are written. `believed`: they were to go to the end, which the kernel believes to be there.
-    Written { ino: InodeId, size: u32, sync: bool, believed: Option<u64> },
+    /// `sync`: the handle, if it has O_SYNC or O_DSYNC.
+    Written { ino: InodeId, size: u32, sync: Option<u64>, believed: Option<u64> },
     /// So many bytes are written past the kernel's pages: `at` this offset, unless the answer names another.
-    Appended { ino: InodeId, at: u64, size: u32, sync: bool },
+    Appended { ino: InodeId, at: u64, size: u32, sync: Option<u64> },
     /// Target of a symbolic link.
     Target,
     /// Value of an extended attribute, for so many bytes of room.
@@ -78,11 +91,11 @@ pub(crate) enum Then {
     /// Bytes that have been copied.
     CopyWritten(Box<crate::copying::Copying>, u32),
     /// A lock.
-    Locked(Box<LockCall>),
+    Locked(Box<LockRequest>),
     /// Who has locked it.
     LockTested(Box<LockCall>),
     /// Nobody waits for this lock any more: if it comes it goes.
-    LockUnwanted(Box<LockCall>),
+    LockUnwanted(Box<LockRequest>),
     /// Somebody wanted to open it and waits no more: its lease goes back in time.
     NotOpened,
     /// Somebody wanted a file without a name and waits no more.
@@ -96,6 +109,28 @@ impl Then {
     fn fills_pages(&self) -> bool {
         matches!(self, Then::Data { .. } | Then::Written { .. } | Then::Appended { .. })
     }
+    /// May the request that waits for `op` fail with EINTR? Programs repeat such a call, so it must have had no effect and
+    /// have none later. close is excluded because programs take its EINTR for success.
+    fn is_interruptible(&self, op: &ClientOp) -> bool {
+        match self {
+            Then::Entry { .. } => matches!(op, ClientOp::Meta { op: MetaOp::Lookup { .. }, .. }),
+            Then::Attr | Then::Statx => matches!(op, ClientOp::Meta { op: MetaOp::Getattr { .. }, .. }),
+            Then::Opened { .. }
+            | Then::Found { .. }
+            | Then::Nameless { .. }
+            | Then::LastLook { .. }
+            | Then::Data { .. }
+            | Then::Target
+            | Then::Xattr { .. }
+            | Then::Xattrs { .. }
+            | Then::StatFs
+            | Then::Names { .. }
+            | Then::Seek { .. }
+            | Then::LockTested(_)
+            | Then::Synced(SyncCall::Fsync { .. }) => true,
+            _ => false,
+        }
+    }
     fn may_open(&self, file: InodeId) -> bool {
         match self {
             Then::Opened { ino, .. } | Then::Cut { ino, .. } | Then::Linked { ino, .. } => *ino == file,
@@ -104,7 +139,7 @@ impl Then {
             | Then::FoundCut { .. }
             | Then::Nameless { .. }
             | Then::Unwanted => true,
-            Then::Cleared { then, .. } => then.may_open(file),
+            Then::Clearing(_, change) => change.then.may_open(file),
             _ => false,
         }
     }
@@ -123,7 +158,11 @@ struct Wait {
     /// 0 = nobody.
     unique: u64,
     since: Nanos,
+    interruptible: bool,
+    /// A signal has arrived, and the request is interruptible.
     interrupted: bool,
+    /// How it is answered while the cluster is unreachable.
+    offline: Option<RootQuery>,
     /// What was asked, if it may be asked again.
     again: Option<ClientOp>,
     /// When it was asked: as [`Changes`] count, and in which [spell](Shell::spell).
@@ -148,6 +187,7 @@ pub(crate) struct Waits {
     waits: BTreeMap<u64, Wait>,
     tickets: BTreeMap<u64, u64>,
     interrupted: usize,
+    next_scan: Nanos,
     changes: Changes,
 }
 
@@ -158,6 +198,12 @@ impl Waits {
     /// May an answer to come open this file?
     pub fn may_open(&self, ino: InodeId) -> bool {
         self.waits.values().any(|w| w.then.may_open(ino))
+    }
+    /// Source and target of the renames in progress.
+    pub fn renames(&self) -> impl Iterator<Item = (&Name, &Name)> {
+        self.waits
+            .values()
+            .filter_map(|w| if let Then::Renamed { from, to, .. } = &w.then { Some((from, to)) } else { None })
     }
     /// May an answer to come fill pages with any of these bytes?
     pub fn reads(&self, file: InodeId, bytes: Range<u64>) -> bool {
@@ -182,7 +228,10 @@ impl Waits {
         let again = repeatable(op).then(|| op.clone());
         let asked = (self.changes.now(), spell);
         let change = change.map(|(touch, before)| Change { begun: self.changes.begin(&touch), touch, before });
-        self.insert(self.next, Wait { unique, since: now, interrupted: false, again, asked, change, then });
+        let interruptible = then.is_interruptible(op);
+        let offline = if let ClientOp::Meta { op, .. } = op { RootQuery::of(op, &then) } else { None };
+        let w = Wait { unique, since: now, interruptible, interrupted: false, offline, again, asked, change, then };
+        self.insert(self.next, w);
         self.next
     }
     fn insert(&mut self, ticket: u64, w: Wait) {
@@ -248,6 +297,9 @@ impl FileSystem {
             w.again = Some(op.clone());
             self.waits.insert(ticket, w);
             return sh.submit(ticket, op);
+        }
+        if let Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) = &answer {
+            self.note_attributes(attr);
         }
         let change = w.change.take();
         let alone = change.as_ref().is_some_and(|c| self.waits.changes.end(&c.touch, c.begun));
@@ -337,19 +389,18 @@ impl FileSystem {
             // Answered in the meantime, or not read yet: the kernel asks again if it still cares.
             return sh.reply(own, Reply::error(Errno::AGAIN));
         };
-        if !w.interrupted {
+        if matches!(&w.then, Then::Locked(r) if r.waits()) {
+            // The cluster decides: the wait ends with the lock or with EINTR.
+            let ticket = self.waits.tickets.get(&unique).copied().unwrap_or_default();
+            self.background(sh, ClientOp::Unwait { ticket });
+        } else if w.interruptible && !w.interrupted {
             w.interrupted = true;
-            let waits = matches!(w.then, Then::Locked(_)).then(|| self.waits.tickets.get(&unique).copied()).flatten();
             self.waits.interrupted += 1;
-            if let Some(ticket) = waits {
-                // It ends at once, with the lock or without.
-                self.background(sh, ClientOp::Unwait { ticket });
-            }
         }
         self.give_up(sh);
     }
 
-    /// Answers requests that have waited too long. What they asked for goes on and may still happen.
+    /// Answers requests that have waited too long. After EIO, what they asked for may still happen.
     pub(crate) fn give_up(&mut self, sh: &mut impl Shell) {
         if self.waits.deadline(self.settings.soft) > self.now {
             return;
@@ -364,9 +415,32 @@ impl FileSystem {
                 over.push((*ticket, Errno::IO));
             }
         }
-        for (ticket, e) in over {
-            let Some(w) = self.waits.take(ticket) else { continue };
-            sh.reply(w.unique, Reply::error(e));
+        over.into_iter().for_each(|(ticket, e)| self.abandon(ticket, Reply::error(e), sh));
+    }
+    /// Answers requests that must not wait for an unreachable cluster: those an unmount needs, and those of dying processes,
+    /// which the kernel cannot end before they have a reply.
+    pub(crate) fn give_up_slow(&mut self, sh: &mut impl Shell) {
+        let now = self.now;
+        if now < self.waits.next_scan {
+            return;
+        }
+        self.waits.next_scan = now + SCAN;
+        let mut over = Vec::new();
+        for (ticket, w) in self.waits.waits.iter().filter(|(_, w)| w.unique != 0) {
+            let age = now.since(w.since);
+            let offline = w.offline.filter(|_| age >= OFFLINE_AFTER && !sh.is_connected());
+            if let Some(reply) = offline.and_then(|query| self.last_known.reply(query)) {
+                over.push((*ticket, reply));
+            } else if age >= INTERRUPTIBLE && sh.is_caller_dying(w.unique) {
+                over.push((*ticket, Reply::error(if w.interruptible { Errno::INTR } else { Errno::IO })));
+            }
+        }
+        over.into_iter().for_each(|(ticket, reply)| self.abandon(ticket, reply, sh));
+    }
+    /// Answers a request while its operation goes on.
+    fn abandon(&mut self, ticket: u64, reply: Reply<'_>, sh: &mut impl Shell) {
+        if let Some(w) = self.waits.take(ticket) {
+            sh.reply(w.unique, reply);
             // What was opened or made by it in the end must not stay open.
             let then = self.undo(w.then);
             self.waits.insert(ticket, Wait { unique: 0, interrupted: false, then, ..w });

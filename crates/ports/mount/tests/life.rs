@@ -120,7 +120,7 @@ fn pages_that_come_after_a_lease_went_are_dropped_with_the_next_one() {
     assert_eq!(cached(&b), 1, "a write leaves pages too");
     b.settle();
     b.fs.event(b.now, Event::Lost { ino }, &mut b.record);
-    b.ask(9, write(0, 0o40000, false));
+    b.ask(9, write(0, fuse::flags::file::DIRECT, false));
     assert_eq!(cached(&b), 0, "one past the kernel's cache does not");
 }
 
@@ -284,6 +284,9 @@ fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
     let append = |b: &mut Bench, at: u64, flags: u32| {
         let Op::Write(w, data) = write(at, 0o2000 | flags, false) else { panic!("no write") };
         let u = b.ask(9, Op::Write(fuse::request::Write { fh: number(&opened, 0), ..w }, data));
+        if matches!(b.op(), ClientOp::Meta { op: MetaOp::Getxattr { .. }, .. }) {
+            b.refuse(MetaError::NoAttr);
+        }
         b.record.views.insert(InodeId(9), FileView { size: at + u64::from(w.size), ..view });
         b.answer(Ok(ClientAnswer::Placed(at)));
         u
@@ -331,6 +334,7 @@ fn privileges_are_gone_before_the_write_is_done() {
     b.answer_attr(Attr { mode: 0o4755, ..file(9) });
     assert!(b.reply(u).is_ok());
     let u = b.ask(9, write(0, 0, true));
+    b.answer_attr(Attr { mode: 0o4755, ..file(9) });
     assert!(matches!(b.meta(), MetaOp::Setattr { set: SetAttr { clear_privileges: true, .. }, .. }));
     b.answer_attr(file(9));
     assert!(!b.replied(u) && matches!(b.op(), ClientOp::Write { .. }));
@@ -343,6 +347,7 @@ fn privileges_are_gone_before_the_write_is_done() {
     b.ask(9, Op::SetAttr(fuse::request::SetAttr { mode: Some(0o4755), ..Default::default() }));
     b.answer_attr(Attr { mode: 0o4755, ..file(9) });
     b.ask_as(5, 9, fallocate, &[]);
+    b.answer_attr(Attr { mode: 0o4755, ..file(9) });
     assert!(matches!(b.meta(), MetaOp::Setattr { .. }));
 }
 
@@ -462,10 +467,10 @@ fn attributes_are_forgotten_before_somebody_else_changes_them() {
     assert!(b.record.asked.is_empty(), "kept");
     b.fs.event(b.now, Event::Forget { number: 5, inos: vec![InodeId(9)] }, &mut b.record);
     let attributes = Notice::InvalInode { node: 9, offset: -1, len: 0 };
-    let names = (Notice::IncEpoch, After::Forgotten(5));
-    assert_eq!(b.record.notices, [(attributes, After::Nothing), names]);
+    let (notice, after) = b.record.notices.remove(0);
+    assert_eq!((notice, b.record.notices.len()), (attributes, 0));
     assert!(b.record.asked.is_empty(), "the kernel has not dropped them yet");
-    b.fs.dropped(b.now, After::Forgotten(5), &mut b.record);
+    b.fs.dropped(b.now, after, &mut b.record);
     assert!(matches!(b.op(), ClientOp::Forgotten { number: 5 }));
     b.done();
     b.record.spell += 1;

@@ -28,6 +28,8 @@ pub struct Record {
     pub cut_off: bool,
     /// Something waits for that.
     pub sought: bool,
+    /// The kernel lacks FUSE_EXPIRE_ONLY.
+    pub old_kernel: bool,
 }
 impl Shell for Record {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
@@ -50,6 +52,9 @@ impl Shell for Record {
     }
     fn seek_contact(&mut self) {
         self.sought = true;
+    }
+    fn can_expire_entries(&self) -> bool {
+        !self.old_kernel
     }
     fn spell(&self) -> u64 {
         self.spell

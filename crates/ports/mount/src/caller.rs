@@ -1,0 +1,54 @@
+//! The state of the thread behind a request. The kernel reports that a signal has arrived, but not whether it is fatal.
+
+/// Signals whose default action does not end the process.
+const HARMLESS: [rustix::process::Signal; 8] = {
+    use rustix::process::Signal as S;
+    [S::CHILD, S::CONT, S::STOP, S::TSTP, S::TTIN, S::TTOU, S::URG, S::WINCH]
+};
+
+/// The thread that waits for a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Caller {
+    /// Thread id; 0 for the kernel's write-back and for threads outside the mount's PID namespace.
+    pub pid: u32,
+    /// The request comes from closing a descriptor, which an exiting process does without any signal.
+    pub closes: bool,
+}
+
+impl Caller {
+    /// True if the thread will never see the reply.
+    pub fn is_dying(self) -> bool {
+        // Not `stat`: reading it takes a lock that execve holds while it waits for us to close its descriptors.
+        let status = || std::fs::read(format!("/proc/{}/status", self.pid));
+        self.pid != 0 && status().is_ok_and(|s| self.is_dying_by(&String::from_utf8_lossy(&s)))
+    }
+
+    fn is_dying_by(self, status: &str) -> bool {
+        let field = |name: &str| status.lines().find_map(|l| l.strip_prefix(name));
+        let mask = |name| field(name).and_then(|v| u128::from_str_radix(v.trim(), 16).ok()).unwrap_or(0);
+        let bit = |signal: rustix::process::Signal| 1u128 << (signal.as_raw() - 1);
+        let harmless = HARMLESS.into_iter().map(bit).sum::<u128>();
+        let fatal = !(mask("SigBlk:") | mask("SigIgn:") | mask("SigCgt:") | harmless);
+        // An exiting process gives up its memory before it closes its files. Kernel threads have none either, but only
+        // they can ignore SIGKILL.
+        let exiting = field("VmSize:").is_none() && mask("SigIgn:") & bit(rustix::process::Signal::KILL) == 0;
+        (mask("SigPnd:") | mask("ShdPnd:")) & fatal != 0 || (self.closes && exiting)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_fatal_signals_and_exit_count_as_dying() {
+        let (writer, closer) = (Caller { pid: 1, closes: false }, Caller { pid: 1, closes: true });
+        assert!(writer.is_dying_by("VmSize:\t8 kB\nSigPnd:\t0100\n"), "SIGKILL");
+        assert!(writer.is_dying_by("VmSize:\t8 kB\nShdPnd:\t4000\n"), "SIGTERM without a handler");
+        assert!(!writer.is_dying_by("VmSize:\t8 kB\nShdPnd:\t4000\nSigCgt:\t4000\n"), "with a handler");
+        assert!(!writer.is_dying_by("VmSize:\t8 kB\nShdPnd:\t4000\nSigBlk:\t4000\n"), "blocked");
+        assert!(closer.is_dying_by("SigIgn:\t0\n") && !writer.is_dying_by("SigIgn:\t0\n"), "exiting");
+        assert!(!closer.is_dying_by("SigIgn:\tffffffffffffffff\n"), "a kernel thread");
+        assert!(!Caller { pid: std::process::id(), closes: true }.is_dying());
+    }
+}

@@ -1,0 +1,142 @@
+//! Directory entries that the kernel has cached, and their expiry before another host changes the inode they lead to.
+//!
+//! Entries are expired one by one, never invalidated: invalidating an entry detaches whatever is mounted on or below it.
+//! An expiry takes the directory's lock, which a request waiting for the other host may hold. The wait is bounded because
+//! everything the kernel has cached times out by itself.
+
+use crate::changes::Name;
+use crate::privileges::Unprivileged;
+use crate::system::{After, FileSystem, Shell};
+use client::ClientOp;
+use fuse::notify::Notice;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use types::{InodeId, Nanos};
+use wire::names::KEPT;
+
+/// After this the kernel has dropped an entry or attributes by itself; it rounds timeouts up to its clock tick.
+const TIMEOUT: Nanos = Nanos(KEPT.0 + 50_000_000);
+/// The thread that revalidates an entry stores the new timeout without a lock when it wakes up, and would overwrite an
+/// expiry that overtook it. Entries are therefore expired no sooner than this after the reply.
+const SETTLE: Nanos = Nanos::from_millis(10);
+
+/// A leader's demand to drop cached attributes.
+#[derive(Debug)]
+struct Demand {
+    number: u64,
+    /// Entries still to be expired, at `send_at`.
+    unsent: Vec<Name>,
+    send_at: Nanos,
+    /// Notifications that the kernel has not completed.
+    pending: usize,
+    timeout: Nanos,
+}
+
+/// Entries given to the kernel within the last [`TIMEOUT`], and the demands in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Dentries {
+    by_inode: BTreeMap<InodeId, BTreeSet<Name>>,
+    by_name: BTreeMap<Name, (InodeId, Nanos)>,
+    by_age: VecDeque<(Nanos, Name)>,
+    /// Confirmed in order: a later demand may rely on an earlier one's notifications.
+    demands: BTreeMap<u64, Demand>,
+    next_demand: u64,
+}
+
+impl Dentries {
+    pub fn cached(&mut self, now: Nanos, name: Name, ino: InodeId) {
+        self.remove(&name);
+        self.by_inode.entry(ino).or_default().insert(name.clone());
+        self.by_name.insert(name.clone(), (ino, now));
+        self.by_age.push_back((now, name));
+    }
+    /// The kernel has moved the entries of a rename, with their timeouts.
+    pub fn renamed(&mut self, now: Nanos, from: &Name, to: &Name, exchange: bool) {
+        let (moved, replaced) = (self.remove(from), self.remove(to));
+        moved.into_iter().for_each(|(ino, _)| self.cached(now, to.clone(), ino));
+        replaced.into_iter().filter(|_| exchange).for_each(|(ino, _)| self.cached(now, from.clone(), ino));
+    }
+    fn remove(&mut self, name: &Name) -> Option<(InodeId, Nanos)> {
+        let (ino, at) = self.by_name.remove(name)?;
+        if let Some(names) = self.by_inode.get_mut(&ino) {
+            names.remove(name);
+            if names.is_empty() {
+                self.by_inode.remove(&ino);
+            }
+        }
+        Some((ino, at))
+    }
+    fn prune(&mut self, now: Nanos) {
+        while self.by_age.front().is_some_and(|(at, _)| now.since(*at) >= TIMEOUT)
+            && let Some((at, name)) = self.by_age.pop_front()
+        {
+            if self.by_name.get(&name).is_some_and(|(_, newest)| *newest == at) {
+                self.remove(&name);
+            }
+        }
+    }
+    pub fn deadline(&self) -> Nanos {
+        let due = |d: &Demand| if d.unsent.is_empty() { d.timeout } else { d.send_at };
+        self.demands.values().map(due).min().unwrap_or(Nanos::NEVER)
+    }
+}
+
+impl FileSystem {
+    /// Another host is about to change these inodes.
+    pub(crate) fn invalidate(&mut self, number: u64, inos: &[InodeId], sh: &mut impl Shell) {
+        let d = &mut self.dentries;
+        let id = d.next_demand;
+        d.next_demand += 1;
+        let (mut unsent, mut send_at) = (Vec::new(), self.now);
+        for ino in inos {
+            sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Forgotten(id));
+            // They stay recorded: a rename in progress may yet move them.
+            for name in d.by_inode.get(ino).into_iter().flatten() {
+                send_at = send_at.max(d.by_name.get(name).map_or(Nanos::ZERO, |(_, at)| *at + SETTLE));
+                unsent.push(name.clone());
+            }
+            if let Some(f) = self.open.get_mut(ino) {
+                f.unprivileged = Unprivileged::default();
+            }
+        }
+        // The entry of a rename in progress is under its new name by the time the directory's lock is free.
+        let renamed: Vec<Name> = self.waits.renames().filter_map(|(a, b)| other_name(&unsent, a, b)).collect();
+        unsent.extend(renamed);
+        d.demands.insert(id, Demand { number, unsent, send_at, pending: inos.len(), timeout: self.now + TIMEOUT });
+        self.advance_demands(sh);
+    }
+    /// The kernel has completed one notification of demand `id`.
+    pub(crate) fn invalidated(&mut self, id: u64, sh: &mut impl Shell) {
+        if let Some(demand) = self.dentries.demands.get_mut(&id) {
+            demand.pending = demand.pending.saturating_sub(1);
+        }
+        self.advance_demands(sh);
+    }
+    /// Sends the expiries that are due and confirms the demands that are complete.
+    pub(crate) fn advance_demands(&mut self, sh: &mut impl Shell) {
+        let now = self.now;
+        self.dentries.prune(now);
+        for (id, demand) in self.dentries.demands.iter_mut().filter(|(_, d)| d.send_at <= now) {
+            for (parent, name) in demand.unsent.drain(..) {
+                demand.pending += 1;
+                sh.notify(
+                    Notice::InvalEntry { parent: parent.0, name: name.into(), expire: true },
+                    After::Forgotten(*id),
+                );
+            }
+        }
+        let is_complete = |d: &Demand| (d.pending == 0 && d.unsent.is_empty()) || d.timeout <= now;
+        while let Some(first) = self.dentries.demands.first_entry().filter(|e| is_complete(e.get())) {
+            let number = first.remove().number;
+            self.background(sh, ClientOp::Forgotten { number });
+        }
+    }
+}
+
+/// If one of a rename's two names is among `names`, the other one.
+fn other_name(names: &[Name], a: &Name, b: &Name) -> Option<Name> {
+    match (names.contains(a), names.contains(b)) {
+        (true, false) => Some(b.clone()),
+        (false, true) => Some(a.clone()),
+        _ => None,
+    }
+}

@@ -1,0 +1,61 @@
+//! Attributes of the root directory and free space while no metadata server is reachable.
+//!
+//! umount(8) calls stat and statfs on the mount point before it unmounts, so these two must not wait for ever.
+
+use crate::attributes;
+use crate::system::{FileSystem, Shell};
+use crate::waiting::Then;
+use fuse::reply::{Reply, StatFs};
+use std::time::Duration;
+use types::{InodeId, Nanos};
+use wire::names::{Attr, MetaOp};
+
+pub(crate) const ROOT: InodeId = InodeId(1);
+/// Longer than a leader election, so that the last known values are used only during an outage.
+pub(crate) const OFFLINE_AFTER: Nanos = Nanos::from_secs(3);
+
+/// A request that can be answered without the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum RootQuery {
+    Attr,
+    Statx,
+    StatFs,
+}
+
+impl RootQuery {
+    pub fn of(op: &MetaOp, then: &Then) -> Option<RootQuery> {
+        match (op, then) {
+            (MetaOp::Getattr { ino: ROOT }, Then::Attr) => Some(RootQuery::Attr),
+            (MetaOp::Getattr { ino: ROOT }, Then::Statx) => Some(RootQuery::Statx),
+            (MetaOp::Statfs, _) => Some(RootQuery::StatFs),
+            _ => None,
+        }
+    }
+}
+
+/// The cluster's most recent replies.
+#[derive(Debug, Default)]
+pub(crate) struct LastKnown {
+    pub root: Option<Attr>,
+    pub space: Option<StatFs>,
+}
+
+impl LastKnown {
+    pub fn reply(&self, query: RootQuery) -> Option<Reply<'static>> {
+        let root = || self.root.as_ref().map(|a| attributes::kernel(a, None));
+        match query {
+            RootQuery::Attr => root().map(|a| Reply::attr(&a, Duration::ZERO)),
+            RootQuery::Statx => root().map(|a| Reply::statx(&a, Duration::ZERO)),
+            RootQuery::StatFs => self.space.as_ref().map(Reply::statfs),
+        }
+    }
+}
+
+impl FileSystem {
+    /// Fetches what an unmount needs, in case the cluster goes down before any program has asked for it.
+    pub fn start(&mut self, now: Nanos, sh: &mut impl Shell) {
+        self.now = self.now.max(now);
+        self.ask_meta(sh, 0, MetaOp::Getattr { ino: ROOT }, Then::Nothing);
+        self.ask_meta(sh, 0, MetaOp::Statfs, Then::StatFs);
+    }
+}

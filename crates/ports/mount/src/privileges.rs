@@ -1,0 +1,111 @@
+//! Removing set-user-ID, set-group-ID and file capabilities before the content of a file changes.
+//!
+//! The kernel leaves the mode bits to us (HANDLE_KILLPRIV_V2), and does not remove capabilities on writes that bypass its page
+//! cache. Another host can add either to a file that is open here, so the knowledge that a file has none expires.
+
+use crate::system::{FileSystem, Shell};
+use crate::waiting::Then;
+use client::{ClientAnswer, ClientError, ClientOp};
+use types::{InodeId, Nanos};
+use wire::names::{Attr, FileKind, KEPT, MetaError, MetaOp, MetaOutcome, SetAttr};
+
+pub(crate) const CAPABILITY: &[u8] = b"security.capability";
+
+/// Is it a file with set-user-ID or set-group-ID?
+pub(crate) fn has_set_id(attr: &Attr) -> bool {
+    attr.kind == FileKind::File && attr.mode & 0o6000 != 0
+}
+
+/// When an open file was last known to have no privileges of each kind; None = it may have them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Unprivileged {
+    pub mode: Option<Nanos>,
+    pub capabilities: Option<Nanos>,
+}
+
+/// What a change is waiting for, in this order.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    GetCapabilities,
+    RemoveCapabilities,
+    GetMode,
+    ClearMode,
+}
+
+/// A change of content that waits until the privileges are gone.
+#[derive(Clone, Debug)]
+pub(crate) struct Deferred {
+    pub ino: InodeId,
+    /// The caller lacks CAP_FSETID. Capabilities are removed for every caller.
+    pub clears_mode: bool,
+    pub op: ClientOp,
+    pub then: Then,
+}
+
+impl FileSystem {
+    /// Submits a change of content once the file has lost its privileges.
+    pub(crate) fn ask_cleared(
+        &mut self,
+        unique: u64,
+        ino: InodeId,
+        clears_mode: bool,
+        op: ClientOp,
+        then: Then,
+        sh: &mut impl Shell,
+    ) {
+        let change = Deferred { ino, clears_mode, op, then };
+        // A file that is not open yet is being truncated by open(2), for which the kernel removes capabilities.
+        let unknown = self.open.get(&ino).is_some_and(|f| !self.is_current(f.unprivileged.capabilities, sh));
+        if unknown && !self.bare(ino, sh) {
+            return self.step(unique, Step::GetCapabilities, change, sh);
+        }
+        self.clear_mode(unique, change, sh);
+    }
+    /// Writes need no metadata leader, so during an election the last knowledge stays in use.
+    fn is_current(&self, known: Option<Nanos>, sh: &impl Shell) -> bool {
+        known.is_some_and(|at| self.now.since(at) < KEPT || !sh.is_connected())
+    }
+    fn clear_mode(&mut self, unique: u64, change: Deferred, sh: &mut impl Shell) {
+        let known = self.open.get(&change.ino).and_then(|f| f.unprivileged.mode);
+        if !change.clears_mode || self.is_current(known, sh) {
+            return self.ask(sh, unique, change.op, change.then);
+        }
+        self.step(unique, Step::GetMode, change, sh);
+    }
+    fn step(&mut self, unique: u64, step: Step, change: Deferred, sh: &mut impl Shell) {
+        let ino = change.ino;
+        let op = match step {
+            Step::GetCapabilities => MetaOp::Getxattr { ino, name: CAPABILITY.to_vec() },
+            Step::RemoveCapabilities => MetaOp::Removexattr { ino, name: CAPABILITY.to_vec() },
+            Step::GetMode => MetaOp::Getattr { ino },
+            Step::ClearMode => MetaOp::Setattr { ino, set: SetAttr { clear_privileges: true, ..SetAttr::default() } },
+        };
+        self.ask_meta(sh, unique, op, Then::Clearing(step, Box::new(change)));
+    }
+    pub(crate) fn step_answered(
+        &mut self,
+        unique: u64,
+        step: Step,
+        change: Deferred,
+        answer: Result<ClientAnswer, ClientError>,
+        sh: &mut impl Shell,
+    ) {
+        let now = Some(self.now);
+        let known = self.open.get_mut(&change.ino).map(|f| &mut f.unprivileged);
+        match (step, answer) {
+            (Step::GetCapabilities, Ok(_)) => self.step(unique, Step::RemoveCapabilities, change, sh),
+            (Step::RemoveCapabilities, Ok(_)) | (_, Err(ClientError::Meta(MetaError::NoAttr))) => {
+                known.into_iter().for_each(|k| k.capabilities = now);
+                self.clear_mode(unique, change, sh);
+            }
+            (Step::GetMode, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) if has_set_id(&attr) => {
+                self.step(unique, Step::ClearMode, change, sh);
+            }
+            (Step::GetMode | Step::ClearMode, Ok(_)) => {
+                known.into_iter().for_each(|k| k.mode = now);
+                self.ask(sh, unique, change.op, change.then);
+            }
+            (_, Err(e)) => self.answered(unique, change.then, Err(e), sh),
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! close, fsync and syncfs, and which of them reports a buffered write that failed.
+//!
+//! The client reports a loss once, to whichever operation comes first. That may be a `sync` or the close of an inherited
+//! descriptor in a child, neither of which tells the writer. So the loss is recorded here for every open handle of the file.
+
+use crate::errors;
+use crate::system::{FileSystem, Shell};
+use crate::waiting::Then;
+use client::{ClientAnswer, ClientError, ClientOp};
+use fuse::reply::Reply;
+use std::collections::BTreeMap;
+use types::InodeId;
+
+/// An open file description.
+#[derive(Clone, Copy, Debug)]
+struct Handle {
+    writable: bool,
+    /// Reported by every close, and cleared by the fsync that reports it.
+    loss: Option<ClientError>,
+}
+
+/// Lost writes, by who has yet to hear of them.
+#[derive(Debug, Default)]
+pub(crate) struct WriteErrors {
+    handles: BTreeMap<(InodeId, u64), Handle>,
+    /// Not reported by an fsync yet: one through a handle opened later reports them too.
+    files: BTreeMap<InodeId, ClientError>,
+    /// For the next syncfs.
+    any: Option<ClientError>,
+    /// Not reported to any program: for the log at unmount.
+    unreported: BTreeMap<InodeId, ClientError>,
+}
+
+impl WriteErrors {
+    pub fn opened(&mut self, ino: InodeId, fh: u64, writable: bool) {
+        self.handles.insert((ino, fh), Handle { writable, loss: None });
+    }
+    pub fn released(&mut self, ino: InodeId, fh: u64) {
+        self.handles.remove(&(ino, fh));
+    }
+    /// The file was deleted or emptied, so what it lost does not concern later opens.
+    pub fn discarded(&mut self, ino: InodeId) {
+        self.files.remove(&ino);
+        self.unreported.remove(&ino);
+    }
+    fn is_writable(&self, ino: InodeId, fh: u64) -> bool {
+        self.handles.get(&(ino, fh)).is_some_and(|h| h.writable)
+    }
+    fn record(&mut self, ino: InodeId, e: ClientError) {
+        self.handles.range_mut((ino, 0)..=(ino, u64::MAX)).for_each(|(_, h)| h.loss = Some(e));
+        self.files.insert(ino, e);
+        self.unreported.insert(ino, e);
+        self.any = Some(e);
+    }
+    fn for_close(&mut self, ino: InodeId, fh: u64) -> Option<ClientError> {
+        let loss = self.handles.get(&(ino, fh))?.loss?;
+        self.unreported.remove(&ino);
+        Some(loss)
+    }
+    fn for_fsync(&mut self, ino: InodeId, fh: u64) -> Option<ClientError> {
+        self.unreported.remove(&ino);
+        let own = self.handles.get_mut(&(ino, fh)).and_then(|h| h.loss.take());
+        own.or(self.files.remove(&ino))
+    }
+}
+
+/// The call that waits for a write-out or a flush.
+#[derive(Clone, Debug)]
+pub(crate) enum SyncCall {
+    Close {
+        ino: InodeId,
+        fh: u64,
+    },
+    Fsync {
+        ino: InodeId,
+        fh: u64,
+    },
+    /// A write with O_SYNC or O_DSYNC, which is then answered by `then`.
+    Write {
+        ino: InodeId,
+        fh: u64,
+        then: Box<Then>,
+    },
+    SyncFs,
+    /// No program waits.
+    Background {
+        ino: InodeId,
+    },
+}
+
+impl SyncCall {
+    fn file(&self) -> Option<InodeId> {
+        match *self {
+            SyncCall::Close { ino, .. }
+            | SyncCall::Fsync { ino, .. }
+            | SyncCall::Write { ino, .. }
+            | SyncCall::Background { ino } => Some(ino),
+            SyncCall::SyncFs => None,
+        }
+    }
+}
+
+impl FileSystem {
+    /// A loss of buffered writes that no program has been told of.
+    pub fn unreported_loss(&self) -> Option<ClientError> {
+        self.write_errors.unreported.values().next().copied()
+    }
+    pub(crate) fn sync(&mut self, unique: u64, call: SyncCall, sh: &mut impl Shell) {
+        let op = match call {
+            SyncCall::Close { ino, fh } if !self.write_errors.is_writable(ino, fh) => {
+                return sh.reply(unique, Reply::empty());
+            }
+            SyncCall::Close { ino, .. } | SyncCall::Background { ino } => ClientOp::WriteOut { ino },
+            SyncCall::Fsync { ino, .. } | SyncCall::Write { ino, .. } => ClientOp::Flush { ino: Some(ino) },
+            SyncCall::SyncFs => ClientOp::SyncAll,
+        };
+        self.ask(sh, unique, op, Then::Synced(call));
+    }
+    pub(crate) fn synced(
+        &mut self,
+        unique: u64,
+        call: SyncCall,
+        answer: Result<ClientAnswer, ClientError>,
+        sh: &mut impl Shell,
+    ) {
+        let errors = &mut self.write_errors;
+        match (answer, call.file()) {
+            (Ok(ClientAnswer::Synced(losses)), _) => losses.into_iter().for_each(|(ino, e)| errors.record(ino, e)),
+            (Ok(_), _) => {}
+            (Err(e), Some(ino)) => errors.record(ino, e),
+            (Err(e), None) => errors.any = Some(e),
+        }
+        // A request that was given up must leave the loss for the next one.
+        let loss = match call {
+            _ if unique == 0 => None,
+            SyncCall::Close { ino, fh } => errors.for_close(ino, fh),
+            SyncCall::Fsync { ino, fh } | SyncCall::Write { ino, fh, .. } => errors.for_fsync(ino, fh),
+            SyncCall::SyncFs => errors.any.take(),
+            SyncCall::Background { .. } => None,
+        };
+        match call {
+            SyncCall::Write { ino, then, .. } => {
+                // Through `finished`, which holds the reply to a write back while the cluster is out of contact.
+                let flush = ClientOp::Flush { ino: Some(ino) };
+                let ticket = self.waits.begin(self.now, unique, &flush, *then, sh.spell(), None);
+                self.finished(self.now, ticket, loss.map_or(Ok(ClientAnswer::Done), Err), sh);
+            }
+            _ if unique == 0 => {}
+            _ => sh.reply(unique, loss.map_or_else(Reply::empty, |e| Reply::error(errors::of_lost_write(e)))),
+        }
+    }
+}
