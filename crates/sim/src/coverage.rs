@@ -132,6 +132,10 @@ kinds! {
     Msg::MdsToCs(MdsToCs::Dropped { .. }) => "Dropped",
     Msg::MdsToCs(MdsToCs::Vouch { .. }) => "Vouch",
     Msg::MdsToCs(MdsToCs::Probe) => "Probe",
+    Msg::CsToMds(CsToMds::Lineage { .. }) => "Lineage",
+    Msg::CsToMds(CsToMds::Progress { .. }) => "Progress",
+    Msg::MdsToCs(MdsToCs::RolledBack { .. }) => "RolledBack",
+    Msg::MdsToCs(MdsToCs::Duplicate { .. }) => "Duplicate",
     Msg::CsToMds(CsToMds::Vouched { .. }) => "Vouched",
 }
 
@@ -183,6 +187,8 @@ const OUTSIDE: &[(&str, &str)] = &[
     ("message Detach", "applications of the simulator die, they do not leave; the stories do"),
     ("message Death", "a parent certifies it; the simulator has no parents, the stories do"),
     ("message Down", "told of deaths that a parent certifies"),
+    ("message RolledBack", "no seed restores a store; the scenarios restored-* do"),
+    ("message Duplicate", "the simulator runs one process per server; an end-to-end test runs two"),
     ("message Unknown", "every server of the simulator is known to the group"),
     ("message Allocation", "asked by programs that look for holes; the scenario zeros-and-extents does"),
     ("message Allocated", "asked by programs that look for holes; the scenario zeros-and-extents does"),

@@ -85,7 +85,7 @@ pub struct DiskError {
 /// Kinds of failure that a store treats differently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskErrorKind {
-    /// No space to create or grow a file.
+    /// No space, or no file descriptor, to create or grow a file.
     Full,
     /// No such file.
     Missing,

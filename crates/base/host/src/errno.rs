@@ -22,7 +22,9 @@ fn classify(e: Errno) -> (DiskErrorKind, &'static str) {
         Errno::ACCESS | Errno::PERM => (DiskErrorKind::Denied, "; check owner and mode of the folder"),
         Errno::ROFS => (DiskErrorKind::Denied, "; mount it for writing"),
         Errno::EXIST => (DiskErrorKind::Denied, ""),
-        Errno::MFILE | Errno::NFILE => (DiskErrorKind::Io, "; raise the limit of open files (ulimit -n)"),
+        Errno::MFILE | Errno::NFILE => {
+            (DiskErrorKind::Full, "; raise the limit of open files (`ulimit -Hn`, or LimitNOFILE for a service)")
+        }
         _ => (DiskErrorKind::Io, ""),
     }
 }

@@ -193,6 +193,27 @@ impl RealFolder {
         self.get(file).is_ok_and(|f| f.direct)
     }
 
+    /// Checks that each open file is still what its path names, with its size. Open descriptors keep working after the
+    /// files were deleted, replaced or lazily unmounted, but what is written to them is gone at the next start. A file
+    /// that is being removed by this process fails the check for a moment.
+    pub fn check_files(&self) -> Result<(), DiskError> {
+        let files: Vec<Arc<OpenFile>> = self.table().files.iter().flatten().cloned().collect();
+        for file in files {
+            let open = fs::fstat(&file.fd).map_err(|e| failed("stat", &file.path, e))?;
+            let what = match retry(|| fs::stat(&file.path)) {
+                Err(Errno::NOENT | Errno::NOTDIR) => "was deleted, moved or unmounted",
+                Err(Errno::NOMEM) => continue,
+                Err(e) => return Err(failed("stat", &file.path, e)),
+                Ok(named) if (named.st_dev, named.st_ino) != (open.st_dev, open.st_ino) => "was replaced",
+                Ok(named) if u64::try_from(named.st_size) != Ok(file.size) => "was truncated or extended",
+                Ok(_) => continue,
+            };
+            let detail = format!("`{}` {what} while the server was running", file.path.display());
+            return Err(DiskError { kind: DiskErrorKind::Missing, detail });
+        }
+        Ok(())
+    }
+
     fn table(&self) -> MutexGuard<'_, Table> {
         self.0.table.lock().expect("no thread panics while it holds the table of open files")
     }
@@ -280,7 +301,10 @@ impl RealFolder {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let plain = retry(|| fs::openat(&self.0.fd, young.as_str(), flags, Mode::RUSR | Mode::WUSR))
             .map_err(|e| failed("create", &path, e))?;
+        crate::cow::disable(&plain);
         let made = self.fill(&plain, &young, &path, size, zeros).and_then(|()| {
+            // Before the rename: a file that cannot be opened must not stay under its final name.
+            let opened = self.open_fd(&young, &path)?;
             step("rename");
             match fs::renameat_with(&self.0.fd, young.as_str(), &self.0.fd, name, RenameFlags::NOREPLACE) {
                 Ok(()) => Ok(()),
@@ -291,14 +315,13 @@ impl RealFolder {
                 Err(Errno::EXIST) => Err(exists()),
                 Err(e) => Err(failed("create", &path, e)),
             }
+            .map(|()| opened)
         });
-        if let Err(e) = made {
+        let (fd, direct) = made.inspect_err(|_| {
             // Best effort: what stays is removed when the folder is opened next time.
             let _ = self.unlink(&young);
-            return Err(e);
-        }
+        })?;
         self.sync_folder()?;
-        let (fd, direct) = self.open_fd(name, &path)?;
         Ok(self.insert(name, OpenFile { path, fd, direct, size }))
     }
 

@@ -69,8 +69,11 @@ impl FolderLock {
             Err(Errno::WOULDBLOCK) => return Err(LockError::Held { folder: folder.into(), pid: holder(&fd) }),
             Err(e) => return Err(failed(e)),
         }
-        ftruncate(&fd, 0).map_err(failed)?;
-        pwrite(&fd, format!("{}\n", std::process::id()).as_bytes(), 0).map_err(failed)?;
+        match ftruncate(&fd, 0).and_then(|()| pwrite(&fd, format!("{}\n", std::process::id()).as_bytes(), 0)) {
+            // The process id only improves a message; a full disk must not prevent a start.
+            Ok(_) | Err(Errno::NOSPC | Errno::DQUOT) => {}
+            Err(e) => return Err(failed(e)),
+        }
         Ok(FolderLock { _fd: fd })
     }
 }

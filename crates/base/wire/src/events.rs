@@ -106,6 +106,10 @@ kinds! {
     CsFailed = "cs-failed", Cs, Err;
     /// A chunk server was damaged while it was down.
     CsDamaged = "cs-damaged", Cs, Warn;
+    /// A chunk server runs on an older copy of its store; its replicas are checked and repaired.
+    CsRestored = "cs-restored", Cs, Warn;
+    /// A second process with the id of a running chunk server was refused.
+    CsDuplicate = "cs-duplicate", Cs, Err;
     /// The disk of a chunk server takes much longer than others.
     CsSlow = "cs-slow", Cs, Warn;
     /// It does not any more.

@@ -20,8 +20,10 @@ impl Features {
     pub const NONE: Features = Features(0);
     /// As leader, the sender commits a lease floor before it gives a revoked writer's file to another session.
     pub const LEASE_RECLAIM: Features = Features(1 << 7);
+    /// Registration detects restored and cloned chunk servers.
+    pub const STORE_LINEAGE: Features = Features(1 << 3);
     /// Every feature of this program.
-    pub const SUPPORTED: Features = Features::LEASE_RECLAIM;
+    pub const SUPPORTED: Features = Features::LEASE_RECLAIM.union(Features::STORE_LINEAGE);
 
     /// Both sets together.
     pub const fn union(self, other: Features) -> Features {

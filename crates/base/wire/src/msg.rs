@@ -150,7 +150,11 @@ impl Msg {
 
     /// The features that a peer must advertise to receive this message. The link layer drops it for other peers.
     pub fn required_features(&self) -> Features {
-        Features::NONE
+        match self {
+            Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
+            | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
+            _ => Features::NONE,
+        }
     }
 
     /// Reads one whole frame from contiguous bytes; for tests, tools and the simulator.

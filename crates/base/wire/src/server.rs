@@ -175,6 +175,26 @@ pub enum CsToMds {
         /// Those that are here, clean and whole, and of which all that was acknowledged before the question is durable.
         copies: Vec<(ChunkId, CopyId)>,
     },
+    /// Precedes every Register, so that the leader can tell whether the store is an older copy.
+    Lineage {
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The incarnations that have run on this store, the sender among them.
+        lineage: Vec<Incarnation>,
+        /// The number of the newest journal record.
+        position: u64,
+        /// How many RolledBack verdicts this incarnation has acted on.
+        round: u32,
+        /// After such a verdict: every replica is durably unclean.
+        distrusted: bool,
+    },
+    /// Accompanies a heartbeat when the store has changed.
+    Progress {
+        /// The sender's incarnation.
+        incarnation: Incarnation,
+        /// The number of the newest journal record.
+        position: u64,
+    },
 }
 
 /// MDS → CS.
@@ -324,4 +344,24 @@ pub enum MdsToCs {
     },
     /// A holder misses an answer: is this server there? Answer: Heartbeat.
     Probe,
+    /// Reply to Register: the store is an older copy. The server marks every replica unclean and registers again.
+    RolledBack {
+        /// The incarnation that is meant.
+        incarnation: Incarnation,
+        /// Echoed from Lineage.
+        round: u32,
+        /// If present, the verdict holds only for a store that has not reached this journal record.
+        position: Option<u64>,
+        /// Absent initial replicas of chunks up to here are lost, not empty.
+        absent_mark: ChunkId,
+    },
+    /// Reply to Register: another process runs under this id. The server exits.
+    Duplicate {
+        /// The incarnation that is refused.
+        incarnation: Incarnation,
+        /// Where the other process listens.
+        addr: String,
+        /// The other process's host.
+        host: String,
+    },
 }

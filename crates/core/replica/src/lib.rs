@@ -7,6 +7,7 @@
 extern crate alloc;
 
 pub mod copy;
+pub mod lineage;
 pub mod member;
 #[cfg(test)]
 mod member_tests;

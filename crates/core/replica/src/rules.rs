@@ -148,6 +148,8 @@ marks::switches! {
     tails_are_missed,
     /// Of a copy that lost its memory every page is compared: what it has missed is not all that it may lack.
     unclean_are_compared,
+    /// A store that is an older copy of the one that registered last marks all its replicas unclean before it registers.
+    restored_are_unclean,
     /// A page of an earlier copy stays only if a strong digest says that it is the source's; equal checksums are not enough.
     digests_are_strong,
     /// Where the source has a hole, what an earlier copy has there goes.

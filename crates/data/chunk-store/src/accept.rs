@@ -184,6 +184,9 @@ impl ChunkStore {
             self.pump(fx);
             return Err(StoreError::Busy);
         }
+        if self.disk_exhausted && data_blocks > 0 {
+            return Err(StoreError::NoSpace { need: u64::from(data_blocks), free: 0, coming: 0 });
+        }
         let growth = (state + 64 + 16 * data_blocks as usize) as u64;
         let total = u64::from(self.geo.leaves()) * self.files.maps.len() as u64;
         if !c.ext.remove && c.ext.server.is_none() && data_blocks > 0 && !self.leaves.room(growth, total) {
@@ -238,7 +241,7 @@ impl ChunkStore {
     }
 
     fn no_space(&mut self, need: u64, fx: &mut Effects) -> StoreError {
-        let growing = (self.files.segs.len() as u32) < self.geo.max_segments
+        let growing = (self.files.segs.len() as u32) < self.segment_limit()
             && !matches!(self.growth, crate::store::Growth::Blocked)
             && !self.withheld;
         let coming = self.quarantined + if growing { u64::from(self.geo.data_blocks()) } else { 0 };

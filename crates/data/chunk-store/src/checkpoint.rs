@@ -15,6 +15,7 @@ use crate::table::Copy;
 use host::buffer::AlignedBuf;
 use host::disk::DiskOp;
 use replica::copy::{CopyState, ServerState};
+use replica::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
@@ -256,11 +257,11 @@ impl ChunkStore {
         for chunk in states {
             let all = if chunk.is_some() && !self.copies.contains_key(&chunk) { u16::MAX } else { UNIT_PARTS - 1 };
             dirty.extend(self.leaves.keys(chunk, 0..=all));
-            let v = encode_state(&self.copies, &self.server, chunk);
+            let v = encode_state(&self.copies, (&self.server, &self.lineage), chunk);
             dirty.extend((0..v.len() as u16).map(|i| (chunk, i)));
             encoded.insert(chunk, v);
         }
-        let (copies, server) = (&self.copies, &self.server);
+        let (copies, server) = (&self.copies, (&self.server, &self.lineage));
         let turn = self.leaves.turn(dirty, self.options.rules.live_leaf_kept, |key: Key| {
             if key.1 < UNIT_PARTS {
                 let v = encoded.entry(key.0).or_insert_with(|| encode_state(copies, server, key.0));
@@ -336,10 +337,17 @@ pub(crate) fn super_at(generation: u64) -> u64 {
     generation % 2 * SLOT as u64
 }
 
-pub(crate) fn encode_state(copies: &BTreeMap<ChunkId, Copy>, server: &ServerState, chunk: ChunkId) -> Vec<Vec<u8>> {
+pub(crate) fn encode_state(
+    copies: &BTreeMap<ChunkId, Copy>,
+    (server, lineage): (&ServerState, &Lineage),
+    chunk: ChunkId,
+) -> Vec<Vec<u8>> {
     const WHY: &str = "states hold only what postcard can write";
     if !chunk.is_some() {
-        return leaf::fragments(&postcard::to_allocvec(server).expect(WHY));
+        // The first release ignores bytes behind the server's state.
+        let bytes =
+            if lineage.is_empty() { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
+        return leaf::fragments(&bytes.expect(WHY));
     }
     let Some(c) = copies.get(&chunk) else { return Vec::new() };
     let item = StateItem { state: c.state.clone(), parts: parts_of(c) };

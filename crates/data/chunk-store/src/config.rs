@@ -22,6 +22,10 @@ pub struct StoreConfig {
 /// Chosen at every start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenOptions {
+    /// The process that opens the store. If it is tracked, it is durable in the store's lineage when opening ends.
+    pub incarnation: types::Incarnation,
+    /// How many files the store may keep open; it does not grow beyond that.
+    pub max_files: u32,
     /// This host's boot verifier now.
     pub boot: BootVerifier,
     /// Refuse folders of another cluster.
@@ -41,6 +45,8 @@ impl OpenOptions {
     /// Usual sizes: 32 MiB of journal-resident blocks, 32 MiB of cache, 16 merges at a time.
     pub fn new(boot: BootVerifier) -> OpenOptions {
         OpenOptions {
+            incarnation: types::Incarnation::NONE,
+            max_files: u32::MAX,
             boot,
             cluster: None,
             cs: None,

@@ -17,6 +17,8 @@ mod error;
 mod inspect;
 mod journal_file;
 mod leaf;
+mod limits;
+mod lineage;
 mod merge;
 mod open;
 mod pace;

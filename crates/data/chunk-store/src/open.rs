@@ -14,6 +14,7 @@ use host::buffer::AlignedBuf;
 use host::disk::{DiskDone, DiskError, DiskOp, FileId, Folder, Ring};
 use journal::{JOURNAL_DATA_START, RingEntry, SharedLog, Space, Start};
 use replica::copy::{CopyState, ServerState};
+use replica::lineage::{Lineage, is_tracked};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{BLOCK, BootVerifier, ChunkId, CopyId, UNIT};
 
@@ -228,6 +229,7 @@ pub fn open(
         files: Files { superblock: super_file, journal: journal_file, maps, segs },
         copies: BTreeMap::new(),
         server: ServerState::default(),
+        lineage: Lineage::default(),
         alloc: Alloc::default(),
         leaves: Leaves::default(),
         over: OverIndex::default(),
@@ -278,6 +280,7 @@ pub fn open(
         starved: false,
         growth_owed: false,
         withheld: false,
+        disk_exhausted: false,
         limbo: VecDeque::new(),
         growth: Growth::Idle,
         spare_map: None,
@@ -305,6 +308,10 @@ pub fn open(
         let sb = Superblock { generation, boot: options.boot, ring: 0, ..store.superblock };
         write_super(folder, super_file, &sb)?;
         store.superblock = sb;
+    }
+    if is_tracked(options.incarnation) {
+        store.lineage.begin(options.incarnation);
+        store.dirty_states.insert(ChunkId::NONE);
     }
     store.settle_start(folder, &mut report)?;
     store.claim = u64::MAX;
@@ -418,8 +425,10 @@ impl ChunkStore {
             let units = parts.split_off(&UNIT_PARTS);
             let state = leaf::join(&parts);
             if !chunk.is_some() {
-                match state.and_then(|b| postcard::from_bytes(&b).ok()) {
-                    Some(s) => self.server = s,
+                match state.as_deref().and_then(|b| postcard::take_from_bytes(b).ok()) {
+                    Some((s, rest)) => {
+                        (self.server, self.lineage) = (s, postcard::from_bytes(rest).unwrap_or_default())
+                    }
                     None => {
                         report.events.push("the server's own state is damaged".into());
                         report.copies_lost = true;
@@ -481,7 +490,8 @@ impl ChunkStore {
                 break;
             }
             let n = self.files.segs.len() as u32;
-            if grown == 1 || n >= self.geo.max_segments {
+            let may_grow = grown == 0 && n < self.segment_limit();
+            if !may_grow || !self.add_segment(folder)? {
                 // Blocks without a run of free space stay in the journal, to be tried again by later checkpoints. That
                 // is not safe beside a cut: the next replay would take dropped records for good ones.
                 if report.cut.is_empty() {
@@ -490,13 +500,6 @@ impl ChunkStore {
                 }
                 return Err(StoreError::NoSpace { need: u64::from(stuck), free: self.alloc.free(), coming: 0 });
             }
-            let map = folder.create(&map_name(n), self.geo.map_bytes(n))?;
-            let seg = folder.create(&segment_name(n), self.geo.segment_bytes())?;
-            for (f, kind) in [(map, FileKind::Map), (seg, FileKind::Segment)] {
-                folder.write(f, 0, &file_header(kind, n, self.superblock.cluster, self.superblock.cs))?;
-                folder.flush(f)?;
-            }
-            self.adopt(map, seg);
         }
         let idle = self.batches.is_empty() && self.queue.is_empty();
         if idle && self.dirty_states.is_empty() && self.dirty_parts.is_empty() && !self.leaves.damaged() {
@@ -521,6 +524,26 @@ impl ChunkStore {
                 detail: format!("recovery did not end: {}", self.failed.as_deref().unwrap_or("no reason known")),
             })),
         }
+    }
+
+    /// Grows the data area by one segment, blocking. False = the disk is full, which must not prevent a start.
+    fn add_segment(&mut self, folder: &mut dyn Folder) -> Result<bool, StoreError> {
+        let n = self.files.segs.len() as u32;
+        let mut create = |name: &str, size| match folder.create(name, size) {
+            Err(e) if e.kind == host::disk::DiskErrorKind::Full => Ok(None),
+            made => made.map(Some),
+        };
+        let Some(map) = create(&map_name(n), self.geo.map_bytes(n))? else { return Ok(false) };
+        let Some(seg) = create(&segment_name(n), self.geo.segment_bytes())? else {
+            self.spare_map = Some(map);
+            return Ok(false);
+        };
+        for (f, kind) in [(map, FileKind::Map), (seg, FileKind::Segment)] {
+            folder.write(f, 0, &file_header(kind, n, self.superblock.cluster, self.superblock.cs))?;
+            folder.flush(f)?;
+        }
+        self.adopt(map, seg);
+        Ok(true)
     }
 
     /// Sets space aside for replayed blocks that grow their units, longest first. Returns the blocks of a run that could

@@ -171,6 +171,8 @@ pub struct ChunkStore {
     pub(crate) files: Files,
     pub(crate) copies: BTreeMap<ChunkId, Copy>,
     pub(crate) server: ServerState,
+    /// Stored behind `server` by checkpoints, never in the journal.
+    pub(crate) lineage: replica::lineage::Lineage,
     pub(crate) alloc: Alloc,
     pub(crate) leaves: Leaves,
     pub(crate) over: OverIndex,
@@ -240,6 +242,8 @@ pub struct ChunkStore {
     /// A write was refused and promised a new segment. Much may be free all the same, in pieces too short for it.
     pub(crate) growth_owed: bool,
     pub(crate) withheld: bool,
+    /// See [`Self::set_disk_exhausted`].
+    pub(crate) disk_exhausted: bool,
     /// Committed, but reads that started before gather n may still look: (n, runs, journal tail).
     pub(crate) limbo: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
     pub(crate) growth: Growth,
@@ -443,7 +447,7 @@ impl ChunkStore {
         // checkpoints than there is room for.
         let coming = if self.starved { 0 } else { self.quarantined };
         let low = self.growth_owed || self.alloc.free() + coming < u64::from(self.geo.segment_blocks) / 2;
-        if matches!(self.growth, Growth::Idle) && low && n < self.geo.max_segments && !self.stopped {
+        if matches!(self.growth, Growth::Idle) && low && n < self.segment_limit() && !self.stopped {
             (self.starved, self.growth_owed) = (false, false);
             self.growth = Growth::Map;
             if let Some(map) = self.spare_map.take() {

@@ -206,7 +206,7 @@ impl ChunkStore {
             return true;
         }
         if part < UNIT_PARTS {
-            let now = encode_state(&self.copies, &self.server, chunk);
+            let now = encode_state(&self.copies, (&self.server, &self.lineage), chunk);
             return now.get(usize::from(part)).is_some_and(|v| v == bytes);
         }
         let first = u32::from(part - UNIT_PARTS) * UNITS_PER_PART;

@@ -36,6 +36,8 @@ pub struct ChunkConfig {
     pub cache_bytes: usize,
     /// Bytes that the store may still grow by now, unless its format limits it; None = nobody has looked.
     pub disk_free: Option<u64>,
+    /// How many files the store may keep open.
+    pub max_files: u32,
     /// Bytes each session may have in flight towards this server.
     pub credit: u64,
     /// How fast it looks for damage.
@@ -62,6 +64,7 @@ impl ChunkConfig {
             overlay_bytes: 32 << 20,
             cache_bytes: 32 << 20,
             disk_free: None,
+            max_files: u32::MAX,
             credit: 32 << 20,
             pace: Pace::default(),
             steward: (Incarnation::NONE, String::new()),

@@ -50,10 +50,13 @@ impl ChunkServer {
 
     pub(crate) fn join_start(&mut self, now: Nanos, from: NodeId, req: &CopyReq, base: Seq, fx: &mut Effects) {
         let asker = Asker::new(from, req);
-        let verdict = match self.gate() {
+        let mut verdict = match self.gate() {
             Some(r) => Err(r),
             None => self.seat(req.chunk).join_start(req, base),
         };
+        if let Ok(JoinVerdict::Fresh(fresh)) = &mut verdict {
+            self.rollback.restrict_origin(self.group.term, self.store.copy(req.chunk), fresh);
+        }
         match verdict {
             Err(r) => self.send_join(now, &asker, Some(r), fx),
             Ok(JoinVerdict::Known) => {

@@ -6,6 +6,7 @@ use crate::server::{ChunkServer, ServerThen, VouchJob};
 use crate::takeover::Clear;
 use host::disk::Tag;
 use host::node::Effects;
+use replica::lineage::is_tracked;
 use replica::member::store_marks;
 use types::{ChunkId, CopyId, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
 use wire::{CsToMds, MdsToCs, Msg};
@@ -85,6 +86,11 @@ impl Group {
             self.leader = None;
         }
     }
+    /// The store turned out to be an older copy: nothing is served until it has registered as one that lost its memory.
+    pub fn start_over(&mut self) {
+        (self.lost_memory, self.registered, self.reconciled) = (true, false, false);
+        (self.leader, self.inventory) = (None, None);
+    }
     /// A message of this term: false if it comes from a leader that was deposed.
     fn hear(&mut self, term: Term) -> bool {
         let fresh = term >= self.term;
@@ -118,6 +124,12 @@ impl ChunkServer {
         }
     }
     fn register(&mut self, to: MdsId, fx: &mut Effects) {
+        if self.rollback.is_marking() {
+            return;
+        }
+        if is_tracked(self.cfg.incarnation) {
+            fx.send.push((NodeId::Mds(to), Msg::CsToMds(self.lineage())));
+        }
         let msg = CsToMds::Register {
             cs: self.cfg.cs,
             incarnation: self.cfg.incarnation,
@@ -149,6 +161,10 @@ impl ChunkServer {
             stalled: self.group.oldest.map_or(Nanos::ZERO, |(_, since)| now.since(since)),
         };
         fx.send.push((NodeId::Mds(leader), Msg::CsToMds(msg)));
+        let (incarnation, position) = (self.cfg.incarnation, self.store.position());
+        if is_tracked(incarnation) && self.rollback.advanced_to(position) {
+            fx.send.push((NodeId::Mds(leader), Msg::CsToMds(CsToMds::Progress { incarnation, position })));
+        }
         // What was refused for want of room is news once; a failed disk says so again and again.
         if self.gate() != Some(wire::Refusal::Failed) {
             self.trouble.clear();
@@ -243,9 +259,12 @@ impl ChunkServer {
         }
         match m {
             MdsToCs::RegisterOk { incarnation, term, leader, blocked, low_water, absent_mark, servers } => {
-                if !mine(incarnation) || leader != sender || !self.group.hear(term) {
+                if !mine(incarnation) || leader != sender || self.rollback.is_marking() || !self.group.hear(term) {
                     return;
                 }
+                self.rollback.registered(term);
+                self.store.confirm_incarnation();
+                let absent_mark = absent_mark.max(self.rollback.absent_mark);
                 self.group.heard = now;
                 self.addresses(servers, fx);
                 if self.group.leader != Some(leader) {
@@ -254,6 +273,21 @@ impl ChunkServer {
                 }
                 if !self.group.storing {
                     self.marks(&blocked, low_water, absent_mark, ServerThen::Registered);
+                }
+            }
+            MdsToCs::RolledBack { incarnation, round, position, absent_mark } => {
+                if mine(incarnation) {
+                    self.rolled_back(round, position, absent_mark);
+                }
+            }
+            MdsToCs::Duplicate { incarnation, addr, host } => {
+                if mine(incarnation) {
+                    fx.fatal.get_or_insert(format!(
+                        "chunk server {} is already running at {addr} (host {host}), so this one is refused. If this \
+                         directory or machine is a clone, remove the directory and make a new chunk server with `make-cs`; \
+                         to move the server, stop the other process first",
+                        self.cfg.cs
+                    ));
                 }
             }
             MdsToCs::NotLeader { leader, mds } => {

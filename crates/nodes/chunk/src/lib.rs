@@ -15,6 +15,7 @@ mod linger;
 mod live;
 mod merge;
 mod pull;
+mod rollback;
 mod serve;
 mod server;
 mod tails;

@@ -9,6 +9,7 @@ use crate::group::Group;
 use crate::linger::Linger;
 use crate::live::{Asker, Live};
 use crate::pull::Pull;
+use crate::rollback::Rollback;
 use crate::tails::Tails;
 use crate::trash::Trash;
 use chunk_store::{ChunkStore, Done, Extent, OpenOptions, StoreError, Ticket};
@@ -80,6 +81,7 @@ pub(crate) enum Work {
     Server(ServerThen),
     Deleted { reply: NodeId, chunk: ChunkId, copy: CopyId },
     Stop,
+    Distrusted,
     Care(Task),
 }
 
@@ -130,6 +132,7 @@ pub struct ChunkServer {
     pub(crate) allowance: Allowance,
     pub(crate) trash: Trash,
     pub(crate) group: Group,
+    pub(crate) rollback: Rollback,
     pub(crate) tails: Tails,
     pub(crate) care: Care,
     pub(crate) trouble: String,
@@ -158,6 +161,8 @@ impl ChunkServer {
         let options = OpenOptions {
             cluster: Some(cfg.cluster),
             cs: Some(cfg.cs),
+            incarnation: cfg.incarnation,
+            max_files: cfg.max_files,
             overlay_bytes: cfg.overlay_bytes,
             cache_bytes: cfg.cache_bytes,
             ..OpenOptions::new(cfg.boot)
@@ -168,6 +173,7 @@ impl ChunkServer {
         Ok(ChunkServer {
             promises: Promises::new(cfg.now, &cfg.rules),
             tails: Tails::default(),
+            rollback: Rollback::default(),
             allowance: Allowance::default(),
             trash: Trash::of(&store),
             care,
@@ -235,6 +241,15 @@ impl ChunkServer {
     pub fn set_disk_free(&mut self, bytes: u64) {
         self.cfg.disk_free = Some(bytes);
         self.store.disk_has(bytes);
+    }
+    /// See [`ChunkStore::set_disk_exhausted`].
+    pub fn set_disk_exhausted(&mut self, exhausted: bool) {
+        self.store.set_disk_exhausted(exhausted);
+    }
+    /// Reports that the store's files are gone or replaced. The server tells the leader and ends.
+    pub fn store_vanished(&mut self, now: Nanos, reason: &str, fx: &mut Effects) {
+        self.fail(reason);
+        self.settle(now, fx);
     }
     /// See [`ChunkStore::withhold_space`].
     pub fn withhold_space(&mut self, withheld: bool) {
@@ -406,7 +421,7 @@ impl ChunkServer {
     }
     fn credit(&self, session: SessionId) -> u64 {
         let u = self.store.usage();
-        let growable = u.growable_blocks.or(self.cfg.disk_free.map(|free| free / u64::from(BLOCK)));
+        let growable = self.cfg.disk_free.map(|free| self.store.blocks_to_gain(free)).or(u.growable_blocks);
         let free = (u.free_blocks + u.quarantined_blocks + growable.unwrap_or(1 << 20)) * u64::from(BLOCK);
         let used = self.outstanding.get(&session).copied().unwrap_or(0);
         self.cfg.credit.saturating_sub(used).min(free + self.trash.bytes)
@@ -419,9 +434,10 @@ impl ChunkServer {
     /// Bytes that data may take, and bytes that are taken, the trash among them.
     pub(crate) fn room(&self) -> (u64, u64) {
         let (u, block) = (self.store.usage(), u64::from(BLOCK));
-        let more = u.growable_blocks.unwrap_or(self.cfg.disk_free.unwrap_or(0) / block);
+        let more = self.cfg.disk_free.map(|free| self.store.blocks_to_gain(free)).or(u.growable_blocks).unwrap_or(0);
         // What the next checkpoint gives back is there for whoever asks: the request makes the checkpoint run.
-        ((u.capacity_blocks + more) * block, u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block)
+        let taken = u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block;
+        (if self.store.is_disk_exhausted() { taken } else { (u.capacity_blocks + more) * block }, taken)
     }
     /// How full it is, for the group.
     pub fn space(&self) -> Space {
@@ -531,6 +547,7 @@ impl ChunkServer {
                 ServerThen::Registered => self.registered(now, fx),
             },
             Work::Deleted { reply, chunk, copy } => self.send_deleted(reply, chunk, copy, fx),
+            Work::Distrusted => self.rollback.marked(),
             Work::Stop => self.stopped = true,
             Work::Care(_) => {} // taken out above
         }

@@ -3,6 +3,7 @@
 
 use crate::MetaServer;
 use crate::propose::Then;
+use crate::server::identity::Identity;
 use host::node::Effects;
 use meta_state::Command;
 use std::collections::BTreeMap;
@@ -17,8 +18,10 @@ const RUN: &str = "scrub.run";
 const MEMBERS_MAX: usize = 1024;
 
 /// What a chunk server reported last, to a leader or to one that was.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Report {
+    /// What it reported about its store; spans incarnations.
+    pub identity: Identity,
     incarnation: Incarnation,
     pub integrity: Integrity,
     /// News up to here were handed to the log, and stand in it.
@@ -71,7 +74,7 @@ impl MetaServer {
         let run = self.scrub_run();
         let r = self.reports.entry(cs).or_default();
         if r.incarnation != incarnation {
-            *r = Report { incarnation, ..Report::default() };
+            *r = Report { incarnation, identity: std::mem::take(&mut r.identity), ..Report::default() };
         }
         let finished = integrity.run > r.integrity.run && r.integrity != Integrity::default();
         r.integrity = integrity;

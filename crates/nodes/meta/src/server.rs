@@ -1,5 +1,8 @@
 //! Chunk servers as the group hears of them: registration, inventory, heartbeats, deaths.
 
+mod admission;
+pub(crate) mod identity;
+
 use crate::MetaServer;
 use crate::leader::Server;
 use crate::limits::{DELETES_MAX, DRAGS, PROBE, SLOW_KEPT, SLOW_US, SLOWER};
@@ -44,6 +47,9 @@ pub(crate) fn unknown(addr: &str, host: &str, now: Nanos) -> Server {
 impl MetaServer {
     /// A chunk server's message, to a leader.
     pub(crate) fn server_message(&mut self, from: CsId, m: CsToMds, fx: &mut Effects) {
+        if !admission::screen(self, from, &m, fx) {
+            return;
+        }
         let now = self.now;
         if let Some(s) = self.servers.get_mut(&from)
             && s.known

@@ -1,6 +1,8 @@
 //! `mdsd` and `csd`: run one server in the foreground.
 
 mod options;
+mod presence;
+mod space;
 mod syslog;
 mod user;
 
@@ -26,7 +28,9 @@ use meta::{MetaConfig, MetaServer};
 use meta_state::{Command, MemoryKv, State};
 use net::{HangupFlag, Loop, LoopConfig, stop_on_signals};
 use options::HostOptions;
+use presence::Presence;
 use replica::rules::Rules;
+use space::Space;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -152,7 +156,9 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let _lock = lock(dir)?;
     let path = dir.join("mds.json");
     let cluster = repo::cluster_id(&path, &desc.cluster_id)?;
+    Space::prepare(dir);
     let disk = open_disk(dir, Options::default())?;
+    let presence = Presence::watch(disk.folder(), path.clone())?;
     let seed = host::random::nonzero_u64()?;
     let owner = Some(MdsId(desc.id));
     let options = consensus::OpenOptions { cluster: Some(cluster), owner, seed, ..consensus::OpenOptions::default() };
@@ -218,6 +224,13 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
             looped.apply(Effects::default());
         }
         if pulse.due(now) {
+            if let Some(reason) = presence.lost() {
+                let fatal = Some(format!(
+                    "metadata server {me}: {reason}. Mount its disk again and restart it; if the files are lost, remove \
+                     it with `rm-mds` and add a new one with `make-mds`"
+                ));
+                return looped.apply(Effects { fatal, ..Effects::default() });
+            }
             let (applied, disk, mut fx) = (looped.node().applied(), looped.disk_load(), Effects::default());
             looped.node_mut().set_vitals(pulse.look(now, applied, disk), &mut fx);
             looped.apply(fx);
@@ -267,9 +280,11 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     let ring = ShmRing::open(Path::new(SHM_FOLDER), cluster, cs, &boot, desc.ring_bytes as usize)
         .with_context(|| format!("chunk server {cs}"))?;
     let ring: Box<dyn Ring> = Box::new(ring);
-    let reserve = reserve(dir);
+    let space = Space::prepare(dir);
+    let reserve = space.reserve();
     let disk = open_disk(dir, Options { reserve, zeros: host::folder::Zeros::Allocated, ..Options::default() })?;
-    let life = incarnation()?;
+    let presence = Presence::watch(disk.folder(), path.clone())?;
+    let life = replica::lineage::tracked(incarnation()?);
     let mut lower = vec![];
     for (id, text) in &desc.mds {
         lower.push((*id, repo::address(&path, text)?));
@@ -297,7 +312,10 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     let known: Vec<(u32, String)> = mds.iter().map(|(m, a)| (m.0, lower_address(*a).to_string())).collect();
     if known != desc.mds {
         desc.mds = known;
-        repo::write(dir, "cs.json", &desc)?;
+        // A full disk must not prevent the start.
+        if let Err(e) = repo::write(dir, "cs.json", &desc) {
+            eprintln!("chunk server {cs}: the addresses of the metadata servers were not saved: {e:#}");
+        }
     }
     let listen = repo::address(&path, &desc.addr)?;
     // A free port is taken before the node is made, because it tells everybody where it is.
@@ -315,12 +333,15 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         mds: mds.iter().map(|m| m.0).collect(),
         cache_bytes: desc.cache_bytes as usize,
         pace: own_pace,
-        disk_free: disk_free(dir, reserve),
+        disk_free: space.free(),
+        max_files: store_files(),
         steward,
         ..ChunkConfig::new(cs, cluster, life, verifier(&boot), host::clock::now())
     };
-    let node = ChunkServer::open(&mut disk.folder(), Some(ring), cfg)
+    let mut node = ChunkServer::open(&mut disk.folder(), Some(ring), cfg)
         .map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
+    node.set_disk_exhausted(space.is_exhausted());
+    explain_limits(cs, &node, &space);
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), life);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![listen];
@@ -337,15 +358,25 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     // What the cluster wants, if anything.
     let mut days = SCRUB_DAYS.usual;
     let mut looked = Instant::now();
+    let mut space_checked = looked;
     let HostOptions { level, metrics, .. } = HostOptions::read(Kind::Cs, a);
     let mut observer = Observer::new(&mut looped, &desc.cluster, level, metrics.as_ref());
     run(&mut looped, &who, |looped| {
         observer.turned(looped);
+        if space.is_copy_on_write() && space_checked.elapsed() >= COW_CHECK {
+            space_checked = Instant::now();
+            looped.node_mut().set_disk_exhausted(space.is_exhausted());
+        }
         if looked.elapsed() >= LOOK {
             looked = Instant::now();
+            if let Some(reason) = presence.lost() {
+                let (now, mut fx) = (looped.now(), Effects::default());
+                looped.node_mut().store_vanished(now, &reason, &mut fx);
+                return looped.apply(fx);
+            }
             let load = looped.disk_load();
             looped.node_mut().set_load(load);
-            if let Some(free) = disk_free(dir, reserve) {
+            if let Some(free) = space.free() {
                 looped.node_mut().set_disk_free(free);
             }
             let wanted = SCRUB_DAYS.of(looped.node().settings());
@@ -495,17 +526,32 @@ fn finish<N: Node>(
 
 /// What passes between a chunk server and whoever runs it is looked at this often.
 const LOOK: Duration = Duration::from_secs(1);
-/// What a chunk server leaves free on its disk at most: two segments of a metadata server's log and a snapshot find room.
-const RESERVE: u64 = 256 << 20;
+/// Overwrites use up a copy-on-write file system at the speed of the disk, so its free space is read this often.
+const COW_CHECK: Duration = Duration::from_millis(20);
 
-/// What a chunk server leaves free on its disk.
-fn reserve(dir: &Path) -> u64 {
-    rustix::fs::statvfs(dir).map_or(0, |s| (s.f_blocks * s.f_frsize / 8).min(RESERVE))
+/// Descriptors that the store may use. The rest of the limit is for connections.
+fn store_files() -> u32 {
+    let limit = host::open_files::limit();
+    u32::try_from(limit - (limit / 2).min(CONNECTION_FILES)).unwrap_or(u32::MAX)
 }
-/// What it may still take there. None: the disk does not say, so what was known stays true.
-fn disk_free(dir: &Path, reserve: u64) -> Option<u64> {
-    let s = rustix::fs::statvfs(dir).ok()?;
-    Some((s.f_bavail * s.f_frsize).saturating_sub(reserve))
+const CONNECTION_FILES: u64 = 4096;
+
+/// Logs the limits of the host that keep a chunk server from using its whole disk.
+fn explain_limits(cs: CsId, node: &ChunkServer, space: &Space) {
+    if space.free().is_some_and(|free| node.store().is_limited_by_files(free)) {
+        eprintln!(
+            "chunk server {cs}: the hard limit of {} open files caps its capacity at {} MiB; raise it (`ulimit -Hn`, or \
+             LimitNOFILE for a service) to use the whole disk",
+            host::open_files::limit(),
+            node.space().capacity >> 20
+        );
+    }
+    if space.is_copy_on_write() {
+        eprintln!(
+            "chunk server {cs}: its files are copy-on-write, so it leaves a quarter of the disk free for overwrites; on \
+             btrfs, a chunk server newly made with `make-cs` does not need that"
+        );
+    }
 }
 
 fn open_disk(dir: &Path, options: Options) -> Result<RealDisk> {

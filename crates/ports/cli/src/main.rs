@@ -166,6 +166,9 @@ fn main() -> ExitCode {
     {
         eprintln!("pstorage: memory that a burst has used is kept: {e}");
     }
+    if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_) | Command::Web(_)) {
+        host::open_files::raise_limit();
+    }
     let ways = if args.find_by.is_empty() { defaults::ways() } else { args.find_by };
     let at = cluster::At { name: args.cluster, bootstrap: args.bootstrap, ways };
     let result = match args.command {

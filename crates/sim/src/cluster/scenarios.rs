@@ -16,6 +16,7 @@ mod power;
 mod reclaim;
 mod relay;
 mod repairs;
+mod restored;
 mod rot;
 mod share;
 mod sizes;
@@ -46,6 +47,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(rot::all());
     all.extend(drains::all());
     all.extend(digests::all());
+    all.extend(restored::all());
     all.extend(upkeep::all());
     all.extend(witnesses::all());
     all.extend(layouts::all());
@@ -247,6 +249,7 @@ fn leader_change(mutant: Option<&str>) -> Result<(), String> {
 /// (rule, scenario) of scenarios that must fail without that rule; each rule of the protocol stands here.
 pub const FINDS: &[(&str, &str)] = &[
     ("unclean_are_compared", "compared-after-power-loss"),
+    ("restored_are_unclean", "restored-after-missed-write"),
     ("digests_are_strong", "same-checksum-other-bytes"),
     ("holes_are_copied", "hole-while-away"),
     ("slow_joins_go_on", "join-over-a-slow-link"),

@@ -132,7 +132,7 @@ pub fn chunks(
         cache_bytes: if shape.caches { 256 << 10 } else { 0 },
         pace: if shape.damage { RESTLESS } else { Pace::default() },
         steward: (steward, String::new()),
-        ..ChunkConfig::new(cs, CLUSTER, birth.incarnation, birth.boot, birth.now)
+        ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(birth.incarnation), birth.boot, birth.now)
     };
     let server = ChunkServer::open(&mut disk, Some(Box::new(birth.ring)), cfg).map_err(|e| e.to_string())?;
     Ok(Box::new(Chunks(server, DiskLoad::new(birth.now), birth.now)))

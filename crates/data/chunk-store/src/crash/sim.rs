@@ -51,6 +51,8 @@ struct Sim<'a> {
 
 fn options(boot: u64, rng: &mut Rng, rules: StoreRules) -> OpenOptions {
     OpenOptions {
+        incarnation: types::Incarnation::NONE,
+        max_files: u32::MAX,
         boot: BootVerifier(boot),
         cluster: Some(ClusterId(7)),
         cs: None,

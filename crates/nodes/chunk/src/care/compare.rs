@@ -17,8 +17,10 @@ pub(crate) struct Held {
 pub(crate) enum Verdict {
     /// All hold the same.
     Same,
-    /// They do not stand at the same record, or not plainly: another time.
+    /// A replica cannot be compared at the moment.
     Later,
+    /// They differ and end at different records, as they do while a write is in flight. If that lasts, see [`judge_idle`].
+    Uneven,
     /// These differ from a majority that agrees.
     Odd(Vec<Held>),
     /// They differ and no majority agrees: nobody here can tell who is right.
@@ -28,13 +30,29 @@ pub(crate) enum Verdict {
 /// Judges the answers of all members.
 pub(crate) fn judge(held: &[Held]) -> Verdict {
     let Some(first) = held.first().and_then(|h| h.stands) else { return Verdict::Later };
-    let alike = |h: &Held| h.stands.is_some_and(|s| s.written == first.written && s.last == first.last);
-    if !held.iter().all(alike) {
+    if held.iter().any(|h| h.stands.is_none()) {
         return Verdict::Later;
     }
     if held.iter().all(|h| h.digest == held[0].digest) {
         return Verdict::Same;
     }
+    // The written epoch says nothing here: a repaired replica has that of its join.
+    if held.iter().any(|h| h.stands.is_some_and(|s| s.last != first.last)) {
+        return Verdict::Uneven;
+    }
+    vote(held)
+}
+
+/// Judges uneven replicas that have not changed for longer than any write takes. A majority wins only over replicas that
+/// are behind it: one that is ahead may be the only one with the newest acknowledged write.
+pub(crate) fn judge_idle(held: &[Held]) -> Verdict {
+    let Verdict::Odd(odd) = vote(held) else { return Verdict::Unclear };
+    let last = |h: &Held| h.stands.map(|s| s.last);
+    let majority = held.iter().filter(|h| !odd.contains(h)).map(last).min().flatten();
+    if odd.iter().all(|h| last(h) <= majority) { Verdict::Odd(odd) } else { Verdict::Unclear }
+}
+
+fn vote(held: &[Held]) -> Verdict {
     let votes = |d: u64| held.iter().filter(|h| h.digest == d).count();
     match held.iter().find(|h| votes(h.digest) * 2 > held.len()) {
         Some(right) => Verdict::Odd(held.iter().filter(|h| h.digest != right.digest).copied().collect()),
@@ -69,7 +87,10 @@ mod tests {
             v.iter().enumerate().map(|(i, (l, d))| held(i as u32, *l, *d)).collect()
         };
         assert_eq!(judge(&all(&[(Some(3), 7), (Some(3), 7), (Some(3), 7)])), Verdict::Same);
-        assert_eq!(judge(&all(&[(Some(3), 7), (Some(4), 8), (Some(3), 7)])), Verdict::Later);
+        assert_eq!(judge(&all(&[(Some(3), 7), (Some(4), 8), (Some(3), 7)])), Verdict::Uneven);
+        assert_eq!(judge_idle(&all(&[(Some(3), 7), (Some(4), 8), (Some(3), 7)])), Verdict::Unclear);
+        let behind = all(&[(Some(4), 8), (Some(3), 7), (Some(4), 8)]);
+        assert_eq!(judge_idle(&behind), Verdict::Odd(vec![behind[1]]));
         assert_eq!(judge(&all(&[(Some(3), 7), (None, 0), (Some(3), 7)])), Verdict::Later);
         assert_eq!(judge(&all(&[(None, 7), (None, 7)])), Verdict::Later);
         assert_eq!(judge(&[]), Verdict::Later);

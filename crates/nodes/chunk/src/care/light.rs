@@ -1,7 +1,7 @@
 //! Comparing copies with those of the other members by digest. The first member of a view asks, so that each chunk is
 //! compared once.
 
-use super::compare::{Held, Verdict, digest, judge};
+use super::compare::{Held, Verdict, digest, judge, judge_idle};
 use crate::server::ChunkServer;
 use host::node::Effects;
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ pub(crate) const SILENT: Nanos = Nanos::from_secs(3);
 const STEP_MAX: Nanos = Nanos::from_secs(3600);
 /// Chunks whose difference was told and need not be told again.
 const TOLD_MAX: usize = 4096;
+/// Uneven replicas are compared again after this long. A member that keeps a writer waiting is dropped sooner.
+const RECHECK: Nanos = Nanos::from_secs(8);
 
 /// What is being compared.
 #[derive(Debug)]
@@ -30,6 +32,15 @@ pub(crate) struct Light {
     located: BTreeMap<ChunkId, Nanos>,
     asked: BTreeMap<ChunkId, Asked>,
     told: BTreeMap<ChunkId, Standing>,
+    uneven: BTreeMap<ChunkId, Uneven>,
+}
+/// Replicas that ended at different records.
+#[derive(Debug)]
+struct Uneven {
+    held: Vec<Held>,
+    since: Nanos,
+    /// The second comparison has begun.
+    rechecking: bool,
 }
 #[derive(Debug)]
 struct Asked {
@@ -50,6 +61,7 @@ impl Light {
             located: BTreeMap::new(),
             asked: BTreeMap::new(),
             told: BTreeMap::new(),
+            uneven: BTreeMap::new(),
         }
     }
     /// Compares everything from the front, at once.
@@ -58,11 +70,38 @@ impl Light {
     }
     /// Nothing is wanted at once, and nothing is under way.
     pub fn idle(&self) -> bool {
-        !self.rush && self.located.is_empty() && self.asked.is_empty()
+        !self.rush && self.located.is_empty() && self.asked.is_empty() && self.uneven.is_empty()
     }
     pub fn deadline(&self) -> Nanos {
         let open = self.asked.values().map(|a| a.until).chain(self.located.values().copied()).min();
-        open.unwrap_or(self.next)
+        let recheck = self.uneven.values().map(|u| u.since + RECHECK).min();
+        open.unwrap_or(self.next.min(recheck.unwrap_or(Nanos::NEVER)))
+    }
+    /// Judges a comparison. Uneven replicas count as different once they have stayed unchanged for [`RECHECK`].
+    fn verdict(&mut self, now: Nanos, chunk: ChunkId, all: &[Held]) -> Verdict {
+        let (verdict, before) = (judge(all), self.uneven.remove(&chunk));
+        if verdict != Verdict::Uneven {
+            return verdict;
+        }
+        match before {
+            Some(u) if u.held == all && now >= u.since + RECHECK => return judge_idle(all),
+            Some(u) if u.held == all => drop(self.uneven.insert(chunk, u)),
+            None if self.uneven.len() < TOLD_MAX => {
+                self.uneven.insert(chunk, Uneven { held: all.to_vec(), since: now, rechecking: false });
+            }
+            _ => {} // it is being written
+        }
+        verdict
+    }
+    /// The uneven chunks to compare again. Called while no comparison is in progress.
+    fn rechecks(&mut self, now: Nanos) -> Vec<ChunkId> {
+        self.uneven.retain(|_, u| !u.rechecking);
+        let due = self.uneven.iter_mut().filter(|(_, u)| now >= u.since + RECHECK).take(BATCH);
+        due.map(|(chunk, u)| {
+            u.rechecking = true;
+            *chunk
+        })
+        .collect()
     }
     /// The connection broke: its answers will not come.
     pub fn reset(&mut self, cs: CsId) {
@@ -71,13 +110,16 @@ impl Light {
 }
 
 impl ChunkServer {
-    /// Where the copy stands and the digest of all it holds, if it is plain: everything in it stands on all members.
+    /// Where the replica stands and the digest of its content, if it is complete, clean and not being changed. A tail
+    /// and the mark of a finished join are no obstacle: on an idle chunk no request comes to clear them.
     pub(crate) fn digest(&self, chunk: ChunkId) -> (Option<Standing>, u64) {
-        let settled = self.store.copy(chunk).is_some_and(|c| c.tail.is_empty());
         let quiet = self.live.get(&chunk).is_none_or(|l| l.quiet());
-        match self.standing(chunk) {
-            Some(s) if settled && quiet => (Some(s), digest(self.store.blocks(chunk).into_iter())),
-            _ => (None, 0),
+        match self.store.copy(chunk).filter(|c| quiet && !c.unclean && c.joining.is_none_or(|j| j.copied)) {
+            Some(c) => {
+                let stands = Standing { copy: c.copy, written: c.written, last: c.last };
+                (Some(stands), digest(self.store.blocks(chunk).into_iter()))
+            }
+            None => (None, 0),
         }
     }
 
@@ -85,7 +127,14 @@ impl ChunkServer {
         let l = &mut self.care.light;
         l.located.retain(|_, until| now < *until);
         l.asked.retain(|_, a| now < a.until);
-        if !l.located.is_empty() || !l.asked.is_empty() || now < l.next {
+        if !l.located.is_empty() || !l.asked.is_empty() {
+            return;
+        }
+        let again = l.rechecks(now);
+        if !again.is_empty() {
+            return self.compare_now(now, again, fx);
+        }
+        if now < l.next {
             return;
         }
         if self.group.leader.is_none() {
@@ -156,18 +205,18 @@ impl ChunkServer {
         self.compared(now, chunk, &all, fx);
     }
     fn compared(&mut self, now: Nanos, chunk: ChunkId, all: &[Held], fx: &mut Effects) {
-        let verdict = judge(all);
+        let verdict = self.care.light.verdict(now, chunk, all);
         let said = match verdict {
             Verdict::Same => Compared::Same,
-            Verdict::Later => Compared::NotNow,
+            Verdict::Later | Verdict::Uneven => Compared::NotNow,
             Verdict::Odd(_) | Verdict::Unclear => Compared::Differ,
         };
         self.look_compared(now, chunk, said);
-        if verdict != Verdict::Later {
+        if said != Compared::NotNow {
             self.care.counts.compared += 1;
         }
         match verdict {
-            Verdict::Later | Verdict::Same => {}
+            Verdict::Later | Verdict::Uneven | Verdict::Same => {}
             Verdict::Odd(odd) => {
                 self.care.counts.differing += 1;
                 for h in odd {
@@ -182,7 +231,7 @@ impl ChunkServer {
             }
             Verdict::Unclear => {
                 self.care.counts.differing += 1;
-                let Some(stands) = self.standing(chunk) else { return };
+                let Some(stands) = all.iter().find(|h| h.cs == self.cfg.cs).and_then(|h| h.stands) else { return };
                 let told = &mut self.care.light.told;
                 if told.len() < TOLD_MAX && told.insert(chunk, stands) != Some(stands) {
                     let text = format!(

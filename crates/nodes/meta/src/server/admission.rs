@@ -1,0 +1,66 @@
+//! Carries out what [`super::identity`] decides about chunk servers that register.
+
+use super::identity::{Admission, Claim, Incumbent};
+use crate::MetaServer;
+use host::node::Effects;
+use types::{ChunkId, CsId, Incarnation, NodeId};
+use wire::events::Kind;
+use wire::{CsToMds, MdsToCs, Msg};
+
+/// Sees every message of a chunk server first. False = the message is dealt with and is no sign of life of that server.
+pub(crate) fn screen(m: &mut MetaServer, from: CsId, msg: &CsToMds, fx: &mut Effects) -> bool {
+    if !m.servers.contains_key(&from) && m.state.server(from).is_none() {
+        return true;
+    }
+    match *msg {
+        CsToMds::Lineage { incarnation, ref lineage, position, round, distrusted } => {
+            let claim = Claim { incarnation, lineage: lineage.clone(), position, round, distrusted };
+            m.reports.entry(from).or_default().identity.claims(claim);
+            false
+        }
+        CsToMds::Progress { incarnation, position } => {
+            if m.current(from, incarnation) {
+                m.reports.entry(from).or_default().identity.progressed(incarnation, position);
+            }
+            false
+        }
+        CsToMds::Heartbeat { incarnation, .. } => {
+            m.reports.entry(from).or_default().identity.heard(m.now, incarnation);
+            true
+        }
+        CsToMds::Register { incarnation, ref addr, ref host, .. } => admit(m, from, incarnation, (addr, host), fx),
+        _ => true,
+    }
+}
+
+fn admit(m: &mut MetaServer, cs: CsId, incarnation: Incarnation, (addr, host): (&str, &str), fx: &mut Effects) -> bool {
+    let Some(record) = m.state.server(cs).filter(|_| m.state.duty(cs) != meta_state::Duty::Dropped) else {
+        return true;
+    };
+    let incumbent = m.servers.get(&cs).filter(|s| s.known);
+    let incumbent =
+        incumbent.map(|s| Incumbent { incarnation: s.incarnation, may_run: !s.dead(m.now) && s.addr != addr });
+    let reply = match m.reports.entry(cs).or_default().identity.admit(m.now, incarnation, record.incarnation, incumbent)
+    {
+        Admission::Admit => return true,
+        Admission::Wait => return false,
+        Admission::RolledBack { .. } if !m.cfg.rules.restored_are_unclean => return true,
+        Admission::RolledBack { round, position } => {
+            let absent_mark = m.state.chunks_on(cs, ChunkId::NONE).last().unwrap_or(ChunkId::NONE);
+            MdsToCs::RolledBack { incarnation, round, position, absent_mark }
+        }
+        Admission::Duplicate { first } => {
+            if first {
+                let text = format!(
+                    "a second chunk server with id {cs} at {addr} (host {host}) was refused: that id is in use at {} (host \
+                     {}). Was a directory or a virtual machine cloned? Remove the clone's directory and run `make-cs` there",
+                    record.addr, record.host
+                );
+                m.event(Kind::CsDuplicate, cs, text);
+            }
+            MdsToCs::Duplicate { incarnation, addr: record.addr, host: record.host }
+        }
+    };
+    fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(reply)));
+    false
+}

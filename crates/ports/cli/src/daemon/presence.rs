@@ -1,0 +1,42 @@
+//! Notices that the files of a running server were deleted, replaced or unmounted.
+
+use host::folder::RealFolder;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+/// Time between checks.
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Checks on a thread of its own, because a store has thousands of files and `stat` can block.
+pub struct Presence(Receiver<String>);
+
+impl Presence {
+    /// Watches the open files of `store` and the server's `description`.
+    pub fn watch(store: RealFolder, description: PathBuf) -> std::io::Result<Presence> {
+        let (report, reports) = channel();
+        let check = move || {
+            store.check_files().map_err(|e| e.detail)?;
+            match description.try_exists() {
+                Ok(false) => Err(format!("`{}` was deleted while the server was running", description.display())),
+                _ => Ok(()),
+            }
+        };
+        std::thread::Builder::new().name("presence".into()).spawn(move || {
+            // The same finding twice in a row: a log segment that the server itself removes is missing for a moment.
+            let mut previous = None;
+            loop {
+                std::thread::sleep(INTERVAL);
+                match check().err() {
+                    Some(reason) if previous.as_ref() == Some(&reason) => return drop(report.send(reason)),
+                    finding => previous = finding,
+                }
+            }
+        })?;
+        Ok(Presence(reports))
+    }
+    /// What is wrong with the files, once.
+    pub fn lost(&self) -> Option<String> {
+        self.0.try_recv().ok()
+    }
+}

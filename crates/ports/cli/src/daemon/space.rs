@@ -1,0 +1,73 @@
+//! How much of its disk a server leaves free, and how it starts on a full copy-on-write file system.
+
+use crate::repo;
+use host::cow::{Overwrite, overwrite_of};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+/// What a chunk server leaves free on its disk at most: two segments of a metadata server's log and a snapshot find room.
+const RESERVE: u64 = 256 << 20;
+/// Where overwrites need space, data is refused below this much free space at most.
+const FLOOR: u64 = 4 << 30;
+/// A file in the repository whose only purpose is to be deleted when a start needs space.
+const BALLAST: &str = "ballast";
+const BALLAST_MAX: u64 = 64 << 20;
+
+/// The file system of a repository.
+pub struct Space {
+    dir: PathBuf,
+    overwrite: Overwrite,
+    total: u64,
+}
+
+impl Space {
+    /// Examines the repository `dir`, which the caller has locked, and creates or releases its ballast.
+    pub fn prepare(dir: &Path) -> Space {
+        let store = repo::store_folder(dir);
+        // A store without a superblock is refused with a better message when it is opened.
+        let overwrite = overwrite_of(&store.join("super")).unwrap_or(Overwrite::InPlace);
+        let total = rustix::fs::statvfs(&store).map_or(0, |s| s.f_blocks * s.f_frsize);
+        let space = Space { dir: store, overwrite, total };
+        if overwrite != Overwrite::InPlace
+            && let Err(e) = space.adjust_ballast(dir)
+        {
+            eprintln!("`{}`: {e}; a start on a full disk may fail", dir.join(BALLAST).display());
+        }
+        space
+    }
+    fn adjust_ballast(&self, dir: &Path) -> io::Result<()> {
+        let (path, size) = (dir.join(BALLAST), (self.total / 32).min(BALLAST_MAX));
+        let Some(free) = self.available() else { return Ok(()) };
+        if path.exists() && free < size {
+            fs::remove_file(&path)?;
+            // btrfs returns the space when it commits.
+            rustix::fs::syncfs(File::open(dir)?)?;
+        } else if !path.exists() && free >= 4 * size {
+            let mut file = File::create(&path)?;
+            // Random bytes, because zeros and preallocation take no space on ZFS or under compression.
+            io::copy(&mut File::open("/dev/urandom")?.take(size), &mut file)?;
+            file.sync_all()?;
+        }
+        Ok(())
+    }
+    fn available(&self) -> Option<u64> {
+        rustix::fs::statvfs(&self.dir).ok().map(|s| s.f_bavail * s.f_frsize)
+    }
+    /// Whether overwrites of the store's files need free space.
+    pub fn is_copy_on_write(&self) -> bool {
+        self.overwrite == Overwrite::Copies
+    }
+    /// Bytes that a chunk server's growth leaves free.
+    pub fn reserve(&self) -> u64 {
+        if self.is_copy_on_write() { self.total / 4 } else { (self.total / 8).min(RESERVE) }
+    }
+    /// Bytes that the store may still grow by. None: the file system does not say.
+    pub fn free(&self) -> Option<u64> {
+        Some(self.available()?.saturating_sub(self.reserve()))
+    }
+    /// Whether further overwrites could fail for lack of space.
+    pub fn is_exhausted(&self) -> bool {
+        self.is_copy_on_write() && self.available().is_some_and(|free| free < (self.total / 8).min(FLOOR))
+    }
+}
