@@ -46,6 +46,7 @@ kinds! {
     Msg::Data(DataCtl::CopyRead { .. }) => "CopyRead",
     Msg::Data(DataCtl::CopyDigests { .. }) => "CopyDigests",
     Msg::Data(DataCtl::Digests { .. }) => "Digests",
+    Msg::Data(DataCtl::Backlogged) => "Backlogged",
     Msg::ToMds(ToMds::Attach { .. }) => "Attach",
     Msg::ToMds(ToMds::Renew { .. }) => "Renew",
     Msg::ToMds(ToMds::Detach { .. }) => "Detach",

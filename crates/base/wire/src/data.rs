@@ -333,4 +333,6 @@ pub enum DataCtl {
         /// SHA-256 of each 64 KiB from the offset on; the last one may be of less. Empty when refused.
         pages: Vec<[u8; 32]>,
     },
+    /// CS → holder: writes are queued and the disk is working on them, so replies are late. Repeated while that lasts.
+    Backlogged,
 }

@@ -61,6 +61,8 @@ marks::switches! {
     floor_before_other_grants,
     /// A client limits its outstanding reads and writes.
     requests_are_bounded,
+    /// An overloaded chunk server says so, and its clients wait instead of reporting it as silent.
+    backlogs_are_reported,
     /// A merge counts only under the newest fence that the copy has answered.
     merges_of_this_fence,
     /// A server never goes back to an older copy id.

@@ -17,6 +17,8 @@ use wire::{CopyAns, CopyReq, DataCtl, Msg, Refusal, RelayMsg, WriteHeader, Write
 
 /// A record that was not answered for so long is sent again.
 pub const RESEND: Nanos = Nanos::from_millis(250);
+/// The same for a server that reports a backlog: it has the record, unless its queue overflowed.
+const RESEND_BACKLOGGED: Nanos = Nanos::from_secs(2);
 /// A member that owes an answer for so long is reported as silent.
 pub const SILENCE: Nanos = Nanos::from_millis(1000);
 /// How often a wish about a view is repeated while nothing comes of it.
@@ -41,6 +43,7 @@ struct Peer {
     resent: Nanos,
     refused: Option<Refusal>,
     reset: bool,
+    is_backlogged: bool,
     wished: Nanos,
 }
 
@@ -57,6 +60,7 @@ impl Peer {
             resent: now,
             refused: None,
             reset: false,
+            is_backlogged: false,
             wished: Nanos::ZERO,
         }
     }
@@ -344,6 +348,11 @@ impl Sequencer {
         }
     }
 
+    /// Notes which servers report a backlog at present.
+    pub fn set_backlogged(&mut self, is_backlogged: impl Fn(CsId) -> bool) {
+        self.peers.iter_mut().for_each(|(cs, p)| p.is_backlogged = is_backlogged(*cs));
+    }
+
     /// Takes an answer of a server.
     pub fn answer(&mut self, cs: CsId, ans: &CopyAns, now: Nanos, out: &mut SeqOut) {
         if ans.epoch != self.epoch || ans.chunk != self.chunk {
@@ -621,7 +630,8 @@ impl Sequencer {
             }
             if p.last < last_issued && self.listens(&p) {
                 let window_open = p.sent < last_issued && p.sent.0 < p.last.0 + 64;
-                if now.since(p.resent.max(p.progress)) >= RESEND || window_open {
+                let patience = if p.is_backlogged { RESEND_BACKLOGGED } else { RESEND };
+                if now.since(p.resent.max(p.progress)) >= patience || window_open {
                     if self.route.is_relayed() && self.view.has(p.member) {
                         self.leave_relay(now, out);
                     } else {

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod allowance;
+mod backlog;
 mod care;
 mod config;
 mod digests;

@@ -12,8 +12,6 @@ use wire::{CopyReq, CsToMds, DataCtl, DataMsg, Msg, Refusal, RelayMsg, WriteHead
 
 /// Most bytes of one read.
 const READ_MAX: u32 = 16 << 20;
-/// Bytes of writes that may wait for room in the store before further ones are dropped; their senders send them again.
-const HELD_MAX: u64 = 64 << 20;
 
 /// Bytes read with their checksums, or why not.
 pub(crate) type Content = Result<(Bytes, Vec<u32>), Refusal>;
@@ -25,7 +23,8 @@ impl ChunkServer {
         self.linger.written(now);
         // All writes of this turn share a batch.
         self.store.hold_batches(true);
-        let msg = if self.held_back.is_empty() && !self.store.busy() {
+        self.backlog.note_write(from);
+        let msg = if self.backlog.is_empty() && !self.store.busy() {
             match self.try_write(now, from, msg, fx) {
                 Some(m) => m,
                 None => return,
@@ -33,11 +32,7 @@ impl ChunkServer {
         } else {
             msg
         };
-        let bytes = msg.payload.len() as u64;
-        if self.held_bytes + bytes <= HELD_MAX {
-            self.held_bytes += bytes;
-            self.held_back.push_back((from, msg));
-        }
+        self.backlog.push_back(from, msg);
     }
     /// A write that others are to get too. It goes on before it is looked at: each member judges for itself.
     pub(crate) fn relayed(&mut self, now: Nanos, from: NodeId, msg: RelayMsg, fx: &mut Effects) {
@@ -57,13 +52,15 @@ impl ChunkServer {
     /// Writes that waited, in order, as far as there is room.
     pub(crate) fn retry_writes(&mut self, now: Nanos, fx: &mut Effects) {
         while !self.store.busy() {
-            let Some((from, msg)) = self.held_back.pop_front() else { break };
-            self.held_bytes -= msg.payload.len() as u64;
+            let Some((from, msg)) = self.backlog.pop_front() else { break };
             if let Some(m) = self.try_write(now, from, msg, fx) {
-                self.held_bytes += m.payload.len() as u64;
-                self.held_back.push_front((from, m));
+                self.backlog.push_front(from, m);
                 break;
             }
+        }
+        if self.cfg.rules.backlogs_are_reported {
+            let clients = self.backlog.notices(now, self.outstanding.values().sum());
+            fx.send.extend(clients.into_iter().map(|client| (client, Msg::Data(DataCtl::Backlogged))));
         }
     }
 

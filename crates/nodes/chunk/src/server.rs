@@ -118,8 +118,7 @@ pub struct ChunkServer {
     pub(crate) promises: Promises,
     /// Bytes of writes on their way into the store, per session.
     pub(crate) outstanding: BTreeMap<SessionId, u64>,
-    pub(crate) held_back: VecDeque<(NodeId, WriteMsg)>,
-    pub(crate) held_bytes: u64,
+    pub(crate) backlog: crate::backlog::Backlog,
     pub(crate) linger: Linger,
     pub(crate) flushes: Vec<FlushJob>,
     pub(crate) vouches: Vec<VouchJob>,
@@ -186,8 +185,7 @@ impl ChunkServer {
             live: BTreeMap::new(),
             dirty: BTreeSet::new(),
             outstanding: BTreeMap::new(),
-            held_back: VecDeque::new(),
-            held_bytes: 0,
+            backlog: Default::default(),
             linger: Linger::default(),
             flushes: Vec::new(),
             vouches: Vec::new(),
@@ -278,7 +276,7 @@ impl ChunkServer {
     }
     /// Everything that was taken in is as safe as was asked for, and nothing is being fetched.
     pub fn quiet(&self) -> bool {
-        self.works.is_empty() && self.pulls.is_empty() && self.held_back.is_empty()
+        self.works.is_empty() && self.pulls.is_empty() && self.backlog.is_empty()
     }
 
     pub(crate) fn ticket(&mut self) -> u64 {
@@ -588,7 +586,11 @@ impl ChunkServer {
             DataCtl::Extents { ans, to, extents, changed } => {
                 self.source_list(from, &ans, to, &extents, changed.as_deref(), fx)
             }
-            DataCtl::Ack(_) | DataCtl::FlushAck { .. } | DataCtl::JoinState { .. } | DataCtl::Allocated { .. } => {}
+            DataCtl::Ack(_)
+            | DataCtl::FlushAck { .. }
+            | DataCtl::JoinState { .. }
+            | DataCtl::Allocated { .. }
+            | DataCtl::Backlogged => {}
         }
     }
 }
@@ -615,12 +617,16 @@ impl Node for ChunkServer {
             },
             Input::Reset(node) => {
                 self.group.reset(node);
+                self.backlog.forget(node);
                 if let NodeId::Cs(cs) = node {
                     self.pulls_reset(cs, fx);
                     self.care_reset(now, cs);
                 }
             }
-            Input::Disk(tag, done) => self.store.complete(tag, done, &mut self.sfx),
+            Input::Disk(tag, done) => {
+                self.backlog.note_disk_progress();
+                self.store.complete(tag, done, &mut self.sfx);
+            }
             Input::Time => {}
         }
         self.drain(now, fx);
@@ -683,7 +689,7 @@ impl Node for ChunkServer {
         if !self.pulls.is_empty() {
             d = d.min(self.allowance.spent_until(now).unwrap_or(Nanos::NEVER));
         }
-        if !self.held_back.is_empty() {
+        if !self.backlog.is_empty() {
             d = d.min(now + RETRY);
         }
         if self.ready() {

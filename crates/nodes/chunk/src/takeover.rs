@@ -190,8 +190,9 @@ impl ChunkServer {
         for (session, epoch) in due {
             let Some(w) = self.session_fences.remove(&(session, epoch)) else { continue };
             let reports = self.store.copies().filter(|c| not_plain(&self.cfg.rules, c, session)).map(|c| {
-                // The ranges since the last flush come with the fence of the chunk; here they would only be long.
-                CopyReport { recent: None, ..report(c) }
+                // One message lists them all, and the leader only asks whether there is a tail. The chunk's fence has the rest.
+                let tail = c.tail.last().copied().into_iter().collect();
+                CopyReport { recent: None, tail, ops: Vec::new(), ..report(c) }
             });
             let reports = reports.collect();
             let msg = CsToMds::SessionFenced { cs: self.cfg.cs, session, epoch, reports };

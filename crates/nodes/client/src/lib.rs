@@ -48,7 +48,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, MdsId, Nanos, NodeId};
 use wire::integrity::Care;
 use wire::load::Meter;
-use wire::meta::ViewWish;
+use wire::meta::{DropReason, ViewWish};
 use wire::names::Attr;
 use wire::share::ShareCtl;
 use wire::{CopyAns, DataCtl, Msg, ToMds};
@@ -62,7 +62,7 @@ pub struct ClientConfig {
     pub incarnation: Incarnation,
     /// Wall clock (ns since 1970) minus the boot-time clock; only stamps modification times.
     pub wall_base: i64,
-    /// Longest record of a write in bytes, a multiple of 64 KiB.
+    /// Longest record of a write in bytes, a multiple of 64 KiB. Values above 16 MiB, which no server accepts, count as 16 MiB.
     pub record_max: u32,
     /// Records of so many bytes or more go from member to member, and leave this host once; None = all go to each member.
     pub relay_min: Option<u32>,
@@ -221,7 +221,8 @@ const FILE_LOOK: Nanos = Nanos(10_000);
 
 impl Client {
     /// A client that has not spoken to anybody yet.
-    pub fn new(cfg: ClientConfig, now: Nanos) -> Client {
+    pub fn new(mut cfg: ClientConfig, now: Nanos) -> Client {
+        cfg.record_max = cfg.record_max.min(replica::copy::TAIL_BYTES_MAX as u32);
         let link = session::Link::new(&cfg);
         Client {
             cfg,
@@ -339,7 +340,12 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    fn wish(&mut self, ino: InodeId, chunk: ChunkId, wishes: Vec<ViewWish>, fx: &mut Effects) {
+    fn wish(&mut self, ino: InodeId, chunk: ChunkId, mut wishes: Vec<ViewWish>, fx: &mut Effects) {
+        wishes
+            .retain(|w| !matches!(w, ViewWish::Drop(m, DropReason::Silent) if self.ways.is_backlogged(m.cs, self.now)));
+        if wishes.is_empty() {
+            return;
+        }
         let Some(f) = self.files.get(&ino) else { return };
         let index = self.chunks.get(&chunk).map_or(0, |c| c.1);
         let (Some(l), Some(s)) = (&f.lease, f.sequencer(index)) else { return };
@@ -398,6 +404,7 @@ impl Client {
         match (from, msg) {
             (NodeId::Mds(m), Msg::FromMds(x)) => self.mds_says(m, x, fx),
             (NodeId::Cs(cs), Msg::Data(DataCtl::Ack(ans))) => self.copy_answer(cs, &ans, fx),
+            (NodeId::Cs(cs), Msg::Data(DataCtl::Backlogged)) => self.ways.note_backlog(cs, self.now),
             (NodeId::Cs(cs), Msg::Read(d)) => self.read_answer(cs, d, fx),
             (NodeId::Cs(cs), Msg::Data(DataCtl::FlushAck { answers, .. })) => {
                 for a in &answers {
@@ -512,6 +519,7 @@ impl Client {
                 {
                     let mut out = SeqOut::default();
                     s.queued(|cs| self.ways.newest(cs));
+                    s.set_backlogged(|cs| self.ways.is_backlogged(cs, now));
                     s.tick(now, &mut out);
                     outs.push((*ino, c.id, out));
                 }

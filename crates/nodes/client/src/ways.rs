@@ -19,6 +19,8 @@ const STALLED: Nanos = Nanos::from_millis(500);
 pub(crate) struct Ways {
     /// Of servers with a connection: when the newest request that they have answered was sent, and when answered.
     newest: BTreeMap<CsId, (Nanos, Nanos)>,
+    /// When each server last reported a backlog.
+    backlogged: BTreeMap<CsId, Nanos>,
     pause: Nanos,
     paused_until: Nanos,
 }
@@ -34,6 +36,14 @@ impl Ways {
     /// The connection to it has broken.
     pub fn reset(&mut self, cs: CsId) {
         self.newest.remove(&cs);
+        self.backlogged.remove(&cs);
+    }
+    pub fn note_backlog(&mut self, cs: CsId, now: Nanos) {
+        self.backlogged.insert(cs, now);
+    }
+    /// Whether the server is overloaded but working, by its own recent report.
+    pub fn is_backlogged(&self, cs: CsId, now: Nanos) -> bool {
+        self.backlogged.get(&cs).is_some_and(|at| now.since(*at) < replica::sequencer::SILENCE)
     }
     /// See [`replica::sequencer::Sequencer::queued`].
     pub fn newest(&self, cs: CsId) -> Option<(Nanos, Nanos)> {

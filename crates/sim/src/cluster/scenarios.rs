@@ -359,6 +359,7 @@ pub const FINDS: &[(&str, &str)] = &[
     ("failed_merges_roll_back", "merge-onto-a-full-disk"),
     ("requests_are_bounded", "many-partial-writes"),
     ("requests_are_bounded", "deep-queues"),
+    ("backlogs_are_reported", "behind-a-backlog"),
     ("revoked_writers_reclaim", "stall-between-two-writers"),
     ("revoked_leases_are_declared", "revoked-then-new-leader"),
     ("floor_before_other_grants", "revoked-and-overtaken"),

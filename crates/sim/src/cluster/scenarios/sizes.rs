@@ -42,6 +42,11 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "a client submits 48 MiB of writes, then of reads: it sends them in turn",
             deep_queues as Script,
         ),
+        (
+            "behind-a-backlog",
+            "one client's write waits behind another's for a slow but working disk: no replica is reported",
+            behind_a_backlog as Script,
+        ),
     ]
 }
 
@@ -178,5 +183,31 @@ fn deep_queues(mutant: Option<&str>) -> Result<(), String> {
             must(!matches!(c.stage.wait(op)?, AppAnswer::Failed(_)), "an operation failed")?;
         }
     }
+    c.stage.finish()
+}
+
+fn behind_a_backlog(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = cast(mutant)?;
+    let (a, b) = (c.clients[0], c.clients[1]);
+    c.settled_write(b, 0)?;
+    let complaints = complaints(&mut c);
+    for slot in c.cs.clone() {
+        c.stage.world.slow_disk(slot, 60, 60 * S);
+    }
+    // Partial units go through the journal, which fills up.
+    let write = |unit: u64| ByteOp::Write { at: Some(unit << 16), data: vec![1; 60 << 10], buffered: false };
+    let mut ops = Vec::new();
+    for unit in 0..200 {
+        ops.push(c.stage.begin(a, AppOp::Bytes { file: BYTES, op: write(unit) })?);
+    }
+    c.stage.run_for(500 * MS);
+    let begun = c.stage.world.now();
+    c.stage.write(b, 0, 1)?;
+    let waited = (c.stage.world.now() - begun) / MS;
+    must(waited > 1000, format!("the write waited only {waited} ms, so the servers were not overloaded"))?;
+    for op in ops {
+        must(c.stage.wait(op)? == AppAnswer::Done, "a write failed")?;
+    }
+    must(complaints.get() == 0, format!("overloaded replicas were reported {} times", complaints.get()))?;
     c.stage.finish()
 }

@@ -1,0 +1,89 @@
+//! Backpressure for writes: queues those for which the journal has no space yet, and tells their clients that they are queued.
+//!
+//! A client sees only its own replies. Behind other clients' writes it would take an overloaded server for a failed one.
+
+use std::collections::{BTreeSet, VecDeque};
+use types::{Nanos, NodeId};
+use wire::WriteMsg;
+
+/// Bytes that may wait. Further writes are dropped, and their clients send them again.
+const QUEUE_MAX: u64 = 64 << 20;
+/// Accepted and uncompleted bytes from which the server counts as backlogged even if nothing is queued.
+const IN_PROGRESS_MIN: u64 = 8 << 20;
+/// Time between two notices, and before the first. Clients resend after 250 ms.
+const NOTICE_INTERVAL: Nanos = Nanos::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    queue: VecDeque<(NodeId, WriteMsg)>,
+    bytes: u64,
+    /// When the next notice is due; None = there is no backlog.
+    due: Option<Nanos>,
+    /// Clients that have written since the backlog began.
+    clients: BTreeSet<NodeId>,
+    /// A disk operation has completed since the last notice. A server whose disk hangs must look silent.
+    has_progressed: bool,
+}
+
+impl Backlog {
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+    /// Notes a write of `client`, queued or not.
+    pub fn note_write(&mut self, client: NodeId) {
+        self.clients.insert(client);
+    }
+    pub fn note_disk_progress(&mut self) {
+        self.has_progressed = true;
+    }
+    pub fn push_back(&mut self, client: NodeId, write: WriteMsg) {
+        if self.bytes + write.payload.len() as u64 <= QUEUE_MAX {
+            self.bytes += write.payload.len() as u64;
+            self.queue.push_back((client, write));
+        }
+    }
+    /// Returns a write that was taken out and still finds no space.
+    pub fn push_front(&mut self, client: NodeId, write: WriteMsg) {
+        self.bytes += write.payload.len() as u64;
+        self.queue.push_front((client, write));
+    }
+    pub fn pop_front(&mut self) -> Option<(NodeId, WriteMsg)> {
+        self.queue.pop_front().inspect(|(_, write)| self.bytes -= write.payload.len() as u64)
+    }
+    /// The clients to notify now. `in_progress`: bytes of writes that the store has accepted and not completed.
+    pub fn notices(&mut self, now: Nanos, in_progress: u64) -> Vec<NodeId> {
+        if self.is_empty() && in_progress < IN_PROGRESS_MIN {
+            self.due = None;
+            self.clients.clear();
+            return Vec::new();
+        }
+        if now < *self.due.get_or_insert(now + NOTICE_INTERVAL) || !std::mem::take(&mut self.has_progressed) {
+            return Vec::new();
+        }
+        self.due = Some(now + NOTICE_INTERVAL);
+        self.clients.iter().copied().collect()
+    }
+    /// The client's connection is closed.
+    pub fn forget(&mut self, client: NodeId) {
+        self.clients.remove(&client);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notices_need_a_lasting_backlog_and_a_working_disk() {
+        let client = NodeId::Client(types::Incarnation(1));
+        let at = |intervals: u64| Nanos(NOTICE_INTERVAL.0 * intervals);
+        let mut backlog = Backlog::default();
+        backlog.note_write(client);
+        backlog.note_disk_progress();
+        assert_eq!(backlog.notices(at(1), IN_PROGRESS_MIN), []);
+        assert_eq!(backlog.notices(at(2), IN_PROGRESS_MIN), [client]);
+        assert_eq!(backlog.notices(at(3), IN_PROGRESS_MIN), [], "the disk hangs");
+        backlog.note_disk_progress();
+        assert_eq!(backlog.notices(at(4), 0), [], "the backlog is over");
+    }
+}
