@@ -28,6 +28,7 @@ kinds! {
     Msg::Read(_) => "Read (answer)",
     Msg::Copy(_) => "Copy (answer)",
     Msg::Raft(_) => "Raft",
+    Msg::Health(_) => "Health",
     Msg::Data(DataCtl::Read { .. }) => "Read",
     Msg::Data(DataCtl::Allocation { .. }) => "Allocation",
     Msg::Data(DataCtl::Allocated { .. }) => "Allocated",

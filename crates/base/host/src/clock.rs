@@ -1,12 +1,25 @@
 //! The only clock of a process: boot time, which goes on while the host is suspended.
 
 use rustix::time::{ClockId, clock_gettime};
+use std::time::{SystemTime, UNIX_EPOCH};
 use types::Nanos;
 
 /// Now, in nanoseconds since the host booted. Never goes back; comparable only on this host and in this boot.
 pub fn now() -> Nanos {
     let t = clock_gettime(ClockId::Boottime);
     Nanos(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
+}
+
+/// The wall clock (nanoseconds since 1970) minus [`now`]. It changes when the wall clock is set.
+pub fn wall_base() -> i64 {
+    let sample = || {
+        let before = now();
+        let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64);
+        let after = now();
+        (after.since(before), wall.saturating_sub_unsigned(after.0))
+    };
+    // The thread may be preempted between two readings, so the fastest sample counts.
+    sample().min(sample()).min(sample()).1
 }
 
 /// CPU time this thread has used so far, in nanoseconds; for statistics.

@@ -46,6 +46,8 @@ pub trait Node {
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects);
     /// Called once after a batch of inputs: here the node batches what it can (log writes, acknowledgements).
     fn settle(&mut self, now: Nanos, fx: &mut Effects);
+    /// Reports the wall clock minus the boot clock, in nanoseconds: before the first input, and after the wall clock was set.
+    fn set_wall_base(&mut self, _wall_base: i64) {}
     /// When it wants to be called with [`Input::Time`] at the latest.
     fn deadline(&self) -> Nanos;
 }

@@ -4,6 +4,7 @@ use crate::links::{Event, Limits, Links, Report};
 use crate::quiet::Quiet;
 use crate::stats::Stats;
 use crate::stop::Stop;
+use crate::wall_clock::WallClock;
 use host::clock;
 use host::disk::{DiskDone, DiskError, Tag};
 use host::disk_load::DiskLoad;
@@ -95,6 +96,7 @@ pub struct Loop<N: Node> {
     disk_load: DiskLoad,
     stop: Stop,
     now: Nanos,
+    wall_clock: WallClock,
     fx: Effects,
     /// The node had an input since it last settled.
     touched: bool,
@@ -132,6 +134,7 @@ impl<N: Node> Loop<N> {
             disk_load: DiskLoad::new(clock::now()),
             stop,
             now: clock::now(),
+            wall_clock: WallClock::default(),
             fx: Effects::default(),
             touched: true,
             own: Vec::new(),
@@ -273,6 +276,9 @@ impl<N: Node> Loop<N> {
         let wait = self.wait_time(limit);
         self.links.wait(wait, &mut self.events)?;
         self.now();
+        if let Some(base) = self.wall_clock.changed(self.now) {
+            self.node.set_wall_base(base);
+        }
         self.links.stats.turns += 1;
 
         let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, trace, .. } = self;

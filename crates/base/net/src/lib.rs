@@ -18,6 +18,7 @@ mod socket;
 mod stats;
 mod stop;
 mod trace;
+mod wall_clock;
 
 pub use event_loop::{Loop, LoopConfig, LoopError};
 pub use line::{Line, LineError};

@@ -146,6 +146,10 @@ kinds! {
     SpaceBack = "space-back", Mds, Info;
     /// A file could not grow: too few chunk servers have room.
     NoRoom = "no-room", Mds, Err;
+    /// A takeover or background job keeps failing.
+    TaskFailing = "task-failing", Mds, Warn;
+    /// It no longer fails.
+    TaskRecovered = "task-recovered", Mds, Info;
     /// A client said where a file ends before it may.
     EndIgnored = "end-ignored", Clnt, Warn;
     /// An operator has ended the session of a client.

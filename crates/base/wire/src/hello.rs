@@ -22,8 +22,13 @@ impl Features {
     pub const LEASE_RECLAIM: Features = Features(1 << 7);
     /// Registration detects restored and cloned chunk servers.
     pub const STORE_LINEAGE: Features = Features(1 << 3);
+    /// The messages of [`crate::health`].
+    pub const HEALTH: Features = Features(1 << 4);
+    /// [`crate::DataCtl::Backlogged`].
+    pub const BACKLOG: Features = Features(1 << 6);
     /// Every feature of this program.
-    pub const SUPPORTED: Features = Features::LEASE_RECLAIM.union(Features::STORE_LINEAGE);
+    pub const SUPPORTED: Features =
+        Features::LEASE_RECLAIM.union(Features::STORE_LINEAGE).union(Features::HEALTH).union(Features::BACKLOG);
 
     /// Both sets together.
     pub const fn union(self, other: Features) -> Features {

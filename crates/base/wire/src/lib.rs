@@ -5,6 +5,7 @@
 pub mod data;
 pub mod events;
 pub mod frame;
+pub mod health;
 pub mod hello;
 pub mod integrity;
 pub mod jobs;

@@ -2,6 +2,7 @@
 
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
+use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
 use crate::integrity::{Care, MendMsg};
 use crate::meta::{FromMds, ToMds};
@@ -46,6 +47,8 @@ pub enum Msg {
     Share(ShareMsg),
     /// About who belongs to the cluster. Connections deal with it themselves.
     Trust(TrustMsg),
+    /// About space and failing tasks.
+    Health(HealthMsg),
 }
 
 /// A frame ready to be sent: head (frame header and body) and payload, without a copy of the payload.
@@ -73,6 +76,7 @@ mod opcode {
     pub const SHARE: u16 = 13;
     pub const TRUST: u16 = 14;
     pub const RELAY: u16 = 15;
+    pub const HEALTH: u16 = 16;
 }
 
 impl Msg {
@@ -94,6 +98,7 @@ impl Msg {
             Msg::Mend(m) => plain(opcode::MEND, m, m.payload.clone()),
             Msg::Share(m) => plain(opcode::SHARE, m, m.payload.clone()),
             Msg::Trust(m) => plain(opcode::TRUST, m, Bytes::new()),
+            Msg::Health(m) => plain(opcode::HEALTH, m, Bytes::new()),
         }
     }
 
@@ -133,6 +138,7 @@ impl Msg {
             }
             opcode::SHARE => Msg::Share(from::<ShareMsg>(body)?.carrying(payload)?),
             opcode::TRUST => Msg::Trust(from(body)?),
+            opcode::HEALTH => Msg::Health(from(body)?),
             _ => return Err(DecodeError::Field("opcode")),
         })
     }
@@ -153,6 +159,8 @@ impl Msg {
         match self {
             Msg::CsToMds(CsToMds::Lineage { .. } | CsToMds::Progress { .. })
             | Msg::MdsToCs(MdsToCs::RolledBack { .. } | MdsToCs::Duplicate { .. }) => Features::STORE_LINEAGE,
+            Msg::Health(_) => Features::HEALTH,
+            Msg::Data(DataCtl::Backlogged) => Features::BACKLOG,
             _ => Features::NONE,
         }
     }

@@ -171,11 +171,11 @@ pub struct ClusterReport {
     pub min: u8,
     /// Answers are durable by default.
     pub sync: bool,
-    /// Chunks in all.
+    /// Chunks in all. In a leader's report this is the sum of `healthy`, `standby`, `degraded` and `blocked`.
     pub chunks: u64,
-    /// Chunks with all the copies they want.
+    /// Chunks with as many reachable replicas as they want.
     pub healthy: u64,
-    /// Chunks with fewer copies than wanted, still writable.
+    /// Chunks that need repair and are still writable.
     pub degraded: u64,
     /// Chunks whose writes wait.
     pub blocked: u64,
@@ -183,7 +183,7 @@ pub struct ClusterReport {
     pub offline: u64,
     /// Of the degraded ones, chunks with just the copies that a write needs.
     pub urgent: u64,
-    /// Chunks with a copy on a server that is away, and enough others for writes.
+    /// Writable chunks that lack only replicas on servers that are expected back.
     pub standby: u64,
     /// Chunks with more copies than wanted.
     pub overcommitted: u64,
@@ -195,7 +195,7 @@ pub struct ClusterReport {
     pub counting: bool,
     /// Bytes a second that all chunk servers together may fetch for them; None = no client is in the way.
     pub allowance: Option<u64>,
-    /// Chunks with one copy left or wanted.
+    /// Chunks in any state that have exactly one reachable replica.
     pub single: u64,
     /// Chunks that are being repaired.
     pub joining: u64,

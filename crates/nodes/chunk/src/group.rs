@@ -86,6 +86,10 @@ impl Group {
             self.leader = None;
         }
     }
+    /// For how long at least the oldest disk operation has been in flight.
+    pub fn disk_stalled_for(&self, now: Nanos) -> Nanos {
+        self.oldest.map_or(Nanos::ZERO, |(_, since)| now.since(since))
+    }
     /// The store turned out to be an older copy: nothing is served until it has registered as one that lost its memory.
     pub fn start_over(&mut self) {
         (self.lost_memory, self.registered, self.reconciled) = (true, false, false);
@@ -123,7 +127,16 @@ impl ChunkServer {
             self.send_part(now, fx);
         }
     }
+    /// Sends the disk report that has to precede the returned figures.
+    fn report_space(&mut self, to: MdsId, fx: &mut Effects) -> wire::server::Space {
+        let (space, owned) = (self.space(), self.store.usage().capacity_blocks * u64::from(types::BLOCK));
+        let report =
+            self.disk_reporter.report(self.cfg.incarnation, space, owned, self.cfg.disk_free.unwrap_or(u64::MAX));
+        fx.send.extend(report.map(|r| (NodeId::Mds(to), Msg::Health(wire::health::HealthMsg::Disk(r)))));
+        space
+    }
     fn register(&mut self, to: MdsId, fx: &mut Effects) {
+        let space = self.report_space(to, fx);
         if self.rollback.is_marking() {
             return;
         }
@@ -138,7 +151,7 @@ impl ChunkServer {
             addr: self.cfg.addr.clone(),
             host: self.cfg.host.clone(),
             site: self.cfg.site.clone(),
-            space: self.space(),
+            space,
             steward: self.cfg.steward.clone(),
         };
         fx.send.push((NodeId::Mds(to), Msg::CsToMds(msg)));
@@ -146,6 +159,7 @@ impl ChunkServer {
     /// Tells the leader how full it is and what is wrong.
     pub(crate) fn heartbeat(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(leader) = self.group.leader else { return };
+        let space = self.report_space(leader, fx);
         let tails = self.tails.look(now, self.store.copies_behind(self.tails.cursor()));
         let seen = self.group.oldest;
         self.group.oldest = self.store.oldest_in_flight().map(|tag| seen.filter(|s| s.0 == tag).unwrap_or((tag, now)));
@@ -153,12 +167,12 @@ impl ChunkServer {
         let msg = CsToMds::Heartbeat {
             cs: self.cfg.cs,
             incarnation: self.cfg.incarnation,
-            space: self.space(),
+            space,
             load: self.load,
             trouble: self.trouble.clone(),
             tails,
             filling: joins.map(|p| (p.chunk, u64::from(p.done) * u64::from(types::BLOCK))).collect(),
-            stalled: self.group.oldest.map_or(Nanos::ZERO, |(_, since)| now.since(since)),
+            stalled: self.group.disk_stalled_for(now),
         };
         fx.send.push((NodeId::Mds(leader), Msg::CsToMds(msg)));
         let (incarnation, position) = (self.cfg.incarnation, self.store.position());

@@ -10,6 +10,7 @@ mod backlog;
 mod care;
 mod config;
 mod digests;
+mod disk_report;
 mod fill;
 mod group;
 mod linger;

@@ -12,6 +12,8 @@ use wire::{CopyReq, CsToMds, DataCtl, DataMsg, Msg, Refusal, RelayMsg, WriteHead
 
 /// Most bytes of one read.
 const READ_MAX: u32 = 16 << 20;
+/// A disk with an operation this old is hanging, not overloaded.
+const DISK_HANGS: Nanos = Nanos::from_secs(5);
 
 /// Bytes read with their checksums, or why not.
 pub(crate) type Content = Result<(Bytes, Vec<u32>), Refusal>;
@@ -58,7 +60,8 @@ impl ChunkServer {
                 break;
             }
         }
-        if self.cfg.rules.backlogs_are_reported {
+        // Reads can complete while the journal's device hangs; then the server must look silent.
+        if self.cfg.rules.backlogs_are_reported && self.group.disk_stalled_for(now) < DISK_HANGS {
             let clients = self.backlog.notices(now, self.outstanding.values().sum());
             fx.send.extend(clients.into_iter().map(|client| (client, Msg::Data(DataCtl::Backlogged))));
         }

@@ -23,7 +23,7 @@ use types::{BLOCK, ChunkId, CopyId, CsId, LeaseEpoch, Nanos, NodeId, Seq, Sessio
 use wire::events::Kind;
 use wire::load::Load;
 use wire::server::Space;
-use wire::{CopyAns, DataCtl, DataMsg, Msg, Refusal, WriteMsg};
+use wire::{CopyAns, DataCtl, DataMsg, Msg, Refusal};
 
 /// How soon writes that wait for room are tried again without a completion.
 const RETRY: Nanos = Nanos::from_millis(10);
@@ -135,6 +135,7 @@ pub struct ChunkServer {
     pub(crate) tails: Tails,
     pub(crate) care: Care,
     pub(crate) trouble: String,
+    pub(crate) disk_reporter: crate::disk_report::DiskReporter,
     /// What it has asked of its disk lately.
     pub(crate) load: Load,
     /// Those that people have changed and that are for chunk servers, as the leader said last.
@@ -195,6 +196,7 @@ impl ChunkServer {
             pulls: BTreeMap::new(),
             next_piece: 0,
             trouble: String::new(),
+            disk_reporter: Default::default(),
             load: Load::default(),
             settings: Vec::new(),
             fetched: 0,
@@ -248,6 +250,10 @@ impl ChunkServer {
     pub fn store_vanished(&mut self, now: Nanos, reason: &str, fx: &mut Effects) {
         self.fail(reason);
         self.settle(now, fx);
+    }
+    /// Names the disk that holds its data, so that the leader counts a shared disk once.
+    pub fn set_disk_id(&mut self, id: Option<wire::health::DiskId>) {
+        self.disk_reporter.id = id;
     }
     /// See [`ChunkStore::withhold_space`].
     pub fn withhold_space(&mut self, withheld: bool) {
@@ -305,6 +311,7 @@ impl ChunkServer {
             }
             StoreError::NoSpace { .. } => {
                 self.trouble = e.to_string();
+                self.disk_reporter.refused = true;
                 Some(Refusal::NoSpace)
             }
             StoreError::NoCopy(_) => Some(Refusal::NoCopy),
@@ -668,6 +675,9 @@ impl Node for ChunkServer {
         fx.log.append(&mut self.log);
     }
 
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.cfg.wall_base = wall_base;
+    }
     fn deadline(&self) -> Nanos {
         if self.failed.is_some() {
             return Nanos::NEVER;

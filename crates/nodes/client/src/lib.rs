@@ -565,6 +565,9 @@ impl Node for Client {
             self.answer_sharers(fx);
         }
     }
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.cfg.wall_base = wall_base;
+    }
     fn deadline(&self) -> Nanos {
         if !self.dirty.is_empty() {
             self.now

@@ -15,6 +15,9 @@ const WINDOW: Nanos = Nanos::from_secs(120);
 /// … and of at least this.
 const EARLY: Nanos = Nanos::from_secs(2);
 
+/// A job that could run and has not advanced for this long is reported.
+const STALLED: Nanos = Nanos::from_secs(600);
+
 /// What a job has left to do.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 struct Left {
@@ -36,10 +39,15 @@ struct Progress {
     done: u64,
     /// The counts since it began to fall, oldest first.
     counts: VecDeque<(Nanos, Left)>,
+    /// When it last advanced or had a known reason not to.
+    advanced: Nanos,
 }
 
 impl Progress {
     fn note(&mut self, now: Nanos, left: Left) {
+        if left.work() < self.left.work() || self.left.work() == 0 || left.stuck > 0 {
+            self.advanced = now;
+        }
         self.done += self.left.work().saturating_sub(left.work());
         // More work has come, or none was begun yet: that says nothing of the pace.
         let grown = left.work() > self.left.work() + self.left.work() / 20;
@@ -95,6 +103,11 @@ impl Jobs {
     pub fn counting(&self) -> bool {
         self.ended < 2
     }
+    /// Jobs that have not advanced for long, and for how long. The jobs left out yield to others or are slow by design.
+    pub fn stalled(&self, now: Nanos) -> impl Iterator<Item = (Job, Nanos)> {
+        let idle = move |job| Some((job, now.since(self.open.get(&job)?.advanced)));
+        [Job::Replicate, Job::Release, Job::Trim].into_iter().filter_map(idle).filter(|(_, idle)| *idle >= STALLED)
+    }
     /// Some job moves copies for a better reason than even fill.
     pub fn others_move(&self) -> bool {
         self.others_move
@@ -140,6 +153,7 @@ impl MetaServer {
             let progress = jobs.open.entry(job).or_default();
             if self.paused(job) {
                 progress.counts.clear();
+                progress.advanced = self.now;
             }
             progress.note(self.now, left);
         }
@@ -203,6 +217,18 @@ impl MetaServer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_stalls_when_it_could_advance_and_does_not() {
+        let mut jobs = Jobs::default();
+        let mut stalled = |minute: u64, copies: u64, stuck: u64| {
+            let now = Nanos::from_secs(60 * minute);
+            jobs.open.entry(Job::Trim).or_default().note(now, Left { copies, bytes: 0, stuck });
+            jobs.stalled(now).count() == 1
+        };
+        assert_eq!([stalled(20, 5, 0), stalled(29, 6, 0), stalled(31, 6, 0)], [false, false, true]);
+        assert_eq!([stalled(32, 5, 0), stalled(50, 5, 5)], [false, false]);
+    }
 
     #[test]
     fn the_rest_follows_from_how_the_counts_fall() {

@@ -357,6 +357,7 @@ pub(crate) struct Leader {
     pub closing: BTreeSet<SessionId>,
     pub throttle: crate::throttle::Throttle,
     pub jobs: crate::jobs::Jobs,
+    pub failures: crate::failures::Failures,
 }
 
 impl Leader {
@@ -398,6 +399,7 @@ impl Leader {
             closing: BTreeSet::new(),
             throttle: Default::default(),
             jobs: Default::default(),
+            failures: Default::default(),
         }
     }
     /// A fresh epoch, above all before it.

@@ -12,6 +12,10 @@
 
 mod agree;
 mod care;
+mod census;
+mod disks;
+mod failures;
+mod health;
 mod jobs;
 mod joins;
 mod keepers;
@@ -57,6 +61,7 @@ use propose::{PendingRead, Then};
 use replica::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, MdsId, Nanos, NodeId, SessionId};
+use wire::health::HealthMsg;
 use wire::integrity::Care;
 use wire::load::Vitals;
 use wire::{Msg, ToMds};
@@ -87,6 +92,7 @@ pub struct MetaServer {
     leader: Option<Leader>,
     leader_hint: Option<MdsId>,
     servers: BTreeMap<CsId, Server>,
+    disks: disks::Disks,
     places: placing::Places,
     /// Servers whose copies are being made elsewhere: they are released, or were away for long.
     leaving: BTreeSet<CsId>,
@@ -142,6 +148,7 @@ impl MetaServer {
             leader: None,
             leader_hint: None,
             servers: BTreeMap::new(),
+            disks: disks::Disks::default(),
             places: placing::Places::default(),
             leaving: BTreeSet::new(),
             looks: recovery::Looks::default(),
@@ -264,6 +271,10 @@ impl MetaServer {
             }
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
             (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, most })) => self.events(c, id, after, most, fx),
+            (NodeId::Client(_), Msg::Health(HealthMsg::Query)) => {
+                fx.send.push((from, Msg::Health(HealthMsg::Reply(Box::new(health::report(self))))));
+            }
+            (NodeId::Cs(cs), Msg::Health(HealthMsg::Disk(report))) => self.disks.record(cs, report),
             (_, Msg::ToMds(ToMds::Death { node, incarnation })) => self.death(node, incarnation, fx),
             (NodeId::Client(c), Msg::ToMds(m)) => {
                 if self.leader.is_none() {
@@ -383,6 +394,9 @@ impl Node for MetaServer {
         }
         self.tell_addresses(fx);
         fx.log.append(&mut self.log);
+    }
+    fn set_wall_base(&mut self, wall_base: i64) {
+        self.cfg.wall_base = wall_base;
     }
     fn deadline(&self) -> Nanos {
         let sweep = if self.leader.is_some() { self.next_sweep } else { Nanos::NEVER };

@@ -54,7 +54,7 @@ impl MetaServer {
         }
         let enough = chunks.iter().all(|(_, v)| v.len() >= usize::from(layout.min));
         if !enough {
-            self.watch.seen.no_room(self.now, layout.min, chunks.iter().map(|(_, v)| v.len()).min().unwrap_or(0));
+            self.watch.seen.no_room(self.now, layout, chunks.iter().map(|(_, v)| v.len()).min().unwrap_or(0));
         }
         if kind != LeaseKind::Write || !enough {
             let e = if enough { MetaError::NotHeld } else { MetaError::NoSpace };

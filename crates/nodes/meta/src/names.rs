@@ -439,7 +439,7 @@ impl MetaServer {
         Ok(found)
     }
 
-    fn statfs(&self) -> MetaOutcome {
+    pub(crate) fn statfs(&self) -> MetaOutcome {
         let Some(layout) = self.state.inode(ROOT).map(|i| i.layout) else {
             return MetaOutcome::Statfs { total: 0, free: 0, files: 0 };
         };

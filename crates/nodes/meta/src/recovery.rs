@@ -130,6 +130,9 @@ impl MetaServer {
             self.places.changed();
         }
         for (c, ver, to) in turn.begin {
+            if let (Some(l), Some(rec)) = (&mut self.leader, self.state.chunk(c)) {
+                l.failures.copy_started(self.now, c, rec.view.members);
+            }
             self.change(c, ver, ViewChange::JoinBegin(to));
         }
         self.begin_partings(turn.part, fx);

@@ -23,6 +23,7 @@ pub(crate) enum Matter {
     Hosts,
     Space,
     Growth,
+    Task,
 }
 
 fn matter(kind: Kind) -> Option<Matter> {
@@ -38,6 +39,7 @@ fn matter(kind: Kind) -> Option<Matter> {
         Kind::Failed | Kind::FailedOver => Matter::Hosts,
         Kind::SpaceLow | Kind::SpaceBack => Matter::Space,
         Kind::NoRoom => Matter::Growth,
+        Kind::TaskFailing | Kind::TaskRecovered => Matter::Task,
         _ => return None,
     })
 }
@@ -93,7 +95,8 @@ impl Said {
     /// Takes note that this is told now. False = not now: it was spoken of too often lately.
     pub fn tell(&mut self, kind: Kind, about: &str, now: i64) -> bool {
         let told = matter(kind).and_then(|m| self.0.get(&(m, about.to_owned())));
-        let often = told.is_some_and(|t| t.times.len() >= OFTEN && now - t.times[0] < WHILE);
+        // Times ahead of `now` are from before the wall clock was set back, and must not silence the matter until then.
+        let often = told.is_some_and(|t| t.times.len() >= OFTEN && (0..WHILE).contains(&(now - t.times[0])));
         if !often {
             self.note(kind, about, now);
         }
@@ -135,5 +138,6 @@ mod tests {
         assert_eq!(told, OFTEN);
         assert!(s.tell(Kind::CsSilent, "1027", 600 * S), "each server for itself");
         assert!(s.tell(Kind::CsSilent, "1026", 700 * S));
+        assert!(s.tell(Kind::CsBack, "1026", -9000 * S), "the clock was set back");
     }
 }

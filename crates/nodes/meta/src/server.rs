@@ -4,6 +4,7 @@ mod admission;
 pub(crate) mod identity;
 
 use crate::MetaServer;
+use crate::disks;
 use crate::leader::Server;
 use crate::limits::{DELETES_MAX, DRAGS, PROBE, SLOW_KEPT, SLOW_US, SLOWER};
 use crate::propose::Then;
@@ -78,6 +79,7 @@ impl MetaServer {
                 (s.space, s.kept) = (space, kept);
                 s.copies = copies;
                 s.steward = steward;
+                disks::share_free_space(self, cs, incarnation);
                 self.places.changed();
                 fx.address.push((NodeId::Cs(cs), addr.clone()));
                 let (time, capacity) = (self.wall(), space.capacity);
@@ -136,6 +138,7 @@ impl MetaServer {
                     }
                     s.reset = None;
                 }
+                disks::share_free_space(self, cs, incarnation);
                 let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance };
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
                 self.sweep_unclean(cs, space.unclean);

@@ -1,6 +1,7 @@
 //! What this server knows of the cluster, for people and scripts.
 
 use crate::MetaServer;
+use crate::census::Census;
 use crate::leader::{Attached, Server, SessionFence};
 use host::node::Effects;
 use meta_state::Duty;
@@ -17,14 +18,6 @@ use wire::{FromMds, Msg};
 
 /// Newest events in a report.
 const EVENTS: usize = 100;
-
-/// Chunks with members on servers that are away, as [`ClusterReport`] counts them.
-#[derive(Default)]
-struct Away {
-    standby: u64,
-    blocked: u64,
-    offline: u64,
-}
 
 impl MetaServer {
     /// Answers a client.
@@ -72,27 +65,16 @@ impl MetaServer {
 
     /// Chunks whose writes wait: fewer living members than `min`.
     pub(crate) fn blocked_chunks(&self) -> u64 {
-        self.away().blocked
+        let census = self.census(&self.offline());
+        census.blocked + census.offline
     }
-    fn away(&self) -> Away {
-        let now = self.now;
-        let dead = |cs| self.servers.get(&cs).is_none_or(|s| !s.known || s.dead(now));
-        if self.leader.is_none() || !self.servers.keys().any(|cs| dead(*cs)) {
-            return Away::default();
+    pub(crate) fn census(&self, offline: &BTreeSet<CsId>) -> Census {
+        if !self.leads() {
+            // Only the leader hears from chunk servers, so no other server can call a chunk healthy.
+            return Census { healthy: 0, ..Census::take(&self.state, &BTreeSet::new(), offline) };
         }
-        let mut n = Away::default();
-        for cs in self.servers.keys().filter(|cs| dead(**cs)) {
-            for c in self.state.chunks_on(*cs, types::ChunkId::NONE) {
-                let Some(r) = self.state.chunk(c) else { continue };
-                let alive = r.view.members.iter().filter(|m| !dead(m.cs)).count();
-                // Each chunk once: with the first of its servers that are away.
-                if r.view.members.iter().map(|m| m.cs).filter(|cs| dead(*cs)).min() == Some(*cs) {
-                    *(if alive < usize::from(r.min) { &mut n.blocked } else { &mut n.standby }) += 1;
-                    n.offline += u64::from(alive == 0);
-                }
-            }
-        }
-        n
+        let unreachable = self.servers.keys().copied().filter(|cs| !self.runs(*cs)).collect();
+        Census::take(&self.state, &unreachable, offline)
     }
 
     /// Sessions that are over, with what is left to do. Only the leader knows.
@@ -173,7 +155,7 @@ impl MetaServer {
         let waits = locks.waits().map(|(ino, family, w)| LockReport { ino, family, lock: w.lock, waits: true });
         let (name, id) = s.cluster().map(|c| (c.name.clone(), format!("{:032x}", c.id.0))).unwrap_or_default();
         let (clients, load) = self.clients();
-        let away = self.away();
+        let census = self.census(&offline);
         ClusterReport {
             name,
             id,
@@ -185,18 +167,18 @@ impl MetaServer {
             min: root.min,
             sync: root.durability == Durability::Sync,
             chunks: counts.chunks,
-            healthy: counts.healthy,
-            degraded: counts.degraded,
-            blocked: away.blocked,
-            offline: away.offline,
-            standby: away.standby,
-            urgent: s.urgent() as u64,
+            healthy: census.healthy,
+            degraded: census.degraded + census.urgent,
+            blocked: census.blocked + census.offline,
+            offline: census.offline,
+            standby: census.standby,
+            urgent: census.urgent,
             overcommitted: s.surplus().len() as u64,
             braked: self.braked(&offline).map(|(hosts, _)| hosts),
             jobs: self.jobs(),
             counting: self.leader.as_ref().is_none_or(|l| l.jobs.counting()),
             allowance: self.leader.as_ref().and_then(|l| l.throttle.allowance()),
-            single: counts.single,
+            single: census.single,
             joining: counts.joining,
             inodes: counts.inodes,
             bytes: counts.bytes,

@@ -89,6 +89,7 @@ impl MetaServer {
                 }
                 Action::Restart(why) => {
                     let (restarts, retry) = (r.restarts + 1, r.takeover.retry());
+                    l.failures.takeover_failed(self.now, chunk, restarts, why);
                     if restarts % 20 == 0 {
                         self.log
                             .push(format!("takeover of chunk {chunk} starts again for the {restarts}th time: {why}"));

@@ -2,13 +2,16 @@
 //! only where somebody runs this server for people; no decision about data depends on it.
 
 use crate::MetaServer;
+use crate::health;
 use crate::leader::Server;
 use crate::limits::MDS_SILENT;
 use crate::said::{Matter, Said};
 use meta_state::Duty;
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, Incarnation, MdsId, Nanos, Term};
+use types::{ChunkId, CsId, Incarnation, Layout, MdsId, Nanos, Term};
 use wire::events::Kind;
+use wire::health::Task;
+use wire::jobs::Job;
 
 /// Between looks.
 const LOOK: Nanos = Nanos::from_secs(1);
@@ -18,6 +21,8 @@ const PATIENCE: Nanos = Nanos::from_secs(10);
 const SUM: Nanos = Nanos::from_secs(5);
 /// That files cannot grow is said again after this, in nanoseconds.
 const AGAIN: i64 = 3_600_000_000_000;
+/// A new leader needs this long to see a failure recur, so it does not call a task recovered earlier.
+const RECURRENCE: Nanos = Nanos::from_secs(60);
 /// A metadata server that lacks so many entries of the log is behind …
 const BEHIND: u64 = 1000;
 /// … until it lacks no more than this.
@@ -50,6 +55,8 @@ pub(crate) struct Seen {
     dropped: BTreeMap<CsId, Dropped>,
     /// When a new chunk found too few servers: how many it needs, and how many there were.
     no_room: Option<(Nanos, u8, usize)>,
+    /// The layout of that chunk's file. Unlike `no_room`, it stays after the event is written.
+    pub refused_layout: Option<(Nanos, Layout)>,
 }
 #[derive(Default, Debug)]
 struct Life {
@@ -83,9 +90,10 @@ impl Seen {
         let new = || Dropped { since: now, chunks: 0, first: chunk, why, detail };
         self.dropped.entry(cs).or_insert_with(new).chunks += 1;
     }
-    /// A new chunk needs `min` servers and finds so many.
-    pub fn no_room(&mut self, now: Nanos, min: u8, found: usize) {
-        self.no_room = Some((now, min, found));
+    /// A new chunk with this layout finds only so many servers.
+    pub fn no_room(&mut self, now: Nanos, layout: Layout, found: usize) {
+        self.no_room = Some((now, layout.min, found));
+        self.refused_layout = Some((now, layout));
     }
 }
 
@@ -117,6 +125,7 @@ impl MetaServer {
         self.count_jobs();
         let Some(term) = self.leader.as_ref().map(|l| l.term).filter(|_| now >= self.watch.next) else { return false };
         self.now = self.now.max(now);
+        health::prune_failures(self);
         let mut w = std::mem::take(&mut self.watch);
         w.next = self.now + LOOK;
         if w.term != term {
@@ -133,6 +142,7 @@ impl MetaServer {
         self.chunk_servers(&mut w.seen, &mut news);
         self.copies(&mut w, &mut news);
         self.space(&mut w.seen, &mut news);
+        report_failing_tasks(self, &mut news);
         w.said = news.said;
         self.watch = w;
         let any = !news.list.is_empty();
@@ -246,7 +256,7 @@ impl MetaServer {
             } else if offline.contains(cs) && open.is_none_or(|o| o.kind != Kind::CsOffline) {
                 news.tell(Kind::CsOffline, &about, || {
                     format!(
-                        "{who} has been away for {}: its copies are made anew on others",
+                        "{who} has been away for {}: its replicas are rebuilt on other servers as far as any can take them",
                         seconds(now.since(s.heard))
                     )
                 });
@@ -289,30 +299,40 @@ impl MetaServer {
             };
             now.since(d.since) < SUM || !news.tell(Kind::CopiesDropped, &cs.to_string(), text)
         });
-        let (lack, all) = (self.state.degraded().len(), self.state.counts().chunks);
+        let all = self.state.counts().chunks;
         let open = news.said.open(Matter::Copies, "");
-        let Some(first) = self.state.degraded().next() else {
+        // The job also counts the replicas on offline servers, which are still in their views.
+        let job = self.jobs().into_iter().find(|j| j.job == Job::Replicate && j.is_open());
+        let first = self.state.degraded().next();
+        if first.is_none() && job.is_none() {
             w.lacking = None;
-            if let Some(open) = open {
+            let all_reachable = self.servers.keys().all(|cs| self.runs(*cs) || self.state.copies_on(*cs) == 0);
+            if let Some(open) = open.filter(|_| all_reachable) {
                 let after = news.after(open.since);
                 news.tell(Kind::Repaired, "", || format!("all {all} chunks have their copies again, after {after}"));
             }
             return;
-        };
+        }
         if now.since(*w.lacking.get_or_insert(now)) < PATIENCE {
             return;
         }
-        let stuck = self.state.chunk(first).is_some_and(|r| {
-            let members: Vec<CsId> = r.view.members.iter().map(|m| m.cs).collect();
-            r.view.joiner.is_none() && self.place_joiner(first, &members).is_none()
-        });
+        let has_no_place = |chunk: ChunkId| {
+            self.state.chunk(chunk).is_some_and(|r| {
+                let members: Vec<CsId> = r.view.members.iter().map(|m| m.cs).collect();
+                r.view.joiner.is_none() && self.place_joiner(chunk, &members).is_none()
+            })
+        };
+        let stuck = first.map_or(job.is_some_and(|j| j.stuck == j.copies), has_no_place);
         let kind = if stuck { Kind::RepairStuck } else { Kind::Repair };
         if open.is_none_or(|o| o.kind != kind) {
             news.tell(kind, "", || {
                 let rest = match stuck {
                     true => "no other chunk server can take them. Start those that are away, or add one",
+                    false if self.paused(Job::Replicate) => "repair is paused until `pstorage jobs resume replicate`",
                     false => "they are made anew",
                 };
+                let census = self.census(&self.offline());
+                let lack = all - census.healthy - census.standby;
                 format!("{lack} of {all} chunks lack copies; {rest}")
             });
         }
@@ -356,7 +376,7 @@ impl MetaServer {
             _ => {}
         }
         if let Some((_, min, found)) = seen.no_room.take_if(|n| now.since(n.0) < PATIENCE)
-            && news.said.newest(Kind::NoRoom, "").is_none_or(|t| news.wall - t >= AGAIN)
+            && news.said.newest(Kind::NoRoom, "").is_none_or(|t| !(0..AGAIN).contains(&(news.wall - t)))
         {
             news.tell(Kind::NoRoom, "", || {
                 format!(
@@ -369,7 +389,25 @@ impl MetaServer {
     }
 }
 
-fn seconds(t: Nanos) -> String {
+fn report_failing_tasks(m: &MetaServer, news: &mut News) {
+    let failing = health::failing(m);
+    let settled = m.leader.as_ref().is_some_and(|l| m.now.since(l.since) >= RECURRENCE);
+    let led = m.leader.as_ref().map_or(0, |l| m.now.since(l.since).0.cast_signed());
+    for task in Job::ALL.map(Task::Job).into_iter().chain([Task::Takeover]) {
+        let name = task.name();
+        match (failing.iter().find(|f| f.task == task), news.said.open(Matter::Task, name)) {
+            (Some(f), None) => {
+                news.tell(Kind::TaskFailing, name, || format!("{}. Check the logs of the chunk servers", f.detail));
+            }
+            (None, Some(open)) if settled || news.wall - open.since < led => {
+                news.tell(Kind::TaskRecovered, name, || format!("no {name} task is failing any more"));
+            }
+            _ => {}
+        }
+    }
+}
+
+pub(crate) fn seconds(t: Nanos) -> String {
     span(t.as_millis() / 1000)
 }
 /// A time as people say it.

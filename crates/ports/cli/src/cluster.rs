@@ -12,6 +12,7 @@ use std::path::PathBuf;
 pub const BOOTSTRAP_LIST: &str = "bs.list";
 
 /// The cluster a command is for.
+#[derive(Clone)]
 pub struct At {
     /// `-c`.
     pub name: Option<String>,

@@ -342,6 +342,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         .map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     node.set_disk_exhausted(space.is_exhausted());
     explain_limits(cs, &node, &space);
+    node.set_disk_id(crate::disk_id::of(dir, boot.as_str()));
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), life);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![listen];

@@ -4,7 +4,7 @@
 
 use crate::cluster::{At, bootstrap_list, parse_bootstrap};
 use crate::known;
-use crate::probe::{Ambiguous, Asker, Group, Stranger, probe};
+use crate::probe::{Ambiguous, Asker, Group, NoAnswer, Stranger, probe};
 use anyhow::{Result, anyhow};
 use discovery::dns::resolver::Resolver;
 use discovery::dns::{Conf, conf, search};
@@ -161,10 +161,22 @@ impl Search<'_> {
 fn both(e: anyhow::Error, tried: &anyhow::Error) -> anyhow::Error {
     match tried.downcast_ref::<Nowhere>() {
         Some(n) if !n.said.is_empty() && !e.is::<Stranger>() => {
-            anyhow!("{e:#} Others were asked too: {}", n.said.join("; "))
+            let message = format!("{e:#} Others were asked too: {}", n.said.join("; "));
+            NoAnswer { message, addresses: silent_addresses(&e).to_vec() }.into()
         }
         _ => e,
     }
+}
+
+/// Whether a search failed because the cluster's servers are down, and not because it is unknown or refuses this host.
+pub fn is_down(e: &anyhow::Error) -> bool {
+    e.is::<NoAnswer>() || e.downcast_ref::<Nowhere>().is_some_and(|n| !n.silent.is_empty())
+}
+
+/// The lower ports at which such a search got no answer.
+pub fn silent_addresses(e: &anyhow::Error) -> &[SocketAddr] {
+    let listed = e.downcast_ref::<NoAnswer>().map(|n| &n.addresses);
+    listed.or(e.downcast_ref::<Nowhere>().map(|n| &n.silent)).map_or(&[], Vec::as_slice)
 }
 
 /// No way led to the cluster.
@@ -174,6 +186,8 @@ pub struct Nowhere {
     said: Vec<String>,
     /// Somebody named its metadata servers.
     named: bool,
+    /// Where they were said to be, if none answered.
+    silent: Vec<SocketAddr>,
     /// It may be worth asking again in a moment.
     again: bool,
 }
@@ -255,6 +269,7 @@ impl Nowhere {
             Err(e) if e.is::<Ambiguous>() => Err(e),
             Err(e) => {
                 (self.named, self.again) = (true, !e.is::<Stranger>());
+                self.silent = silent_addresses(&e).to_vec();
                 self.said.push(format!("{way}: {e:#}"));
                 Ok(None)
             }

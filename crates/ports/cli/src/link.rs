@@ -2,7 +2,9 @@
 
 use crate::cluster::At;
 use crate::make::host_name;
+use crate::monitor::Monitor;
 use crate::probe::{Asker, Group};
+use crate::status::NoQuorum;
 use crate::{find, keys, known};
 use anyhow::{Context, Result, bail};
 use client::{Client, ClientAnswer, ClientConfig, ClientError, ClientOp};
@@ -10,13 +12,15 @@ use host::node::Effects;
 use net::{Loop, LoopConfig, SignalFlag};
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 use trust::{Keeper, Key, Role};
 use types::{ClusterId, Incarnation, MdsId, NodeId};
 use wire::LeaseKind;
 use wire::hello::Hello;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::status::{ClusterReport, EventReport};
+
+pub use host::clock::wall_base;
 
 /// What came of an operation.
 pub type Answer = Result<ClientAnswer, ClientError>;
@@ -52,12 +56,6 @@ pub struct Front {
     pub waits_for_room: bool,
 }
 
-/// Wall clock minus boot-time clock, in ns.
-pub fn wall_base() -> i64 {
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64);
-    wall.saturating_sub_unsigned(host::clock::now().0)
-}
-
 impl Link {
     /// Connects to the cluster; waits for a session up to `patience`.
     pub fn open(at: &At, patience: Duration) -> Result<Link> {
@@ -72,11 +70,8 @@ impl Link {
         let mut link = Self::connect(at, patience, front, about)?;
         while !link.attached() {
             if begun.elapsed() > patience {
-                let name = at.name()?;
-                bail!(
-                    "cluster `{name}` answers but has no leader (a majority of its metadata servers must run); \
-                     `pstorage -c {name} get-event` may say what has happened"
-                );
+                let report = Monitor::of(at, &link.group).poll()?.report;
+                return Err(NoQuorum::from_report(at.name()?, &report).into());
             }
             link.turn(Duration::from_millis(50))?;
         }

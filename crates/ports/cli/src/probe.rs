@@ -73,6 +73,28 @@ impl std::fmt::Display for Stranger {
 }
 impl std::error::Error for Stranger {}
 
+/// No metadata server answers at the addresses that are known.
+#[derive(Debug)]
+pub struct NoAnswer {
+    pub message: String,
+    /// Their lower ports.
+    pub addresses: Vec<SocketAddr>,
+}
+impl NoAnswer {
+    pub fn new(name: &str, addresses: &[SocketAddr], why: &str) -> NoAnswer {
+        let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
+        let message =
+            format!("no metadata server of cluster `{name}` answers{why}; is it running, and is this its address?");
+        NoAnswer { message, addresses: addresses.to_vec() }
+    }
+}
+impl std::fmt::Display for NoAnswer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+impl std::error::Error for NoAnswer {}
+
 /// Several clusters have the name, and nothing says which is meant.
 #[derive(Debug)]
 pub struct Ambiguous(String);
@@ -155,7 +177,7 @@ pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, who:
         }
         .into());
     }
-    bail!("no metadata server of cluster `{name}` answers ({why}); is it running, and is this its address?")
+    Err(NoAnswer::new(name, addresses, &why).into())
 }
 
 /// Says which clusters share a name.
@@ -168,38 +190,45 @@ pub fn ambiguous(name: &str, groups: &[Group]) -> Ambiguous {
     ))
 }
 
-fn ask(name: &str, lower: SocketAddr, who: Asker) -> Result<Group> {
+/// Connects to a metadata server and exchanges Hellos. There is no line if the cluster has a password and the asker no key.
+pub fn greet(name: &str, lower: SocketAddr, who: Asker, patience: Duration) -> Result<(Option<Line>, Box<Hello>)> {
     let trust = if who.key { keys::keeper(name)? } else { None };
-    let mut line = Line::open(client_address(lower), PATIENCE, trust.as_ref())?;
+    let mut line = Line::open(client_address(lower), patience, trust.as_ref())?;
     let me = trust.as_ref().map_or(who.me, |t| trust::admission::client_id(&t.key().facts.host, who.me));
     let mut hello = Hello::new(ClusterId::NONE, name, NodeId::Client(me), me);
     if trust.is_some() {
         hello.security = Security::Sealed;
     }
     line.send(&Msg::Hello(Box::new(hello.clone())))?;
-    let mut cluster = ClusterId::NONE;
     for _ in 0..8 {
-        match line.receive()? {
-            Msg::Hello(h) => {
-                if trust.is_none() && h.name == name && h.security == Security::Sealed {
-                    return Ok(Group { cluster: h.cluster, mds: vec![], leader: None, asked: lower, locked: true });
-                }
-                if let Err(why) = h.accept(&hello) {
-                    let other = (h.name != name).then_some(h.name);
-                    return Err(Stranger { why, name: other }.into());
-                }
-                if !matches!(h.node, NodeId::Mds(_)) {
-                    bail!("{} is no metadata server", h.node);
-                }
-                cluster = h.cluster;
-                line.send(&Msg::ToMds(ToMds::Status { id: 1 }))?;
-            }
-            Msg::FromMds(FromMds::Status { report, .. }) => {
-                let mds = report.mds.iter().filter_map(|m| Some((m.id, m.addr.parse().ok()?))).collect();
-                let leader = report.mds.iter().find(|m| m.leader).map(|m| m.id);
-                return Ok(Group { cluster, mds, leader, asked: lower, locked: false });
-            }
-            _ => {}
+        let Msg::Hello(h) = line.receive()? else { continue };
+        if trust.is_none() && h.name == name && h.security == Security::Sealed {
+            return Ok((None, h));
+        }
+        if let Err(why) = h.accept(&hello) {
+            let other = (h.name != name).then_some(h.name);
+            return Err(Stranger { why, name: other }.into());
+        }
+        if !matches!(h.node, NodeId::Mds(_)) {
+            bail!("{} is no metadata server", h.node);
+        }
+        return Ok((Some(line), h));
+    }
+    bail!("answers something else")
+}
+
+fn ask(name: &str, lower: SocketAddr, who: Asker) -> Result<Group> {
+    let (line, hello) = greet(name, lower, who, PATIENCE)?;
+    let cluster = hello.cluster;
+    let Some(mut line) = line else {
+        return Ok(Group { cluster, mds: vec![], leader: None, asked: lower, locked: true });
+    };
+    line.send(&Msg::ToMds(ToMds::Status { id: 1 }))?;
+    for _ in 0..8 {
+        if let Msg::FromMds(FromMds::Status { report, .. }) = line.receive()? {
+            let mds = report.mds.iter().filter_map(|m| Some((m.id, m.addr.parse().ok()?))).collect();
+            let leader = report.mds.iter().find(|m| m.leader).map(|m| m.id);
+            return Ok(Group { cluster, mds, leader, asked: lower, locked: false });
         }
     }
     bail!("answers something else")

@@ -1,13 +1,17 @@
 //! `make-report`: what somebody needs to understand a cluster from afar, in one file, without secrets.
 
 use crate::cluster::{At, config_folders};
+use crate::escape;
 use crate::link::Link;
+use crate::monitor::Monitor;
 use crate::register::{self, Kind};
 use crate::repo;
 use anyhow::{Context, Result, bail};
+use client::{ClientAnswer, ClientOp};
+use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 /// Collect status, events, descriptions and logs in a file for support. Keys and passwords are not in it.
 #[derive(clap::Args)]
@@ -25,10 +29,12 @@ pub struct MakeReport {
 
 /// Of each log so many bytes, the newest ones.
 const LOG_MAX: usize = 4 << 20;
-/// What is told of the host.
+/// Time limit for each command and query. A report is wanted most when something hangs.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// What is told of the host. `df` skips our own mounts because it would wait on them for as long as the cluster is down.
 const HOST: &[(&str, &[&str])] = &[
     ("kernel", &["uname", "-a"]),
-    ("disks", &["df", "-h"]),
+    ("disks", &["df", "-h", "--exclude-type=fuse.pstorage"]),
     ("addresses", &["ip", "-brief", "address"]),
     ("memory", &["cat", "/proc/meminfo", "/proc/pressure/memory", "/proc/pressure/io"]),
     ("journal", &["journalctl", "--no-pager", "-n", "20000", "-u", "pstorage-mdsd@*", "-u", "pstorage-csd@*"]),
@@ -50,9 +56,8 @@ pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
         missing.push(format!("the cluster: {e:#}"));
     }
     for (file, command) in HOST {
-        match Command::new(command[0]).args(&command[1..]).output() {
-            Ok(o) => std::fs::write(dir.join(format!("{file}.txt")), tail(&[o.stdout, o.stderr].concat()))?,
-            Err(e) => missing.push(format!("{file}: {}: {e}", command[0])),
+        if let Err(e) = capture(command, &dir.join(format!("{file}.txt"))) {
+            missing.push(format!("{file}: {}: {e:#}", command[0]));
         }
     }
     for folder in config_folders() {
@@ -73,7 +78,7 @@ pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
         std::fs::write(to.join("store.txt"), sizes(&repo::store_folder(&e.repository)))?;
     }
     if !missing.is_empty() {
-        std::fs::write(dir.join("missing.txt"), missing.join("\n") + "\n")?;
+        std::fs::write(dir.join("missing.txt"), escaped_lines(missing.iter().map(String::as_str)))?;
     }
     let packed = Command::new("tar").arg("-C").arg(&stage.0).arg("-czf").arg(&out).arg(&title).output();
     let packed = packed.context("`tar` packs the report: install it")?;
@@ -95,13 +100,40 @@ impl Drop for Stage {
 
 /// What everybody sees of the cluster.
 fn cluster(at: &At, dir: &Path) -> Result<()> {
+    let report = Monitor::open(at, Duration::from_secs(5))?.poll()?.report;
+    std::fs::write(dir.join("status.json"), escaped_lines(serde_json::to_string_pretty(&report)?.lines()))?;
     let mut link = Link::for_questions(at, Duration::from_secs(5))?;
-    let r = link.status()?;
-    std::fs::write(dir.join("status.json"), serde_json::to_string_pretty(&*r)?)?;
-    let events = link.events(0)?;
+    let ClientAnswer::Events(events) = link.within(TIMEOUT, ClientOp::Events { after: 0, most: u32::MAX })?? else {
+        bail!("the cluster tells no events")
+    };
     let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
-    std::fs::write(dir.join("events.json"), lines.join("\n") + "\n")?;
+    std::fs::write(dir.join("events.json"), escaped_lines(lines.iter().map(String::as_str)))?;
     link.close()
+}
+
+fn escaped_lines<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+    lines.map(|line| escape::text(line).into_owned() + "\n").collect()
+}
+
+/// Runs a command and keeps the end of its output in `file`.
+fn capture(command: &[&str], file: &Path) -> Result<()> {
+    let out = File::create(file)?;
+    let mut child = Command::new(command[0])
+        .args(&command[1..])
+        .stdin(Stdio::null())
+        .stderr(out.try_clone()?)
+        .stdout(out)
+        .spawn()?;
+    let begun = Instant::now();
+    while child.try_wait()?.is_none() {
+        if begun.elapsed() > TIMEOUT {
+            // It is not waited for: a process that is stuck in a file system may outlive SIGKILL.
+            child.kill()?;
+            bail!("it did not finish within {} s", TIMEOUT.as_secs());
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    Ok(std::fs::write(file, tail(&std::fs::read(file)?))?)
 }
 
 fn tail(bytes: &[u8]) -> &[u8] {
@@ -126,7 +158,7 @@ fn sizes(store: &Path) -> String {
     let files = std::fs::read_dir(store).into_iter().flatten().flatten();
     let line = |e: std::fs::DirEntry| {
         let size = e.metadata().map_or(0, |m| m.len());
-        format!("{size:>14}  {}\n", e.file_name().to_string_lossy())
+        format!("{size:>14}  {}\n", escape::bytes(e.file_name().as_encoded_bytes()))
     };
     files.map(line).collect()
 }

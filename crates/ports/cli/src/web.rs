@@ -4,14 +4,12 @@ mod metrics;
 mod page;
 
 use crate::cluster::At;
-use crate::link::Link;
+use crate::monitor::{Monitor, Snapshot};
 use crate::prometheus::TYPE as METRICS;
-use crate::stat::{ask, view::Allocatable};
 use anyhow::{Context, Result, anyhow};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tiny_http::{Header, Method, Request, Response, Server, StatusCode};
-use wire::status::ClusterReport;
 
 /// Show the cluster in browsers, and to Prometheus.
 #[derive(clap::Args)]
@@ -21,7 +19,8 @@ use wire::status::ClusterReport;
   curl -s localhost:2520/metrics
 
 `/` is a page that renews itself, `/metrics` what Prometheus reads, `/status.json` what `status --json` calls report. Nothing can be
-changed. Whoever reaches the address may read it: names of hosts and mount points, events, no file names. It runs until Ctrl-C.")]
+changed. Whoever reaches the address may read it: names of hosts and mount points, events, no file names. It runs until Ctrl-C,
+also while the cluster is down: `pstorage_answers` and `pstorage_leader` then say so.")]
 pub struct Web {
     /// Where to listen.
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:2520")]
@@ -30,36 +29,33 @@ pub struct Web {
 
 /// What is known of the cluster is no older than this when it is told.
 const FRESH: Duration = Duration::from_secs(1);
-/// Between looks for requests, in which the connection to the cluster is kept.
-const STEP: Duration = Duration::from_millis(20);
+/// Between checks for a signal.
+const STEP: Duration = Duration::from_millis(100);
 
 /// What was asked last.
 struct Known {
     name: String,
     at: Option<Instant>,
-    report: Result<(Box<ClusterReport>, Allocatable)>,
+    report: Result<Snapshot>,
 }
 
 pub fn web(at: &At, a: &Web) -> Result<()> {
-    let mut link = Link::for_questions(at, Duration::from_secs(10))?;
-    link.stop_on_signals()?;
+    let mut monitor = Monitor::open_even_if_down(at)?;
+    let stop = net::SignalFlag::install().context("watch for signals")?;
     let server = Server::http(a.listen).map_err(|e| anyhow!("{e}"));
     let server = server.with_context(|| format!("listen at {}; name a free port with --listen", a.listen))?;
     let mut known = Known { name: at.name()?.into(), at: None, report: Err(anyhow!("nothing is known yet")) };
     println!("Cluster `{}` is shown at http://{}", known.name, a.listen);
-    loop {
-        while let Some(request) = server.try_recv().context("the page's socket")? {
-            if known.at.is_none_or(|t| t.elapsed() >= FRESH) {
-                known.report = ask(&mut link);
-                known.at = Some(Instant::now());
-            }
-            // Whoever has gone does not want the answer.
-            let _ = answer(request, &known);
+    while !stop.is_set() {
+        let Some(request) = server.recv_timeout(STEP).context("the page's socket")? else { continue };
+        if known.at.is_none_or(|t| t.elapsed() >= FRESH) {
+            known.report = monitor.poll_with_space();
+            known.at = Some(Instant::now());
         }
-        if let Err(e) = link.rest(STEP) {
-            return if link.was_stopped() { link.close() } else { Err(e) };
-        }
+        // Whoever has gone does not want the answer.
+        let _ = answer(request, &known);
     }
+    Ok(())
 }
 
 fn answer(request: Request, known: &Known) -> std::io::Result<()> {
@@ -78,10 +74,10 @@ const HTML: &str = "text/html; charset=utf-8";
 fn told(path: &str, known: &Known) -> (u16, &'static str, String) {
     let path = path.split('?').next().unwrap_or_default();
     match (path, &known.report) {
-        ("/metrics", report) => (200, METRICS, metrics::text(&known.name, report.as_ref().ok().map(|r| (&*r.0, r.1)))),
+        ("/metrics", report) => (200, METRICS, metrics::text(&known.name, report.as_ref().ok())),
         ("/" | "/status.json", Err(e)) => (503, TEXT, format!("{}\n", crate::escape::text(&format!("{e:#}")))),
-        ("/", Ok((r, space))) => (200, HTML, page::html(&known.name, r, *space)),
-        ("/status.json", Ok((r, _))) => match serde_json::to_string(&**r) {
+        ("/", Ok(snapshot)) => (200, HTML, page::html(&known.name, snapshot)),
+        ("/status.json", Ok(snapshot)) => match serde_json::to_string(&snapshot.report) {
             Ok(json) => (200, "application/json", crate::escape::text(&json).into_owned()),
             Err(e) => (500, TEXT, format!("{e}\n")),
         },
@@ -93,7 +89,8 @@ fn told(path: &str, known: &Known) -> (u16, &'static str, String) {
 mod tests {
     use super::*;
     use types::{CsId, SessionId};
-    use wire::status::{ClientReport, CsReport};
+    use wire::health::Health;
+    use wire::status::{ClientReport, ClusterReport, CsReport};
 
     #[test]
     fn each_path_tells_what_it_should() {
@@ -104,7 +101,8 @@ mod tests {
         let about = "<script>".into();
         let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
         let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
-        known.report = Ok((Box::new(r), Allocatable { free: 5, total: 9 }));
+        let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
+        known.report = Ok(Snapshot { report: Box::new(r), health });
         let page = told("/?x", &known).2;
         assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
         let metrics = told("/metrics", &known).2;

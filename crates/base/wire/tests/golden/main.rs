@@ -76,6 +76,7 @@ fn postcard_bodies_are_unchanged() {
     check_postcard(12, Msg::Mend);
     check_postcard(13, Msg::Share);
     check_postcard(14, Msg::Trust);
+    check_postcard(16, Msg::Health);
 }
 
 #[test]

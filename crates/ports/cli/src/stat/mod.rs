@@ -6,12 +6,12 @@ pub mod view;
 use crate::cluster::At;
 use crate::defaults;
 use crate::escape::markup;
-use crate::link::Link;
+use crate::monitor::Monitor;
+use crate::status::NoQuorum;
 use crate::table::{Order, Table, order, word};
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow};
 use std::time::Duration;
-use view::{Allocatable, CLIENTS, CS, MDS, Scarce};
-use wire::names::{MetaOp, MetaOutcome};
+use view::{CLIENTS, CS, MDS, Scarce};
 use wire::status::ClusterReport;
 
 /// A table that is wider than the usual terminal moves its columns together.
@@ -99,35 +99,19 @@ impl Shape {
     }
 }
 
-/// Asks the cluster for everything that is shown.
-pub fn ask(link: &mut Link) -> Result<(Box<ClusterReport>, Allocatable)> {
-    let r = link.status()?;
-    // Without a leader nobody knows.
-    let space = match r.current {
-        true => link.meta_within(Duration::from_secs(1), MetaOp::Statfs)?,
-        false => None,
-    };
-    let space = match space {
-        Some(Ok(MetaOutcome::Statfs { total, free, .. })) => Allocatable { free, total },
-        _ => Allocatable::default(),
-    };
-    Ok((r, space))
-}
-
 pub fn stat(at: &At, a: &Stat) -> Result<()> {
     let shape = a.looks.shape()?;
-    let mut link = Link::for_questions(at, Duration::from_secs(5))?;
-    let (r, space) = ask(&mut link)?;
-    link.close()?;
+    let snapshot = Monitor::open(at, Duration::from_secs(5))?.poll_with_space()?;
+    let r = &*snapshot.report;
     let name = at.name()?;
     if a.json {
-        println!("{}", serde_json::to_string(&*r)?);
+        println!("{}", serde_json::to_string(r)?);
         return Ok(());
     }
-    let tables = shape.tables(&r);
-    let mut lines = view::head(name, &r, space, shape.scarce);
+    let tables = shape.tables(r);
+    let mut lines = view::head(name, &snapshot, shape.scarce);
     if a.verbose {
-        lines.extend(view::more(&r));
+        lines.extend(view::more(r));
     }
     if a.xml {
         xml(name, &lines, &tables).lines().for_each(|line| println!("{line}"));
@@ -139,8 +123,8 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
         lines.extend(if wide.iter().all(|l| l.chars().count() <= COLUMNS) { wide } else { t.lines(" ") });
     }
     lines.iter().for_each(|line| println!("{line}"));
-    if r.clients.is_empty() && !r.current {
-        bail!("only a leader knows the clients, and there is none: start the metadata servers that are missing");
+    if !r.current {
+        return Err(NoQuorum::from_report(name, r).into());
     }
     Ok(())
 }

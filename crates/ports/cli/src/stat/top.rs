@@ -1,10 +1,10 @@
 //! `top`: the cluster on one screen, again and again. What is shown is decided by [`Screen`], which knows neither terminal nor cluster.
 
-use super::{Looks, Shape, ask, view};
+use super::{Looks, Shape, view};
 use crate::cluster::At;
 use crate::defaults;
 use crate::escape;
-use crate::link::Link;
+use crate::monitor::{Monitor, Snapshot};
 use crate::table::{Key, Table};
 use crate::units;
 use anyhow::{Context, Result, bail};
@@ -17,7 +17,6 @@ use ratatui::{DefaultTerminal, Frame};
 use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
-use wire::status::ClusterReport;
 
 /// The cluster in numbers, shown all the time.
 #[derive(clap::Args)]
@@ -70,7 +69,7 @@ struct Screen {
     typing: bool,
     reads: VecDeque<u64>,
     writes: VecDeque<u64>,
-    seen: Option<(Box<ClusterReport>, view::Allocatable)>,
+    seen: Option<Snapshot>,
     trouble: Option<String>,
 }
 
@@ -90,15 +89,15 @@ impl Screen {
             trouble: None,
         }
     }
-    fn take(&mut self, r: Box<ClusterReport>, space: view::Allocatable) {
-        let l = r.load;
+    fn take(&mut self, snapshot: Snapshot) {
+        let l = snapshot.report.load;
         for (history, bytes) in [(&mut self.reads, l.read_bytes), (&mut self.writes, l.write_bytes)] {
             history.push_back(l.rate(bytes) as u64);
             if history.len() > HISTORY {
                 history.pop_front();
             }
         }
-        self.seen = Some((r, space));
+        self.seen = Some(snapshot);
         self.trouble = None;
     }
     /// False = it is over.
@@ -155,16 +154,19 @@ impl Screen {
     }
 
     fn head(&self) -> Vec<String> {
-        let Some((r, space)) = &self.seen else { return vec![format!("Cluster '{}': asking", self.name)] };
-        let mut lines = view::head(&self.name, r, *space, self.shape.scarce);
+        let Some(snapshot) = &self.seen else {
+            let state = if self.trouble.is_some() { "unknown: no metadata server answers" } else { "asking" };
+            return vec![format!("Cluster '{}': {state}", self.name)];
+        };
+        let mut lines = view::head(&self.name, snapshot, self.shape.scarce);
         if self.verbose {
-            lines.extend(view::more(r));
+            lines.extend(view::more(&snapshot.report));
         }
         lines
     }
     /// The lower part; titles of tables are marked.
     fn body(&self) -> Vec<(bool, String)> {
-        let Some((r, _)) = &self.seen else { return vec![] };
+        let Some(Snapshot { report: r, .. }) = &self.seen else { return vec![] };
         let plain = |lines: Vec<String>| lines.into_iter().map(|l| (false, l)).collect::<Vec<_>>();
         let shown = |t: &Table| {
             let mut t = t.clone();
@@ -202,7 +204,7 @@ impl Screen {
         let parts =
             [Constraint::Length(head.len() as u16), Constraint::Length(1), Constraint::Min(1), Constraint::Length(1)];
         let [top, history, rest, foot] = Layout::vertical(parts).areas(f.area());
-        f.render_widget(Paragraph::new(head.into_iter().map(Line::from).collect::<Vec<_>>()), top);
+        f.render_widget(Paragraph::new(head.iter().map(|l| Line::from(escape::text(l))).collect::<Vec<_>>()), top);
         let [r, reads, w, writes] = Layout::horizontal([
             Constraint::Length(5),
             Constraint::Fill(1),
@@ -241,26 +243,25 @@ pub fn top(at: &At, a: &Top) -> Result<()> {
     };
     let every = Duration::from_millis(a.refresh.map_or_else(usual, Ok)?.max(200));
     let mut screen = Screen::new(at.name()?, a.looks.shape()?);
-    let mut link = Link::for_questions(at, Duration::from_secs(5))?;
+    let mut monitor = Monitor::open(at, Duration::from_secs(5))?;
     let mut terminal = ratatui::try_init().context("the terminal")?;
-    let ended = show(&mut link, &mut terminal, &mut screen, every);
+    let ended = show(&mut monitor, &mut terminal, &mut screen, every);
     ratatui::restore();
-    ended?;
-    link.close()
+    ended
 }
 
-fn show(link: &mut Link, terminal: &mut DefaultTerminal, screen: &mut Screen, every: Duration) -> Result<()> {
+fn show(monitor: &mut Monitor, terminal: &mut DefaultTerminal, screen: &mut Screen, every: Duration) -> Result<()> {
     let mut asked: Option<Instant> = None;
     loop {
         if asked.is_none_or(|t| t.elapsed() >= every) {
-            asked = Some(Instant::now());
-            match ask(link) {
-                Ok((r, space)) => screen.take(r, space),
-                Err(e) => screen.trouble = Some(format!("{e:#}")),
+            match monitor.poll_with_space() {
+                Ok(snapshot) => screen.take(snapshot),
+                Err(e) => (screen.seen, screen.trouble) = (None, Some(format!("{e:#}"))),
             }
+            asked = Some(Instant::now());
         }
         terminal.draw(|f| screen.draw(f))?;
-        link.rest(STEP)?;
+        std::thread::sleep(STEP);
         while event::poll(Duration::ZERO)? {
             if let Event::Key(k) = event::read()?
                 && k.kind != KeyEventKind::Release
@@ -278,14 +279,14 @@ mod tests {
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
     use types::CsId;
-    use wire::status::CsReport;
+    use wire::status::{ClusterReport, CsReport};
 
     fn screen() -> Screen {
         let looks = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
         let mut s = Screen::new("mycl", looks.shape().unwrap());
         let cs = |id: u32| CsReport { id: CsId(id), addr: format!("host{id}:1"), ..CsReport::default() };
         let r = ClusterReport { current: true, cs: (1025..1065).map(cs).collect(), ..ClusterReport::default() };
-        s.take(Box::new(r), view::Allocatable::default());
+        s.take(Snapshot { report: Box::new(r), ..Snapshot::default() });
         s
     }
     fn shown(s: &mut Screen) -> Vec<String> {

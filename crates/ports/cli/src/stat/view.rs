@@ -1,5 +1,7 @@
 //! The cluster in a few lines, and tables of its servers and clients.
 
+use crate::monitor::Snapshot;
+use crate::status::{NoQuorum, judge};
 use crate::table::{Cell, Table};
 use crate::units;
 use std::collections::BTreeMap;
@@ -12,13 +14,6 @@ pub const MDS: &[&str] = &["MDSID", "STATUS", "%CTIME", "COMMITS", "%CPU", "MEM"
 pub const CS: &[&str] =
     &["CSID", "STATUS", "SPACE", "FREE", "REPLICAS", "IOWAIT", "IOLAT(ms)", "QDEPTH", "HOST", "FLAGS"];
 pub const CLIENTS: &[&str] = &["CLID", "LEASES", "READ", "WRITE", "RD_OPS", "WR_OPS", "FSYNCS", "IOLAT(ms)", "HOST"];
-
-/// Where files can still grow, in bytes: what is free and what there is, both as files use it.
-#[derive(Clone, Copy, Default)]
-pub struct Allocatable {
-    pub free: u64,
-    pub total: u64,
-}
 
 /// From so little on space is a warning.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,23 +28,37 @@ impl Default for Scarce {
 }
 
 /// Is the cluster well? In one word, and why not.
-fn health(r: &ClusterReport) -> String {
-    let away = r.cs.iter().filter(|c| !c.alive).count();
-    match (r.current, r.blocked, away, r.degraded) {
-        (false, ..) => "unknown: no majority of the metadata servers answers".into(),
-        (true, 1.., ..) => format!("failure: writes to {} chunks wait", r.blocked),
-        (true, 0, 0, 0) => "healthy".into(),
-        (true, 0, 0, n) => format!("degraded: {n} chunks lack copies"),
-        (true, 0, a, _) => format!("degraded: {a} chunk servers do not answer"),
+fn health(name: &str, Snapshot { report: r, health }: &Snapshot) -> String {
+    let verdict = judge(name, r, health);
+    match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
+        _ if verdict.healthy => "healthy".into(),
+        (1.., ..) => format!("failure: writes to {} chunks wait", r.blocked),
+        (0, away @ 1.., _) => format!("degraded: {away} chunk servers do not answer"),
+        (0, 0, n @ 1..) => format!("degraded: {n} chunks lack copies"),
+        (0, 0, 0) => format!("degraded: see `pstorage -c {name} status`"),
     }
 }
 
+/// Chunks with all their replicas reachable. A leader of an older release also counts standby and blocked chunks as healthy.
+pub fn healthy_chunks(r: &ClusterReport) -> u64 {
+    r.healthy.min(r.chunks.saturating_sub(r.standby + r.degraded + r.blocked))
+}
+
 /// The head of both commands.
-pub fn head(name: &str, r: &ClusterReport, a: Allocatable, scarce: Scarce) -> Vec<String> {
+pub fn head(name: &str, snapshot: &Snapshot, scarce: Scarce) -> Vec<String> {
+    let r = &*snapshot.report;
+    if !r.current {
+        let outage = NoQuorum::from_report(name, r);
+        return [format!("Cluster '{name}': unknown: {}", outage.cause())]
+            .into_iter()
+            .chain(outage.remedies())
+            .collect();
+    }
+    let (free, total) = (snapshot.health.allocatable_free, snapshot.health.allocatable_total);
     let b = units::bytes;
     let sum = |f: fn(&wire::status::CsReport) -> u64| r.cs.iter().map(f).sum::<u64>();
     let (used, capacity) = (sum(|c| c.allocated), sum(|c| c.capacity));
-    let low = a.free < scarce.bytes || a.free.saturating_mul(100) < a.total.saturating_mul(scarce.percent);
+    let low = free < scarce.bytes || free.saturating_mul(100) < total.saturating_mul(scarce.percent);
     let cs = |s: CsState| r.cs.iter().filter(|c| c.state == s).count();
     let rare = [CsState::Slow, CsState::Failed, CsState::Releasing].map(|s| match cs(s) {
         0 => String::new(),
@@ -58,12 +67,12 @@ pub fn head(name: &str, r: &ClusterReport, a: Allocatable, scarce: Scarce) -> Ve
     let rare = rare.concat();
     let moved = |bytes: u64, ops: u64| format!("{}/s ({:.0} ops/s)", b(r.load.rate(bytes) as u64), r.load.rate(ops));
     vec![
-        format!("Cluster '{name}': {}", health(r)),
+        format!("Cluster '{name}': {}", health(name, snapshot)),
         format!(
             "Space: [{}] allocatable {} of {}, free {} of {}",
             if low { "WARN" } else { "OK" },
-            b(a.free),
-            b(a.total),
+            b(free),
+            b(total),
             b(capacity.saturating_sub(used)),
             b(capacity)
         ),
@@ -93,18 +102,20 @@ pub fn head(name: &str, r: &ClusterReport, a: Allocatable, scarce: Scarce) -> Ve
 /// More of it, for who asks.
 pub fn more(r: &ClusterReport) -> Vec<String> {
     let percent = |n: u64| format!("{n} ({:.0} %)", 100.0 * n as f64 / r.chunks.max(1) as f64);
-    vec![
-        format!(
-            "Chunks: {} in all, {} healthy, {} degraded, {} blocked, {} replicating, {} with a single copy",
+    let chunks = match r.current {
+        true => format!(
+            "Chunks: {} in all, {} healthy, {} standby, {} degraded, {} blocked; {} replicating, {} with a single copy",
             r.chunks,
-            percent(r.healthy),
+            percent(healthy_chunks(r)),
+            percent(r.standby),
             percent(r.degraded),
             percent(r.blocked),
             r.joining,
             r.single
         ),
-        format!("FS: {} in {} files and folders; {} sessions", units::bytes(r.bytes), r.inodes, r.sessions),
-    ]
+        false => format!("Chunks: {} in all, their states are unknown without a leader", r.chunks),
+    };
+    vec![chunks, format!("FS: {} in {} files and folders; {} sessions", units::bytes(r.bytes), r.inodes, r.sessions)]
 }
 
 fn milliseconds(us: u64) -> String {
@@ -164,7 +175,7 @@ pub fn mds(r: &ClusterReport, numeric: bool) -> Table {
 }
 
 /// Chunk servers. Flags: `H` its disk or folder is broken, `h` damaged blocks wait to be mended, `l` some are lost, `u` copies are not to be
-/// trusted until they were compared.
+/// trusted until they were compared. Only a leader knows them.
 pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
     let hosts = Hosts::new(r, numeric);
     let row = |c: &wire::status::CsReport| {
@@ -189,7 +200,7 @@ pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
             Cell::text(flags.iter().filter(|f| f.0).map(|f| f.1).collect::<String>()),
         ]
     };
-    Table { columns: CS, rows: r.cs.iter().map(row).collect() }
+    Table { columns: CS, rows: r.cs.iter().filter(|_| r.current).map(row).collect() }
 }
 
 /// How it stands with a chunk server, in a word.
@@ -234,8 +245,13 @@ mod tests {
 
     #[test]
     fn the_head_says_how_it_stands() {
-        let mut r = ClusterReport { current: true, norm: 3, min: 2, ..ClusterReport::default() };
-        let first = |r: &ClusterReport| head("x", r, Allocatable::default(), Scarce::default())[0].clone();
+        let cs = wire::status::CsReport { alive: true, free: 1, ..Default::default() };
+        let mut r = ClusterReport { current: true, norm: 3, min: 2, cs: vec![cs; 3], ..ClusterReport::default() };
+        let lines = |r: &ClusterReport, allocatable_free, allocatable_total| {
+            let health = wire::health::Health { allocatable_free, allocatable_total, ..Default::default() };
+            head("x", &Snapshot { report: Box::new(r.clone()), health }, Scarce::default())
+        };
+        let first = |r: &ClusterReport| lines(r, 0, 0)[0].clone();
         assert_eq!(first(&r), "Cluster 'x': healthy");
         r.degraded = 4;
         assert_eq!(first(&r), "Cluster 'x': degraded: 4 chunks lack copies");
@@ -243,7 +259,8 @@ mod tests {
         assert_eq!(first(&r), "Cluster 'x': failure: writes to 2 chunks wait");
         r.current = false;
         assert!(first(&r).contains("unknown"));
-        let space = |free, total| head("x", &r, Allocatable { free, total }, Scarce::default())[1].clone();
+        r.current = true;
+        let space = |free, total| lines(&r, free, total)[1].clone();
         assert!(space(50 << 30, 100 << 30).starts_with("Space: [OK] allocatable 50.0 GiB of 100.0 GiB"));
         assert!(space(19 << 30, 100 << 30).contains("[WARN]") && space(1 << 29, 1 << 30).contains("[WARN]"));
     }

@@ -1,25 +1,31 @@
 //! The page.
 
 use crate::escape::markup;
-use crate::stat::view::{self, Allocatable, Scarce};
+use crate::monitor::Snapshot;
+use crate::stat::view::{self, Scarce};
 use crate::table::Table;
 use crate::units;
 use std::fmt::Write;
-use wire::status::ClusterReport;
 
 const STYLE: &str = "body{font:15px/1.4 system-ui,sans-serif;margin:2em auto;max-width:72em;padding:0 1em;color-scheme:light dark}\
 table{border-collapse:collapse;margin:.5em 0 1.5em}td,th{padding:.15em .8em;text-align:left;border-bottom:1px solid #8884}\
 th{font-size:.8em}.n{text-align:right;font-variant-numeric:tabular-nums}.err{color:#c22}.warn{color:#b70}h2{font-size:1.1em}";
 
 /// All of it, renewed every five seconds.
-pub fn html(name: &str, r: &ClusterReport, space: Allocatable) -> String {
+pub fn html(name: &str, snapshot: &Snapshot) -> String {
+    let r = &*snapshot.report;
     let mut out = format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content=\"width=device-width\">\
          <meta http-equiv=refresh content=5><title>{0}</title><style>{STYLE}</style><h1>{0}</h1>",
         markup(name)
     );
-    for line in view::head(name, r, space, Scarce::default()).iter().chain(&view::more(r)) {
+    for line in view::head(name, snapshot, Scarce::default()).iter().chain(&view::more(r)) {
         let _ = write!(out, "<div>{}</div>", markup(line));
+    }
+    if r.current {
+        for warning in crate::status::judge(name, r, &snapshot.health).next {
+            let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
+        }
     }
     for (title, t) in [
         ("Metadata servers", view::mds(r, false)),

@@ -368,6 +368,9 @@ fn read_first(mutant: Option<&str>) -> Result<(), String> {
     let index = lock(&mut c, a)?;
     held(&mut c, "a free lock", index)?;
     c.kill(&[a]);
+    // A kill resets only most connections, and without a reset the session has to expire.
+    let leader = c.leader()?;
+    c.stage.world.reset(a, leader);
     let index = lock(&mut c, b)?;
     c.stage.run_until("the lock of the dead", 5 * S, |s| s.answer(index).is_some())?;
     held(&mut c, "the lock of the dead", index)?;

@@ -1,0 +1,28 @@
+//! Notices when the wall clock is set. Nodes derive time stamps from the boot clock and an offset; NTP slews both clocks alike,
+//! so the offset changes only when the wall clock is stepped.
+
+use types::Nanos;
+
+/// Time between checks.
+const INTERVAL: Nanos = Nanos::from_millis(200);
+/// Smaller changes, in nanoseconds, are measurement noise. Passing them on would let time stamps go backwards.
+const STEP: u64 = 10_000_000;
+
+/// The offset that the node was last given.
+#[derive(Default)]
+pub(crate) struct WallClock {
+    base: Option<i64>,
+    next_check: Nanos,
+}
+
+impl WallClock {
+    /// The offset, on the first call and whenever it has changed.
+    pub fn changed(&mut self, now: Nanos) -> Option<i64> {
+        if now < self.next_check {
+            return None;
+        }
+        self.next_check = now + INTERVAL;
+        let base = host::clock::wall_base();
+        self.base.is_none_or(|old| old.abs_diff(base) >= STEP).then(|| *self.base.insert(base))
+    }
+}

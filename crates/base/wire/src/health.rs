@@ -1,0 +1,94 @@
+//! Health information that [`ClusterReport`](crate::status::ClusterReport) has no fields for. These messages are sent only to
+//! peers that advertise [`Features::HEALTH`](crate::hello::Features::HEALTH).
+
+use crate::jobs::Job;
+use serde::{Deserialize, Serialize};
+use types::{CsId, Incarnation};
+
+/// A message about health.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum HealthMsg {
+    /// Client → MDS; needs no session.
+    Query,
+    /// MDS → client. Empty unless the sender is the leader.
+    Reply(Box<Health>),
+    /// CS → MDS, before each registration and heartbeat.
+    Disk(DiskReport),
+}
+
+/// Identifies a file system or storage pool on a running host. Chunk servers with the same id compete for its free space.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct DiskId(pub u64);
+
+/// How a chunk server's capacity depends on its disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskReport {
+    /// The incarnation of the sender.
+    pub incarnation: Incarnation,
+    /// The disk that holds its data.
+    pub disk: DiskId,
+    /// Bytes that are free on that disk for all chunk servers together.
+    pub disk_free: u64,
+    /// Bytes of capacity in the files that the server has created already.
+    pub owned: u64,
+    /// Bytes of capacity that it could add if it were alone on the disk.
+    pub growable: u64,
+    /// It has refused a write for lack of space and has not gained space since.
+    pub out_of_space: bool,
+}
+
+/// What the leader knows about space and about work that keeps failing.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Health {
+    /// Bytes that files can still take, as `df` shows them.
+    pub allocatable_free: u64,
+    /// Bytes that files could take in all.
+    pub allocatable_total: u64,
+    /// Set if new chunks cannot be placed.
+    pub shortage: Option<Shortage>,
+    /// Running chunk servers that refuse writes for lack of space.
+    pub out_of_space: Vec<CsId>,
+    /// One entry for each kind of task that keeps failing.
+    pub failing: Vec<Failing>,
+}
+
+/// Too few chunk servers can take a new chunk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Shortage {
+    /// It concerns the layout of the root directory, and not only files with a layout of their own.
+    pub default_layout: bool,
+    /// The tier that the layout asks for.
+    pub tier: u8,
+    /// Servers that a new chunk needs.
+    pub needed: u8,
+    /// Servers that can take one.
+    pub found: u8,
+}
+
+/// Work that the leader retries until it succeeds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Task {
+    /// Making the replicas of a chunk equal after a failure. Its file cannot be used meanwhile.
+    Takeover,
+    /// A background job.
+    Job(Job),
+}
+impl Task {
+    /// The name in events and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Task::Takeover => "takeover",
+            Task::Job(job) => job.name(),
+        }
+    }
+}
+
+/// A task that keeps failing.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Failing {
+    /// The kind of task.
+    pub task: Task,
+    /// A sentence that names the oldest case and its cause.
+    pub detail: String,
+}

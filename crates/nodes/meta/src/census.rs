@@ -1,0 +1,88 @@
+//! Counts chunks by state. The replicated state counts the members of each view; a member whose server is down is still in the
+//! view until a write drops it, so these counts are corrected for the servers that cannot be reached.
+
+use meta_state::{ChunkRecord, State};
+use std::collections::BTreeSet;
+use types::{ChunkId, CsId};
+
+/// The state of a chunk, by its reachable replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ChunkState {
+    Healthy,
+    /// The only replicas it lacks are on servers that are expected back.
+    Standby,
+    Degraded,
+    /// It has exactly the replicas that a write needs.
+    Urgent,
+    Blocked,
+    Offline,
+}
+
+impl ChunkState {
+    /// `awaited` replicas are unreachable, but their servers are not declared offline yet.
+    fn of(chunk: &ChunkRecord, reachable: usize, awaited: usize) -> ChunkState {
+        let (norm, min) = (usize::from(chunk.norm), usize::from(chunk.min));
+        match reachable {
+            0 => ChunkState::Offline,
+            n if n < min => ChunkState::Blocked,
+            n if n >= norm => ChunkState::Healthy,
+            n if n + awaited >= norm => ChunkState::Standby,
+            n if n == min => ChunkState::Urgent,
+            _ => ChunkState::Degraded,
+        }
+    }
+}
+
+/// Every chunk is counted in exactly one state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Census {
+    pub healthy: u64,
+    pub standby: u64,
+    pub degraded: u64,
+    pub urgent: u64,
+    pub blocked: u64,
+    pub offline: u64,
+    /// Not a state: chunks of any state with exactly one reachable replica.
+    pub single: u64,
+}
+
+impl Census {
+    /// Takes time in proportion to the replicas on the `unreachable` servers, of which `offline` are no longer waited for.
+    pub fn take(state: &State, unreachable: &BTreeSet<CsId>, offline: &BTreeSet<CsId>) -> Census {
+        let (counts, urgent) = (state.counts(), state.urgent() as u64);
+        let (healthy, degraded, single) = (counts.healthy, counts.degraded - urgent, counts.single);
+        let mut census = Census { healthy, degraded, urgent, single, ..Census::default() };
+        for cs in unreachable {
+            for chunk in state.chunks_on(*cs, ChunkId::NONE).filter_map(|c| state.chunk(c)) {
+                let down = || chunk.view.members.iter().map(|m| m.cs).filter(|cs| unreachable.contains(cs));
+                // A chunk on several unreachable servers is counted with the first of them.
+                if down().min() != Some(*cs) {
+                    continue;
+                }
+                let members = chunk.view.members.len();
+                let (reachable, awaited) =
+                    (members - down().count(), down().filter(|cs| !offline.contains(cs)).count());
+                let counted = match chunk.short() {
+                    false => ChunkState::Healthy,
+                    true if chunk.spare() == 0 => ChunkState::Urgent,
+                    true => ChunkState::Degraded,
+                };
+                *census.count(counted) -= 1;
+                *census.count(ChunkState::of(&chunk, reachable, awaited)) += 1;
+                census.single = census.single + u64::from(reachable == 1) - u64::from(members == 1);
+            }
+        }
+        census
+    }
+
+    fn count(&mut self, state: ChunkState) -> &mut u64 {
+        match state {
+            ChunkState::Healthy => &mut self.healthy,
+            ChunkState::Standby => &mut self.standby,
+            ChunkState::Degraded => &mut self.degraded,
+            ChunkState::Urgent => &mut self.urgent,
+            ChunkState::Blocked => &mut self.blocked,
+            ChunkState::Offline => &mut self.offline,
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! A takeover or a repair that keeps failing raises a warning, and the warning ends with the failures.
+
+use host::memory::MemoryDisk;
+use host::node::{Effects, Input, Node};
+use meta::{MetaConfig, MetaServer};
+use meta_state::{Command, ROOT, State};
+use replica::rules::Rules;
+use std::collections::VecDeque;
+use types::{BootVerifier, ClusterId, CsId, Incarnation, Layout, MdsId, Nanos, NodeId, Seq, SessionId};
+use wire::events::{self, Kind};
+use wire::health::{Failing, HealthMsg, Task};
+use wire::names::{MetaOp, NewInode};
+use wire::server::Space;
+use wire::{CopyReport, CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
+
+const CLIENT: Incarnation = Incarnation(101);
+const SPACE: Space =
+    Space { capacity: 1 << 40, allocated: 0, overhead: 0, copies: 0, unclean: 0, fetched: 0, trash: 0 };
+
+/// A leader with scripted chunk servers, which never finish copying a replica.
+struct Cluster {
+    disk: MemoryDisk,
+    leader: MetaServer,
+    now: Nanos,
+    servers: Vec<CsId>,
+    session: SessionId,
+    seq: u32,
+    /// Replicas differ, and merging them fails.
+    merges_fail: bool,
+    failing: Vec<Failing>,
+}
+
+impl Cluster {
+    /// One file with one chunk, which wants three replicas and has two.
+    fn new() -> Cluster {
+        let (cluster, me, mut disk) = (ClusterId(5), MdsId(1), MemoryDisk::new());
+        consensus::format(&mut disk, &consensus::Config { cluster, me, voters: vec![me], segment_bytes: 1 << 20 })
+            .unwrap();
+        let options = consensus::OpenOptions { cluster: Some(cluster), ..Default::default() };
+        let (log, _) = consensus::open(&mut disk, &options).unwrap();
+        let layout = Layout { norm: 3, min: 2, ..Layout::default() };
+        let found = Some(Command::Init { cluster, name: "t".into(), layout, mds: vec![], time: 1 });
+        let peers = vec![(me, "mds".into())];
+        let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 9, rules: Rules::ALL, found };
+        let now = Nanos::from_secs(1);
+        let leader = MetaServer::new(cfg, log, State::new(), now);
+        let (servers, failing, session) = (vec![], vec![], SessionId::NONE);
+        let mut c = Cluster { disk, leader, now, servers, session, seq: 0, merges_fail: false, failing };
+        c.pass(5);
+        c.client_sends(Msg::ToMds(ToMds::Attach {
+            incarnation: CLIENT,
+            session,
+            held: vec![],
+            ends: vec![],
+            may_cache: false,
+            sharing: wire::share::Sharing::No,
+            about: String::new(),
+            stamp: 0,
+        }));
+        c.add_server();
+        c.add_server();
+        let new = NewInode { mode: 0o644, uid: 0, gid: 0, mtime: None, exact: true };
+        c.call(MetaOp::Create { parent: ROOT, name: "f".into(), new, body: None, layout: None, exclusive: true });
+        assert_eq!(c.leader.state().degraded().len(), 1);
+        c
+    }
+
+    fn add_server(&mut self) {
+        let cs = CsId(1025 + self.servers.len() as u32);
+        self.call(MetaOp::NewCs { nonce: cs.0.into() });
+        let incarnation = Incarnation(cs.0.into());
+        let register = CsToMds::Register {
+            cs,
+            incarnation,
+            boot: BootVerifier(1),
+            lost_memory: false,
+            addr: format!("cs{cs}"),
+            host: format!("host{cs}"),
+            site: Default::default(),
+            space: SPACE,
+            steward: (Incarnation::NONE, String::new()),
+        };
+        let inventory = CsToMds::Inventory { cs, incarnation, part: 0, last: true, copies: vec![], doubtful: vec![] };
+        for m in [register, inventory] {
+            self.deliver(Input::Message(NodeId::Cs(cs), Msg::CsToMds(m)));
+        }
+        self.servers.push(cs);
+    }
+
+    fn call(&mut self, op: MetaOp) {
+        self.seq += 1;
+        let (session, seq, want) = (self.session, self.seq, LeaseKind::None);
+        self.client_sends(Msg::ToMds(ToMds::Meta { session, incarnation: CLIENT, slot: 0, seq, op, want }));
+    }
+
+    fn client_sends(&mut self, msg: Msg) {
+        self.deliver(Input::Message(NodeId::Client(CLIENT), msg));
+    }
+
+    fn deliver(&mut self, input: Input) {
+        let mut inputs = VecDeque::from([input]);
+        while let Some(input) = inputs.pop_front() {
+            let mut fx = Effects::default();
+            self.leader.input(self.now, input, &mut fx);
+            self.leader.settle(self.now, &mut fx);
+            inputs.extend(fx.disk.into_iter().map(|(tag, op)| Input::Disk(tag, self.disk.run(op))));
+            for (to, msg) in fx.send {
+                inputs.extend(self.reply(to, msg).map(|reply| Input::Message(to, Msg::CsToMds(reply))));
+            }
+        }
+    }
+
+    fn reply(&mut self, to: NodeId, msg: Msg) -> Option<CsToMds> {
+        match (to, msg) {
+            (_, Msg::FromMds(FromMds::AttachOk { session, .. })) => self.session = session,
+            (_, Msg::Health(HealthMsg::Reply(health))) => self.failing = health.failing,
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceSession { session, epoch, .. })) => {
+                return Some(CsToMds::SessionFenced { cs, session, epoch, reports: vec![] });
+            }
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceChunk { chunk, epoch, copy, .. })) => {
+                let last = Seq(if self.merges_fail { cs.0.into() } else { 0 });
+                let report = CopyReport { unclean: false, absent: false, last, ..replica::member::lost(chunk, copy) };
+                return Some(CsToMds::Fenced { cs, incarnation: Incarnation(cs.0.into()), epoch, report });
+            }
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Converge { chunk, epoch, copy, .. })) => {
+                return Some(CsToMds::Converged { cs, chunk, copy, epoch, ok: !self.merges_fail });
+            }
+            _ => {}
+        }
+        None
+    }
+
+    /// Returns the tasks that are failing afterwards.
+    fn pass(&mut self, seconds: u32) -> Vec<Task> {
+        for _ in 0..seconds * 20 {
+            self.now = self.now + Nanos::from_millis(50);
+            for cs in self.servers.clone() {
+                let heartbeat = CsToMds::Heartbeat {
+                    cs,
+                    incarnation: Incarnation(cs.0.into()),
+                    space: SPACE,
+                    load: Default::default(),
+                    trouble: String::new(),
+                    tails: vec![],
+                    filling: vec![],
+                    stalled: Nanos::ZERO,
+                };
+                self.deliver(Input::Message(NodeId::Cs(cs), Msg::CsToMds(heartbeat)));
+            }
+            self.leader.tell_people(self.now);
+            self.deliver(Input::Time);
+        }
+        self.client_sends(Msg::Health(HealthMsg::Query));
+        self.failing.iter().map(|f| f.task).collect()
+    }
+
+    /// What the events of this kind are about.
+    fn events(&self, kind: Kind) -> Vec<String> {
+        let all = self.leader.state().events(usize::MAX);
+        all.iter().map(|e| events::read(&e.text)).filter(|e| e.kind == kind).map(|e| e.about.into()).collect()
+    }
+}
+
+#[test]
+fn a_takeover_that_keeps_failing_is_reported_once_until_it_succeeds() {
+    let mut c = Cluster::new();
+    c.merges_fail = true;
+    // Repair begins with a takeover.
+    c.add_server();
+    assert_eq!(c.pass(5), [], "a few retries are routine");
+    assert_eq!(c.pass(30), [Task::Takeover]);
+    assert!(c.failing[0].detail.contains("1025") && c.failing[0].detail.contains("has failed"), "{:?}", c.failing);
+    assert_eq!(c.events(Kind::TaskFailing), ["takeover"]);
+    c.merges_fail = false;
+    assert_eq!(c.pass(10), []);
+    assert_eq!(c.events(Kind::TaskRecovered), ["takeover"]);
+}
+
+#[test]
+fn a_repair_that_keeps_failing_is_reported() {
+    let mut c = Cluster::new();
+    c.add_server();
+    assert_eq!(c.pass(30), []);
+    assert_eq!(c.pass(200), [Task::Job(wire::jobs::Job::Replicate)]);
+    assert_eq!(c.events(Kind::TaskFailing), ["replicate"]);
+}

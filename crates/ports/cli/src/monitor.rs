@@ -1,0 +1,202 @@
+//! Asks the metadata servers for the state of the cluster, in bounded time and without a session, so it also works when there is
+//! no quorum or no server at all.
+
+use crate::cluster::{At, parse_bootstrap};
+use crate::link::Link;
+use crate::probe::{self, Asker, Group, NoAnswer};
+use crate::{find, keys, known};
+use anyhow::{Result, bail, ensure};
+use net::Line;
+use std::net::SocketAddr;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::time::{Duration, Instant};
+use types::{ClusterId, MdsId};
+use wire::health::{Health, HealthMsg};
+use wire::hello::Features;
+use wire::names::{MetaOp, MetaOutcome};
+use wire::status::ClusterReport;
+use wire::{FromMds, Msg, ToMds};
+
+/// A server that is silent for this long counts as down. A poll takes at most three times as long, which is within the default
+/// scrape timeout of Prometheus.
+const TIMEOUT: Duration = Duration::from_millis(2500);
+
+/// The cluster at one moment. Without a leader (`report.current` is false) only `report.mds` is up to date.
+#[derive(Default)]
+pub struct Snapshot {
+    pub report: Box<ClusterReport>,
+    pub health: Health,
+}
+
+/// A connection to one metadata server.
+struct Connection {
+    line: Line,
+    features: Features,
+}
+
+impl Connection {
+    fn open(name: &str, lower: SocketAddr, cluster: Option<ClusterId>) -> Result<Connection> {
+        let (line, hello) = probe::greet(name, lower, Asker::with_key(keys::client_id(name)?), TIMEOUT)?;
+        let Some(line) = line else { return Err(keys::none(name)) };
+        ensure!(cluster.is_none_or(|id| id == hello.cluster), "it belongs to another cluster with the same name");
+        Ok(Connection { line, features: hello.features() })
+    }
+
+    fn ask(&mut self) -> Result<Snapshot> {
+        let report = self.call(Msg::ToMds(ToMds::Status { id: 1 }), |reply| match reply {
+            Msg::FromMds(FromMds::Status { report, .. }) => Some(report),
+            _ => None,
+        })?;
+        if !report.current || !self.features.contains(Features::HEALTH) {
+            return Ok(Snapshot { report, health: Health::default() });
+        }
+        let health = self.call(Msg::Health(HealthMsg::Query), |reply| match reply {
+            Msg::Health(HealthMsg::Reply(health)) => Some(*health),
+            _ => None,
+        })?;
+        Ok(Snapshot { report, health })
+    }
+
+    fn call<T>(&mut self, query: Msg, parse: impl Fn(Msg) -> Option<T>) -> Result<T> {
+        self.line.send(&query)?;
+        // Notices about keys may come first.
+        for _ in 0..8 {
+            if let Some(reply) = parse(self.line.receive()?) {
+                return Ok(reply);
+            }
+        }
+        bail!("it sends something other than a reply")
+    }
+}
+
+/// Polls one cluster.
+pub struct Monitor {
+    at: At,
+    cluster: Option<ClusterId>,
+    /// Lower ports of the metadata servers.
+    addresses: Vec<SocketAddr>,
+    leader: Option<Connection>,
+    /// A search for the cluster by name, which runs while no known address answers.
+    search: Option<Receiver<Result<Group>>>,
+}
+
+impl Monitor {
+    /// Finds the cluster, trying for `patience`.
+    pub fn open(at: &At, patience: Duration) -> Result<Monitor> {
+        Ok(Monitor::of(at, &locate(at, patience)?))
+    }
+
+    /// Like [`Self::open`], but a cluster whose servers are all down is no error.
+    pub fn open_even_if_down(at: &At) -> Result<Monitor> {
+        match Monitor::open(at, Duration::ZERO) {
+            Err(e) if find::is_down(&e) => {
+                let known = known::read(at.name()?).filter(|_| at.bootstrap.is_empty());
+                let addresses = match at.bootstrap[..] {
+                    [] => find::written_down(at.name()?, &at.ways, known.iter().flat_map(|k| k.mds.clone())),
+                    _ => parse_bootstrap(&at.bootstrap)?,
+                };
+                Ok(Monitor { at: at.clone(), cluster: known.map(|k| k.id), addresses, leader: None, search: None })
+            }
+            opened => opened,
+        }
+    }
+
+    /// For a cluster that has been found already.
+    pub fn of(at: &At, group: &Group) -> Monitor {
+        let addresses = group.lower().into_iter().map(|(_, address)| address).collect();
+        Monitor { at: at.clone(), cluster: Some(group.cluster), addresses, leader: None, search: None }
+    }
+
+    /// Fails with [`NoAnswer`] if no metadata server answers.
+    pub fn poll(&mut self) -> Result<Snapshot> {
+        let from_leader = self.leader.as_mut().and_then(|c| c.ask().ok()).filter(|s| s.report.current);
+        let snapshot = match from_leader {
+            Some(snapshot) => snapshot,
+            None => {
+                self.leader = None;
+                self.adopt_search_result();
+                self.ask_all().inspect_err(|_| self.start_search())?
+            }
+        };
+        let members = snapshot.report.mds.iter().filter_map(|m| m.addr.parse().ok());
+        let members: Vec<SocketAddr> = members.map(crate::cluster::lower_address).collect();
+        if !members.is_empty() {
+            self.addresses = members;
+        }
+        Ok(snapshot)
+    }
+
+    /// Like [`Self::poll`], and the allocatable space is filled in even if the leader's release has no health report.
+    pub fn poll_with_space(&mut self) -> Result<Snapshot> {
+        let mut snapshot = self.poll()?;
+        if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
+            && let Ok(mut link) = Link::for_questions(&self.at, Duration::ZERO)
+            && let Ok(Some(Ok(MetaOutcome::Statfs { total, free, .. }))) = link.meta_within(TIMEOUT, MetaOp::Statfs)
+        {
+            (snapshot.health.allocatable_free, snapshot.health.allocatable_total) = (free, total);
+        }
+        Ok(snapshot)
+    }
+
+    /// Asks all servers at once, and returns as soon as the leader has answered.
+    fn ask_all(&mut self) -> Result<Snapshot> {
+        let (sender, replies) = channel();
+        for address in self.addresses.iter().copied() {
+            let (name, cluster, sender) = (self.at.name()?.to_owned(), self.cluster, sender.clone());
+            std::thread::Builder::new().name("monitor".into()).spawn(move || {
+                let reply = Connection::open(&name, address, cluster).and_then(|mut c| Ok((c.ask()?, c)));
+                // The receiver is gone once the leader has answered.
+                let _ = sender.send((address, reply));
+            })?;
+        }
+        drop(sender);
+        let deadline = Instant::now() + 2 * TIMEOUT;
+        let (mut followers, mut errors) = (vec![], vec![]);
+        while let Ok((address, reply)) = replies.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+            match reply {
+                Ok((snapshot, connection)) if snapshot.report.current => {
+                    self.leader = Some(connection);
+                    return Ok(snapshot);
+                }
+                Ok((snapshot, _)) => followers.push(snapshot),
+                Err(e) => errors.push(format!("{address}: {e:#}")),
+            }
+        }
+        let answered: Vec<MdsId> = followers.iter().map(|s| MdsId(s.report.answered_by)).collect();
+        let Some(mut newest) = followers.into_iter().max_by_key(|s| s.report.applied) else {
+            errors.sort();
+            return Err(NoAnswer::new(self.at.name()?, &self.addresses, &errors.join("; ")).into());
+        };
+        // Followers do not hear from each other, so their own view of who is up is useless.
+        for mds in &mut newest.report.mds {
+            (mds.alive, mds.leader) = (answered.contains(&mds.id), false);
+        }
+        Ok(newest)
+    }
+
+    fn start_search(&mut self) {
+        if self.search.is_none() {
+            let (at, (sender, result)) = (self.at.clone(), channel());
+            let search = move || drop(sender.send(locate(&at, Duration::ZERO)));
+            self.search = std::thread::Builder::new().name("search".into()).spawn(search).ok().map(|_| result);
+        }
+    }
+
+    fn adopt_search_result(&mut self) {
+        match self.search.as_ref().map(Receiver::try_recv) {
+            Some(Ok(Ok(group))) => *self = Monitor::of(&self.at, &group),
+            Some(Err(TryRecvError::Empty)) => {}
+            _ => self.search = None,
+        }
+    }
+}
+
+fn locate(at: &At, patience: Duration) -> Result<Group> {
+    let name = at.name()?;
+    let group = find::find(at, Asker::with_key(keys::client_id(name)?), patience)?;
+    if group.locked {
+        return Err(keys::none(name));
+    }
+    known::remember(name, group.cluster, &group.mds);
+    Ok(group)
+}

@@ -1,0 +1,99 @@
+//! Explains why a cluster has no leader: which metadata servers are down, and what to do.
+
+use serde::Serialize;
+use std::fmt;
+use std::net::SocketAddr;
+use types::MdsId;
+use wire::status::ClusterReport;
+
+/// A metadata server, as seen from this host.
+#[derive(Debug, Serialize)]
+pub struct Member {
+    /// Unknown if no server answers.
+    pub id: Option<MdsId>,
+    pub addr: String,
+    pub alive: bool,
+    pub voter: Option<bool>,
+}
+
+impl fmt::Display for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.id {
+            Some(id) => write!(f, "{id} ({})", self.addr),
+            None => f.write_str(&self.addr),
+        }
+    }
+}
+
+/// The cluster cannot serve requests because it has no working leader.
+#[derive(Debug)]
+pub struct NoQuorum {
+    cluster: String,
+    pub members: Vec<Member>,
+}
+
+impl NoQuorum {
+    /// From a [snapshot](crate::monitor::Snapshot).
+    pub fn from_report(cluster: &str, report: &ClusterReport) -> NoQuorum {
+        let members = report.mds.iter();
+        let members =
+            members.map(|m| Member { id: Some(m.id), addr: m.addr.clone(), alive: m.alive, voter: Some(m.voter) });
+        NoQuorum { cluster: cluster.into(), members: members.collect() }
+    }
+
+    /// No server answers at any of these lower ports.
+    pub fn all_down(cluster: &str, addresses: &[SocketAddr]) -> NoQuorum {
+        let member = |a: &SocketAddr| Member { id: None, addr: a.to_string(), alive: false, voter: None };
+        NoQuorum { cluster: cluster.into(), members: addresses.iter().map(member).collect() }
+    }
+
+    /// Voters that answer, and how many a quorum needs.
+    fn votes(&self) -> (usize, usize) {
+        let voters = || self.members.iter().filter(|m| m.voter == Some(true));
+        (voters().filter(|m| m.alive).count(), voters().count() / 2 + 1)
+    }
+
+    pub fn cause(&self) -> String {
+        let (up, needed) = self.votes();
+        if !self.members.iter().any(|m| m.alive) {
+            "no metadata server answers".into()
+        } else if up < needed {
+            format!("no quorum: a majority of {needed} voting metadata servers must run, and only {up} can be reached")
+        } else {
+            "a majority of the metadata servers answers this host, but no leader accepts requests".into()
+        }
+    }
+
+    /// The next steps, with codes like the other warnings of `status`.
+    pub fn remedies(&self) -> Vec<String> {
+        let (up, needed) = self.votes();
+        // Only voters restore a quorum.
+        let down = self.members.iter().filter(|m| !m.alive && m.voter != Some(false));
+        let down: Vec<String> = down.map(Member::to_string).collect();
+        let mut steps = vec![];
+        if up >= needed {
+            steps.push(
+                "[no-leader] try again in a few seconds; if it persists, check the network between the metadata servers, their disks \
+                 and their logs"
+                    .into(),
+            );
+        }
+        if !down.is_empty() {
+            steps.push(format!(
+                "[{}] metadata servers {} do not answer: run `service pstorage-mdsd start` on their hosts, or check the network to them",
+                if up < needed { "no-quorum" } else { "mds-away" },
+                down.join(", ")
+            ));
+        } else if self.members.is_empty() {
+            steps.push("[no-quorum] run `service pstorage-mdsd start` on the hosts of the metadata servers".into());
+        }
+        steps
+    }
+}
+
+impl fmt::Display for NoQuorum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cluster `{}` has no leader ({}); {}", self.cluster, self.cause(), self.remedies().join("; "))
+    }
+}
+impl std::error::Error for NoQuorum {}

@@ -1,0 +1,271 @@
+//! Judges a leader's report: is the data safe, is it available, and what should the operator do next.
+
+use wire::health::{Health, Task};
+use wire::jobs::Job;
+use wire::status::{ClusterReport, CsState};
+
+/// The verdict, in three sentences.
+pub struct Verdict {
+    pub safe: String,
+    pub available: String,
+    pub next: Vec<String>,
+    pub healthy: bool,
+}
+
+/// From so many percent on people hear how full the servers are.
+const FILL_WARNED: u64 = 80;
+
+/// How full the servers that run are, percent, and how many of them take new chunks.
+fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
+    let run = || r.cs.iter().filter(|c| c.alive);
+    let (taken, all) = run().fold((0, 0), |(t, a), c| (t + c.allocated, a + c.allocated + c.free));
+    Some(((taken * 100).checked_div(all)?, run().filter(|c| c.free > 0).count()))
+}
+
+/// Judges a report.
+pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
+    let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(|c| format!("{} ({})", c.id, c.addr)).collect();
+    let dead_mds: Vec<String> =
+        r.mds.iter().filter(|m| !m.alive && !m.leaving).map(|m| format!("{} ({})", m.id, m.addr)).collect();
+    let alive = r.cs.iter().filter(|c| c.alive).count();
+    let mut next = vec![];
+    let mut healthy = r.blocked + r.degraded + r.standby == 0 && dead_cs.is_empty() && health.failing.is_empty();
+    if r.norm == 1 {
+        next.push(format!(
+            "[one-copy] data has one copy: with three chunk servers, `pstorage -c {name} set-attr -p -R / replicas=3:2` makes it three"
+        ));
+    }
+    let safe = safety(r, health);
+    let lost: u64 = r.cs.iter().map(|c| c.integrity.lost).sum();
+    let safe = if lost > 0 {
+        healthy = false;
+        next.push(
+            "[lost] `pstorage get-event` names the chunks; restore these files from a backup, or bring back a server that has them"
+                .into(),
+        );
+        format!("no: {lost} blocks are damaged in every copy; the rest: {safe}")
+    } else {
+        safe
+    };
+    let mut limits = vec![];
+    if r.offline > 0 {
+        limits.push(format!("writes to {} chunks wait, and reads of {} of them", r.blocked, r.offline));
+    } else if r.blocked > 0 {
+        limits.push(format!("writes to {} chunks wait", r.blocked));
+    }
+    if health.failing.iter().any(|f| f.task == Task::Takeover) {
+        limits.push("some files cannot be used because a takeover does not finish".into());
+    }
+    let too_few = alive < usize::from(r.min);
+    if too_few {
+        next.push(format!("[too-few-cs] start chunk servers: {alive} run, a new chunk needs {}, {} missing: `service pstorage-csd start` on their hosts", r.min, usize::from(r.min) - alive));
+    } else if let Some(limit) = lack_of_space(r, health) {
+        limits.push(limit);
+        next.push(format!(
+            "[full] no room is left for new data: remove files, or add a server with `pstorage -c {name} make-cs -r DIR`"
+        ));
+    } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= FILL_WARNED) {
+        next.push(format!(
+            "[filling] {percent} % of the room is taken: remove files soon, or add a server with `pstorage -c {name} make-cs -r DIR`"
+        ));
+    }
+    healthy &= !too_few && limits.is_empty();
+    let available = match limits[..] {
+        _ if too_few => format!("no: {alive} chunk servers run, a write needs {}", r.min),
+        [] => "yes".into(),
+        _ => format!("partly: {}", limits.join("; ")),
+    };
+    for f in &health.failing {
+        next.push(format!(
+            "[failing] {}. Check the logs of the chunk servers; `pstorage -c {name} make-report` collects them",
+            f.detail
+        ));
+    }
+    if !dead_cs.is_empty() {
+        next.push(format!(
+            "[cs-away] start or replace chunk servers {}: `service pstorage-csd start` there, or `pstorage -c {name} rm-cs ID`",
+            dead_cs.join(", ")
+        ));
+    }
+    next.extend(held_up(name, r));
+    if !dead_mds.is_empty() {
+        healthy = false;
+        let voters = r.mds.iter().filter(|m| m.voter).count();
+        let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
+        let spare = run.saturating_sub(voters / 2 + 1);
+        next.push(format!(
+            "[mds-away] start metadata servers {}, or have others made with `make-mds` and these removed with `rm-mds`; {}",
+            dead_mds.join(", "),
+            if spare == 0 { "one more failure stops the cluster" } else { "the others hold the majority" }
+        ));
+    }
+    for c in r.cs.iter().filter(|c| c.state == CsState::Slow) {
+        next.push(format!("[cs-slow] look at the disk of chunk server {} ({}): it is slow, and is spared; `pstorage -c {name} rm-cs {0}` empties it", c.id, c.addr));
+    }
+    for c in r.cs.iter().filter(|c| !c.trouble.is_empty()) {
+        healthy = false;
+        next.push(format!("[cs-trouble] chunk server {}: {}; see `pstorage -c {name} get-event`", c.id, c.trouble));
+    }
+    for c in &r.cleanups {
+        let servers: Vec<String> = c.servers.iter().map(|s| s.to_string()).collect();
+        let waits = match (servers.is_empty(), c.chunks) {
+            (false, _) => format!("chunk servers {} have yet to refuse it", servers.join(", ")),
+            (true, n) => format!("{n} chunks that it wrote last are being looked at"),
+        };
+        next.push(format!("[cleanup] nothing: a mount is gone (session {}), its locks are free; {waits}", c.session.0));
+    }
+    Verdict { safe, available, next, healthy }
+}
+
+fn safety(r: &ClusterReport, health: &Health) -> String {
+    let all = r.chunks;
+    let single = match r.single {
+        0 => String::new(),
+        n => format!("; {n} chunks have only one reachable replica"),
+    };
+    if r.offline > 0 {
+        format!("unknown: {} of {all} chunks have no reachable replica{single}", r.offline)
+    } else if r.blocked > 0 {
+        format!(
+            "yes as far as known; {} of {all} chunks have fewer reachable replicas than a write needs{single}",
+            r.blocked
+        )
+    } else if r.degraded > 0 {
+        format!("yes; {} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(r, health))
+    } else if r.standby > 0 {
+        format!("yes; {} of {all} chunks have a replica on a server that does not answer{single}", r.standby)
+    } else if r.norm == 1 && r.single == all {
+        "yes, but only while no disk fails: every chunk has one copy".into()
+    } else {
+        format!("yes; all {all} chunks have all their replicas{single}")
+    }
+}
+
+/// Completes "N chunks lack replicas".
+fn repair_state(r: &ClusterReport, health: &Health) -> String {
+    match r.jobs.iter().find(|j| j.job == Job::Replicate) {
+        Some(job) if job.paused => ", and repair is paused".into(),
+        Some(job) if job.stuck > 0 && job.stuck >= job.copies => ", and no chunk server can take them".into(),
+        _ if health.failing.iter().any(|f| f.task == Task::Job(Job::Replicate)) => ", and repair keeps failing".into(),
+        Some(job) if job.stuck > 0 => format!(", and no chunk server can take {} of these replicas", job.stuck),
+        _ if r.joining > 0 => " and are being repaired".into(),
+        _ if r.braked.is_some() => ", and repair is suspended because many hosts are offline".into(),
+        _ => " and wait for repair".into(),
+    }
+}
+
+/// Why writes get ENOSPC, if they do.
+fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
+    let nothing_new = |found: usize, needed| {
+        format!("nothing new can be written: {found} chunk servers have room, and {needed} are needed")
+    };
+    match (health.shortage, fill(r)) {
+        (Some(s), _) if s.default_layout => Some(nothing_new(s.found.into(), s.needed)),
+        // A leader of an older release reports no shortage.
+        (_, Some((_, with_room))) if with_room < usize::from(r.min) => Some(nothing_new(with_room, r.min)),
+        (Some(s), _) => Some(format!(
+            "files that need {} replicas on tier {} cannot grow: {} chunk servers can take one",
+            s.needed, s.tier, s.found
+        )),
+        (None, _) if health.out_of_space.is_empty() => None,
+        (None, _) => {
+            let servers: Vec<String> = health.out_of_space.iter().map(ToString::to_string).collect();
+            Some(format!("chunk servers {} refuse writes for lack of space", servers.join(", ")))
+        }
+    }
+}
+
+/// What keeps the cluster from repairing itself.
+fn held_up(name: &str, r: &ClusterReport) -> Vec<String> {
+    let mut next = vec![];
+    if let Some(hosts) = r.braked {
+        next.push(format!(
+            "[braked] {hosts} hosts are offline, so their copies are not made anew: look at the network; if they are gone for good, \
+             `pstorage -c {name} set-config mds.wd.max_offline_cs_hosts={hosts}`"
+        ));
+    }
+    let kept: Vec<String> = r.cs.iter().filter(|c| c.state == CsState::Maintenance).map(|c| c.id.to_string()).collect();
+    if !kept.is_empty() {
+        let ids = kept.join(" ");
+        next.push(format!(
+            "[maintenance] chunk servers are waited for until `pstorage -c {name} maintenance --end {ids}`"
+        ));
+    }
+    let paused: Vec<&str> = r.jobs.iter().filter(|j| j.paused).map(|j| j.job.name()).collect();
+    if !paused.is_empty() {
+        next.push(format!("[paused] jobs rest until `pstorage -c {name} jobs resume {}`", paused.join(" ")));
+    }
+    let stuck: u64 = r.jobs.iter().map(|j| j.stuck).sum();
+    if stuck > 0 {
+        let start = if r.cs.iter().all(|c| c.alive) { "" } else { "start those that are down, or " };
+        next.push(format!(
+            "[no-place] no chunk server can take {stuck} copies: {start}add one with `pstorage -c {name} make-cs -r DIR`"
+        ));
+    }
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use types::{CsId, SessionId};
+    use wire::status::{CleanupReport, CsReport};
+
+    fn judge(name: &str, r: &ClusterReport) -> Verdict {
+        super::judge(name, r, &Health::default())
+    }
+    fn cs(id: u32, alive: bool) -> CsReport {
+        let state = if alive { CsState::Active } else { CsState::Inactive };
+        let addr = format!("127.0.0.1:{id}");
+        CsReport { id: CsId(id), addr, alive, state, capacity: 100, copies: 1, ..holds(1) }
+    }
+    fn holds(allocated: u64) -> CsReport {
+        CsReport { allocated, free: 95 - allocated, ..CsReport::default() }
+    }
+    fn fill(r: &mut ClusterReport, servers: usize, allocated: u64) {
+        r.cs.iter_mut().take(servers).for_each(|c| (c.allocated, c.free) = (allocated, holds(allocated).free));
+    }
+
+    #[test]
+    fn the_health_report_limits_availability() {
+        let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), cs(1026, true)], ..ClusterReport::default() };
+        let takeover = wire::health::Failing { task: Task::Takeover, detail: "chunk 7".into() };
+        let v = super::judge("x", &r, &Health { failing: vec![takeover], ..Health::default() });
+        assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
+        let v = super::judge("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
+        assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
+    }
+
+    #[test]
+    fn says_what_is_wrong_and_what_to_do() {
+        let mut r = ClusterReport { norm: 3, min: 2, chunks: 5, ..ClusterReport::default() };
+        r.cs = vec![cs(1025, true), cs(1026, true), cs(1027, true)];
+        assert!(judge("x", &r).healthy);
+        r.cleanups = vec![CleanupReport { session: SessionId(7), servers: vec![CsId(1026)], chunks: 2 }];
+        let v = judge("x", &r);
+        assert!(v.healthy && v.next[0].contains("session 7") && v.next[0].contains("1026"), "{:?}", v.next);
+        r.cleanups.clear();
+        fill(&mut r, 3, 80);
+        let v = judge("x", &r);
+        assert!(
+            v.healthy && v.available == "yes" && v.next[0].starts_with("[filling] 84 % of the room"),
+            "{:?}",
+            v.next
+        );
+        fill(&mut r, 2, 95);
+        let v = judge("x", &r);
+        assert!(!v.healthy && v.available.contains("1 chunk servers have room, and 2 are needed"), "{}", v.available);
+        fill(&mut r, 3, 1);
+        r.cs[1].alive = false;
+        let v = judge("x", &r);
+        assert!(!v.healthy && v.next[0].contains("1026"), "{:?}", v.next);
+        r.cs[0].alive = false;
+        assert!(judge("x", &r).available.starts_with("no"));
+        r.cs[0].alive = true;
+        r.cs[0].integrity.lost = 2;
+        let v = judge("x", &r);
+        assert!(!v.healthy && v.safe.starts_with("no: 2 blocks"), "{}", v.safe);
+        let single = ClusterReport { norm: 1, min: 1, cs: vec![cs(1025, true)], ..ClusterReport::default() };
+        assert!(judge("x", &single).next[0].contains("replicas=3:2"));
+    }
+}
