@@ -27,7 +27,7 @@ const USAGE: &str = "\
 usage: cargo xtask TASK
   test              installs what is missing, then all tests: workspace, simulator seeds, crash images
   ci                formatting, lints, tidy, documentation, test; with the minutes of .ci/budget.toml
-  soak              long tests: 2,000 simulator seeds in each of two sizes, and end-to-end tests too slow for CI
+  soak              long tests: 2,000 simulator seeds in each of two sizes
   tidy              direction of dependencies and rules for sources and documents
   sim ARGS          the simulator, release build (seeds, run, scenarios, mutants)
   images ARGS       crash images, release build

@@ -346,3 +346,15 @@ fn a_look_at_what_is_not_here_ends_and_too_many_are_told_to_ask_again() {
     w.run(ms(15_000));
     assert_eq!(inspect(&mut w, 1, 1000).found, 0);
 }
+
+#[test]
+fn scrub_finds_an_idle_replica_that_lacks_an_acknowledged_write() {
+    let mut w = filled(4);
+    for cs in 1..=2 {
+        w.tell(HOLDER, cs, Msg::Write(write(req(cs, 1, 4), 5, 2, 1, 50)));
+        w.ctl(cs, DataCtl::Stable(req(cs, 1, 5)));
+    }
+    scrub(&mut w);
+    let r = w.reports[&CsId(1)];
+    assert_eq!(r.differing, 1, "{r:?}");
+}

@@ -205,7 +205,16 @@ impl ChunkServer {
         self.compared(now, chunk, &all, fx);
     }
     fn compared(&mut self, now: Nanos, chunk: ChunkId, all: &[Held], fx: &mut Effects) {
-        let verdict = self.care.light.verdict(now, chunk, all);
+        // Records in the tail need not be on the other members yet; a takeover settles a tail that stays.
+        let own = self.store.copy(chunk);
+        let lacks_only_tail = |h: &Held| h.stands.zip(own).is_some_and(|(s, c)| (c.stable..=c.last).contains(&s.last));
+        let verdict = match judge(all) {
+            Verdict::Uneven if all.iter().all(lacks_only_tail) => {
+                self.care.light.uneven.remove(&chunk);
+                Verdict::Later
+            }
+            _ => self.care.light.verdict(now, chunk, all),
+        };
         let said = match verdict {
             Verdict::Same => Compared::Same,
             Verdict::Later | Verdict::Uneven => Compared::NotNow,

@@ -459,11 +459,14 @@ fn grant_never_came(mutant: Option<&str>) -> Result<(), String> {
     let write = c.hold(move |from, _, m| from == holder && matches!(m, Msg::Write(_)));
     let recall = c.hold(|_, _, m| matches!(m, Msg::FromMds(FromMds::Recall { .. })));
     let (index, value) = c.stage.begin_write(holder, 0, 0)?;
-    let granted = c.stage.rule_count(move |m| m.to == holder && matches!(m.msg, Msg::FromMds(FromMds::Grant(_))));
-    let grant = c.hold(move |_, to, m| to == holder && matches!(m, Msg::FromMds(FromMds::Grant(_))));
+    let is_grant = |m: &Msg| matches!(m, Msg::FromMds(FromMds::Grant(_) | FromMds::MetaOk { grant: Some(_), .. }));
+    let granted = c.stage.rule_count(move |m| m.to == holder && is_grant(m.msg));
+    let grant = c.hold(move |_, to, m| to == holder && is_grant(m));
     c.stage.write(other, 0, 0)?;
     let newer = c.stage.write(other, 0, 0)?;
     c.stage.world.remove_rule(recall);
+    granted.set(0);
+    c.stage.run_for(S);
     c.stage.run_for(S);
     if granted.get() == 0 {
         return Err("the holder is granted nothing anew: the script does not do what it says".into());
