@@ -73,7 +73,12 @@ impl World {
         self.coverage.message(kind, Fate::Sent);
         self.coverage.refusals(&msg);
         let Some(to_slot) = self.names.get(&to).copied() else {
-            self.push(now + 200 * US, Event::Reset { to: me, from: to });
+            // As on real links, a reset comes once per connection attempt, not once per message.
+            let (until, wait) = self.refused.get(&(from, to)).copied().unwrap_or((0, BACKOFF.0));
+            if now >= until {
+                self.refused.insert((from, to), (now + wait, (wait * 2).min(BACKOFF.1)));
+                self.push(now + 200 * US, Event::Reset { to: me, from: to });
+            }
             return;
         };
         self.note(|| format!("{me} -> {to} {msg:?}"));
