@@ -52,7 +52,7 @@ pub fn web(at: &At, a: &Web) -> Result<()> {
             known.report = monitor.poll_with_space();
             known.at = Some(Instant::now());
         }
-        // Whoever has gone does not want the answer.
+        // A client that has disconnected does not need the reply.
         let _ = answer(request, &known);
     }
     Ok(())

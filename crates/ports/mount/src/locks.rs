@@ -166,7 +166,7 @@ impl FileSystem {
         };
         sh.reply(unique, Reply::lock(&told));
     }
-    /// A lock has come for which nobody waits any more. If it may overlap one that the owner still relies on, it stays until
+    /// A lock was granted after its request was abandoned. If it may overlap one that the owner still relies on, it stays until
     /// the owner unlocks or closes the file.
     pub(crate) fn give_back(&mut self, request: &LockRequest, sh: &mut impl Shell) {
         if !(request.held_before && self.locks.owners.contains_key(&request.owner())) {
