@@ -8,22 +8,22 @@ const INDEX: &str = "docs/README.md";
 /// A page, the file of code it describes, and the constant in there that carries the version; a page may have several.
 type Format = (&'static str, &'static str, &'static str);
 const FORMATS: &[Format] = &[
-    ("docs/formats/frame.md", "crates/base/wire/src/frame.rs", "FRAME_VERSION"),
-    ("docs/formats/meta-state.md", "crates/core/meta-state/src/command.rs", "COMMAND_VERSION"),
-    ("docs/formats/meta-state.md", "crates/core/meta-state/src/snapshot.rs", "SNAPSHOT_VERSION"),
-    ("docs/formats/journal.md", "crates/data/journal/src/batch.rs", "BATCH_VERSION"),
-    ("docs/formats/journal.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
-    ("docs/formats/chunk-store.md", "crates/data/chunk-store/src/superblock.rs", "FORMAT"),
-    ("docs/formats/raft-log.md", "crates/data/raft-log/src/block.rs", "FORMAT"),
-    ("docs/formats/write-header.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
-    ("docs/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
-    ("docs/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
-    ("docs/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
-    ("docs/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),
-    ("docs/formats/repository.md", "crates/ports/cli/src/repo.rs", "REPO_VERSION"),
-    ("docs/formats/repository.md", "crates/ports/cli/src/register.rs", "REGISTER_VERSION"),
+    ("docs/internals/formats/frame.md", "crates/base/wire/src/frame.rs", "FRAME_VERSION"),
+    ("docs/internals/formats/meta-state.md", "crates/core/meta-state/src/command.rs", "COMMAND_VERSION"),
+    ("docs/internals/formats/meta-state.md", "crates/core/meta-state/src/snapshot.rs", "SNAPSHOT_VERSION"),
+    ("docs/internals/formats/journal.md", "crates/data/journal/src/batch.rs", "BATCH_VERSION"),
+    ("docs/internals/formats/journal.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
+    ("docs/internals/formats/chunk-store.md", "crates/data/chunk-store/src/superblock.rs", "FORMAT"),
+    ("docs/internals/formats/raft-log.md", "crates/data/raft-log/src/block.rs", "FORMAT"),
+    ("docs/internals/formats/write-header.md", "crates/base/wire/src/write_header.rs", "WRITE_HEADER_VERSION"),
+    ("docs/internals/formats/hello.md", "crates/base/wire/src/hello.rs", "PROTOCOL_MAX"),
+    ("docs/internals/formats/key-file.md", "crates/base/trust/src/authority.rs", "VERSION"),
+    ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
+    ("docs/internals/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/ports/cli/src/repo.rs", "REPO_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/ports/cli/src/register.rs", "REGISTER_VERSION"),
 ];
-const FORMATS_FOLDER: &str = "docs/formats/";
+const FORMATS_FOLDER: &str = "docs/internals/formats/";
 /// Written by `cargo xtask bench`, so it may be absent; the page beside it speaks of it.
 const FIGURES: &str = "docs/performance/figures.md";
 
@@ -123,8 +123,8 @@ mod tests {
     fn links_are_found_and_resolved() {
         let text = "[a](x.md) [b](../y/z.md#part) [c](https://x.y/z) [d](#here) ![e](e.png)";
         assert_eq!(links(text).collect::<Vec<_>>(), ["x.md", "../y/z.md", "e.png"]);
-        let at = |t| resolve(Path::new("docs/formats/a.md"), t);
-        assert_eq!(at("x.md"), Some("docs/formats/x.md".into()));
+        let at = |t| resolve(Path::new("docs/internals/formats/a.md"), t);
+        assert_eq!(at("x.md"), Some("docs/internals/formats/x.md".into()));
         assert_eq!(at("../../ARCHITECTURE.md"), Some("ARCHITECTURE.md".into()));
         assert_eq!(at("../../../x"), None);
         assert_eq!(at("/etc/passwd"), None);

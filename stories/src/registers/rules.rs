@@ -21,7 +21,7 @@
 //! * **A buffered read beside a running write of its own mount** counts as if it had lasted as long as that write: the kernel
 //!   shows a page before the mount is asked to write it, and drops a page after a write past it has happened.
 //! * **A buffered read around the waking of its host** (until [`WAKING`](super::history::WAKING) after it) says nothing:
-//!   programs that stood still with their mount may see an old page in that moment (docs/decisions/0014-pages-lapse.md).
+//!   programs that stood still with their mount may see an old page in that moment (docs/internals/decisions/0014-pages-lapse.md).
 //!   Hosts that are cut off have no such excuse, and O_DIRECT has none at all.
 
 use super::history::{History, Mount};

@@ -1,5 +1,5 @@
 //! How a host gets its first key: it proves the password and sends a public key under the secret that the proof leaves behind.
-//! Format page: `docs/formats/enrolment.md`.
+//! Format page: `docs/internals/formats/enrolment.md`.
 
 use crate::facts::{Facts, Role, is_host};
 use crate::key::{Key, KeyError, NewKey};

@@ -42,7 +42,7 @@ impl Ends {
         let roots = Arc::new(roots);
         #[expect(
             deprecated,
-            reason = "it has no post-quantum key exchange; docs/decisions/0020-trust.md says why it is taken"
+            reason = "it has no post-quantum key exchange; docs/internals/decisions/0020-trust.md says why it is taken"
         )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.private().to_vec()));

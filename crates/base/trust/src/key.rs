@@ -1,4 +1,4 @@
-//! A host's key: the private half, its certificate, the authority's certificate. Format page: `docs/formats/key-file.md`.
+//! A host's key: the private half, its certificate, the authority's certificate. Format page: `docs/internals/formats/key-file.md`.
 
 use crate::admission::Refusal;
 use crate::facts::{Facts, Role};

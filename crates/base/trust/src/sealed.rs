@@ -1,5 +1,5 @@
 //! Frames that nobody on the way can read, change, repeat, drop or reorder unnoticed. Format page with test vectors:
-//! `docs/formats/sealed-frames.md`.
+//! `docs/internals/formats/sealed-frames.md`.
 //!
 //! `prefix | tag of each piece of the payload | frame header and body | tag | payload`. AES-128-GCM (NIST SP 800-38D) with a key
 //! for each direction; each thing that is sealed has the next number as its nonce, so its place is part of what is proved.
@@ -243,12 +243,12 @@ mod tests {
         assert!(!frames[2].windows(16).any(|w| w == [2; 16]), "nothing can be read");
     }
 
-    /// The vectors of `docs/formats/sealed-frames.md`.
+    /// The vectors of `docs/internals/formats/sealed-frames.md`.
     #[test]
     fn vectors() {
         let hex = |b: &[u8]| b.iter().map(|b| format!("{b:02x}")).collect::<String>();
         let secret: [u8; 32] = std::array::from_fn(|i| i as u8);
-        let page = include_str!("../../../../docs/formats/sealed-frames.md");
+        let page = include_str!("../../../../docs/internals/formats/sealed-frames.md");
         let mut s = Sealer::renewing_after(secret, 1);
         let mut vectors = vec![
             ("key", hex(&derive::<16>(&secret, "key"))),

@@ -17,7 +17,7 @@ pub struct RangeRec {
     pub length: u32,
 }
 
-/// Why a copy does not serve a request (`docs/protocols/replication.md`, "Refusals").
+/// Why a copy does not serve a request (`docs/internals/protocols/replication.md`, "Refusals").
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Refusal {
     /// Another copy id stands here, or none.

@@ -1,4 +1,4 @@
-//! The frame: 64 bytes in front of every message on a stream. Format page: `docs/formats/frame.md`.
+//! The frame: 64 bytes in front of every message on a stream. Format page: `docs/internals/formats/frame.md`.
 //!
 //! `header | body (CRC in the header) | payload (one CRC32C per block, in the body)`.
 

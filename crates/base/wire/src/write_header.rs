@@ -1,5 +1,5 @@
 //! The write header: 192 bytes, little-endian, the same on the wire and as the header of a journal record.
-//! Format page: `docs/formats/write-header.md`.
+//! Format page: `docs/internals/formats/write-header.md`.
 
 use crate::DecodeError;
 use core::mem::offset_of;

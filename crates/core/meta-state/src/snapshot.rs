@@ -1,4 +1,4 @@
-//! The state as bytes: header, rows in key order, checksum. Format page: `docs/formats/meta-state.md`.
+//! The state as bytes: header, rows in key order, checksum. Format page: `docs/internals/formats/meta-state.md`.
 
 use crate::kv::{Kv, MemoryKv};
 use crate::router::{Applied, State};

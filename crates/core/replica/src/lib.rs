@@ -1,4 +1,4 @@
-//! The replication rules of `docs/protocols/replication.md`, pure: what a copy accepts ([`member`]), what it does on
+//! The replication rules of `docs/internals/protocols/replication.md`, pure: what a copy accepts ([`member`]), what it does on
 //! the word of the metadata group ([`orders`]), how the holder of a lease sequences ([`sequencer`]), how a chunk is taken
 //! over ([`takeover`]). Inputs in, decisions out; no clock, no disk, no socket. [`copy`] is the durable state all of them
 //! talk about.

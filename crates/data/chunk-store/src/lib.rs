@@ -1,5 +1,5 @@
 //! Chunks on one disk. [`ChunkStore`] is completion-driven and single-threaded: calls and completions go in, disk
-//! operations and answers come out through [`Effects`]. Formats: `docs/formats/chunk-store.md`, `docs/formats/journal.md`.
+//! operations and answers come out through [`Effects`]. Formats: `docs/internals/formats/chunk-store.md`, `docs/internals/formats/journal.md`.
 //!
 //! The way of a write: [`accept`](ChunkStore::write) reserves space, applies it to memory and forms a record; the record
 //! enters the shared ring and a journal batch; flush rounds make it durable; a checkpoint merges journal-resident blocks

@@ -156,7 +156,7 @@ pub(crate) fn write_super(folder: &mut dyn Folder, file: FileId, sb: &Superblock
     Ok(folder.flush(file)?)
 }
 
-/// Opens the store. `ring` is the host's shared memory for it, with whatever it holds. Rules: `docs/formats/
+/// Opens the store. `ring` is the host's shared memory for it, with whatever it holds. Rules: `docs/internals/formats/
 /// chunk-store.md`, section on starting. Errors: Missing, Damaged, Journal, WrongCluster, WrongServer, Incompatible, NoSpace, Disk.
 pub fn open(
     folder: &mut dyn Folder,

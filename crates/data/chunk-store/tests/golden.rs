@@ -1,5 +1,5 @@
 //! Images of format version 1, read for ever. `GOLDEN=write cargo test -p chunk-store --test golden` makes them anew, which
-//! is allowed only with a line in the version history of `docs/formats/chunk-store.md`.
+//! is allowed only with a line in the version history of `docs/internals/formats/chunk-store.md`.
 
 use chunk_store::{ChunkStore, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::buffer::AlignedBuf;

@@ -1,5 +1,5 @@
 //! A checksummed ring journal: records packed into batches, a ring on disk that may wrap, a scan that stops at a torn tail,
-//! and the log in shared memory that covers what the disk does not have yet. Formats: `docs/formats/journal.md`.
+//! and the log in shared memory that covers what the disk does not have yet. Formats: `docs/internals/formats/journal.md`.
 //! What a record means is the business of the store that owns the journal.
 #![forbid(unsafe_code)]
 

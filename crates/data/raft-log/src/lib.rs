@@ -1,5 +1,5 @@
 //! The log of one member of the consensus group: segments of checksummed batches, snapshot files and a superblock, driven
-//! by completions. Format page: `docs/formats/raft-log.md`.
+//! by completions. Format page: `docs/internals/formats/raft-log.md`.
 //!
 //! What a member relies on:
 //! * A ticket comes back from [`Log::poll`] only when everything appended with it is durable, and everything before it.

@@ -88,7 +88,7 @@ fn this_program_writes_version_1() {
     }
 }
 
-/// Run by hand when the format changes; then write a line into the version history of `docs/formats/raft-log.md`.
+/// Run by hand when the format changes; then write a line into the version history of `docs/internals/formats/raft-log.md`.
 #[test]
 #[ignore = "writes the golden files"]
 fn regenerate() {

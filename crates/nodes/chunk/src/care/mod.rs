@@ -1,7 +1,7 @@
 //! Care for what is stored: looking for damage, mending it with content from others, comparing copies, telling the group.
 //!
 //! What is decided (how fast, whom to ask, what answers mean) stands in pure modules beside this one; here is what joins
-//! them with the store and the network. The rules: `docs/protocols/scrub.md`.
+//! them with the store and the network. The rules: `docs/internals/protocols/scrub.md`.
 
 mod compare;
 mod give;

@@ -1,5 +1,5 @@
 //! Decides whether a registering process may act as the chunk server whose id it names: its store must not be an older
-//! copy, and no other process may be running under that id. Pure; `docs/protocols/replication-server.md` has the rules.
+//! copy, and no other process may be running under that id. Pure; `docs/internals/protocols/replication-server.md` has the rules.
 
 use replica::lineage::is_tracked;
 use types::{Incarnation, Nanos};
