@@ -41,19 +41,20 @@ impl Product {
         let beside = me.parent().context("this program lies in no folder")?;
         if std::env::var_os("CARGO").is_some() {
             let mut build = crate::tools::cargo();
-            build.args(["build", "-p", "cli"]);
+            build.args(["build", "-p", "pstorage"]);
             if beside.file_name() == Some(OsStr::new("release")) {
                 build.arg("--release");
             }
-            let status = build.status().context("cargo build -p cli")?;
+            let status = build.status().context("cargo build -p pstorage")?;
             if !status.success() {
-                bail!("cargo build -p cli: {status}");
+                bail!("cargo build -p pstorage: {status}");
             }
         }
         let built = beside.join("pstorage");
         let exe = into.join("pstorage");
-        std::fs::copy(&built, &exe)
-            .with_context(|| format!("copy `{}`; build it with `cargo build --release -p cli`", built.display()))?;
+        std::fs::copy(&built, &exe).with_context(|| {
+            format!("copy `{}`; build it with `cargo build --release -p pstorage`", built.display())
+        })?;
         Ok(Product { exe, calls: into.into() })
     }
     /// Where the copy is.

@@ -53,7 +53,7 @@ const FOLDERS: &[&str] = &["etc/pstorage/clusters", "var/lib/pstorage"];
 pub fn run(root: &Path, args: &[String]) -> Result<PathBuf, String> {
     let program = match args {
         [] => {
-            tool(step::program(&cargo()).args(["build", "--release", "-p", "cli"]).current_dir(root))?;
+            tool(step::program(&cargo()).args(["build", "--release", "-p", "pstorage"]).current_dir(root))?;
             root.join("target/release/pstorage")
         }
         [option, path] if option == "--program" => path.into(),
@@ -193,7 +193,7 @@ fn describe(root: &Path, out: &Path, stage: &Path) -> Result<PathBuf, String> {
 
 /// Names, licences and notices of the libraries in the program; each text once.
 fn libraries(root: &Path) -> Result<String, String> {
-    let tree = ["tree", "-p", "cli", "-e", "normal", "--prefix", "none", "--format", "{p}", "--locked"];
+    let tree = ["tree", "-p", "pstorage", "-e", "normal", "--prefix", "none", "--format", "{p}", "--locked"];
     let tree = tool(step::program(&cargo()).args(tree).current_dir(root))?;
     let inside: BTreeSet<(&str, &str)> =
         tree.lines().filter_map(|l| l.split_once(" v")).map(|(n, v)| (n, v.split(' ').next().unwrap_or(v))).collect();

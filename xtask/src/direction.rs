@@ -26,13 +26,13 @@ const SAME_FLOOR: &[(&str, &str)] = &[
     ("meta", "consensus"),
     // A mount is the kernel's protocol and the client; the command line starts it.
     ("mount", "fuse"),
-    ("cli", "fuse"),
-    ("cli", "mount"),
+    ("pstorage", "fuse"),
+    ("pstorage", "mount"),
 ];
 /// What crates of `core` may use of the floor below: no disk, no network, no clock.
 const CORE_MAY: [&str; 4] = ["types", "checksum", "marks", "wire"];
 /// What crates of `core` may use from outside: encodings, which follow from their input alone.
-const CORE_OUTSIDE: [&str; 2] = ["postcard", "serde"];
+const CORE_OUTSIDE: [&str; 3] = ["postcard", "serde", "thiserror"];
 /// Names that say nothing, so anything ends up there.
 pub const EMPTY_NAMES: [&str; 5] = ["util", "utils", "common", "misc", "helpers"];
 

@@ -139,7 +139,7 @@ const MANUAL: &[Line] = &[
     Line {
         id: "manners",
         what: "every command shows an example and has a page, every page that is named exists, exit codes are those of the manual",
-        cargo: &["test", "--release", "-p", "cli", "--test", "manners"],
+        cargo: &["test", "--release", "-p", "pstorage", "--test", "manners"],
         figure: Figure::After("test result:"),
         minutes: 30.0,
     },

@@ -31,12 +31,12 @@ pub fn program() -> &'static Path {
         let mine = std::env::current_exe().unwrap();
         let beside = mine.ancestors().nth(3).unwrap().join("debug/pstorage");
         if std::env::var_os("CARGO").is_some() {
-            let build = stories::tools::cargo().args(["build", "-p", "cli"]).status().unwrap();
-            assert!(build.success(), "cargo build -p cli: {build}");
+            let build = stories::tools::cargo().args(["build", "-p", "pstorage"]).status().unwrap();
+            assert!(build.success(), "cargo build -p pstorage: {build}");
         }
         let standard = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/debug/pstorage");
         let found = [beside, standard].into_iter().find(|p| p.is_file());
-        found.expect("no program to test: build it with `cargo build -p cli`, or name it in PSTORAGE_BIN")
+        found.expect("no program to test: build it with `cargo build -p pstorage`, or name it in PSTORAGE_BIN")
     })
 }
 
