@@ -2,7 +2,7 @@
 //!
 //! A client sees only its own replies. Behind other clients' writes it would take an overloaded server for a failed one.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use types::{Nanos, NodeId};
 use wire::WriteMsg;
 
@@ -19,8 +19,8 @@ pub(crate) struct Backlog {
     bytes: u64,
     /// When the next notice is due; None = there is no backlog.
     due: Option<Nanos>,
-    /// Clients that have written since the backlog began.
-    clients: BTreeSet<NodeId>,
+    /// Clients that have written since the backlog began, sorted. A vector keeps its allocation when it is cleared in every turn.
+    clients: Vec<NodeId>,
     /// A disk operation has completed since the last notice. A server whose disk hangs must look silent.
     has_progressed: bool,
 }
@@ -31,7 +31,9 @@ impl Backlog {
     }
     /// Notes a write of `client`, queued or not.
     pub fn note_write(&mut self, client: NodeId) {
-        self.clients.insert(client);
+        if let Err(at) = self.clients.binary_search(&client) {
+            self.clients.insert(at, client);
+        }
     }
     pub fn note_disk_progress(&mut self) {
         self.has_progressed = true;
@@ -61,11 +63,11 @@ impl Backlog {
             return Vec::new();
         }
         self.due = Some(now + NOTICE_INTERVAL);
-        self.clients.iter().copied().collect()
+        self.clients.clone()
     }
     /// The client's connection is closed.
     pub fn forget(&mut self, client: NodeId) {
-        self.clients.remove(&client);
+        self.clients.retain(|c| *c != client);
     }
 }
 

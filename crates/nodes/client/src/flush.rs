@@ -351,13 +351,21 @@ impl Client {
             f.rounds = 0;
         }
     }
-    /// A server is gone: its part of every flush is asked for again, and it is reported.
+    /// Handles a broken connection to `cs`: flushes that involve the server are resent in the next turn, and it is reported
+    /// to the leader.
     pub(crate) fn flush_reset(&mut self, cs: CsId, fx: &mut Effects) {
         let now = self.now;
         let mut wanted: BTreeSet<(ChunkId, InodeId)> = BTreeSet::new();
+        let is_on_server = |(chunk, ino): &(ChunkId, InodeId)| {
+            let c = self.files.get(ino).and_then(|f| f.chunks.get(f.indices.get(chunk)?));
+            c.is_some_and(|c| c.view.members.iter().chain(&c.view.joiner).any(|m| m.cs == cs))
+        };
         for f in &mut self.flushes {
-            f.sent = Nanos::ZERO;
-            wanted.extend(f.targets.iter().flatten().map(|(chunk, (ino, _))| (*chunk, *ino)));
+            let targets = f.targets.iter().flatten().map(|(chunk, (ino, _))| (*chunk, *ino));
+            for target in targets.filter(is_on_server) {
+                f.sent = Nanos::ZERO;
+                wanted.insert(target);
+            }
         }
         for (chunk, ino) in wanted {
             let Some(f) = self.files.get_mut(&ino) else { continue };
@@ -370,7 +378,6 @@ impl Client {
                 self.carry_out(ino, chunk, out, fx);
             }
         }
-        self.pump_flushes(fx);
     }
     /// The file cannot be opened any more: there is nothing left to make durable.
     pub(crate) fn flush_impossible(&mut self, ino: InodeId) {

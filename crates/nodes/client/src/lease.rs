@@ -381,19 +381,17 @@ impl Client {
                 f.recalled = true;
                 self.dirty.insert(ino);
             }
-            // Returning it would pass the file on while writes from before the revocation are unfinished.
-            None if f.has_unfinished_writes() => {
-                f.deaf = f.deaf.max(epoch);
-                f.asking = None;
-                self.dirty.insert(ino);
-                self.say_gone(ino, epoch, fx);
-            }
             None => {
-                mark!("client.recall-of-nothing");
-                // Its grant never came, or the lease is gone: answered, and deaf to that grant from now on.
+                // The grant never arrived, or the lease was revoked: ignore that grant from now on.
                 f.deaf = f.deaf.max(epoch);
                 f.asking = None;
+                let has_unfinished_writes = f.has_unfinished_writes();
                 self.dirty.insert(ino);
+                if has_unfinished_writes {
+                    // Returning the lease would pass the file on while writes from before the revocation are unfinished.
+                    return self.say_gone(ino, epoch, fx);
+                }
+                mark!("client.recall-of-nothing");
                 let keep = LeaseKind::None;
                 let m = ToMds::Return { session, incarnation, ino, epoch, keep, end: None, lasts: vec![] };
                 self.tell_leader(m, fx);

@@ -15,9 +15,11 @@ pub(crate) struct Disks {
 
 impl Disks {
     pub fn record(&mut self, cs: CsId, report: DiskReport) {
-        self.remove(cs);
+        if self.reports.get(&cs).is_none_or(|old| old.disk != report.disk) {
+            self.remove(cs);
+            self.users.entry(report.disk).or_default().insert(cs);
+        }
         self.reports.insert(cs, report);
-        self.users.entry(report.disk).or_default().insert(cs);
     }
 
     fn remove(&mut self, cs: CsId) {

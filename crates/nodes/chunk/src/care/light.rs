@@ -5,7 +5,8 @@ use super::compare::{Held, Verdict, digest, judge, judge_idle};
 use crate::server::ChunkServer;
 use host::node::Effects;
 use std::collections::BTreeMap;
-use types::{ChunkId, CsId, Member, Nanos, NodeId};
+use std::ops::RangeInclusive;
+use types::{ChunkId, CsId, Member, Nanos, NodeId, Seq};
 use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::{Care as CareMsg, Compared, Standing};
@@ -78,10 +79,15 @@ impl Light {
         open.unwrap_or(self.next.min(recheck.unwrap_or(Nanos::NEVER)))
     }
     /// Judges a comparison. Uneven replicas count as different once they have stayed unchanged for [`RECHECK`].
-    fn verdict(&mut self, now: Nanos, chunk: ChunkId, all: &[Held]) -> Verdict {
+    /// `tail` runs from the last stable record of the local replica to its last record.
+    fn verdict(&mut self, now: Nanos, chunk: ChunkId, all: &[Held], tail: Option<RangeInclusive<Seq>>) -> Verdict {
         let (verdict, before) = (judge(all), self.uneven.remove(&chunk));
         if verdict != Verdict::Uneven {
             return verdict;
+        }
+        // Records in the tail need not be on the other members yet; a takeover settles a tail that stays.
+        if tail.is_some_and(|tail| all.iter().all(|h| h.stands.is_some_and(|s| tail.contains(&s.last)))) {
+            return Verdict::Later;
         }
         match before {
             Some(u) if u.held == all && now >= u.since + RECHECK => return judge_idle(all),
@@ -205,16 +211,8 @@ impl ChunkServer {
         self.compared(now, chunk, &all, fx);
     }
     fn compared(&mut self, now: Nanos, chunk: ChunkId, all: &[Held], fx: &mut Effects) {
-        // Records in the tail need not be on the other members yet; a takeover settles a tail that stays.
-        let own = self.store.copy(chunk);
-        let lacks_only_tail = |h: &Held| h.stands.zip(own).is_some_and(|(s, c)| (c.stable..=c.last).contains(&s.last));
-        let verdict = match judge(all) {
-            Verdict::Uneven if all.iter().all(lacks_only_tail) => {
-                self.care.light.uneven.remove(&chunk);
-                Verdict::Later
-            }
-            _ => self.care.light.verdict(now, chunk, all),
-        };
+        let tail = self.store.copy(chunk).map(|c| c.stable..=c.last);
+        let verdict = self.care.light.verdict(now, chunk, all, tail);
         let said = match verdict {
             Verdict::Same => Compared::Same,
             Verdict::Later | Verdict::Uneven => Compared::NotNow,
