@@ -81,8 +81,13 @@ pub fn open(
         shares: !pages,
         ..ClientConfig::new(mds, birth.incarnation, wall_base)
     };
+    let mut client = Client::new(cfg, birth.now);
+    if pages {
+        // A client with a page cache stands for a mount, which also flushes in the background.
+        client.flush_every(types::Nanos::from_secs(5));
+    }
     Ok(Box::new(Application {
-        client: Client::new(cfg, birth.now),
+        client,
         known: BTreeMap::new(),
         calls: BTreeMap::new(),
         asked: BTreeMap::new(),

@@ -7,6 +7,7 @@ mod content;
 mod digests;
 mod drains;
 mod fences;
+mod flushes;
 mod joins;
 mod layouts;
 mod locks;
@@ -43,6 +44,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     all.extend(pages::all());
     all.extend(repairs::all());
     all.extend(fences::all());
+    all.extend(flushes::all());
     all.extend(cases::all());
     all.extend(rot::all());
     all.extend(drains::all());
