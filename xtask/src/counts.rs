@@ -1,4 +1,4 @@
-//! Instructions of the paths in `counts`, compared with those that are written down. Unlike times they are the same on a busy
+//! Instructions of the paths in `bench/instructions`, compared with those that are written down. Unlike times they are the same on a busy
 //! machine; but they belong to one compiler and one kind of processor.
 
 use crate::setup;
@@ -25,7 +25,7 @@ pub fn run(root: &Path, record: bool) -> Vec<String> {
 
 fn compare(root: &Path, record: bool) -> Result<Vec<String>, String> {
     let compiler = format!("{} for {}", output(root, "rustc", "--version")?.trim(), std::env::consts::ARCH);
-    let now = parse(&output(root, &cargo(), "bench --package counts --profile counts -- --output-format=json")?)?;
+    let now = parse(&output(root, &cargo(), "bench --package instructions --profile counts -- --output-format=json")?)?;
     let path = root.join(FILE);
     if record {
         let text = format!("{:#}\n", json!({"compiler": compiler, "instructions": now}));

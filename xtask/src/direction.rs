@@ -7,8 +7,8 @@ use std::process::Command;
 
 /// Folders under `crates`, lowest first. A crate may use the floors below its own.
 const FLOORS: [&str; 6] = ["base", "core", "data", "nodes", "ports", "sim"];
-/// Packages above all floors: they may use everything and nobody may use them.
-const ROOF: [&str; 4] = ["stories", "xtask", "fuzz", "counts"];
+/// Directories of the packages above all floors. They may use every crate, and no crate under `crates` may use them.
+const ROOF: [&str; 6] = ["tests/testkit", "tests/e2e", "bench", "bench/instructions", "fuzz", "xtask"];
 /// Edges between crates of one floor: (from, to).
 const SAME_FLOOR: &[(&str, &str)] = &[
     ("wire", "types"),
@@ -28,6 +28,8 @@ const SAME_FLOOR: &[(&str, &str)] = &[
     ("mount", "fuse"),
     ("pstorage", "fuse"),
     ("pstorage", "mount"),
+    ("e2e", "testkit"),
+    ("bench", "testkit"),
 ];
 /// What crates of `core` may use of the floor below: no disk, no network, no clock.
 const CORE_MAY: [&str; 4] = ["types", "checksum", "marks", "wire"];
@@ -77,8 +79,13 @@ fn package(root: &Path, p: &Value) -> Result<Package, String> {
     let parts: Vec<&str> = place.iter().filter_map(|s| s.to_str()).collect();
     let floor = match parts[..] {
         ["crates", floor, folder, "Cargo.toml"] if folder == name => FLOORS.iter().position(|f| *f == floor),
+        ["crates", "ports", "cli", "Cargo.toml"] if name == "pstorage" => FLOORS.iter().position(|f| *f == "ports"),
         ["crates", folder, "Cargo.toml"] if folder == name => FLOORS.iter().position(|f| *f == folder),
-        [folder, "Cargo.toml"] if folder == name && ROOF.contains(&folder) => Some(FLOORS.len()),
+        [.., folder, "Cargo.toml"]
+            if folder == name && ROOF.iter().any(|dir| place.parent() == Some(Path::new(dir))) =>
+        {
+            Some(FLOORS.len())
+        }
         _ => None,
     };
     let floor = floor.ok_or_else(|| {
@@ -114,7 +121,7 @@ fn check(packages: &[Package]) -> Vec<String> {
                 continue;
             };
             let listed = SAME_FLOOR.contains(&(p.name.as_str(), to.as_str()));
-            if t.floor == FLOORS.len() || t.floor > p.floor || (t.floor == p.floor && !listed) {
+            if t.floor > p.floor || (t.floor == p.floor && !listed) {
                 wrong.push(format!(
                     "{} ({}) uses {to} ({}): only floors below and listed edges are allowed; move what both need down, \
                      or list the edge in xtask/src/direction.rs with the lead's consent",

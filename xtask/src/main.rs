@@ -10,12 +10,12 @@ mod direction;
 mod docs;
 mod evidence;
 mod fuzz;
+mod launch;
 mod ledger;
 mod setup;
 mod soak;
 mod source;
 mod step;
-mod story;
 mod suite;
 mod tidy;
 
@@ -31,11 +31,12 @@ usage: cargo xtask TASK
   tidy              direction of dependencies and rules for sources and documents
   sim ARGS          the simulator, release build (seeds, run, scenarios, mutants)
   images ARGS       crash images, release build
-  story NAME [--only PART] [--keep]
-                    one story with real processes, release build: manual, package, commands, tour, ...
+  e2e NAME [--only PART] [--keep]
+                    one end-to-end test, release build; `cargo xtask e2e --help` lists them
   bench [--peers NAME,...] [--only ROW,...] [--all] [--rounds N] [--seconds N] [--size MIB] [--out FOLDER] [--busy]
         [--profile NAME]
                     pstorage beside other systems in turns, as a table in docs/performance
+  bench NAME        another benchmark; `cargo xtask bench help` lists them
   counts [--record] instructions of the paths of every I/O: at most 3 % more than are written down
   fuzz [--minutes N] [--seed S] [TARGET...]
                     everything that reads bytes from outside, guided by coverage; what fails is kept in fuzz/corpus
@@ -56,11 +57,11 @@ fn main() -> ExitCode {
         "tidy" => none(rest).map(|()| tidy_alone(&root)),
         "sim" => Ok(pass_through(&root, "sim", &[], rest)),
         "images" => Ok(pass_through(&root, "sim", &["images"], rest)),
-        "bench" => Err(story::run(&root, "versus", rest)),
-        "story" => Err(match rest {
-            [name, rest @ ..] => story::run(&root, name, rest),
-            [] => format!("which story? Such as: cargo xtask story manual\n{USAGE}"),
+        "bench" => Err(match rest.first() {
+            Some(name) if !name.starts_with('-') => launch::run(&root, "bench", rest),
+            _ => launch::run(&root, "bench", &[&["compare".into()], rest].concat()),
         }),
+        "e2e" => Err(launch::run(&root, "e2e", rest)),
         "counts" => none(rest.strip_prefix(&["--record".into()]).unwrap_or(rest)).map(|()| {
             let mut report = Report::default();
             report.check("counts", None, || counts::run(&root, !rest.is_empty()));

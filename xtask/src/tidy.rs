@@ -93,7 +93,9 @@ fn rust(path: &Path, text: &str, wrong: &mut Vec<String>) {
             wrong.push(format!("{name}:{n}: {code}…): finish it"));
         }
     }
-    let is_test = stem == "tests" || stem.ends_with("_tests") || path.iter().any(|p| p == "tests" || p == "benches");
+    // The top-level `tests` directory holds whole packages, whose sources follow the same rules as any other.
+    let is_test =
+        stem == "tests" || stem.ends_with("_tests") || path.iter().skip(1).any(|p| p == "tests" || p == "benches");
     if is_test {
         return;
     }

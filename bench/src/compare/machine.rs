@@ -1,0 +1,67 @@
+//! On what was measured, and when: the head of the table.
+
+use super::options::Options;
+use anyhow::{Context, Result};
+use nix::sys::utsname::uname;
+use std::path::Path;
+use std::time::Duration;
+use testkit::tools::run_in;
+
+/// Pairs of what it is and its value, in order.
+pub struct Machine(pub Vec<(&'static str, String)>);
+
+impl Machine {
+    /// Looks, after a run that `took` so long.
+    pub fn look(options: &Options, took: Duration) -> Result<Machine> {
+        let read = |path: &str| std::fs::read_to_string(path).with_context(|| format!("read `{path}`"));
+        let processors = read("/proc/cpuinfo")?;
+        let count = processors.lines().filter(|l| l.starts_with("processor")).count();
+        let memory: u64 = value(&read("/proc/meminfo")?, "MemTotal")
+            .and_then(|m| m.trim_end_matches("kB").trim().parse().ok())
+            .context("`/proc/meminfo` tells no MemTotal")?;
+        let model = value(&processors, "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
+        let kernel = uname().context("uname")?.release().to_string_lossy().into_owned();
+        let date = run_in(Path::new("/"), "date", ["-u", "+%Y-%m-%d %H:%M UTC"])?.trim().to_owned();
+        let load = format!(
+            "in {:.0} minutes; rounds: {}, near a bar {}, in turns; {} s for each load of blocks, in a file of {} MiB",
+            took.as_secs_f64() / 60.0,
+            options.rounds(),
+            options.rounds_when_close(),
+            options.seconds(),
+            options.mib()
+        );
+        Ok(Machine(vec![
+            ("machine", format!("{count} × {model}, {:.1} GiB", memory as f64 / f64::from(1 << 20))),
+            ("kernel", kernel),
+            ("date", date),
+            ("commit", commit()?),
+            ("measured", load),
+        ]))
+    }
+}
+
+/// The value of a line `NAME : VALUE`.
+fn value(text: &str, name: &str) -> Option<String> {
+    text.lines().find_map(|l| Some(l.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim().to_owned()))
+}
+
+/// The commit of the workspace that this program was built from.
+fn commit() -> Result<String> {
+    let workspace = testkit::tools::workspace();
+    let commit = run_in(workspace, "git", ["rev-parse", "--short=12", "HEAD"])?.trim().to_owned();
+    let clean = run_in(workspace, "git", ["status", "--porcelain", "--", ":/", ":/!docs"])?.trim().is_empty();
+    Ok(if clean { commit } else { format!("{commit} with changes") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_found_by_whole_names() {
+        let text = "MemTotalX: 9\nMemTotal:       24 kB\nmodel name\t: A: b\n";
+        assert_eq!(value(text, "MemTotal").unwrap(), "24 kB");
+        assert_eq!(value(text, "model name").unwrap(), "A: b");
+        assert_eq!(value(text, "model"), None);
+    }
+}

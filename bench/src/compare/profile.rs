@@ -1,0 +1,83 @@
+//! Where the processors spend their time during one load, as a flame graph: by process, within the kernel by call, outside of it
+//! by the function that ran. What ships has no frame pointers, and it is what is measured.
+
+use super::systems::packages;
+use anyhow::{Context, Result};
+use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use testkit::process::{Process, wait_until};
+use testkit::tools::{self, run_in};
+
+const DRAWS: (&str, &str, &str) = ("inferno", "0.12.8", "inferno-flamegraph");
+const PATIENCE: Duration = Duration::from_secs(60);
+const SAMPLES: &str = "perf.data";
+
+/// Samples are being taken.
+pub struct Recording {
+    perf: Process,
+    scratch: PathBuf,
+}
+
+impl Recording {
+    /// Begins; `scratch` is a folder for them.
+    pub fn begin(scratch: &Path) -> Result<Recording> {
+        packages::install(&["linux-perf"])?;
+        let (mut command, samples) = (Command::new("perf"), scratch.join(SAMPLES));
+        command.args(["record", "--all-cpus", "-g", "--no-buildid-cache", "--freq=997", "--output"]).arg(&samples);
+        let perf = Process::start("perf", command, &scratch.join("perf.log"))?;
+        wait_until("perf", PATIENCE, || samples.metadata().is_ok_and(|m| m.len() > 0))?;
+        Ok(Recording { perf, scratch: scratch.into() })
+    }
+    /// Ends, and writes the picture.
+    pub fn draw(mut self, title: &str, to: &Path) -> Result<()> {
+        self.perf.signal(Signal::SIGINT)?;
+        self.perf.wait(PATIENCE)?;
+        let samples = run_in(&self.scratch, "perf", ["script", "-i", SAMPLES, "--no-inline", "-F", "comm,pid,ip,sym"])?;
+        std::fs::remove_file(self.scratch.join(SAMPLES))?;
+        std::fs::write(self.scratch.join("stacks"), fold(&samples, role))?;
+        let draws = tools::program_of_crate(DRAWS.0, DRAWS.1, DRAWS.2)?;
+        let svg = run_in(&self.scratch, draws, ["--title", title, "--minwidth=0.4", "--deterministic", "stacks"])?;
+        to.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        std::fs::write(to, svg).with_context(|| format!("write `{}`", to.display()))
+    }
+}
+
+/// What a process of pstorage is.
+fn role(pid: &str) -> Option<&'static str> {
+    let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    ["mdsd", "csd", "mount"].into_iter().find(|role| line.split('\0').any(|word| word == *role))
+}
+
+/// A line for each stack, outermost call first, with the number of its samples. Those of processors that sleep are left out.
+fn fold(samples: &str, role: impl Fn(&str) -> Option<&'static str>) -> String {
+    let mut stacks: BTreeMap<String, u64> = BTreeMap::new();
+    for sample in samples.split("\n\n") {
+        let mut lines = sample.trim().lines().map(str::trim);
+        let Some((name, pid)) = lines.next().and_then(|head| head.rsplit_once(' ')).filter(|head| head.1 != "0") else {
+            continue;
+        };
+        let frames: Vec<(&str, &str)> = lines.filter_map(|l| l.split_once(' ')).collect();
+        let in_kernel =
+            frames.iter().take_while(|(address, _)| address.len() == 16 && address.starts_with("ffff")).count();
+        let who = role(pid).or(name.trim().split('/').next()).unwrap_or_default();
+        let calls = frames.iter().take(in_kernel.max(1)).rev().map(|(_, call)| call.replace(';', ","));
+        let stack = [who, if in_kernel > 0 { "kernel" } else { "program" }].map(String::from).into_iter().chain(calls);
+        *stacks.entry(stack.collect::<Vec<_>>().join(";")).or_default() += 1;
+    }
+    stacks.iter().map(|(stack, count)| format!("{stack} {count}\n")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stacks_are_counted_by_process() {
+        let call = "pstorage  7 \n\tffffffff81000002 tcp_sendmsg\n\tffffffff81000001 do_syscall_64\n\t  55d0 flush\n\n";
+        let samples =
+            format!("{call}{call}swapper 0\n\tffffffff81000003 halt\n\nfio 9\n\t 55d1 main\n\t 1 [unknown]\n\n");
+        let folded = super::fold(&samples, |pid| (pid == "7").then_some("csd"));
+        assert_eq!(folded, "csd;kernel;do_syscall_64;tcp_sendmsg 2\nfio;program;main 1\n");
+    }
+}

@@ -1,0 +1,91 @@
+//! MooseFS: a master, three chunk servers, three copies of everything, its FUSE mount.
+
+use super::{MOOSEFS, System, packages};
+use crate::compare::sandbox::{ADDRESS, Site};
+use anyhow::{Context, Result};
+use nix::unistd::Pid;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use testkit::process::wait_until;
+
+const SERVERS: u16 = 3;
+const START_MAX: Duration = Duration::from_secs(30);
+/// The state of a master that has never run.
+const EMPTY: &str = "/var/lib/mfs/metadata.mfs.empty";
+/// All run as whoever measures, and at the priority of the others: their own choice is the highest one.
+const COMMON: &str = "WORKING_USER = root\nWORKING_GROUP = root\nNICE_LEVEL = 0\n";
+
+/// A cluster.
+pub struct Moosefs {
+    site: Site,
+}
+
+impl Moosefs {
+    /// Installs and starts it.
+    pub fn start(stage: &Path) -> Result<Moosefs> {
+        packages::install(&["moosefs-master", "moosefs-chunkserver", "moosefs-client", "moosefs-cli"])?;
+        let site = Site::new(MOOSEFS, stage, &[])?;
+        let state = site.make("master")?;
+        std::fs::copy(EMPTY, Path::new(&state).join("metadata.mfs")).with_context(|| format!("copy `{EMPTY}`"))?;
+        let exports = site.write("exports.cfg", "* / rw,alldirs,maproot=0\n")?;
+        let topology = site.write("topology.cfg", "")?;
+        let text =
+            format!("{COMMON}DATA_PATH = {state}\nEXPORTS_FILENAME = {exports}\nTOPOLOGY_FILENAME = {topology}\n");
+        site.must(&["mfsmaster", "-c", &site.write("master.cfg", &text)?, "start"])?;
+        for n in 1..=SERVERS {
+            let state = site.make(&format!("server{n}"))?;
+            let disks = site.write(&format!("disks{n}.cfg"), &format!("{}\n", site.make(&format!("disk{n}"))?))?;
+            let text = format!(
+                "{COMMON}DATA_PATH = {state}\nHDD_CONF_FILENAME = {disks}\nMASTER_HOST = {ADDRESS}\n\
+                 CSSERV_LISTEN_PORT = {}\n",
+                9500 + n
+            );
+            site.must(&["mfschunkserver", "-c", &site.write(&format!("server{n}.cfg"), &text)?, "start"])?;
+        }
+        let there = || site.must(&["mfscli", "-H", ADDRESS, "-SCS", "-p", "-n"]);
+        wait_until("three chunk servers", START_MAX, || there().is_ok_and(|s| ready(&s) == usize::from(SERVERS)))?;
+        site.must(&["mfsmount", &site.point(), "-H", ADDRESS, "-o", "mfsnice=0"])?;
+        site.must(&["mfssetgoal", "-r", &SERVERS.to_string(), &site.point()])?;
+        Ok(Moosefs { site })
+    }
+}
+
+/// Servers that have told how large their disks are; no copy goes to the others. A line has these fields: what it is,
+/// address, port, id, labels, version, load, maintenance, chunks, bytes used, bytes in all, and more.
+fn ready(list: &str) -> usize {
+    let size = |l: &str| l.split('\t').nth(10).and_then(|s| s.trim().parse::<u64>().ok());
+    list.lines().filter(|l| size(l).is_some_and(|s| s > 0)).count()
+}
+
+impl System for Moosefs {
+    fn name(&self) -> &'static str {
+        MOOSEFS
+    }
+    fn about(&self) -> Result<String> {
+        let version = packages::version("moosefs-master")?;
+        Ok(format!("MooseFS {version}: 1 master, {SERVERS} chunk servers, goal {SERVERS}, default options"))
+    }
+    fn mode(&self) -> String {
+        "cached writes, no password".into()
+    }
+    fn folder(&self) -> PathBuf {
+        self.site.folder()
+    }
+    fn processes(&self) -> Vec<Pid> {
+        self.site.processes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_without_a_disk_are_not_ready() {
+        let line = |total: u64| {
+            format!("chunk servers:\t10.77.0.1\t9501\t1\t-\t3.0.117\t0\tmaintenance_off\t0\t9\t{total}\t-\t0\n")
+        };
+        assert_eq!(ready(&format!("{}{}{}", line(7), line(0), line(8))), 2);
+        assert_eq!(ready("no servers\n"), 0);
+    }
+}

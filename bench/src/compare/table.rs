@@ -1,0 +1,191 @@
+//! What came out, as a table: medians over the rounds, and how pstorage compares within each of them.
+
+use super::measurement::Cell;
+use super::systems::{OWN, PEERS};
+use super::workloads::{self, Load, Row};
+use super::{Outcome, publish, targets};
+
+/// One system under one load, all rounds together.
+pub struct Line<'a> {
+    /// Which load.
+    pub row: &'static Row,
+    /// Which system.
+    pub system: &'static str,
+    /// How it was set up.
+    pub mode: &'a str,
+    /// Operations per second.
+    pub per_s: f64,
+    /// Microseconds: half, all but one in a hundred, the longest of all rounds.
+    pub wait_us: [f64; 3],
+    /// Processor time for each operation, microseconds.
+    pub cpu_us: f64,
+    /// Processors that others kept busy.
+    pub others: f64,
+    /// Processors that the machine's host took away.
+    pub stolen: f64,
+    /// Processors of the systems that waited for their turn.
+    pub resting: f64,
+    /// pstorage's operations per second divided by this system's in the same round.
+    pub ratio: Option<f64>,
+}
+
+/// All lines; the systems of a row follow each other, pstorage first.
+pub fn lines(cells: &[Cell]) -> Vec<Line<'_>> {
+    let mut lines = Vec::new();
+    for row in workloads::ALL {
+        let taken = |s: &&str| cells.iter().any(|c| c.row == row.name && c.system == *s);
+        for system in [OWN].into_iter().chain(PEERS).filter(taken) {
+            let of = |system: &'static str| cells.iter().filter(move |c| c.row == row.name && c.system == system);
+            let middle = |what: fn(&Cell) -> f64| median(of(system).map(what).collect());
+            let pairs = of(system).filter_map(|c| {
+                let own = of(OWN).find(|o| o.round == c.round)?;
+                Some(own.done.per_s / c.done.per_s)
+            });
+            lines.push(Line {
+                row,
+                system,
+                mode: of(system).next().map_or("", |c| &c.mode),
+                per_s: middle(|c| c.done.per_s),
+                wait_us: [
+                    middle(|c| c.done.p50_us),
+                    middle(|c| c.done.p99_us),
+                    of(system).map(|c| c.done.max_us).fold(f64::NAN, f64::max),
+                ],
+                cpu_us: middle(|c| c.cpu_us),
+                others: middle(|c| c.others),
+                stolen: middle(|c| c.stolen),
+                resting: middle(|c| c.resting),
+                ratio: (system != OWN).then(|| median(pairs.collect())),
+            });
+        }
+    }
+    lines
+}
+
+/// The middle one, or what lies between the two in the middle; 0 of nothing.
+pub fn median(mut all: Vec<f64>) -> f64 {
+    all.sort_by(f64::total_cmp);
+    match all.len() {
+        0 => 0.0,
+        n if n % 2 == 1 => all[n / 2],
+        n => f64::midpoint(all[n / 2 - 1], all[n / 2]),
+    }
+}
+
+/// The page; `chart` is the name of the picture beside it.
+pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
+    let mut out = String::from("# pstorage beside other systems\n\n");
+    if let Some(why) = publish::busy(lines) {
+        out += &format!("**Not for publication: {why}.**\n\n");
+    }
+    out += "| | |\n|---|---|\n";
+    for (name, value) in &outcome.machine.0 {
+        out += &format!("| {name} | {value} |\n");
+    }
+    out += "\n";
+    for system in &outcome.systems {
+        out += &format!("* {system}\n");
+    }
+    out += &format!("\n![operations per second]({chart})\n\n");
+    out += "## Bars\n\nOf rivals the better one counts, of limits the lower one.\n\n";
+    out += "| load | what | reached | at least | |\n|---|---|---:|---:|---|\n";
+    for v in targets::judge(&outcome.cells) {
+        let word = if v.holds() { "holds" } else { "**missed**" };
+        out += &format!("| {} | {} | {:.2} | {} | {word} |\n", v.row.title, v.what, v.reached, v.needed);
+    }
+    out += "\n## All figures\n\n";
+    out += "Medians over the rounds, but the longest wait, which is that of all. The ratio is that of the same round; above 1 pstorage does more.\n\n";
+    out += "| load | system | mode | rate | p50 ms | p99 ms | longest ms | CPU µs each | CPUs: others | resting | stolen | ratio |\n";
+    out += "|---|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n";
+    for l in lines {
+        let title = if l.system == OWN { l.row.title } else { "" };
+        let [p50, p99, max] = l.wait_us.map(|us| digits(us / 1000.0));
+        out += &format!("| {title} | {} | {} | {} | {p50} | {p99} | {max} ", l.system, l.mode, rate(l));
+        out += &format!("| {:.0} | {:.2} | {:.2} | {:.2} | {} |\n", l.cpu_us, l.others, l.resting, l.stolen, ratio(l));
+    }
+    out
+}
+
+/// Operations per second, or MB/s where they are large.
+pub fn rate(l: &Line<'_>) -> String {
+    match &l.row.load {
+        Load::Blocks(b) if b.bytes > 4096 => format!("{:.0} MB/s", l.per_s * b.bytes as f64 / 1e6),
+        _ => format!("{:.0}/s", l.per_s),
+    }
+}
+
+/// Where pstorage does less than a rival, that is said.
+fn ratio(l: &Line<'_>) -> String {
+    match l.ratio {
+        Some(r) if r < 1.0 && l.row.rivals.contains(&l.system) => format!("**{r:.2}: slower**"),
+        Some(r) => format!("{r:.2}"),
+        None => String::new(),
+    }
+}
+
+/// Three digits that mean something, where there are fractions.
+fn digits(n: f64) -> String {
+    match n {
+        _ if n.is_nan() => "not told".into(),
+        _ if n < 1.0 => format!("{n:.3}"),
+        _ if n < 10.0 => format!("{n:.2}"),
+        _ if n < 100.0 => format!("{n:.1}"),
+        _ => format!("{n:.0}"),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::compare::machine::Machine;
+    use crate::compare::measurement::Done;
+    use crate::compare::systems::LOCAL;
+
+    pub fn cell(system: &'static str, round: u64, per_s: f64, others: f64) -> Cell {
+        let done = Done { count: 10, per_s, p50_us: 50.0, p99_us: 2500.0, max_us: per_s };
+        Cell {
+            row: "read-qd1",
+            system,
+            mode: "as is".into(),
+            round,
+            done,
+            cpu_us: 7.0,
+            others,
+            stolen: 0.0,
+            resting: 0.0,
+        }
+    }
+
+    #[test]
+    fn ratios_are_those_of_the_same_round() {
+        let rounds = [(0, 100.0, 50.0), (1, 10.0, 20.0), (2, 60.0, 50.0)];
+        let cells: Vec<Cell> = rounds
+            .iter()
+            .flat_map(|(r, own, other)| [cell("gluster", *r, *other, 0.0), cell(OWN, *r, *own, 0.0)])
+            .collect();
+        let lines = lines(&cells);
+        let found: Vec<_> = lines.iter().map(|l| (l.system, l.per_s, l.ratio)).collect();
+        assert_eq!(found, [(OWN, 60.0, None), ("gluster", 50.0, Some(1.2))]);
+        assert_eq!(lines[0].wait_us[2], 100.0);
+        assert_eq!((median(vec![]), median(vec![4.0, 1.0])), (0.0, 2.5));
+    }
+
+    #[test]
+    fn a_page_says_where_pstorage_is_slower_and_whether_others_disturbed() {
+        let all = |others| {
+            let cells = [(OWN, 10.0), ("gluster", 20.0), (LOCAL, 90.0)].map(|(s, n)| cell(s, 0, n, others)).to_vec();
+            let machine = Machine(vec![("kernel", "1.2".into())]);
+            let outcome = Outcome { machine, systems: vec!["GlusterFS 10".into()], cells };
+            page(&outcome, &lines(&outcome.cells), "x.svg")
+        };
+        let quiet = all(0.1);
+        assert!(
+            quiet.contains(
+                "| 4K random read, QD1 | pstorage | as is | 10/s | 0.050 | 2.50 | 0.010 | 7 | 0.10 | 0.00 | 0.00 |  |"
+            ),
+            "{quiet}"
+        );
+        assert!(quiet.contains("**0.50: slower**") && quiet.contains("| 0.11 |"), "{quiet}");
+        assert!(!quiet.contains("Not for publication") && all(0.4).contains("Not for publication"));
+    }
+}

@@ -1,0 +1,188 @@
+//! The transport of a mount and nothing else: the same queue of the kernel, the same loop, frames and sockets, three servers. They
+//! answer reads from memory and forget what is written; nobody computes checksums of blocks or keeps any rule.
+
+use super::blocks::{CACHED_MIB, FILE};
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use fuse::Errno;
+use fuse::device::{DeviceQueue, QueueConfig};
+use fuse::init::{Wishes, handshake};
+use fuse::queue::{Incoming, Queue, Ticket};
+use fuse::reply::{Attr, Entry, Opened, Reply};
+use fuse::request::Op;
+use fuse::ring::{Ring, RingQueue};
+use host::node::{Effects, Input, Node};
+use net::{Loop, LoopConfig};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+use types::{BLOCK, ChunkId, ClusterId, CsId, Incarnation, Nanos, NodeId};
+use wire::hello::Hello;
+use wire::{CopyAns, CopyReq, DataCtl, DataMsg, Msg, WriteHeader, WriteKind, WriteMsg};
+
+/// Their numbers begin with 1.
+pub const SERVERS: u32 = 3;
+/// What each process says when it can be used.
+pub const READY: &str = "ready";
+const MOUNT: NodeId = NodeId::Client(Incarnation(1));
+const VALID: Duration = Duration::from_secs(60);
+/// Node id of the only file.
+const NODE: u64 = 2;
+
+/// `memory-transport NUMBER` is a server, `memory-transport POINT` the mount.
+pub fn serve(what: &Path) -> Result<ExitCode> {
+    host::allocator::keep_freed_memory();
+    let Some(number) = what.to_str().and_then(|n| n.parse().ok()) else { return mount(what) };
+    let server = Server { cs: CsId(number), content: vec![7; (CACHED_MIB as usize + 1) << 20].into() };
+    let config = LoopConfig { listen: vec![address(number)], ..config(server.id()) };
+    let mut looped = Loop::new(server, config)?;
+    println!("{READY}");
+    looped.run()?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn address(server: u32) -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 2600 + server as u16))
+}
+fn config(node: NodeId) -> LoopConfig {
+    LoopConfig::new(Hello::new(ClusterId(1), "memory", node, Incarnation(1)))
+}
+
+struct Server {
+    cs: CsId,
+    content: Bytes,
+}
+
+impl Node for Server {
+    fn id(&self) -> NodeId {
+        NodeId::Cs(self.cs)
+    }
+    fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
+        let answer = match input {
+            Input::Message(_, Msg::Write(w)) => {
+                Msg::Data(DataCtl::Ack(CopyAns { stamp: w.header.stamp, ..CopyAns::default() }))
+            }
+            Input::Message(_, Msg::Data(DataCtl::Read { id, offset, length, .. })) => {
+                let payload = self.content.slice(offset as usize..(offset + length) as usize);
+                Msg::Read(DataMsg {
+                    ans: CopyAns::default(),
+                    id,
+                    offset,
+                    crcs: vec![0; (length / BLOCK) as usize],
+                    payload,
+                })
+            }
+            _ => return,
+        };
+        fx.send.push((MOUNT, answer));
+    }
+    fn settle(&mut self, _: Nanos, _: &mut Effects) {}
+    fn deadline(&self) -> Nanos {
+        Nanos::NEVER
+    }
+}
+
+struct Front {
+    queue: Box<dyn Queue>,
+    /// By request: the right to answer it, its bytes, and the answers that it lacks.
+    waiting: BTreeMap<u64, (Ticket, u32, u32)>,
+}
+
+fn mount(point: &Path) -> Result<ExitCode> {
+    let (_mounted, device) = fuse::mount::mount(point, &Default::default(), &mut |line| eprintln!("{line}"))?;
+    let (mut queue, ring) = (DeviceQueue::new(device, &QueueConfig::default())?, Ring::new());
+    let features = handshake(&mut queue, &Wishes { over_io_uring: ring.is_some(), ..Wishes::default() }, VALID)?;
+    let front = Front { queue: RingQueue::over(queue, ring, &features)?, waiting: BTreeMap::new() };
+    let addresses = (1..=SERVERS).map(|n| (NodeId::Cs(CsId(n)), address(n).to_string())).collect();
+    let mut looped = Loop::new(front, LoopConfig { addresses, ..config(MOUNT) })?;
+    looped.watch(looped.node().queue.as_fd())?;
+    println!("{READY}");
+    loop {
+        looped.turn(None)?;
+        let mut fx = Effects::default();
+        while let Some(incoming) = looped.node_mut().queue.receive()? {
+            looped.node_mut().request(incoming, &mut fx)?;
+        }
+        looped.apply(fx);
+        looped.settle()?;
+        looped.node_mut().queue.commit()?;
+    }
+}
+
+impl Front {
+    fn request(&mut self, incoming: Incoming, fx: &mut Effects) -> Result<()> {
+        let Ok(r) = incoming.request() else { bail!("the kernel's request cannot be read") };
+        let attr = |ino| Attr {
+            ino,
+            size: 1 << 40,
+            nlink: 1,
+            mode: if ino == NODE { 0o100_600 } else { 0o40_700 },
+            ..Attr::default()
+        };
+        let id = r.unique;
+        let reply = match r.op {
+            Op::Read(read) => {
+                let offset = (read.offset % (CACHED_MIB << 20)) as u32;
+                let asked = DataCtl::Read { req: CopyReq::default(), id, offset, length: read.size };
+                fx.send.push((NodeId::Cs(CsId(1 + (offset >> 20) % SERVERS)), Msg::Data(asked)));
+                self.waiting.insert(id, (incoming.ticket(), read.size, 1));
+                return Ok(());
+            }
+            Op::Write(w, _) => {
+                let (ticket, payload) = incoming.split();
+                let header = WriteHeader {
+                    kind: WriteKind::Data,
+                    chunk: ChunkId(1),
+                    length: w.size,
+                    stamp: id,
+                    ..Default::default()
+                };
+                let write = WriteMsg { header, crcs: vec![0; (w.size / BLOCK) as usize], payload: payload.data };
+                fx.send.extend((1..=SERVERS).map(|n| (NodeId::Cs(CsId(n)), Msg::Write(write.clone()))));
+                self.waiting.insert(id, (ticket, w.size, SERVERS));
+                return Ok(());
+            }
+            Op::Lookup { name } if name == FILE.as_bytes() => Reply::entry(&Entry {
+                nodeid: NODE,
+                generation: 1,
+                attr: attr(NODE),
+                entry_valid: VALID,
+                attr_valid: VALID,
+            }),
+            Op::Lookup { .. } => Reply::error(Errno::NOENT),
+            Op::GetAttr { .. } => Reply::attr(&attr(r.nodeid), VALID),
+            Op::Open { .. } => Reply::opened(Opened { fh: 1, flags: 0 }),
+            _ if !r.op.is_answered() => return Ok(()),
+            _ => Reply::error(Errno::NOSYS),
+        };
+        self.queue.reply(incoming.ticket(), &reply)?;
+        Ok(())
+    }
+}
+
+impl Node for Front {
+    fn id(&self) -> NodeId {
+        MOUNT
+    }
+    fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
+        let (id, data) = match input {
+            Input::Message(_, Msg::Read(d)) => (d.id, Some(d.payload)),
+            Input::Message(_, Msg::Data(DataCtl::Ack(ans))) => (ans.stamp, None),
+            Input::Reset(server) => return fx.fatal = Some(format!("{server} is gone")),
+            _ => return,
+        };
+        let Some((ticket, size, lacks)) = self.waiting.remove(&id) else { return };
+        if lacks > 1 {
+            self.waiting.insert(id, (ticket, size, lacks - 1));
+        } else if let Err(e) = self.queue.reply(ticket, &data.as_deref().map_or(Reply::written(size), Reply::data)) {
+            fx.fatal = Some(e.to_string());
+        }
+    }
+    fn settle(&mut self, _: Nanos, _: &mut Effects) {}
+    fn deadline(&self) -> Nanos {
+        Nanos::NEVER
+    }
+}

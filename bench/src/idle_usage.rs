@@ -1,0 +1,63 @@
+//! Story: a mounted cluster after load, with nothing to do: processor time and memory of all its processes.
+
+use anyhow::{Context, Result, bail};
+use std::time::Duration;
+use testkit::arguments::Arguments;
+use testkit::content::random_file;
+use testkit::dev_cluster::Dev;
+use testkit::extra_mount::allow_ring;
+use testkit::mounts::mount_process;
+use testkit::procfs::{proportional, ticks};
+use testkit::product::Product;
+use testkit::tools::run_in;
+use testkit::work_dir::Stage;
+
+const SIZE_MIB: u64 = 512;
+const REST: Duration = Duration::from_secs(60);
+const WATCHED: Duration = Duration::from_secs(60);
+const PATIENCE: Duration = Duration::from_secs(300);
+/// Thousandths of one processor.
+const CPU_MAX: u64 = 20;
+const MEMORY_MAX_MIB: u64 = 300;
+const SERVERS: [&str; 6] = ["mds1", "mds2", "mds3", "cs1", "cs2", "cs3"];
+
+/// Runs it; the line to print.
+pub fn run(a: &Arguments) -> Result<String> {
+    let stage = Stage::set(a)?;
+    let product = Product::copied(stage.dir())?;
+    let point = stage.dir().join("mount");
+    std::fs::create_dir(&point)?;
+    allow_ring();
+    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush").mounted_on(&point);
+    dev.start()?;
+    let file = stage.dir().join("file");
+    random_file(&file, a.size.unwrap_or(SIZE_MIB), a.seed)?;
+    let load = "cp -r file /usr/share/doc mount && sync -f mount && dd if=mount/file bs=1M iflag=direct | cmp - file";
+    run_in(stage.dir(), "sh", ["-c", load])?;
+    dev.wait_healthy(PATIENCE)?;
+    std::thread::sleep(REST);
+    let mut pids =
+        SERVERS.iter().map(|s| dev.pid(s).with_context(|| format!("{s} does not run"))).collect::<Result<Vec<_>>>()?;
+    pids.push(mount_process(&point)?);
+    let before = ticks(&pids)?;
+    std::thread::sleep(WATCHED);
+    let per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("ticks a second")? as u64;
+    let used = (ticks(&pids)? - before) * 1000 / per_second / WATCHED.as_secs();
+    let each = pids.iter().map(|p| proportional(*p).context("a process has ended")).collect::<Result<Vec<_>>>()?;
+    let memory = each.iter().sum::<u64>() >> 10;
+    dev.check()?;
+    dev.stop()?;
+    let parts: Vec<String> =
+        SERVERS.iter().chain(&["mount"]).zip(&each).map(|(s, kib)| format!("{s} {}", kib >> 10)).collect();
+    let line = format!(
+        "{}.{} % of one processor, {memory} MiB (proportional, shared memory included; {})",
+        used / 10,
+        used % 10,
+        parts.join(", ")
+    );
+    if used > CPU_MAX || memory > MEMORY_MAX_MIB {
+        bail!("{line}; at most {} % and {MEMORY_MAX_MIB} MiB", CPU_MAX / 10);
+    }
+    stage.clear()?;
+    Ok(line)
+}

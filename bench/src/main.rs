@@ -1,0 +1,82 @@
+//! The `bench` binary: one subcommand for each benchmark.
+#![forbid(unsafe_code)]
+
+mod compare;
+mod idle_usage;
+mod scrub_overhead;
+mod small_files;
+mod startup_time;
+mod throughput;
+
+use anyhow::{Context, Result};
+use clap::{Parser, Subcommand};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use testkit::arguments::Flags;
+use testkit::cli::{Tool, exit_code, parse_with_name, run_test};
+
+/// Benchmarks of the `pstorage` binary next to this one. Use a release build.
+#[derive(Parser)]
+#[command(name = "bench", args_override_self = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// CPU and memory usage of an idle cluster.
+    #[command(name = "idle-usage")]
+    IdleUsage(Flags),
+    /// Effect of scrubbing on client latency.
+    #[command(name = "scrub-overhead")]
+    ScrubOverhead(Flags),
+    /// Small-file and metadata performance, compared with the local disk.
+    #[command(name = "small-files")]
+    SmallFiles(Flags),
+    /// Time until `pstorage dev` is ready.
+    #[command(name = "startup-time")]
+    StartupTime(Flags),
+    /// Throughput and CPU time per operation, as measured by `pstorage bench`.
+    #[command(name = "throughput")]
+    Throughput(Flags),
+    /// Compare pstorage with other storage systems and write the results as a table.
+    #[command(name = "compare")]
+    Compare(compare::CompareFlags),
+    // Worker processes, which are started by re-executing this binary.
+    #[command(name = "library-load", hide = true)]
+    LibraryLoad(compare::library::LoadArguments),
+    #[command(name = "memory-transport", hide = true)]
+    MemoryTransport { server_or_mountpoint: PathBuf },
+    #[command(flatten)]
+    Tool(Tool),
+}
+
+fn main() -> ExitCode {
+    let (Cli { command }, name) = parse_with_name();
+    exit_code(run(&name, command))
+}
+
+fn run(name: &str, command: Command) -> Result<ExitCode> {
+    match command {
+        Command::IdleUsage(flags) => run_test(name, flags, idle_usage::run),
+        Command::ScrubOverhead(flags) => run_test(name, flags, scrub_overhead::run),
+        Command::SmallFiles(flags) => run_test(name, flags, small_files::run),
+        Command::StartupTime(flags) => run_test(name, flags, startup_time::run),
+        Command::Throughput(flags) => run_test(name, flags, throughput::run),
+        Command::Compare(flags) => compare::run(flags).context("compare").map(|()| ExitCode::SUCCESS),
+        Command::LibraryLoad(arguments) => compare::library::load(arguments),
+        Command::MemoryTransport { server_or_mountpoint } => compare::transport::serve(&server_or_mountpoint),
+        Command::Tool(tool) => tool.run(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_definition_is_valid() {
+        super::Cli::command().debug_assert();
+    }
+}

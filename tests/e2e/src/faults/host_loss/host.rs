@@ -1,0 +1,117 @@
+//! A host dies, and its disks with it.
+
+use super::{Ground, OTHER, PATIENCE, SERVERS, USER};
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+use testkit::background_reader::Files;
+use testkit::block_writer::Steady;
+use testkit::verify_load::Verify;
+
+const SIZE_MIB: u64 = 512;
+const BLOCKS_MIB: u64 = 64;
+/// No write waits longer for the death of a host.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+impl Ground {
+    pub(super) fn host(&mut self) -> Result<String> {
+        let mib = self.arguments.size.unwrap_or(SIZE_MIB);
+        let files = Files::make(self.hosts.host(USER), &self.point, &self.scratch, mib)?;
+        let blocks = format!(
+            "dd if=/dev/urandom of={}/blocks bs=1M count={BLOCKS_MIB} conv=fsync status=none",
+            self.point.display()
+        );
+        self.hosts.host(USER).must(&["sh", "-c", &blocks], PATIENCE)?;
+        let load = Verify::begin(self.hosts.host(USER), &self.point, &self.scratch.join("load"), 100)?;
+        files.read(self.hosts.host(USER))?;
+        let (place, seed) = (self.cluster.place(&mut self.hosts, USER)?, self.arguments.seed);
+        let mut steady = self.hosts.beside().within(|| Steady::begin(place, "blocks", BLOCKS_MIB, seed))?;
+        std::thread::sleep(Duration::from_secs(8));
+
+        // The one whose metadata server leads.
+        let (leader, victim) = self.leader()?;
+        let gone = self.cluster.servers_on(&mut self.hosts, USER, victim)?;
+        let before = self.counts()?;
+        let lost: u64 = gone.iter().filter_map(|id| before.get(id)).map(|c| c.1).sum();
+        let died = Instant::now();
+        self.hosts.kill(victim)?;
+        empty(&self.hosts.host(victim).disk())?;
+        // Every byte, by a host that knows nothing yet; and it can write.
+        self.cluster.mount(&mut self.hosts, OTHER, "")?;
+        files.compare(self.hosts.host(OTHER))?;
+        let new = format!("cd {} && mkdir new && date > new/a && cat new/a", self.point.display());
+        self.hosts.host(OTHER).must(&["sh", "-c", &new], PATIENCE)?;
+        self.cluster.unmount(&mut self.hosts, OTHER)?;
+        steady.check()?;
+        let now = Instant::now();
+        let wait = steady.times().longest(died, now, now)?;
+        println!(
+            "held    all was read and written without host{victim}; the longest write took {} ms",
+            wait.as_millis()
+        );
+
+        // An empty host in its place, and what people say of the servers that never come back.
+        self.hosts.start(victim)?;
+        let begun = Instant::now();
+        self.cluster.must(&mut self.hosts, USER, &["rm-mds", "--no-wait", &leader.to_string()], PATIENCE)?;
+        self.cluster.make_mds_only(&mut self.hosts, victim, "mds", 2510)?;
+        self.cluster.start(&mut self.hosts, victim, "mds")?;
+        for repo in ["cs", "cs2"] {
+            self.cluster.make_cs_only(&mut self.hosts, victim, repo)?;
+            self.cluster.start(&mut self.hosts, victim, repo)?;
+        }
+        let ids: Vec<String> = gone.iter().map(|id| id.to_string()).collect();
+        let words: Vec<&str> = ["rm-cs", "--wait"].into_iter().chain(ids.iter().map(String::as_str)).collect();
+        self.cluster.must(&mut self.hosts, USER, &words, PATIENCE)?;
+        let dropped = begun.elapsed();
+        let rest = dropped + self.cluster.rest(&mut self.hosts, USER, "an empty host has come")?;
+        self.cluster.wait_voters(&mut self.hosts, USER, SERVERS)?;
+        self.cluster.wait_healthy(&mut self.hosts, USER)?;
+        let after = self.counts()?;
+        let moved: u64 = after.iter().map(|(id, c)| c.0 - before.get(id).map_or(0, |b| b.0)).sum();
+
+        load.end(self.hosts.host(USER))?;
+        files.were_read(self.hosts.host(USER))?;
+        let compared = steady.end()?;
+        files.compare_anew(&self.cluster, &mut self.hosts, USER)?;
+        let line = format!(
+            "a host with two of six chunk servers, the leader and {} MiB of copies lost for good: no error, the longest write took {} ms, \
+             every copy made anew {:.0} s after an empty host came ({:.0} s until nothing moved), {} MiB moved, every byte is there, \
+             {compared} blocks by their last write",
+            lost >> 20,
+            wait.as_millis(),
+            dropped.as_secs_f64(),
+            rest.as_secs_f64(),
+            moved >> 20
+        );
+        println!("held    {line}");
+        ensure!(wait <= WAIT_MAX, "{line}: a write may wait {} s at most", WAIT_MAX.as_secs());
+        Ok(line)
+    }
+    /// The metadata server that leads, and its host.
+    fn leader(&mut self) -> Result<(u64, usize)> {
+        let status = self.cluster.status(&mut self.hosts, USER)?;
+        let all = status["report"]["mds"].as_array().context("`status` names no metadata servers")?;
+        let leader = all.iter().find(|m| m["leader"] == true).context("nobody leads")?;
+        let on = |host: &usize| {
+            let at = format!("{}:", testkit::hosts::address(*host));
+            leader["addr"].as_str().is_some_and(|a| a.starts_with(&at))
+        };
+        Ok((leader["id"].as_u64().context("its id")?, (1..=SERVERS).find(on).context("its host")?))
+    }
+    /// What each chunk server has fetched and holds, bytes.
+    fn counts(&mut self) -> Result<BTreeMap<u64, (u64, u64)>> {
+        let all = self.cluster.servers(&mut self.hosts, USER)?;
+        let of = |c: &Value| Some((c["id"].as_u64()?, (c["fetched"].as_u64()?, c["allocated"].as_u64()?)));
+        Ok(all.iter().filter_map(of).collect())
+    }
+}
+
+/// Removes what stands on a disk.
+fn empty(disk: &std::path::Path) -> Result<()> {
+    for e in std::fs::read_dir(disk)? {
+        std::fs::remove_dir_all(e?.path()).context("empty the disk of a dead host")?;
+    }
+    Ok(())
+}

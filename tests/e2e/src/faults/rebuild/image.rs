@@ -1,0 +1,121 @@
+//! A disk image on a mount, as a virtual machine uses it: single blocks past the page cache at a steady rate. Every block says
+//! which one it is and how often it was written, so each read is compared, and in the end the whole image.
+
+use anyhow::{Context, Result, anyhow, ensure};
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+use testkit::block_writer::REGION;
+use testkit::rng::Chance;
+
+const BLOCK: usize = 4096;
+const MIB: usize = 1 << 20;
+/// Each has blocks of its own.
+const THREADS: u64 = 2;
+/// One write in so many is preceded by a read.
+const READS: u64 = 8;
+
+struct Shared {
+    file: File,
+    versions: Vec<AtomicU32>,
+    /// Of each write: when it ended, how long it took, its offset.
+    writes: Mutex<Vec<(Instant, Duration, u64)>>,
+    enough: AtomicBool,
+}
+
+/// The image, and who works with it.
+pub struct Image {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<Result<()>>>,
+}
+
+/// What was written in some time.
+pub struct Written {
+    pub per_second: f64,
+    pub p99: Duration,
+    /// Bytes of the regions that were written to.
+    pub dirty: u64,
+}
+
+impl Shared {
+    /// What `length` bytes from `offset` on are to hold.
+    fn content(&self, offset: u64, length: usize) -> Vec<u8> {
+        let stamp = |b: usize| {
+            ((b as u64 + 1) << 32 | u64::from(self.versions[b].load(Relaxed))).to_le_bytes().repeat(BLOCK / 8)
+        };
+        (offset as usize / BLOCK..).take(length / BLOCK).map(stamp).collect::<Vec<_>>().concat()
+    }
+    fn compare(&self, offset: u64, length: usize) -> Result<()> {
+        let mut found = vec![0; length];
+        self.file.read_exact_at(&mut found, offset).context("read the image")?;
+        ensure!(found == self.content(offset, length), "WRONG BYTES in the image within {length} from {offset}");
+        Ok(())
+    }
+    fn mebibytes(&self) -> impl Iterator<Item = u64> {
+        (0..(self.versions.len() * BLOCK) as u64).step_by(MIB)
+    }
+    fn work(&self, thread: u64, step: Duration) -> Result<()> {
+        let (chance, mut due) = (Chance::of(&[thread]), Instant::now());
+        while !self.enough.load(Relaxed) {
+            let block = chance.below(self.versions.len() as u64 / THREADS) * THREADS + thread;
+            let offset = block * BLOCK as u64;
+            if chance.below(READS) == 0 {
+                self.compare(offset, BLOCK)?;
+            }
+            self.versions[block as usize].fetch_add(1, Relaxed);
+            let (data, begun) = (self.content(offset, BLOCK), Instant::now());
+            self.file.write_all_at(&data, offset).context("write the image")?;
+            let now = Instant::now();
+            self.writes.lock().unwrap_or_else(PoisonError::into_inner).push((now, now - begun, offset));
+            due = (due + step).max(now - step * 16);
+            std::thread::sleep(due.saturating_duration_since(now));
+        }
+        Ok(())
+    }
+}
+
+impl Image {
+    /// Writes one of so many MiB, durably.
+    pub fn make(path: &Path, mib: u64) -> Result<Image> {
+        let file = File::options().read(true).write(true).create_new(true).custom_flags(nix::libc::O_DIRECT).open(path);
+        let file = file.with_context(|| format!("make `{}`", path.display()))?;
+        let versions = (0..mib as usize * MIB / BLOCK).map(|_| AtomicU32::new(0)).collect();
+        let s = Shared { file, versions, writes: Mutex::default(), enough: AtomicBool::new(false) };
+        s.mebibytes().try_for_each(|at| s.file.write_all_at(&s.content(at, MIB), at))?;
+        s.file.sync_all()?;
+        Ok(Image { shared: Arc::new(s), threads: vec![] })
+    }
+    /// From now on so many blocks are written a second, or as many as can be.
+    pub fn work(&mut self, rate: u32) {
+        let step = Duration::from_secs(THREADS) / rate;
+        for thread in 0..THREADS {
+            let shared = self.shared.clone();
+            self.threads.push(std::thread::spawn(move || shared.work(thread, step)));
+        }
+    }
+    /// The writes that ended between these times; None if there were none.
+    pub fn written(&self, from: Instant, to: Instant) -> Option<Written> {
+        let mut all = self.shared.writes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        all.retain(|w| (from..to).contains(&w.0));
+        all.sort_unstable_by_key(|w| w.1);
+        let dirty = all.iter().map(|w| w.2 / REGION).collect::<BTreeSet<_>>().len() as u64 * REGION;
+        Some(Written {
+            per_second: all.len() as f64 / (to - from).as_secs_f64(),
+            p99: all.get(all.len() * 99 / 100)?.1,
+            dirty,
+        })
+    }
+    /// Ends the work. Errors: it met one, or a block is not what was written last.
+    pub fn end(mut self) -> Result<()> {
+        self.shared.enough.store(true, Relaxed);
+        self.threads
+            .drain(..)
+            .try_for_each(|t| t.join().map_err(|_| anyhow!("the writer of the image panicked"))?)?;
+        self.shared.mebibytes().try_for_each(|at| self.shared.compare(at, MIB))
+    }
+}

@@ -1,0 +1,231 @@
+//! The `e2e` binary: one subcommand for each long end-to-end test.
+#![forbid(unsafe_code)]
+
+mod faults;
+mod filesystem;
+mod operations;
+
+use anyhow::{Context, Result};
+use clap::{Parser, Subcommand};
+use faults::{client_partition, linearizability, power_loss};
+use filesystem::shared_access;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use testkit::arguments::Flags;
+use testkit::cli::{Tool, exit_code, parse_with_name, run_test};
+
+/// End-to-end tests of the `pstorage` binary next to this one. Each prints one result line and exits with 1 on failure.
+#[derive(Parser)]
+#[command(name = "e2e", args_override_self = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Scrubbing finds on-disk corruption, and clients never read it.
+    #[command(name = "bit-rot")]
+    BitRot(Flags),
+    /// Other clients take over the files and locks of a client that is killed, frozen or partitioned.
+    #[command(name = "client-partition")]
+    ClientPartition(Flags),
+    /// A full cluster reports ENOSPC promptly and recovers when space is freed or added.
+    #[command(name = "disk-full")]
+    DiskFull(Flags),
+    /// A disk that returns errors or is slow does not affect clients.
+    #[command(name = "failing-disk")]
+    FailingDisk(Flags),
+    /// Data stays available and is re-replicated when hosts are lost.
+    #[command(name = "host-loss")]
+    HostLoss(Flags),
+    /// Concurrent block reads and writes from several hosts stay linearizable under faults.
+    #[command(name = "linearizability")]
+    Linearizability(Flags),
+    /// Each durability level keeps its guarantee across power loss.
+    #[command(name = "power-loss")]
+    PowerLoss(Flags),
+    /// Background rebuilds and layout changes keep the data intact at a bounded cost.
+    #[command(name = "rebuild")]
+    Rebuild(Flags),
+    /// No acknowledged write is lost during a storm of server restarts.
+    #[command(name = "restart-storm")]
+    RestartStorm(Flags),
+    /// Killing servers during a transfer loses no data and stalls clients only briefly.
+    #[command(name = "server-kill")]
+    ServerKill(Flags),
+    /// Servers that were offline fetch only what changed.
+    #[command(name = "server-rejoin")]
+    ServerRejoin(Flags),
+    /// PostgreSQL and SQLite survive server failures and power loss.
+    #[command(name = "databases")]
+    Databases(Flags),
+    /// The cluster works under memory pressure and with a very large directory.
+    #[command(name = "memory-limits")]
+    MemoryLimits(Flags),
+    /// cp, rsync, git, tar and cargo work on a mount, which survives a restart and kill -9.
+    #[command(name = "mount-workloads")]
+    MountWorkloads(Flags),
+    /// POSIX conformance according to pjdfstest, fsx, fio and an O_DIRECT model check.
+    #[command(name = "posix")]
+    Posix(Flags),
+    /// Mounts on several hosts see one coherent file system.
+    #[command(name = "shared-access")]
+    SharedAccess(Flags),
+    /// Interrupted `fs put` and `fs get` transfers resume where they stopped.
+    #[command(name = "transfer-resume")]
+    TransferResume(Flags),
+    /// Directory trees are unchanged after `fs put` and `fs get`.
+    #[command(name = "tree-copy")]
+    TreeCopy(Flags),
+    /// Virtual machines, containers and block devices run on a mount and move between hosts.
+    #[command(name = "virtualization")]
+    Virtualization(Flags),
+    /// Administrative commands have the effects that they report.
+    #[command(name = "admin-commands")]
+    AdminCommands(Flags),
+    /// The Debian package installs, upgrades and uninstalls cleanly.
+    #[command(name = "debian-package")]
+    DebianPackage(Flags),
+    /// Hosts find a cluster through DNS, multicast and bootstrap lists.
+    #[command(name = "discovery")]
+    Discovery(Flags),
+    /// Chunk servers are added and drained under load.
+    #[command(name = "drain")]
+    Drain(Flags),
+    /// The event log is the same on all metadata servers and survives restarts.
+    #[command(name = "event-durability")]
+    EventDurability(Flags),
+    /// Every kind of failure reaches the event log and syslog exactly once.
+    #[command(name = "event-log")]
+    EventLog(Flags),
+    /// A new user's first session, including mistakes, written to `tour.md`.
+    #[command(name = "first-use")]
+    FirstUse(Flags),
+    /// pstorage-hwflush-check detects a disk that drops flushes.
+    #[command(name = "hwflush-check")]
+    HwflushCheck(Flags),
+    /// Every command line in the manual works as printed.
+    #[command(name = "manual-examples")]
+    ManualExamples(Flags),
+    /// Metadata servers are added, replaced and removed under load.
+    #[command(name = "mds-membership")]
+    MdsMembership(Flags),
+    /// Authentication, encryption and password changes.
+    #[command(name = "security")]
+    Security(Flags),
+    /// Journals and read caches on fast devices help, and losing them loses no data.
+    #[command(name = "ssd")]
+    Ssd(Flags),
+    /// Random O_DIRECT operations on a file in any directory, compared with an in-memory model.
+    #[command(name = "direct-io")]
+    DirectIo {
+        /// Existing directory for the test file.
+        #[arg(long = "dir", value_name = "DIR")]
+        dir: PathBuf,
+        /// Number of operations.
+        #[arg(long = "ops", value_name = "N", default_value_t = 10_000)]
+        ops: u64,
+        /// Seed for all random choices.
+        #[arg(long = "seed", value_name = "N", default_value_t = 1)]
+        seed: u64,
+    },
+    // Worker processes, which are started by re-executing this binary.
+    #[command(name = "disk-full-writer", hide = true)]
+    DiskFullWriter { file: PathBuf },
+    #[command(name = "linearizability-worker", hide = true)]
+    LinearizabilityWorker(linearizability::worker::Orders),
+    #[command(name = "membership-load", hide = true)]
+    MembershipLoad { dir: PathBuf },
+    #[command(name = "partition-contender", hide = true)]
+    PartitionContender { dir: PathBuf, files: u64, plain: u64 },
+    #[command(name = "partition-holder", hide = true)]
+    PartitionHolder { dir: PathBuf, files: u64, plain: u64 },
+    #[command(name = "power-loss-writer", hide = true)]
+    PowerLossWriter(power_loss::writer::Meeting),
+    #[command(name = "shared-cells", hide = true)]
+    SharedCells { file: PathBuf, host: u64, count: u64, seed: u64 },
+    #[command(name = "shared-directory", hide = true)]
+    SharedDirectory { dir: PathBuf, host: u64, seconds: u64, seed: u64 },
+    #[command(name = "shared-handover", hide = true)]
+    SharedHandover { file: PathBuf },
+    #[command(name = "shared-locks", hide = true)]
+    SharedLocks { file: PathBuf },
+    #[command(name = "shared-records", hide = true)]
+    SharedRecords { file: PathBuf, host: u64, count: u64, length: u64 },
+    #[command(flatten)]
+    Tool(Tool),
+}
+
+fn main() -> ExitCode {
+    let (Cli { command }, name) = parse_with_name();
+    exit_code(run(&name, command))
+}
+
+fn run(name: &str, command: Command) -> Result<ExitCode> {
+    match command {
+        Command::BitRot(flags) => run_test(name, flags, faults::bit_rot::run),
+        Command::ClientPartition(flags) => run_test(name, flags, client_partition::run),
+        Command::DiskFull(flags) => run_test(name, flags, faults::disk_full::run),
+        Command::FailingDisk(flags) => run_test(name, flags, faults::failing_disk::run),
+        Command::HostLoss(flags) => run_test(name, flags, faults::host_loss::run),
+        Command::Linearizability(flags) => run_test(name, flags, linearizability::run),
+        Command::PowerLoss(flags) => run_test(name, flags, power_loss::run),
+        Command::Rebuild(flags) => run_test(name, flags, faults::rebuild::run),
+        Command::RestartStorm(flags) => run_test(name, flags, faults::restart_storm::run),
+        Command::ServerKill(flags) => run_test(name, flags, faults::server_kill::run),
+        Command::ServerRejoin(flags) => run_test(name, flags, faults::server_rejoin::run),
+        Command::Databases(flags) => run_test(name, flags, filesystem::databases::run),
+        Command::MemoryLimits(flags) => run_test(name, flags, filesystem::memory_limits::run),
+        Command::MountWorkloads(flags) => run_test(name, flags, filesystem::mount_workloads::run),
+        Command::Posix(flags) => run_test(name, flags, filesystem::posix::run),
+        Command::SharedAccess(flags) => run_test(name, flags, shared_access::run),
+        Command::TransferResume(flags) => run_test(name, flags, filesystem::transfer_resume::run),
+        Command::TreeCopy(flags) => run_test(name, flags, filesystem::tree_copy::run),
+        Command::Virtualization(flags) => run_test(name, flags, filesystem::virtualization::run),
+        Command::AdminCommands(flags) => run_test(name, flags, operations::admin_commands::run),
+        Command::DebianPackage(flags) => run_test(name, flags, operations::debian_package::run),
+        Command::Discovery(flags) => run_test(name, flags, operations::discovery::run),
+        Command::Drain(flags) => run_test(name, flags, operations::drain::run),
+        Command::EventDurability(flags) => run_test(name, flags, operations::event_durability::run),
+        Command::EventLog(flags) => run_test(name, flags, operations::event_log::run),
+        Command::FirstUse(flags) => run_test(name, flags, operations::first_use::run),
+        Command::HwflushCheck(flags) => run_test(name, flags, operations::hwflush_check::run),
+        Command::ManualExamples(flags) => run_test(name, flags, operations::manual_examples::run),
+        Command::MdsMembership(flags) => run_test(name, flags, operations::mds_membership::run),
+        Command::Security(flags) => run_test(name, flags, operations::security::run),
+        Command::Ssd(flags) => run_test(name, flags, operations::ssd::run),
+        Command::DirectIo { dir, ops, seed } => {
+            println!("{name}: {}", filesystem::direct_io::run(&dir, ops, seed).context("direct-io")?);
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::DiskFullWriter { file } => faults::disk_full::writer(&file),
+        Command::LinearizabilityWorker(arguments) => linearizability::worker::player(arguments),
+        Command::MembershipLoad { dir } => operations::mds_membership::names(&dir),
+        Command::PartitionContender { dir, files, plain: _ } => client_partition::taker(&dir, files),
+        Command::PartitionHolder { dir, files, plain } => client_partition::holder(dir, files, plain),
+        Command::PowerLossWriter(arguments) => {
+            power_loss::writer::run(&arguments).context("writer").map(|()| ExitCode::SUCCESS)
+        }
+        Command::SharedCells { file, host, count, seed } => shared_access::cells::player(&file, host, count, seed),
+        Command::SharedDirectory { dir, host, seconds, seed } => {
+            shared_access::directory::crowd(&dir, host, seconds, seed)
+        }
+        Command::SharedHandover { file } => shared_access::handover::player(&file),
+        Command::SharedLocks { file } => shared_access::locks::player(&file),
+        Command::SharedRecords { file, host, count, length } => {
+            shared_access::records::writer(&file, host, count, length)
+        }
+        Command::Tool(tool) => tool.run(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_definition_is_valid() {
+        super::Cli::command().debug_assert();
+    }
+}

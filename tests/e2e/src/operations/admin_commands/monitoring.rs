@@ -1,0 +1,87 @@
+//! Commands that show and tune: `stat` beside fio, `set-config` in the logs and metrics of every process, `make-report`.
+
+use super::{USER, metric};
+use anyhow::{Context, Result, ensure};
+use std::time::{Duration, Instant};
+use testkit::hosts::{Operator, PASSWORD};
+
+/// `stat` and fio differ by at most so many percent.
+const OFF_MAX: f64 = 10.0;
+/// A mount hears of settings when it renews its session.
+const REACHED_MAX: Duration = Duration::from_secs(15);
+
+pub fn stat(o: &mut Operator) -> Result<String> {
+    // At a rate that a busy machine keeps too: fio's average is about 24 s, that of `stat` about 20 of them.
+    o.must(USER, "dd if=/dev/urandom of=/mnt/mycl/fio bs=1M count=16 conv=fsync")?;
+    let own = metric(2590, "io_per_second.*write");
+    o.must(
+        USER,
+        &format!(
+            "fio --name=x --filename=/mnt/mycl/fio --direct=1 --bs=16k --time_based --ramp_time=6 --runtime=24 --rw=randread --rate_iops=25 \
+                 --name=y --filename=/mnt/mycl/fio --direct=1 --bs=8k --time_based --ramp_time=6 --runtime=24 --rw=randwrite --rate_iops=10 \
+                 --output-format=json --output=fio.json &
+             sleep 29; pstorage stat --json > stat.json; {own} > own.json; wait $!; rm /mnt/mycl/fio"
+        ),
+    )?;
+    let (fio, stat, own) =
+        (o.json(USER, "cat fio.json")?, o.json(USER, "cat stat.json")?, o.json(USER, "cat own.json")?);
+    let (read, write, load) = (&fio["jobs"][0]["read"], &fio["jobs"][1]["write"], &stat["load"]);
+    let rate = |name: &str| Some(load[name].as_f64()? / load["seconds"].as_f64()?);
+    let mut most = 0f64;
+    for (what, ours, theirs) in [
+        ("reads", rate("reads"), &read["iops"]),
+        ("bytes read", rate("read_bytes"), &read["bw_bytes"]),
+        ("writes", rate("writes"), &write["iops"]),
+        ("bytes written", rate("write_bytes"), &write["bw_bytes"]),
+        ("writes by the mount's metrics", own.as_f64(), &write["iops"]),
+    ] {
+        let (ours, theirs) = ours.zip(theirs.as_f64()).with_context(|| format!("no figure for {what}"))?;
+        let off = (ours / theirs - 1.0).abs() * 100.0;
+        ensure!(off <= OFF_MAX, "{what}: {ours:.1} a second, and fio says {theirs:.1}");
+        most = most.max(off);
+    }
+    Ok(format!("stat is within {most:.1} % of fio"))
+}
+
+pub fn set_config(o: &mut Operator) -> Result<String> {
+    let servers = (1..=3).flat_map(|n| [(n, "mdsd", 2521), (n, "csd", 2530)]);
+    let all: Vec<_> = servers.chain([1, USER].map(|n| (n, "mount", 2590))).collect();
+    let traced = |log: &str| format!("grep -c ' message .* from ' /etc/pstorage/log/{log}*.log");
+    let mut slowest = Duration::ZERO;
+    all.iter().try_for_each(|(n, log, _)| o.says(*n, &traced(log), 1, "0").map(drop))?;
+    let version = o.json(2, "pstorage get-config --json")?["version"].clone();
+    for (value, level) in [("4", 4), ("", 2)] {
+        let begun = Instant::now();
+        o.must(2, &format!("pstorage set-config mds.log.level={value} cs.log.level={value} client.log.level={value}"))?;
+        for (n, _, port) in &all {
+            o.until(*n, &format!("test $({}) = {level}", metric(*port, "log_level")))?;
+        }
+        slowest = slowest.max(begun.elapsed());
+        all.iter().try_for_each(|(n, log, _)| o.until(*n, &traced(log)).map(drop))?;
+    }
+    o.says(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was done")?;
+    o.must(3, &format!("before=$({0}); sleep 2; test $before = $({0})", traced("mdsd")))?;
+    ensure!(slowest <= REACHED_MAX, "it took {slowest:?} to reach all");
+    Ok(format!("set-config reaches all {} processes within {:.1} s", all.len(), slowest.as_secs_f64()))
+}
+
+/// With the fullest logs, written while secrets are on their way.
+pub fn report(o: &mut Operator) -> Result<String> {
+    let host = o.leader(1)?;
+    let keys = "sed -n 's/^private //p' /etc/pstorage/clusters/mycl/auth_digest.key | grep . >> secrets";
+    o.must(
+        host,
+        &format!(
+            "pstorage set-config mds.log.level=4 cs.log.level=4; sleep 3
+             echo {PASSWORD} > secrets; {keys}
+             echo {PASSWORD} | pstorage auth-node --change-password -P; {keys}
+             pstorage fs put secrets /{PASSWORD}; pstorage fs rm /{PASSWORD}
+             pstorage set-config mds.log.level= cs.log.level=
+             pstorage make-report -o report.tgz; tar -xzOf report.tgz > report
+             grep -q 'message ToMds.Meta' report; grep -q 'the password was changed' report"
+        ),
+    )?;
+    o.says(host, "grep -acFf secrets report", 1, "0")?;
+    o.says(host, "tar -tzf report.tgz | grep -cE 'founding|[.]key'", 1, "0")?;
+    Ok("make-report holds no password, key or file".into())
+}

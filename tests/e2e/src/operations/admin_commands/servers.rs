@@ -1,0 +1,52 @@
+//! Commands that change who belongs to the cluster and where its data lies.
+
+use super::{USER, metric};
+use anyhow::{Result, ensure};
+use testkit::hosts::{Operator, PASSWORD};
+
+pub fn service(o: &mut Operator) -> Result<String> {
+    let pid = |o: &mut Operator| o.json(3, "pstorage list-services -C --json").map(|all| all[0]["pid"].clone());
+    let first = pid(o)?;
+    o.must(3, &format!("grep -qa csd /proc/{first}/cmdline"))?;
+    o.must(3, "echo 'log-level = 3' >> /etc/pstorage/cs.config; pstorage service csd reload mycl")?;
+    o.until(3, &format!("test $({}) = 3", metric(2530, "log_level")))?;
+    ensure!(pid(o)? == first, "a reload has restarted the server");
+    o.must(3, "pstorage service csd stop ./cs")?;
+    o.until(3, &format!("test ! -e /proc/{first}"))?;
+    ensure!(pid(o)?.is_null(), "a server that was stopped is listed with a process");
+    o.until(1, "pstorage stat | grep '1027 *inactive'")?;
+    o.must(3, "pstorage service csd start")?;
+    o.until(1, "pstorage stat | grep '1027 *active'")?;
+    Ok("service and list-services agree with /proc".into())
+}
+
+pub fn auth(o: &mut Operator) -> Result<String> {
+    // A host that knows nothing, and is told nothing but the password.
+    let stranger = |line: &str| format!("mkdir -p stranger; export PSTORAGE_CONFIG=$PWD/stranger; {line}");
+    let list = stranger("pstorage -c mycl fs ls /");
+    o.until(USER, &stranger("pstorage discover | grep mycl"))?;
+    o.says(USER, &list, 1, "auth-node")?;
+    o.must(USER, &stranger(&format!("echo {PASSWORD} | pstorage -c mycl auth-node -P --host guest")))?;
+    o.must(USER, &list)?;
+    o.must(1, "pstorage auth-node --revoke guest")?;
+    o.says(USER, &list, 1, "auth-node")?;
+    Ok("discover finds, auth-node lets in and shuts out".into())
+}
+
+pub fn members(o: &mut Operator) -> Result<String> {
+    o.must(1, "seq 1000000 > /mnt/mycl/kept; sync /mnt/mycl/kept")?;
+    o.add_cs(USER)?;
+    o.until(1, "pstorage stat -n | grep '1028 *active.*192.168.0.4:'")?;
+    o.must(1, "pstorage set-attr /mnt/mycl/kept replicas=4:2")?;
+    o.says(2, "pstorage get-attr -p /kept", 0, "replicas=4:2")?;
+    o.until(USER, "grep -rqa '^999999$' cs/store")?;
+    o.must(1, "pstorage set-attr -p -R / replicas=3:2; pstorage rm-cs --wait 1027")?;
+    o.must(USER, "pstorage -c mycl make-mds -a 192.168.0.4 -r mds; pstorage service mdsd start")?;
+    o.until(1, "pstorage rm-mds 3")?;
+    o.until(3, "test $(pstorage list-services | grep -c runs) = 0")?;
+    o.until(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
+    // Only if the new servers have taken the place of the old ones are a majority and two copies left.
+    [2, 3].into_iter().try_for_each(|n| o.hosts.kill(n))?;
+    o.must(USER, "echo 1000001 >> /mnt/mycl/kept; sync /mnt/mycl/kept; seq 1000001 | cmp - /mnt/mycl/kept")?;
+    Ok("after make-cs, set-attr, rm-cs, make-mds and rm-mds a file outlives two of the first three hosts".into())
+}

@@ -1,0 +1,124 @@
+//! Story: a new user's first hour, mistakes included, and `stat` and `top` in a terminal of 80 by 24. What is said and shown
+//! becomes the page `tour.md` in the story's folder.
+
+use anyhow::{Result, ensure};
+use testkit::arguments::Arguments;
+use testkit::hosts::{Make, Operator};
+use testkit::tools;
+use testkit::work_dir::Stage;
+
+const USER: usize = 4;
+const TMUX: &str = "LC_ALL=C.UTF-8 tmux -u -f /dev/null -S /dev/shm/tmux";
+
+/// A line, its exit code, and the next step that its answer has to name.
+type Try = (&'static str, i32, &'static str);
+
+const NO_CLUSTER: &[Try] = &[
+    ("pstorage stat", 1, "pstorage discover"),
+    ("pstorage -c mycl stat", 1, "-b ADDR"),
+    ("pstorage stats", 2, "'stat'"),
+    ("pstorage -c mycl make-cs", 2, "--help"),
+    ("pstorage service csd start", 6, "make-cs"),
+    ("pstorage-hwflush-check -s host1 -d /mnt", 1, "pstorage-hwflush-check -l"),
+];
+const NO_KEY: &[Try] =
+    &[("pstorage -c mycl stat", 1, "auth-node"), ("echo guess | pstorage -c mycl auth-node -P", 1, "try again")];
+const MISTAKES: &[Try] = &[
+    ("pstorage set-attr /mnt/mycl copies=3", 1, "replicas"),
+    ("pstorage get-attr /etc", 1, "use -p"),
+    ("pstorage set-config cs.log.level=9", 1, "from 0 to 4"),
+    ("pstorage revoke /mnt/mycl", 1, "use -R"),
+    ("pstorage rm-cs 1025", 1, "make-cs"),
+    ("pstorage rm-mds 9", 1, "status"),
+    ("pstorage stat -S speed", 1, "iolat"),
+    ("pstorage top > /dev/null", 1, "stat"),
+];
+const NO_RIGHTS: &[Try] = &[
+    ("pstorage -c mycl stat", 1, "root"),
+    ("pstorage-mount -c mycl /mnt/mycl", 1, "root"),
+    ("pstorage service csd stop", 1, "root"),
+    ("pstorage -c other make-mds -I -a 127.0.0.1 -r /srv/mds", 1, "where this user may write"),
+];
+/// A heading, keys to press, what has to appear, and what has to be gone.
+const SCREENS: &[(&str, &str, &str, &str)] = &[
+    ("`pstorage stat`", "'pstorage stat' Enter", "CLID", "h help"),
+    ("`pstorage top`", "clear Enter 'pstorage top' Enter", "h help", "pstorage top"),
+    ("`top`: `c` for chunk servers, `/host2` as a filter", "c /host2 Enter", "1026", "1025"),
+    ("`top`: `e` for events", "/ Enter e", "password", "CSID"),
+    ("`top`: `h` for help", "h", "this help", "AUTH"),
+];
+
+struct Tour {
+    o: Operator,
+    page: String,
+    tried: usize,
+}
+
+/// Runs it; the line to print.
+pub fn run(a: &Arguments) -> Result<String> {
+    a.parts(&[])?;
+    ["tmux", "fio"].into_iter().try_for_each(|p| tools::package(p, p))?;
+    let stage = Stage::set(a)?;
+    let page = "# A tour\n\nWhat a new user sees: the usual mistakes with their answers and exit codes, then `stat` and `top` in a terminal of \
+                80 by 24.\n`cargo xtask e2e first-use --keep` plays it on four hosts and leaves this page as `tour.md` in its folder.\n";
+    let mut t = Tour { o: Operator::new(stage.dir(), USER, &Make::default())?, page: page.into(), tried: 0 };
+    t.section("Without a cluster", USER, "", NO_CLUSTER)?;
+    t.o.found()?;
+    t.o.mount(USER)?;
+    t.section("On a host without a key", USER, "PSTORAGE_CONFIG=/dev/shm/new", NO_KEY)?;
+    t.section("Wrong arguments", USER, "", MISTAKES)?;
+    t.section("Without rights", 1, "setpriv --reuid 65534 --regid 65534 --clear-groups", NO_RIGHTS)?;
+    t.screens()?;
+    let Tour { o, page, tried } = t;
+    let page = page.replace(&format!("{}/host1", o.hosts.dir().display()), "");
+    drop(o);
+    print!("{page}");
+    std::fs::write(stage.dir().join("tour.md"), page)?;
+    stage.clear()?;
+    Ok(format!(
+        "{tried} mistakes, each answered with its exit code and a next step; {} screens at 80 by 24",
+        SCREENS.len()
+    ))
+}
+
+impl Tour {
+    /// `how` stands before the shell that runs each line.
+    fn section(&mut self, heading: &str, host: usize, how: &str, tries: &[Try]) -> Result<()> {
+        let (mut said, mut wrong) = (vec![], vec![]);
+        for (line, code, next) in tries {
+            match self.o.says(host, &format!("{how} sh -c '{line}'"), *code, next) {
+                Ok(answer) => said.push(format!("$ {line}\n{}\n[exit code {code}]", answer.trim_end())),
+                Err(e) => wrong.push(format!("{e:#}")),
+            }
+        }
+        ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        self.tried += tries.len();
+        self.show(heading, &said.join("\n\n"));
+        Ok(())
+    }
+    fn show(&mut self, heading: &str, text: &str) {
+        self.page += &format!("\n## {heading}\n\n```text\n{}\n```\n", text.trim_end());
+    }
+    fn screens(&mut self) -> Result<()> {
+        let fio = "fio --name=/mnt/mycl/load --size=16M --direct=1 --rw=randrw --rate_iops=100 --fsync=32 --time_based --runtime=600";
+        let load = self.o.command(USER, fio)?;
+        self.o.hosts.host(USER).daemon("fio", load)?;
+        self.o.must(
+            USER,
+            &format!("sleep 25; {TMUX} set -g status off \\; new -d -x 80 -y 24 \"PS1='$ ' sh\"; sleep 1"),
+        )?;
+        for (heading, keys, there, gone) in SCREENS {
+            self.o.must(USER, &format!("{TMUX} send {keys}; sleep 3"))?;
+            // -J joins what the terminal had to wrap.
+            let look =
+                format!("{TMUX} capture-pane -pJ | tee screen; grep -q '{there}' screen; ! grep -q '{gone}' screen");
+            let screen = self.o.until(USER, &look)?;
+            let lines: Vec<&str> = screen.lines().map(str::trim_end).collect();
+            let fits = lines.iter().all(|l| l.chars().count() <= 80) && screen.contains("Cluster 'mycl'");
+            ensure!(fits, "{heading} does not fit:\n{screen}");
+            self.show(heading, &lines.join("\n"));
+        }
+        self.o.must(USER, &format!("{TMUX} send q; sleep 2; {TMUX} send 'echo ended $?' Enter"))?;
+        self.o.until(USER, &format!("{TMUX} capture-pane -p | grep 'ended 0'")).map(drop)
+    }
+}

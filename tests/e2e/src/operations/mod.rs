@@ -1,0 +1,14 @@
+//! Tests of installation, administration, monitoring and security.
+
+pub mod admin_commands;
+pub mod debian_package;
+pub mod discovery;
+pub mod drain;
+pub mod event_durability;
+pub mod event_log;
+pub mod first_use;
+pub mod hwflush_check;
+pub mod manual_examples;
+pub mod mds_membership;
+pub mod security;
+pub mod ssd;

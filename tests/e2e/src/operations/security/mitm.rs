@@ -1,0 +1,152 @@
+//! Somebody between a host and a metadata server: passes bytes on, and does something to one frame on its way.
+
+use super::fixture::{NAME, PATIENCE, keeper};
+use anyhow::{Context, Result, bail};
+use net::Line;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
+use trust::sealed::{self, PREFIX_LEN, Prefix};
+use trust::{Key, admission};
+use types::{ClusterId, Incarnation, NodeId};
+use wire::hello::{Hello, Security};
+use wire::{FromMds, Msg, ToMds};
+
+/// What happens to the first frame behind the Hello.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Deed {
+    Nothing,
+    /// One bit of it changes.
+    Flip,
+    /// It becomes another message of the same length, with all its checksums right: whoever knows what is encrypted can do that to
+    /// a stream cipher.
+    Balance,
+    Drop,
+    Repeat,
+    /// It changes places with the next one.
+    Swap,
+}
+
+/// A question, and the one that it is made into.
+fn question(id: u64) -> Msg {
+    Msg::ToMds(ToMds::Status { id })
+}
+
+/// Asks the metadata server at `server` three questions, with somebody in between; the numbers of those that were answered, and all
+/// that the asking side has sent.
+pub(super) fn ask(server: SocketAddr, key: &Key, deed: Deed) -> Result<(Vec<u64>, Vec<u8>)> {
+    let listener = TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, 0))?;
+    let at = SocketAddr::new(std::net::Ipv4Addr::LOCALHOST.into(), listener.local_addr()?.port());
+    std::thread::scope(|s| {
+        let middle = s.spawn(|| pass(&listener, server, deed));
+        let mut answers = vec![];
+        let mut line = Line::open(at, PATIENCE, Some(&keeper(key)?))?;
+        line.send(&hello(key))?;
+        let Msg::Hello(_) = line.receive()? else { bail!("no Hello") };
+        for id in 1..=3 {
+            // It may have been hung up on already.
+            let _ = line.send(&question(id));
+        }
+        line.be_patient(Duration::from_secs(30))?;
+        while answers.len() < 3 {
+            match line.receive() {
+                Ok(Msg::FromMds(FromMds::Status { id, .. })) => answers.push(id),
+                Ok(_) => {}
+                Err(_) => break,
+            }
+        }
+        drop(line);
+        let sent = middle.join().map_err(|_| anyhow::anyhow!("who was in between panicked"))??;
+        Ok((answers, sent))
+    })
+}
+/// What a client with this key says first.
+pub(super) fn hello(key: &Key) -> Msg {
+    let me = admission::client_id(&key.facts.host, Incarnation(77));
+    as_node(NodeId::Client(me), Security::Sealed)
+}
+pub(super) fn as_node(node: NodeId, security: Security) -> Msg {
+    let hello = Hello::new(ClusterId::NONE, NAME, node, Incarnation(77));
+    Msg::Hello(Box::new(Hello { security, ..hello }))
+}
+
+/// Passes one connection on to its end; what the dialling side has sent.
+fn pass(listener: &TcpListener, to: SocketAddr, deed: Deed) -> Result<Vec<u8>> {
+    let (mut from, _) = listener.accept()?;
+    let mut to = TcpStream::connect(to)?;
+    let (mut back, mut home) = (to.try_clone()?, from.try_clone()?);
+    let answers = std::thread::spawn(move || {
+        let _ = std::io::copy(&mut back, &mut home);
+        let _ = home.shutdown(Shutdown::Both);
+    });
+    let (mut sent, mut held, mut frames) = (vec![], None, 0);
+    while let Some(piece) = next(&mut from)? {
+        sent.extend_from_slice(&piece);
+        let mut out = piece;
+        if out[0] == sealed::FIRST_BYTE {
+            frames += 1;
+            if frames == 2 {
+                match deed {
+                    Deed::Nothing => {}
+                    Deed::Flip => out[PREFIX_LEN + 70] ^= 4,
+                    Deed::Balance => balance(&mut out),
+                    Deed::Drop => continue,
+                    Deed::Repeat => out = out.repeat(2),
+                    Deed::Swap => {
+                        held = Some(out);
+                        continue;
+                    }
+                }
+            } else if let Some(first) = held.take() {
+                out.extend(first);
+            }
+        }
+        if to.write_all(&out).is_err() {
+            break;
+        }
+    }
+    let _ = to.shutdown(Shutdown::Both);
+    let _ = answers.join();
+    Ok(sent)
+}
+/// Makes the first question into the ninth.
+fn balance(frame: &mut [u8]) {
+    let (is, wanted) = (question(1).encode().head, question(9).encode().head);
+    for (byte, (a, b)) in frame[PREFIX_LEN..].iter_mut().zip(is.iter().zip(&wanted[..])) {
+        *byte ^= a ^ b;
+    }
+}
+
+/// The next record of the handshake or sealed frame; None at the end.
+fn next(from: &mut TcpStream) -> Result<Option<Vec<u8>>> {
+    let mut head = vec![0; 5];
+    if from.read_exact(&mut head).is_err() {
+        return Ok(None);
+    }
+    let whole = if head[0] == sealed::FIRST_BYTE {
+        head.resize(PREFIX_LEN, 0);
+        from.read_exact(&mut head[5..])?;
+        let prefix = head.first_chunk().and_then(Prefix::decode).context("a frame that is none")?;
+        prefix.front() + prefix.payload as usize
+    } else {
+        5 + usize::from(u16::from_be_bytes([head[3], head[4]]))
+    };
+    let begun = head.len();
+    head.resize(whole, 0);
+    // Whoever hangs up in the middle has ended too.
+    Ok(from.read_exact(&mut head[begun..]).is_ok().then_some(head))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use wire::Encoded;
+
+    #[test]
+    fn a_balanced_change_is_a_good_frame_where_nothing_is_sealed() {
+        let mut frame = [&[0; PREFIX_LEN], &question(1).encode().head[..]].concat();
+        balance(&mut frame);
+        let head = frame.split_off(PREFIX_LEN).into();
+        assert_eq!(Msg::decode_frame(&Encoded { head, payload: Default::default() }), Ok(question(9)));
+    }
+}

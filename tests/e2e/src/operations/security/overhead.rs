@@ -1,0 +1,280 @@
+//! What protection costs the processor: messages of 4 KiB and 1 MiB between two threads, through the product's own connections
+//! without protection and sealed, and as a control as records of TLS. All in one run, in turns; the difference to the same way
+//! without protection is what counts.
+
+use super::fixture::{Ground, NAME, keeper, make_key, wall};
+use anyhow::{Context, Result, anyhow, ensure};
+use bytes::Bytes;
+use host::buffer::AlignedBuf;
+use host::node::{Effects, Input, Node};
+use net::{Loop, LoopConfig};
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use testkit::arguments::Arguments;
+use trust::keeper::LIFE;
+use trust::password::Record;
+use trust::{Agreed, Authority, Key, Role};
+use types::{ClusterId, Incarnation, InodeId, LeaseEpoch, MdsId, Nanos, NodeId, OpId};
+use wire::hello::Hello;
+use wire::share::{ShareCtl, ShareMsg, ShareOp};
+use wire::{Encoded, Msg};
+
+/// µs that sealing may cost for a message of 4 KiB, both ends together.
+const SMALL_MAX: f64 = 3.0;
+/// Part of what records of TLS cost that sealing may cost for 1 MiB.
+const LARGE_MAX: f64 = 1.0 / 3.0;
+const PATIENCE: Duration = Duration::from_secs(120);
+const CLUSTER: ClusterId = ClusterId(0xc057);
+/// (bytes of a message, messages of one turn, messages that are under way at once: few enough that their buffers go around)
+const SIZES: [(usize, usize, usize); 2] = [(4096, 10_000, 500), (1 << 20, 200, 4)];
+const TURNS: u64 = 7;
+
+/// The ways to send, the last two by this story's own means.
+const WAYS: [&str; 4] = ["none", "sealed", "bare", "records"];
+
+pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
+    let agreed = Agreed {
+        number: 1,
+        since: 1,
+        authority: Authority::found(CLUSTER)?.encode(),
+        password: Record::of(b"cost")?.encode(),
+        ..Agreed::default()
+    };
+    let key = make_key(&agreed, CLUSTER, "cost", Role::Server, wall() + LIFE)?;
+    let mut said = vec![];
+    let mut missed = vec![];
+    for (bytes, messages, window) in SIZES {
+        // [way][direction]
+        let mut all: [[Vec<f64>; 2]; 4] = Default::default();
+        for turn in 0..a.rounds.unwrap_or(TURNS) {
+            for i in 0..WAYS.len() {
+                let way = (i + turn as usize) % WAYS.len();
+                let took = match WAYS[way] {
+                    "none" => product(None, bytes, messages, window),
+                    "sealed" => product(Some(&key), bytes, messages, window),
+                    "bare" => plainly(None, bytes, messages),
+                    _ => plainly(Some(&key), bytes, messages),
+                };
+                for (to, us) in all[way].iter_mut().zip(took.with_context(|| WAYS[way])?) {
+                    to.push(us);
+                }
+            }
+        }
+        let median = |v: &mut Vec<f64>| {
+            v.sort_by(f64::total_cmp);
+            v[v.len() / 2]
+        };
+        let us = all.each_mut().map(|w| w.each_mut().map(median));
+        let (sealed, records) = ([0, 1].map(|d| us[1][d] - us[0][d]), [0, 1].map(|d| us[3][d] - us[2][d]));
+        for (d, what) in ["write", "read"].into_iter().enumerate() {
+            let kib = bytes >> 10;
+            said.push(format!(
+                "{kib} KiB {what}: none {:.1}, sealed {:.1} ({:+.1}), records {:+.1} us",
+                us[0][d], us[1][d], sealed[d], records[d]
+            ));
+            let holds = if bytes == 4096 { sealed[d] <= SMALL_MAX } else { sealed[d] <= records[d] * LARGE_MAX };
+            if !holds {
+                missed.push(format!("{kib} KiB {what}"));
+            }
+        }
+    }
+    let said = said.join("; ");
+    ensure!(missed.is_empty(), "{said}. Beyond the limits: {}", missed.join(", "));
+    Ok(said)
+}
+
+/// Processor time of this process, µs.
+fn processor() -> Result<f64> {
+    let used = getrusage(UsageWho::RUSAGE_SELF)?;
+    Ok((used.user_time() + used.system_time()).num_microseconds() as f64)
+}
+/// A message with these bytes, as one that writes to a file that hosts share.
+fn message(payload: Bytes) -> Msg {
+    let op = ShareCtl::Ask(ShareOp::Append { after: 5 });
+    Msg::Share(ShareMsg::bare(InodeId(2), LeaseEpoch(4), OpId::default(), 1, op).with(payload))
+}
+fn payload(bytes: usize) -> Bytes {
+    let mut payload = AlignedBuf::zeroed(bytes);
+    payload.iter_mut().enumerate().for_each(|(i, b)| *b = (i * 31) as u8);
+    payload.freeze()
+}
+/// Asks for so many messages; 0 asks whether all have come.
+fn order(n: u64) -> Msg {
+    Msg::ToMds(wire::ToMds::Status { id: n })
+}
+
+/// Counts messages, and sends some when it is told to.
+struct End {
+    id: NodeId,
+    payload: Bytes,
+    got: usize,
+    answered: usize,
+}
+impl Node for End {
+    fn id(&self) -> NodeId {
+        self.id
+    }
+    fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
+        match input {
+            Input::Message(from, Msg::ToMds(wire::ToMds::Status { id })) if self.id == SERVER => {
+                let answers = if id == 0 { vec![order(0)] } else { vec![message(self.payload.clone()); id as usize] };
+                fx.send.extend(answers.into_iter().map(|m| (from, m)));
+            }
+            Input::Message(_, Msg::ToMds(_)) => self.answered += 1,
+            Input::Message(_, Msg::Share(_)) => self.got += 1,
+            _ => {}
+        }
+    }
+    fn settle(&mut self, _: Nanos, _: &mut Effects) {}
+    fn deadline(&self) -> Nanos {
+        Nanos::NEVER
+    }
+}
+const SERVER: NodeId = NodeId::Mds(MdsId(1));
+
+fn end(id: NodeId, key: Option<&Key>, bytes: usize, to: Option<SocketAddr>) -> Result<Loop<End>> {
+    let mut config = LoopConfig::new(Hello::new(CLUSTER, NAME, id, Incarnation(1)));
+    match to {
+        Some(at) => config.addresses = vec![(SERVER, at.to_string())],
+        None => config.listen = vec![SocketAddr::from(([127, 0, 0, 1], 0))],
+    }
+    config.log = Box::new(|_| {});
+    config.trust = key.map(keeper).transpose()?;
+    Loop::new(End { id, payload: payload(bytes), got: 0, answered: 0 }, config).map_err(|e| anyhow!("{e}"))
+}
+fn send(from: &mut Loop<End>, messages: impl Iterator<Item = Msg>) {
+    let mut fx = Effects::default();
+    fx.send.extend(messages.map(|m| (SERVER, m)));
+    from.apply(fx);
+}
+fn turn(it: &mut Loop<End>, done: impl Fn(&End) -> bool) -> Result<()> {
+    let begun = Instant::now();
+    while !done(it.node()) {
+        it.turn(Some(Duration::from_secs(1))).map_err(|e| anyhow!("{e}"))?;
+        ensure!(begun.elapsed() < PATIENCE, "the other side does not answer");
+    }
+    Ok(())
+}
+
+/// µs for one message there and for one back, through the product's connections.
+fn product(key: Option<&Key>, bytes: usize, messages: usize, window: usize) -> Result<[f64; 2]> {
+    let mut server = end(SERVER, key, bytes, None)?;
+    let (at, stop) = (server.local_addrs()[0], server.stop_handle());
+    let thread = std::thread::spawn(move || server.run().map_err(|e| anyhow!("{e}")));
+    let talk = || -> Result<[f64; 2]> {
+        let mut client = end(NodeId::Client(Incarnation(7)), key, bytes, Some(at))?;
+        send(&mut client, [order(0)].into_iter());
+        turn(&mut client, |c| c.answered == 1)?;
+        let m = message(payload(bytes));
+        let begun = processor()?;
+        for n in 1..=messages / window {
+            send(&mut client, std::iter::repeat_n(m.clone(), window).chain([order(0)]));
+            turn(&mut client, |c| c.answered == n + 1)?;
+        }
+        let there = processor()?;
+        for n in 1..=messages / window {
+            send(&mut client, [order(window as u64)].into_iter());
+            turn(&mut client, |c| c.got == n * window)?;
+        }
+        Ok([there - begun, processor()? - there].map(|us| us / messages as f64))
+    };
+    let took = talk();
+    stop.stop();
+    thread.join().map_err(|_| anyhow!("the other side panicked"))??;
+    took
+}
+
+/// One end of a connection by blocking calls, with records of TLS or bare.
+struct Pipe {
+    stream: TcpStream,
+    tls: Option<Connection>,
+}
+impl Read for Pipe {
+    fn read(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
+        match &mut self.tls {
+            None => self.stream.read(buf),
+            Some(Connection::Client(c)) => rustls::Stream::new(c, &mut self.stream).read(buf),
+            Some(Connection::Server(c)) => rustls::Stream::new(c, &mut self.stream).read(buf),
+        }
+    }
+}
+impl Write for Pipe {
+    fn write(&mut self, buf: &[u8]) -> std::io::Result<usize> {
+        match &mut self.tls {
+            None => self.stream.write(buf),
+            Some(Connection::Client(c)) => rustls::Stream::new(c, &mut self.stream).write(buf),
+            Some(Connection::Server(c)) => rustls::Stream::new(c, &mut self.stream).write(buf),
+        }
+    }
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+impl Pipe {
+    fn send(&mut self, m: &Encoded) -> Result<()> {
+        self.write_all(&m.head)?;
+        Ok(self.write_all(&m.payload)?)
+    }
+    /// Frames of which the head has so many bytes.
+    fn receive(&mut self, head: usize, bytes: usize) -> Result<()> {
+        let mut front = vec![0; head];
+        self.read_exact(&mut front)?;
+        let mut payload = AlignedBuf::unwritten(bytes);
+        self.read_exact(&mut payload)?;
+        Msg::decode_frame(&Encoded { head: front.into(), payload: payload.freeze() }).map_err(|e| anyhow!("{e}"))?;
+        Ok(())
+    }
+}
+
+/// µs for one message there and for one back, through a connection with records of TLS or a bare one.
+fn plainly(key: Option<&Key>, bytes: usize, messages: usize) -> Result<[f64; 2]> {
+    let m = message(payload(bytes)).encode();
+    let (head, listener) = (m.head.len(), TcpListener::bind("127.0.0.1:0")?);
+    let at = listener.local_addr()?;
+    let both = key.map(tls).transpose()?;
+    let (client, server) = both.map_or((None, None), |(c, s)| (Some(c), Some(s)));
+    let back = m.clone();
+    let thread = std::thread::spawn(move || -> Result<()> {
+        let (stream, _) = listener.accept()?;
+        stream.set_nodelay(true)?;
+        let mut end = Pipe { stream, tls: server };
+        (0..messages).try_for_each(|_| end.receive(head, bytes))?;
+        end.write_all(b"!")?;
+        (0..messages).try_for_each(|_| end.send(&back))
+    });
+    let stream = TcpStream::connect(at)?;
+    stream.set_nodelay(true)?;
+    let mut end = Pipe { stream, tls: client };
+    let begun = processor()?;
+    (0..messages).try_for_each(|_| end.send(&m))?;
+    end.read_exact(&mut [0])?;
+    let there = processor()?;
+    (0..messages).try_for_each(|_| end.receive(head, bytes))?;
+    let all = processor()?;
+    thread.join().map_err(|_| anyhow!("the other side panicked"))??;
+    Ok([there - begun, all - there].map(|us| us / messages as f64))
+}
+
+/// Both ends of TLS 1.3 as the product's handshake makes them, which would go on with AES-256-GCM.
+fn tls(key: &Key) -> Result<(Connection, Connection)> {
+    #[expect(deprecated, reason = "the same algorithms as the product's")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from(key.authority.clone()))?;
+    let versions = &[&rustls::version::TLS13];
+    let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
+    let client = client.with_root_certificates(roots).with_no_client_auth();
+    let private = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(super::eavesdropping::private(key)?));
+    let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
+    let chain = vec![CertificateDer::from(key.certificate.clone())];
+    let server = server.with_no_client_auth().with_single_cert(chain, private)?;
+    let name = ServerName::try_from(trust::facts::server_name(CLUSTER))?;
+    let client = ClientConnection::new(Arc::new(client), name)?;
+    Ok((client.into(), ServerConnection::new(Arc::new(server))?.into()))
+}

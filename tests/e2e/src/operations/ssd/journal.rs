@@ -1,0 +1,63 @@
+//! Durable random writes of 4 KiB to three copies on slow disks, with the journals beside the data and on a fast device.
+
+use super::throttle::Throttle;
+use super::{GAIN, NAME, PATIENCE, attach};
+use anyhow::{Result, ensure};
+use std::path::Path;
+use std::time::Duration;
+use testkit::arguments::Arguments;
+use testkit::hosts::{Cluster, Fio, Hosts, Make};
+use testkit::product::Product;
+
+/// Operations a second of a data disk while it is measured, and in between.
+const SLOW: u32 = 100;
+const FREE: u32 = 1_000_000;
+const WRITES: &str = "--size=128m --bs=4k --rw=randwrite --sync=dsync --verify=crc32c --do_verify=0";
+/// Writes that fit into half a journal of 72 MiB.
+const BURST: u64 = 3000;
+/// Far less than a checkpoint takes on such a disk.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// The event of a member that is given up.
+const DROPPED: &str = "goes on without";
+
+pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String> {
+    let throttle = Throttle::new()?;
+    let make = Make { disk_mib: Some(2048), ..Make::default() };
+    let hosts = &mut Hosts::new(&dir.join("hosts"), 3, &make)?;
+    let cluster = Cluster::by_the_manual(hosts, product, NAME, "3:2")?;
+    let file = cluster.mount(hosts, 1, "")?.join("image");
+    let limit = |hosts: &mut Hosts, most| (1..=3).try_for_each(|n| throttle.limit(hosts.host(n), most));
+    let write = |hosts: &mut Hosts, name, more: &str| Fio::run(hosts.host(1), name, &file, &format!("{WRITES} {more}"));
+    Fio::run(hosts.host(1), "fill", &file, "--size=128m --bs=1m --rw=write --end_fsync=1")?;
+    limit(hosts, SLOW)?;
+    let without = write(hosts, "without", "--runtime=10 --randseed=1")?.write.per_second;
+
+    limit(hosts, FREE)?;
+    (1..=3).try_for_each(|n| attach(&cluster, hosts, n, "cs", &dir.join("ssd")))?;
+    limit(hosts, SLOW)?;
+    let drops =
+        |hosts: &mut Hosts| cluster.must(hosts, 1, &["get-event"], PATIENCE).map(|s| s.out.matches(DROPPED).count());
+    let before = drops(hosts)?;
+    let burst = format!("--io_size={}k --randseed=2", BURST * 4);
+    let with = write(hosts, "with", &burst)?.write.per_second;
+    ensure!(drops(hosts)? == before, "it was fast with fewer copies");
+    // A journal only postpones: in the end the slow disk decides, and that figure is told too.
+    let seconds = a.seconds.unwrap_or(60);
+    let full = write(hosts, "full", &format!("--runtime={seconds} --time_based --randseed=3"))?.write;
+    let dropped = drops(hosts)? - before;
+
+    limit(hosts, FREE)?;
+    let read = write(hosts, "verify", &format!("{burst} --rw=randread --do_verify=1"))?.read.count;
+    ensure!(read == BURST, "{read} of {BURST} blocks were read back");
+    let line = format!(
+        "durable 4K random writes on disks of {SLOW} IOPS: {without:.0}/s, with journals on a fast device {with:.0}/s ({:.1} x) for \
+         {BURST} writes, then {:.0}/s ({:.1} x, longest {:.1} s, {dropped} members dropped) for {seconds} s more",
+        with / without,
+        full.per_second,
+        full.per_second / without,
+        full.longest.as_secs_f64()
+    );
+    ensure!(with >= GAIN * without, "less than {GAIN} x: {line}");
+    ensure!(full.longest <= STALL_MAX, "writes stood still: {line}");
+    Ok(line)
+}

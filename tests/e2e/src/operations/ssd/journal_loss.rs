@@ -1,0 +1,61 @@
+//! The device with the journals of two chunk servers dies under durable writes; the operator does what the messages say.
+
+use super::{NAME, PATIENCE, attach};
+use anyhow::{Context, Result, ensure};
+use std::path::Path;
+use std::time::Duration;
+use testkit::arguments::Arguments;
+use testkit::forgetfs::{Forgetting, Options};
+use testkit::hosts::{Cluster, Fio, Hosts, Make};
+use testkit::product::Product;
+
+const REPOS: [&str; 2] = ["cs", "cs2"];
+const BLOCKS: &str = "--size=16m --bs=4k --verify=crc32c";
+
+pub(super) fn run(_: &Arguments, product: &Product, dir: &Path) -> Result<String> {
+    std::fs::create_dir(dir.join("flash"))?;
+    let ssd = Forgetting::mount(&dir.join("flash"), &dir.join("ssd"), &Options::default())?;
+    let hosts = &mut Hosts::new(&dir.join("hosts"), 3, &Make::default())?;
+    let cluster = Cluster::by_the_manual(hosts, product, NAME, "3:2")?;
+    let (second, on) = (hosts.host(3).disk().join(REPOS[1]), ssd.path().to_string_lossy());
+    cluster.must(
+        hosts,
+        3,
+        &["make-cs", "-r", &second.to_string_lossy(), "--segment=32", "-j", &on, "-s", "72"],
+        PATIENCE,
+    )?;
+    cluster.start(hosts, 3, REPOS[1])?;
+    attach(&cluster, hosts, 3, REPOS[0], ssd.path())?;
+    // Enough chunks for both servers to get some.
+    cluster.must(hosts, 1, &["set-attr", "-p", "/", "chunk-size=1M"], PATIENCE)?;
+    let file = cluster.mount(hosts, 1, "")?.join("image");
+
+    let options = format!("{BLOCKS} --rw=randwrite --sync=dsync --rate_iops=400 --do_verify=0");
+    let writer = Fio::begin(hosts.host(1), "write", &file, &options)?;
+    std::thread::sleep(Duration::from_secs(4));
+    ssd.power_cut()?;
+    writer.must_run(hosts.host(1))?;
+    let written = writer.end(hosts.host(1))?.write;
+    for repo in REPOS {
+        let server = hosts.host(3).process(repo).context("no such chunk server")?;
+        let (status, said) = (server.wait(PATIENCE)?, server.output()?);
+        ensure!(status.code() == Some(1) && said.contains("journal-1"), "{repo} ended with {status}: {said}");
+        let repo = hosts.host(3).disk().join(repo);
+        let refusal = cluster.call(hosts, 3, &["csd", "-r", &repo.to_string_lossy()], PATIENCE)?.err;
+        let advice = refusal.split('`').find(|quoted| quoted.contains("rm-cs"));
+        let advice = advice.with_context(|| format!("a start without the journal gives no advice: {refusal}"))?;
+        cluster.must(hosts, 3, &advice.split(' ').skip(3).collect::<Vec<_>>(), PATIENCE)?;
+    }
+    cluster.make_cs_only(hosts, 3, "cs3")?;
+    cluster.start(hosts, 3, "cs3")?;
+    cluster.wait_healthy(hosts, 1)?;
+    // From here on the new server's copies are needed.
+    hosts.kill(2)?;
+    cluster.mount(hosts, 3, "")?;
+    let read = Fio::run(hosts.host(3), "verify", &file, &format!("{BLOCKS} --rw=read"))?.read.count;
+    ensure!(read == written.count, "{read} of {} blocks were read back", written.count);
+    Ok(format!(
+        "a journal device lost: its 2 servers end and are replaced, all {read} acknowledged writes read back, longest write {:.2} s",
+        written.longest.as_secs_f64()
+    ))
+}

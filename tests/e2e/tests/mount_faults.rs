@@ -1,0 +1,251 @@
+//! What programs rely on from a mount, tried through the real kernel: no silent loss, signals, locks, permissions, submounts.
+
+#[allow(dead_code, reason = "other tests use the rest of the yard")]
+mod fixture;
+
+use fixture::{NOBODY, PATIENCE, Yard};
+use nix::errno::Errno;
+use nix::fcntl::{FcntlArg, fcntl};
+use nix::libc;
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::signal::Signal;
+use std::fs::{self, File, Permissions};
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use testkit::process::{Process, wait_until};
+
+const NAME: &str = "mounts";
+
+/// One metadata server, one chunk server, and mounts that are detached when the test ends.
+struct Cluster {
+    yard: Yard,
+    points: Vec<PathBuf>,
+}
+
+impl Cluster {
+    /// None where the test may not mount. `disk`: size of the chunk server's disk in MiB.
+    fn new(name: &str, disk: u32) -> Option<Cluster> {
+        let mut yard = Yard::new(name);
+        if !yard.small_disk("cs", disk) {
+            return None;
+        }
+        yard.found(NAME, "mds", 0);
+        yard.make_cs(NAME, "cs", 0, 1).good();
+        yard.start("cs", &["csd", "-r", "cs"], "listens at");
+        yard.wait_servers(NAME, 0, 1);
+        Some(Cluster { yard, points: vec![] })
+    }
+    fn mount(&mut self, name: &str, options: &str) -> PathBuf {
+        let (point, address) = (self.yard.at(name), self.yard.address(0).to_string());
+        fs::create_dir(&point).unwrap();
+        self.points.push(point.clone());
+        self.yard.start(name, &["-c", NAME, "-b", &address, "mount", "-f", "-o", options, name], "mounted");
+        point
+    }
+    fn signal(&mut self, process: &str, signal: Signal) {
+        self.yard.process(process).signal(signal).unwrap();
+    }
+    /// Starts a shell script with `path` as its `$0`.
+    fn shell(&self, name: &str, script: &str, path: &Path) -> Process {
+        let mut command = Command::new("bash");
+        command.args(["-c", script]).arg(path);
+        Process::start(name, command, &self.yard.at(&format!("{name}.log"))).unwrap()
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for point in &self.points {
+            // Some tests have unmounted it already.
+            let _ = umount2(point, MntFlags::MNT_DETACH | MntFlags::MNT_FORCE);
+        }
+    }
+}
+
+fn write_and_close(path: &Path, content: &[u8]) -> std::io::Result<()> {
+    let mut file = File::create(path)?;
+    file.write_all(content)?;
+    Ok(nix::unistd::close(file)?)
+}
+fn as_nobody(script: &str, path: &Path) -> Command {
+    let mut command = Command::new("bash");
+    command.args(["-c", script]).arg(path).uid(NOBODY).gid(NOBODY);
+    command
+}
+
+#[test]
+fn a_full_cluster_fails_write_or_close_of_every_file_it_does_not_store() {
+    let Some(mut c) = Cluster::new("full", 200) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    let content = vec![7; 3 << 20];
+    let (mut stored, mut refused) = (vec![], 0);
+    for name in (0..80).map(|n| n.to_string()) {
+        match write_and_close(&a.join(&name), &content) {
+            Ok(()) => stored.push(name),
+            Err(e) => {
+                assert_eq!(e.raw_os_error(), Some(libc::ENOSPC));
+                refused += 1;
+            }
+        }
+        if refused == 2 {
+            break;
+        }
+    }
+    assert!(!stored.is_empty() && refused > 0);
+    for name in stored {
+        assert!(fs::read(b.join(&name)).unwrap() == content, "file {name} was accepted and lost");
+    }
+}
+
+#[test]
+fn closed_files_survive_the_mount_process() {
+    let Some(mut c) = Cluster::new("closed", 400) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    let sizes = [10, 100_000];
+    for size in sizes {
+        write_and_close(&a.join(size.to_string()), &vec![7; size]).unwrap();
+    }
+    c.signal("a", Signal::SIGKILL);
+    for size in sizes {
+        assert!(fs::read(b.join(size.to_string())).unwrap() == vec![7; size], "the file of {size} bytes");
+    }
+}
+
+#[test]
+fn close_reports_writes_lost_with_the_lease() {
+    let Some(mut c) = Cluster::new("lease", 400) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    // In a process of its own: a child that another test spawns would inherit the descriptor and write it out at exec.
+    let mut dd = Command::new("dd");
+    dd.arg("bs=64k").arg(format!("of={}", a.join("f").display()));
+    let mut dd = dd.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    // With the chunk server stopped the data cannot leave the mount, however slowly this test runs.
+    c.signal("cs", Signal::SIGSTOP);
+    dd.stdin.as_mut().unwrap().write_all(&[7; 4096]).unwrap();
+    wait_until("the write", PATIENCE, || fs::metadata(a.join("f")).is_ok_and(|m| m.len() == 4096)).unwrap();
+    c.signal("a", Signal::SIGSTOP);
+    c.signal("cs", Signal::SIGCONT);
+    write_and_close(&b.join("f"), b"other").unwrap();
+    c.signal("a", Signal::SIGCONT);
+    drop(dd.stdin.take());
+    assert!(!dd.wait().unwrap().success());
+}
+
+#[test]
+fn a_signal_does_not_repeat_a_change_and_a_killed_process_ends() {
+    let Some(mut c) = Cluster::new("signal", 400) else { return };
+    let a = c.mount("a", "rw");
+    fs::write(a.join("log"), "").unwrap();
+    fs::write(a.join("other"), "").unwrap();
+    // dd handles SIGUSR1 and repeats a write that fails with EINTR.
+    let dd = |name: &str| {
+        let mut dd = Command::new("dd");
+        dd.args(["bs=5", "conv=notrunc", "oflag=append,dsync"]).arg(format!("of={}", a.join(name).display()));
+        let mut dd = dd.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        dd.stdin.as_mut().unwrap().write_all(b"first").unwrap();
+        wait_until("the first append", PATIENCE, || fs::read(a.join(name)).unwrap() == b"first").unwrap();
+        dd
+    };
+    let (mut handled, mut killed) = (dd("log"), dd("other"));
+    c.signal("cs", Signal::SIGSTOP);
+    c.signal("mds", Signal::SIGSTOP);
+    for dd in [&mut handled, &mut killed] {
+        dd.stdin.take().unwrap().write_all(b"again").unwrap();
+    }
+    std::thread::sleep(Duration::from_millis(500));
+    nix::sys::signal::kill(nix::unistd::Pid::from_raw(handled.id().cast_signed()), Signal::SIGUSR1).unwrap();
+    killed.kill().unwrap();
+    let ended = wait_until("the killed process ends", PATIENCE, || killed.try_wait().unwrap().is_some());
+    std::thread::sleep(Duration::from_millis(500));
+    c.signal("mds", Signal::SIGCONT);
+    c.signal("cs", Signal::SIGCONT);
+    ended.unwrap();
+    assert!(handled.wait().unwrap().success());
+    assert_eq!(fs::read_to_string(a.join("log")).unwrap(), "firstagain");
+}
+
+#[test]
+fn a_lock_outlives_the_release_of_an_older_descriptor() {
+    let Some(mut c) = Cluster::new("lock", 400) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    let whole = libc::flock { l_type: libc::F_WRLCK as _, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
+    let lock = |mount: &Path| {
+        let file = File::options().create(true).append(true).open(mount.join("f")).unwrap();
+        fcntl(&file, FcntlArg::F_SETLK(&whole)).map(|_| file)
+    };
+    let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(lock(&a).unwrap()).spawn().unwrap();
+    let _held = lock(&a).unwrap();
+    drop(child.stdin.take());
+    child.wait().unwrap();
+    // RELEASE is asynchronous; these commits queue behind any unlock it causes.
+    (0..5).for_each(|n| fs::create_dir(a.join(n.to_string())).unwrap());
+    assert_eq!(lock(&b).err(), Some(Errno::EAGAIN));
+}
+
+#[test]
+fn the_loser_of_a_create_race_cannot_write_the_winners_file() {
+    let Some(mut c) = Cluster::new("race", 400) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    fs::set_permissions(&a, Permissions::from_mode(0o777)).unwrap();
+    let script = r#"while read -r n; do echo x >"$0/$n"; echo; done 2>/dev/null"#;
+    let mut loser = as_nobody(script, &b).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    for n in 0..100 {
+        writeln!(loser.stdin.as_mut().unwrap(), "{n}").unwrap();
+        let won = File::options().write(true).create_new(true).mode(0o600).open(a.join(n.to_string())).is_ok();
+        std::io::Read::read_exact(loser.stdout.as_mut().unwrap(), &mut [0]).unwrap();
+        assert!(!won || fs::metadata(b.join(n.to_string())).unwrap().len() == 0, "round {n}");
+    }
+    drop(loser.stdin.take());
+    loser.wait().unwrap();
+}
+
+#[test]
+fn a_write_removes_set_user_id_and_capabilities_at_once() {
+    let Some(mut c) = Cluster::new("suid", 400) else { return };
+    if testkit::tools::package("setcap", "libcap2-bin").is_err() {
+        return eprintln!("skipped: setcap is missing");
+    }
+    for cache in ["auto", "none"] {
+        let path = c.mount(cache, &format!("suid,cache={cache}")).join(cache);
+        for write in [r#"echo x 1<>"$0""#, r#"echo x >>"$0""#] {
+            fs::write(&path, "content").unwrap();
+            let set = r#"setcap cap_net_raw=ep "$0""#;
+            assert!(c.shell("set", set, &path).wait(PATIENCE).unwrap().success());
+            fs::set_permissions(&path, Permissions::from_mode(0o6777)).unwrap();
+            let mode = as_nobody(&format!(r#"{write}; stat -c %a "$0""#), &path).output().unwrap().stdout;
+            assert_eq!(String::from_utf8_lossy(&mode), "777\n", "cache={cache}: {write}");
+            let capabilities = Command::new("getcap").arg(&path).output().unwrap().stdout;
+            assert_eq!(String::from_utf8_lossy(&capabilities), "", "cache={cache}: {write}");
+        }
+    }
+}
+
+#[test]
+fn submounts_stay_and_names_are_current_when_another_client_changes_them() {
+    let Some(mut c) = Cluster::new("submount", 400) else { return };
+    let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
+    let inner = a.join("dir/inner");
+    fs::create_dir_all(&inner).unwrap();
+    fs::write(a.join("dir/old"), "").unwrap();
+    mount(Some("tmpfs"), &inner, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
+    let device = fs::metadata(&inner).unwrap().dev();
+    assert!(a.join("dir/old").exists());
+    fs::rename(b.join("dir/old"), b.join("dir/new")).unwrap();
+    assert!(File::open(a.join("dir/old")).is_err() && a.join("dir/new").exists());
+    fs::set_permissions(b.join("dir/inner"), Permissions::from_mode(0o700)).unwrap();
+    assert_eq!(fs::metadata(&inner).unwrap().dev(), device);
+}
+
+#[test]
+fn an_idle_mount_unmounts_without_servers() {
+    let Some(mut c) = Cluster::new("umount", 400) else { return };
+    let a = c.mount("a", "cache=strict");
+    c.yard.stop("cs");
+    c.yard.stop("mds");
+    assert!(c.shell("umount", r#"umount "$0""#, &a).wait(PATIENCE).unwrap().success());
+    assert!(c.yard.process("a").wait(PATIENCE).unwrap().success());
+}

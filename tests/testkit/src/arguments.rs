@@ -1,0 +1,111 @@
+//! What a story is told on the command line.
+
+use anyhow::{Context, Result, bail};
+use clap::{Parser, value_parser};
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+/// How to run a story. Each story has its own defaults for rounds and size.
+#[derive(Clone, Debug)]
+pub struct Arguments {
+    /// A folder that the story makes, fills and removes.
+    pub dir: PathBuf,
+    /// Rounds, where a story has them.
+    pub rounds: Option<u64>,
+    /// Size of the large file in MiB.
+    pub size: Option<u64>,
+    /// Seconds, where a story lasts for some time.
+    pub seconds: Option<u64>,
+    /// Decides every choice of the story.
+    pub seed: u64,
+    /// Only these parts; empty = all.
+    pub only: Vec<String>,
+    /// Mount options, where a story mounts by itself.
+    pub options: String,
+    /// Leave the folder behind.
+    pub keep: bool,
+}
+
+/// The command-line options of every test and benchmark, before [`Arguments::new`] fills in the work directory.
+#[derive(Clone, Debug, Parser)]
+#[command(about = None, long_about = None)]
+pub struct Flags {
+    /// Work directory, which must not exist yet; a new one in /var/tmp by default.
+    #[arg(long = "dir", value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Number of rounds.
+    #[arg(long = "rounds", value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    rounds: Option<u64>,
+    /// Size of the large file.
+    #[arg(long = "size", value_name = "MIB", value_parser = value_parser!(u64).range(1..))]
+    size: Option<u64>,
+    /// Duration of a timed load.
+    #[arg(long = "seconds", value_name = "N", value_parser = value_parser!(u64).range(1..))]
+    seconds: Option<u64>,
+    /// Seed for all random choices.
+    #[arg(long = "seed", value_name = "N", default_value_t = 1, value_parser = value_parser!(u64).range(1..))]
+    seed: u64,
+    /// Run only these parts (comma-separated or repeated).
+    #[arg(long = "only", value_name = "PART", value_delimiter = ',')]
+    only: Vec<String>,
+    /// Mount options, for tests that mount the file system themselves.
+    #[arg(long = "options", value_name = "MOUNT-OPTIONS")]
+    options: Option<String>,
+    /// Keep the work directory after success.
+    #[arg(long = "keep")]
+    keep: bool,
+}
+
+impl Arguments {
+    /// Builds the arguments of the test `name`, which becomes part of the default work directory.
+    pub fn new(name: &str, flags: Flags) -> Result<Arguments> {
+        let Flags { dir, rounds, size, seconds, seed, only, options, keep } = flags;
+        let dir = match dir {
+            Some(dir) => std::path::absolute(dir).context("--dir")?,
+            None => PathBuf::from(format!("/var/tmp/pstorage-e2e-{name}-{}", std::process::id())),
+        };
+        Ok(Arguments { dir, rounds, size, seconds, seed, only, options: options.unwrap_or_default(), keep })
+    }
+    /// Parses `args` as the options of the test `name`.
+    pub fn parse(name: &str, args: &[OsString]) -> Result<Arguments> {
+        Arguments::new(name, Flags::try_parse_from([&OsString::from(name)].into_iter().chain(args))?)
+    }
+    /// Refuses `--only` with what is no part of the story.
+    pub fn parts(&self, parts: &[&str]) -> Result<()> {
+        match self.only.iter().find(|o| !parts.contains(&o.as_str())) {
+            Some(other) => bail!("--only {other}: the story has the parts {}", parts.join(", ")),
+            None => Ok(()),
+        }
+    }
+    /// Is this part wanted?
+    pub fn wants(&self, part: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|o| o == part)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(args: &[&str]) -> Result<Arguments> {
+        Arguments::parse("x", &args.iter().map(OsString::from).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn options_are_read_and_wrong_ones_named() {
+        let a = parse(&["--rounds", "3", "--keep", "--only", "sync", "--dir", "/a"]).unwrap();
+        assert_eq!((a.rounds, a.keep, a.size), (Some(3), true, None));
+        assert!(a.parts(&["flush", "sync"]).is_ok() && parse(&[]).unwrap().parts(&[]).is_ok());
+        assert!(a.parts(&["flush"]).unwrap_err().to_string().contains("--only sync"));
+        assert!(a.wants("sync") && !a.wants("flush") && parse(&[]).unwrap().wants("flush"));
+        for (bad, why) in [
+            (&["--rounds"][..], "a value is required for '--rounds"),
+            (&["--size", "x"], "invalid value 'x' for '--size"),
+            (&["--seed", "0"], "invalid value '0' for '--seed"),
+            (&["--round", "1"], "unexpected argument '--round'"),
+        ] {
+            let e = parse(bad).unwrap_err().to_string();
+            assert!(e.contains(why), "{e}");
+        }
+    }
+}
