@@ -15,6 +15,8 @@ const NEEDS: &[Need] = &[
     Need { program: "unshare", package: "util-linux", why: "hosts of one's own" },
     Need { program: "ip", package: "iproute2", why: "networks of one's own" },
     Need { program: "nft", package: "nftables", why: "links between hosts that can be cut" },
+    Need { program: "/sbin/setcap", package: "libcap2-bin", why: "file capabilities" },
+    Need { program: "/sbin/mkfs.btrfs", package: "btrfs-progs", why: "a chunk server on btrfs" },
     Need { program: "perl", package: "perl-base", why: "hosts of one's own, in tests" },
 ];
 /// What measurements need beyond it. A program that its package keeps off the path is named by its place.

@@ -11,7 +11,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use std::fs::{self, File, Permissions};
 use std::io::Write;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -30,14 +30,15 @@ impl Cluster {
     /// None where the test may not mount. `disk`: size of the chunk server's disk in MiB.
     fn new(name: &str, disk: u32) -> Option<Cluster> {
         let mut yard = Yard::new(name);
-        if !yard.small_disk("cs", disk) {
-            return None;
-        }
+        yard.small_disk("cs", disk).then(|| Cluster::start(yard))
+    }
+    /// Starts the servers; the chunk server's disk is mounted at `cs`.
+    fn start(mut yard: Yard) -> Cluster {
         yard.found(NAME, "mds", 0);
         yard.make_cs(NAME, "cs", 0, 1).good();
         yard.start("cs", &["csd", "-r", "cs"], "listens at");
         yard.wait_servers(NAME, 0, 1);
-        Some(Cluster { yard, points: vec![] })
+        Cluster { yard, points: vec![] }
     }
     fn mount(&mut self, name: &str, options: &str) -> PathBuf {
         let (point, address) = (self.yard.at(name), self.yard.address(0).to_string());
@@ -102,6 +103,37 @@ fn a_full_cluster_fails_write_or_close_of_every_file_it_does_not_store() {
 }
 
 #[test]
+fn overwrites_do_not_fill_a_btrfs_disk() {
+    let mut yard = Yard::new("btrfs");
+    if !yard.btrfs_disk("cs", 512) {
+        return;
+    }
+    let mut c = Cluster::start(yard);
+    let (path, disk) = (c.mount("a", "rw").join("image"), c.yard.at("cs"));
+    let free = || {
+        nix::unistd::syncfs(File::open(&disk).unwrap()).unwrap();
+        nix::sys::statvfs::statvfs(&disk).map(|s| s.blocks_available() * s.fragment_size()).unwrap()
+    };
+    let file = File::create(&path).unwrap();
+    let overwrite = |round: u8| {
+        // btrfs keeps a whole extent while one of its blocks is in use, so each round leaves other blocks untouched.
+        for block in (0..256).filter(|b| b % 16 != u64::from(round) % 16) {
+            file.write_all_at(&[round; 64 << 10], block << 16).unwrap();
+        }
+        file.sync_all().unwrap();
+    };
+    (0..2).for_each(overwrite);
+    let before = free();
+    (2..18).for_each(overwrite);
+    let taken = before.saturating_sub(free());
+    assert!(taken <= 32 << 20, "overwriting a file of 16 MiB took {} MiB more", taken >> 20);
+    for entry in fs::read_dir(disk.join("store")).unwrap() {
+        let path = entry.unwrap().path();
+        assert_eq!(host::cow::overwrite_of(&path).unwrap(), host::cow::Overwrite::InPlaceUnlessShared, "{path:?}");
+    }
+}
+
+#[test]
 fn closed_files_survive_the_mount_process() {
     let Some(mut c) = Cluster::new("closed", 400) else { return };
     let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
@@ -155,11 +187,14 @@ fn a_signal_does_not_repeat_a_change_and_a_killed_process_ends() {
     c.signal("mds", Signal::SIGSTOP);
     for dd in [&mut handled, &mut killed] {
         dd.stdin.take().unwrap().write_all(b"again").unwrap();
+        let system_call = || fs::read_to_string(format!("/proc/{}/syscall", dd.id())).unwrap();
+        wait_until("dd blocks in write", PATIENCE, || system_call().starts_with(&format!("{} ", libc::SYS_write)))
+            .unwrap();
     }
-    std::thread::sleep(Duration::from_millis(500));
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(handled.id().cast_signed()), Signal::SIGUSR1).unwrap();
     killed.kill().unwrap();
     let ended = wait_until("the killed process ends", PATIENCE, || killed.try_wait().unwrap().is_some());
+    // The stall must outlast the delivery of the interrupt.
     std::thread::sleep(Duration::from_millis(500));
     c.signal("mds", Signal::SIGCONT);
     c.signal("cs", Signal::SIGCONT);
@@ -206,9 +241,7 @@ fn the_loser_of_a_create_race_cannot_write_the_winners_file() {
 #[test]
 fn a_write_removes_set_user_id_and_capabilities_at_once() {
     let Some(mut c) = Cluster::new("suid", 400) else { return };
-    if testkit::tools::package("setcap", "libcap2-bin").is_err() {
-        return eprintln!("skipped: setcap is missing");
-    }
+    testkit::tools::package("setcap", "libcap2-bin").unwrap();
     for cache in ["auto", "none"] {
         let path = c.mount(cache, &format!("suid,cache={cache}")).join(cache);
         for write in [r#"echo x 1<>"$0""#, r#"echo x >>"$0""#] {
