@@ -1,6 +1,6 @@
 //! What the benchmark is told on the command line.
 
-use super::systems::{self, OWN, PEERS};
+use super::systems::{self, BASELINE, OWN, PEERS};
 use super::workloads::{self, Row};
 use anyhow::{Context, Result, bail};
 use std::path::PathBuf;
@@ -20,6 +20,10 @@ pub struct CompareFlags {
     /// Systems to compare with (comma-separated); all by default.
     #[arg(long = "peers", value_name = "NAMES")]
     peers: Option<String>,
+    /// Compare with another pstorage binary, such as the last release, instead of other systems. Results go to
+    /// target/baseline by default.
+    #[arg(long = "baseline", value_name = "FILE", conflicts_with_all = ["peers", "profile"])]
+    baseline: Option<PathBuf>,
     /// Run every workload on every system that supports it.
     #[arg(long = "all")]
     all: bool,
@@ -42,6 +46,8 @@ pub struct Options {
     pub story: Arguments,
     /// Compared with these.
     pub peers: Vec<String>,
+    /// The binary of the system [`BASELINE`].
+    pub baseline: Option<PathBuf>,
     /// Where table, chart and figures go.
     pub out: PathBuf,
     /// Write them though others kept the machine busy.
@@ -55,16 +61,18 @@ pub struct Options {
 impl Options {
     /// Validates the command-line options and fills in the defaults.
     pub fn new(flags: CompareFlags) -> Result<Options> {
-        let CompareFlags { peers, all, out, busy, profile, common } = flags;
+        let CompareFlags { peers, baseline, all, out, busy, profile, common } = flags;
         let peers = peers.map_or_else(|| PEERS.map(String::from).to_vec(), |names| list(&names));
-        let out = out.unwrap_or_else(|| testkit::tools::workspace().join(OUT));
+        let default_out = if baseline.is_some() { "target/baseline" } else { OUT };
+        let out = out.unwrap_or_else(|| testkit::tools::workspace().join(default_out));
         let story = Arguments::new("compare", common)?;
         story.parts(&workloads::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
         if let Some(other) = peers.iter().find(|p| !PEERS.contains(&p.as_str())) {
             bail!("--peers {other}: there are {}", PEERS.join(", "));
         }
         let out = std::path::absolute(out).context("--out")?;
-        let options = Options { story, peers, out, busy, profile, all };
+        let (peers, all) = if baseline.is_some() { (vec![BASELINE.into()], true) } else { (peers, all) };
+        let options = Options { story, peers, baseline, out, busy, profile, all };
         if options.rows().is_empty() {
             bail!("no row that was asked for is meant for {}; --all compares them", options.peers.join(", "));
         }
@@ -122,6 +130,7 @@ mod tests {
         let names = |args: &[&str]| parse(args).unwrap().rows().iter().map(|r| r.name).collect::<Vec<_>>();
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--seconds", "1"]), ["stat-1"]);
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--all"]), ["fsync-1", "stat-1"]);
+        assert_eq!(names(&["--baseline", "old", "--only", "fsync-1,sync-qd1,stat-1"]), ["fsync-1", "stat-1"]);
         assert_eq!(names(&[]).len(), workloads::ALL.len());
         for (bad, why) in [
             (&["--peers", "nfs"][..], "--peers nfs"),

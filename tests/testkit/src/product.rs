@@ -50,9 +50,12 @@ impl Product {
                 bail!("cargo build -p pstorage: {status}");
             }
         }
-        let built = beside.join("pstorage");
+        Product::copied_from(&beside.join("pstorage"), into)
+    }
+    /// Copies the binary `built` into the directory `into`.
+    pub fn copied_from(built: &Path, into: &Path) -> Result<Product> {
         let exe = into.join("pstorage");
-        std::fs::copy(&built, &exe).with_context(|| {
+        std::fs::copy(built, &exe).with_context(|| {
             format!("copy `{}`; build it with `cargo build --release -p pstorage`", built.display())
         })?;
         Ok(Product { exe, calls: into.into() })

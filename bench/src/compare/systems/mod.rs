@@ -25,6 +25,8 @@ pub const OWN: &str = "pstorage";
 pub const CLASSIC: &str = "classic";
 /// The same with a password, so that everything between its processes is encrypted.
 pub const SEALED: &str = "sealed";
+/// Another build of pstorage, given with `--baseline`.
+pub const BASELINE: &str = "baseline";
 pub const GLUSTER: &str = "gluster";
 pub const MOOSEFS: &str = "moosefs";
 pub const CEPH: &str = "ceph";
@@ -39,7 +41,7 @@ pub const PEERS: [&str; 9] = [CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, NBDKIT, T
 
 /// The others are there to show what the machine can do.
 pub fn keeps_copies(system: &str) -> bool {
-    [OWN, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
+    [OWN, BASELINE, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
 }
 /// Can this peer be put under that load at all?
 pub fn can(system: &str, row: &Row) -> bool {
@@ -106,13 +108,16 @@ fn fill_folder(folder: PathBuf, e: &Extent, scratch: &Path) -> Result<()> {
 pub fn start(stage: &Stage, options: &Options, rows: &[&Row]) -> Result<Vec<Box<dyn System>>> {
     packages::install(&["fio"])?;
     let mut all: Vec<Box<dyn System>> = Vec::new();
-    for name in [OWN].into_iter().chain(PEERS) {
+    for name in [OWN, BASELINE].into_iter().chain(PEERS) {
         if !rows.iter().any(|r| options.takes_part(name, r)) {
             continue;
         }
         println!("{name} starts");
         let begun = match name {
-            OWN | CLASSIC | SEALED => pstorage::Pstorage::start(name, stage.dir()).map(|s| all.push(Box::new(s))),
+            OWN | BASELINE | CLASSIC | SEALED => {
+                let binary = options.baseline.as_deref().filter(|_| name == BASELINE);
+                pstorage::Pstorage::start(name, binary, stage.dir()).map(|s| all.push(Box::new(s)))
+            }
             GLUSTER => gluster::Gluster::start(stage.dir()).map(|s| all.push(Box::new(s))),
             MOOSEFS => moosefs::Moosefs::start(stage.dir()).map(|s| all.push(Box::new(s))),
             CEPH => ceph::Ceph::start(stage.dir(), options.mib()).map(|s| all.push(Box::new(s))),

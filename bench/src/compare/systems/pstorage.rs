@@ -44,12 +44,13 @@ pub struct Pstorage {
 }
 
 impl Pstorage {
-    /// Starts it from the program that was built beside this one; as [`CLASSIC`] with that queue, as [`SEALED`] with a password.
-    pub fn start(name: &'static str, stage: &Path) -> Result<Pstorage> {
+    /// Starts it from `binary`, or else from the one built beside this program; as [`CLASSIC`] with that queue, as [`SEALED`] with a password.
+    pub fn start(name: &'static str, binary: Option<&Path>, stage: &Path) -> Result<Pstorage> {
         std::fs::create_dir_all(CONFIG).with_context(|| format!("make `{CONFIG}`, which is to be covered"))?;
         allow_ring();
         let site = Site::new(name, stage, &[CONFIG])?;
-        let product = Product::copied(Path::new(&site.make("program")?))?;
+        let into = PathBuf::from(site.make("program")?);
+        let product = binary.map_or_else(|| Product::copied(&into), |binary| Product::copied_from(binary, &into))?;
         let (exe, dir) = (product.exe().display().to_string(), site.make("data")?);
         let (protection, durability, setting) = (String::new(), String::new(), Setting::Usual);
         let mut own =
