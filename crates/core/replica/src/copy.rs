@@ -1,5 +1,5 @@
-//! The durable state of one copy of a chunk, and how a write record changes it. The same function runs when a write is
-//! accepted and when the journal is replayed, so both end in the same state.
+//! The durable state of one replica of a chunk, and how a write record changes it. The same function runs when a write
+//! is accepted and when the journal is replayed, so both produce the same state.
 
 use crate::ops::Ops;
 use crate::regions::Regions;
@@ -11,98 +11,101 @@ use types::{ChunkId, CopyId, InodeId, LeaseEpoch, Seq, SessionId, ViewVer};
 pub use wire::RangeRec;
 use wire::{CopyReport, WriteHeader, flags};
 
-/// Most records a tail holds (protocol.md 3.1: outstanding per chunk).
+/// Maximum number of unacknowledged records per chunk, and therefore of records in a tail.
 pub const TAIL_MAX: usize = 256;
-/// Most bytes outstanding per chunk.
+/// Maximum number of unacknowledged bytes per chunk.
 pub const TAIL_BYTES_MAX: u64 = 16 << 20;
-/// Ranges remembered in (`flushed`, `last`]; beyond it the set is given up and a repair copies the whole chunk.
+/// Maximum number of ranges tracked in (`flushed`, `last`]. Beyond it, tracking stops and a repair copies the whole
+/// chunk.
 pub const RECENT_MAX: usize = 512;
 
-/// A copy that is being filled.
+/// Progress of a joining replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Joining {
-    /// Last record issued when the join began; everything up to it comes by copying.
+    /// The last record issued when the join began. Everything up to it arrives by resync instead of as records.
     pub base: Seq,
-    /// All blocks are there and flushed. A copy found joining without this after a restart is void.
+    /// All blocks have been copied and flushed. A joining replica found without this flag after a restart is invalid.
     pub copied: bool,
 }
 
-/// What copies may lack that have left the view.
+/// The writes that replicas may have missed since they left the view.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Missed {
-    /// Whoever was a member under this version or a later one lacks nothing else. [`UNTOLD`]: nobody can be sure of that.
+    /// A replica that was a member under this view version or a later one lacks nothing outside `regions`.
+    /// [`UNKNOWN_VERSION`] means that this holds for no version.
     pub since: ViewVer,
-    /// Where records came that they may lack.
+    /// Regions that received records those replicas may lack.
     pub regions: Regions,
 }
 
-/// Content of an earlier copy from which a joiner starts.
+/// The content of an earlier replica that a joining replica starts from.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Origin {
-    /// The highest version under which it was a member; 0 = any page may differ, and digests have to tell.
+    /// The highest view version under which it was a member. 0 means that any page may differ, so digests must be
+    /// compared.
     pub ver: ViewVer,
-    /// Where it may differ from what its members agreed on: its own tail, and records of joins that came to nothing.
+    /// Regions where it may differ from the agreed content: its own tail, and records received during aborted joins.
     pub regions: Regions,
 }
 
-/// In place of a copy id: the chunk was removed, and its content is kept for a while. No view has it: ids end before.
+/// The replica id of a deleted chunk whose content is retained in the trash. Real ids never reach this value.
 pub const TRASHED: CopyId = CopyId(u32::MAX);
 
-/// A version that no view reaches: this copy has not been told yet of a view with all the copies wanted.
+/// A version that no view reaches. It means that the replica has not yet seen a view with the full replica count.
 pub const UNTOLD: ViewVer = ViewVer(u32::MAX);
 
-/// Durable state of one copy (protocol.md section 1).
+/// Durable state of one replica (see `docs/internals/protocols/replication-server.md`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CopyState {
-    /// Which chunk.
+    /// The chunk that this is a replica of.
     pub chunk: ChunkId,
-    /// The file of its newest record.
+    /// The file that the newest record belongs to.
     pub file: InodeId,
-    /// Which copy.
+    /// The replica id.
     pub copy: CopyId,
     /// Highest epoch accepted, by a fence or with a write.
     pub promised: LeaseEpoch,
-    /// Epoch of the newest record, or of the merge that ended it.
+    /// Epoch of the newest record, or of the merge that set `last`.
     pub written: LeaseEpoch,
     /// Highest view version seen.
     pub ver: ViewVer,
     /// Highest contiguous record.
     pub last: Seq,
-    /// Everything up to here is in the hands of all members.
+    /// All members have received every record up to this one.
     pub stable: Seq,
-    /// Everything up to here is durable on all members.
+    /// Every record up to this one is durable on all members.
     pub flushed: Seq,
-    /// Records in (`stable`, `last`]; only `stable` passing them empties it.
+    /// Records in (`stable`, `last`]. A record is removed only when `stable` passes it.
     pub tail: Vec<RangeRec>,
-    /// Ranges of (`flushed`, `last`]; None = too many to remember.
+    /// Ranges written in (`flushed`, `last`], or `None` if there were too many to track.
     pub recent: Option<Vec<RangeRec>>,
-    /// Being filled.
+    /// Set while the replica is joining the view.
     pub joining: Option<Joining>,
-    /// What is being filled up, if not an empty copy.
+    /// The content that a joining replica started from, or `None` if it started empty.
     pub origin: Option<Origin>,
-    /// Highest version known to have had all the copies wanted; [`UNTOLD`] = none.
+    /// Highest view version known to have had the full replica count, or [`UNKNOWN_VERSION`].
     pub full: ViewVer,
-    /// What copies may lack that have left since; None while nothing was said of any having left.
+    /// What replicas that have left the view since may lack. `None` until a request reports a degraded view.
     pub missed: Option<Missed>,
-    /// Not to be trusted (L4); set when a store opens after a power loss or finds damage.
+    /// The replica must not be trusted (L4). Set when a store opens after a power loss or finds corruption.
     pub unclean: bool,
-    /// Unclean, and not because its server lost its memory: what stands here need not be what this state says.
+    /// The replica is unclean because of corruption rather than a power loss, so its content may not match this state.
     pub damaged: bool,
     /// Session of the newest record.
     pub session: SessionId,
-    /// End of the file as that record knew it, bytes.
+    /// File size in bytes, as of the newest record.
     pub file_end: u64,
-    /// Modification time as that record knew it.
+    /// Modification time, as of the newest record.
     pub mtime: i64,
-    /// Truncation generation as that record knew it.
+    /// Truncation generation, as of the newest record.
     pub truncate_gen: u32,
-    /// Operations of sharers that its records carried. Stored behind the rest, where there are any.
+    /// Shared-writer operations carried by the records. If there are any, they are stored after the other fields.
     #[serde(skip)]
     pub ops: Ops,
 }
 
 impl CopyState {
-    /// A new, empty, clean copy.
+    /// Creates an empty, clean replica.
     pub fn new(chunk: ChunkId, copy: CopyId) -> CopyState {
         CopyState {
             chunk,
@@ -132,7 +135,7 @@ impl CopyState {
 
     /// Applies an accepted write of seq `last` + 1. The caller has checked that it is the next one.
     pub fn apply_write(&mut self, h: &WriteHeader) {
-        assert!(h.seq == self.last.next(), "records enter a copy in sequence without gaps");
+        assert!(h.seq == self.last.next(), "records must be applied in sequence without gaps");
         self.last = h.seq;
         self.file = h.file;
         self.written = self.written.max(h.epoch);
@@ -158,8 +161,9 @@ impl CopyState {
         self.learn(h.stable, h.flushed);
     }
 
-    /// A copy that was filled knows of the records up to its base only what its source says: what sharers did in them, file
-    /// and end of file as of the source's newest record. Records of its own that are newer know better.
+    /// Adopts metadata from the resync source, which is the only information about records up to the base: their
+    /// shared-writer operations, and the file and its size as of the source's newest record. Newer records of this
+    /// replica take precedence.
     pub fn learn_source(&mut self, source: &CopyReport) {
         if let Some(j) = self.joining {
             self.ops.learn(&source.ops, j.base);
@@ -173,15 +177,14 @@ impl CopyState {
         self.truncate_gen = source.truncate_gen;
     }
 
-    /// Hears under which version a request was sent, and whether that view is short of copies. To be called before the
-    /// request's `stable` is taken over: the tail of that moment is what a copy that has just left may lack, and nothing
-    /// before it is.
-    pub fn hear_view(&mut self, ver: ViewVer, short: bool) {
+    /// Records the view version of a request and whether that view is degraded. Call this before applying the request's
+    /// `stable`: the tail at that moment is exactly what a replica that has just left may lack.
+    pub fn hear_view(&mut self, ver: ViewVer, degraded: bool) {
         if ver < self.ver {
-            return; // from somebody who does not know what the view has become since
+            return; // The sender has a stale view.
         }
         self.ver = ver;
-        if !short {
+        if !degraded {
             self.full = ver;
             self.missed = None;
         } else if self.missed.is_none() {
@@ -189,13 +192,14 @@ impl CopyState {
         }
     }
 
-    /// What may have changed since a copy was a member under `ver`; None if this copy cannot tell.
+    /// Returns the regions that may have changed since a replica was a member under `ver`, or `None` if that is
+    /// unknown.
     pub fn changed_since(&self, ver: ViewVer) -> Option<&Regions> {
         self.missed.as_ref().filter(|m| m.since <= ver).map(|m| &m.regions)
     }
 
-    /// What a join could start from that finds this copy in its place. Of one that lost its memory, or never was a member,
-    /// nobody knows what it lacks. None: it is damaged.
+    /// Describes this replica as the base for a join on the same server. If it went through a power loss or was never a
+    /// member, any page may differ. Returns `None` if it is corrupt.
     pub fn as_origin(&self, rules: &Rules) -> Option<Origin> {
         let unknown = Origin { ver: ViewVer(0), regions: Regions::default() };
         match self.joining {
@@ -206,23 +210,23 @@ impl CopyState {
         }
     }
 
-    /// What is kept of it in the trash: its file and where that ended. `mtime` is the time of the removal, ns since 1970.
+    /// Returns the state to store in the trash: the file and its size. `mtime` is the deletion time in ns since 1970.
     pub fn trashed(&self, mtime: i64) -> CopyState {
         CopyState { file: self.file, file_end: self.file_end, mtime, ..CopyState::new(self.chunk, TRASHED) }
     }
 
-    /// Where records came that other members may lack.
+    /// Returns the regions written by records that other members may lack.
     fn tail_regions(&self) -> Regions {
         self.tail.iter().map(|r| (r.offset, r.length)).collect()
     }
 
-    /// It is a member now, and no longer being filled.
+    /// Marks the join as complete: the replica is now a member.
     pub fn end_join(&mut self) {
         self.joining = None;
         self.origin = None;
     }
 
-    /// Takes over what a request says about `stable` and `flushed`, as far as this copy has it.
+    /// Advances `stable` and `flushed` to the values from a request. Values beyond `last` are ignored.
     pub fn learn(&mut self, stable: Seq, flushed: Seq) {
         if stable <= self.last && stable > self.stable {
             self.stable = stable;
@@ -242,14 +246,14 @@ impl CopyState {
 /// Durable state of the server as a whole.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServerState {
-    /// Sessions refused for ever, each with the epoch of its fence.
+    /// Permanently blocked sessions, each with the epoch of its fence.
     pub blocked: BTreeMap<SessionId, LeaseEpoch>,
     /// Sessions below this id are refused like blocked ones.
     pub low_water: SessionId,
-    /// Highest chunk fence stored against each session; rides in every promise given to it (protocol.md 3.6). Under
-    /// NONE: against every session.
+    /// Highest chunk fence stored against each session; every read lease granted to the session carries it. The entry
+    /// for `SessionId::NONE` applies to all sessions.
     pub fenced: BTreeMap<SessionId, LeaseEpoch>,
-    /// Chunk ids up to here existed when this server last registered after losing memory: an absent initial copy at or
-    /// below it is not empty but lost (protocol.md 5.7).
+    /// Chunk ids up to this one existed when the server last registered after a power loss. An absent initial replica
+    /// of such a chunk counts as lost rather than empty.
     pub absent_mark: ChunkId,
 }

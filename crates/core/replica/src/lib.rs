@@ -1,7 +1,10 @@
-//! The replication rules of `docs/internals/protocols/replication.md`, pure: what a copy accepts ([`member`]), what it does on
-//! the word of the metadata group ([`orders`]), how the holder of a lease sequences ([`sequencer`]), how a chunk is taken
-//! over ([`takeover`]). Inputs in, decisions out; no clock, no disk, no socket. [`copy`] is the durable state all of them
-//! talk about.
+//! The replication protocol of `docs/internals/protocols/replication.md`, without clocks, disks or sockets.
+//!
+//! - [`member`] decides which requests a replica accepts.
+//! - [`leader_commands`] decides how a replica handles commands from the metadata leader.
+//! - [`sequencer`] orders and replicates the writes of a lease holder.
+//! - [`takeover`] recovers a chunk from a failed lease holder.
+//! - [`state`] defines the durable replica state that all of them use.
 #![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 extern crate alloc;

@@ -1,5 +1,5 @@
 //! Which incarnations of a chunk server have run on a store. The metadata records the incarnation that registered last;
-//! a store that does not list it is an older copy and may lack acknowledged writes.
+//! a store that does not list it is an older image and may lack acknowledged writes.
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ impl Lineage {
     pub fn is_empty(&self) -> bool {
         self.recent.is_empty()
     }
-    /// Every incarnation that it remembers.
+    /// Returns every recorded incarnation.
     pub fn incarnations(&self) -> Vec<Incarnation> {
         self.recent.iter().copied().chain([self.registered]).filter(|i| i.is_some()).collect()
     }

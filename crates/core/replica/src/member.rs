@@ -1,8 +1,7 @@
-//! What a copy accepts: the rules by which a chunk server answers requests of holders and joiners. What the metadata group
-//! orders is judged in [`crate::orders`].
+//! Request admission: how a chunk server handles requests from lease holders and joining replicas. Commands from the
+//! metadata leader are handled in [`crate::leader_commands`].
 //!
-//! Everything here is a question to a [`Seat`] (the copy, the server's own state and the rules in force); the answer says
-//! what the server must do and the shell does it.
+//! Each check is a method of [`ReplicaContext`]. It returns a verdict, which the chunk server then carries out.
 
 use crate::copy::{CopyState, Joining, ServerState, TAIL_BYTES_MAX, TAIL_MAX, UNTOLD};
 use crate::rules::Rules;
@@ -12,77 +11,77 @@ use marks::mark;
 use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, CopyId, LeaseEpoch, Seq, SessionId};
 use wire::{CopyReport, CopyReq, RangeRec, Refusal, WriteHeader, flags};
 
-/// What a request wants of a copy.
+/// The kind of access that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
     /// Append the record `seq`.
     Write {
-        /// Its number.
+        /// Sequence number of the record.
         seq: Seq,
     },
     /// Read for a client.
     Read,
     /// Read for another server's join, merge or replacement.
     CopyRead,
-    /// Promise only.
+    /// Only grant a read lease.
     Promise,
-    /// Hear how far `stable` and `flushed` are.
+    /// Advance `stable` and `flushed`.
     Stable,
-    /// Make durable what is here.
+    /// Make the received records durable.
     Flush,
-    /// Say where the copy stands.
+    /// Report the replica's state.
     State,
 }
 
-/// What the server does with a request that is served.
+/// What the server does with an admitted request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Act {
-    /// Do what was asked.
+    /// Serve the request.
     Serve,
-    /// Append the record. `skips` is set only when the rule against gaps is off: the copy must first pretend to hold
-    /// everything below it.
+    /// Append the record. `skips` is set only when the `no_gaps` rule is off; the replica must then first pretend to
+    /// hold all earlier records.
     Apply {
-        /// Records are missing below it.
+        /// Earlier records are missing.
         skips: bool,
     },
-    /// A record that is here already, or one beyond a gap: answer with what is here, change nothing.
+    /// The record is a duplicate or lies beyond a gap. Reply with the current state and change nothing.
     Repeat,
 }
 
-/// A served request.
+/// How to handle an admitted request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verdict {
-    /// The initial copy is legitimately absent: create it first, empty.
+    /// The initial replica does not exist yet. Create it empty first.
     pub create: bool,
-    /// The joiner is a member from now on: clear its mark first.
+    /// The joining replica has become a member. End its join first.
     pub meet: bool,
-    /// Then this.
+    /// What to do after those steps.
     pub act: Act,
-    /// The answer may carry a promise.
+    /// The reply may grant a read lease.
     pub promise: bool,
 }
 
-/// The view from which one request is judged.
+/// The state against which one request is checked.
 #[derive(Clone, Copy, Debug)]
 pub struct Seat<'a> {
-    /// Rules in force.
+    /// The enabled protocol rules.
     pub rules: &'a Rules,
     /// The server's own state.
     pub server: &'a ServerState,
-    /// The copy of the chunk that stands here.
+    /// This server's replica of the chunk, if any.
     pub copy: Option<&'a CopyState>,
-    /// This life of the server is filling that copy. A copy found half filled by a new life is void.
+    /// This incarnation of the server is resyncing the replica. A partial replica left by an earlier one is invalid.
     pub filling: bool,
-    /// The group has reconciled this life's inventory, so an absent copy may be answered for.
+    /// The metadata cluster has reconciled this incarnation's inventory, so the server may answer for absent replicas.
     pub reconciled: bool,
 }
 
-/// Is the session refused for ever?
+/// Whether the session is permanently blocked.
 pub fn blocked(server: &ServerState, session: SessionId) -> bool {
     session != SessionId::GROUP && (session < server.low_water || server.blocked.contains_key(&session))
 }
 
-/// The request that a write header stands for.
+/// Extracts the common request fields from a write header.
 pub fn write_request(h: &WriteHeader) -> CopyReq {
     CopyReq {
         chunk: h.chunk,
@@ -99,11 +98,11 @@ pub fn write_request(h: &WriteHeader) -> CopyReq {
 }
 
 impl Seat<'_> {
-    /// May this request be served, and how? Errors: the refusal to send.
+    /// Decides whether and how to serve a request. The error is the refusal to send.
     ///
-    /// A request of a higher epoch is served only when its `stable` equals this copy's `last`: whoever takes over a
-    /// chunk knows exactly what all members hold, so a copy that differs must not answer for it. Asking for the state is
-    /// the one exception, because it is how a new holder finds out.
+    /// A request with a higher epoch is served only if its `stable` equals this replica's `last`. A new lease holder
+    /// knows exactly what all members hold, so a replica that differs must not serve it. State queries are exempt,
+    /// because they are how the new holder learns that position.
     pub fn judge(&self, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
         if self.shut_out(req.session) {
             mark!("member.refuse.session");
@@ -126,11 +125,11 @@ impl Seat<'_> {
             mark!("member.refuse.low-epoch");
             return Err(Refusal::Fenced);
         }
-        let mut meet = false;
+        let mut becomes_member = false;
         if let Some(j) = c.joining {
             if req.member && j.copied {
                 mark!("member.meet");
-                meet = true;
+                becomes_member = true;
             } else {
                 return self.judge_joiner(c, req, access);
             }
@@ -149,11 +148,11 @@ impl Seat<'_> {
             Access::Write { seq } => self.append(c, req, seq),
             _ => Act::Serve,
         };
-        let promise = !matches!(access, Access::CopyRead) && req.session != SessionId::GROUP;
-        Ok(Verdict { create: false, meet, act, promise: promise && agrees })
+        let read_lease = !matches!(access, Access::CopyRead) && req.session != SessionId::GROUP;
+        Ok(Verdict { create: false, meet: becomes_member, act, promise: read_lease && agrees })
     }
 
-    /// A joiner serves nobody; it takes records, and requests to make them durable, of exactly its epoch.
+    /// A joining replica serves no reads. It accepts only writes, flushes and state queries of exactly its epoch.
     fn judge_joiner(&self, c: &CopyState, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
         let act = match access {
             Access::Write { seq } if req.epoch == c.promised => self.append(c, req, seq),
@@ -163,8 +162,8 @@ impl Seat<'_> {
         Ok(Verdict { create: false, meet: false, act, promise: false })
     }
 
-    /// A chunk of which nothing is here. It is an empty initial copy only if it cannot have been lost, and only a
-    /// request that believes it to be empty may create it.
+    /// Handles a request for a chunk with no replica on this server. The replica counts as an empty initial one only if
+    /// it cannot have been lost, and only a request that expects it to be empty may create it.
     fn judge_absent(&self, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
         if !self.reconciled {
             mark!("member.absent.starting");
@@ -181,11 +180,11 @@ impl Seat<'_> {
         }
         mark!("member.absent.created");
         let act = if matches!(access, Access::Write { .. }) { Act::Apply { skips: false } } else { Act::Serve };
-        let promise = !matches!(access, Access::CopyRead) && req.session != SessionId::GROUP;
-        Ok(Verdict { create: true, meet: false, act, promise })
+        let read_lease = !matches!(access, Access::CopyRead) && req.session != SessionId::GROUP;
+        Ok(Verdict { create: true, meet: false, act, promise: read_lease })
     }
 
-    /// Can the initial copy of this chunk be absent without having been lost?
+    /// Whether the initial replica of this chunk can be absent without having been lost.
     pub fn may_be_absent(&self, chunk: ChunkId) -> bool {
         chunk > self.server.absent_mark || !self.rules.absent_is_lost
     }
@@ -194,7 +193,7 @@ impl Seat<'_> {
         self.rules.sessions_blocked && blocked(self.server, session)
     }
 
-    /// Half filled by an earlier life of the server.
+    /// Whether an earlier incarnation of the server left the replica partially resynced, which makes it invalid.
     pub fn void(&self) -> bool {
         !self.filling && self.copy.is_some_and(|c| c.joining.is_some_and(|j| !j.copied))
     }
@@ -209,7 +208,8 @@ impl Seat<'_> {
             mark!("member.append.gap");
             return Act::Repeat;
         }
-        // More than a holder may have outstanding: it does not keep the protocol, and the state must stay bounded.
+        // A holder that exceeds the limit on outstanding records violates the protocol. Refuse, to keep the tail
+        // bounded.
         let stable = if req.stable <= c.last { req.stable.max(c.stable) } else { c.stable };
         let open = c.tail.iter().filter(|r| r.seq > stable);
         if open.clone().count() >= TAIL_MAX || open.map(|r| u64::from(r.length)).sum::<u64>() > 2 * TAIL_BYTES_MAX {
@@ -223,16 +223,16 @@ impl Seat<'_> {
 /// What to do with a request to begin a join.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JoinVerdict {
-    /// This copy takes the place of whatever is here, durably; then answer. With an origin it keeps the content, without
-    /// it is empty.
+    /// Durably replace the existing replica with this state, then reply. The content is retained if the state has a
+    /// resync base and discarded otherwise.
     Fresh(Box<CopyState>),
-    /// It has begun already: answer.
+    /// The join has already begun. Just reply.
     Known,
 }
 
 impl Seat<'_> {
-    /// Judges the beginning of a join as copy `req.copy` with everything up to `base` to be copied. A server never goes
-    /// back to an older copy id, and never below the promised epoch.
+    /// Checks a request to begin a join as replica `req.copy`, with all records up to `base` to be resynced. A server
+    /// never returns to an older replica id or to an epoch below the promised one.
     pub fn join_start(&self, req: &CopyReq, base: Seq) -> Result<JoinVerdict, Refusal> {
         if self.shut_out(req.session) {
             return Err(Refusal::Fenced);
@@ -273,7 +273,8 @@ impl Seat<'_> {
         Ok(JoinVerdict::Fresh(Box::new(fresh)))
     }
 
-    /// May data copied for `copy` under `epoch` still enter? Only while that very join goes on.
+    /// Whether resync data for replica `copy` under `epoch` is still accepted, which it is only while that join is
+    /// running.
     pub fn takes_copied(&self, copy: CopyId, epoch: LeaseEpoch) -> bool {
         self.copy.is_some_and(|c| {
             (c.copy == copy || !self.rules.copy_ids)
@@ -284,7 +285,7 @@ impl Seat<'_> {
         })
     }
 
-    /// Is a request to pull for the join `req` in order?
+    /// Checks a request to pull data for the join `req`.
     pub fn pull(&self, req: &CopyReq) -> Result<(), Refusal> {
         if self.shut_out(req.session) {
             return Err(Refusal::Fenced);
@@ -303,7 +304,7 @@ impl Seat<'_> {
     }
 }
 
-/// What is told to holders and to the group about a copy.
+/// Builds the report about a replica that is sent to lease holders and to the metadata leader.
 pub fn report(c: &CopyState) -> CopyReport {
     CopyReport {
         chunk: c.chunk,
@@ -328,7 +329,7 @@ pub fn report(c: &CopyState) -> CopyReport {
     }
 }
 
-/// The report of a copy that should be here and is not.
+/// Builds the report for a replica that should exist on this server but does not.
 pub fn lost(chunk: ChunkId, copy: CopyId) -> CopyReport {
     let mut r = report(&CopyState::new(chunk, copy));
     r.unclean = true;
@@ -336,15 +337,15 @@ pub fn lost(chunk: ChunkId, copy: CopyId) -> CopyReport {
     r
 }
 
-/// Does the fence of `session` have to name this copy? Everything that is not plain, and what that session wrote last,
-/// because the group may not know the file's end yet.
+/// Whether the reply to a fence of `session` must list this replica. It lists replicas that have a tail, are unclean or
+/// are joining, and those that the session wrote last, because the metadata cluster may not know the file's size yet.
 pub fn not_plain(rules: &Rules, c: &CopyState, session: SessionId) -> bool {
     let newest = c.session == session && c.last > Seq(0) && rules.newest_records_listed;
     !c.tail.is_empty() || c.unclean || c.joining.is_some() || newest
 }
 
-/// Ranges as (offset, length), sorted, overlaps joined. None if one is not of whole blocks, empty or past the largest
-/// chunk, or if they are more than `limit` bytes together.
+/// Returns the union of `ranges` as sorted (offset, length) pairs. Returns `None` if a range is unaligned, empty or
+/// beyond the largest chunk size, or if the union exceeds `limit` bytes.
 pub fn union(ranges: &[RangeRec], limit: u64) -> Option<Vec<(u32, u32)>> {
     let mut v: Vec<(u64, u64)> = Vec::with_capacity(ranges.len());
     for r in ranges {
@@ -365,11 +366,11 @@ pub fn union(ranges: &[RangeRec], limit: u64) -> Option<Vec<(u32, u32)>> {
     if out.iter().map(|(s, e)| e - s).sum::<u64>() > limit {
         return None;
     }
-    // Both fit: nothing reaches past 2^30.
+    // The casts are lossless because no range ends beyond 2^30.
     Some(out.into_iter().map(|(s, e)| (s as u32, (e - s) as u32)).collect())
 }
 
-/// Stores a fence against `session` (NONE = all sessions) in the server's state. True if that changed it.
+/// Stores a fence against `session` (`NONE` means all sessions). Returns whether the state changed.
 pub fn store_fence(server: &mut ServerState, session: SessionId, epoch: LeaseEpoch) -> bool {
     let e = server.fenced.entry(session).or_default();
     let raised = epoch > *e;
@@ -377,8 +378,8 @@ pub fn store_fence(server: &mut ServerState, session: SessionId, epoch: LeaseEpo
     raised
 }
 
-/// Takes over what the group says about refused sessions and absent copies. Nothing goes back; sessions below the mark
-/// need no entry of their own. True if that changed the state.
+/// Stores the blocked sessions and watermarks sent by the metadata leader. Values never decrease, and sessions below
+/// `low_water` need no entry of their own. Returns whether the state changed.
 pub fn store_marks(
     server: &mut ServerState,
     sessions: &[(SessionId, LeaseEpoch)],

@@ -1,4 +1,4 @@
-//! Each rule of a copy by a case that turns out differently when the rule's switch is off.
+//! Tests each replica rule with a case whose outcome changes when the rule is switched off.
 
 use crate::copy::{CopyState, Joining, ServerState};
 use crate::member::*;
@@ -12,7 +12,7 @@ use wire::{CopyReq, RangeRec, Refusal, WriteHeader};
 fn ep(n: u64) -> LeaseEpoch {
     LeaseEpoch::new(Term(1), n)
 }
-/// Copy 3 of chunk 10 at record 5 under epoch 4, `stable` 3.
+/// Returns replica 3 of chunk 10 at record 5 under epoch 4, with `stable` at 3.
 fn copy() -> CopyState {
     let mut c = CopyState::new(ChunkId(10), CopyId(3));
     for s in 1..=5 {
@@ -54,7 +54,7 @@ fn ask(rules: &Rules, c: Option<&CopyState>, r: &CopyReq, a: Access) -> Result<V
 fn all(c: &CopyState, r: &CopyReq, a: Access) -> Result<Verdict, Refusal> {
     ask(&Rules::ALL, Some(c), r, a)
 }
-/// Refused with the rule, served without it.
+/// Asserts that the request is refused with the rule on and served with it off.
 fn rule(name: &str, c: &CopyState, r: &CopyReq, a: Access, refusal: Refusal) {
     assert_eq!(all(c, r, a).unwrap_err(), refusal, "{name}");
     assert!(ask(&Rules::without(name).unwrap(), Some(c), r, a).is_ok(), "{name} off");
@@ -69,25 +69,25 @@ fn lower_epochs_are_refused() {
     }
 }
 #[test]
-fn a_higher_epoch_must_know_where_the_copy_ends() {
+fn higher_epoch_requires_stable_to_equal_last() {
     for a in [W6, Access::Read, Access::CopyRead, Access::Promise, Access::Stable, Access::Flush] {
         for stable in [3, 4, 6] {
             rule("stable_equals_last", &copy(), &req(5, stable), a, Refusal::Diverged);
         }
         assert!(all(&copy(), &req(5, 5), a).is_ok());
     }
-    assert!(all(&copy(), &req(5, 0), Access::State).is_ok(), "asking is how it finds out");
-    assert_eq!(all(&copy(), &req(4, 6), Access::Read), Err(Refusal::Diverged), "it lacks what all members have");
+    assert!(all(&copy(), &req(5, 0), Access::State).is_ok(), "state queries are exempt");
+    assert_eq!(all(&copy(), &req(4, 6), Access::Read), Err(Refusal::Diverged), "the replica lacks a stable record");
 }
 #[test]
-fn only_the_copy_named_answers() {
+fn requests_for_another_replica_id_are_refused() {
     let r = CopyReq { copy: CopyId(2), ..req(4, 3) };
     rule("copy_ids", &copy(), &r, Access::Read, Refusal::NoCopy);
     let initial = CopyReq { copy: CopyId::NONE, ..req(4, 0) };
     assert_eq!(all(&copy(), &initial, Access::Write { seq: Seq(1) }), Err(Refusal::NoCopy));
 }
 #[test]
-fn unclean_copies_serve_nothing() {
+fn unclean_replicas_serve_nothing() {
     let c = CopyState { unclean: true, ..copy() };
     for a in [W6, Access::Read, Access::Promise, Access::CopyRead, Access::State, Access::Flush] {
         rule("unclean", &c, &req(4, 3), a, Refusal::Unclean);
@@ -103,7 +103,7 @@ fn records_enter_without_gaps() {
     assert_eq!(v.act, Act::Apply { skips: true });
 }
 #[test]
-fn more_than_may_be_outstanding_is_not_taken() {
+fn records_beyond_the_tail_limit_are_not_applied() {
     let mut c = copy();
     for s in 6..=259 {
         c.apply_write(&WriteHeader { seq: Seq(s), epoch: ep(4), length: 4096, ..WriteHeader::default() });
@@ -111,10 +111,10 @@ fn more_than_may_be_outstanding_is_not_taken() {
     assert_eq!(c.tail.len(), 256);
     let act = |r: CopyReq| all(&c, &r, Access::Write { seq: Seq(260) }).unwrap().act;
     assert_eq!(act(req(4, 3)), Act::Repeat);
-    assert_eq!(act(req(4, 4)), Act::Apply { skips: false }, "with news of `stable` there is room");
+    assert_eq!(act(req(4, 4)), Act::Apply { skips: false }, "advancing `stable` frees space in the tail");
 }
 #[test]
-fn refused_sessions_and_those_below_the_mark() {
+fn blocked_sessions_and_those_below_low_water_are_refused() {
     let mut server = ServerState::default();
     server.blocked.insert(SessionId(7), ep(9));
     let c = copy();
@@ -122,23 +122,23 @@ fn refused_sessions_and_those_below_the_mark() {
     let ask = |server: &ServerState, r: &CopyReq| {
         Seat { rules: &rules, server, copy: Some(&c), filling: false, reconciled: true }.judge(r, Access::Read)
     };
-    assert_eq!(ask(&server, &req(40, 5)), Err(Refusal::Fenced), "whatever its epoch");
+    assert_eq!(ask(&server, &req(40, 5)), Err(Refusal::Fenced), "a blocked session is refused under any epoch");
     assert!(ask(&server, &CopyReq { session: SessionId(8), ..req(4, 3) }).is_ok());
     assert!(store_marks(&mut server, &[], SessionId(9), ChunkId(4)));
-    assert!(server.blocked.is_empty(), "the mark stands for it");
+    assert!(server.blocked.is_empty(), "the low-water mark replaces the entry");
     assert_eq!(ask(&server, &CopyReq { session: SessionId(8), ..req(4, 3) }), Err(Refusal::Fenced));
     assert!(ask(&server, &CopyReq { session: SessionId::GROUP, ..req(4, 3) }).is_ok());
-    assert!(!store_marks(&mut server, &[], SessionId(2), ChunkId(1)), "marks never go back");
+    assert!(!store_marks(&mut server, &[], SessionId(2), ChunkId(1)), "watermarks never decrease");
 }
 #[test]
-fn an_old_view_is_told_so() {
+fn stale_views_are_refused() {
     let r = CopyReq { ver: ViewVer(1), ..req(4, 3) };
     assert_eq!(all(&copy(), &r, W6), Err(Refusal::StaleView));
     assert_eq!(all(&copy(), &r, Access::Read), Err(Refusal::StaleView));
-    assert!(all(&copy(), &r, Access::Promise).is_ok(), "a hint only for what shows or changes content");
+    assert!(all(&copy(), &r, Access::Promise).is_ok(), "only reads and writes check the view version");
 }
 #[test]
-fn a_joiner_takes_records_of_its_epoch_and_serves_nobody() {
+fn joining_replica_accepts_writes_of_its_epoch_and_no_reads() {
     let r = CopyReq { member: false, ..req(4, 5) };
     assert_eq!(all(&joiner(false), &r, W6).unwrap().act, Act::Apply { skips: false });
     let later = CopyReq { epoch: ep(5), ..r };
@@ -148,22 +148,22 @@ fn a_joiner_takes_records_of_its_epoch_and_serves_nobody() {
         assert_eq!(all(&c, &r, Access::Promise), Err(Refusal::Joining));
         assert_eq!(all(&c, &r, Access::CopyRead), Err(Refusal::Joining));
     }
-    assert_eq!(all(&joiner(false), &req(4, 5), Access::Read), Err(Refusal::Joining), "named as one, but not whole");
+    assert_eq!(all(&joiner(false), &req(4, 5), Access::Read), Err(Refusal::Joining), "addressed as a member, but the resync is incomplete");
     let v = all(&joiner(true), &req(4, 5), Access::Read).unwrap();
     assert!(v.meet && v.promise);
-    assert!(all(&joiner(true), &req(3, 5), Access::Read).is_err(), "not by an older holder");
+    assert!(all(&joiner(true), &req(3, 5), Access::Read).is_err(), "an older epoch cannot complete the join");
 }
 #[test]
-fn a_half_filled_copy_of_an_earlier_life_is_void() {
+fn partial_replica_of_an_earlier_incarnation_is_invalid() {
     let c = joiner(false);
     let (rules, server) = (Rules::ALL, ServerState::default());
-    let seat = Seat { rules: &rules, server: &server, copy: Some(&c), filling: false, reconciled: true };
+    let context = Seat { rules: &rules, server: &server, copy: Some(&c), filling: false, reconciled: true };
     let r = CopyReq { member: false, ..req(4, 5) };
-    assert_eq!(seat.judge(&r, W6), Err(Refusal::NoCopy));
-    assert_eq!(seat.join_start(&r, Seq(5)), Err(Refusal::NoCopy));
-    assert_eq!(seat.pull(&r), Err(Refusal::NoCopy));
-    assert!(!seat.takes_copied(CopyId(3), ep(4)));
-    let filling = Seat { filling: true, ..seat };
+    assert_eq!(context.judge(&r, W6), Err(Refusal::NoCopy));
+    assert_eq!(context.join_start(&r, Seq(5)), Err(Refusal::NoCopy));
+    assert_eq!(context.pull(&r), Err(Refusal::NoCopy));
+    assert!(!context.takes_copied(CopyId(3), ep(4)));
+    let filling = Seat { filling: true, ..context };
     assert_eq!(filling.join_start(&r, Seq(5)), Ok(JoinVerdict::Known));
     assert!(filling.takes_copied(CopyId(3), ep(4)));
     assert!(!filling.takes_copied(CopyId(4), ep(4)) && !filling.takes_copied(CopyId(3), ep(5)));
@@ -171,7 +171,7 @@ fn a_half_filled_copy_of_an_earlier_life_is_void() {
     assert!(Seat { rules: &off, ..filling }.takes_copied(CopyId(4), ep(4)));
 }
 #[test]
-fn absent_copies() {
+fn absent_replicas() {
     let first = Access::Write { seq: Seq(1) };
     let v = ask(&Rules::ALL, None, &req(4, 0), first).unwrap();
     assert!(v.create && v.act == Act::Apply { skips: false });
@@ -182,16 +182,16 @@ fn absent_copies() {
     assert_eq!(ask(&Rules::ALL, None, &old, first), Err(Refusal::Unclean));
     assert!(ask(&Rules::without("absent_is_lost").unwrap(), None, &old, first).is_ok());
     let (rules, server) = (Rules::ALL, ServerState::default());
-    let seat = Seat { rules: &rules, server: &server, copy: None, filling: false, reconciled: false };
-    assert_eq!(seat.judge(&req(4, 0), first), Err(Refusal::Starting));
-    assert_eq!(seat.fence(ChunkId(10), ep(9), CopyId(1), true), FenceVerdict::Ignore);
+    let context = Seat { rules: &rules, server: &server, copy: None, filling: false, reconciled: false };
+    assert_eq!(context.judge(&req(4, 0), first), Err(Refusal::Starting));
+    assert_eq!(context.fence(ChunkId(10), ep(9), CopyId(1), true), FenceVerdict::Ignore);
 }
 #[test]
-fn joins_never_go_back() {
+fn joins_never_return_to_an_older_id_or_epoch() {
     let c = copy();
     let (rules, server) = (Rules::ALL, ServerState::default());
-    let seat = Seat { rules: &rules, server: &server, copy: Some(&c), filling: false, reconciled: true };
-    let start = |copy, epoch| seat.join_start(&CopyReq { copy: CopyId(copy), ..req(epoch, 9) }, Seq(9));
+    let context = Seat { rules: &rules, server: &server, copy: Some(&c), filling: false, reconciled: true };
+    let start = |copy, epoch| context.join_start(&CopyReq { copy: CopyId(copy), ..req(epoch, 9) }, Seq(9));
     assert_eq!(start(3, 5), Err(Refusal::NoCopy));
     assert_eq!(start(2, 5), Err(Refusal::NoCopy));
     assert_eq!(start(4, 3), Err(Refusal::Fenced));
@@ -224,7 +224,7 @@ fn fences() {
     assert!(matches!(fence(None, 6, 9, 4, true), FenceVerdict::Store(s) if s.promised == ep(9) && s.copy == CopyId(4)));
 }
 #[test]
-fn merges_are_taken_only_under_the_promised_epoch() {
+fn merges_are_accepted_only_under_the_promised_epoch() {
     let rules = Rules::ALL;
     let server = ServerState::default();
     let w = Member { cs: CsId(2), copy: CopyId(8) };
@@ -246,7 +246,7 @@ fn merges_are_taken_only_under_the_promised_epoch() {
     assert_eq!(judge(&c, 9, 4, w, 7, &r), ConvergeVerdict::Fail);
     assert_eq!(judge(&CopyState { unclean: true, ..c.clone() }, 9, 3, w, 7, &r), ConvergeVerdict::Fail);
     assert_eq!(judge(&c, 9, 3, Member { cs: CsId(1), copy: CopyId(3) }, 5, &r), ConvergeVerdict::Keep);
-    assert_eq!(judge(&c, 9, 3, w, 7, &[]), ConvergeVerdict::Fail, "nothing says how it gets there");
+    assert_eq!(judge(&c, 9, 3, w, 7, &[]), ConvergeVerdict::Fail, "a replica cannot advance without ranges to pull");
     let s = converged(&Rules::ALL, &c, ep(9), Seq(7), &r, &[]);
     assert_eq!((s.last, s.stable, s.written, s.promised), (Seq(7), Seq(3), ep(9), ep(9)));
     assert_eq!(s.tail, vec![RangeRec { seq: Seq(7), offset: 4096 * 4, length: 8192 }]);
@@ -287,17 +287,17 @@ fn replacements_destroy_only_what_they_name() {
     assert_eq!((r.last, r.stable, r.written, r.tail.len()), (Seq(5), Seq(3), ep(4), 2));
 }
 #[test]
-fn promises_and_fences() {
+fn fences_wait_for_read_leases() {
     let ms = Nanos::from_millis;
     let (s, t) = (SessionId(1), SessionId(2));
     let mut server = ServerState::default();
     let mut p = Promises::new(ms(1000), &Rules::ALL);
-    assert_eq!(p.clear_at(s, &Rules::ALL), ms(1560), "the life before may have promised until its end");
+    assert_eq!(p.clear_at(s, &Rules::ALL), ms(1560), "the previous incarnation may have granted read leases until it stopped");
     assert_eq!(Promises::new(ms(1000), &Rules::without("restart_waits").unwrap()).clear_at(s, &Rules::ALL), ms(0));
     assert_eq!(p.give(ms(2000), s, &server), LeaseEpoch::NONE);
     assert_eq!((p.clear_at(s, &Rules::ALL), p.clear_at(t, &Rules::ALL)), (ms(2560), ms(1560)));
     p.give(ms(2100), t, &server);
-    assert_eq!(p.clear_at(SessionId::NONE, &Rules::ALL), ms(2660), "against all: the last of them");
+    assert_eq!(p.clear_at(SessionId::NONE, &Rules::ALL), ms(2660), "a fence against all sessions waits for the latest read lease");
     assert_eq!(p.clear_at(s, &Rules::without("fence_waits").unwrap()), ms(1560));
     assert!(store_fence(&mut server, s, ep(5)) && !store_fence(&mut server, s, ep(4)));
     assert_eq!((p.give(ms(2200), s, &server), p.give(ms(2200), t, &server)), (ep(5), LeaseEpoch::NONE));

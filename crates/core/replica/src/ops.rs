@@ -1,31 +1,31 @@
-//! Operations of sharers: while several hosts write one file, one client writes for all of them, and each record carries the
-//! operation that it came from. A copy remembers the newest operation of each slot of each session, so that whoever writes
-//! next can tell whether one that was not answered has happened.
+//! Deduplication of shared-writer operations. While several hosts write one file, a write proxy writes for all of them
+//! and each record carries the id of its operation. A replica stores the newest operation of each slot of each session,
+//! so that the next lease holder can tell whether an unacknowledged operation was applied.
 
 use alloc::vec::Vec;
 use types::{OpId, Seq, SessionId};
 use wire::{OpDone, WriteHeader};
 
-/// Most operations that a copy remembers; of more, those of the oldest records are forgotten. Who lets a file be shared sees
-/// to it that its sharers do not have so many under way.
+/// Maximum number of operations that a replica stores; those of the oldest records are evicted first. The metadata
+/// leader limits sharing so that fewer than this many are in flight.
 pub const OPS_MAX: usize = 512;
 
-/// What a copy remembers, by session and slot.
+/// The operations that a replica has applied, sorted by session and slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ops {
     list: Vec<OpDone>,
-    /// Highest record among them, or above.
+    /// An upper bound on the record numbers in `list`.
     newest: Seq,
 }
 
-/// What became of an operation.
+/// Whether an operation was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Became {
-    /// It happened, in this record, with its first byte there in the chunk.
+    /// It was applied, by this record and at this offset in the chunk.
     Done(OpDone),
-    /// Its slot has been used for a later one: whoever asked for it knows already.
+    /// Its slot has been reused by a later operation, so the shared writer already has the result.
     Past,
-    /// It has not happened in this chunk.
+    /// It was not applied to this chunk.
     Not,
 }
 
@@ -34,17 +34,17 @@ fn key(op: &OpId) -> (SessionId, u16) {
 }
 
 impl Ops {
-    /// As told by another copy, whatever order that has.
+    /// Builds the table from another replica's list, which may be in any order.
     pub fn told(list: &[OpDone]) -> Ops {
         let mut all = Ops::default();
         list.iter().for_each(|d| all.put(*d));
         all
     }
-    /// All of them, by session and slot.
+    /// Returns all operations, sorted by session and slot.
     pub fn list(&self) -> &[OpDone] {
         &self.list
     }
-    /// There are none.
+    /// Whether no operation is stored.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
@@ -63,8 +63,8 @@ impl Ops {
             }
         }
     }
-    /// A record enters the copy. What was remembered of a record of the same number, or above, belongs to records that this
-    /// copy never had.
+    /// Records the operation of a newly applied write. Entries with the same or a higher record number are dropped
+    /// first, because they describe records that this replica never had.
     pub fn note(&mut self, h: &WriteHeader) {
         if self.newest >= h.seq {
             self.cut(Seq(h.seq.0 - 1));
@@ -73,16 +73,16 @@ impl Ops {
             self.put(OpDone { op: h.op, record: h.seq, at: h.op_at });
         }
     }
-    /// Nothing above `last` happened.
+    /// Drops the operations of all records above `last`.
     pub fn cut(&mut self, last: Seq) {
         self.list.retain(|d| d.record <= last);
         self.newest = self.newest.min(last);
     }
-    /// Takes over what another copy remembers of records up to `base`, which were copied from it.
+    /// Adopts the resync source's operations for the records up to `base`.
     pub fn learn(&mut self, source: &[OpDone], base: Seq) {
         source.iter().filter(|d| d.record <= base).for_each(|d| self.put(*d));
     }
-    /// What became of this operation?
+    /// Looks up whether `op` was applied.
     pub fn find(&self, op: OpId) -> Became {
         match self.list.binary_search_by_key(&key(&op), |x| key(&x.op)) {
             Ok(i) if self.list[i].op.seq == op.seq => Became::Done(self.list[i]),
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_each_slot_is_remembered() {
+    fn the_newest_operation_of_each_slot_is_stored() {
         let mut o = Ops::default();
         o.note(&record(1, op(7, 0, 1)));
         o.note(&record(2, OpId::default()));
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_remembered_of_records_that_never_were_is_forgotten() {
+    fn operations_of_discarded_records_are_dropped() {
         let mut o = Ops::default();
         o.note(&record(1, op(7, 0, 1)));
         o.note(&record(2, op(7, 1, 1)));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joiner_learns_only_of_what_it_copied() {
+    fn joining_replica_adopts_only_operations_up_to_its_base() {
         let source = [(1, 0), (5, 1)].map(|(r, slot)| OpDone { op: op(7, slot, 1), record: Seq(r), at: 0 });
         let mut o = Ops::default();
         o.note(&record(6, op(7, 2, 1)));
@@ -147,6 +147,6 @@ mod tests {
             o.note(&record(i + 1, op(i, 0, 1)));
         }
         assert_eq!(o.list().len(), OPS_MAX);
-        assert_eq!(o.find(op(OPS_MAX as u64 - 1, 0, 1)), Became::Not, "the oldest go first");
+        assert_eq!(o.find(op(OPS_MAX as u64 - 1, 0, 1)), Became::Not, "the oldest entries are evicted first");
     }
 }

@@ -1,4 +1,5 @@
-//! What a copy does on the word of the metadata group, which takes its chunk over: fences, merges, replacements.
+//! How a replica handles the commands that the metadata leader sends during a takeover: fences, merges and
+//! replacements.
 
 use crate::copy::{CopyState, Joining, RECENT_MAX, TAIL_MAX, UNTOLD};
 use crate::member::{Seat, lost, report};
@@ -13,61 +14,62 @@ use wire::{CopyReport, OpDone, RangeRec};
 /// What to do with a fence of one chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FenceVerdict {
-    /// Older than what is promised, or not to be answered yet: say nothing.
+    /// The epoch is below the promised one, or the server cannot answer yet. Do not reply.
     Ignore,
-    /// Answer at once with this report: nothing here can be trusted.
+    /// The replica is lost or unclean. Reply at once with this report.
     Report(CopyReport),
-    /// Store this state durably, then wait (promises, writes in flight), then report.
+    /// Store this state durably, wait for read leases and in-flight writes, then report.
     Store(CopyState),
-    /// Stored already: wait as before, then report.
+    /// The fence is already stored. Wait as for `Store`, then report.
     Known,
 }
 
-/// What to do with the word that a copy is clean after all.
+/// What to do with a command to mark an unclean replica as clean.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClearVerdict {
-    /// Older than what is promised: say nothing.
+    /// The epoch is below the promised one. Do not reply.
     Ignore,
-    /// It is not so: answer that it failed.
+    /// The replica does not qualify. Reply with a failure.
     Fail,
-    /// Store this state durably, then wait as for a fence, then answer.
+    /// Store this state durably, wait as for a fence, then reply.
     Store(Box<CopyState>),
-    /// Stored already: wait as before, then answer.
+    /// The state is already stored. Wait as for `Store`, then reply.
     Known,
 }
 
 /// What to do with a merge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConvergeVerdict {
-    /// Of an older epoch than the promised one: say nothing.
+    /// The epoch is below the promised one. Do not reply.
     Ignore,
-    /// It cannot be taken: answer that it failed.
+    /// The merge cannot be applied. Reply with a failure.
     Fail,
-    /// It is in already: answer that it succeeded.
+    /// The merge was already applied. Reply with success.
     Done,
-    /// Take the ranges from the winner and end at its `last`.
+    /// Pull the ranges from the winner and adopt its `last`.
     Pull,
-    /// This copy wins, or nothing differs: change the state only.
+    /// This replica is the winner, or nothing differs. Update only the state.
     Keep,
 }
 
 /// What to do with a replacement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ReplaceVerdict {
-    /// Older than what is here: say nothing.
+    /// The epoch or replica id is stale. Do not reply.
     Ignore,
-    /// Not the copy that may be destroyed: answer that it failed.
+    /// The local replica is not the one that may be destroyed. Reply with a failure.
     Fail,
-    /// It is in already: answer that it succeeded.
+    /// The replacement was already made. Reply with success.
     Done,
-    /// What stands here becomes the new copy: store this state durably.
+    /// The local content becomes the new replica. Store this state durably.
     Adopt(CopyState),
-    /// Replace whatever is here by this empty copy, durably, then copy all from the source.
+    /// Durably replace the local replica with this empty one, then copy everything from the source.
     Copy(CopyState),
 }
 
 impl Seat<'_> {
-    /// Judges a fence of `epoch` for the chunk's copy `copy`, which is the chunk's first one on this server if `initial`.
+    /// Checks a fence of `epoch` for replica `copy`. `initial` means that the replica was assigned when the chunk was
+    /// created.
     pub fn fence(&self, chunk: ChunkId, epoch: LeaseEpoch, copy: CopyId, initial: bool) -> FenceVerdict {
         let Some(c) = self.copy else {
             if !self.reconciled {
@@ -84,7 +86,8 @@ impl Seat<'_> {
             return FenceVerdict::Store(fresh);
         };
         if c.copy < copy {
-            // The group has seen the named copy here and an older one stands in its place: the named one is lost.
+            // The leader has seen the requested replica on this server, but an older one is here, so the requested one
+            // is lost.
             mark!("fence.older-copy-in-place");
             return FenceVerdict::Report(lost(chunk, copy));
         }
@@ -105,8 +108,9 @@ impl Seat<'_> {
         FenceVerdict::Store(raised)
     }
 
-    /// Judges the word that under the fence of `epoch` a clean copy ends at (`written`, `last`). A power loss leaves a copy as
-    /// it was after some record; if that is the record where a clean one stands, nothing is missing. Damage is another thing.
+    /// Checks a command, sent under the fence of `epoch`, which states that a clean replica ends at (`written`,
+    /// `last`). A power loss leaves a replica exactly as it was after some record, so one that ends there too lacks
+    /// nothing. That does not hold for a corrupt replica.
     pub fn clear(&self, epoch: LeaseEpoch, copy: CopyId, written: LeaseEpoch, last: Seq) -> ClearVerdict {
         let Some(c) = self.copy.filter(|c| c.copy == copy) else { return ClearVerdict::Fail };
         if epoch < c.promised {
@@ -121,8 +125,8 @@ impl Seat<'_> {
         ClearVerdict::Store(Box::new(CopyState { promised: epoch, unclean: false, ..c.clone() }))
     }
 
-    /// Judges a merge under the fence of `epoch`. Only the clean copy named, whose promised epoch is the fence's, takes
-    /// it: any other has moved on or was not asked.
+    /// Checks a merge under the fence of `epoch`. It is accepted only by the addressed replica, if that is clean and
+    /// has promised exactly this epoch. Any other replica has seen a newer fence or never received this one.
     pub fn converge(
         &self,
         me: CsId,
@@ -153,14 +157,15 @@ impl Seat<'_> {
         }
         if winner.cs == me || ranges.is_empty() {
             let mine = winner.cs != me || winner.copy == c.copy;
-            // Without ranges a copy that ends elsewhere cannot have what it lacks.
+            // Without ranges to pull, a replica that ends at a different record cannot catch up.
             let ends = c.last == last || !self.rules.merge_tails;
             return if mine && ends { ConvergeVerdict::Keep } else { ConvergeVerdict::Fail };
         }
         ConvergeVerdict::Pull
     }
 
-    /// Judges a replacement. A server never goes back to an older copy id, and destroys only the copy it is told to.
+    /// Checks a replacement. A server never returns to an older replica id, and destroys only the replica that it is
+    /// told to.
     pub fn replace(
         &self,
         chunk: ChunkId,
@@ -181,7 +186,8 @@ impl Seat<'_> {
                 let whole = c.joining.is_none() && !(c.unclean && self.rules.unclean);
                 return if whole { ReplaceVerdict::Done } else { ReplaceVerdict::Fail };
             }
-            // An older copy than the one to be destroyed stands in for it: the group knows that one to be lost.
+            // A replica older than `supersedes` may be destroyed in its place: the leader knows that the newer one is
+            // lost.
             if supersedes < c.copy || adopts && supersedes != c.copy {
                 mark!("replace.not-superseded");
                 return ReplaceVerdict::Fail;
@@ -198,7 +204,8 @@ impl Seat<'_> {
                 s.unclean = false;
                 s.damaged = false;
                 s.end_join();
-                // What those had who left before may be more than what is left.
+                // Replicas that left the view earlier may hold more than this survivor, so the missed regions no longer
+                // apply.
                 s.full = UNTOLD;
                 s.missed = None;
                 s.stable = s.stable.min(s.last);
@@ -209,7 +216,7 @@ impl Seat<'_> {
         } else if !copy.is_some() {
             return ReplaceVerdict::Fail;
         } else if adopts {
-            // No server of the view has anything: the chunk goes on empty, if that is what the group says.
+            // No member has any content, so the chunk restarts empty, provided that the leader expects no replica here.
             if supersedes.is_some() {
                 return ReplaceVerdict::Fail;
             }
@@ -229,14 +236,15 @@ impl Seat<'_> {
         ReplaceVerdict::Copy(fresh)
     }
 
-    /// Is this exactly the copy to forget?
+    /// Whether the local replica has exactly the id that is to be deleted.
     pub fn delete(&self, copy: CopyId) -> bool {
         self.copy.is_some_and(|c| c.copy == copy)
     }
 }
 
-/// The state after a merge under `epoch` that ends at `last`, with the operations that the winner remembers: the merged ranges stay as tail until the next holder's
-/// `stable` passes them, because until then the other members may lack them.
+/// Returns the state after a merge under `epoch` that ends at `last`, with the winner's operations `ops`. The merged
+/// ranges stay in the tail until the next holder's `stable` passes them, because until then other members may lack
+/// them.
 pub fn converged(
     rules: &Rules,
     c: &CopyState,
@@ -262,7 +270,7 @@ pub fn converged(
     let tail = last > s.stable && rules.merged_stay_tail;
     s.tail = if tail { recs().collect() } else { Vec::new() };
     if let Some(r) = &mut s.recent {
-        // What this copy held above `last` was overwritten by the winner's content, so its ranges count as of `last`.
+        // The winner's content overwrote this replica's records above `last`, so their ranges are renumbered to `last`.
         r.iter_mut().for_each(|x| x.seq = x.seq.min(last));
         r.extend(recs());
         if r.len() > RECENT_MAX {
@@ -272,8 +280,8 @@ pub fn converged(
     s
 }
 
-/// The state of a copy made whole from `source` under the id `copy` and the fence `epoch`: all that the source knows of
-/// its records, so that a merge treats both alike.
+/// Returns the state of a replica rebuilt from `source` with the id `copy` under the fence `epoch`. It inherits all
+/// record metadata from the source, so that a merge treats the two alike.
 pub fn replaced(copy: CopyId, epoch: LeaseEpoch, source: &CopyReport) -> CopyState {
     let mut s = CopyState::new(source.chunk, copy);
     s.file = source.file;

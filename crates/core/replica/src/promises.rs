@@ -1,17 +1,19 @@
-//! Promises: until when a server answers no fence against a session that it served. Time enters as an argument.
+//! Chunk read leases. After serving a session, a server delays its reply to any fence against that session until the
+//! lease expires. Callers pass in the current time.
 
 use crate::copy::ServerState;
 use crate::rules::Rules;
 use alloc::collections::BTreeMap;
 use types::{LeaseEpoch, Nanos, SessionId};
 
-/// How long a promise lasts by the clock of the client that asked, from the sending of its request.
+/// Duration of a read lease on the client's clock, counted from when it sent the request.
 pub const PROMISE: Nanos = Nanos::from_millis(500);
-/// How long a server keeps it, from its answer: 1.12 × [`PROMISE`], more than two clocks may differ.
+/// Duration of a read lease on the server's clock, counted from the reply. It is 1.12 × [`READ_LEASE_DURATION`], which
+/// exceeds the maximum drift between two clocks.
 pub const PROMISE_KEPT: Nanos = Nanos::from_millis(560);
 
-/// The promises of one life of a server: until when it answers no fence, per session. They belong to the process, not to
-/// a copy, so one answer about any chunk prolongs them; a fence therefore waits only for those given before it.
+/// The expiry time of each session's read lease in one incarnation of a server. The lease covers the whole process, so
+/// a reply about any chunk extends it. A fence therefore waits only for leases granted before it was stored.
 #[derive(Clone, Debug)]
 pub struct Promises {
     until: BTreeMap<SessionId, Nanos>,
@@ -19,12 +21,13 @@ pub struct Promises {
 }
 
 impl Promises {
-    /// A life begins at `now`; the one before may have promised until the moment it ended.
+    /// Starts an incarnation at `now`. The previous one may have granted read leases until the moment it stopped.
     pub fn new(now: Nanos, rules: &Rules) -> Promises {
         Promises { until: BTreeMap::new(), restart: if rules.restart_waits { now + PROMISE_KEPT } else { Nanos::ZERO } }
     }
 
-    /// Gives a promise to `session` in an answer sent at `now`; what it must carry: the highest fence stored against it.
+    /// Grants `session` a read lease in a reply sent at `now`. Returns the highest fence stored against the session,
+    /// which the reply must carry.
     pub fn give(&mut self, now: Nanos, session: SessionId, server: &ServerState) -> LeaseEpoch {
         let until = self.until.entry(session).or_default();
         *until = (*until).max(now + PROMISE_KEPT);
@@ -32,7 +35,7 @@ impl Promises {
         of(session).max(of(SessionId::NONE))
     }
 
-    /// When a fence against `session` (NONE = all) that is stored now may be answered.
+    /// Returns the earliest time to reply to a fence against `session` (`NONE` means all sessions) that is stored now.
     pub fn clear_at(&self, session: SessionId, rules: &Rules) -> Nanos {
         if !rules.fence_waits {
             return self.restart;
@@ -44,12 +47,12 @@ impl Promises {
         given.unwrap_or(Nanos::ZERO).max(self.restart)
     }
 
-    /// Whoever it was given to is dead.
+    /// Drops the read lease of a session whose process is known to be dead.
     pub fn void(&mut self, session: SessionId) {
         self.until.remove(&session);
     }
 
-    /// Forgets what has run out.
+    /// Removes expired leases.
     pub fn prune(&mut self, now: Nanos) {
         self.until.retain(|_, t| *t > now);
     }

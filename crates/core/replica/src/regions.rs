@@ -1,12 +1,12 @@
-//! Regions of 64 KiB of a chunk, one bit each: what a copy that was away may lack, at a price that does not grow with what is
-//! written.
+//! A bitmap of the 64 KiB regions of a chunk. It tracks what an offline replica may lack, in space that does not grow
+//! with the amount written.
 
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use types::CHUNK_LOG2_MAX;
 
 const REGION_LOG2: u32 = 16;
-/// Bytes of a region.
+/// Size of a region in bytes.
 pub const REGION: u32 = 1 << REGION_LOG2;
 const REGIONS_MAX: u32 = 1 << (CHUNK_LOG2_MAX as u32 - REGION_LOG2);
 
@@ -15,7 +15,7 @@ const REGIONS_MAX: u32 = 1 << (CHUNK_LOG2_MAX as u32 - REGION_LOG2);
 pub struct Regions(Vec<u64>);
 
 impl Regions {
-    /// Every region that the range touches is in from now on. Bytes; what lies behind the largest chunk is left out.
+    /// Adds every region that the byte range touches. Bytes beyond the largest chunk size are ignored.
     pub fn put(&mut self, offset: u32, length: u32) {
         if length == 0 {
             return;
@@ -29,7 +29,7 @@ impl Regions {
             self.0[word] |= 1 << (r % 64);
         }
     }
-    /// Everything of `other` is in from now on.
+    /// Adds all regions of `other`.
     pub fn join(&mut self, other: &Regions) {
         if other.0.len() > self.0.len() {
             self.0.resize(other.0.len(), 0);
@@ -38,7 +38,7 @@ impl Regions {
             *mine |= theirs;
         }
     }
-    /// What is in, as ascending ranges (offset, length) in bytes that do not touch.
+    /// Returns the set as ascending, non-adjacent byte ranges (offset, length).
     pub fn ranges(&self) -> Vec<(u32, u32)> {
         let mut out: Vec<(u32, u32)> = Vec::new();
         let bits = self.0.iter().take(REGIONS_MAX as usize / 64).flat_map(|w| (0..64).map(move |b| w >> b & 1 == 1));
@@ -61,7 +61,7 @@ impl FromIterator<(u32, u32)> for Regions {
     }
 }
 
-/// What two lists of ranges share. Both (offset, length), ascending, not overlapping.
+/// Returns the intersection of two ascending lists of disjoint ranges (offset, length).
 pub fn common(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let end = |r: &(u32, u32)| r.0 + r.1;
     let (mut i, mut j) = (0, 0);
@@ -76,7 +76,7 @@ pub fn common(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
     out
 }
 
-/// What of `a` is not in `b`. Both (offset, length), ascending, not overlapping.
+/// Returns the parts of `a` that are not in `b`. Both are ascending lists of disjoint ranges (offset, length).
 pub fn without(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let mut out = Vec::new();
     let mut j = 0;
@@ -105,7 +105,7 @@ mod tests {
     const K: u32 = 1024;
 
     #[test]
-    fn a_range_takes_every_region_it_touches() {
+    fn a_range_adds_every_region_it_touches() {
         let mut r = Regions::default();
         r.put(60 * K, 8 * K);
         r.put(640 * K, 64 * K);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn no_bytes_make_a_range_beyond_the_largest_chunk() {
+    fn ranges_never_extend_beyond_the_largest_chunk() {
         let mut r = Regions(alloc::vec![u64::MAX; 1000]);
         r.put(u32::MAX - 4 * K, 4 * K);
         assert_eq!(r.ranges(), [(0, 1 << CHUNK_LOG2_MAX)]);
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn sets_of_ranges() {
-        // Compared with the same on single numbers.
+        // Compare with the same operations on sets of integers.
         let cells =
             |v: &[(u32, u32)]| v.iter().flat_map(|(o, l)| *o..o + l).collect::<alloc::collections::BTreeSet<_>>();
         let lists: Vec<Vec<(u32, u32)>> = (0..256u32)

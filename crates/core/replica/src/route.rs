@@ -1,39 +1,40 @@
-//! Which way the records of a chunk take: from the holder to each member, or from one member to the next.
+//! Chooses how the records of a chunk travel: directly from the holder to each member, or relayed from member to
+//! member.
 //!
-//! Side by side is the shortest way. Relayed, a record crosses the holder's link once instead of once for each copy, which is what
-//! long ones want. A member takes records in order only, so all that are under way go the same way.
+//! Direct sends have the lowest latency. A relayed record crosses the holder's link once instead of once per replica,
+//! which suits large records. Members accept records only in order, so all records in flight take the same route.
 
-/// After so many records in a row that would rather go the other way, those under way are waited for.
+/// After this many consecutive records that prefer the other route, in-flight records are drained so that it can
+/// switch.
 const PATIENCE: u32 = 8;
 
-/// The way of one chunk.
+/// The current route of one chunk.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Route {
-    /// Records of so many bytes or more want to be relayed; None = none may be.
+    /// Records of at least this many bytes prefer to be relayed. `None` disables relaying.
     pub least: Option<u32>,
     relayed: bool,
-    /// Records in a row that went against their wish.
+    /// Number of consecutive records that did not take their preferred route.
     against: u32,
 }
 
 impl Route {
-    /// Are records relayed at present?
     pub fn is_relayed(&self) -> bool {
         self.relayed
     }
-    /// A record with so many bytes is issued. `quiet`: no other one is under way.
-    pub fn choose(&mut self, bytes: usize, quiet: bool) {
-        let wish = self.least.is_some_and(|least| bytes >= least as usize);
-        if quiet {
-            self.relayed = wish;
+    /// Updates the route for a new record of `bytes` bytes. `idle` means that no other record is in flight.
+    pub fn choose(&mut self, bytes: usize, idle: bool) {
+        let prefers_relay = self.least.is_some_and(|least| bytes >= least as usize);
+        if idle {
+            self.relayed = prefers_relay;
         }
-        self.against = if wish == self.relayed { 0 } else { self.against + 1 };
+        self.against = if prefers_relay == self.relayed { 0 } else { self.against + 1 };
     }
-    /// Should no record be issued until those under way are acknowledged?
+    /// Whether new records must wait for those in flight, so that the route can switch.
     pub fn turns(&self) -> bool {
         self.against >= PATIENCE
     }
-    /// Side by side from now on. False: so it was.
+    /// Switches to direct sends. Returns whether records were being relayed.
     pub fn leave(&mut self) -> bool {
         core::mem::take(&mut self.relayed)
     }

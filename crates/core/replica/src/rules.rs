@@ -1,53 +1,53 @@
-//! Switches for the rules, all on in the product. The simulator turns one off at a time and must then find a violation:
-//! a rule that nobody misses is not tested.
+//! Switches for the protocol rules, all of which are on in production. The simulator turns off one at a time and must
+//! then find a violation, which shows that the rule is both necessary and tested.
 
 marks::switches! {
-    /// Which rules hold. [`Rules::ALL`] is what ships.
+    /// The enabled protocol rules. Production uses [`Rules::ALL`].
     Rules {
-    /// A write is acknowledged only when all members of the view have it (otherwise: `min` of them).
+    /// A write is acknowledged only when all members of the view have it. With the rule off, `min` members suffice.
     ack_by_all,
     /// Requests of an epoch below the promised one are refused.
     epochs,
-    /// A takeover merges the tails of all answers.
+    /// A takeover merges the tails of all replicas that replied.
     merge_tails,
-    /// R1: a read waits for overlapping writes in flight; R2: an answer that meets one is dropped.
+    /// A read waits for overlapping writes in flight (R1), and a read reply that overlaps one is discarded (R2).
     reads_wait_for_writes,
-    /// Requests and answers count only for the copy they name.
+    /// Requests and replies are valid only for the replica id that they carry.
     copy_ids,
-    /// Unclean copies serve nothing and win nothing (L4).
+    /// Unclean replicas serve no requests and cannot win a takeover (L4).
     unclean,
-    /// A request of a higher epoch is served only if its `stable` equals the copy's `last` (L1).
+    /// A request of a higher epoch is served only if its `stable` equals the replica's `last` (L1).
     stable_equals_last,
-    /// A join is asked to commit only after the joiner has everything up to the barrier, and from then on no write above
-    /// it is acknowledged without the joiner.
+    /// The commit of a join is requested only once the joining replica has all records up to the barrier. Writes above
+    /// the barrier are not acknowledged without that replica.
     join_barrier,
-    /// Records enter a copy in sequence without gaps.
+    /// A replica applies records in sequence without gaps.
     no_gaps,
-    /// Copied data is taken only for blocks the joiner does not have yet.
+    /// Resync data is applied only to blocks that the joining replica does not have yet.
     copy_only_missing,
-    /// A restarted server answers no fence for the length of a promise.
+    /// A restarted server replies to no fence for the duration of a read lease.
     restart_waits,
-    /// A fence waits until promises have run out.
+    /// A fence waits until chunk read leases have expired.
     fence_waits,
-    /// A read needs promises of n − min + 1 members (L5).
+    /// A read needs read leases from n − min + 1 members (L5).
     promises,
-    /// A joiner counts in that number from the moment its commit is asked for.
+    /// A joining replica counts towards that n as soon as the commit of its join is requested.
     joiner_counts,
-    /// A promise that names a fence which the session has not settled counts for nothing.
+    /// A read lease is invalid if it carries a fence that the session has not yet settled.
     promises_name_fences,
-    /// A client whose session has run out by its own clock hands nothing out (R3).
+    /// A client returns no data once its session has expired by its own clock (R3).
     reads_end_with_session,
-    /// A view with too few clean members is made whole only when no holder is left (section 7).
+    /// A view with too few clean members is repaired only after all lease holders have stopped.
     holders_leave_first,
-    /// A silent member leaves the view only while another one is alive, not while all may have lost their memory.
+    /// An unresponsive member is dropped only while another member is alive, never while all may have lost power.
     somebody_stays,
-    /// Members that are silent while somebody has a tail leave the view before the merge.
+    /// If any replica has a tail, unresponsive members are dropped from the view before the merge.
     silent_leave_tails,
-    /// Members that are silent while nobody has a tail stay in the view, and rank below those that answered.
+    /// If no replica has a tail, unresponsive members stay in the view and rank below those that replied.
     silent_outranked,
-    /// What a merge brought stays as tail until the next holder's `stable` passes it.
+    /// Merged ranges stay in the tail until the next holder's `stable` passes them.
     merged_stay_tail,
-    /// A merge enters a copy whole, in one record, or not at all.
+    /// A replica applies a merge atomically, as one journal record.
     merge_in_one_record,
     /// A merge leaves out records that all members have, and a replica that differs by more than one merge is re-replicated.
     merges_are_bounded,
@@ -61,142 +61,147 @@ marks::switches! {
     floor_before_other_grants,
     /// A client limits its outstanding reads and writes.
     requests_are_bounded,
-    /// An overloaded chunk server says so, and its clients wait instead of reporting it as silent.
+    /// An overloaded chunk server reports its backlog, and clients wait instead of reporting it as unresponsive.
     backlogs_are_reported,
-    /// A merge counts only under the newest fence that the copy has answered.
+    /// A merge is accepted only under the newest fence that the replica has replied to.
     merges_of_this_fence,
-    /// A server never goes back to an older copy id.
+    /// A server never returns to an older replica id.
     no_older_copy,
-    /// A replacement never takes the place of a member that said nothing.
+    /// A replacement never overwrites a member that did not reply.
     silent_not_replaced,
-    /// A copy that is begun anew shows nothing of the one that stood there before.
+    /// A re-created replica exposes no data from the replica that it replaced.
     fresh_is_empty,
-    /// When all members that answered are unclean, the silent ones are waited for.
+    /// If all members that replied are unclean, the takeover waits for the unresponsive ones.
     all_heard_before_crown,
-    /// The winner has the highest (written epoch, `last`), and members stand alike when both agree.
+    /// The winner has the highest (written epoch, `last`), and two members are equal only if both values match.
     written_epoch_decides,
-    /// Where the group does not know how far a chunk goes, all members are asked and must agree.
+    /// If the metadata cluster does not know a chunk's last record, all members are queried and must agree.
     all_stand_alike,
-    /// An absent initial copy is lost if it may have been there before its server lost its memory.
+    /// An absent initial replica counts as lost if it may have existed before its server lost power.
     absent_is_lost,
-    /// A blocked session, and one below the low-water mark, is refused for ever.
+    /// Blocked sessions and sessions below the low-water mark are refused permanently.
     sessions_blocked,
-    /// A session's fence lists its newest records, so that the ends of its files are found.
+    /// The reply to a session fence lists the session's newest records, so that its file sizes can be recovered.
     newest_records_listed,
-    /// A client takes a grant only above every grant, Recall and Gone of the file that it has seen (L8).
+    /// A client accepts a grant only if it is newer than every grant, recall and revocation it has seen for the file
+    /// (L8).
     deaf_to_older_grants,
-    /// The word of a leader of an earlier term counts for nothing.
+    /// Messages from the leader of an earlier term are ignored.
     old_terms_ignored,
-    /// A new leader grants only after every session has said what it holds, or is fenced (L6).
+    /// A new leader grants leases only after every session has declared its leases or has been fenced (L6).
     sessions_told_before_grants,
-    /// Who has not said so in time is fenced, if somebody waits.
+    /// A session that does not declare its leases in time is fenced if another session is waiting.
     silent_sessions_fenced,
-    /// Attributes that others keep change only after these have forgotten them, or their time is up.
+    /// Attributes change only after other clients have invalidated their cached values or those have expired.
     changes_forgotten_first,
-    /// Who has written a file is told where it ends by nobody who does not know of that yet.
+    /// A client that wrote a file ignores file sizes from sources that have not yet seen those writes.
     own_ends_known,
-    /// What a client keeps lapses with its time.
+    /// Cached attributes expire.
     kept_lapses,
-    /// An answer from before a demand to forget gives no right to keep.
+    /// A reply that predates an invalidation must not be cached.
     forgotten_stays_forgotten,
-    /// What a front end keeps of files counts only while a leader answers.
+    /// A front end's cached file content is valid only while the client is in contact with a leader.
     pages_lapse,
-    /// Somebody else may write only when what a silent holder keeps has lapsed.
+    /// Another session may write only after an unresponsive holder's cached content has expired.
     pages_waited_for,
-    /// A holder says that its lease is gone only after its front end has dropped what it kept.
+    /// A holder confirms the loss of its lease only after its front end has dropped its cached content.
     pages_dropped_first,
-    /// What is asked for while a lease goes back waits for the next one: else a program that never pauses keeps the file.
+    /// Requests that arrive while a lease is being returned wait for the next lease. Otherwise an application that
+    /// never pauses would hold the file forever.
     latecomers_wait,
-    /// A lease is recalled behind its grant: who hears of it before takes it for an older one, and loses its turn.
+    /// A recall is sent after its grant. A client that saw the recall first would discard the grant and lose its turn.
     granted_then_recalled,
-    /// That a silent holder's lease is over is committed before anybody else gets one.
+    /// The end of an unresponsive holder's lease is committed before another session gets a lease.
     lease_floors,
-    /// Holders who only read give back before a join of the group's own is committed.
+    /// Readers return their leases before a join driven by the metadata leader is committed.
     readers_leave_before_join,
-    /// No lease is granted while the end of a join is proposed and not applied.
+    /// No lease is granted while the completion of a join is proposed but not yet applied.
     joins_end_before_grants,
-    /// Of a chunk with too many members one goes only when all others have just vouched for their copies.
+    /// A surplus member is removed only after all other members have just confirmed their replicas.
     others_vouch_first,
-    /// A view grows, or a member is replaced, only when `min` members have answered the fence of every session that may
-    /// still read.
+    /// A view grows, or a member is replaced, only after `min` members have acknowledged the fence of every session
+    /// that may still be reading.
     fences_heard_before_growth,
-    /// The number of copies that a file needs changes only while nobody holds it, and nobody who was shut out may read on.
+    /// A file's required replica count changes only while the file has no lease holder and no fenced session can still
+    /// read it.
     layouts_wait_for_readers,
-    /// A copy that took part in a takeover is not doubted any more.
+    /// A replica that took part in a takeover is no longer suspect.
     doubts_end,
-    /// A loss names the takeover that found it, so two that end alike are two.
+    /// A data loss records the takeover that found it, so two losses that end at the same record stay distinct.
     losses_name_takeovers,
-    /// A write that was taken from the queue under an earlier lease waits for all that one taken now would wait for.
+    /// A write dequeued under an earlier lease is subject to the same waits as one dequeued now.
     queued_writes_wait,
-    /// What was cut off is zeroed, durably, before anything is written behind the end.
+    /// A truncated range is durably zeroed before anything is written beyond the end of the file.
     zero_before_growth,
-    /// A request to the group is repeated under the id it had at first.
+    /// A request to the metadata cluster is retried with its original id.
     one_id_per_request,
-    /// A leader answers questions only after a majority has said that it still leads, or a moment ago.
+    /// A leader answers queries only after a majority has confirmed its leadership, or while its leader lease is valid.
     reads_confirmed,
-    /// Whoever has just started, and may have said so before, votes for nobody for that moment.
+    /// A restarted metadata server does not vote for the duration of a leader lease that it may have confirmed before.
     restarted_do_not_vote,
-    /// A file that loses its last name stays for those who may have it open.
+    /// A file that loses its last name is retained for sessions that may have it open.
     orphans,
-    /// A new leader takes sessions that it has not heard of for such as may have every file open.
+    /// A new leader assumes that sessions it has not heard from may have any file open.
     absent_reckoned,
-    /// Who gave a lease back only because he was asked to may have the file open.
+    /// A session that returned a lease only because it was recalled may still have the file open.
     openers_reckoned,
-    /// What sessions kept that are over is removed.
+    /// Orphans retained for sessions that have ended are removed.
     dead_leave,
-    /// A joiner starts from an earlier copy only if a member remembers all that the earlier one can lack.
+    /// A join starts from an earlier replica only if a member has tracked everything that replica may lack.
     missed_since_member,
-    /// What a copy held in its tail when it left is fetched like what it missed.
+    /// The tail that a replica had when it left the view is resynced like the writes that it missed.
     tails_are_missed,
-    /// Of a copy that lost its memory every page is compared: what it has missed is not all that it may lack.
+    /// After a power loss every page of a replica is compared, because it may lack more than the writes that it missed.
     unclean_are_compared,
-    /// A store that is an older copy of the one that registered last marks all its replicas unclean before it registers.
+    /// A store restored from an older image marks all its replicas unclean before it registers.
     restored_are_unclean,
-    /// A page of an earlier copy stays only if a strong digest says that it is the source's; equal checksums are not enough.
+    /// A page of a resync base is reused only if its strong digest matches the source's. Equal checksums are not
+    /// enough.
     digests_are_strong,
-    /// Where the source has a hole, what an earlier copy has there goes.
+    /// Where the source has a hole, the data of the resync base is discarded.
     holes_are_copied,
-    /// A join is not given up for taking long while its server comes further.
+    /// A slow join is not cancelled while its server makes progress.
     slow_joins_go_on,
-    /// A server deletes nothing on the word of a leader older than one it knows of.
+    /// A server ignores delete commands from a leader older than the newest one it knows.
     deletes_name_terms,
-    /// A member that a holder misses is asked by the leader, and dropped soon if it does not answer that either.
+    /// The leader probes a member that a holder reports as unresponsive, and drops it early if the probe fails too.
     accused_are_probed,
-    /// A member whose disk holds its breath for some seconds is waited for.
+    /// A member whose disk stalls for a few seconds is not dropped.
     hiccups_are_waited_for,
-    /// On the word of one holder alone a server loses only so many copies at a time.
+    /// Reports from a single holder can drop only a limited number of a server's replicas at a time.
     drops_have_a_budget,
-    /// A server in maintenance is waited for.
+    /// The cluster waits for a server in maintenance instead of re-replicating its chunks.
     maintenance_is_waited_for,
-    /// A metadata server leaves only if those that run can decide without it.
+    /// A metadata server is removed only if the running ones form a quorum without it.
     quorum_is_kept,
-    /// Bytes are handed out only if they match the checksum that they were stored with (R4).
+    /// Data is returned only if it matches the checksum that it was stored with (R4).
     reads_are_compared,
-    /// A damaged block is mended only with content of the checksum that is stored for it (M1).
+    /// A corrupt block is repaired only with content that matches its stored checksum (M1).
     mends_match,
-    /// A lock is said to be held only when that is committed.
+    /// A lock is reported as held only after its grant is committed.
     locks_committed,
-    /// Who keeps others from a lock and has left is blocked, not waited for (P8).
+    /// A disconnected session whose lock blocks others is fenced instead of waited for (P8).
     left_lose_locks,
-    /// Who waits for a lock asks whether it has come: the word of it may be lost (P4).
+    /// A client that waits for a lock polls for it, because the grant notification may be lost (P4).
     lock_waits_asked,
-    /// A wait that is given up is given up at the group (P6).
+    /// A cancelled lock wait is also cancelled in the metadata cluster (P6).
     given_up_at_the_group,
-    /// A front end hears that locks are lost with their session (P10).
+    /// A front end is notified when its locks are lost with their session (P10).
     lost_locks_told,
-    /// Nothing that a session asked a steward for is carried out once its locks are free.
+    /// No operation that a session sent to a write proxy is executed after the session's locks are released.
     shares_end_before_sharers,
-    /// Whoever takes up a chunk that was shared looks whether an operation has happened before it carries it out.
+    /// The new holder of a shared chunk checks whether an operation was already applied before executing it.
     retries_known,
-    /// What copies remember of operations goes with the records: none of records that were never there.
+    /// A replica's table of operations follows its records, and has no entries for discarded records.
     ops_follow_records,
-    /// A lease goes on from the ones that its holder had, and not from a grant that never came.
+    /// A lease continues from the leases that its holder actually had, not from a grant that never arrived.
     chains_named,
-    /// What is to be compared is, under the lock of its range, before anything is written.
+    /// A compare-and-write compares under the lock of its range, before anything is written.
     compared_first,
-    /// Operations count only under the share that their sharer was told.
+    /// Operations are valid only under the share epoch that the shared writer was given.
     shares_named,
-    /// … and what waits for a locked file, or for a lock, when the session ends does not go on under the next one (P10).
+    /// Requests that are waiting for a lock or a locked file when the session ends do not resume in the next session
+    /// (P10).
     lost_locks_stop_work,
     }
 }

@@ -1,5 +1,8 @@
-//! The holder of a chunk: numbers its writes, sends them to all members, completes what all have, drives a join.
-//! One [`Sequencer`] per (chunk, lease). The client runs it under a write lease, the metadata leader for idle chunks.
+//! The lease holder's side of replication: numbers the writes of a chunk, sends them to all members, completes those
+//! that all members have, and drives joins.
+//!
+//! There is one [`Sequencer`] per chunk and lease. A client runs it under a write lease; the metadata leader runs it
+//! for idle chunks.
 
 use crate::copy::{TAIL_BYTES_MAX, TAIL_MAX};
 use crate::route::Route;
@@ -15,21 +18,21 @@ use types::{
 use wire::meta::{DropReason, ViewWish};
 use wire::{CopyAns, CopyReq, DataCtl, Msg, Refusal, RelayMsg, WriteHeader, WriteMsg, flags};
 
-/// A record that was not answered for so long is sent again.
+/// A record is resent if it has not been acknowledged for this long.
 pub const RESEND: Nanos = Nanos::from_millis(250);
-/// The same for a server that reports a backlog: it has the record, unless its queue overflowed.
+/// The resend timeout for a server that reports a backlog. It already has the record, unless its queue overflowed.
 const RESEND_BACKLOGGED: Nanos = Nanos::from_secs(2);
-/// A member that owes an answer for so long is reported as silent.
+/// A member whose reply is outstanding for this long is reported as unresponsive.
 pub const SILENCE: Nanos = Nanos::from_millis(1000);
-/// How often a wish about a view is repeated while nothing comes of it.
+/// Interval at which a view change request is repeated until it takes effect.
 pub const WISH_AGAIN: Nanos = Nanos::from_millis(100);
-/// `stable` is announced alone after so much quiet.
+/// Idle time after which `stable` is announced in a message of its own.
 pub const ANNOUNCE: Nanos = Nanos::from_millis(50);
-/// Joiners that fall behind further than this are cancelled: the records are kept in memory for them.
+/// A join is cancelled if it lags by more than this many bytes, because its pending records are held in memory.
 pub const JOIN_BACKLOG_MAX: u64 = 32 << 20;
 const JOIN_AGAIN: Nanos = Nanos::from_millis(300);
 
-/// What is known of one member or of the joiner.
+/// The known state of one member or of the joining replica.
 #[derive(Clone, Debug)]
 struct Peer {
     member: Member,
@@ -38,7 +41,7 @@ struct Peer {
     sent: Seq,
     incarnation: Incarnation,
     boot: BootVerifier,
-    /// Last time an answer moved `last`, or the sending of the oldest record it owes.
+    /// When a reply last advanced `last`, or when the oldest unacknowledged record was sent.
     progress: Nanos,
     resent: Nanos,
     refused: Option<Refusal>,
@@ -66,7 +69,7 @@ impl Peer {
     }
 }
 
-/// A join as its driver sees it.
+/// Progress of a join.
 #[derive(Clone, Debug)]
 struct Join {
     member: Member,
@@ -74,12 +77,12 @@ struct Join {
     started: bool,
     copied: bool,
     barrier: Option<Seq>,
-    /// The commit was asked for: the joiner counts for promises from now on.
+    /// The commit has been requested, so the joining replica now counts towards the read lease quorum.
     asked: bool,
     again: Nanos,
 }
 
-/// A write that not all targets have.
+/// A write that some member or the joining replica does not have yet.
 #[derive(Clone, Debug)]
 struct Record {
     msg: WriteMsg,
@@ -87,18 +90,18 @@ struct Record {
     issued: Nanos,
 }
 
-/// What came of an input.
+/// The effects produced by a call to the sequencer.
 #[derive(Debug, Default)]
 pub struct SeqOut {
-    /// To be sent.
+    /// Messages to send.
     pub send: Vec<(CsId, Msg)>,
     /// Tokens of writes that are acknowledged.
     pub completed: Vec<u64>,
-    /// Wishes about the view, for the version named by [`Sequencer::view`].
+    /// View change requests, based on the version of [`Sequencer::view`].
     pub wishes: Vec<ViewWish>,
-    /// A server says that the lease is over.
+    /// A server reported that the lease has been fenced.
     pub fenced: bool,
-    /// Records that were relayed had to be sent again.
+    /// Relayed records had to be resent directly.
     pub relay_failed: bool,
 }
 
@@ -123,12 +126,13 @@ pub struct Sequencer {
     peers: BTreeMap<CsId, Peer>,
     join: Option<Join>,
     route: Route,
-    /// When members were called late last.
+    /// When members were last reported for a slow flush.
     late: Nanos,
 }
 
 impl Sequencer {
-    /// Takes up a chunk whose members all end at `last`. `norm` copies are wanted; nothing is acknowledged by fewer than `min`.
+    /// Starts sequencing a chunk whose members all end at `last`. `norm` is the target replica count, and no write is
+    /// acknowledged by fewer than `min` replicas.
     #[allow(clippy::too_many_arguments)]
     pub fn new(
         rules: Rules,
@@ -172,11 +176,11 @@ impl Sequencer {
     pub fn view(&self) -> &View {
         &self.view
     }
-    /// Which chunk.
+    /// The chunk being sequenced.
     pub fn chunk(&self) -> ChunkId {
         self.chunk
     }
-    /// Highest record given a number.
+    /// Highest record number assigned so far.
     fn issued(&self) -> Seq {
         Seq(self.next.0 - 1)
     }
@@ -188,43 +192,44 @@ impl Sequencer {
     pub fn flushed(&self) -> Seq {
         self.flushed
     }
-    /// Nothing is outstanding: the lease may be given back (L2).
+    /// Whether no record is outstanding, so that the lease may be returned (L2).
     pub fn quiet(&self) -> bool {
         self.done.next() == self.next
     }
-    /// The members' common knowledge is ahead of what they were told.
+    /// Whether `stable` has advanced since it was last sent to the members.
     pub fn unannounced(&self) -> bool {
         self.announced < self.done
     }
-    /// Is there room for a record of `length` bytes?
+    /// Whether a record of `length` bytes may be issued now.
     pub fn room(&self, length: u32) -> bool {
         self.room_after(0, 0, length)
     }
-    /// The same, after `records` further records of `bytes` in total that are certain to be issued.
+    /// Like [`Self::has_capacity`], but after `records` further records of `bytes` bytes in total have been issued.
     pub fn room_after(&self, records: usize, bytes: u64, length: u32) -> bool {
         let fits = self.outstanding_bytes + bytes + u64::from(length) <= TAIL_BYTES_MAX;
         self.next.0 - self.done.0 + (records as u64) < TAIL_MAX as u64
             && if self.quiet() { records == 0 || fits } else { fits && !self.route.turns() }
     }
-    /// Does a write in flight (not yet acknowledged) touch this range? (R1, R2)
+    /// Whether an unacknowledged write overlaps this range (R1, R2).
     pub fn overlaps(&self, offset: u32, length: u32) -> bool {
         self.records.range(self.done.next()..).any(|(_, r)| {
             let h = &r.msg.header;
             h.offset < offset + length && offset < h.offset + h.length
         })
     }
-    /// Promises that a read needs (L5): n − min + 1, where n counts the joiner once its commit was asked for.
+    /// Number of read leases that a read needs (L5): n − min + 1, where n includes the joining replica once its commit
+    /// has been requested.
     pub fn promises_needed(&self) -> usize {
         let joiner = self.join.as_ref().is_some_and(|j| j.asked) && self.rules.joiner_counts;
         let n = self.view.members.len() + usize::from(joiner);
         (n + 1).saturating_sub(self.min)
     }
-    /// The joiner, while a join is under way.
+    /// The joining replica, while a join is in progress.
     pub fn joiner(&self) -> Option<Member> {
         self.join.as_ref().map(|j| j.member)
     }
 
-    /// Fewer members than copies are wanted.
+    /// Whether the view has fewer members than the target replica count.
     fn short(&self) -> bool {
         self.view.members.len() < self.norm
     }
@@ -244,14 +249,15 @@ impl Sequencer {
         }
     }
 
-    /// Records of `least` bytes or more are relayed from member to member; None = no record is. Each member needs a connection to
-    /// this holder, for its answers.
-    pub fn relay_from(&mut self, least: Option<u32>) {
-        self.route.least = least.filter(|_| (2..=RelayMsg::ONWARD_MAX).contains(&self.view.members.len()));
+    /// Relays records of at least `min_bytes` bytes from member to member; `None` disables relaying. Each member still
+    /// needs a connection to this holder for its replies.
+    pub fn relay_from(&mut self, min_bytes: Option<u32>) {
+        self.route.least = min_bytes.filter(|_| (2..=RelayMsg::ONWARD_MAX).contains(&self.view.members.len()));
     }
 
-    /// Issues a write. `header` carries kind, range, file end and times; the rest is filled in. The caller has checked
-    /// [`Self::room`]. `token` comes back when it is acknowledged. Returns its number.
+    /// Issues a write and returns its sequence number. The caller sets the kind, range, file size and times in the
+    /// header and must have checked [`Self::has_capacity`]. `token` is returned in [`SeqOut::completed`] once the write
+    /// is acknowledged.
     pub fn write(&mut self, mut msg: WriteMsg, token: u64, now: Nanos, out: &mut SeqOut) -> Seq {
         self.route.choose(msg.payload.len(), self.quiet());
         let seq = self.next;
@@ -272,7 +278,7 @@ impl Sequencer {
         seq
     }
 
-    /// Sends record `seq` to every target that has got everything before it sent.
+    /// Sends record `seq` to every peer that has been sent all earlier records.
     fn send_from(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
         if self.route.is_relayed() {
             self.relay(seq, now, out);
@@ -286,11 +292,12 @@ impl Sequencer {
         }
         self.announced = self.done;
     }
-    /// Sends record `seq` to the first member for all of them, if all have got everything before it sent.
+    /// Sends record `seq` to the first member for relaying, provided that all members have been sent all earlier
+    /// records.
     fn relay(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
         let in_step = |m: &Member| self.peers.get(&m.cs).is_some_and(|p| p.sent.next() == seq && !p.reset);
-        let way = self.view.members.split_first().filter(|_| self.view.members.iter().all(in_step));
-        let Some((first, onward)) = way else { return self.leave_relay(now, out) };
+        let chain = self.view.members.split_first().filter(|_| self.view.members.iter().all(in_step));
+        let Some((first, onward)) = chain else { return self.leave_relay(now, out) };
         let Some(write) = self.addressed(*first, seq, now) else { return };
         let relayed = RelayMsg { write, holder: Incarnation::NONE, onward: onward.to_vec() };
         out.send.push((first.cs, Msg::Relay(Box::new(relayed))));
@@ -298,7 +305,8 @@ impl Sequencer {
             p.sent = seq;
         }
     }
-    /// Whoever stands behind a member in trouble must not look silent for it: each gets what it lacks from the holder itself.
+    /// Falls back to direct sends and resends what each member lacks, so that members downstream of a failed one are
+    /// not reported as unresponsive.
     fn leave_relay(&mut self, now: Nanos, out: &mut SeqOut) {
         if !self.route.leave() || self.quiet() {
             return;
@@ -309,7 +317,8 @@ impl Sequencer {
             self.resend(m.cs, now, out);
         }
     }
-    /// Joiners hear nothing before their join has begun.
+    /// Whether records may be sent to this peer. A joining replica gets none until it has confirmed the start of the
+    /// join.
     fn listens(&self, p: &Peer) -> bool {
         match &self.join {
             Some(j) if j.member == p.member => j.started,
@@ -321,7 +330,7 @@ impl Sequencer {
         self.peers.entry(cs).and_modify(|p| p.sent = p.sent.max(seq));
         out.send.push((cs, Msg::Write(msg)));
     }
-    /// Record `seq` as it is sent `to` a member or the joiner.
+    /// Builds the message that carries record `seq` to the replica `to`.
     fn addressed(&self, to: Member, seq: Seq, now: Nanos) -> Option<WriteMsg> {
         let mut msg = self.records.get(&seq)?.msg.clone();
         let h: &mut WriteHeader = &mut msg.header;
@@ -336,8 +345,9 @@ impl Sequencer {
         Some(msg)
     }
 
-    /// Servers that still answer what was sent before the record they owe are not late with it: it stands in a queue, and sent
-    /// again it would make that longer. `newest`: when the newest request that a server has answered was sent, and when answered.
+    /// Restarts the timeout of servers that are still replying to requests sent before their outstanding record. That
+    /// record is merely queued, and resending it would lengthen the queue. `newest` returns the send and reply times of
+    /// the newest request that a server has replied to.
     pub fn queued(&mut self, newest: impl Fn(CsId) -> Option<(Nanos, Nanos)>) {
         for (cs, p) in &mut self.peers {
             if let (Some(owed), Some((sent, answered))) = (self.records.get(&p.last.next()), newest(*cs))
@@ -353,7 +363,7 @@ impl Sequencer {
         self.peers.iter_mut().for_each(|(cs, p)| p.is_backlogged = is_backlogged(*cs));
     }
 
-    /// Takes an answer of a server.
+    /// Handles a server's reply.
     pub fn answer(&mut self, cs: CsId, ans: &CopyAns, now: Nanos, out: &mut SeqOut) {
         if ans.epoch != self.epoch || ans.chunk != self.chunk {
             return;
@@ -379,7 +389,7 @@ impl Sequencer {
         p.reset = false;
         if p.boot.is_some() && p.boot != ans.boot {
             mark!("sequencer.memory-lost");
-            // Another memory: what the old one answered says nothing about this one.
+            // The host has rebooted, so its earlier replies no longer describe what it holds.
             p.last = ans.last;
             p.flushed = ans.flushed;
             p.sent = ans.last;
@@ -398,7 +408,7 @@ impl Sequencer {
         self.complete(out);
     }
 
-    /// Takes the joiner's report.
+    /// Handles a progress report from the joining replica.
     pub fn join_state(&mut self, cs: CsId, ans: &CopyAns, copied: bool, now: Nanos, out: &mut SeqOut) {
         let Some(j) = &mut self.join else { return };
         if ans.epoch != self.epoch || j.member.cs != cs || j.member.copy != ans.copy {
@@ -458,7 +468,7 @@ impl Sequencer {
         }
     }
 
-    /// Takes a committed view; older ones are ignored (L8).
+    /// Adopts a committed view. Older views are ignored (L8).
     pub fn adopt(&mut self, view: View, now: Nanos, out: &mut SeqOut) {
         if view.ver <= self.view.ver {
             mark!("sequencer.old-view");
@@ -468,7 +478,7 @@ impl Sequencer {
         let others = view.members != self.view.members;
         self.peers.retain(|_, p| view.members.contains(&p.member) || joiner == Some(p.member));
         for m in &view.members {
-            // A member we never spoke to has everything that was acknowledged (I1); its answers tell the rest.
+            // A new member has every acknowledged record (I1). Its replies will show whether it has more.
             let done = self.done;
             self.peers.entry(m.cs).or_insert_with(|| Peer::new(*m, done, now));
         }
@@ -498,22 +508,23 @@ impl Sequencer {
             Some(Join { member, base, started: false, copied: false, barrier: None, asked: false, again: Nanos::ZERO });
     }
 
-    /// A connection broke.
+    /// Handles a broken connection to `cs`.
     pub fn reset(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         if self.view.members.iter().any(|m| m.cs == cs) {
             self.leave_relay(now, out);
         }
-        let owes = self.issued();
+        let issued = self.issued();
         if let Some(p) = self.peers.get_mut(&cs) {
             p.sent = p.last;
             p.resent = now;
             p.reset = true;
-            if p.last < owes {
+            if p.last < issued {
                 self.wish(cs, now, out);
             }
         }
     }
-    /// The group knows that this server is dead: a wish that it could not yet believe is worth repeating at once.
+    /// Handles the leader's notice that `cs` is dead. A drop request that the leader declined earlier is repeated at
+    /// once.
     pub fn down(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         if let Some(p) = self.peers.get_mut(&cs) {
             mark!("sequencer.server-down");
@@ -522,11 +533,11 @@ impl Sequencer {
         self.reset(cs, now, out);
     }
 
-    /// A reader or a flush gets no answer from this member.
+    /// Reports a member that does not reply to a read or a flush.
     pub fn accuse(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         self.wish(cs, now, out);
     }
-    /// Members that have not made durable what is acknowledged are reported.
+    /// Reports the members that have not yet flushed all acknowledged records.
     pub fn accuse_unflushed(&mut self, now: Nanos, out: &mut SeqOut) {
         let done = self.done;
         let late: Vec<CsId> = self.view.members.iter().map(|m| m.cs).collect();
@@ -537,7 +548,7 @@ impl Sequencer {
         }
     }
 
-    /// Some members have made record `seq` durable, and others keep a flush waiting for it: these are named.
+    /// Reports the members that delay a flush of record `seq`, provided that some other member has already flushed it.
     pub fn accuse_late(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
         let durable = |m: &&Member| self.peers.get(&m.cs).is_some_and(|p| p.flushed >= seq);
         if now.since(self.late) < WISH_AGAIN || !self.view.members.iter().any(|m| durable(&m)) {
@@ -580,7 +591,8 @@ impl Sequencer {
             self.send_one(cs, s, now, out);
             s = s.next();
         }
-        // The rest follows by progress: answers raise `last`, and `send_from` goes on only behind `sent`.
+        // The remaining records are sent as replies advance `last`. `send_from` only sends the record right after
+        // `sent`.
         if s < self.next {
             let at = Seq(s.0 - 1);
             if let Some(p) = self.peers.get_mut(&cs) {
@@ -618,7 +630,7 @@ impl Sequencer {
         }
     }
 
-    /// Time has passed: resends, announcements, wishes, the join.
+    /// Runs the timers for resends, announcements, view change requests and the join.
     pub fn tick(&mut self, now: Nanos, out: &mut SeqOut) {
         let last_issued = self.issued();
         let ids: Vec<CsId> = self.peers.keys().copied().collect();
@@ -630,16 +642,16 @@ impl Sequencer {
             }
             if p.last < last_issued && self.listens(&p) {
                 let window_open = p.sent < last_issued && p.sent.0 < p.last.0 + 64;
-                let patience = if p.is_backlogged { RESEND_BACKLOGGED } else { RESEND };
-                if now.since(p.resent.max(p.progress)) >= patience || window_open {
+                let resend_timeout = if p.is_backlogged { RESEND_BACKLOGGED } else { RESEND };
+                if now.since(p.resent.max(p.progress)) >= resend_timeout || window_open {
                     if self.route.is_relayed() && self.view.has(p.member) {
                         self.leave_relay(now, out);
                     } else {
                         self.resend(cs, now, out);
                     }
                 }
-                let owes = now.since(p.progress);
-                if p.reset || owes >= SILENCE {
+                let waiting_for = now.since(p.progress);
+                if p.reset || waiting_for >= SILENCE {
                     self.wish(cs, now, out);
                 }
             }
@@ -659,14 +671,14 @@ impl Sequencer {
         }
         self.drive_join(now, out);
     }
-    /// Tells all members what is stable.
+    /// Sends the current `stable` to all members.
     pub fn announce(&mut self, now: Nanos, out: &mut SeqOut) {
         self.announced = self.done;
         for m in self.view.members.clone() {
             out.send.push((m.cs, Msg::Data(DataCtl::Stable(self.request(m, now)))));
         }
     }
-    /// When [`Self::tick`] wants to be called.
+    /// When [`Self::tick`] must be called next.
     pub fn deadline(&self, now: Nanos) -> Nanos {
         let busy = !self.quiet() || self.join.is_some();
         if busy {
@@ -678,18 +690,18 @@ impl Sequencer {
         }
     }
 
-    /// Flush requests that make everything acknowledged durable; empty when it is already.
+    /// Returns the flush requests that make all acknowledged records durable, or none if they already are.
     pub fn flush_requests(&self, now: Nanos) -> Vec<(CsId, CopyReq)> {
         if self.flushed >= self.done {
             return vec![];
         }
         self.view.members.iter().map(|m| (m.cs, self.request(*m, now))).collect()
     }
-    /// Which version a wish of this holder is about.
+    /// The view version that this holder's view change requests are based on.
     pub fn ver(&self) -> ViewVer {
         self.view.ver
     }
-    /// Writes that were issued and are not acknowledged, in order, for when the lease is lost.
+    /// Returns the issued but unacknowledged writes in order, for use after the lease is lost.
     pub fn unfinished(&self) -> Vec<(Seq, u64, WriteMsg)> {
         self.records.range(self.done.next()..).map(|(s, r)| (*s, r.token, r.msg.clone())).collect()
     }

@@ -11,9 +11,9 @@ pub fn common_prefix<'a>(reports: impl Iterator<Item = &'a CopyReport>) -> Seq {
     reports.map(|r| r.stable).max().unwrap_or(Seq(0))
 }
 
-/// The union of all tail records above `floor`, as sorted, disjoint ranges numbered `last`.
-pub fn union_above<'a>(reports: impl Iterator<Item = &'a CopyReport>, floor: Seq, last: Seq) -> Vec<RangeRec> {
-    let records = reports.flat_map(|r| &r.tail).filter(|r| r.seq > floor);
+/// The union of all tail records above `prefix`, as sorted, disjoint ranges numbered `last`.
+pub fn union_above<'a>(reports: impl Iterator<Item = &'a CopyReport>, prefix: Seq, last: Seq) -> Vec<RangeRec> {
+    let records = reports.flat_map(|r| &r.tail).filter(|r| r.seq > prefix);
     let spans: BTreeSet<(u32, u32)> = records.map(|r| (r.offset, r.offset + r.length)).collect();
     let mut ranges: Vec<RangeRec> = Vec::new();
     for (start, end) in spans {
@@ -46,9 +46,9 @@ pub struct Rollback {
 
 impl Rollback {
     /// Returns a rollback to `failed` if it provably holds a prefix of the winner's records. A replica with an older written
-    /// epoch may instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `floor`.
-    pub fn to(failed: &CopyReport, winner: &CopyReport, floor: Seq) -> Option<Rollback> {
-        let is_prefix = failed.last < winner.last && (failed.written == winner.written || failed.last == floor);
+    /// epoch may instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `prefix`.
+    pub fn to(failed: &CopyReport, winner: &CopyReport, prefix: Seq) -> Option<Rollback> {
+        let is_prefix = failed.last < winner.last && (failed.written == winner.written || failed.last == prefix);
         is_prefix.then_some(Rollback { copy: failed.copy, written: failed.written, last: failed.last })
     }
     /// Whether `report` is that replica, unchanged.
@@ -78,9 +78,9 @@ mod tests {
 
     #[test]
     fn a_rollback_never_revives_a_discarded_record() {
-        let (winner, floor) = (report(3, 10, 12), Seq(10));
-        assert!(Rollback::to(&report(3, 10, 11), &winner, floor).is_some());
-        assert!(Rollback::to(&report(1, 9, 10), &winner, floor).is_some());
-        assert_eq!(Rollback::to(&report(1, 10, 11), &winner, floor), None);
+        let (winner, prefix) = (report(3, 10, 12), Seq(10));
+        assert!(Rollback::to(&report(3, 10, 11), &winner, prefix).is_some());
+        assert!(Rollback::to(&report(1, 9, 10), &winner, prefix).is_some());
+        assert_eq!(Rollback::to(&report(1, 10, 11), &winner, prefix), None);
     }
 }

@@ -1,5 +1,6 @@
-//! Taking a chunk over: fence all members, choose the winner, merge the tails, replace what is missing
-//! (protocol sections 5 and 7). One [`Takeover`] per chunk and fence; the leader runs it and carries out its actions.
+//! Chunk takeover: fence all members, choose the winner, merge the tails and replace missing replicas (see
+//! `docs/internals/protocols/replication.md`). There is one [`Takeover`] per chunk and fence. The metadata leader runs
+//! it and carries out its actions.
 
 use crate::copy::RangeRec;
 use crate::rules::Rules;
@@ -11,7 +12,7 @@ use marks::mark;
 use types::{ChunkId, CopyId, CsId, LeaseEpoch, Member, Nanos, Seq, SessionId, View};
 use wire::{CopyReport, MdsToCs};
 
-/// How long a fence waits for members beyond the `min`-th: a promise as the server counts it, and a bit.
+/// How long a fence waits for more than `min` replies: the server-side duration of a read lease plus a margin.
 pub const WAIT_FOR_REST: Nanos = Nanos::from_millis(760);
 /// How long a fence waits for members before it prepares replacements.
 pub const WAIT_FOR_MEMBERS: Nanos = Nanos::from_millis(1500);
@@ -19,51 +20,52 @@ pub const WAIT_FOR_MEMBERS: Nanos = Nanos::from_millis(1500);
 pub const MERGE_TIMEOUT: Nanos = Nanos::from_millis(2000);
 /// Bytes per second that a merge is expected to copy at least.
 const MERGE_RATE: u64 = 4 << 20;
-/// A replacement copies a whole chunk and gets longer.
+/// Timeout for a replacement, which copies a whole chunk.
 pub const REPLACE_TIMEOUT: Nanos = Nanos::from_secs(30);
 /// Both timeouts double with each restart that they cause, this many times, so that slow servers and large chunks finish too.
 const DOUBLINGS_MAX: u32 = 5;
-/// A copy that could be clean after all has so long to become it; then it is dropped.
+/// How long an unclean replica that lacks nothing is given to become clean before it is dropped.
 pub const CLEAR_TIMEOUT: Nanos = Nanos::from_millis(1500);
 const AGAIN: Nanos = Nanos::from_millis(200);
 
 /// What the leader must do for a takeover.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Action {
-    /// Send this.
+    /// Send this message to a chunk server.
     Send(CsId, MdsToCs),
-    /// Commit a view without `drop` and with `add` (and without a joiner); report by [`Takeover::committed`].
+    /// Commit a view without `drop`, with `add`, and with no joining replica. Then call [`Takeover::on_committed`].
     Change {
-        /// Members to take out.
+        /// Members to remove.
         drop: Vec<Member>,
-        /// Copies to take in.
+        /// Replicas to add.
         add: Vec<Member>,
-        /// The remaining content ends here because every member lost its memory: commit the loss mark too.
+        /// Set if every member was unclean: the surviving content ends here, and the possible data loss must be
+        /// committed too.
         loss: Option<(LeaseEpoch, Seq)>,
     },
-    /// Commit fresh copy ids; report by [`Takeover::minted`].
+    /// Commit this many new replica ids. Then call [`Takeover::on_ids_allocated`].
     Mint(u32),
-    /// The chunk is whole: nobody holds it and everything up to `last` is on all members that answered.
+    /// The takeover is complete: the chunk has no holder, and all members that replied have every record up to `last`.
     Done {
-        /// Where all end.
+        /// The last record of those members.
         last: Seq,
-        /// The winner, for the file's end.
+        /// The winner's report, which gives the file size.
         winner: CopyReport,
     },
-    /// It cannot finish under this epoch: start again with a higher one.
+    /// The takeover cannot finish under this epoch and must restart with a higher one.
     Restart(&'static str),
 }
 
 #[derive(Clone, PartialEq, Debug)]
 enum Phase {
     Fence,
-    /// Waiting for copy ids; `crown` = all members are unclean.
+    /// Waiting for replica ids. `all_unclean` means that an unclean replica must be promoted.
     Minting {
         targets: Vec<Target>,
         crown: bool,
     },
-    /// With an heir (every member lost its memory) it alone takes its new copy id first; then the new view is committed
-    /// and the others copy from it. So nothing is destroyed that the group still counts on.
+    /// If every member is unclean, the survivor alone takes its new replica id first. Then the new view is committed
+    /// and the others copy from the survivor. This order destroys nothing that the committed view still depends on.
     Replacing {
         targets: Vec<(Target, Member)>,
         heir: Option<CsId>,
@@ -79,22 +81,22 @@ enum Phase {
     },
     Over,
 }
-/// Where a new copy is to stand and what it may destroy there.
+/// The server for a new replica, and the existing replica there that it may destroy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Target {
     cs: CsId,
     supersedes: CopyId,
 }
 
-/// What a takeover under `to` did to members that ended at (`was`, `last`): since then they end at (`to`, `last`), and
-/// nothing else about them has changed. A member that was silent then and ends at (`was`, `last`) has all that they have.
+/// Records that a takeover under epoch `to` advanced members from (`was`, `last`) to (`to`, `last`) without changing
+/// their content. A member that was unresponsive then and still ends at (`was`, `last`) has the same content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seal {
-    /// Their written epoch before.
+    /// The written epoch before the takeover.
     pub was: LeaseEpoch,
-    /// Their written epoch since.
+    /// The written epoch after the takeover.
     pub to: LeaseEpoch,
-    /// Their newest record, before and since.
+    /// The newest record, which the takeover did not change.
     pub last: Seq,
 }
 
@@ -105,16 +107,16 @@ pub struct Retry {
     rollback: Option<Rollback>,
 }
 
-/// A server outside the view: whatever it holds is older than the copy minted for it, and nobody counts on it.
+/// Stands for any replica on a server outside the view. Such a replica is older than the new one and safe to destroy.
 const OUTSIDE: CopyId = CopyId(u32::MAX);
 
-/// What the leader knows about servers, asked at every step.
+/// The leader's knowledge of chunk servers, queried at every step.
 pub trait Servers {
-    /// Known to be dead (by certificate, or by long silence): not waited for.
+    /// Whether the server is known to be dead, by certificate or after a long silence. Dead servers are not waited for.
     fn dead(&self, cs: CsId) -> bool;
-    /// Up to `n` servers that take a new copy of a chunk with copies on `members`, none of these.
+    /// Chooses up to `n` servers outside `members` for new replicas of a chunk that has replicas on `members`.
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId>;
-    /// Every holder of the file has said that it is gone, or its session has run out.
+    /// Whether every lease holder of the file has confirmed its revocation or has an expired session.
     fn holders_gone(&self) -> bool;
 }
 
@@ -126,7 +128,7 @@ pub struct Takeover {
     epoch: LeaseEpoch,
     min: usize,
     view: View,
-    /// Copy ids up to this one are initial (given at the chunk's creation).
+    /// Replica ids up to this one are initial, meaning assigned when the chunk was created.
     initial_max: CopyId,
     against: SessionId,
     phase: Phase,
@@ -134,22 +136,22 @@ pub struct Takeover {
     sent: Nanos,
     answers: BTreeMap<CsId, CopyReport>,
     unclean: BTreeMap<CsId, CopyReport>,
-    /// Since when unclean copies are asked to become clean, and when they were asked last.
+    /// When unclean replicas were first and last asked to become clean.
     clearing: Option<(Nanos, Nanos)>,
-    /// Copies of a committed view that are still to be filled.
+    /// Replicas of the committed view that still have to be rebuilt.
     rest: Vec<(Target, Member)>,
-    /// Members whose drop somebody asked for.
+    /// Members that a holder has asked to drop.
     accused: Vec<Member>,
-    /// What the takeover before this one did, if it left a silent member.
+    /// The previous takeover's seal, if it left an unresponsive member in the view.
     sealed: Option<Seal>,
-    /// A copy has to be made anew, and holders that were shut out have not said that they are gone.
+    /// A replica must be re-created, but fenced holders have not yet confirmed that they have stopped.
     held_up: bool,
     retry: Retry,
 }
 
 impl Takeover {
-    /// Begins; call [`Self::step`] to get the first actions. A joiner in `view` is cancelled with the first change of the
-    /// view or has been cancelled by the caller.
+    /// Creates a takeover; call [`Self::step`] to get the first actions. A join in `view` is cancelled by the first
+    /// view change, unless the caller has already cancelled it.
     #[allow(clippy::too_many_arguments)]
     pub fn new(
         rules: Rules,
@@ -190,54 +192,54 @@ impl Takeover {
     pub fn retry(&self) -> Retry {
         self.retry
     }
-    /// Does it wait for holders to say that they are gone?
+    /// Whether the takeover is waiting for lease holders to confirm that they have stopped.
     pub fn held_up(&self) -> bool {
         self.held_up && self.phase == Phase::Fence
     }
-    /// These do not stay members out of patience: whoever of them does not answer the fence is dropped, tail or no tail.
-    /// Otherwise the next holder would accuse them again, and nothing would ever come of it.
-    pub fn accusing(self, accused: Vec<Member>) -> Takeover {
-        Takeover { accused, ..self }
+    /// Sets the members that are dropped if they do not reply to the fence, even if no replica has a tail. Otherwise
+    /// the next holder would report them again and the chunk would never make progress.
+    pub fn accusing(self, suspects: Vec<Member>) -> Takeover {
+        Takeover { accused: suspects, ..self }
     }
-    /// What the takeover before this one left behind.
+    /// Sets the seal left by the previous takeover.
     pub fn after(self, sealed: Option<Seal>) -> Takeover {
         Takeover { sealed, ..self }
     }
-    /// What is to be remembered of this one when it is done: something if it left a silent member.
+    /// Returns the seal to store after this takeover, if it leaves an unresponsive member in the view.
     pub fn seal(&self) -> Option<Seal> {
         let w = (!self.answers.is_empty()).then(|| self.winner())?;
         let before = self.sealed.filter(|s| (s.to, s.last) == (w.written, w.last));
         let was = before.map_or(w.written, |s| s.was);
         (self.leaves_silent()).then_some(Seal { was, to: self.epoch, last: w.last })
     }
-    /// Does it leave a member in the view that did not answer?
+    /// Whether a member that did not reply stays in the view.
     fn leaves_silent(&self) -> bool {
         self.rules.silent_outranked && !self.view.members.iter().all(|m| self.answered(m.cs))
     }
-    /// Has this server's copy answered, clean?
+    /// Whether the replica on `cs` has replied and is clean.
     pub fn answered(&self, cs: CsId) -> bool {
         self.answers.contains_key(&cs)
     }
-    /// Its epoch.
+    /// The epoch of the fence.
     pub fn epoch(&self) -> LeaseEpoch {
         self.epoch
     }
-    /// Its chunk.
+    /// The chunk being taken over.
     pub fn chunk(&self) -> ChunkId {
         self.chunk
     }
-    /// Where it stands, for people.
+    /// Describes the current phase for status output.
     pub fn describe(&self) -> &'static str {
         match self.phase {
-            Phase::Fence => "waiting for the members' answers",
+            Phase::Fence => "waiting for members to reply to the fence",
             Phase::Minting { .. } | Phase::Committing => "waiting for a commit",
-            Phase::Replacing { .. } => "copying a survivor",
+            Phase::Replacing { .. } => "copying a surviving replica",
             Phase::Converge { .. } => "merging",
             Phase::Over => "done",
         }
     }
 
-    /// Takes a Fenced.
+    /// Handles a `Fenced` reply.
     pub fn fenced(&mut self, cs: CsId, epoch: LeaseEpoch, mut report: CopyReport) {
         let Some(m) = self.view.on(cs) else { return };
         if epoch != self.epoch || self.phase != Phase::Fence || report.chunk != self.chunk {
@@ -246,28 +248,28 @@ impl Takeover {
         if m.copy != report.copy && self.rules.copy_ids {
             if report.copy > m.copy {
                 mark!("takeover.uncommitted-replacement");
-                // A replacement that was made here and never committed took the member's place. It counts as a copy that
-                // lost its memory: it serves nothing, and its content matters only when no clean copy is left.
+                // An uncommitted replacement has overwritten the member. Treat it as unclean: it serves nothing, and
+                // its content matters only if no clean replica is left.
                 report.unclean = true;
             } else if report.copy.is_some() {
                 report.unclean = true;
                 mark!("takeover.older-copy");
-                report.joining = true; // older than the member: nothing to be crowned
+                report.joining = true; // Older than the member, so it must not become the survivor.
             } else if !report.unclean {
                 return;
             }
         }
-        // A copy that is half filled holds nothing that counts, whatever view names it.
+        // The content of a partially resynced replica is unusable, even if a view lists it.
         report.unclean |= report.joining;
         if report.unclean && self.rules.unclean {
-            // "Unclean" overrides a clean answer of the same copy, whichever came first.
+            // An unclean report overrides a clean one from the same replica, in either order.
             self.answers.remove(&cs);
             self.unclean.insert(cs, report);
         } else if !self.unclean.contains_key(&cs) {
             self.answers.insert(cs, report);
         }
     }
-    /// Takes a Cleared: the copy is clean and fenced now. One that refuses stays what it is.
+    /// Handles a `Cleared` reply. On success the replica is now clean and fenced; otherwise it stays unclean.
     pub fn cleared(&mut self, cs: CsId, epoch: LeaseEpoch, report: CopyReport, ok: bool) {
         let asked = self.unclean.get(&cs).is_some_and(|r| r.copy == report.copy && report.chunk == self.chunk);
         if epoch != self.epoch || self.phase != Phase::Fence || !asked {
@@ -277,11 +279,11 @@ impl Takeover {
             self.unclean.remove(&cs);
             self.answers.insert(cs, report);
         } else {
-            // As bad as it can be, so that it is not asked again.
+            // Mark it as corrupt so that it is not asked again.
             self.unclean.entry(cs).and_modify(|r| r.damaged = true);
         }
     }
-    /// Takes a Converged.
+    /// Handles a `Converged` reply.
     pub fn converged(&mut self, cs: CsId, epoch: LeaseEpoch, copy: CopyId, ok: bool) -> Vec<Action> {
         if epoch != self.epoch || self.view.on(cs).map(|m| m.copy) != Some(copy) {
             return vec![];
@@ -289,32 +291,33 @@ impl Takeover {
         let Phase::Converge { waiting, .. } = &mut self.phase else { return vec![] };
         if !ok {
             mark!("takeover.pull-failed");
-            let floor = tails::common_prefix(self.answers.values());
+            let prefix = tails::common_prefix(self.answers.values());
             let failed = self.answers.get(&cs).filter(|_| self.rules.failed_merges_roll_back);
-            self.retry.rollback = failed.and_then(|r| Rollback::to(r, self.winner(), floor));
-            return self.restart("a copy could not pull from the winner");
+            self.retry.rollback = failed.and_then(|r| Rollback::to(r, self.winner(), prefix));
+            return self.restart("a replica failed to pull the merged ranges from the winner");
         }
         waiting.remove(&cs);
         if waiting.is_empty() { self.finish() } else { vec![] }
     }
-    /// Takes a Replaced.
+    /// Handles a `Replaced` reply.
     pub fn replaced(&mut self, cs: CsId, epoch: LeaseEpoch, report: CopyReport, ok: bool, now: Nanos) -> Vec<Action> {
         if epoch != self.epoch {
             return vec![];
         }
-        let Phase::Replacing { targets, heir, committed } = self.phase.clone() else { return vec![] };
+        let Phase::Replacing { targets, heir: survivor, committed } = self.phase.clone() else { return vec![] };
         let Some((_, m)) = targets.iter().find(|(t, m)| t.cs == cs && m.copy == report.copy) else { return vec![] };
         if !ok || report.unclean {
             mark!("takeover.replacement-failed");
-            return self.restart("a replacement could not be made");
+            return self.restart("failed to create a replacement replica");
         }
         let first = !self.answers.contains_key(&m.cs);
         self.answers.insert(m.cs, report);
         self.since = if first { now } else { self.since };
         let made = |m: &Member| self.answers.get(&m.cs).is_some_and(|r| r.copy == m.copy);
-        if heir.is_some() && !committed {
+        if survivor.is_some() && !committed {
             mark!("takeover.heir-crowned");
-            // The heir has its new id: from the commit on it is the one clean member, and the others are filled from it.
+            // The survivor has its new id. After the commit it is the only clean member, and the others are rebuilt
+            // from it.
             let w = self.winner();
             let loss = Some((w.written, w.last));
             self.rest = targets.iter().filter(|(_, m)| !made(m)).copied().collect();
@@ -335,7 +338,7 @@ impl Takeover {
         self.phase = Phase::Committing;
         vec![Action::Change { drop, add, loss: None }]
     }
-    /// The change of the view is committed.
+    /// Handles the commit of the view change.
     pub fn committed(&mut self, view: View, now: Nanos) -> Vec<Action> {
         if self.phase != Phase::Committing {
             return vec![];
@@ -353,23 +356,23 @@ impl Takeover {
         self.sent = Nanos::ZERO;
         self.send_replaces(&targets, None, now)
     }
-    /// The copy ids are committed.
+    /// Handles the commit of the new replica ids.
     pub fn minted(&mut self, ids: &[CopyId], now: Nanos) -> Vec<Action> {
-        let Phase::Minting { targets, crown } = self.phase.clone() else { return vec![] };
+        let Phase::Minting { targets, crown: all_unclean } = self.phase.clone() else { return vec![] };
         if ids.len() != targets.len() {
-            return self.restart("fewer copy ids than asked for");
+            return self.restart("fewer replica ids were allocated than requested");
         }
         let targets = targets.iter().zip(ids).map(|(t, id)| (*t, Member { cs: t.cs, copy: *id })).collect();
-        let heir = if crown { self.heir() } else { None };
-        self.phase = Phase::Replacing { targets, heir, committed: false };
+        let survivor = if all_unclean { self.heir() } else { None };
+        self.phase = Phase::Replacing { targets, heir: survivor, committed: false };
         self.since = now;
         self.sent = Nanos::ZERO;
         vec![]
     }
-    /// The commit was refused (the view is another one by now).
+    /// Handles a refused commit, which means that the view has changed concurrently.
     pub fn refused(&mut self) -> Vec<Action> {
         mark!("takeover.view-changed");
-        self.restart("the view changed meanwhile")
+        self.restart("the view changed concurrently")
     }
 
     fn restart(&mut self, why: &'static str) -> Vec<Action> {
@@ -379,16 +382,16 @@ impl Takeover {
     fn winner(&self) -> &CopyReport {
         let rank = |r: &CopyReport| self.rank(r.written, r.last);
         let rollback = self.retry.rollback.and_then(|to| self.answers.values().find(|r| to.is_target(r)));
-        rollback.or(self.answers.values().max_by_key(|r| rank(r))).expect("asked for only with at least one answer")
+        rollback.or(self.answers.values().max_by_key(|r| rank(r))).expect("the winner is chosen only after at least one clean reply")
     }
     /// The ranges in which the answering replicas may differ.
     fn ranges(&self) -> Vec<RangeRec> {
         if !self.rules.merge_tails {
             return vec![];
         }
-        // A replica that missed the news that its tail is stable would otherwise add that tail to every later merge.
-        let floor = if self.rules.merges_are_bounded { tails::common_prefix(self.answers.values()) } else { Seq(0) };
-        tails::union_above(self.answers.values(), floor, self.winner().last)
+        // A replica that has not learned that its tail is stable would otherwise add that tail to every later merge.
+        let prefix = if self.rules.merges_are_bounded { tails::common_prefix(self.answers.values()) } else { Seq(0) };
+        tails::union_above(self.answers.values(), prefix, self.winner().last)
     }
     /// Whether `report` describes the same content as the winner's (I3).
     fn equals_winner(&self, report: &CopyReport) -> bool {
@@ -412,7 +415,7 @@ impl Takeover {
         self.retry.timeouts += u32::from(late);
         late
     }
-    /// What decides which answer wins.
+    /// The sort key that determines the winner.
     fn rank(&self, written: LeaseEpoch, last: Seq) -> (LeaseEpoch, Seq) {
         (if self.rules.written_epoch_decides { written } else { LeaseEpoch::NONE }, last)
     }
@@ -422,20 +425,20 @@ impl Takeover {
         vec![Action::Done { last: winner.last, winner }]
     }
 
-    /// Time has passed, or an answer came.
+    /// Advances the takeover. Call it periodically and after each reply.
     pub fn step(&mut self, now: Nanos, servers: &dyn Servers) -> Vec<Action> {
         match self.phase.clone() {
             Phase::Fence => self.step_fence(now, servers),
-            Phase::Replacing { targets, heir, .. } => {
+            Phase::Replacing { targets, heir: survivor, .. } => {
                 if self.times_out(now, REPLACE_TIMEOUT) || targets.iter().any(|(t, _)| servers.dead(t.cs)) {
-                    return self.restart("a replacement took too long");
+                    return self.restart("timed out creating a replacement replica");
                 }
-                self.send_replaces(&targets, heir, now)
+                self.send_replaces(&targets, survivor, now)
             }
             Phase::Converge { winner, last, ranges, waiting } => {
                 let copying = Nanos::from_millis(tails::bytes(&ranges) * 1000 / MERGE_RATE);
                 if self.times_out(now, MERGE_TIMEOUT + copying) || waiting.iter().any(|cs| servers.dead(*cs)) {
-                    return self.restart("a copy did not answer the merge");
+                    return self.restart("timed out waiting for a replica to complete the merge");
                 }
                 self.send_converge(winner, last, &ranges, &waiting, now)
             }
@@ -468,10 +471,10 @@ impl Takeover {
         if !all && waited < WAIT_FOR_REST {
             return out;
         }
-        // A copy that ends below what another knows to be on all members is not what it says it is.
-        let floor = tails::common_prefix(self.answers.values());
+        // A replica that ends below another replica's `stable` has lost records, so treat it as unclean.
+        let prefix = tails::common_prefix(self.answers.values());
         if self.rules.unclean {
-            for r in self.answers.values().filter(|r| r.last < floor).cloned().collect::<Vec<_>>() {
+            for r in self.answers.values().filter(|r| r.last < prefix).cloned().collect::<Vec<_>>() {
                 if let Some(cs) = self.view.members.iter().find(|m| m.copy == r.copy).map(|m| m.cs) {
                     self.answers.remove(&cs);
                     mark!("takeover.below-stable");
@@ -491,12 +494,13 @@ impl Takeover {
         out
     }
 
-    /// Members that lost their memory and end where the best clean one does, or beyond, lack nothing: they become clean, and
-    /// the view stays as it is. None: there are none, or they had their time. Otherwise what to send, while they are waited for.
+    /// Asks unclean members to become clean if they end at or beyond the best clean one. They lack nothing, so the view
+    /// need not change. Returns the messages to send while waiting for them, or `None` if there are none or they timed
+    /// out.
     fn clear_equals(&mut self, now: Nanos) -> Option<Vec<Action>> {
         let best = self.answers.values().map(|r| (r.written, r.last)).max()?;
-        // Where the others stood before they were sealed is as good as where they stand. And whoever outranks a clean member
-        // lacks nothing either: nothing was acknowledged since without that member.
+        // The position before the previous seal is equivalent to the position after it. A replica that outranks a clean
+        // member lacks nothing either, because no write was acknowledged without that member.
         let before = self.sealed.filter(|s| (s.to, s.last) == best).map(|s| (s.was, s.last));
         let outranks = |at| at >= best && (at == best || self.rules.silent_outranked);
         let stands = |r: &CopyReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
@@ -522,17 +526,18 @@ impl Takeover {
         Some(equals.iter().map(clear).collect())
     }
 
-    /// Enough clean copies answered: drop who must go, then merge.
+    /// Called once enough clean replicas have replied. Drops the members that must leave the view, then merges.
     fn choose(&mut self, now: Nanos) -> Vec<Action> {
         let tails = self.answers.values().any(|r| !r.tail.is_empty()) && self.rules.silent_leave_tails;
-        // Where the next takeover may do without everybody who takes part in this one, who is silent now must not be asked then.
-        let apart = 2 * self.min <= self.view.members.len() && self.rules.silent_outranked;
+        // If the next takeover's quorum could be disjoint from this one's, unresponsive members must leave the view
+        // now.
+        let quorums_may_be_disjoint = 2 * self.min <= self.view.members.len() && self.rules.silent_outranked;
         let drop: Vec<Member> = self
             .view
             .members
             .iter()
             .filter(|m| !self.answered(m.cs))
-            .filter(|m| self.unclean.contains_key(&m.cs) || tails || apart || self.accused.contains(m))
+            .filter(|m| self.unclean.contains_key(&m.cs) || tails || quorums_may_be_disjoint || self.accused.contains(m))
             .copied()
             .collect();
         if drop.is_empty() && self.view.joiner.is_none() {
@@ -546,10 +551,11 @@ impl Takeover {
     fn merge(&mut self, now: Nanos) -> Vec<Action> {
         let w = self.winner();
         let (written, last) = (w.written, w.last);
-        // Copies that end at the same record hold the same (I3), whether or not anybody has told them that all have it.
+        // Replicas that end at the same record have the same content (I3), even if they do not know that it is stable.
         let equal = self.answers.values().all(|r| self.equals_winner(r));
-        // A silent member may have a record of the old holder that nobody here has. It must not win later, when others have
-        // read what is here: those that answered get a written epoch above all it can have.
+        // An unresponsive member may have a record from the old holder that no other member has. It must not win a
+        // later takeover after clients have read the current content, so the members that replied get a higher written
+        // epoch.
         let seals = self.leaves_silent();
         if seals {
             mark!("takeover.seals");
@@ -603,12 +609,12 @@ impl Takeover {
             .collect()
     }
 
-    /// Fewer than `min` clean copies (section 7).
+    /// Starts replacing replicas when fewer than `min` are clean.
     fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
-        // Where the copy that the view names is lost, an older one may stand in its place, and is as worthless.
+        // Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
         let copy_on = |cs: CsId| self.unclean.get(&cs).map_or(CopyId::NONE, |r| r.copy);
-        let (targets, crown): (Vec<Target>, bool) = if self.answers.is_empty() {
-            // Every member lost its memory: the best one is crowned; a silent one is waited for.
+        let (targets, all_unclean): (Vec<Target>, bool) = if self.answers.is_empty() {
+            // Every member is unclean. Wait for all members to reply, then promote the best one.
             if !silent.is_empty() && self.rules.all_heard_before_crown || self.heir().is_none() {
                 mark!("takeover.waits-for-silent");
                 return vec![];
@@ -638,11 +644,12 @@ impl Takeover {
             (list, false)
         };
         let n = u32::try_from(targets.len()).expect("views are small");
-        self.phase = Phase::Minting { targets, crown };
+        self.phase = Phase::Minting { targets, crown: all_unclean };
         vec![Action::Mint(n)]
     }
-    /// Whose copy goes on when every member lost its memory: the furthest one that is whole. Where none is, a member whose
-    /// initial copy never reached its disk shows that nothing of the chunk was ever flushed, and it goes on empty.
+    /// Chooses the replica to promote when every member is unclean: the complete one with the highest position. If
+    /// there is none, a member whose initial replica never reached its disk proves that nothing was ever flushed, and
+    /// the chunk restarts empty.
     fn heir(&self) -> Option<CsId> {
         let whole = self.unclean.iter().filter(|(_, r)| !r.absent && !r.joining);
         let best = whole.max_by_key(|(_, r)| (r.written, r.last)).map(|(cs, _)| *cs);
@@ -650,7 +657,7 @@ impl Takeover {
         let never = self.unclean.iter().find(|(cs, r)| r.absent && initial(**cs)).map(|(cs, _)| *cs);
         best.or(never)
     }
-    fn send_replaces(&mut self, targets: &[(Target, Member)], heir: Option<CsId>, now: Nanos) -> Vec<Action> {
+    fn send_replaces(&mut self, targets: &[(Target, Member)], survivor: Option<CsId>, now: Nanos) -> Vec<Action> {
         if self.sent != Nanos::ZERO && now.since(self.sent) < AGAIN {
             return vec![];
         }
@@ -660,7 +667,7 @@ impl Takeover {
             if self.answers.get(&m.cs).is_some_and(|r| r.copy == m.copy) {
                 continue;
             }
-            let source = match heir {
+            let source = match survivor {
                 Some(cs) if cs == t.cs => {
                     let nothing = self.unclean.get(&cs).is_some_and(|r| r.absent);
                     Member { cs, copy: if nothing { CopyId::NONE } else { t.supersedes } }
