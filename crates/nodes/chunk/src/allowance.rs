@@ -1,16 +1,16 @@
-//! How fast joins may fetch while clients are at work: the rate that the leader allows, spent evenly.
+//! Limits the bandwidth of joins to the rate that the leader allows while clients are active.
 
 use types::Nanos;
 
-/// Largest piece while there is a limit, bytes: a client's request may have to wait for one.
+/// Largest piece in bytes while a limit is set. It is small because a client request may have to wait behind one.
 const PIECE: u32 = 128 << 10;
-/// What was not used is saved up for so long: the loop does not wake more exactly.
+/// Unused budget accumulates for this long, to make up for the event loop's timer inaccuracy.
 const SAVED: Nanos = Nanos::from_millis(2);
 
-/// A token bucket, kept as the time at which it is not empty any more. The default has no limit.
+/// A token bucket, represented by the time at which it is no longer empty. The default is unlimited.
 #[derive(Default, Debug)]
 pub(crate) struct Allowance {
-    /// Bytes a second.
+    /// Bytes per second.
     rate: Option<u64>,
     next: Nanos,
 }
@@ -19,11 +19,11 @@ impl Allowance {
     pub fn set(&mut self, rate: Option<u64>) {
         self.rate = rate;
     }
-    /// Until when nothing may be asked for; None = it may now.
+    /// Returns the time until which nothing may be requested, or `None` if a request may be sent now.
     pub fn spent_until(&self, now: Nanos) -> Option<Nanos> {
         (self.rate.is_some() && now < self.next).then_some(self.next)
     }
-    /// How many of `bytes` are asked for at once.
+    /// Caps `bytes` to the size of one request.
     pub fn piece(&self, bytes: u32) -> u32 {
         if self.rate.is_some() { bytes.min(PIECE) } else { bytes }
     }
@@ -39,18 +39,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_is_kept_and_a_pause_saves_nothing_up() {
+    fn the_rate_is_enforced_and_idle_time_does_not_accumulate() {
         let mut a = Allowance::default();
         a.set(Some(64 << 20));
-        let mut asked = 0;
+        let mut requested = 0;
         for now in (60_000..61_000).map(Nanos::from_millis) {
             while a.spent_until(now).is_none() {
                 let piece = u64::from(a.piece(1 << 20));
                 a.spend(now, piece);
-                asked += piece;
+                requested += piece;
             }
         }
-        assert_eq!(asked >> 20, 64);
+        assert_eq!(requested >> 20, 64);
         a.set(None);
         assert_eq!((a.spent_until(Nanos::ZERO), a.piece(1 << 20)), (None, 1 << 20));
     }

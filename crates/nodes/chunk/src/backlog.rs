@@ -1,14 +1,15 @@
-//! Backpressure for writes: queues those for which the journal has no space yet, and tells their clients that they are queued.
+//! Backpressure for writes: queues those for which the journal has no space yet, and notifies their clients.
 //!
-//! A client sees only its own replies. Behind other clients' writes it would take an overloaded server for a failed one.
+//! A client sees only its own replies. Without a notice, a client queued behind other clients' writes would mistake an
+//! overloaded server for a failed one.
 
 use std::collections::VecDeque;
 use types::{Nanos, NodeId};
 use wire::WriteMsg;
 
-/// Bytes that may wait. Further writes are dropped, and their clients send them again.
+/// Maximum number of queued bytes. Further writes are dropped, and their clients resend them.
 const QUEUE_MAX: u64 = 64 << 20;
-/// Accepted and uncompleted bytes from which the server counts as backlogged even if nothing is queued.
+/// With this many bytes accepted but not completed, the server counts as backlogged even if nothing is queued.
 const IN_PROGRESS_MIN: u64 = 8 << 20;
 /// Time between two notices, and before the first. Clients resend after 250 ms.
 const NOTICE_INTERVAL: Nanos = Nanos::from_millis(100);
@@ -17,11 +18,11 @@ const NOTICE_INTERVAL: Nanos = Nanos::from_millis(100);
 pub(crate) struct Backlog {
     queue: VecDeque<(NodeId, WriteMsg)>,
     bytes: u64,
-    /// When the next notice is due; None = there is no backlog.
+    /// When the next notice is due, or `None` if there is no backlog.
     due: Option<Nanos>,
     /// Clients that have written since the backlog began, sorted. A vector keeps its allocation when it is cleared in every turn.
     clients: Vec<NodeId>,
-    /// A disk operation has completed since the last notice. A server whose disk hangs must look silent.
+    /// A disk operation has completed since the last notice. A server whose disk hangs must appear unresponsive.
     has_progressed: bool,
 }
 
@@ -29,7 +30,7 @@ impl Backlog {
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
-    /// Notes a write of `client`, queued or not.
+    /// Records a write from `client`, whether queued or not.
     pub fn note_write(&mut self, client: NodeId) {
         if let Err(at) = self.clients.binary_search(&client) {
             self.clients.insert(at, client);
@@ -44,7 +45,7 @@ impl Backlog {
             self.queue.push_back((client, write));
         }
     }
-    /// Returns a write that was taken out and still finds no space.
+    /// Requeues a write that was dequeued but still does not fit.
     pub fn push_front(&mut self, client: NodeId, write: WriteMsg) {
         self.bytes += write.payload.len() as u64;
         self.queue.push_front((client, write));
@@ -65,7 +66,7 @@ impl Backlog {
         self.due = Some(now + NOTICE_INTERVAL);
         self.clients.clone()
     }
-    /// The client's connection is closed.
+    /// Removes a client whose connection has closed.
     pub fn forget(&mut self, client: NodeId) {
         self.clients.retain(|c| *c != client);
     }

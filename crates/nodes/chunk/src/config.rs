@@ -1,53 +1,53 @@
-//! What the owner of a chunk server tells it at start.
+//! The startup configuration of a chunk server.
 
 use crate::care::Pace;
 use replica::rules::Rules;
 use types::{BootVerifier, ClusterId, CsId, Incarnation, MdsId, Nanos};
 use wire::server::Site;
 
-/// Given at every start.
+/// Configuration that is supplied at every start.
 #[derive(Clone, Debug)]
 pub struct ChunkConfig {
-    /// Its id, given once by the group.
+    /// The server's id, assigned once by the metadata cluster.
     pub cs: CsId,
-    /// The cluster it belongs to; a folder of another one is refused.
+    /// The cluster that it belongs to. A data directory of another cluster is refused.
     pub cluster: ClusterId,
-    /// Drawn at random for this life.
+    /// Chosen at random for this process.
     pub incarnation: Incarnation,
-    /// What this host's memory survives by, now.
+    /// Identifies the host's current boot. It changes whenever the host's memory is lost.
     pub boot: BootVerifier,
-    /// Where it listens ("host:port"), for the others.
+    /// The listen address ("host:port") advertised to other nodes.
     pub addr: String,
-    /// Name of the host it stands on.
+    /// Name of the host that it runs on.
     pub host: String,
-    /// Where that is, and its tier.
+    /// The host's location and the server's tier.
     pub site: Site,
-    /// Wall clock (ns since 1970) minus the boot-time clock, for the age of what is in the trash.
+    /// Wall clock (ns since 1970) minus the boot-time clock. Used for the age of chunks in the trash.
     pub wall_base: i64,
     /// All metadata servers.
     pub mds: Vec<MdsId>,
-    /// The clock now.
+    /// The current time.
     pub now: Nanos,
-    /// Rules in force; [`Rules::ALL`] outside of tests of the rules themselves.
+    /// The enabled protocol rules. Always [`Rules::ALL`] except in tests of the rules themselves.
     pub rules: Rules,
-    /// Journal-resident blocks kept in memory, bytes.
+    /// Bytes of journal-resident blocks to hold in memory.
     pub overlay_bytes: usize,
-    /// Read cache, bytes; 0 = off.
+    /// Size of the read cache in bytes; 0 disables it.
     pub cache_bytes: usize,
-    /// Bytes that the store may still grow by now, unless its format limits it; None = nobody has looked.
+    /// Bytes by which the store may still grow, unless its format sets a lower limit. `None` if not measured.
     pub disk_free: Option<u64>,
     /// How many files the store may keep open.
     pub max_files: u32,
     /// Bytes each session may have in flight towards this server.
     pub credit: u64,
-    /// How fast it looks for damage.
+    /// Scrub periods and rate limits.
     pub pace: Pace,
-    /// The client beside it that writes files for sharers, and where it listens; NONE = there is none.
+    /// Incarnation and address of the co-located write proxy. The incarnation is `NONE` if there is no proxy.
     pub steward: (Incarnation, String),
 }
 
 impl ChunkConfig {
-    /// Usual sizes (32 MiB each) and all rules on.
+    /// Returns a configuration with the default sizes (32 MiB each) and all rules enabled.
     pub fn new(cs: CsId, cluster: ClusterId, incarnation: Incarnation, boot: BootVerifier, now: Nanos) -> ChunkConfig {
         ChunkConfig {
             cs,

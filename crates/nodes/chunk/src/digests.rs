@@ -1,8 +1,8 @@
-//! Joins that start from an earlier copy of which nobody knows what it lacks: source and joiner both read a piece, and only
-//! pages whose digests differ cross the network.
+//! Digest-based resync, for a join whose resync base may differ anywhere. The source and the joining replica both read
+//! each piece, and only pages whose digests differ cross the network.
 //!
-//! Keeping a page is the same as fetching it at the moment the source read it: a block of the joiner changes only by a record of
-//! this join, and then it is not fetched either.
+//! Reusing a page is equivalent to fetching it at the moment the source read it: a block of the joining replica changes
+//! only through a record of this join, and such a block would not be fetched either.
 
 use crate::fill::asked_by;
 use crate::server::{ChunkServer, Work, as_cs};
@@ -16,7 +16,8 @@ use wire::CopyAns;
 pub(crate) type PageDigest = [u8; 32];
 
 impl ChunkServer {
-    /// Digests of each 64 KiB. The stored checksums will not do: all blocks that end with their own CRC32C have the same one.
+    /// Returns a digest of each 64 KiB page. The stored checksums are too weak for this: all blocks that end with their
+    /// own CRC32C have the same checksum.
     pub(crate) fn digests(&self, data: &[u8]) -> Vec<PageDigest> {
         let of = |page: &[u8]| match self.cfg.rules.digests_are_strong {
             true => Sha256::digest(page).into(),
@@ -24,7 +25,7 @@ impl ChunkServer {
         };
         data.chunks(UNIT as usize).map(of).collect()
     }
-    /// A source has read a piece: now this server does.
+    /// Handles the source's digests of a piece by reading the same piece locally.
     pub(crate) fn source_digests(&mut self, from: NodeId, ans: &CopyAns, id: u64, theirs: Vec<PageDigest>) {
         let (chunk, (to, id), ticket) = (ans.chunk, asked_by(id), self.ticket());
         let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to && p.epoch == ans.epoch) else { return };
@@ -34,11 +35,11 @@ impl ChunkServer {
             p.storing(id);
             self.works.insert(ticket, Work::Compare { chunk, to, id, theirs });
         } else {
-            // Whatever is wrong, fetching knows how to deal with it.
+            // Fall back to fetching the piece, which has the error handling.
             p.compared(id, |_| false);
         }
     }
-    /// This server has read it too; `own` is empty if it could not.
+    /// Compares the local content of a piece with the source's digests. `own` is empty if the local read failed.
     pub(crate) fn compare_piece(&mut self, chunk: ChunkId, to: CopyId, id: u32, theirs: &[PageDigest], own: &[u8]) {
         let own = self.digests(own);
         if let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to) {

@@ -11,7 +11,7 @@ const RELIEF: u64 = 1 << 20;
 /// Builds [`DiskReport`]s.
 #[derive(Default)]
 pub(crate) struct DiskReporter {
-    /// Without an id nothing is reported.
+    /// Nothing is reported while this is `None`.
     pub id: Option<DiskId>,
     /// A write was refused since the last report.
     pub refused: bool,
@@ -20,7 +20,7 @@ pub(crate) struct DiskReporter {
 }
 
 impl DiskReporter {
-    /// `owned` is the part of the capacity that lies in existing segments.
+    /// Builds the next report. `owned` is the part of the capacity that lies in existing segments.
     pub fn report(&mut self, incarnation: Incarnation, space: Space, owned: u64, disk_free: u64) -> Option<DiskReport> {
         let unallocated = space.capacity.saturating_sub(space.allocated);
         self.low_water = match std::mem::take(&mut self.refused) {

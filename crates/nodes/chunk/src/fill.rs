@@ -1,5 +1,5 @@
-//! Filling a copy from others, for a join: its beginning, what is fetched, its end; and the other side of it, giving
-//! content to those who fetch.
+//! Resync of a joining replica from other members: starting the join, fetching the data and completing it. Also
+//! implements the source side, which serves that data.
 
 use crate::allowance::Allowance;
 use crate::live::Asker;
@@ -16,24 +16,24 @@ use replica::regions::{Regions, common, without};
 use types::{BLOCK, ChunkId, CopyId, CsId, Member, Nanos, NodeId, Seq, ViewVer};
 use wire::{CopyAns, CopyReport, CopyReq, DataCtl, DataMsg, Msg, Refusal};
 
-/// Copies that are filled at the same time; merges come on top.
+/// Maximum number of concurrent resyncs. Merges do not count towards it.
 const FILLING_MAX: usize = 8;
 
-/// What is asked of a source about a range.
+/// What to request from the source for a range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Wanted {
     Bytes,
     Digests,
 }
 
-/// The copy that has asked and the number of its piece, from the id of a source's answer.
+/// Splits the id in a source's reply into the requesting replica and its piece number.
 pub(crate) fn asked_by(id: u64) -> (CopyId, u32) {
     (CopyId((id >> 32) as u32), id as u32)
 }
 
 impl ChunkServer {
-    /// The copy `fresh` takes the place of whatever stands there, in one durable record: no crash may leave the chunk without
-    /// any copy. Content of an older copy must not show through, unless that is what it starts from.
+    /// Replaces the local replica with `fresh` in one durable record, so that no crash leaves the server without a
+    /// replica. The old content is discarded unless it is the resync base.
     pub(crate) fn put_fresh(&mut self, fresh: CopyState, then: Then) -> Result<(), StoreError> {
         let chunk = fresh.chunk;
         let zeros = |(offset, length)| Extent { offset, length, crcs: Vec::new(), payload: None };
@@ -49,7 +49,7 @@ impl ChunkServer {
     }
 
     pub(crate) fn join_start(&mut self, now: Nanos, from: NodeId, req: &CopyReq, base: Seq, fx: &mut Effects) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         let mut verdict = match self.gate() {
             Some(r) => Err(r),
             None => self.seat(req.chunk).join_start(req, base),
@@ -58,28 +58,28 @@ impl ChunkServer {
             self.rollback.restrict_origin(self.group.term, self.store.copy(req.chunk), fresh);
         }
         match verdict {
-            Err(r) => self.send_join(now, &asker, Some(r), fx),
+            Err(r) => self.send_join(now, &requester, Some(r), fx),
             Ok(JoinVerdict::Known) => {
                 let started = match self.live_of(req.chunk).and_then(|l| l.filled.as_mut()) {
                     Some(f) => {
-                        f.asker = Some(asker);
+                        f.asker = Some(requester);
                         f.started
                     }
                     None => true,
                 };
                 if started {
-                    self.send_join(now, &asker, None, fx);
+                    self.send_join(now, &requester, None, fx);
                 }
             }
             Ok(JoinVerdict::Fresh(fresh)) => match self.put_fresh(*fresh, Then::JoinStarted) {
                 Ok(()) => {
                     if let Some(f) = self.live_of(req.chunk).and_then(|l| l.filled.as_mut()) {
-                        f.asker = Some(asker);
+                        f.asker = Some(requester);
                     }
                 }
                 Err(e) => {
                     if let Some(r) = self.refused(&e) {
-                        self.send_join(now, &asker, Some(r), fx);
+                        self.send_join(now, &requester, Some(r), fx);
                     }
                 }
             },
@@ -93,7 +93,7 @@ impl ChunkServer {
         }
     }
     fn send_join(&mut self, now: Nanos, a: &Asker, refusal: Option<Refusal>, fx: &mut Effects) {
-        // A copy that says so in memory says it to others only once that is durable.
+        // Report the resync as complete only once that flag is durable, not as soon as it is set in memory.
         let marked = self.store.copy(a.chunk).and_then(|c| c.joining).is_none_or(|j| j.copied);
         let settled = self.live_of(a.chunk).is_none_or(|l| l.filled.is_none());
         let copied = refusal.is_none() && marked && settled;
@@ -106,20 +106,20 @@ impl ChunkServer {
     }
 
     pub(crate) fn pull(&mut self, now: Nanos, from: NodeId, req: &CopyReq, mut sources: Vec<Member>, fx: &mut Effects) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         let verdict = match self.gate() {
             Some(r) => Err(r),
             None => self.seat(req.chunk).pull(req),
         };
         if let Err(r) = verdict {
-            return self.send_join(now, &asker, Some(r), fx);
+            return self.send_join(now, &requester, Some(r), fx);
         }
         let me = self.cfg.cs;
         sources.retain(|m| m.cs != me);
         let filled = self.live_of(req.chunk).and_then(|l| l.filled.as_mut());
         let open = match filled {
             Some(f) => {
-                f.asker = Some(asker);
+                f.asker = Some(requester);
                 f.started
             }
             None => false,
@@ -136,19 +136,19 @@ impl ChunkServer {
                 }
                 _ => {
                     let mut p = Pull::new(req, sources, Purpose::Join { state: None }, Phase::State);
-                    let origin = self.store.copy(req.chunk).and_then(|c| c.origin.as_ref());
-                    p.since = origin.map(|o| o.ver).filter(|ver| *ver != ViewVer(0));
+                    let base = self.store.copy(req.chunk).and_then(|c| c.origin.as_ref());
+                    p.since = base.map(|o| o.ver).filter(|ver| *ver != ViewVer(0));
                     self.pulls.insert(req.chunk, p);
                 }
             }
         }
-        self.send_join(now, &asker, None, fx);
+        self.send_join(now, &requester, None, fx);
     }
 
-    /// Moves everything that is being fetched: asks, gives up, finishes.
+    /// Advances all pulls: sends requests, and fails or completes pulls.
     pub(crate) fn step_pulls(&mut self, now: Nanos, fx: &mut Effects) {
         let mut chunks: Vec<ChunkId> = self.pulls.keys().copied().collect();
-        // Writes wait for replacements, and for no join.
+        // Replacements and merges go first, because they block writes and joins do not.
         chunks.sort_by_key(|c| self.pulls[c].is_join());
         let only_missing = self.cfg.rules.copy_only_missing;
         let mut filling = 0;
@@ -168,8 +168,8 @@ impl ChunkServer {
             }
             let filled = self.live.get(&chunk).and_then(|l| l.filled.as_ref()).filter(|_| only_missing && !merge);
             let Some(p) = self.pulls.get_mut(&chunk) else { continue };
-            let allowance = if p.is_join() { &mut self.allowance } else { &mut Allowance::default() };
-            if let Err(why) = p.step(now, &mut self.next_piece, filled, allowance, &mut asks) {
+            let rate_limit = if p.is_join() { &mut self.allowance } else { &mut Allowance::default() };
+            if let Err(why) = p.step(now, &mut self.next_piece, filled, rate_limit, &mut asks) {
                 self.pull_failed(chunk, why, fx);
             } else if p.complete() {
                 self.pull_complete(chunk, fx);
@@ -185,18 +185,18 @@ impl ChunkServer {
             }
         }
     }
-    /// It will not succeed. A join stays open: its driver asks again; merges and replacements are answered.
+    /// Abandons a pull. A join stays open until its driver retries; a merge or replacement gets a failure reply.
     pub(crate) fn pull_failed(&mut self, chunk: ChunkId, why: &str, fx: &mut Effects) {
         let Some(p) = self.pulls.remove(&chunk) else { return };
         mark!("pull.failed");
-        self.note(format!("{chunk}: fetching {} under {} failed: {why}", p.to, p.epoch));
+        self.note(format!("{chunk}: failed to fetch data for replica {} under epoch {}: {why}", p.to, p.epoch));
         match p.purpose {
             Purpose::Join { .. } => {}
             Purpose::Replace { reply, .. } => self.send_replaced(reply, chunk, p.to, p.epoch, false, fx),
             Purpose::Converge { reply, .. } => self.send_converged(reply, chunk, p.to, p.epoch, false, fx),
         }
     }
-    /// Everything is here: make it durable before anybody hears of it.
+    /// Makes the fetched data durable before its completion is reported.
     fn pull_complete(&mut self, chunk: ChunkId, fx: &mut Effects) {
         let Some(p) = self.pulls.get_mut(&chunk) else { return };
         p.enter(Phase::Settling);
@@ -212,11 +212,11 @@ impl ChunkServer {
             }
             Err(e) => {
                 self.refused(&e);
-                self.pull_failed(chunk, "the store does not flush", fx);
+                self.pull_failed(chunk, "failed to flush the store", fx);
             }
         }
     }
-    /// What was fetched is durable: now the mark may say so.
+    /// Marks the resync as complete now that the fetched data is durable.
     pub(crate) fn pull_flushed(&mut self, chunk: ChunkId, to: CopyId, last: Seq, ticket: u64) {
         let Some(p) = self.pulls.get(&chunk).filter(|p| p.to == to && p.phase == Phase::Settling) else { return };
         if !self.seat(chunk).takes_copied(to, p.epoch) {
@@ -237,7 +237,7 @@ impl ChunkServer {
         };
         if let Err(e) = taken {
             mark!("pull.mark-not-taken");
-            // The next turn tries again: everything is here, only the mark is missing.
+            // All data is here and only the state update is missing. Flush again, which retries it.
             self.refused(&e);
             let t = self.ticket();
             if self.store.flush(Ticket(t), &mut self.sfx).is_ok() {
@@ -245,7 +245,7 @@ impl ChunkServer {
             }
             return;
         }
-        // The copy is whole, so what it held when the flush was asked is durable.
+        // The replica is complete, so every record that it held when the flush started is durable.
         if let Some(l) = self.live.get_mut(&chunk) {
             l.flushed(ticket, last);
             self.dirty.insert(chunk);
@@ -261,7 +261,7 @@ impl ChunkServer {
         }
     }
 
-    /// A source says which ranges hold data.
+    /// Handles a source's list of allocated ranges.
     pub(crate) fn source_list(
         &mut self,
         from: NodeId,
@@ -292,11 +292,11 @@ impl ChunkServer {
         }
         self.fill_up(ans.chunk, extents, changed, fx);
     }
-    /// Plans what is fetched, now that it is known where the source has data and what can have changed there. Where it has
-    /// none the copy that this one starts from may have some: that goes.
+    /// Plans what to fetch, given the source's allocated ranges and those that may have changed. Data of the resync
+    /// base is zeroed where the source has a hole.
     fn fill_up(&mut self, chunk: ChunkId, extents: &[(u32, u32)], changed: Option<&[(u32, u32)]>, fx: &mut Effects) {
-        let origin = self.store.copy(chunk).and_then(|c| c.origin.as_ref());
-        let Some(origin) = origin else {
+        let base = self.store.copy(chunk).and_then(|c| c.origin.as_ref());
+        let Some(base) = base else {
             if let Some(p) = self.pulls.get_mut(&chunk) {
                 p.plan(extents);
             }
@@ -306,7 +306,7 @@ impl ChunkServer {
             Some(ranges) => {
                 let mut all: Regions = ranges.iter().copied().collect();
                 if self.cfg.rules.tails_are_missed {
-                    all.join(&origin.regions);
+                    all.join(&base.regions);
                 }
                 all.ranges()
             }
@@ -328,12 +328,12 @@ impl ChunkServer {
                 p.plan(&without(extents, &here));
                 p.plan_as(&common(extents, &here), Wanted::Digests);
             }
-            Some(None) => p.source_starts(), // no room in the journal at the moment: asked again in a while
-            Some(Some(_)) => self.pull_failed(chunk, "there is no room for it", fx),
+            Some(None) => p.source_starts(), // The journal is full. Request the list again shortly.
+            Some(Some(_)) => self.pull_failed(chunk, "no space left in the store", fx),
         }
     }
 
-    /// Pieces that came when there was no room.
+    /// Retries pieces that arrived while the store had no space.
     pub(crate) fn retry_pieces(&mut self, fx: &mut Effects) {
         while !self.store.busy()
             && let Some((from, m)) = self.held_pieces.pop_front()
@@ -341,13 +341,13 @@ impl ChunkServer {
             let held = self.held_pieces.len();
             self.source_data(from, m, fx);
             if self.held_pieces.len() > held {
-                // Still none; it was the first to come.
+                // There is still no space. Move the piece back to the front of the queue.
                 self.held_pieces.rotate_right(1);
                 break;
             }
         }
     }
-    /// A source gives a piece.
+    /// Handles a piece received from a source.
     pub(crate) fn source_gives(&mut self, from: NodeId, m: DataMsg, fx: &mut Effects) {
         let p = self.pulls.get(&m.ans.chunk).filter(|p| p.epoch == m.ans.epoch);
         if p.zip(as_cs(from)).is_some_and(|(p, cs)| p.piece(m.id as u32, cs).is_some()) && m.ans.refusal.is_none() {
@@ -363,7 +363,7 @@ impl ChunkServer {
         let whole = m.ans.refusal.is_none() && m.offset == offset && m.payload.len() == length as usize;
         if m.ans.refusal == Some(Refusal::Starting) {
             p.source_starts();
-            // The piece goes back to the queue; nobody is to blame.
+            // Requeue the piece without counting a failure.
             if p.postpone(id).is_ok() {
                 return;
             }
@@ -402,9 +402,9 @@ impl ChunkServer {
             }
             Err(e) => {
                 if self.refused(&e).is_some() {
-                    return self.pull_failed(chunk, "there is no room for it", fx);
+                    return self.pull_failed(chunk, "no space left in the store", fx);
                 }
-                // No room at the moment. What is in flight is bounded, so it can be kept.
+                // The store has no space at the moment. Holding the piece in memory is safe because few are in flight.
                 mark!("pull.no-room");
                 if let Some(p) = self.pulls.get_mut(&chunk) {
                     p.hold(id);
@@ -418,8 +418,8 @@ impl ChunkServer {
             p.stored(id);
         }
     }
-    /// The runs of blocks that are not here yet. A block that is here came with a record of this join, or was fetched:
-    /// what a source had when it was asked says nothing about which is newer.
+    /// Returns the runs of blocks that the replica does not have yet. A block that it has was either fetched or written
+    /// by a record of this join, which may be newer than the source's data.
     fn missing(&self, chunk: ChunkId, offset: u32, crcs: &[u32], payload: &Bytes) -> Vec<Extent> {
         let filled = self.live.get(&chunk).and_then(|l| l.filled.as_ref());
         let lacks =
@@ -446,7 +446,7 @@ impl ChunkServer {
         out
     }
 
-    /// Another server asks which ranges hold data.
+    /// Serves another server's request for the list of allocated ranges.
     pub(crate) fn copy_list(
         &mut self,
         now: Nanos,
@@ -456,18 +456,18 @@ impl ChunkServer {
         since: Option<ViewVer>,
         fx: &mut Effects,
     ) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         let (refusal, extents) = match self.enter_copy(req) {
             Ok(()) => (None, self.store.allocated(req.chunk)),
             Err(Some(r)) => (Some(r), Vec::new()),
             Err(None) => return,
         };
-        let ans = self.answer(now, &asker, refusal, false);
+        let ans = self.answer(now, &requester, refusal, false);
         let since = if self.cfg.rules.missed_since_member { since } else { since.map(|_| UNTOLD) };
         let changed = since.zip(self.store.copy(req.chunk)).and_then(|(v, c)| c.changed_since(v)).map(Regions::ranges);
         fx.send.push((from, Msg::Data(DataCtl::Extents { ans, to, extents, changed })));
     }
-    /// Another server fetches.
+    /// Serves another server's request for data or digests.
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn copy_read(
         &mut self,
@@ -480,25 +480,25 @@ impl ChunkServer {
         wanted: Wanted,
         fx: &mut Effects,
     ) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         let id = u64::from(to.0) << 32 | id & u64::from(u32::MAX);
         if !in_range(offset, length) {
-            self.note(format!("{from}: copy of {length} bytes at {offset} is not of whole blocks in the chunk"));
+            self.note(format!("{from}: invalid peer read of {length} bytes at offset {offset}: unaligned or out of range"));
             return;
         }
         match self.enter_copy(req) {
             Ok(()) => {}
-            Err(Some(r)) => return self.send_copy(now, &asker, id, offset, wanted, Err(r), fx),
+            Err(Some(r)) => return self.send_copy(now, &requester, id, offset, wanted, Err(r), fx),
             Err(None) => return,
         }
         let t = self.ticket();
         match self.store.read(Ticket(t), req.chunk, offset, length, true, &mut self.sfx) {
             Ok(()) => {
-                self.works.insert(t, Work::CopyRead { asker, id, offset, length, wanted });
+                self.works.insert(t, Work::CopyRead { asker: requester, id, offset, length, wanted });
             }
             Err(e) => {
                 if let Some(r) = self.refused(&e) {
-                    self.send_copy(now, &asker, id, offset, wanted, Err(r), fx);
+                    self.send_copy(now, &requester, id, offset, wanted, Err(r), fx);
                 }
             }
         }
@@ -528,7 +528,7 @@ impl ChunkServer {
         };
         fx.send.push((a.node, answer));
     }
-    /// A source tells its state, for a join or a replacement. A source of a join must hold what the join builds on.
+    /// Handles a source's state for a join or replacement. The source of a join must have all stable records.
     pub(crate) fn source_state(&mut self, from: NodeId, ans: &CopyAns, report: Option<CopyReport>, fx: &mut Effects) {
         let Some(p) = self.pulls.get_mut(&ans.chunk) else { return };
         let source = p.current().filter(|m| Some(m.cs) == as_cs(from));
@@ -553,7 +553,7 @@ impl ChunkServer {
     }
 }
 
-/// Are they ranges of whole blocks in a chunk, ascending and without overlaps?
+/// Whether the ranges are block-aligned, non-empty, ascending, disjoint and within a chunk.
 fn are_ranges(v: &[(u32, u32)]) -> bool {
     let mut end = 0;
     v.iter().all(|&(offset, length)| {
@@ -563,7 +563,7 @@ fn are_ranges(v: &[(u32, u32)]) -> bool {
     })
 }
 
-/// Ranges (offset, length) without the blocks for which `leave` holds.
+/// Returns the ranges (offset, length) without the blocks for which `leave` is true.
 fn blocks_without(ranges: &[(u32, u32)], leave: impl Fn(u32) -> bool) -> Vec<(u32, u32)> {
     let mut out: Vec<(u32, u32)> = Vec::new();
     for b in ranges.iter().flat_map(|&(o, l)| o / BLOCK..(o + l) / BLOCK).filter(|b| !leave(*b)) {
@@ -575,8 +575,8 @@ fn blocks_without(ranges: &[(u32, u32)], leave: impl Fn(u32) -> bool) -> Vec<(u3
     out
 }
 
-/// What was fetched as extents in which blocks of zeros are nothing: a record of zeros covers far more than a journal takes
-/// as data, and a merge must fit into one record.
+/// Splits fetched data into extents in which zero blocks carry no payload. A merge must fit into one journal record,
+/// and zero extents can cover far more than the journal accepts as data.
 fn sparse(offset: u32, crcs: &[u32], payload: &Bytes) -> Vec<Extent> {
     let block = BLOCK as usize;
     let zero = |i: usize| payload[i * block..(i + 1) * block].iter().all(|b| *b == 0);
@@ -603,7 +603,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn zeros_of_a_merge_are_nothing() {
+    fn zero_blocks_of_a_merge_carry_no_payload() {
         let mut data = vec![0u8; 6 * BLOCK as usize];
         data[2 * BLOCK as usize] = 1;
         data[4 * BLOCK as usize - 1] = 1;

@@ -1,4 +1,4 @@
-//! In touch with the metadata group: registration, inventory, heartbeats, and what the group asks for.
+//! The chunk server's link to the metadata cluster: registration, inventory, heartbeats and commands from the leader.
 
 use crate::config::ChunkConfig;
 use crate::merge::{Converge, Replace};
@@ -11,41 +11,42 @@ use replica::member::store_marks;
 use types::{ChunkId, CopyId, LeaseEpoch, MdsId, Nanos, NodeId, SessionId, Term};
 use wire::{CsToMds, MdsToCs, Msg};
 
-/// Between heartbeats, and between attempts to register.
+/// Interval between heartbeats, and between registration attempts.
 const BEAT: Nanos = Nanos::from_millis(500);
-/// Between attempts to send the same part of the inventory.
+/// Interval at which an unacknowledged inventory part is resent.
 const PART_AGAIN: Nanos = Nanos::from_secs(1);
-/// A leader that is silent for so long is looked for again.
+/// If the leader does not reply for this long, the server searches for the leader again.
 const SILENCE: Nanos = Nanos::from_secs(2);
-/// Copies in one part of the inventory.
+/// Number of replicas per inventory part.
 const PART: usize = 4096;
 
-/// What is known of the group, in this life.
+/// What this incarnation knows about the metadata cluster.
 #[derive(Debug)]
 pub(crate) struct Group {
     mds: Vec<MdsId>,
     known: Vec<(MdsId, String)>,
-    /// Nobody has asked since they are others.
+    /// The list of metadata servers has changed since it was last retrieved.
     news: bool,
     lost_memory: bool,
-    /// The highest term heard of; older leaders are not listened to.
+    /// The highest term seen. Messages from older leaders are ignored.
     pub term: Term,
     pub leader: Option<MdsId>,
-    /// Refused sessions and marks of the group are stored: requests may be served.
+    /// The blocked sessions and watermarks from the registration are durable, so requests may be served.
     pub registered: bool,
-    /// The group knows what is here: absent copies may be answered for.
+    /// The leader has the full inventory, so requests for absent replicas may be answered.
     pub reconciled: bool,
-    /// A leader has said what the settings are.
+    /// The cluster settings have been received from a leader.
     pub told: bool,
-    /// The oldest request to the disk at the last heartbeat, and when it was first seen.
+    /// The oldest in-flight disk request at the last heartbeat, and when it was first seen.
     oldest: Option<(Tag, Nanos)>,
-    /// A registration was answered and is being stored.
+    /// A registration reply is being written to the store.
     storing: bool,
     inventory: Option<Inventory>,
-    /// When to register, or to beat, next.
+    /// When to send the next registration or heartbeat.
     next: Nanos,
     heard: Nanos,
-    /// A redirection was followed since the last attempt: servers that name each other must not keep us busy.
+    /// A redirect was followed since the last attempt. Only one is, so that servers pointing at each other cause no
+    /// loop.
     redirected: bool,
     pub now: Nanos,
 }
@@ -80,22 +81,23 @@ impl Group {
     pub fn deadline(&self) -> Nanos {
         self.inventory.as_ref().map_or(Nanos::NEVER, |i| i.again).min(self.next)
     }
-    /// The connection broke: look for the leader at once.
+    /// Clears the leader if the broken connection was to it, so that the server registers again.
     pub fn reset(&mut self, node: NodeId) {
         if self.leader.is_some_and(|l| node == NodeId::Mds(l)) {
             self.leader = None;
         }
     }
-    /// For how long at least the oldest disk operation has been in flight.
+    /// A lower bound on how long the oldest disk operation has been in flight.
     pub fn disk_stalled_for(&self, now: Nanos) -> Nanos {
         self.oldest.map_or(Nanos::ZERO, |(_, since)| now.since(since))
     }
-    /// The store turned out to be an older copy: nothing is served until it has registered as one that lost its memory.
+    /// Handles a detected rollback of the store. Nothing is served until the server has registered as after a power
+    /// loss.
     pub fn start_over(&mut self) {
         (self.lost_memory, self.registered, self.reconciled) = (true, false, false);
         (self.leader, self.inventory) = (None, None);
     }
-    /// A message of this term: false if it comes from a leader that was deposed.
+    /// Records the term of a message. Returns false if the message comes from a deposed leader.
     fn hear(&mut self, term: Term) -> bool {
         let fresh = term >= self.term;
         self.term = self.term.max(term);
@@ -104,7 +106,7 @@ impl Group {
 }
 
 impl ChunkServer {
-    /// Timers of registration, inventory and heartbeat.
+    /// Runs the timers for registration, inventory and heartbeats.
     pub(crate) fn step_group(&mut self, now: Nanos, fx: &mut Effects) {
         if self.group.leader.is_some() && now.since(self.group.heard) > SILENCE {
             self.group.leader = None;
@@ -156,7 +158,7 @@ impl ChunkServer {
         };
         fx.send.push((NodeId::Mds(to), Msg::CsToMds(msg)));
     }
-    /// Tells the leader how full it is and what is wrong.
+    /// Reports space, load and errors to the leader.
     pub(crate) fn heartbeat(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(leader) = self.group.leader else { return };
         let space = self.report_space(leader, fx);
@@ -179,7 +181,7 @@ impl ChunkServer {
         if is_tracked(incarnation) && self.rollback.advanced_to(position) {
             fx.send.push((NodeId::Mds(leader), Msg::CsToMds(CsToMds::Progress { incarnation, position })));
         }
-        // What was refused for want of room is news once; a failed disk says so again and again.
+        // An out-of-space error is reported once. A disk failure is reported in every heartbeat.
         if self.gate() != Some(wire::Refusal::Failed) {
             self.trouble.clear();
         }
@@ -201,7 +203,7 @@ impl ChunkServer {
         fx.send.push((NodeId::Mds(leader), Msg::CsToMds(msg)));
     }
 
-    /// What the registration brought is durable: serve, and tell the group what is here.
+    /// Starts serving and sends the inventory, now that the registration is durable.
     pub(crate) fn registered(&mut self, now: Nanos, fx: &mut Effects) {
         self.group.storing = false;
         self.group.registered = true;
@@ -222,7 +224,7 @@ impl ChunkServer {
             self.send_part(now, fx);
         }
     }
-    /// Where servers are. Metadata servers that came are asked from now on, those that left are not.
+    /// Updates server addresses and replaces the list of metadata servers.
     fn addresses(&mut self, servers: Vec<(NodeId, String)>, fx: &mut Effects) {
         let me = NodeId::Cs(self.cfg.cs);
         let mds: Vec<(MdsId, String)> = servers
@@ -236,12 +238,12 @@ impl ChunkServer {
         }
         fx.address.extend(servers.into_iter().filter(|(n, a)| *n != me && !a.is_empty()));
     }
-    /// All metadata servers with their addresses, once after the group has said that they are others than before. Whoever
-    /// starts this server again should know them.
+    /// Returns all metadata servers with their addresses, once after each change. The caller should persist them for
+    /// the next start.
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
         std::mem::take(&mut self.group.news).then(|| self.group.known.clone())
     }
-    /// Stores marks and refused sessions. True if there is nothing to wait for.
+    /// Durably stores the watermarks and blocked sessions, if they changed or come from a registration.
     fn marks(
         &mut self,
         blocked: &[(SessionId, LeaseEpoch)],
@@ -255,7 +257,7 @@ impl ChunkServer {
         if !changed && !registers {
             return;
         }
-        // A registration is stored even when it says nothing new: what is in memory may not be durable yet.
+        // Store a registration even if it changes nothing, because the in-memory state may not be durable yet.
         match self.set_server(s, then) {
             Ok(()) => self.group.storing |= registers,
             Err(e) => {
@@ -264,7 +266,7 @@ impl ChunkServer {
         }
     }
 
-    /// A message of a metadata server.
+    /// Handles a message from a metadata server.
     pub(crate) fn group_says(&mut self, now: Nanos, from: NodeId, m: MdsToCs, fx: &mut Effects) {
         let NodeId::Mds(sender) = from else { return };
         let mine = |i| i == self.cfg.incarnation;
@@ -297,15 +299,15 @@ impl ChunkServer {
             MdsToCs::Duplicate { incarnation, addr, host } => {
                 if mine(incarnation) {
                     fx.fatal.get_or_insert(format!(
-                        "chunk server {} is already running at {addr} (host {host}), so this one is refused. If this \
-                         directory or machine is a clone, remove the directory and make a new chunk server with `make-cs`; \
-                         to move the server, stop the other process first",
+                        "chunk server {} is already running at {addr} (host {host}), so this one is refused. \
+                         If this directory or machine is a clone, remove the directory and create a new \
+                         chunk server with `make-cs`; to move the server, stop the other process first",
                         self.cfg.cs
                     ));
                 }
             }
             MdsToCs::NotLeader { leader, mds } => {
-                // It may be behind, so nobody is left out who was known.
+                // The sender's list may be stale, so servers are only added, never removed.
                 for (m, addr) in mds {
                     if !self.group.mds.contains(&m) {
                         self.group.mds.push(m);
@@ -328,11 +330,11 @@ impl ChunkServer {
                     self.inventory_ok(now, part, fx);
                 }
             }
-            MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance } => {
+            MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance: rate_limit } => {
                 if mine(incarnation) && self.group.leader == Some(sender) && self.group.hear(term) {
                     self.group.heard = now;
                     self.group.told = true;
-                    self.allowance.set(allowance);
+                    self.allowance.set(rate_limit);
                     self.care.paused = wire::jobs::Job::Scrub.paused().of(&settings) == 1;
                     self.settings = settings;
                     self.addresses(servers, fx);
@@ -343,22 +345,22 @@ impl ChunkServer {
                 if cs == self.cfg.cs && (self.group.leader.is_none() || self.group.leader == Some(sender)) {
                     self.group.registered = false;
                     self.group.leader = None;
-                    self.trouble = format!("{cs} is not known to the group: make a new chunk server folder");
+                    self.trouble = format!("{cs} is unknown to the metadata cluster: create a new chunk server directory");
                     self.note(self.trouble.clone());
                 }
             }
             MdsToCs::Dropped { cs } => {
-                // From whoever leads: only a commit makes it true, and it stays so.
+                // No term check is needed: the removal is committed and permanent.
                 if cs == self.cfg.cs && (self.group.leader.is_none() || self.group.leader == Some(sender)) {
                     fx.fatal.get_or_insert_with(|| {
                         format!(
-                            "chunk server {cs} was dropped from its cluster for ever: nothing in its folder is needed any more. Remove \
-                             the folder; a new chunk server is made with `make-cs`"
+                            "chunk server {cs} was permanently dropped from its cluster and its data is no \
+                             longer needed. Remove its directory; use `make-cs` to create a new chunk server"
                         )
                     });
                 }
             }
-            // A session stays blocked whoever says so, so its fence has no term to compare.
+            // Blocking a session is permanent regardless of which leader requested it, so no term is checked.
             MdsToCs::FenceSession { session, epoch, dead } => self.fence_session(from, session, epoch, dead),
             MdsToCs::FenceChunk { chunk, epoch, copy, initial, against } => {
                 if self.group.hear(epoch.term()) {

@@ -1,8 +1,9 @@
-//! Chunk server: serves copies by the replication rules out of a chunk store.
+//! The chunk server, which serves the replicas in a chunk store according to the replication protocol.
 //!
-//! [`ChunkServer`] is a pure node: messages and disk completions in, messages and disk operations out. Which request is
-//! served is decided by `replica::member`; the store keeps what must survive; what is here joins the two, remembers who
-//! waits for an answer, fetches content for joins, merges and replacements, and keeps in touch with the metadata group.
+//! [`ChunkServer`] is a state machine without I/O: it consumes messages and disk completions, and produces messages and
+//! disk operations. `replica::member` decides which requests are served, and the store holds the durable state. This
+//! crate connects the two, tracks pending replies, fetches data for joins, merges and replacements, scrubs the store
+//! and maintains the link to the metadata cluster.
 #![forbid(unsafe_code)]
 
 mod allowance;

@@ -1,37 +1,39 @@
-//! When records that are answered go to the journal on disk. They stand in the shared ring, so nobody waits for that, and one write
-//! of the disk for many costs far less than one for each. But who flushes after every few writes wants the disk to begin at once.
+//! Decides when acknowledged records are written to the on-disk journal.
+//!
+//! The records are already in the shared ring, so no request waits for that write, and one large write is far cheaper
+//! than many small ones. A client that flushes every few writes, however, benefits from the disk starting at once.
 
 use types::Nanos;
 
-/// Longest time for which they gather.
+/// Maximum time for which records are batched.
 const LINGER: Nanos = Nanos::from_millis(5);
-/// After so many writes without a flush, none is expected.
+/// After this many writes without a flush, no flush is expected soon and batching starts.
 const UNFLUSHED: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Linger {
     /// Writes since the last flush.
     unflushed: u32,
-    /// When the oldest one that gathers has to go.
+    /// When the oldest batched record must be written.
     until: Option<Nanos>,
 }
 
 impl Linger {
-    /// A write has come.
+    /// Records a write.
     pub fn written(&mut self, now: Nanos) {
         self.unflushed = self.unflushed.saturating_add(1);
         self.until.get_or_insert(now + LINGER);
     }
-    /// A flush has come.
+    /// Records a flush.
     pub fn flushed(&mut self) {
         self.unflushed = 0;
     }
-    /// At the end of a turn: do they gather on? `may`: as far as the store is concerned.
+    /// Decides at the end of an event loop turn whether to continue batching. `may` is whether the store allows it.
     pub fn goes_on(&mut self, now: Nanos, may: bool) -> bool {
         self.until = self.until.filter(|until| may && now < *until && self.unflushed > UNFLUSHED);
         self.until.is_some()
     }
-    /// When a turn has to end.
+    /// When the current batch must be written.
     pub fn deadline(&self) -> Nanos {
         self.until.unwrap_or(Nanos::NEVER)
     }
@@ -42,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_writes_that_nobody_flushes_gather_and_not_for_long() {
+    fn only_unflushed_writes_are_batched_and_only_briefly() {
         let (mut l, now) = (Linger::default(), Nanos::from_secs(1));
         for _ in 0..UNFLUSHED {
             l.written(now);

@@ -1,11 +1,11 @@
-//! What a server knows about a copy only while it lives: which records have been made safe, who waits for an answer, and
-//! which blocks a joiner has.
+//! In-memory state of a replica: which records the store has completed, which replies are pending, and which blocks a
+//! joining replica already has.
 
 use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, ChunkId, CopyId, LeaseEpoch, NodeId, Seq, SessionId};
 use wire::CopyReq;
 
-/// Who asked, as far as the answer needs it.
+/// The fields of a request that are needed to reply to it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asker {
     pub node: NodeId,
@@ -21,27 +21,27 @@ impl Asker {
     }
 }
 
-/// A change on its way into the store.
+/// A change that has been submitted to the store.
 #[derive(Debug)]
 struct Pending {
     ticket: u64,
-    /// The record it appends, or where it makes the copy end.
+    /// The replica's last record after this change, if the change moves it.
     ends: Option<Seq>,
     durable: bool,
     done: bool,
 }
 
-/// Blocks of a copy that a join need not fetch: written since it began, or fetched.
+/// The blocks that a join need not fetch, because they were written or fetched since it began.
 #[derive(Debug, Default)]
 pub(crate) struct Filled {
     words: Vec<u64>,
-    /// The beginning of the join is durable, so it may be answered.
+    /// The start of the join is durable and may be confirmed.
     pub started: bool,
-    /// Who drives the join.
+    /// The node that drives the join.
     pub asker: Option<Asker>,
 }
 impl Filled {
-    /// Is block number `block` there?
+    /// Whether block number `block` is present.
     pub fn has(&self, block: u32) -> bool {
         self.words.get(block as usize / 64).is_some_and(|w| w >> (block % 64) & 1 == 1)
     }
@@ -52,37 +52,37 @@ impl Filled {
         }
         self.words[i] |= 1 << (block % 64);
     }
-    /// The range is there from now on. Bytes, whole blocks.
+    /// Marks a block-aligned byte range as present.
     pub fn put_range(&mut self, offset: u32, length: u32) {
         for b in offset / BLOCK..(offset + length) / BLOCK {
             self.put(b);
         }
     }
-    /// Is the whole range there?
+    /// Whether every block of the byte range is present.
     pub fn has_range(&self, offset: u32, length: u32) -> bool {
         (offset / BLOCK..(offset + length) / BLOCK).all(|b| self.has(b))
     }
 }
 
-/// An acknowledgement that is owed.
+/// An acknowledgement that has yet to be sent.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owed {
     pub asker: Asker,
-    /// To be sent when this record is held; 0 = at once.
+    /// Send it once `held` reaches this record; 0 means immediately.
     pub due: Seq,
 }
 
-/// The volatile side of one copy.
+/// The in-memory state of one replica.
 #[derive(Debug)]
 pub(crate) struct Live {
     pub copy: CopyId,
-    /// Highest record up to which everything is as safe as was asked for.
+    /// Every record up to this one is stored with the durability that it requested.
     pub held: Seq,
-    /// Highest record up to which everything is known to be durable here.
+    /// Every record up to this one is known to be durable on this server.
     pub durable: Seq,
     queue: VecDeque<Pending>,
     pub owed: BTreeMap<NodeId, Owed>,
-    /// This life began the join (or replacement) that fills the copy.
+    /// Set if this incarnation began the join or replacement that is resyncing the replica.
     pub filled: Option<Filled>,
 }
 
@@ -90,22 +90,23 @@ impl Live {
     pub fn new(copy: CopyId, held: Seq, durable: Seq) -> Live {
         Live { copy, held, durable, queue: VecDeque::new(), owed: BTreeMap::new(), filled: None }
     }
-    /// A change was handed to the store.
+    /// Records that a change was submitted to the store.
     pub fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {
         self.queue.push_back(Pending { ticket, ends, durable, done: false });
     }
-    /// Nothing is on its way.
+    /// Whether no change is in flight.
     pub fn quiet(&self) -> bool {
         self.queue.is_empty()
     }
-    /// The change `ticket` is in. True if `held` moved.
+    /// Records that the change `ticket` has completed. Returns whether `held` moved.
     pub fn finished(&mut self, ticket: u64) -> bool {
         if let Some(p) = self.queue.iter_mut().find(|p| p.ticket == ticket) {
             p.done = true;
         }
         self.advance()
     }
-    /// A flush that was asked after every change below `ticket`, when the copy ended at `last`, is done.
+    /// Records the completion of a flush that covers all changes below `ticket` and began when the replica ended at
+    /// `last`.
     pub fn flushed(&mut self, ticket: u64, last: Seq) -> bool {
         for p in self.queue.iter_mut().filter(|p| p.ticket < ticket) {
             p.done = true;
@@ -115,7 +116,7 @@ impl Live {
         self.durable = self.durable.max(last).min(self.held);
         moved
     }
-    /// Answers are cumulative: only up to the first change that is not in.
+    /// Advances `held` up to the first incomplete change, because acknowledgements are cumulative.
     fn advance(&mut self) -> bool {
         let before = self.held;
         while self.queue.front().is_some_and(|p| p.done) {
@@ -130,10 +131,10 @@ impl Live {
         }
         self.held != before
     }
-    /// Owes `asker` an answer when `due` is held.
-    pub fn owe(&mut self, asker: Asker, due: Seq) {
-        let o = self.owed.entry(asker.node).or_insert(Owed { asker, due });
-        o.asker = asker;
+    /// Schedules an acknowledgement to `requester` for when `held` reaches `due`.
+    pub fn owe(&mut self, requester: Asker, due: Seq) {
+        let o = self.owed.entry(requester.node).or_insert(Owed { asker: requester, due });
+        o.asker = requester;
         o.due = o.due.min(due);
     }
 }
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn held_stops_at_the_first_change_that_is_not_in() {
+    fn held_stops_at_the_first_incomplete_change() {
         let mut l = Live::new(CopyId(1), Seq(0), Seq(0));
         l.submitted(1, None, false);
         for s in 1..=4 {
@@ -153,7 +154,7 @@ mod tests {
         assert!(!l.finished(2));
         assert_eq!(l.held, Seq(0));
         assert!(l.finished(1));
-        assert_eq!((l.held, l.durable), (Seq(2), Seq(1)), "record 2 was not asked to be durable");
+        assert_eq!((l.held, l.durable), (Seq(2), Seq(1)), "record 2 did not request durability");
         l.finished(5);
         assert_eq!(l.held, Seq(2));
         l.finished(4);
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_may_end_a_copy_earlier() {
+    fn a_merge_may_move_the_last_record_back() {
         let mut l = Live::new(CopyId(1), Seq(9), Seq(8));
         l.submitted(1, Some(Seq(7)), true);
         l.finished(1);
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn filled_blocks() {
+    fn present_blocks() {
         let mut f = Filled::default();
         f.put_range(BLOCK * 63, BLOCK * 3);
         assert!(f.has(63) && f.has(64) && f.has(65) && !f.has(62) && !f.has(66) && !f.has(1 << 18));

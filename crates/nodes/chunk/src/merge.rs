@@ -1,4 +1,4 @@
-//! Merges and replacements: a copy takes over what the winner of a takeover holds.
+//! Merges and replacements, in which a replica adopts the content of a takeover's winner.
 
 use crate::pull::{Phase, Pull, Purpose};
 use crate::server::{ChunkServer, Then};
@@ -11,7 +11,7 @@ use replica::orders::{ConvergeVerdict, ReplaceVerdict, converged, replaced};
 use types::{ChunkId, CopyId, LeaseEpoch, Member, NodeId, Seq, SessionId, ViewVer};
 use wire::{CopyReq, CsToMds, Msg, OpDone, RangeRec};
 
-/// A merge as the group asks for it.
+/// A merge command from the leader.
 pub(crate) struct Converge {
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
@@ -19,10 +19,10 @@ pub(crate) struct Converge {
     pub winner: Member,
     pub last: Seq,
     pub ranges: Vec<RangeRec>,
-    /// Operations of sharers that the winner remembers.
+    /// The shared-writer operations that the winner has applied.
     pub ops: Vec<OpDone>,
 }
-/// A replacement as the group asks for it.
+/// A replacement command from the leader.
 pub(crate) struct Replace {
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
@@ -31,8 +31,8 @@ pub(crate) struct Replace {
     pub source: Member,
 }
 
-/// The request under which a copy is fetched for the group. Its epoch is the fence's, which the source has promised, so
-/// `stable` is not compared.
+/// Builds the request used to fetch data on the leader's behalf. It carries the fence's epoch, which the source has
+/// already promised, so the source does not compare `stable`.
 fn fetch(chunk: ChunkId, copy: CopyId, epoch: LeaseEpoch) -> CopyReq {
     CopyReq {
         chunk,
@@ -41,7 +41,7 @@ fn fetch(chunk: ChunkId, copy: CopyId, epoch: LeaseEpoch) -> CopyReq {
         session: SessionId::GROUP,
         epoch,
         ver: ViewVer(0),
-        short: true, // says nothing of the view
+        short: true, // Does not claim that the view has all its replicas.
         stable: Seq(0),
         flushed: Seq(0),
         stamp: 0,
@@ -49,7 +49,7 @@ fn fetch(chunk: ChunkId, copy: CopyId, epoch: LeaseEpoch) -> CopyReq {
 }
 
 impl ChunkServer {
-    /// Nothing of the copy is on its way into the store.
+    /// Whether the replica has no change in flight.
     fn settled(&mut self, chunk: ChunkId) -> bool {
         self.live_of(chunk).is_none_or(|l| l.quiet())
     }
@@ -57,21 +57,21 @@ impl ChunkServer {
     pub(crate) fn converge(&mut self, reply: NodeId, c: Converge, fx: &mut Effects) {
         let Some(ranges) = union(&c.ranges, TAIL_BYTES_MAX) else {
             mark!("merge.foreign-ranges");
-            self.note(format!("{}: merge under {} refused: its ranges are not those of records", c.chunk, c.epoch));
+            self.note(format!("{}: refused merge under epoch {}: ranges are invalid or too large", c.chunk, c.epoch));
             return self.send_converged(reply, c.chunk, c.copy, c.epoch, false, fx);
         };
         let me = self.cfg.cs;
         match self.seat(c.chunk).converge(me, c.epoch, c.copy, c.winner, c.last, &ranges) {
             ConvergeVerdict::Ignore => {}
             ConvergeVerdict::Fail => self.send_converged(reply, c.chunk, c.copy, c.epoch, false, fx),
-            // In memory it may be in before it is durable; then its own completion answers.
+            // The merge may be applied in memory but not yet durable. In that case its completion sends the reply.
             ConvergeVerdict::Done if self.settled(c.chunk) => {
                 self.send_converged(reply, c.chunk, c.copy, c.epoch, true, fx)
             }
             ConvergeVerdict::Done => {}
             ConvergeVerdict::Keep => {
-                let taken = self.end_merge(c.chunk, c.epoch, c.last, &ranges, &c.ops, Vec::new(), reply);
-                self.merge_taken(reply, c.chunk, c.copy, c.epoch, taken, fx);
+                let result = self.end_merge(c.chunk, c.epoch, c.last, &ranges, &c.ops, Vec::new(), reply);
+                self.merge_taken(reply, c.chunk, c.copy, c.epoch, result, fx);
             }
             ConvergeVerdict::Pull => {
                 let running = self.pulls.get(&c.chunk);
@@ -88,7 +88,7 @@ impl ChunkServer {
             }
         }
     }
-    /// Only without the rule of one record: a piece of a merge enters the copy when it comes.
+    /// Applies merge pieces as they arrive. Only used when the `merge_in_one_record` rule is off.
     pub(crate) fn merge_early(&mut self, chunk: ChunkId, parts: Vec<Extent>) {
         if !self.cfg.rules.merge_in_one_record
             && let Err(e) = self.patch(chunk, None, parts, false, None, Then::Nothing)
@@ -96,7 +96,8 @@ impl ChunkServer {
             self.refused(&e);
         }
     }
-    /// All ranges are staged: they, `last`, tail and epoch enter in one record, so that no crash leaves a part of them.
+    /// Writes the staged ranges, `last`, the tail and the epoch as one record, so that a crash cannot leave a partial
+    /// merge.
     pub(crate) fn apply_merge(&mut self, chunk: ChunkId, fx: &mut Effects) {
         let Some(p) = self.pulls.remove(&chunk) else { return };
         let Purpose::Converge { reply, last, ranges, ops, mut staged } = p.purpose else { return };
@@ -104,7 +105,7 @@ impl ChunkServer {
             Some(w) => *w,
             None => return,
         };
-        // The fence may have been overtaken while the pieces came.
+        // A newer fence may have arrived while the pieces were being fetched.
         match self.seat(chunk).converge(self.cfg.cs, p.epoch, p.to, winner, last, &ranges) {
             ConvergeVerdict::Pull => {}
             ConvergeVerdict::Ignore => {
@@ -114,8 +115,8 @@ impl ChunkServer {
             _ => return self.send_converged(reply, chunk, p.to, p.epoch, false, fx),
         }
         staged.sort_by_key(|e| e.offset);
-        let taken = self.end_merge(chunk, p.epoch, last, &ranges, &ops, staged, reply);
-        self.merge_taken(reply, chunk, p.to, p.epoch, taken, fx);
+        let result = self.end_merge(chunk, p.epoch, last, &ranges, &ops, staged, reply);
+        self.merge_taken(reply, chunk, p.to, p.epoch, result, fx);
     }
     #[allow(clippy::too_many_arguments)]
     fn end_merge(
@@ -142,13 +143,13 @@ impl ChunkServer {
         chunk: ChunkId,
         copy: CopyId,
         epoch: LeaseEpoch,
-        taken: Result<(), StoreError>,
+        result: Result<(), StoreError>,
         fx: &mut Effects,
     ) {
-        if let Err(e) = taken {
-            // A full journal is asked again by the group; anything else ends this attempt.
+        if let Err(e) = result {
+            // If the journal is merely full, the leader retries. Any other error fails this attempt.
             if self.refused(&e).is_some() {
-                self.note(format!("{chunk}: merge under {epoch} failed: {e}"));
+                self.note(format!("{chunk}: merge under epoch {epoch} failed: {e}"));
                 self.send_converged(reply, chunk, copy, epoch, false, fx);
             }
         }
@@ -173,7 +174,7 @@ impl ChunkServer {
         }
         let me = self.cfg.cs;
         let verdict = self.seat(r.chunk).replace(r.chunk, me, r.epoch, r.copy, r.supersedes, r.source);
-        let taken = match verdict {
+        let result = match verdict {
             ReplaceVerdict::Ignore => Ok(()),
             ReplaceVerdict::Fail => return self.send_replaced(reply, r.chunk, r.copy, r.epoch, false, fx),
             ReplaceVerdict::Done => {
@@ -188,19 +189,19 @@ impl ChunkServer {
                 self.patch(r.chunk, Some(state), Vec::new(), true, None, then)
             }
             ReplaceVerdict::Copy(fresh) => {
-                let taken = self.put_fresh(fresh, Then::ReplaceBegun);
-                if taken.is_ok() {
+                let result = self.put_fresh(fresh, Then::ReplaceBegun);
+                if result.is_ok() {
                     let purpose = Purpose::Replace { reply, state: None };
                     let req = fetch(r.chunk, r.copy, r.epoch);
                     self.pulls.insert(r.chunk, Pull::new(&req, vec![r.source], purpose, Phase::Begin));
                 }
-                taken
+                result
             }
         };
-        if let Err(e) = taken
+        if let Err(e) = result
             && self.refused(&e).is_some()
         {
-            self.note(format!("{}: replacement under {} failed: {e}", r.chunk, r.epoch));
+            self.note(format!("{}: replacement under epoch {} failed: {e}", r.chunk, r.epoch));
             self.send_replaced(reply, r.chunk, r.copy, r.epoch, false, fx);
         }
     }
@@ -209,7 +210,7 @@ impl ChunkServer {
             p.enter(Phase::State);
         }
     }
-    /// Everything of the source is here and flushed: the copy takes over the source's state and becomes whole.
+    /// Completes a replacement whose data has been fetched and flushed, by adopting the source's state.
     pub(crate) fn whole(&mut self, chunk: ChunkId) -> Result<(), StoreError> {
         let Some(p) = self.pulls.get(&chunk) else { return Ok(()) };
         let (to, epoch) = (p.to, p.epoch);
@@ -224,7 +225,7 @@ impl ChunkServer {
         let Some(l) = self.live_of(chunk) else { return };
         l.filled = None;
         if fetched {
-            l.durable = last.min(l.held); // all of it was flushed before the state said so
+            l.durable = last.min(l.held); // All of it was flushed before the new state was written.
         }
         let copy = l.copy;
         self.send_replaced(reply, chunk, copy, epoch, true, fx);

@@ -1,4 +1,5 @@
-//! Fetching a copy's content from other servers: which pieces, from whom, how many at once, and when to give up.
+//! The state machine that fetches a replica's content from other servers: piece scheduling, source selection and
+//! retries.
 
 use crate::allowance::Allowance;
 use crate::fill::Wanted;
@@ -10,17 +11,17 @@ use types::{BLOCK, ChunkId, CopyId, CsId, LeaseEpoch, Member, Nanos, NodeId, Seq
 use wire::server::COPY_COST;
 use wire::{CopyReport, CopyReq, DataCtl, OpDone};
 
-/// Largest piece asked for at once, bytes.
+/// Maximum size of one request in bytes.
 pub(crate) const PIECE: u32 = 1 << 20;
-/// Pieces of one copy in flight, until the store has taken them.
+/// Maximum number of pieces in flight per replica. A piece counts until the store has accepted it.
 const DEPTH: usize = 4;
-/// A source that does not answer for so long is not asked again for that piece.
+/// If a source does not reply within this time, the piece is requested from the next source.
 pub(crate) const SOURCE_TIMEOUT: Nanos = Nanos::from_secs(2);
-/// Times a piece is tried before the whole is given up.
+/// Number of retries of a piece before the whole pull fails.
 const TRIES: u32 = 8;
-/// Instead of a time: the piece is here, and waits for room in the store.
+/// A sentinel deadline for a piece that has arrived and is waiting for space in the store.
 const HELD: Nanos = Nanos(Nanos::NEVER.0 - 1);
-/// A server that has just started is left alone for so long.
+/// Delay before retrying a source that is still starting.
 const STARTING: Nanos = Nanos::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,34 +31,34 @@ enum Rest {
     Until(Nanos),
 }
 
-/// What the content is for.
+/// Why the content is fetched.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    /// A join; data enters as it comes. Records that came before it began are known here only by what the source says of
-    /// them: the end of the file above all.
+    /// A join. Data is written as it arrives. Metadata of records from before the join, notably the file size, is known
+    /// only from the source's state.
     Join { state: Option<CopyReport> },
-    /// A replacement asked for by `reply`; as a join, and all of the source's state comes with it.
+    /// A replacement requested by `reply`. Like a join, but it adopts all of the source's state.
     Replace { reply: NodeId, state: Option<CopyReport> },
-    /// A merge asked for by `reply`; everything is staged and enters in one record.
+    /// A merge requested by `reply`. All data is staged in memory and written as one record.
     Converge { reply: NodeId, last: Seq, ranges: Vec<(u32, u32)>, ops: Vec<OpDone>, staged: Vec<Extent> },
 }
 
-/// Where it stands.
+/// The phase of a pull.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// Waiting for the empty copy to be durable.
+    /// Waiting for the empty replica to become durable.
     Begin,
-    /// Asking for the source's state.
+    /// Requesting the source's state.
     State,
-    /// Asking which ranges hold data.
+    /// Requesting the list of allocated ranges.
     List,
-    /// Fetching.
+    /// Fetching data.
     Data,
-    /// Everything is here; making it durable.
+    /// Making the fetched data durable.
     Settling,
 }
 
-/// A range that is asked for at once.
+/// A range that is fetched with one request.
 #[derive(Clone, Copy, Debug)]
 struct Piece {
     offset: u32,
@@ -70,15 +71,15 @@ struct Piece {
 struct Flight {
     piece: Piece,
     from: CsId,
-    /// When to stop waiting; NEVER while the store takes it in.
+    /// The timeout, or `NEVER` while the store is writing the piece.
     until: Nanos,
 }
 
-/// One copy being fetched.
+/// The fetch of one replica.
 #[derive(Debug)]
 pub(crate) struct Pull {
     pub chunk: ChunkId,
-    /// Our own copy id.
+    /// The id of the local replica.
     pub to: CopyId,
     pub epoch: LeaseEpoch,
     pub session: SessionId,
@@ -87,22 +88,23 @@ pub(crate) struct Pull {
     pub stable: Seq,
     pub flushed: Seq,
     pub sources: Vec<Member>,
-    /// What stands here was a member's under this version: only what changed since need be fetched. None: any page may differ.
+    /// The view version under which the resync base was a member; only later changes need to be fetched. `None` if any
+    /// page may differ.
     pub since: Option<ViewVer>,
     pub purpose: Purpose,
     pub phase: Phase,
     source: usize,
-    /// Sources that could not tell what changed.
+    /// Number of sources that could not list the changes.
     clueless: usize,
     tries: u32,
     until: Nanos,
-    /// A source has just started and answers soon: nothing is asked before then.
+    /// Delays requests while a source is still starting.
     rest: Rest,
     todo: VecDeque<Piece>,
     flight: BTreeMap<u32, Flight>,
-    /// Blocks to fetch, as far as known.
+    /// Number of blocks to fetch, as far as known.
     pub total: u32,
-    /// Of these, here.
+    /// Number of those blocks that are complete.
     pub done: u32,
 }
 
@@ -132,15 +134,15 @@ impl Pull {
             done: 0,
         }
     }
-    /// Nobody waits for it.
+    /// Whether this is a join, which unlike a merge or replacement blocks no writes.
     pub fn is_join(&self) -> bool {
         matches!(self.purpose, Purpose::Join { .. })
     }
-    /// Fetch these ranges: pieces of at most [`PIECE`] bytes.
+    /// Queues these ranges for fetching, in pieces of at most [`PIECE_MAX`] bytes.
     pub fn plan(&mut self, ranges: &[(u32, u32)]) {
         self.plan_as(ranges, Wanted::Bytes);
     }
-    /// The same, or compare them first.
+    /// Like [`Self::plan`], but can request digests instead of data.
     pub fn plan_as(&mut self, ranges: &[(u32, u32)], wanted: Wanted) {
         self.phase = Phase::Data;
         for &(offset, length) in ranges {
@@ -153,7 +155,7 @@ impl Pull {
             }
         }
     }
-    /// Everything planned is here.
+    /// Whether all planned pieces are stored.
     pub fn complete(&self) -> bool {
         self.phase == Phase::Data && self.todo.is_empty() && self.flight.is_empty()
     }
@@ -171,22 +173,23 @@ impl Pull {
             stamp: now.0,
         }
     }
-    /// The source that is asked next.
+    /// The source to ask next.
     pub fn current(&self) -> Option<Member> {
         let n = self.sources.len();
         if n == 0 { None } else { Some(self.sources[self.source % n]) }
     }
 
-    /// What to ask now. `filled` are blocks that need not be fetched. Errors: it cannot succeed any more.
+    /// Appends the requests that are due to `out`. `filled` marks blocks that need not be fetched. An error means that
+    /// the pull has failed.
     pub fn step(
         &mut self,
         now: Nanos,
         ids: &mut u32,
         filled: Option<&Filled>,
-        allowance: &mut Allowance,
+        rate_limit: &mut Allowance,
         out: &mut Vec<(CsId, DataCtl)>,
     ) -> Result<(), &'static str> {
-        let Some(source) = self.current() else { return Err("no source") };
+        let Some(source) = self.current() else { return Err("no source replica is available") };
         match self.rest {
             Rest::Asked => {
                 self.rest = Rest::Until(now + STARTING);
@@ -203,12 +206,12 @@ impl Pull {
                 }
                 if self.until == Nanos::ZERO {
                     if self.phase == Phase::State {
-                        if allowance.spent_until(now).is_some() {
+                        if rate_limit.spent_until(now).is_some() {
                             return Ok(());
                         }
-                        allowance.spend(now, COPY_COST);
+                        rate_limit.spend(now, COPY_COST);
                     }
-                    let Some(source) = self.current() else { return Err("no source") };
+                    let Some(source) = self.current() else { return Err("no source replica is available") };
                     self.until = now + SOURCE_TIMEOUT;
                     let req = self.request(source, now);
                     let ask = match self.phase {
@@ -224,12 +227,12 @@ impl Pull {
                     self.failed(id)?;
                 }
                 while self.flight.len() < DEPTH {
-                    if allowance.spent_until(now).is_some() {
+                    if rate_limit.spent_until(now).is_some() {
                         mark!("pull.paced");
                         break;
                     }
                     let Some(whole) = self.todo.pop_front() else { break };
-                    let (offset, length) = (whole.offset, allowance.piece(whole.length));
+                    let (offset, length) = (whole.offset, rate_limit.piece(whole.length));
                     if length < whole.length {
                         self.todo.push_front(Piece { offset: offset + length, length: whole.length - length, ..whole });
                     }
@@ -237,7 +240,7 @@ impl Pull {
                         self.done += length / BLOCK;
                         continue;
                     }
-                    allowance.spend(now, length.into());
+                    rate_limit.spend(now, length.into());
                     *ids = ids.wrapping_add(1);
                     let source = if whole.tries == 0 { source } else { self.current().unwrap_or(source) };
                     let piece = Piece { length, ..whole };
@@ -254,21 +257,22 @@ impl Pull {
         Ok(())
     }
 
-    /// The current source refuses or is silent: ask the next one. A merge has only its winner.
+    /// Moves on to the next source after a refusal or timeout. A merge fails instead, as its only source is the winner.
     pub fn next_source(&mut self) -> Result<(), &'static str> {
         self.tries += 1;
         self.source += 1;
         self.until = Nanos::ZERO;
         if matches!(self.purpose, Purpose::Converge { .. }) || self.tries > TRIES {
-            return Err("its sources do not answer");
+            return Err("the source replicas refused the request or timed out");
         }
         if self.phase == Phase::List {
-            // The content comes from the next one, so what is known of the content has to come from there too.
+            // The state must come from the same source as the data, so request it again.
             self.phase = Phase::State;
         }
         Ok(())
     }
-    /// The current source cannot tell what changed: another one may. False: none can, so everything is compared.
+    /// Tries the next source because the current one cannot list the changes. Returns false if none can, in which case
+    /// every page must be compared.
     pub fn asks_another(&mut self) -> bool {
         self.clueless += 1;
         if self.since.is_none() || self.clueless >= self.sources.len() {
@@ -279,16 +283,16 @@ impl Pull {
         self.phase = Phase::State;
         true
     }
-    /// The source has just started: the same is asked of it again in a moment.
+    /// Retries the request shortly, because the source is still starting.
     pub fn source_starts(&mut self) {
         self.until = Nanos::ZERO;
         self.rest = Rest::Asked;
     }
-    /// The piece `id` did not come.
+    /// Requeues piece `id` after a failure, or fails the pull if no retry is left.
     pub fn failed(&mut self, id: u32) -> Result<(), &'static str> {
         let Some(f) = self.flight.remove(&id) else { return Ok(()) };
         if matches!(self.purpose, Purpose::Converge { .. }) || f.piece.tries >= TRIES {
-            return Err("its sources do not give a piece");
+            return Err("failed to read a range from the source replicas");
         }
         if self.current().is_some_and(|m| m.cs == f.from) {
             self.source += 1;
@@ -296,19 +300,19 @@ impl Pull {
         self.todo.push_back(Piece { tries: f.piece.tries + 1, ..f.piece });
         Ok(())
     }
-    /// The piece has come and is kept until there is room for it.
+    /// Suspends the timeout of a piece that has arrived and is waiting for space in the store.
     pub fn hold(&mut self, id: u32) {
         if let Some(f) = self.flight.get_mut(&id) {
             f.until = HELD;
         }
     }
-    /// The source does not give the piece now: it is fetched again, and nobody is to blame.
+    /// Requeues a piece without counting a failure.
     pub fn postpone(&mut self, id: u32) -> Result<(), &'static str> {
         let Some(f) = self.flight.remove(&id) else { return Ok(()) };
         self.todo.push_front(f.piece);
         Ok(())
     }
-    /// The connection to `cs` broke: what it was asked will not come.
+    /// Fails the requests outstanding to `cs`, whose connection has broken.
     pub fn reset(&mut self, cs: CsId) -> Result<(), &'static str> {
         if matches!(self.phase, Phase::State | Phase::List)
             && self.current().is_some_and(|m| m.cs == cs)
@@ -320,24 +324,24 @@ impl Pull {
         let ids: Vec<u32> = self.flight.iter().filter(|(_, f)| lost(f)).map(|(id, _)| *id).collect();
         ids.into_iter().try_for_each(|id| self.failed(id))
     }
-    /// Piece `id` as asked of `cs`: (offset, length), while it is waited for.
+    /// Returns (offset, length) of piece `id` if it is still expected from `cs`.
     pub fn piece(&self, id: u32, cs: CsId) -> Option<(u32, u32)> {
         let f = self.flight.get(&id)?;
         (f.from == cs && f.until != Nanos::NEVER).then_some((f.piece.offset, f.piece.length))
     }
-    /// The store takes the piece in; it counts as in flight until [`Self::stored`].
+    /// Records that the store is writing the piece. It counts as in flight until [`Self::stored`].
     pub fn storing(&mut self, id: u32) {
         if let Some(f) = self.flight.get_mut(&id) {
             f.until = Nanos::NEVER;
         }
     }
-    /// The piece is in.
+    /// Records that the piece is stored.
     pub fn stored(&mut self, id: u32) {
         if let Some(f) = self.flight.remove(&id) {
             self.done += f.piece.length / BLOCK;
         }
     }
-    /// The piece is compared: pages of 64 KiB that are not the `same`, by their number in it, are fetched.
+    /// Queues the 64 KiB pages of a compared piece that differ. `same` takes a page's index within the piece.
     pub fn compared(&mut self, id: u32, same: impl Fn(usize) -> bool) {
         let Some(Flight { piece, .. }) = self.flight.remove(&id) else { return };
         let mut differ: Vec<Piece> = Vec::new();
@@ -351,12 +355,12 @@ impl Pull {
         }
         self.todo.extend(differ);
     }
-    /// The next phase begins.
+    /// Starts the given phase.
     pub fn enter(&mut self, phase: Phase) {
         self.phase = phase;
         self.until = Nanos::ZERO;
     }
-    /// When it wants to look at the time again.
+    /// When [`Self::step`] must be called next.
     pub fn deadline(&self) -> Nanos {
         match self.rest {
             Rest::Asked => return Nanos::ZERO,

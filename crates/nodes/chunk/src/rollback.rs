@@ -8,7 +8,7 @@ use types::{ChunkId, Term, ViewVer};
 use wire::CsToMds;
 use wire::events::Kind;
 
-/// Where the handling of a rollback stands.
+/// Progress of the handling of a rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Phase {
     #[default]
@@ -23,13 +23,13 @@ enum Phase {
 #[derive(Debug, Default)]
 pub(crate) struct Rollback {
     phase: Phase,
-    /// Rollbacks handled, so that a repeated verdict is not taken for another one.
+    /// Number of rollbacks handled, so that a repeated verdict is not mistaken for a new one.
     round: u32,
     /// The term of the first registration.
     first_term: Option<Term>,
-    /// The journal position that the leader was told last.
+    /// The journal position last reported to the leader.
     reported: u64,
-    /// Absent replicas of chunks up to here are lost, not empty.
+    /// Absent replicas of chunks up to this id count as lost rather than empty.
     pub absent_mark: ChunkId,
 }
 
@@ -45,7 +45,7 @@ impl Rollback {
         self.first_term.get_or_insert(term);
         self.reported = 0;
     }
-    /// Whether the leader has yet to be told of this journal position.
+    /// Records `position` as reported and returns whether it is new.
     pub fn advanced_to(&mut self, position: u64) -> bool {
         std::mem::replace(&mut self.reported, position) != position
     }
@@ -60,7 +60,7 @@ impl Rollback {
 }
 
 impl ChunkServer {
-    /// What precedes each registration.
+    /// Builds the message that precedes each registration.
     pub(crate) fn lineage(&self) -> CsToMds {
         CsToMds::Lineage {
             incarnation: self.cfg.incarnation,
@@ -71,7 +71,7 @@ impl ChunkServer {
         }
     }
 
-    /// Acts on the leader's verdict that the store is an older copy.
+    /// Handles the leader's verdict that the store was restored from an older image.
     pub(crate) fn rolled_back(&mut self, round: u32, position: Option<u64>, absent_mark: ChunkId) {
         // A registration that was overtaken by a later progress report looks like a rollback to the leader.
         if round != self.rollback.round || position.is_some_and(|p| self.store.position() >= p) {

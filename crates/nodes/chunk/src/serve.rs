@@ -1,4 +1,4 @@
-//! Requests of holders: writes, reads, promises, flushes, states.
+//! Handles requests from lease holders: writes, reads, read leases, flushes and state queries.
 
 use crate::live::Asker;
 use crate::server::{ChunkServer, FlushJob, Then, VouchJob, Work};
@@ -10,16 +10,16 @@ use replica::member::{Access, Act, Verdict, report, write_request};
 use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, Nanos, NodeId, Seq};
 use wire::{CopyReq, CsToMds, DataCtl, DataMsg, Msg, Refusal, RelayMsg, WriteHeader, WriteKind, WriteMsg, flags};
 
-/// Most bytes of one read.
+/// Maximum size of one read in bytes.
 const READ_MAX: u32 = 16 << 20;
 /// A disk with an operation this old is hanging, not overloaded.
 const DISK_HANGS: Nanos = Nanos::from_secs(5);
 
-/// Bytes read with their checksums, or why not.
+/// The result of a read: the data with its checksums, or a refusal.
 pub(crate) type Content = Result<(Bytes, Vec<u32>), Refusal>;
 
 impl ChunkServer {
-    /// A write: taken at once, or put behind those that wait for room.
+    /// Applies a write at once, or queues it behind those that are waiting for space.
     pub(crate) fn write(&mut self, now: Nanos, from: NodeId, msg: WriteMsg, fx: &mut Effects) {
         self.care.clock.serve(now);
         self.linger.written(now);
@@ -36,7 +36,7 @@ impl ChunkServer {
         };
         self.backlog.push_back(from, msg);
     }
-    /// A write that others are to get too. It goes on before it is looked at: each member judges for itself.
+    /// Handles a relayed write. It is forwarded before it is checked, because each member checks it independently.
     pub(crate) fn relayed(&mut self, now: Nanos, from: NodeId, msg: RelayMsg, fx: &mut Effects) {
         let holder = match from {
             NodeId::Client(holder) => holder,
@@ -51,7 +51,7 @@ impl ChunkServer {
         }
         self.write(now, NodeId::Client(holder), msg.write, fx);
     }
-    /// Writes that waited, in order, as far as there is room.
+    /// Retries queued writes in order while the store has space.
     pub(crate) fn retry_writes(&mut self, now: Nanos, fx: &mut Effects) {
         while !self.store.busy() {
             let Some((from, msg)) = self.backlog.pop_front() else { break };
@@ -60,38 +60,38 @@ impl ChunkServer {
                 break;
             }
         }
-        // Reads can complete while the journal's device hangs; then the server must look silent.
+        // Reads can complete while the journal's device hangs. In that case the server must appear unresponsive.
         if self.cfg.rules.backlogs_are_reported && self.group.disk_stalled_for(now) < DISK_HANGS {
             let clients = self.backlog.notices(now, self.outstanding.values().sum());
             fx.send.extend(clients.into_iter().map(|client| (client, Msg::Data(DataCtl::Backlogged))));
         }
     }
 
-    /// Gives the write back when there is no room for it at the moment.
+    /// Tries to apply a write. Returns it if the store has no space at the moment.
     fn try_write(&mut self, now: Nanos, from: NodeId, msg: WriteMsg, fx: &mut Effects) -> Option<WriteMsg> {
         let h = msg.header;
         let req = write_request(&h);
-        let asker = Asker::new(from, &req);
+        let requester = Asker::new(from, &req);
         let verdict = match self.admit(&req, Access::Write { seq: h.seq }) {
             Ok(v) => v,
             Err(r) => {
-                self.send_ack(now, &asker, Some(r), fx);
+                self.send_ack(now, &requester, Some(r), fx);
                 return None;
             }
         };
         let Act::Apply { skips } = verdict.act else {
-            self.repeat(&asker, &h);
+            self.repeat(&requester, &h);
             return None;
         };
         if !intact(&msg) {
-            self.note(format!("{from}: a block of {} {} arrived damaged", h.chunk, h.seq));
-            self.send_ack(now, &asker, Some(Refusal::BadCrc), fx);
+            self.note(format!("{from}: checksum mismatch in a received write to {} record {}", h.chunk, h.seq));
+            self.send_ack(now, &requester, Some(Refusal::BadCrc), fx);
             return None;
         }
         let used = self.outstanding.get(&h.session).copied().unwrap_or(0);
         if used > 2 * self.cfg.credit {
-            // Beyond any credit that was given: what is here answers, the rest will be sent again.
-            self.repeat(&asker, &h);
+            // The session is far beyond its credit. Acknowledge only what is stored; the client will resend the rest.
+            self.repeat(&requester, &h);
             return None;
         }
         let WriteMsg { crcs, payload, .. } = msg.clone();
@@ -101,14 +101,14 @@ impl ChunkServer {
                     if let Some(f) = &mut l.filled {
                         f.put_range(h.offset, h.length);
                     }
-                    l.owe(asker, h.seq);
+                    l.owe(requester, h.seq);
                 }
                 None
             }
             Err(e) => match self.refused(&e) {
                 None => Some(msg),
                 Some(r) => {
-                    self.send_ack(now, &asker, Some(r), fx);
+                    self.send_ack(now, &requester, Some(r), fx);
                     None
                 }
             },
@@ -116,15 +116,15 @@ impl ChunkServer {
     }
     fn append(&mut self, h: &WriteHeader, crcs: Vec<u32>, payload: Bytes, skips: bool) -> Result<(), StoreError> {
         if skips {
-            // Only without the rule against gaps: the copy pretends to hold what is missing.
+            // Only with the `no_gaps` rule off: the replica pretends to hold the missing records.
             let Some(mut s) = self.store.copy(h.chunk).cloned() else { return Err(StoreError::NoCopy(h.chunk)) };
             s.last = Seq(h.seq.0 - 1);
             self.patch(h.chunk, Some(s), Vec::new(), false, Some(Seq(h.seq.0 - 1)), Then::Nothing)?;
         }
-        // Before the write: what this life has not looked at yet starts from what was there, not from what is on its way.
+        // Initialize the volatile state first, so that it starts from the stored state rather than from this write.
         self.live_of(h.chunk);
         let t = self.ticket();
-        let bytes = payload.len() as u64; // zeros take no memory
+        let bytes = payload.len() as u64; // Zero writes have no payload and use no credit.
         self.store.write(Ticket(t), h, crcs, payload, &mut self.sfx)?;
         let Some(l) = self.live_of(h.chunk) else { return Err(StoreError::NoCopy(h.chunk)) };
         l.submitted(t, Some(h.seq), h.has(flags::DURABLE));
@@ -133,29 +133,30 @@ impl ChunkServer {
         self.works.insert(t, Work::Write { chunk: h.chunk, copy, session: h.session, bytes });
         Ok(())
     }
-    /// A record that is here, or beyond a gap: the answer says where the copy stands. One that is here but must be
-    /// durable and may not be waits for a flush: it can have come through the shared ring of an earlier life.
-    fn repeat(&mut self, asker: &Asker, h: &WriteHeader) {
+    /// Replies to a duplicate record, or one beyond a gap, with the replica's position. A duplicate that requests
+    /// durability may have to wait for a flush, because it may have been recovered from the previous incarnation's
+    /// ring.
+    fn repeat(&mut self, requester: &Asker, h: &WriteHeader) {
         self.store.learn(&write_request(h));
         let Some(l) = self.live_of(h.chunk) else { return };
         let here = h.seq <= l.held;
         if here && h.has(flags::DURABLE) && h.seq > l.durable {
             let at = l.held;
-            self.flushes.push(FlushJob { reply: None, parts: vec![(*asker, Ok(at))] });
+            self.flushes.push(FlushJob { reply: None, parts: vec![(*requester, Ok(at))] });
             return;
         }
-        l.owe(*asker, if here || l.quiet() { Seq(0) } else { h.seq.min(Seq(l.held.0 + 1)) });
+        l.owe(*requester, if here || l.quiet() { Seq(0) } else { h.seq.min(Seq(l.held.0 + 1)) });
         self.dirty.insert(h.chunk);
     }
 
-    /// May it be served? The gate first, then the rules.
+    /// Checks the server's availability and then the replica rules.
     pub(crate) fn admit(&self, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
         match self.gate() {
             Some(r) => Err(r),
             None => self.seat(req.chunk).judge(req, access),
         }
     }
-    /// Carries out what the verdict wants done before the request: creation, or the end of a join.
+    /// Performs the steps that the verdict requires before the request: creating the replica or ending its join.
     pub(crate) fn prepare(&mut self, req: &CopyReq, v: &Verdict) -> Result<(), StoreError> {
         if v.create {
             let s = CopyState::new(req.chunk, req.copy);
@@ -172,7 +173,7 @@ impl ChunkServer {
         }
         Ok(())
     }
-    /// As [`Self::admit`] and [`Self::prepare`] for everything that is no write; hears `stable` on the way.
+    /// Runs [`Self::admit`] and [`Self::prepare`] for a request other than a write, and adopts its `stable`.
     fn enter(&mut self, req: &CopyReq, access: Access) -> Result<Verdict, Option<Refusal>> {
         let v = self.admit(req, access).map_err(Some)?;
         if let Err(e) = self.prepare(req, &v) {
@@ -195,29 +196,29 @@ impl ChunkServer {
         length: u32,
         fx: &mut Effects,
     ) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         if !in_range(offset, length) {
-            self.note(format!("{from}: read of {length} bytes at {offset} is not of whole blocks in the chunk"));
+            self.note(format!("{from}: invalid read of {length} bytes at offset {offset}: unaligned or out of range"));
             return;
         }
-        let promise = match self.enter(req, Access::Read) {
+        let read_lease = match self.enter(req, Access::Read) {
             Ok(v) => v.promise,
             Err(None) => return,
-            Err(Some(r)) => return self.send_data(now, &asker, id, offset, Err(r), false, fx),
+            Err(Some(r)) => return self.send_data(now, &requester, id, offset, Err(r), false, fx),
         };
         let t = self.ticket();
         match self.store.read(Ticket(t), req.chunk, offset, length, false, &mut self.sfx) {
             Ok(()) => {
-                self.works.insert(t, Work::Read { asker, id, offset, length, promise });
+                self.works.insert(t, Work::Read { asker: requester, id, offset, length, promise: read_lease });
             }
             Err(e) => {
                 if let Some(r) = self.refused(&e) {
-                    self.send_data(now, &asker, id, offset, Err(r), false, fx);
+                    self.send_data(now, &requester, id, offset, Err(r), false, fx);
                 }
             }
         }
     }
-    /// Answers a read. A copy that was replaced or given up while the disk worked answers for nothing.
+    /// Replies to a read. The read is refused if the replica was replaced or deleted during the disk operation.
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn send_data(
         &mut self,
@@ -226,11 +227,11 @@ impl ChunkServer {
         id: u64,
         offset: u32,
         content: Content,
-        promise: bool,
+        read_lease: bool,
         fx: &mut Effects,
     ) {
         let content = content.and_then(|c| self.still_here(a).map(|()| c));
-        let ans = self.answer(now, a, content.as_ref().err().copied(), promise);
+        let ans = self.answer(now, a, content.as_ref().err().copied(), read_lease);
         let (payload, crcs) = content.unwrap_or_default();
         fx.send.push((a.node, Msg::Read(DataMsg { ans, id, offset, crcs, payload })));
     }
@@ -239,7 +240,7 @@ impl ChunkServer {
         if self.store.copy(a.chunk).is_some_and(same) { Ok(()) } else { Err(Refusal::NoCopy) }
     }
 
-    /// Which ranges hold data, under the rules for reads.
+    /// Reports which ranges hold data. The request is admitted like a read.
     pub(crate) fn allocation(
         &mut self,
         now: Nanos,
@@ -249,31 +250,31 @@ impl ChunkServer {
         (offset, length): (u32, u32),
         fx: &mut Effects,
     ) {
-        let asker = Asker::new(from, req);
-        let (refusal, promise) = match self.enter(req, Access::Read) {
+        let requester = Asker::new(from, req);
+        let (refusal, read_lease) = match self.enter(req, Access::Read) {
             Ok(v) => (None, v.promise),
             Err(None) => return,
             Err(Some(r)) => (Some(r), false),
         };
-        let ans = self.answer(now, &asker, refusal, promise);
+        let ans = self.answer(now, &requester, refusal, read_lease);
         let runs = if refusal.is_none() { self.store.allocated(req.chunk) } else { Vec::new() };
         let runs = clip(&runs, offset, length);
         fx.send.push((from, Msg::Data(DataCtl::Allocated { ans, id, runs })));
     }
 
     pub(crate) fn promise(&mut self, now: Nanos, from: NodeId, req: &CopyReq, fx: &mut Effects) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         match self.enter(req, Access::Promise) {
-            Ok(_) => self.send_ack(now, &asker, None, fx),
-            Err(Some(r)) => self.send_ack(now, &asker, Some(r), fx),
+            Ok(_) => self.send_ack(now, &requester, None, fx),
+            Err(Some(r)) => self.send_ack(now, &requester, Some(r), fx),
             Err(None) => {}
         }
     }
     pub(crate) fn stable(&mut self, now: Nanos, from: NodeId, req: &CopyReq, fx: &mut Effects) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         match self.enter(req, Access::Stable) {
-            Ok(_) => self.send_ack(now, &asker, None, fx),
-            Err(Some(r)) => self.send_ack(now, &asker, Some(r), fx),
+            Ok(_) => self.send_ack(now, &requester, None, fx),
+            Err(Some(r)) => self.send_ack(now, &requester, Some(r), fx),
             Err(None) => {}
         }
     }
@@ -285,7 +286,7 @@ impl ChunkServer {
             let part = match self.enter(req, Access::Flush) {
                 Ok(_) => Ok(self.store.copy(req.chunk).map_or(Seq(0), |c| c.last)),
                 Err(Some(r)) => Err(r),
-                Err(None) => return, // no room for now: it is asked again
+                Err(None) => return, // The store has no space at the moment. The client retries.
             };
             parts.push((Asker::new(from, req), part));
         }
@@ -296,7 +297,7 @@ impl ChunkServer {
             self.answer_flush(now, job, fx);
         }
     }
-    /// One flush of the store serves all that were asked for since the last turn.
+    /// Starts one store flush for all flush requests received since the last turn.
     pub(crate) fn start_flushes(&mut self) {
         if self.flushes.is_empty() && self.vouches.is_empty() {
             return;
@@ -304,7 +305,7 @@ impl ChunkServer {
         let t = self.ticket();
         match self.store.flush(Ticket(t), &mut self.sfx) {
             Ok(()) => {
-                // Where the copies end now is what becomes durable.
+                // The flush covers each replica up to its current last record.
                 let mut jobs = std::mem::take(&mut self.flushes);
                 for (a, end) in jobs.iter_mut().flat_map(|j| &mut j.parts) {
                     if end.is_ok() {
@@ -314,7 +315,7 @@ impl ChunkServer {
                 self.works.insert(t, Work::Flush(jobs, std::mem::take(&mut self.vouches)));
             }
             Err(e) => {
-                self.vouches.clear(); // asked again
+                self.vouches.clear(); // The leader retries.
                 self.refused(&e);
             }
         }
@@ -330,7 +331,8 @@ impl ChunkServer {
         for job in jobs {
             for (a, end) in &job.parts {
                 if let (Ok(end), Some(l)) = (end, self.live.get_mut(&a.chunk)) {
-                    // A joiner lacks blocks below its `last`: nothing of it is durable before it is whole.
+                    // A joining replica lacks blocks below its `last`, so nothing counts as durable until it is
+                    // complete.
                     if l.copy == a.copy && l.filled.is_none() {
                         l.flushed(ticket, *end);
                         self.dirty.insert(a.chunk);
@@ -341,7 +343,7 @@ impl ChunkServer {
         }
         let (cs, incarnation) = (self.cfg.cs, self.cfg.incarnation);
         for VouchJob { reply, number, mut copies } in vouches {
-            // A member of a committed view that nobody has asked since does not know yet that it is one.
+            // A replica that has finished its resync may already be a member without having learned of the commit.
             let good = |c: &CopyState| !c.unclean && c.joining.is_none_or(|j| j.copied);
             copies.retain(|(chunk, copy)| self.store.copy(*chunk).is_some_and(|c| c.copy == *copy && good(c)));
             fx.send.push((reply, Msg::CsToMds(CsToMds::Vouched { cs, incarnation, number, copies })));
@@ -361,20 +363,20 @@ impl ChunkServer {
     }
 
     pub(crate) fn chunk_state(&mut self, now: Nanos, from: NodeId, req: &CopyReq, fx: &mut Effects) {
-        let asker = Asker::new(from, req);
+        let requester = Asker::new(from, req);
         let v = match self.admit(req, Access::State) {
             Ok(v) => v,
             Err(r) => {
-                let ans = self.answer(now, &asker, Some(r), false);
+                let ans = self.answer(now, &requester, Some(r), false);
                 fx.send.push((from, Msg::Data(DataCtl::State { ans, report: None })));
                 return;
             }
         };
         if v.create {
-            // Created with the epoch stored, so that an older holder cannot slip in behind the answer.
+            // Store the epoch with the new replica, so that an older holder cannot write to it after the reply.
             let mut s = CopyState::new(req.chunk, req.copy);
             s.promised = req.epoch;
-            if let Err(e) = self.patch(req.chunk, Some(s), Vec::new(), true, None, Then::State(asker)) {
+            if let Err(e) = self.patch(req.chunk, Some(s), Vec::new(), true, None, Then::State(requester)) {
                 self.refused(&e);
             }
             return;
@@ -382,14 +384,14 @@ impl ChunkServer {
         let mut taken = self.prepare(req, &v);
         let settled = self.live_of(req.chunk).is_none_or(|l| l.quiet());
         if taken.is_ok() && !settled {
-            // What is on its way must be in before the copy says that it has it.
-            taken = self.patch(req.chunk, None, Vec::new(), false, None, Then::State(asker));
+            // In-flight changes must complete before the replica reports them.
+            taken = self.patch(req.chunk, None, Vec::new(), false, None, Then::State(requester));
             if taken.is_ok() {
                 return;
             }
         }
         match taken {
-            Ok(()) => self.send_state(now, &asker, fx),
+            Ok(()) => self.send_state(now, &requester, fx),
             Err(e) => {
                 self.refused(&e);
             }
@@ -405,7 +407,7 @@ impl ChunkServer {
         fx.send.push((a.node, Msg::Data(DataCtl::State { ans, report })));
     }
 
-    /// Sends the acknowledgements that have become due, one per sender and chunk.
+    /// Sends the acknowledgements that are due, one per sender and chunk.
     pub(crate) fn send_owed(&mut self, now: Nanos, fx: &mut Effects) {
         for chunk in std::mem::take(&mut self.dirty) {
             let Some(l) = self.live.get_mut(&chunk) else { continue };
@@ -414,7 +416,7 @@ impl ChunkServer {
             let last = l.owed.len();
             l.owed.retain(|_, o| o.due > held);
             debug_assert_eq!(last, l.owed.len() + due.len());
-            // Whoever has further records on their way is owed the next one.
+            // If more records are in flight, schedule the next acknowledgement.
             for a in &due {
                 if !l.quiet() {
                     l.owe(*a, held.next());
@@ -426,7 +428,7 @@ impl ChunkServer {
         }
     }
 
-    /// Ends of copies for tests and tools: (last, held, durable).
+    /// Returns a replica's (last, held, durable) record numbers, for tests and tools.
     pub fn ends(&self, chunk: ChunkId) -> Option<(Seq, Seq, Seq)> {
         let c = self.store.copy(chunk)?;
         let l = self.live.get(&chunk);
@@ -434,7 +436,7 @@ impl ChunkServer {
     }
 }
 
-/// Is it a range of whole blocks within a chunk, not empty and not more than one answer may carry?
+/// Whether the range is block-aligned, non-empty, within a chunk and small enough for one reply.
 pub(crate) fn in_range(offset: u32, length: u32) -> bool {
     let end = u64::from(offset) + u64::from(length);
     offset.is_multiple_of(BLOCK)
@@ -444,7 +446,7 @@ pub(crate) fn in_range(offset: u32, length: u32) -> bool {
         && end <= 1 << CHUNK_LOG2_MAX
 }
 
-/// Do the payload's blocks match their checksums?
+/// Whether the payload's blocks match their checksums.
 pub(crate) fn matches_crcs(payload: &[u8], crcs: &[u32]) -> bool {
     payload.len() == crcs.len() * BLOCK as usize
         && payload.chunks(BLOCK as usize).zip(crcs).all(|(b, c)| checksum::crc32c(b) == *c)
@@ -456,12 +458,12 @@ fn intact(m: &WriteMsg) -> bool {
     }
 }
 
-/// The parts of `runs`, which ascend, that lie within a range.
+/// Returns the parts of the ascending `runs` that lie within a range.
 fn clip(runs: &[(u32, u32)], offset: u32, length: u32) -> Vec<(u32, u32)> {
     let end = u64::from(offset) + u64::from(length);
     let part = |&(o, l): &(u32, u32)| {
         let (from, to) = (o.max(offset), (u64::from(o) + u64::from(l)).min(end));
-        // No more than `l`, so it fits.
+        // The length is at most `l`, so the cast is lossless.
         (u64::from(from) < to).then(|| (from, (to - u64::from(from)) as u32))
     };
     runs.iter().filter_map(part).collect()

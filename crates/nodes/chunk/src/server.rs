@@ -1,4 +1,4 @@
-//! The node itself: what it holds, where inputs go, and what happens when the store has finished something.
+//! The chunk server node: its state, input dispatch and the handling of store completions.
 
 use crate::allowance::Allowance;
 use crate::care::{Care, Pace, Task};
@@ -25,10 +25,10 @@ use wire::load::Load;
 use wire::server::Space;
 use wire::{CopyAns, DataCtl, DataMsg, Msg, Refusal};
 
-/// How soon writes that wait for room are tried again without a completion.
+/// Retry interval for writes that are waiting for space, in case no disk completion triggers a retry.
 const RETRY: Nanos = Nanos::from_millis(10);
 
-/// What follows when a change of a copy is in.
+/// What to do when a change to a replica has been stored.
 #[derive(Debug)]
 pub(crate) enum Then {
     Nothing,
@@ -42,7 +42,7 @@ pub(crate) enum Then {
     Replaced { reply: NodeId, epoch: LeaseEpoch },
 }
 
-/// What follows when the server's own state is in.
+/// What to do when the server state has been stored.
 #[derive(Debug)]
 pub(crate) enum ServerThen {
     Nothing,
@@ -51,16 +51,16 @@ pub(crate) enum ServerThen {
     Registered,
 }
 
-/// A flush that somebody asked for.
+/// A requested flush.
 #[derive(Debug)]
 pub(crate) struct FlushJob {
-    /// Whose request it answers; None = acknowledgements that wait for durability.
+    /// The sender and id of the flush request, or `None` for write acknowledgements that wait for durability.
     pub reply: Option<(NodeId, u64)>,
-    /// Per request: where the copy ended when it was asked, or the refusal.
+    /// For each request, the replica's last record when the flush started, or the refusal.
     pub parts: Vec<(Asker, Result<Seq, Refusal>)>,
 }
 
-/// Copies that a leader wants to rely on once all of theirs is durable.
+/// A leader's request to confirm replicas once they are fully durable.
 #[derive(Debug)]
 pub(crate) struct VouchJob {
     pub reply: NodeId,
@@ -68,7 +68,7 @@ pub(crate) struct VouchJob {
     pub copies: Vec<(ChunkId, CopyId)>,
 }
 
-/// What a ticket of the store stands for.
+/// The operation that a store ticket belongs to.
 #[derive(Debug)]
 pub(crate) enum Work {
     Patch { chunk: ChunkId, copy: CopyId, then: Then },
@@ -85,19 +85,19 @@ pub(crate) enum Work {
     Care(Task),
 }
 
-/// A fence of one chunk that waits, or was answered and may be asked again.
+/// A chunk fence whose reply is pending, or was sent and may be requested again.
 #[derive(Debug)]
 pub(crate) struct FenceWait {
     pub reply: NodeId,
-    /// Promises given before it was stored have run out then.
+    /// When the read leases granted before the fence was stored expire.
     pub until: Nanos,
-    /// Changes not yet durable.
+    /// Number of changes that are not yet durable.
     pub storing: u32,
     pub answered: bool,
-    /// It made an unclean copy clean.
+    /// The fence marked an unclean replica as clean.
     pub cleared: bool,
 }
-/// A fence of a session that waits.
+/// A session fence whose reply is pending.
 #[derive(Debug)]
 pub(crate) struct SessionWait {
     pub reply: NodeId,
@@ -113,16 +113,16 @@ pub struct ChunkServer {
     next_ticket: u64,
     pub(crate) works: BTreeMap<u64, Work>,
     pub(crate) live: BTreeMap<ChunkId, Live>,
-    /// Chunks whose owed answers are to be looked at.
+    /// Chunks whose pending acknowledgements may have become due.
     pub(crate) dirty: BTreeSet<ChunkId>,
     pub(crate) promises: Promises,
-    /// Bytes of writes on their way into the store, per session.
+    /// Bytes of writes in flight to the store, per session.
     pub(crate) outstanding: BTreeMap<SessionId, u64>,
     pub(crate) backlog: crate::backlog::Backlog,
     pub(crate) linger: Linger,
     pub(crate) flushes: Vec<FlushJob>,
     pub(crate) vouches: Vec<VouchJob>,
-    /// Pieces of copies that are filled for which there was no room when they came.
+    /// Resync pieces that arrived while the store had no space.
     pub(crate) held_pieces: VecDeque<(NodeId, DataMsg)>,
     pub(crate) fences: BTreeMap<(ChunkId, LeaseEpoch), FenceWait>,
     pub(crate) session_fences: BTreeMap<(SessionId, LeaseEpoch), SessionWait>,
@@ -136,14 +136,14 @@ pub struct ChunkServer {
     pub(crate) care: Care,
     pub(crate) trouble: String,
     pub(crate) disk_reporter: crate::disk_report::DiskReporter,
-    /// What it has asked of its disk lately.
+    /// Recent disk load.
     pub(crate) load: Load,
-    /// Those that people have changed and that are for chunk servers, as the leader said last.
+    /// The non-default cluster settings for chunk servers, as last sent by the leader.
     pub(crate) settings: Vec<(String, String)>,
-    /// Bytes fetched from other servers in this life.
+    /// Bytes fetched from other servers by this incarnation.
     pub(crate) fetched: u64,
     failed: Option<String>,
-    /// The group was told so.
+    /// The failure has been reported to the leader.
     failure_told: bool,
     stopping: bool,
     stopped: bool,
@@ -151,10 +151,10 @@ pub struct ChunkServer {
 }
 
 impl ChunkServer {
-    /// Opens the store in `folder` and begins a life. `ring` is the shared memory that outlives this process. Errors:
-    /// those of the store, each naming what to do.
+    /// Opens the store in `dir` and starts a new incarnation. `ring` is the shared memory that outlives this process.
+    /// Errors come from the store, and each suggests a remedy.
     pub fn open(
-        folder: &mut dyn Folder,
+        dir: &mut dyn Folder,
         ring: Option<Box<dyn Ring>>,
         cfg: ChunkConfig,
     ) -> Result<ChunkServer, StoreError> {
@@ -167,16 +167,16 @@ impl ChunkServer {
             cache_bytes: cfg.cache_bytes,
             ..OpenOptions::new(cfg.boot)
         };
-        let (store, report) = chunk_store::open(folder, ring, options)?;
-        let mut care = Care::new(cfg.pace, cfg.now, store.scrub_mark());
-        care.found_at_start(cfg.cs, &report);
+        let (store, report) = chunk_store::open(dir, ring, options)?;
+        let mut scrubber = Care::new(cfg.pace, cfg.now, store.scrub_mark());
+        scrubber.found_at_start(cfg.cs, &report);
         Ok(ChunkServer {
             promises: Promises::new(cfg.now, &cfg.rules),
             tails: Tails::default(),
             rollback: Rollback::default(),
             allowance: Allowance::default(),
             trash: Trash::of(&store),
-            care,
+            care: scrubber,
             group: Group::new(&cfg, report.memory_lost || report.copies_lost),
             cfg,
             store,
@@ -208,8 +208,8 @@ impl ChunkServer {
         })
     }
 
-    /// Begins to stop in order: nothing is served any more; [`Self::stopped`] tells when everything is durable and the
-    /// store is marked clean.
+    /// Begins a clean shutdown. No further request is served, and [`Self::is_stopped`] becomes true once everything is
+    /// durable and the store is marked clean.
     pub fn stop(&mut self, now: Nanos, fx: &mut Effects) {
         if self.stopping {
             return;
@@ -225,19 +225,19 @@ impl ChunkServer {
         }
         self.settle(now, fx);
     }
-    /// Looks for damage at another speed from now on.
+    /// Changes the scrub speed.
     pub fn set_pace(&mut self, pace: Pace, now: Nanos) {
         self.care.set_pace(pace, now);
     }
-    /// What it has asked of its disk lately, measured by whoever runs it.
+    /// Sets the recent disk load, which the process that runs this node measures.
     pub fn set_load(&mut self, load: Load) {
         self.load = load;
     }
-    /// Settings of the cluster that are for chunk servers and not as usual: (name, value).
+    /// The non-default cluster settings for chunk servers, as (name, value) pairs.
     pub fn settings(&self) -> &[(String, String)] {
         &self.settings
     }
-    /// What is free on its disk has changed: by its own growth, or because others use it too.
+    /// Updates the disk's free space, which changes as the store grows or other programs use the disk.
     pub fn set_disk_free(&mut self, bytes: u64) {
         self.cfg.disk_free = Some(bytes);
         self.store.disk_has(bytes);
@@ -246,12 +246,12 @@ impl ChunkServer {
     pub fn set_disk_exhausted(&mut self, exhausted: bool) {
         self.store.set_disk_exhausted(exhausted);
     }
-    /// Reports that the store's files are gone or replaced. The server tells the leader and ends.
+    /// Reports that the store's files were removed or replaced. The server notifies the leader and exits.
     pub fn store_vanished(&mut self, now: Nanos, reason: &str, fx: &mut Effects) {
         self.fail(reason);
         self.settle(now, fx);
     }
-    /// Names the disk that holds its data, so that the leader counts a shared disk once.
+    /// Identifies the disk that holds the store, so that the leader counts a shared disk only once.
     pub fn set_disk_id(&mut self, id: Option<wire::health::DiskId>) {
         self.disk_reporter.id = id;
     }
@@ -259,16 +259,16 @@ impl ChunkServer {
     pub fn withhold_space(&mut self, withheld: bool) {
         self.store.withhold_space(withheld);
     }
-    /// Something that whoever runs this server has noticed, for the event log of the cluster.
+    /// Queues an event for the cluster's event log.
     pub fn notice(&mut self, kind: Kind, text: &str) {
         let cs = self.cfg.cs;
         self.care.news.tell(kind, cs, format!("chunk server {cs}: {text}"));
     }
-    /// The stop is complete: the process may end.
+    /// Whether the shutdown is complete and the process may exit.
     pub fn stopped(&self) -> bool {
         self.stopped
     }
-    /// State of the copy of `chunk`.
+    /// Returns the state of the replica of `chunk`.
     pub fn copy(&self, chunk: ChunkId) -> Option<&CopyState> {
         self.store.copy(chunk)
     }
@@ -276,11 +276,11 @@ impl ChunkServer {
     pub fn store(&self) -> &ChunkStore {
         &self.store
     }
-    /// The group knows this life and absent copies are answered for.
+    /// Whether the server is registered, has reconciled its inventory and is serving requests.
     pub fn ready(&self) -> bool {
         self.group.registered && self.group.reconciled && self.failed.is_none() && !self.stopping
     }
-    /// Everything that was taken in is as safe as was asked for, and nothing is being fetched.
+    /// Whether no store operation, pull or queued write is pending.
     pub fn quiet(&self) -> bool {
         self.works.is_empty() && self.pulls.is_empty() && self.backlog.is_empty()
     }
@@ -292,15 +292,15 @@ impl ChunkServer {
     pub(crate) fn note(&mut self, line: String) {
         self.log.push(line);
     }
-    /// The store is not to be used any more.
+    /// Marks the store as failed. It is not used again.
     pub(crate) fn fail(&mut self, reason: &str) {
         if self.failed.is_none() {
             self.failed = Some(reason.to_owned());
             self.trouble = format!("disk failed: {reason}");
         }
     }
-    /// An operation was not taken: what its asker is told, if anything. A full journal says nothing: it will be asked
-    /// again by then.
+    /// Handles an error from the store and returns the refusal to send, if any. A temporary lack of space gets no
+    /// reply, so that the sender retries.
     pub(crate) fn refused(&mut self, e: &StoreError) -> Option<Refusal> {
         match e {
             StoreError::Busy => None,
@@ -320,7 +320,7 @@ impl ChunkServer {
                 self.note(e.to_string());
                 Some(Refusal::BadCrc)
             }
-            // A block that the disk does not give is damaged like any other; the rest of the copy serves.
+            // An unreadable block is treated like a corrupt one. The rest of the replica is still served.
             StoreError::ReadFailed { .. } => {
                 self.note(e.to_string());
                 Some(Refusal::BadCrc)
@@ -337,7 +337,7 @@ impl ChunkServer {
         }
     }
 
-    /// Why nothing is served at the moment.
+    /// Returns the refusal for all requests while the server is failed, starting or stopping.
     pub(crate) fn gate(&self) -> Option<Refusal> {
         if self.failed.is_some() {
             Some(Refusal::Failed)
@@ -355,8 +355,8 @@ impl ChunkServer {
         };
         Seat { rules: &self.cfg.rules, server: self.store.server(), copy, filling, reconciled: self.group.reconciled }
     }
-    /// The volatile side of the copy that stands here. What a new life finds is held, and durable as far as the copy
-    /// says.
+    /// Returns the volatile state of the local replica. It is created on first use, with all stored records counted as
+    /// held and those up to `flushed` as durable.
     pub(crate) fn live_of(&mut self, chunk: ChunkId) -> Option<&mut Live> {
         let c = self.store.copy(chunk)?;
         let l = self.live.entry(chunk).or_insert_with(|| Live::new(c.copy, c.last, c.flushed));
@@ -366,7 +366,7 @@ impl ChunkServer {
         Some(l)
     }
 
-    /// Hands a change of a copy to the store. `ends` = where the copy ends with it, if it moves that.
+    /// Submits a change to a replica. `ends` is the replica's new last record, if the change moves it.
     pub(crate) fn patch(
         &mut self,
         chunk: ChunkId,
@@ -376,10 +376,10 @@ impl ChunkServer {
         ends: Option<Seq>,
         then: Then,
     ) -> Result<(), StoreError> {
-        // What is in the trash must not show through a new copy.
+        // Content in the trash must not become visible through a new replica.
         self.purge(chunk)?;
         let t = self.ticket();
-        // Before the change: the volatile side of a copy that this life has not looked at starts from what was there.
+        // Initialize the volatile state first, so that it starts from the stored state rather than from this change.
         self.live_of(chunk);
         self.store.patch(Ticket(t), chunk, state, extents, durable, &mut self.sfx)?;
         let Some(l) = self.live_of(chunk) else { return Err(StoreError::NoCopy(chunk)) };
@@ -388,7 +388,7 @@ impl ChunkServer {
         self.works.insert(t, Work::Patch { chunk, copy, then });
         Ok(())
     }
-    /// Hands the server's own state to the store, durably.
+    /// Submits the server state to the store as a durable write.
     pub(crate) fn set_server(&mut self, state: replica::copy::ServerState, then: ServerThen) -> Result<(), StoreError> {
         let t = self.ticket();
         self.store.set_server(Ticket(t), state, true, &mut self.sfx)?;
@@ -396,16 +396,17 @@ impl ChunkServer {
         Ok(())
     }
 
-    /// The common part of an answer, with a promise if the copy would still serve.
-    pub(crate) fn answer(&mut self, now: Nanos, a: &Asker, refusal: Option<Refusal>, promise: bool) -> CopyAns {
-        let standing = match self.live_of(a.chunk) {
+    /// Builds the common part of a reply. It grants a read lease if `read_lease` is set and the replica is still
+    /// servable.
+    pub(crate) fn answer(&mut self, now: Nanos, a: &Asker, refusal: Option<Refusal>, read_lease: bool) -> CopyAns {
+        let position = match self.live_of(a.chunk) {
             Some(l) if l.copy == a.copy => (l.held, l.durable.min(l.held)),
             _ => (Seq(0), Seq(0)),
         };
         let serves = |c: &CopyState| {
             c.copy == a.copy && !c.unclean && c.joining.is_none() && a.epoch >= c.promised && self.gate().is_none()
         };
-        let promise = promise
+        let read_lease = read_lease
             && refusal.is_none()
             && a.session != SessionId::GROUP
             && !blocked(self.store.server(), a.session)
@@ -416,9 +417,9 @@ impl ChunkServer {
             epoch: a.epoch,
             incarnation: self.cfg.incarnation,
             boot: self.cfg.boot,
-            last: standing.0,
-            flushed: standing.1,
-            promise: promise.then(|| self.promises.give(now, a.session, self.store.server())),
+            last: position.0,
+            flushed: position.1,
+            promise: read_lease.then(|| self.promises.give(now, a.session, self.store.server())),
             refusal,
             credit: self.credit(a.session),
             stamp: a.stamp,
@@ -436,21 +437,21 @@ impl ChunkServer {
         fx.send.push((a.node, Msg::Data(DataCtl::Ack(ans))));
     }
 
-    /// Bytes that data may take, and bytes that are taken, the trash among them.
+    /// Returns the data capacity and the bytes in use, including the trash.
     pub(crate) fn room(&self) -> (u64, u64) {
         let (u, block) = (self.store.usage(), u64::from(BLOCK));
         let more = self.cfg.disk_free.map(|free| self.store.blocks_to_gain(free)).or(u.growable_blocks).unwrap_or(0);
-        // What the next checkpoint gives back is there for whoever asks: the request makes the checkpoint run.
-        let taken = u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block;
-        (if self.store.is_disk_exhausted() { taken } else { (u.capacity_blocks + more) * block }, taken)
+        // Blocks that the next checkpoint frees count as available, because a request that needs them triggers it.
+        let used = u.allocated_blocks.saturating_sub(u.quarantined_blocks) * block;
+        (if self.store.is_disk_exhausted() { used } else { (u.capacity_blocks + more) * block }, used)
     }
-    /// How full it is, for the group.
+    /// Returns the space figures that are reported to the leader.
     pub fn space(&self) -> Space {
-        let (capacity, taken) = self.room();
+        let (capacity, used) = self.room();
         let (copies, unclean) = self.store.copies().fold((0, 0), |n, c| (n.0 + 1, n.1 + u64::from(c.unclean)));
         Space {
             capacity,
-            allocated: taken.saturating_sub(self.trash.bytes),
+            allocated: used.saturating_sub(self.trash.bytes),
             trash: self.trash.bytes,
             overhead: self.store.usage().journal_size,
             copies,
@@ -459,7 +460,7 @@ impl ChunkServer {
         }
     }
 
-    /// Takes in everything the store has finished; that may start more.
+    /// Processes all store completions, including those of operations that they start.
     fn drain(&mut self, now: Nanos, fx: &mut Effects) {
         while !self.sfx.done.is_empty() {
             for (t, done) in std::mem::take(&mut self.sfx.done) {
@@ -480,18 +481,18 @@ impl ChunkServer {
         };
         if let Done::Failed(e) = &done {
             match work {
-                Work::Read { asker, id, offset, length, .. } | Work::CopyRead { asker, id, offset, length, .. } => {
-                    // A disk error says nothing of the place, so all that was asked for is looked at.
+                Work::Read { asker: requester, id, offset, length, .. } | Work::CopyRead { asker: requester, id, offset, length, .. } => {
+                    // A disk error does not identify the block, so the whole requested range is suspect.
                     let units = match e {
                         StoreError::Corrupt { offset, .. } => offset / types::UNIT..offset / types::UNIT + 1,
                         StoreError::ReadFailed { .. } => offset / types::UNIT..(offset + length).div_ceil(types::UNIT),
                         _ => 0..0,
                     };
-                    units.for_each(|unit| self.doubt(asker.chunk, unit, true));
+                    units.for_each(|unit| self.doubt(requester.chunk, unit, true));
                     let r = self.refused(e).unwrap_or(Refusal::Failed);
                     match work {
-                        Work::CopyRead { wanted, .. } => self.send_copy(now, &asker, id, offset, wanted, Err(r), fx),
-                        _ => self.send_data(now, &asker, id, offset, Err(r), false, fx),
+                        Work::CopyRead { wanted, .. } => self.send_copy(now, &requester, id, offset, wanted, Err(r), fx),
+                        _ => self.send_data(now, &requester, id, offset, Err(r), false, fx),
                     }
                 }
                 Work::Compare { chunk, to, id, theirs } => self.compare_piece(chunk, to, id, &theirs, &[]),
@@ -514,7 +515,7 @@ impl ChunkServer {
                 match then {
                     Then::Nothing => {}
                     Then::FenceStored(epoch) => self.fence_stored(chunk, epoch),
-                    Then::State(asker) => self.send_state(now, &asker, fx),
+                    Then::State(requester) => self.send_state(now, &requester, fx),
                     _ if !same => {}
                     Then::JoinStarted => self.join_started(now, chunk, fx),
                     Then::Piece(id) => self.piece_stored(chunk, copy, id),
@@ -524,14 +525,14 @@ impl ChunkServer {
                     Then::Replaced { reply, epoch } => self.replace_done(chunk, reply, epoch, fx),
                 }
             }
-            Work::Read { asker, id, offset, promise, .. } => {
+            Work::Read { asker: requester, id, offset, promise: read_lease, .. } => {
                 if let Done::Read { data, crcs } = done {
-                    self.send_data(now, &asker, id, offset, Ok((data, crcs)), promise, fx);
+                    self.send_data(now, &requester, id, offset, Ok((data, crcs)), read_lease, fx);
                 }
             }
-            Work::CopyRead { asker, id, offset, wanted, .. } => {
+            Work::CopyRead { asker: requester, id, offset, wanted, .. } => {
                 if let Done::Read { data, crcs } = done {
-                    self.send_copy(now, &asker, id, offset, wanted, Ok((data, crcs)), fx);
+                    self.send_copy(now, &requester, id, offset, wanted, Ok((data, crcs)), fx);
                 }
             }
             Work::Compare { chunk, to, id, theirs } => {
@@ -554,10 +555,10 @@ impl ChunkServer {
             Work::Deleted { reply, chunk, copy } => self.send_deleted(reply, chunk, copy, fx),
             Work::Distrusted => self.rollback.marked(),
             Work::Stop => self.stopped = true,
-            Work::Care(_) => {} // taken out above
+            Work::Care(_) => {} // Handled above.
         }
     }
-    /// A change is in; false when its copy is gone meanwhile.
+    /// Records a completed change. Returns false if its replica has since been replaced or deleted.
     fn change_in(&mut self, chunk: ChunkId, copy: CopyId, ticket: u64) -> bool {
         let Some(l) = self.live.get_mut(&chunk).filter(|l| l.copy == copy) else { return false };
         if l.finished(ticket) {
@@ -683,8 +684,8 @@ impl Node for ChunkServer {
             return Nanos::NEVER;
         }
         let now = self.group.now;
-        // What is due already waits for something else (a write on its way, room): completions bring it on, and a look
-        // now and then does no harm; a deadline in the past would keep the loop spinning.
+        // An overdue timer is waiting for something else, such as an in-flight write or free space. Completions will
+        // advance it, so poll only occasionally: a deadline in the past would make the event loop spin.
         let soon = |t: Nanos| if t <= now { now + RETRY } else { t };
         let mut d = if self.stopping { Nanos::NEVER } else { soon(self.group.deadline()) };
         for w in self.fences.values().filter(|w| !w.answered && w.storing == 0 && w.until > now) {
@@ -709,7 +710,7 @@ impl Node for ChunkServer {
     }
 }
 
-/// The chunk server `node` is, if it is one.
+/// Returns the chunk server id of `node`, if it is a chunk server.
 pub(crate) fn as_cs(node: NodeId) -> Option<CsId> {
     match node {
         NodeId::Cs(cs) => Some(cs),

@@ -1,36 +1,36 @@
-//! Copies whose newest records stand for long without anybody saying that all members have them: their writer is gone or
-//! has lost the lease, and no other has looked at the chunk since. The group is told, because members may differ.
+//! Detects stale tails: records that stay unconfirmed as stable because their writer died or lost its lease and no
+//! other client has used the chunk since. They are reported to the leader, because the members may differ.
 
 use replica::copy::CopyState;
 use std::collections::BTreeMap;
 use types::{ChunkId, Nanos, Seq};
 
-/// A writer says within a fraction of this that all members have a record.
+/// Age at which a tail is stale. A live writer announces `stable` in a fraction of this time.
 const STANDING: Nanos = Nanos::from_secs(5);
-/// Copies looked at in one go.
+/// Number of replicas per scan.
 const STEP: usize = 1024;
-/// Told in one go.
+/// Maximum number of stale tails per report.
 const TOLD_MAX: usize = 64;
 
-/// What was seen.
+/// State of the tail scan.
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
-    /// Looked at up to here.
+    /// The last chunk scanned.
     cursor: ChunkId,
-    /// Tails by chunk: the newest record, and when it was first seen.
+    /// For each chunk with a tail, its newest record and when that was first seen.
     seen: BTreeMap<ChunkId, (Seq, Nanos)>,
 }
 
 impl Tails {
-    /// Where the next look begins: copies behind this chunk, in order.
+    /// The chunk after which the next scan continues.
     pub fn cursor(&self) -> ChunkId {
         self.cursor
     }
-    /// Looks at some copies; the tails that stand too long.
+    /// Scans the next batch of replicas and returns the chunks with stale tails.
     pub fn look<'a>(&mut self, now: Nanos, copies: impl Iterator<Item = &'a CopyState>) -> Vec<ChunkId> {
-        let mut looked = 0;
+        let mut scanned = 0;
         for c in copies.take(STEP) {
-            looked += 1;
+            scanned += 1;
             self.cursor = c.chunk;
             if c.tail.is_empty() || c.unclean || c.joining.is_some() {
                 self.seen.remove(&c.chunk);
@@ -41,13 +41,13 @@ impl Tails {
                 *s = (c.last, now);
             }
         }
-        if looked < STEP {
+        if scanned < STEP {
             self.cursor = ChunkId::NONE;
         }
         let old = self.seen.iter().filter(|(_, (_, since))| now.since(*since) >= STANDING);
         old.map(|(c, _)| *c).take(TOLD_MAX).collect()
     }
-    /// The copy is gone.
+    /// Stops tracking a deleted replica.
     pub fn forget(&mut self, chunk: ChunkId) {
         self.seen.remove(&chunk);
     }
@@ -67,14 +67,14 @@ mod tests {
     }
 
     #[test]
-    fn told_when_the_same_record_stands_too_long() {
+    fn an_unchanged_tail_is_reported_as_stale() {
         let mut t = Tails::default();
         let at = Nanos::from_secs;
         let all = [copy(1, 5, true), copy(2, 9, true), copy(3, 7, false)];
         assert!(t.look(at(1), all.iter()).is_empty());
         let all = [copy(1, 5, true), copy(2, 10, true), copy(3, 7, false)];
         assert!(t.look(at(4), all.iter()).is_empty());
-        assert_eq!(t.look(at(6), all.iter()), [ChunkId(1)], "2 goes on");
+        assert_eq!(t.look(at(6), all.iter()), [ChunkId(1)], "chunk 2 is still being written");
         let all = [copy(1, 5, false), copy(2, 10, true)];
         assert_eq!(t.look(at(9), all.iter()), [ChunkId(2)]);
         t.forget(ChunkId(2));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn many_copies_are_looked_at_in_turns() {
+    fn replicas_are_scanned_in_batches() {
         let mut t = Tails::default();
         let all: Vec<CopyState> = (1..=1500).map(|c| copy(c, 1, true)).collect();
         let behind = |t: &Tails| all.iter().filter(|c| c.chunk > t.cursor()).cloned().collect::<Vec<_>>();

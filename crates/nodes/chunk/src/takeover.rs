@@ -1,4 +1,4 @@
-//! Fences: what is stored, what must be over before they are answered, and what the answer says.
+//! The chunk server's handling of fences: storing them, waiting for read leases and in-flight writes, and replying.
 
 use crate::server::{ChunkServer, FenceWait, ServerThen, SessionWait, Then, Work};
 use host::node::Effects;
@@ -9,10 +9,10 @@ use replica::orders::{ClearVerdict, FenceVerdict};
 use types::{ChunkId, CopyId, LeaseEpoch, Nanos, NodeId, Seq, SessionId};
 use wire::{CopyReport, CsToMds, Msg};
 
-/// How long an answered fence is remembered, so that a repetition waits for the same promises as the first.
+/// How long a completed fence is retained, so that a retry does not wait for read leases granted after the original.
 const REMEMBERED: Nanos = Nanos::from_secs(30);
 
-/// The word that a copy is clean which ends where a clean one does.
+/// A command to mark an unclean replica as clean if it ends at the same record as a clean one.
 pub(crate) struct Clear {
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
@@ -23,8 +23,8 @@ pub(crate) struct Clear {
 }
 
 impl ChunkServer {
-    /// Blocks a session: refused from now on, answered when that is durable, its writes are in and its promises are over. What
-    /// was promised to a `dead` process binds nobody.
+    /// Blocks a session permanently. The reply is sent once the block is durable, the session's writes have completed
+    /// and its read leases have expired. The read leases of a `dead` process are not waited for.
     pub(crate) fn fence_session(&mut self, reply: NodeId, session: SessionId, epoch: LeaseEpoch, dead: bool) {
         if !session.is_some() || session == SessionId::GROUP {
             return;
@@ -44,14 +44,14 @@ impl ChunkServer {
         }
         let known = self.store.server().blocked.get(&session).is_some_and(|e| *e >= epoch)
             || session < self.store.server().low_water;
-        // Promises end with the block, so those given are all that can be waited for.
+        // A blocked session gets no new read leases, so only the existing ones have to expire.
         let until = self.promises.clear_at(session, &self.cfg.rules);
         if !known {
             let mut s = self.store.server().clone();
             s.blocked.insert(session, epoch);
             if let Err(e) = self.set_server(s, ServerThen::Session(session, epoch)) {
                 self.refused(&e);
-                return; // it is asked again
+                return; // The leader retries.
             }
         }
         // A block that an earlier fence or a registration stored may not be durable yet.
@@ -90,7 +90,7 @@ impl ChunkServer {
         };
         self.await_fence(reply, chunk, epoch, against, state, false);
     }
-    /// A copy that lost its memory is clean after all, and fenced.
+    /// Marks a replica that went through a power loss as clean, and fences it.
     pub(crate) fn clear_copy(&mut self, reply: NodeId, c: Clear, fx: &mut Effects) {
         let state = match self.seat(c.chunk).clear(c.epoch, c.copy, c.written, c.last) {
             ClearVerdict::Ignore => return,
@@ -103,8 +103,8 @@ impl ChunkServer {
         };
         self.await_fence(reply, c.chunk, c.epoch, c.against, state, true);
     }
-    /// Stores a fence, and the copy's state under it unless that is known already. It is answered when both are durable and
-    /// what was promised before is over.
+    /// Stores a fence and, unless already stored, the replica's state under it. The reply is sent once both are durable
+    /// and earlier read leases have expired.
     fn await_fence(
         &mut self,
         reply: NodeId,
@@ -126,12 +126,12 @@ impl ChunkServer {
         if store_fence(&mut server, against, epoch) {
             if let Err(e) = self.set_server(server, ServerThen::Fence(chunk, epoch)) {
                 self.refused(&e);
-                return; // it is asked again
+                return; // The leader retries.
             }
             storing += 1;
         }
         if let Some(s) = state {
-            // The fence ends whatever an older epoch was filling or merging here.
+            // The fence cancels any resync or merge of an older epoch.
             self.pulls.remove(&chunk);
             if let Err(e) = self.patch(chunk, Some(s), Vec::new(), true, None, Then::FenceStored(epoch)) {
                 self.refused(&e);
@@ -147,7 +147,7 @@ impl ChunkServer {
         }
     }
 
-    /// Answers the fences that have nothing left to wait for.
+    /// Replies to the fences that have nothing left to wait for.
     pub(crate) fn advance_fences(&mut self, now: Nanos, fx: &mut Effects) {
         self.fences.retain(|_, w| !w.answered || now.since(w.until) < REMEMBERED);
         let due: Vec<(ChunkId, LeaseEpoch)> = self
@@ -163,14 +163,14 @@ impl ChunkServer {
             };
             if c.promised > epoch && !c.unclean {
                 mark!("fence.overtaken");
-                // A higher epoch came first: nobody counts this answer any more.
+                // A higher epoch has superseded this fence, so the leader no longer needs the reply.
                 self.fences.remove(&(chunk, epoch));
                 continue;
             }
             let r = report(c);
             if self.live.get(&chunk).is_some_and(|l| !l.quiet()) {
                 mark!("fence.waits-for-writes");
-                continue; // what was accepted before is on its way and must be in
+                continue; // Writes accepted before the fence must complete first.
             }
             let Some(w) = self.fences.get_mut(&(chunk, epoch)) else { continue };
             w.answered = true;
@@ -190,7 +190,8 @@ impl ChunkServer {
         for (session, epoch) in due {
             let Some(w) = self.session_fences.remove(&(session, epoch)) else { continue };
             let reports = self.store.copies().filter(|c| not_plain(&self.cfg.rules, c, session)).map(|c| {
-                // One message lists them all, and the leader only asks whether there is a tail. The chunk's fence has the rest.
+                // Keep the reports small, as one message lists them all. The leader only needs to know whether there is
+                // a tail; the chunk fence returns the rest.
                 let tail = c.tail.last().copied().into_iter().collect();
                 CopyReport { recent: None, tail, ops: Vec::new(), ..report(c) }
             });

@@ -1,5 +1,5 @@
-//! Deleting copies. Those of removed chunks are the last ones of their content, so they stay in the store, hidden, until their
-//! time is up or their room is needed.
+//! Replica deletion and the trash. The replicas of a deleted chunk hold the last of its content, so they stay hidden in
+//! the store until the retention time ends or their space is needed.
 
 use crate::server::{ChunkServer, Work};
 use chunk_store::{ChunkStore, StoreError, Ticket};
@@ -10,24 +10,24 @@ use types::{ChunkId, CopyId, Nanos, NodeId, Term};
 use wire::settings::TRASH_HOURS;
 use wire::{CsToMds, Msg};
 
-/// Chunks in the trash at most: each takes memory.
+/// Maximum number of chunks in the trash, which bounds its memory use.
 const CHUNKS_MAX: usize = 1 << 16;
-/// The data area grows for the trash until that is this part of the capacity: files that it has made stay on the disk.
+/// The data area grows for the trash only up to 1/N of the capacity, because segment files are never removed.
 const GROWS_FOR: u64 = 50;
-/// … and not at all when less than this part of the capacity is left.
+/// The data area does not grow for the trash when less than 1/N of the capacity is free.
 const SHORT: u64 = 5;
-/// Chunks removed in one turn.
+/// Maximum number of chunks purged per event loop turn.
 const AT_ONCE: usize = 64;
 const HOUR: i64 = 3_600_000_000_000;
 
-/// An index of what the store has in its trash.
+/// An index of the chunks in the store's trash.
 #[derive(Default, Debug)]
 pub(crate) struct Trash {
-    /// With the time of the removal, ns since 1970, and bytes.
+    /// The deletion time (ns since 1970) and size in bytes of each chunk.
     chunks: BTreeMap<ChunkId, (i64, u64)>,
     by_age: BTreeSet<(i64, ChunkId)>,
     pub bytes: u64,
-    /// Something has found no room.
+    /// An operation has failed for lack of space.
     pub in_the_way: bool,
 }
 
@@ -46,7 +46,7 @@ impl Trash {
 }
 
 impl ChunkServer {
-    /// Forgets exactly that copy; one that is not here is gone already.
+    /// Deletes exactly the given replica. If it is absent, the deletion is confirmed at once.
     pub(crate) fn delete(
         &mut self,
         now: Nanos,
@@ -56,28 +56,28 @@ impl ChunkServer {
         trash: bool,
         fx: &mut Effects,
     ) {
-        // The copy remembers a term through restarts of this server.
+        // The replica's promised epoch preserves the newest term across restarts.
         let newest = self.store.copy(chunk).map_or(term, |c| c.promised.term()).max(self.group.term);
         if term < newest && self.cfg.rules.deletes_name_terms {
             return mark!("delete.outdated");
         }
         if !self.seat(chunk).delete(copy) {
             if self.works.values().any(|w| matches!(w, Work::Deleted { chunk: c, .. } if *c == chunk)) {
-                return; // its own completion answers
+                return; // The completion of the pending deletion sends the reply.
             }
             return self.send_deleted(reply, chunk, copy, fx);
         }
         let (t, time) = (self.ticket(), self.wall(now));
-        let kept =
+        let trashed =
             self.store.copy(chunk).filter(|_| trash && TRASH_HOURS.of(&self.settings) > 0).map(|c| c.trashed(time));
-        let taken = match kept {
+        let result = match trashed {
             None => self.store.remove(Ticket(t), chunk, true, &mut self.sfx),
             Some(state) => {
-                let taken = self.store.patch(Ticket(t), chunk, Some(state), Vec::new(), true, &mut self.sfx);
-                taken.map(|()| self.trash.put(&self.store, chunk, time))
+                let result = self.store.patch(Ticket(t), chunk, Some(state), Vec::new(), true, &mut self.sfx);
+                result.map(|()| self.trash.put(&self.store, chunk, time))
             }
         };
-        match taken {
+        match result {
             Ok(()) => {
                 self.works.insert(t, Work::Deleted { reply, chunk, copy });
                 self.live.remove(&chunk);
@@ -94,15 +94,15 @@ impl ChunkServer {
         fx.send.push((reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, copy })));
     }
 
-    /// Removes what is old or in the way, the oldest first.
+    /// Purges chunks that have expired or whose space is needed, oldest first.
     pub(crate) fn step_trash(&mut self, now: Nanos) {
         for _ in 0..AT_ONCE {
             let Some(&(time, chunk)) = self.trash.by_age.first() else { return };
-            // How long it is to be kept is known with the first word of a leader.
+            // The retention time is unknown until a leader has sent the settings.
             let old = self.group.told
                 && (self.wall(now).saturating_sub(time) / HOUR) >= TRASH_HOURS.of(&self.settings) as i64;
-            let goes = old || std::mem::take(&mut self.trash.in_the_way) || self.short_of_room();
-            if !goes || self.purge(chunk).is_err() {
+            let should_purge = old || std::mem::take(&mut self.trash.in_the_way) || self.short_of_room();
+            if !should_purge || self.purge(chunk).is_err() {
                 return;
             }
         }
@@ -112,7 +112,7 @@ impl ChunkServer {
         let may_grow = self.trash.bytes <= capacity / GROWS_FOR && capacity.saturating_sub(taken) >= capacity / SHORT;
         self.trash.chunks.len() > CHUNKS_MAX || self.store.cramped() && !may_grow
     }
-    /// Removes a chunk from the trash for good, if it is there. Errors: those of the store, which has it still.
+    /// Permanently removes a chunk from the trash, if present. After a store error it is still there.
     pub(crate) fn purge(&mut self, chunk: ChunkId) -> Result<(), StoreError> {
         let Some(&(time, bytes)) = self.trash.chunks.get(&chunk) else { return Ok(()) };
         let ticket = Ticket(self.ticket());

@@ -1,4 +1,4 @@
-//! What a holder sees of a chunk server: writes, reads, order of answers, flushes, restarts, full disks.
+//! Tests a chunk server as a lease holder sees it: writes, reads, reply order, flushes, restarts and full disks.
 mod harness;
 use harness::*;
 use host::node::Node;
@@ -6,7 +6,7 @@ use types::*;
 use wire::*;
 
 #[test]
-fn writes_are_answered_and_read_back() {
+fn writes_are_acknowledged_and_read_back() {
     let mut w = World::new(&[1025]);
     w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 2, b'a')));
     let a = w.ack();
@@ -17,11 +17,11 @@ fn writes_are_answered_and_read_back() {
     assert_eq!(w.ack().last, Seq(2));
     assert_eq!(w.bytes(1025, req(1, 1, 2), 0, 3), [b'a', b'b', 0]);
     let c = w.copy(1025);
-    assert_eq!((c.last, c.stable, c.tail.len()), (Seq(2), Seq(2), 0), "a read spreads `stable`");
+    assert_eq!((c.last, c.stable, c.tail.len()), (Seq(2), Seq(2), 0), "a read advances `stable`");
 }
 
 #[test]
-fn acks_of_one_turn_are_one_and_durable_ones_wait_for_the_disk() {
+fn acks_are_coalesced_and_durable_writes_wait_for_the_disk() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
     let mut m = write(req(1, 1, 0), 1, 0, 1, 1);
@@ -30,7 +30,7 @@ fn acks_of_one_turn_are_one_and_durable_ones_wait_for_the_disk() {
     for s in 2..=4 {
         w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
     }
-    assert!(w.acks().is_empty(), "record 1 is not durable, so nothing behind it is answered");
+    assert!(w.acks().is_empty(), "record 1 is not durable, so no later record is acknowledged");
     w.hold_disks = false;
     w.pump();
     let acks = w.acks();
@@ -40,7 +40,7 @@ fn acks_of_one_turn_are_one_and_durable_ones_wait_for_the_disk() {
 }
 
 #[test]
-fn gaps_duplicates_and_damage() {
+fn gaps_duplicates_and_bad_checksums() {
     let mut w = World::new(&[1025]);
     w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.take();
@@ -56,13 +56,13 @@ fn gaps_duplicates_and_damage() {
 }
 
 #[test]
-fn a_killed_server_keeps_what_it_answered() {
+fn a_killed_server_keeps_acknowledged_writes() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
     for s in 1..=5 {
         w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
     }
-    assert_eq!(w.acks().last().unwrap().last, Seq(5), "answered out of the shared ring");
+    assert_eq!(w.acks().last().unwrap().last, Seq(5), "acknowledged from the shared ring");
     w.kill(1025);
     w.hold_disks = false;
     w.start(1025);
@@ -74,7 +74,7 @@ fn a_killed_server_keeps_what_it_answered() {
 }
 
 #[test]
-fn a_repeated_durable_write_is_made_durable_before_it_is_answered() {
+fn a_repeated_durable_write_is_flushed_before_it_is_acknowledged() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
     let m = write(req(1, 1, 0), 1, 0, 1, 7);
@@ -96,11 +96,11 @@ fn a_repeated_durable_write_is_made_durable_before_it_is_answered() {
     assert_eq!((a.last, a.flushed), (Seq(1), Seq(1)));
     w.power(1025);
     w.start(1025);
-    assert_eq!(w.copy(1025).last, Seq(1), "what was answered as durable outlives the power");
+    assert_eq!(w.copy(1025).last, Seq(1), "a write acknowledged as durable survives a power loss");
 }
 
 #[test]
-fn power_loss_makes_copies_unclean_and_absent_ones_lost() {
+fn power_loss_makes_replicas_unclean_and_absent_ones_lost() {
     let mut w = World::new(&[1025]);
     w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.ctl(1025, DataCtl::Flush { reqs: vec![req(1, 1, 1)], id: 3 });
@@ -113,14 +113,14 @@ fn power_loss_makes_copies_unclean_and_absent_ones_lost() {
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Unclean));
     let other = CopyReq { chunk: ChunkId(15), ..req(1, 1, 0) };
     w.tell(HOLDER, 1025, Msg::Write(write(other, 1, 0, 1, 1)));
-    assert_eq!(w.ack().refusal, Some(Refusal::Unclean), "it may have been here");
+    assert_eq!(w.ack().refusal, Some(Refusal::Unclean), "the replica may have existed before the power loss");
     let newer = CopyReq { chunk: ChunkId(21), ..req(1, 1, 0) };
     w.tell(HOLDER, 1025, Msg::Write(write(newer, 1, 0, 1, 1)));
     assert_eq!(w.ack().refusal, None);
 }
 
 #[test]
-fn flush_says_what_is_durable() {
+fn flush_reports_what_is_durable() {
     let mut w = World::new(&[1025]);
     for s in 1..=3 {
         w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
@@ -142,7 +142,7 @@ fn flush_says_what_is_durable() {
 }
 
 #[test]
-fn nothing_is_served_before_the_group_knows_this_life() {
+fn nothing_is_served_before_registration() {
     let mut w = World::new(&[1025]);
     w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.take();
@@ -154,13 +154,13 @@ fn nothing_is_served_before_the_group_knows_this_life() {
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Starting));
     w.group_up = true;
     w.run(ms(700));
-    assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Fenced), "the list of refused sessions came first");
+    assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Fenced), "blocked sessions are known before any request is served");
     let s2 = CopyReq { session: S2, epoch: ep(2), ..req(1, 1, 1) };
     assert_eq!(w.bytes(1025, s2, 0, 1), [1]);
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_goes_on_reading() {
+fn a_full_disk_refuses_writes_and_still_serves_reads() {
     let mut w = World::with(&[1025], replica::rules::Rules::ALL, Some(1));
     let mut refused = None;
     let mut seq = 0;
@@ -177,7 +177,7 @@ fn a_full_disk_refuses_writes_and_goes_on_reading() {
     let (r, last) = refused.expect("4 MiB do not hold 5 MiB");
     assert_eq!((r, last), (Some(Refusal::NoSpace), Seq(seq - 1)), "nothing was applied");
     assert_eq!(w.bytes(1025, req(1, 1, seq - 1), 0, 1), [1]);
-    // Space that is given back can be used again.
+    // Discarded space can be reused.
     let mut d = write(req(1, 1, seq - 1), seq, 0, 32, 0);
     d.header.kind = WriteKind::Discard;
     d.crcs.clear();
@@ -208,7 +208,7 @@ fn a_failed_disk_ends_the_process() {
 }
 
 #[test]
-fn a_clean_stop_leaves_clean_copies_behind() {
+fn a_clean_stop_leaves_replicas_clean() {
     let mut w = World::new(&[1025]);
     w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     let now = w.now;
@@ -259,7 +259,7 @@ fn registration_follows_one_redirection_per_attempt() {
     assert_eq!(turn(&mut n, ms(0), Input::Time), [mds(1), mds(2), mds(3)]);
     let not = |l| Msg::MdsToCs(MdsToCs::NotLeader { leader: Some(MdsId(l)), mds: vec![] });
     assert_eq!(turn(&mut n, ms(1), Input::Message(mds(1), not(2))), [mds(2)]);
-    assert_eq!(turn(&mut n, ms(2), Input::Message(mds(2), not(1))), [], "not round and round");
+    assert_eq!(turn(&mut n, ms(2), Input::Message(mds(2), not(1))), [], "a second redirect is not followed");
     let ok = |term, leader| {
         Msg::MdsToCs(MdsToCs::RegisterOk {
             incarnation: Incarnation(3),
@@ -281,7 +281,7 @@ fn registration_follows_one_redirection_per_attempt() {
     let done = Msg::MdsToCs(MdsToCs::InventoryOk { incarnation: Incarnation(3), part: 0 });
     turn(&mut n, ms(22), Input::Message(mds(3), done));
     assert!(n.ready());
-    assert_eq!(turn(&mut n, ms(600), Input::Time), [mds(3)], "beats go to the leader alone");
-    assert_eq!(turn(&mut n, ms(4000), Input::Time), [mds(1), mds(2), mds(3)], "a silent leader is looked for");
-    assert!(n.ready(), "and what was reconciled stays so in this life");
+    assert_eq!(turn(&mut n, ms(600), Input::Time), [mds(3)], "heartbeats go only to the leader");
+    assert_eq!(turn(&mut n, ms(4000), Input::Time), [mds(1), mds(2), mds(3)], "after a leader timeout all servers are tried");
+    assert!(n.ready(), "the inventory stays reconciled for this incarnation");
 }

@@ -1,4 +1,4 @@
-//! What the metadata group sees of chunk servers: fences and promises, merges, replacements, joins, deletion.
+//! Tests chunk servers as the metadata leader sees them: fences, read leases, merges, replacements, joins and deletion.
 mod harness;
 use harness::*;
 use types::*;
@@ -10,7 +10,7 @@ fn fence(epoch: u64, copy: u32, initial: bool) -> MdsToCs {
 fn member(cs: u32, copy: u32) -> Member {
     Member { cs: CsId(cs), copy: CopyId(copy) }
 }
-/// Records 1..=n of one block each, block = record, content = record, on `to`; `stable` as given.
+/// Writes records 1..=n to server `to`. Record s fills block s with the byte s, and announces at most `stable`.
 fn fill(w: &mut World, to: u32, n: u64, stable: u64) {
     for s in 1..=n {
         let m = write(req(1, 1, stable.min(s - 1)), s, s as u32, 1, s as u8);
@@ -20,37 +20,37 @@ fn fill(w: &mut World, to: u32, n: u64, stable: u64) {
 }
 
 #[test]
-fn a_fence_waits_for_promises_given_before_it() {
+fn a_fence_waits_for_earlier_read_leases() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 3, 1);
     w.run(ms(100));
     w.group(1025, fence(9, 1, true));
-    assert!(w.fenced().is_none(), "the holder was promised 0.56 s at its last answer");
+    assert!(w.fenced().is_none(), "the last reply granted a read lease of 0.56 s");
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Fenced), "older epochs are refused at once");
-    // Another session's promises, and those that carry the fence, do not prolong it.
+    // Read leases of other sessions, and those that carry the fence, do not extend the wait.
     let other = CopyReq { session: S2, chunk: ChunkId(50), ..req(1, 1, 0) };
     let same = CopyReq { chunk: ChunkId(51), ..req(1, 1, 0) };
     w.run(ms(300));
     w.ctl(1025, DataCtl::Promise(other));
     assert_eq!(w.ack().promise, Some(LeaseEpoch::NONE));
     w.ctl(1025, DataCtl::Promise(same));
-    assert_eq!(w.ack().promise, Some(ep(9)), "the promise names the fence");
+    assert_eq!(w.ack().promise, Some(ep(9)), "the read lease carries the fence");
     w.run(ms(155));
     assert!(w.fenced().is_none());
     w.run(ms(10));
     let r = w.fenced().unwrap();
     assert_eq!((r.last, r.stable, r.tail.len(), r.promised, r.unclean), (Seq(3), Seq(1), 2, ep(9), false));
-    // Asked again, it answers again, and at once.
+    // A repeated fence gets an immediate reply.
     w.group(1025, fence(9, 1, true));
     assert!(w.fenced().is_some());
-    // A lower one is not answered.
+    // A fence with a lower epoch gets no reply.
     w.group(1025, fence(8, 1, true));
     w.run(ms(1000));
     assert!(w.fenced().is_none());
 }
 
 #[test]
-fn a_restarted_server_waits_before_it_answers_fences() {
+fn a_restarted_server_waits_before_replying_to_fences() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 1, 0);
     w.run(ms(2000));
@@ -59,7 +59,7 @@ fn a_restarted_server_waits_before_it_answers_fences() {
     w.run(ms(20));
     w.group(1025, fence(9, 1, true));
     w.run(ms(500));
-    assert!(w.fenced().is_none(), "the life before may have promised in its last moment");
+    assert!(w.fenced().is_none(), "the previous incarnation may have just granted a read lease");
     w.run(ms(60));
     assert!(w.fenced().is_some());
 
@@ -71,11 +71,11 @@ fn a_restarted_server_waits_before_it_answers_fences() {
     w.start(1025);
     w.run(ms(20));
     w.group(1025, fence(9, 1, true));
-    assert!(w.fenced().is_some(), "without the rule it answers at once");
+    assert!(w.fenced().is_some(), "without the rule it replies at once");
 }
 
 #[test]
-fn a_fence_waits_for_writes_on_their_way() {
+fn a_fence_waits_for_writes_in_flight() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
     let mut m = write(req(1, 1, 0), 1, 0, 1, 1);
@@ -92,15 +92,15 @@ fn a_fence_waits_for_writes_on_their_way() {
 }
 
 #[test]
-fn absent_copies_are_empty_or_lost() {
+fn absent_replicas_are_empty_or_lost() {
     let mut w = World::new(&[1025]);
     w.group(1025, fence(3, 2, true));
     let r = w.fenced().unwrap();
     assert_eq!((r.copy, r.unclean, r.last, r.promised), (CopyId(2), false, Seq(0), ep(3)));
-    // The epoch is stored: an older holder cannot write into it.
+    // The epoch is stored, so an older holder cannot write to the replica.
     w.tell(HOLDER, 1025, Msg::Write(write(req(2, 1, 0), 1, 0, 1, 1)));
     assert_eq!(w.ack().refusal, Some(Refusal::Fenced));
-    // Not the initial copy: it was here and is not.
+    // An absent replica that is not an initial one must have been lost.
     let lost = MdsToCs::FenceChunk {
         chunk: ChunkId(60),
         epoch: ep(3),
@@ -123,7 +123,7 @@ fn a_session_fence_blocks_and_reports() {
     w.take();
     w.run(ms(100));
     w.group(1025, MdsToCs::FenceSession { session: S1, epoch: ep(5), dead: false });
-    assert_eq!(w.read(1025, req(1, 7, 2), 0, 1), Err(Refusal::Fenced), "whatever its epoch");
+    assert_eq!(w.read(1025, req(1, 7, 2), 0, 1), Err(Refusal::Fenced), "a blocked session is refused under any epoch");
     w.run(ms(440));
     assert!(w.take().is_empty());
     w.run(ms(30));
@@ -132,16 +132,16 @@ fn a_session_fence_blocks_and_reports() {
         _ => None,
     });
     let reports = reports.unwrap();
-    assert_eq!(reports.len(), 1, "the other session's chunk is plain: {reports:?}");
+    assert_eq!(reports.len(), 1, "the other session's chunk need not be reported: {reports:?}");
     assert_eq!((reports[0].chunk, reports[0].session, reports[0].file_end), (CHUNK, S1, 3 * 4096));
     w.kill(1025);
     w.start(1025);
     w.run(ms(700));
-    assert_eq!(w.read(1025, req(1, 7, 2), 0, 1), Err(Refusal::Fenced), "it is durable");
+    assert_eq!(w.read(1025, req(1, 7, 2), 0, 1), Err(Refusal::Fenced), "the block is durable");
 }
 
 #[test]
-fn nobody_waits_for_what_was_promised_to_the_dead() {
+fn read_leases_of_dead_processes_are_not_waited_for() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 2, 2);
     w.read(1025, req(1, 2, 2), 0, 1).unwrap();
@@ -150,7 +150,7 @@ fn nobody_waits_for_what_was_promised_to_the_dead() {
         w.group(1025, MdsToCs::FenceSession { session: S1, epoch: ep(5), dead });
         w.run(ms(30));
         let answered = w.take().iter().any(|x| matches!(x.2, Msg::CsToMds(CsToMds::SessionFenced { session: S1, .. })));
-        assert_eq!(answered, dead, "also of a fence that waits already");
+        assert_eq!(answered, dead, "this also applies to a fence that is already waiting");
     }
 }
 
@@ -159,7 +159,7 @@ fn a_merge_takes_the_winners_content_in_one_step() {
     let mut w = World::new(&[1025, 1026]);
     fill(&mut w, 1025, 6, 2);
     fill(&mut w, 1026, 4, 2);
-    // The loser has another record 4.
+    // The losing replica ends at record 4.
     for cs in [1025, 1026] {
         w.group(cs, fence(9, 1, true));
     }
@@ -182,17 +182,17 @@ fn a_merge_takes_the_winners_content_in_one_step() {
         assert_eq!(w.converged(), Some(true));
         let c = w.copy(cs);
         assert_eq!((c.last, c.written, c.stable), (Seq(6), ep(9), Seq(2)));
-        assert!(c.tail.iter().all(|r| r.seq == Seq(6)) && !c.tail.is_empty(), "the ranges stay as tail");
+        assert!(c.tail.iter().all(|r| r.seq == Seq(6)) && !c.tail.is_empty(), "the merged ranges stay in the tail");
     }
     w.group(1026, converge.clone());
-    assert_eq!(w.converged(), Some(true), "once more changes nothing");
+    assert_eq!(w.converged(), Some(true), "a repeated merge succeeds without changes");
     w.power(1026);
     w.start(1026);
     let c = w.copy(1026);
-    assert_eq!((c.last, c.written), (Seq(6), ep(9)), "durable before it was answered");
+    assert_eq!((c.last, c.written), (Seq(6), ep(9)), "the merge was durable before the reply");
     let next = CopyReq { session: S2, ..req(1, 20, 6) };
     assert_eq!(w.bytes(1025, next, 1, 6), [1, 2, 3, 4, 5, 6]);
-    // Under an older fence nobody takes it; a copy with another id fails.
+    // A merge addressed to another replica id fails.
     let foreign = MdsToCs::Converge {
         chunk: CHUNK,
         epoch: ep(9),
@@ -231,7 +231,7 @@ fn a_merge_without_its_winner_fails_in_time() {
     assert_eq!(w.converged(), None);
     w.run(ms(200));
     assert_eq!(w.converged(), Some(false));
-    assert_eq!(w.copy(1026).last, Seq(2), "nothing of it entered");
+    assert_eq!(w.copy(1026).last, Seq(2), "no part of the merge was applied");
 }
 
 #[test]
@@ -250,21 +250,21 @@ fn a_join_copies_all_and_becomes_a_member() {
     w.ctl(1026, DataCtl::JoinStart { req: joiner(base), base: Seq(base) });
     let (ans, copied) = w.join_state().unwrap();
     assert_eq!((ans.last, copied, ans.refusal), (Seq(base), false, None));
-    // Durable before it was answered: after a loss of power it is still there, void.
+    // A joining replica serves no reads.
     assert_eq!(w.read(1026, joiner(base), 0, 1), Err(Refusal::Joining));
-    // Records go to both; the joiner takes them before the copying has reached their blocks.
+    // The joining replica accepts records before the resync has reached their blocks.
     w.tell(HOLDER, 1026, Msg::Write(write(joiner(base), base + 1, 2, 1, 222)));
     assert_eq!(w.ack().last, Seq(base + 1));
     let early = CopyReq { epoch: ep(2), ..joiner(base) };
     w.tell(HOLDER, 1026, Msg::Write(write(early, base + 2, 2, 1, 9)));
-    assert_eq!(w.ack().refusal, Some(Refusal::Joining), "only its own epoch");
+    assert_eq!(w.ack().refusal, Some(Refusal::Joining), "only the join's epoch is accepted");
     let sources = vec![member(1030, 9), member(1025, 1)];
     w.ctl(1026, DataCtl::Pull { req: joiner(base), sources });
     w.run(ms(2100));
     let (ans, copied) = w.join_state().unwrap();
-    assert!(copied, "the second source served after the first was silent");
+    assert!(copied, "the second source is used after the first times out");
     assert_eq!(ans.last, Seq(base + 1));
-    // Named as a member, it is one.
+    // A request that addresses it as a member completes the join.
     let m = req(4, 1, base);
     let got = w.bytes(1026, m, 0, 6);
     assert_eq!(got, [0, 1, 222, 3, 4, 5], "the record is newer than the copied block");
@@ -297,7 +297,7 @@ fn copied_blocks_never_overwrite_records_of_the_join() {
 }
 
 #[test]
-fn a_half_filled_copy_is_void_after_a_restart_and_ids_never_go_back() {
+fn a_partial_replica_is_invalid_after_a_restart_and_ids_never_decrease() {
     let mut w = World::new(&[1025, 1026]);
     fill(&mut w, 1025, 3, 3);
     let joiner = CopyReq { member: false, ..req(4, 1, 3) };
@@ -343,7 +343,7 @@ fn a_replacement_takes_content_and_state() {
         source,
     };
     w.group(1026, replace(0, 8, member(1025, 1)));
-    assert_eq!(w.replaced().map(|r| r.0), Some(false), "a copy that is not named is never destroyed");
+    assert_eq!(w.replaced().map(|r| r.0), Some(false), "only the superseded replica may be destroyed");
     w.group(1026, replace(1, 8, member(1025, 1)));
     w.run(ms(100));
     let (ok, r) = w.replaced().unwrap();
@@ -353,10 +353,10 @@ fn a_replacement_takes_content_and_state() {
         (CopyId(8), Seq(5), Seq(3), ep(1), 2, false)
     );
     w.group(1026, replace(1, 8, member(1025, 1)));
-    assert_eq!(w.replaced().map(|r| r.0), Some(true), "once more");
+    assert_eq!(w.replaced().map(|r| r.0), Some(true), "a repeated replacement succeeds");
     let next = CopyReq { session: S2, ..req(8, 12, 5) };
     assert_eq!(w.bytes(1026, next, 1, 5), [1, 2, 3, 4, 5]);
-    assert_eq!(w.bytes(1026, next, 40, 2), [0, 0], "nothing of the old copy shows through");
+    assert_eq!(w.bytes(1026, next, 40, 2), [0, 0], "no data of the old replica is visible");
     w.power(1026);
     w.start(1026);
     let c = w.copy(1026);
@@ -364,7 +364,7 @@ fn a_replacement_takes_content_and_state() {
 }
 
 #[test]
-fn an_unclean_copy_can_be_crowned() {
+fn an_unclean_replica_can_be_promoted() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 3, 3);
     w.ctl(1025, DataCtl::Flush { reqs: vec![req(1, 1, 3)], id: 1 });
@@ -373,7 +373,7 @@ fn an_unclean_copy_can_be_crowned() {
     w.run(ms(700));
     w.take();
     w.group(1025, fence(9, 1, true));
-    assert!(w.fenced().unwrap().unclean, "it says so at once");
+    assert!(w.fenced().unwrap().unclean, "an unclean replica replies at once");
     let m = MdsToCs::Replace {
         chunk: CHUNK,
         epoch: ep(9),
@@ -390,7 +390,7 @@ fn an_unclean_copy_can_be_crowned() {
 }
 
 #[test]
-fn delete_forgets_exactly_that_copy() {
+fn delete_removes_exactly_the_given_replica() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 1, 0);
     w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(5), term: types::Term(9), trash: false });
@@ -407,7 +407,7 @@ fn delete_forgets_exactly_that_copy() {
 }
 
 #[test]
-fn a_new_holder_asks_where_the_copy_stands() {
+fn a_new_holder_queries_the_replica_position() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 4, 2);
     let next = CopyReq { session: S2, ..req(1, 6, 0) };
@@ -418,11 +418,11 @@ fn a_new_holder_asks_where_the_copy_stands() {
     });
     let (ans, r) = state.unwrap();
     assert_eq!((r.last, r.written, r.tail.len(), ans.promise), (Seq(4), ep(1), 2, None));
-    // It believes something else than the copy holds.
+    // A `stable` that differs from the replica's last record is refused.
     let wrong = CopyReq { stable: Seq(3), ..next };
     assert_eq!(w.read(1025, wrong, 1, 1), Err(Refusal::Diverged));
     assert_eq!(w.bytes(1025, CopyReq { stable: Seq(4), ..next }, 1, 1), [1]);
-    // An initial copy that never was written is created with the epoch stored.
+    // An initial replica that was never written is created with the epoch stored.
     let empty = CopyReq { chunk: ChunkId(70), ..next };
     w.take();
     w.ctl(1025, DataCtl::ChunkState(empty));

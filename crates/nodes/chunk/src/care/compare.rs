@@ -1,69 +1,69 @@
-//! Copies compared by digest: what the answers say about who is wrong. Pure.
+//! Compares the digests of a chunk's replicas and determines which replicas are wrong. Does no I/O.
 
 use types::CsId;
 use wire::integrity::Standing;
 
-/// What one member holds.
+/// One member's position and digest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Held {
     pub cs: CsId,
-    /// None = not plain at the moment.
+    /// `None` if the replica is unclean, incomplete or being written.
     pub stands: Option<Standing>,
     pub digest: u64,
 }
 
-/// What follows.
+/// The result of a comparison.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// All hold the same.
+    /// All replicas have the same content.
     Same,
     /// A replica cannot be compared at the moment.
     Later,
-    /// They differ and end at different records, as they do while a write is in flight. If that lasts, see [`judge_idle`].
+    /// The replicas differ and end at different records, as they do while a write is in flight. If that persists, see
+    /// [`compare_idle`].
     Uneven,
-    /// These differ from a majority that agrees.
+    /// These replicas differ from a majority that agrees.
     Odd(Vec<Held>),
-    /// They differ and no majority agrees: nobody here can tell who is right.
+    /// The replicas differ and there is no majority, so the correct content is unknown.
     Unclear,
 }
 
-/// Judges the answers of all members.
-pub(crate) fn judge(held: &[Held]) -> Verdict {
-    let Some(first) = held.first().and_then(|h| h.stands) else { return Verdict::Later };
-    if held.iter().any(|h| h.stands.is_none()) {
+/// Compares the replies of all members.
+pub(crate) fn judge(replicas: &[Held]) -> Verdict {
+    let Some(first) = replicas.first().and_then(|h| h.stands) else { return Verdict::Later };
+    if replicas.iter().any(|h| h.stands.is_none()) {
         return Verdict::Later;
     }
-    if held.iter().all(|h| h.digest == held[0].digest) {
+    if replicas.iter().all(|h| h.digest == replicas[0].digest) {
         return Verdict::Same;
     }
-    // The written epoch says nothing here: a repaired replica has that of its join.
-    if held.iter().any(|h| h.stands.is_some_and(|s| s.last != first.last)) {
+    // The written epoch is not compared, because a repaired replica has the epoch of its join.
+    if replicas.iter().any(|h| h.stands.is_some_and(|s| s.last != first.last)) {
         return Verdict::Uneven;
     }
-    vote(held)
+    vote(replicas)
 }
 
-/// Judges uneven replicas that have not changed for longer than any write takes. A majority wins only over replicas that
-/// are behind it: one that is ahead may be the only one with the newest acknowledged write.
-pub(crate) fn judge_idle(held: &[Held]) -> Verdict {
-    let Verdict::Odd(odd) = vote(held) else { return Verdict::Unclear };
+/// Compares uneven replicas that have not changed for longer than any write takes. A majority wins only over replicas
+/// that are behind it: one that is ahead may be the only one with the newest acknowledged write.
+pub(crate) fn judge_idle(replicas: &[Held]) -> Verdict {
+    let Verdict::Odd(odd) = vote(replicas) else { return Verdict::Unclear };
     let last = |h: &Held| h.stands.map(|s| s.last);
-    let majority = held.iter().filter(|h| !odd.contains(h)).map(last).min().flatten();
+    let majority = replicas.iter().filter(|h| !odd.contains(h)).map(last).min().flatten();
     if odd.iter().all(|h| last(h) <= majority) { Verdict::Odd(odd) } else { Verdict::Unclear }
 }
 
-fn vote(held: &[Held]) -> Verdict {
-    let votes = |d: u64| held.iter().filter(|h| h.digest == d).count();
-    match held.iter().find(|h| votes(h.digest) * 2 > held.len()) {
-        Some(right) => Verdict::Odd(held.iter().filter(|h| h.digest != right.digest).copied().collect()),
+fn vote(replicas: &[Held]) -> Verdict {
+    let votes = |d: u64| replicas.iter().filter(|h| h.digest == d).count();
+    match replicas.iter().find(|h| votes(h.digest) * 2 > replicas.len()) {
+        Some(right) => Verdict::Odd(replicas.iter().filter(|h| h.digest != right.digest).copied().collect()),
         None => Verdict::Unclear,
     }
 }
 
-/// Digest over (block, checksum) of everything that is not zeros, in order: copies that say zeros by a hole and by stored
-/// zeros have the same one.
+/// Hashes the (block, checksum) pairs of all non-zero blocks in order. A hole and stored zeros give the same digest.
 pub(crate) fn digest(blocks: impl Iterator<Item = (u32, u32)>) -> u64 {
-    // FNV-1a over words: only chance has to be beaten, nobody attacks it.
+    // A variant of FNV-1a over 64-bit words. It has to detect accidental differences only, not deliberate collisions.
     blocks.fold(0xcbf2_9ce4_8422_2325, |h: u64, (block, crc)| {
         let w = u64::from(block) << 32 | u64::from(crc);
         let h = (h ^ w).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -96,13 +96,13 @@ mod tests {
         assert_eq!(judge(&[]), Verdict::Later);
         let three = all(&[(Some(3), 7), (Some(3), 9), (Some(3), 7)]);
         assert_eq!(judge(&three), Verdict::Odd(vec![three[1]]));
-        assert_eq!(judge(&all(&[(Some(3), 7), (Some(3), 9)])), Verdict::Unclear, "two have no majority");
+        assert_eq!(judge(&all(&[(Some(3), 7), (Some(3), 9)])), Verdict::Unclear, "two differing replicas have no majority");
         assert_eq!(judge(&all(&[(Some(3), 1), (Some(3), 2), (Some(3), 3)])), Verdict::Unclear);
         assert_eq!(judge(&all(&[(Some(3), 1), (Some(3), 1), (Some(3), 3), (Some(3), 3)])), Verdict::Unclear);
     }
 
     #[test]
-    fn digests_see_order_place_and_content() {
+    fn digests_depend_on_order_position_and_content() {
         let d = |v: &[(u32, u32)]| digest(v.iter().copied());
         let base = d(&[(1, 5), (2, 6)]);
         assert_eq!(base, d(&[(1, 5), (2, 6)]));

@@ -1,4 +1,4 @@
-//! Content for another server, asked for by its checksum.
+//! The source side of a repair: serves blocks that another server requests by checksum.
 
 use super::Task;
 use super::mending::ASK_MAX;
@@ -12,10 +12,10 @@ use types::{BLOCK, BLOCKS_PER_UNIT, CHUNK_LOG2_MAX, ChunkId, NodeId};
 use wire::Msg;
 use wire::integrity::{MendMsg, Standing};
 
-/// Answers being put together at the same time; further questions are not answered and come again.
+/// Maximum number of replies being assembled at once. Further requests are ignored, and their senders retry.
 const GIVING_MAX: usize = 64;
 
-/// An answer being put together.
+/// A reply whose blocks are still being read.
 #[derive(Debug)]
 pub(crate) struct Giving {
     to: NodeId,
@@ -28,33 +28,33 @@ pub(crate) struct Giving {
 }
 
 impl ChunkServer {
-    /// `to` wants these blocks (block, checksum). What is here with that checksum is right for it, whatever this copy is
-    /// otherwise: the checksum says what the other one has lost.
+    /// Serves the blocks (block, checksum) that `to` requests. A local block with that checksum is correct for the
+    /// requester regardless of this replica's state, because the checksum identifies the lost content.
     pub(crate) fn give(&mut self, to: NodeId, chunk: ChunkId, id: u64, blocks: &[(u32, u32)], fx: &mut Effects) {
         if blocks.len() > ASK_MAX || self.care.giving.len() >= GIVING_MAX {
             return;
         }
-        let most = 1 << (CHUNK_LOG2_MAX - BLOCK.trailing_zeros() as u8);
+        let block_count_max = 1 << (CHUNK_LOG2_MAX - BLOCK.trailing_zeros() as u8);
         let any = !self.cfg.rules.mends_match;
         let fits = |found: u32, crc: u32| found == crc || any;
         let here = |(block, crc): &&(u32, u32)| {
-            *block < most && self.store.stored_crc(chunk, *block).is_some_and(|found| fits(found, *crc))
+            *block < block_count_max && self.store.stored_crc(chunk, *block).is_some_and(|found| fits(found, *crc))
         };
         let wanted: Vec<u32> = blocks.iter().filter(here).map(|b| b.0).collect();
         let number = self.care.id();
         let stands = self.standing(chunk);
-        let mut giving = Giving { to, chunk, id, stands, left: 0, given: BTreeMap::new(), damaged: vec![] };
+        let mut reply = Giving { to, chunk, id, stands, left: 0, given: BTreeMap::new(), damaged: vec![] };
         for block in wanted {
             let t = self.ticket();
             if self.store.read(Ticket(t), chunk, block * BLOCK, BLOCK, true, &mut self.sfx).is_ok() {
                 self.care_work(t, Task::Give { id: number, block });
-                giving.left += 1;
+                reply.left += 1;
             }
         }
-        if giving.left == 0 {
-            send(giving, fx);
+        if reply.left == 0 {
+            send(reply, fx);
         } else {
-            self.care.giving.insert(number, giving);
+            self.care.giving.insert(number, reply);
         }
     }
     pub(crate) fn give_read(&mut self, id: u64, block: u32, done: Done, fx: &mut Effects) {

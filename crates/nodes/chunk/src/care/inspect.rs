@@ -1,5 +1,5 @@
-//! Looks at single chunks that a client asks for: everything that the copy holds is read at once, mended, and compared with
-//! the other members. A look lives as long as its client asks how far it is.
+//! On-demand scrubs of single chunks. The replica is read in full, repaired and compared with the other members. An
+//! inspection lasts as long as the client that requested it polls for progress.
 
 use crate::server::ChunkServer;
 use host::node::Effects;
@@ -8,41 +8,41 @@ use types::{BLOCK, ChunkId, CopyId, Nanos, NodeId};
 use wire::Msg;
 use wire::integrity::{Care as CareMsg, ChunkLook, Compared};
 
-/// Looks at the same time; who asks for more is told to ask again.
+/// Maximum number of concurrent inspections. Further requests are reported as queued and must be repeated.
 const LOOKS_MAX: usize = 64;
-/// A look that nobody has asked for so long is forgotten.
+/// An inspection that has not been polled for this long is discarded.
 const FORGOTTEN: Nanos = Nanos::from_secs(10);
-/// Units read at a time.
+/// Number of units per read.
 const PIECE: u32 = 16;
-/// How often copies are compared until they count as not to be compared now, and the pauses between.
+/// Number of comparison attempts before the result is `NotNow`.
 const COMPARE_MAX: u32 = 4;
 const COMPARE_AGAIN: Nanos = Nanos::from_millis(300);
 
-/// One of them.
+/// One inspection in progress.
 #[derive(Debug)]
 struct Look {
     chunk: ChunkId,
     copy: CopyId,
-    /// The next unit to be read; None = all have been.
+    /// The next unit to read, or `None` once all have been read.
     unit: Option<u32>,
     checked: u64,
-    /// Damaged blocks and the checksums of what belongs there.
+    /// Corrupt blocks and their expected checksums.
     bad: BTreeMap<u32, u32>,
     compared: Compared,
     tries: u32,
-    /// Copies are compared next at that time; a question is under way.
+    /// When to compare the replicas next.
     compare_at: Nanos,
     comparing: bool,
     heard: Nanos,
 }
 
-/// All of them.
+/// All inspections, keyed by client and request id.
 #[derive(Debug, Default)]
 pub(crate) struct Looks {
     all: BTreeMap<(NodeId, u64), Look>,
-    /// Not before that time is the next piece read.
+    /// The earliest time for the next read.
     next: Nanos,
-    /// Whose piece is being read.
+    /// The inspection whose read is in flight.
     reading: Option<(NodeId, u64)>,
 }
 impl Looks {
@@ -57,14 +57,14 @@ impl Looks {
 }
 
 impl ChunkServer {
-    /// A client wants `chunk` looked at, or asks how far that is.
+    /// Starts an inspection of `chunk` or reports its progress.
     pub(crate) fn inspect(&mut self, now: Nanos, from: NodeId, chunk: ChunkId, id: u64, fx: &mut Effects) {
-        let (life, key, all) = (self.cfg.incarnation, (from, id), &mut self.care.looks.all);
+        let (incarnation, key, all) = (self.cfg.incarnation, (from, id), &mut self.care.looks.all);
         let known = all.get_mut(&key).filter(|l| l.chunk == chunk).map(|l| l.heard = now).is_some();
-        let look = match self.store.copy(chunk).map(|c| c.copy) {
+        let progress = match self.store.copy(chunk).map(|c| c.copy) {
             _ if known => self.how_far(key),
-            None => ChunkLook { life, ended: true, given_up: true, ..ChunkLook::default() },
-            Some(copy) if all.len() >= LOOKS_MAX => ChunkLook { life, copy, queued: true, ..ChunkLook::default() },
+            None => ChunkLook { life: incarnation, ended: true, given_up: true, ..ChunkLook::default() },
+            Some(copy) if all.len() >= LOOKS_MAX => ChunkLook { life: incarnation, copy, queued: true, ..ChunkLook::default() },
             Some(copy) => {
                 let new = Look {
                     chunk,
@@ -82,38 +82,38 @@ impl ChunkServer {
                 self.how_far(key)
             }
         };
-        fx.send.push((from, Msg::Care(CareMsg::Inspected { chunk, id, look })));
+        fx.send.push((from, Msg::Care(CareMsg::Inspected { chunk, id, look: progress })));
     }
     fn how_far(&self, key: (NodeId, u64)) -> ChunkLook {
-        let life = self.cfg.incarnation;
-        let Some(l) = self.care.looks.all.get(&key) else { return ChunkLook { life, ..ChunkLook::default() } };
-        let plain = self.standing(l.chunk).is_some_and(|s| s.copy == l.copy);
-        let mends = self.care.mends.get(&l.chunk).filter(|_| plain);
-        let mut look = ChunkLook {
-            life,
+        let incarnation = self.cfg.incarnation;
+        let Some(l) = self.care.looks.all.get(&key) else { return ChunkLook { life: incarnation, ..ChunkLook::default() } };
+        let usable = self.standing(l.chunk).is_some_and(|s| s.copy == l.copy);
+        let repairs = self.care.mends.get(&l.chunk).filter(|_| usable);
+        let mut progress = ChunkLook {
+            life: incarnation,
             copy: l.copy,
-            given_up: !plain,
+            given_up: !usable,
             checked: l.checked,
             found: l.bad.len() as u64,
             compared: l.compared,
             ..ChunkLook::default()
         };
         for (block, crc) in &l.bad {
-            let open = mends.is_some_and(|m| m.blocks.get(block) == Some(crc));
-            let stored = plain && self.store.stored_crc(l.chunk, *block) == Some(*crc);
+            let open = repairs.is_some_and(|m| m.blocks.get(block) == Some(crc));
+            let stored = usable && self.store.stored_crc(l.chunk, *block) == Some(*crc);
             *match (open, stored) {
-                (true, _) if mends.is_some_and(|m| m.lost.contains(block)) => &mut look.lost,
-                (true, _) => &mut look.pending,
-                (false, true) => &mut look.mended,
-                (false, false) => &mut look.overtaken,
+                (true, _) if repairs.is_some_and(|m| m.lost.contains(block)) => &mut progress.lost,
+                (true, _) => &mut progress.pending,
+                (false, true) => &mut progress.mended,
+                (false, false) => &mut progress.overtaken,
             } += 1;
         }
-        let known = l.compared != Compared::Open || !plain;
-        look.ended = l.unit.is_none() && look.pending == 0 && known;
-        look
+        let known = l.compared != Compared::Open || !usable;
+        progress.ended = l.unit.is_none() && progress.pending == 0 && known;
+        progress
     }
 
-    /// Reads the next piece, if it is time; false = there is none. Nothing else is being looked at.
+    /// Starts the next inspection read if one is due, and returns whether it did. No other scrub read may be in flight.
     pub(crate) fn step_looks(&mut self, now: Nanos) -> bool {
         self.care.looks.all.retain(|_, l| now < l.heard + FORGOTTEN);
         if now < self.care.looks.next {
@@ -128,25 +128,25 @@ impl ChunkServer {
                     self.look(s.chunk, s.unit, s.units, false, false);
                     return true;
                 }
-                // What a look at whole units saw was looked at block by block before this is asked again.
+                // Units that failed the check have already been rechecked block by block when this runs.
                 None => (l.unit, l.compare_at) = (None, now),
             }
         }
         false
     }
-    /// Blocks of `chunk` were looked at: as many, and these are damaged for certain.
+    /// Records that `blocks` blocks of `chunk` were checked and that `bad` are confirmed corrupt.
     pub(crate) fn look_went_on(&mut self, now: Nanos, chunk: ChunkId, blocks: u32, bad: &[chunk_store::BadBlock]) {
-        let (busy, looks) = (self.care.clock.busy(now), &mut self.care.looks);
-        if let Some(l) = looks.reading.take().and_then(|k| looks.all.get_mut(&k)).filter(|l| l.chunk == chunk) {
+        let (busy, inspections) = (self.care.clock.busy(now), &mut self.care.looks);
+        if let Some(l) = inspections.reading.take().and_then(|k| inspections.all.get_mut(&k)).filter(|l| l.chunk == chunk) {
             l.checked += u64::from(blocks);
-            looks.next = now + self.care.pace.pause(u64::from(blocks) * u64::from(BLOCK), 0, true, busy);
+            inspections.next = now + self.care.pace.pause(u64::from(blocks) * u64::from(BLOCK), 0, true, busy);
         }
-        for l in looks.all.values_mut().filter(|l| l.chunk == chunk) {
+        for l in inspections.all.values_mut().filter(|l| l.chunk == chunk) {
             l.bad.extend(bad.iter().map(|b| (b.block, b.crc)));
         }
     }
 
-    /// Has copies compared whose blocks have been read.
+    /// Starts the replica comparison for inspections whose blocks have all been read.
     pub(crate) fn step_compares(&mut self, now: Nanos, fx: &mut Effects) {
         let due = |l: &&mut Look| l.unit.is_none() && l.compared == Compared::Open && now >= l.compare_at;
         let mut ask: Vec<ChunkId> = vec![];
@@ -164,7 +164,7 @@ impl ChunkServer {
             self.compare_now(now, ask, fx);
         }
     }
-    /// What comparing the copies of `chunk` has come to.
+    /// Records the result of comparing the replicas of `chunk`.
     pub(crate) fn look_compared(&mut self, now: Nanos, chunk: ChunkId, what: Compared) {
         for l in self.care.looks.all.values_mut().filter(|l| l.chunk == chunk && l.comparing) {
             l.comparing = false;

@@ -1,5 +1,5 @@
-//! Comparing copies with those of the other members by digest. The first member of a view asks, so that each chunk is
-//! compared once.
+//! Light scrub: compares each replica's digest with those of the other members. Only the member with the lowest server
+//! id starts a comparison, so each chunk is compared once.
 
 use super::compare::{Held, Verdict, digest, judge, judge_idle};
 use crate::server::ChunkServer;
@@ -11,25 +11,25 @@ use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::{Care as CareMsg, Compared, Standing};
 
-/// Chunks asked about at a time.
+/// Number of chunks per batch.
 const BATCH: usize = 64;
-/// An answer that has not come by then does not come.
+/// Timeout for a reply from the leader or another member.
 pub(crate) const SILENT: Nanos = Nanos::from_secs(3);
-/// Between batches at the most.
+/// Maximum pause between batches.
 const STEP_MAX: Nanos = Nanos::from_secs(3600);
-/// Chunks whose difference was told and need not be told again.
+/// Maximum number of chunks tracked as already reported, and as uneven.
 const TOLD_MAX: usize = 4096;
 /// Uneven replicas are compared again after this long. A member that keeps a writer waiting is dropped sooner.
 const RECHECK: Nanos = Nanos::from_secs(8);
 
-/// What is being compared.
+/// State of the light scrub.
 #[derive(Debug)]
 pub(crate) struct Light {
     cursor: ChunkId,
     next: Nanos,
-    /// All of it without pauses: somebody waits.
+    /// A manual scrub is waiting, so batches run without pauses.
     rush: bool,
-    /// Chunks whose members are asked for, and until when.
+    /// Chunks whose members have been requested from the leader, with the deadline for the reply.
     located: BTreeMap<ChunkId, Nanos>,
     asked: BTreeMap<ChunkId, Asked>,
     told: BTreeMap<ChunkId, Standing>,
@@ -53,7 +53,7 @@ struct Asked {
 
 impl Light {
     pub fn new(now: Nanos) -> Light {
-        // Not at once after a start: others may be starting too.
+        // Delay the first batch, because other servers may be starting too.
         let next = now + Nanos::from_secs(60);
         Light {
             cursor: ChunkId::NONE,
@@ -65,11 +65,11 @@ impl Light {
             uneven: BTreeMap::new(),
         }
     }
-    /// Compares everything from the front, at once.
+    /// Restarts from the first chunk and compares everything without pauses.
     pub fn all_now(&mut self, now: Nanos) {
         (self.cursor, self.next, self.rush) = (ChunkId::NONE, now, true);
     }
-    /// Nothing is wanted at once, and nothing is under way.
+    /// Whether no manual pass is running and no comparison is pending.
     pub fn idle(&self) -> bool {
         !self.rush && self.located.is_empty() && self.asked.is_empty() && self.uneven.is_empty()
     }
@@ -78,8 +78,8 @@ impl Light {
         let recheck = self.uneven.values().map(|u| u.since + RECHECK).min();
         open.unwrap_or(self.next.min(recheck.unwrap_or(Nanos::NEVER)))
     }
-    /// Judges a comparison. Uneven replicas count as different once they have stayed unchanged for [`RECHECK`].
-    /// `tail` runs from the last stable record of the local replica to its last record.
+    /// Evaluates a comparison. Uneven replicas count as different once they have stayed unchanged for
+    /// [`RECHECK_DELAY`]. `tail` runs from the last stable record of the local replica to its last record.
     fn verdict(&mut self, now: Nanos, chunk: ChunkId, all: &[Held], tail: Option<RangeInclusive<Seq>>) -> Verdict {
         let (verdict, before) = (judge(all), self.uneven.remove(&chunk));
         if verdict != Verdict::Uneven {
@@ -95,7 +95,7 @@ impl Light {
             None if self.uneven.len() < TOLD_MAX => {
                 self.uneven.insert(chunk, Uneven { held: all.to_vec(), since: now, rechecking: false });
             }
-            _ => {} // it is being written
+            _ => {} // The chunk is being written.
         }
         verdict
     }
@@ -109,15 +109,15 @@ impl Light {
         })
         .collect()
     }
-    /// The connection broke: its answers will not come.
+    /// Abandons the comparisons that wait for `cs`, whose connection has broken.
     pub fn reset(&mut self, cs: CsId) {
         self.asked.retain(|_, a| a.members.iter().all(|m| m.cs != cs) || a.held.contains_key(&cs));
     }
 }
 
 impl ChunkServer {
-    /// Where the replica stands and the digest of its content, if it is complete, clean and not being changed. A tail
-    /// and the mark of a finished join are no obstacle: on an idle chunk no request comes to clear them.
+    /// Returns the replica's position and digest if it is complete, clean and not being written. A tail or the flag of
+    /// a finished join is allowed, because on an idle chunk no request arrives to clear them.
     pub(crate) fn digest(&self, chunk: ChunkId) -> (Option<Standing>, u64) {
         let quiet = self.live.get(&chunk).is_none_or(|l| l.quiet());
         match self.store.copy(chunk).filter(|c| quiet && !c.unclean && c.joining.is_none_or(|j| j.copied)) {
@@ -161,7 +161,7 @@ impl ChunkServer {
             self.compare_now(now, chunks, fx);
         }
     }
-    /// Has these chunks compared, besides the turn that each takes.
+    /// Compares these chunks now, outside the regular schedule.
     pub(crate) fn compare_now(&mut self, now: Nanos, chunks: Vec<ChunkId>, fx: &mut Effects) {
         let Some(leader) = self.group.leader else { return };
         self.care.light.located.extend(chunks.iter().map(|c| (*c, now + SILENT)));
@@ -213,13 +213,13 @@ impl ChunkServer {
     fn compared(&mut self, now: Nanos, chunk: ChunkId, all: &[Held], fx: &mut Effects) {
         let tail = self.store.copy(chunk).map(|c| c.stable..=c.last);
         let verdict = self.care.light.verdict(now, chunk, all, tail);
-        let said = match verdict {
+        let result = match verdict {
             Verdict::Same => Compared::Same,
             Verdict::Later | Verdict::Uneven => Compared::NotNow,
             Verdict::Odd(_) | Verdict::Unclear => Compared::Differ,
         };
-        self.look_compared(now, chunk, said);
-        if said != Compared::NotNow {
+        self.look_compared(now, chunk, result);
+        if result != Compared::NotNow {
             self.care.counts.compared += 1;
         }
         match verdict {
@@ -229,7 +229,7 @@ impl ChunkServer {
                 for h in odd {
                     let Some(stands) = h.stands else { continue };
                     if h.cs == self.cfg.cs {
-                        self.give_up(chunk, "its content differs from that of the other members, which agree");
+                        self.give_up(chunk, "its content differs from the majority of the replicas");
                     } else {
                         let m = CareMsg::Outvoted { chunk, stands, digest: h.digest };
                         fx.send.push((NodeId::Cs(h.cs), Msg::Care(m)));
@@ -239,11 +239,11 @@ impl ChunkServer {
             Verdict::Unclear => {
                 self.care.counts.differing += 1;
                 let Some(stands) = all.iter().find(|h| h.cs == self.cfg.cs).and_then(|h| h.stands) else { return };
-                let told = &mut self.care.light.told;
-                if told.len() < TOLD_MAX && told.insert(chunk, stands) != Some(stands) {
+                let reported = &mut self.care.light.told;
+                if reported.len() < TOLD_MAX && reported.insert(chunk, stands) != Some(stands) {
                     let text = format!(
-                        "chunk {chunk}: its copies differ although each matches its checksums, and no majority agrees; \
-                         compare the file with a backup and write the wrong part again"
+                        "chunk {chunk}: replicas differ although each matches its own checksums, and no \
+                         majority agrees; compare the file with a backup and rewrite the affected range"
                     );
                     self.note(text.clone());
                     self.care.news.tell(Kind::CopiesDiffer, self.cfg.cs, text);

@@ -1,4 +1,5 @@
-//! Damaged blocks become whole again: asked for by their checksum, put back while the store still wants exactly that.
+//! Repairs corrupt blocks. Each is requested from other members by checksum, and written back only if the store still
+//! expects that checksum.
 
 use super::Task;
 use super::mending::{Mending, Step, Verdict};
@@ -12,7 +13,7 @@ use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::{Care as CareMsg, MendMsg};
 
-/// Chunks asked about in one question to the leader.
+/// Maximum number of chunks in one member lookup sent to the leader.
 const LOCATE_MAX: usize = 256;
 
 fn extent((block, data): &(u32, Bytes)) -> Extent {
@@ -20,10 +21,10 @@ fn extent((block, data): &(u32, Bytes)) -> Extent {
 }
 
 impl ChunkServer {
-    /// These blocks of `chunk` are damaged here.
+    /// Queues corrupt blocks of `chunk` for repair.
     pub(crate) fn wants(&mut self, now: Nanos, chunk: ChunkId, bad: &[BadBlock]) {
         if self.store.copy(chunk).is_none_or(|c| c.unclean) {
-            return; // nobody counts on it, and another copy will take its place
+            return; // An unclean replica is not served and will be replaced anyway.
         }
         let m = self.care.mends.entry(chunk).or_insert_with(|| Mending::new(now));
         let mut new = 0;
@@ -33,11 +34,11 @@ impl ChunkServer {
         self.care.mends_due = now;
         self.care.counts.found += new;
         if new > 0 {
-            self.note(format!("chunk {chunk}: {new} blocks do not match their checksums, from block {}", bad[0].block));
+            self.note(format!("chunk {chunk}: checksum mismatch in {new} blocks, starting at block {}", bad[0].block));
         }
     }
 
-    /// Moves everything that is being mended.
+    /// Advances all repairs.
     pub(crate) fn step_mends(&mut self, now: Nanos, fx: &mut Effects) {
         if now < self.care.mends_due || self.store.busy() {
             return;
@@ -71,7 +72,7 @@ impl ChunkServer {
             fx.send.push((NodeId::Mds(leader), Msg::Care(ask)));
         }
     }
-    /// Blocks that were written, or went with their copy, need nobody's help.
+    /// Drops blocks that no longer need repair because they were overwritten or their replica is gone.
     fn overtaken(&mut self, chunk: ChunkId) {
         let Some(m) = self.care.mends.get_mut(&chunk) else { return };
         let before = m.blocks.len();
@@ -89,16 +90,17 @@ impl ChunkServer {
             Verdict::Again => {}
             Verdict::GiveUp => {
                 let n = m.blocks.len();
-                self.give_up(chunk, &format!("{n} damaged blocks hold what no other member has"));
+                self.give_up(chunk, &format!("{n} corrupt blocks have checksums that match no other replica"));
             }
             Verdict::Lost => {
-                let news: Vec<u32> = m.blocks.keys().copied().filter(|b| !m.lost.contains(b)).collect();
-                m.lost.extend(news.iter().copied());
-                if let Some(first) = news.first() {
+                let newly_lost: Vec<u32> = m.blocks.keys().copied().filter(|b| !m.lost.contains(b)).collect();
+                m.lost.extend(newly_lost.iter().copied());
+                if let Some(first) = newly_lost.first() {
                     let text = format!(
-                        "LOST: {} blocks of chunk {chunk} from {} on: damaged on chunk server {} and no other member has \
-                         them; reads of them fail until they are written again or a copy comes back",
-                        news.len(),
+                        "LOST: {} blocks of chunk {chunk} starting at offset {} are corrupt on chunk server \
+                         {} and no other replica has them; reads fail until the blocks are rewritten or an \
+                         intact replica comes back online",
+                        newly_lost.len(),
                         u64::from(*first) * u64::from(BLOCK),
                         self.cfg.cs
                     );
@@ -109,13 +111,13 @@ impl ChunkServer {
         }
     }
 
-    /// The leader's word on the members of `chunk`.
+    /// Handles the leader's list of the members of `chunk`.
     pub(crate) fn mend_located(&mut self, now: Nanos, chunk: ChunkId, members: &[Member]) {
         let me = self.cfg.cs;
         let Some(copy) = self.store.copy(chunk).map(|c| c.copy) else { return };
         let Some(m) = self.care.mends.get_mut(&chunk) else { return };
         if !members.contains(&Member { cs: me, copy }) {
-            // Not, or not yet, or no more one that counts: a joiner asks the members all the same.
+            // This replica is not in the view. Abandon the repair unless the replica is joining.
             if self.store.copy(chunk).is_none_or(|c| c.joining.is_none()) {
                 self.care.counts.overtaken += m.blocks.len() as u64;
                 self.care.mends.remove(&chunk);
@@ -126,7 +128,7 @@ impl ChunkServer {
         self.care.mends_due = now;
     }
 
-    /// Another server has answered.
+    /// Handles another server's reply to a repair request.
     pub(crate) fn mend_answer(&mut self, now: Nanos, from: NodeId, msg: MendMsg) {
         let Some(cs) = as_cs(from) else { return };
         let chunk = msg.chunk;
@@ -143,7 +145,7 @@ impl ChunkServer {
             }
         }
         if !self.put_back(chunk, cs, &got) {
-            return; // no room at the moment: asked again
+            return; // The store has no space at the moment. The request is retried.
         }
         if let Some(m) = self.care.mends.get_mut(&chunk) {
             m.answered(cs, ours, msg.stands, &msg.damaged);
@@ -155,13 +157,14 @@ impl ChunkServer {
             return true;
         }
         let Some(m) = self.care.mends.get(&chunk) else { return true };
-        // A unit moves only if all of it can be read: what is damaged and not here yet would stop the move.
+        // Relocating a unit requires reading all of it, so it is possible only if every corrupt block has been
+        // received.
         let fresh = m.blocks.len() == got.len();
         let t = self.ticket();
         let done = match self.cfg.rules.mends_match {
             true => self.store.mend(Ticket(t), chunk, got, fresh, &mut self.sfx),
             false => {
-                // Only without the rule: whatever came is put there.
+                // With the rule switched off, write whatever was received without checking it.
                 let put = got.iter().map(extent).collect();
                 self.store.patch(Ticket(t), chunk, None, put, false, &mut self.sfx).map(|()| got.len())
             }
@@ -186,7 +189,7 @@ impl ChunkServer {
             }
         }
     }
-    /// Content that is all zeros needs nobody to give it.
+    /// Repairs locally the blocks whose expected content is all zeros.
     pub(crate) fn mend_zeros(&mut self, chunk: ChunkId) {
         let zeros = AlignedBuf::zeroed(BLOCK as usize).freeze();
         let crc = checksum::crc32c(&zeros);

@@ -1,81 +1,82 @@
-//! Blocks that are damaged here and wanted from others: whom to ask next, and what follows when all have been asked. Pure.
+//! The repair state machine of one chunk: which member to ask next for the corrupt blocks, and what to conclude once
+//! all have been asked. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Member, Nanos};
 use wire::integrity::Standing;
 
-/// Blocks asked for in one message.
+/// Maximum number of blocks per request.
 pub(crate) const ASK_MAX: usize = 64;
-/// A server that does not answer for so long is passed over.
+/// A server that does not reply within this time is skipped.
 const SILENT: Nanos = Nanos::from_secs(2);
-/// Between attempts while a server was silent, or a copy was not plain; grows up to [`PAUSE_MAX`].
+/// Base delay between rounds that were inconclusive. It doubles up to [`RETRY_DELAY_MAX`].
 const PAUSE: Nanos = Nanos::from_millis(500);
 const PAUSE_MAX: Nanos = Nanos::from_secs(60);
-/// Attempts after which members that all have other content are believed.
+/// Number of rounds before concluding that this replica has diverged from the other members.
 const BELIEVE: u32 = 3;
 
-/// What became of asking.
+/// The outcome of one round of requests to all members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// A member was silent or may have it later.
+    /// A member did not reply, or may have the blocks later.
     Again,
-    /// Members stand exactly where this copy stands, and have other content there: this copy has what nobody wrote.
+    /// Members at the same position have different content, so this replica has diverged and must be abandoned.
     GiveUp,
-    /// Every member has answered and none has it.
+    /// Every member has replied and none has the blocks.
     Lost,
 }
 
-/// What one member said of the blocks that are left.
+/// What one member reported about the remaining blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Said {
-    /// Its copy is plain and stands as ours does.
+    /// Its replica is clean, complete and at the same position as the local one.
     alike: bool,
-    /// Its copy is plain and stands where ours does or before that.
+    /// Its replica is clean, complete and not ahead of the local one.
     plain: bool,
-    /// Of the blocks that are left, at least one has another checksum there.
+    /// At least one of the remaining blocks has a different checksum there.
     differs: bool,
     answered: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// The leader is to be asked who the members are, from then on.
+    /// Request the member list from the leader at this time.
     Where(Nanos),
-    /// A member was asked; until then.
+    /// Waiting for this member's reply until this time.
     Asked(CsId, Nanos),
-    /// The next member is to be asked.
+    /// Ready to ask the next member.
     Next,
 }
 
-/// Damaged blocks of one chunk.
+/// The repair of one chunk's corrupt blocks.
 #[derive(Debug)]
 pub(crate) struct Mending {
-    /// Block and the checksum of what belongs there.
+    /// The corrupt blocks and their expected checksums.
     pub blocks: BTreeMap<u32, u32>,
-    /// Blocks of these that were declared lost.
+    /// The subset of `blocks` that was declared unrecoverable.
     pub lost: BTreeSet<u32>,
     members: Vec<Member>,
     said: BTreeMap<CsId, Said>,
     phase: Phase,
     tries: u32,
-    /// Number of the question under way.
+    /// Id of the request in flight.
     pub id: u64,
-    /// The last block asked about in this round: the next question goes on behind it.
+    /// The last block requested from the current member. The next request continues after it.
     cursor: Option<u32>,
-    /// From whom content came last.
+    /// The server that last supplied content.
     pub from: Option<CsId>,
 }
 
-/// What to do now.
+/// What the caller must do next.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// Nothing before that time.
+    /// Do nothing until this time.
     Wait(Nanos),
     /// Ask the leader for the members.
     Locate,
     /// Ask this server for these blocks.
     Ask(CsId, Vec<(u32, u32)>),
-    /// All were asked.
+    /// All members have been asked.
     Decide(Verdict),
 }
 
@@ -93,7 +94,7 @@ impl Mending {
             from: None,
         }
     }
-    /// Another damaged block.
+    /// Adds a corrupt block and returns whether it is new.
     pub fn add(&mut self, now: Nanos, block: u32, crc: u32) -> bool {
         let new = self.blocks.insert(block, crc) != Some(crc);
         if new {
@@ -104,17 +105,17 @@ impl Mending {
         }
         new
     }
-    /// Is it not yet known what becomes of all of them?
+    /// Whether any block is neither repaired nor declared unrecoverable.
     pub fn open(&self) -> bool {
         self.blocks.keys().any(|b| !self.lost.contains(b))
     }
 
-    /// What to do at `now`. `id` numbers a question that is asked.
+    /// Returns what to do at `now`. If that is a request, it gets the id `id`.
     pub fn step(&mut self, now: Nanos, id: u64) -> Step {
         match self.phase {
             Phase::Where(at) if now < at => return Step::Wait(at),
             Phase::Where(_) => {
-                // Asked again if no answer comes.
+                // Retry the lookup if no reply arrives.
                 self.phase = Phase::Where(now + SILENT);
                 return Step::Locate;
             }
@@ -146,27 +147,27 @@ impl Mending {
         self.cursor = None;
         self.phase = Phase::Next;
     }
-    /// All have been asked: what follows, and when it begins again.
+    /// Ends a round: decides its outcome and schedules the next one.
     fn verdict(&mut self, now: Nanos) -> Verdict {
         self.tries += 1;
         let pause = Nanos((PAUSE.0 << self.tries.min(10)).min(PAUSE_MAX.0));
         self.phase = Phase::Where(now + pause);
-        let said = std::mem::take(&mut self.said);
-        if said.values().any(|s| s.alike && s.differs) {
-            // Records may have been on their way; they are not, time after time.
+        let replies = std::mem::take(&mut self.said);
+        if replies.values().any(|s| s.alike && s.differs) {
+            // In-flight records can explain a difference once, but not in several rounds.
             return if self.tries >= BELIEVE { Verdict::GiveUp } else { Verdict::Again };
         }
-        // What was acknowledged is on all members, and a plain copy forgets nothing. So a record that no other one has was
-        // never acknowledged, and a takeover must not wait for its content.
+        // Every acknowledged record is on all members, and a clean replica loses nothing. A record that no other member
+        // has was therefore never acknowledged, and a takeover must not wait for its content.
         let alone =
-            !said.is_empty() && said.values().all(|s| s.answered && s.plain) && said.values().any(|s| s.differs);
+            !replies.is_empty() && replies.values().all(|s| s.answered && s.plain) && replies.values().any(|s| s.differs);
         if alone {
             return if self.tries >= BELIEVE { Verdict::GiveUp } else { Verdict::Again };
         }
-        if said.values().all(|s| s.answered && s.alike) { Verdict::Lost } else { Verdict::Again }
+        if replies.values().all(|s| s.answered && s.alike) { Verdict::Lost } else { Verdict::Again }
     }
 
-    /// The leader's word: the members of the chunk besides this server.
+    /// Sets the chunk's other members, as reported by the leader.
     pub fn located(&mut self, others: Vec<Member>) {
         if matches!(self.phase, Phase::Where(_)) {
             self.members = others;
@@ -175,26 +176,26 @@ impl Mending {
             self.phase = Phase::Next;
         }
     }
-    /// Is this the answer that is waited for?
+    /// Whether this is the expected reply.
     pub fn awaits(&self, cs: CsId, id: u64) -> bool {
         self.id == id && matches!(self.phase, Phase::Asked(c, _) if c == cs)
     }
-    /// `cs` has answered; blocks that it gave and that are taken have been removed from `blocks` before. `ours` and
-    /// `theirs` tell where the copies stand; `damaged` of the blocks that are left it has damaged as well.
+    /// Records the reply from `cs`. The caller has already removed the repaired blocks from `blocks`. `ours` and
+    /// `theirs` are the positions of the two replicas, and `damaged` lists the blocks that are corrupt on `cs` too.
     pub fn answered(&mut self, cs: CsId, ours: Option<Standing>, theirs: Option<Standing>, damaged: &[u32]) {
         let mut asked = self.blocks.range(..=self.cursor.unwrap_or(u32::MAX));
         let differs = asked.any(|(b, _)| !damaged.contains(b));
         let same = |a: Standing, b: Standing| a.written == b.written && a.last == b.last;
-        // Only the member itself speaks for the view: another copy on its server does not.
+        // Ignore the position of a replica on that server other than the member listed in the view.
         let theirs = theirs.filter(|s| self.members.first().is_some_and(|m| m.cs == cs && m.copy == s.copy));
-        let alike = matches!((ours, theirs), (Some(a), Some(b)) if same(a, b));
-        let plain = matches!((ours, theirs), (Some(a), Some(b)) if (b.written, b.last) <= (a.written, a.last));
+        let same_position = matches!((ours, theirs), (Some(a), Some(b)) if same(a, b));
+        let not_ahead = matches!((ours, theirs), (Some(a), Some(b)) if (b.written, b.last) <= (a.written, a.last));
         let before = self.said.get(&cs).copied();
         self.said.insert(
             cs,
             Said {
-                alike: alike && before.is_none_or(|s| s.alike),
-                plain: plain && before.is_none_or(|s| s.plain),
+                alike: same_position && before.is_none_or(|s| s.alike),
+                plain: not_ahead && before.is_none_or(|s| s.plain),
                 differs: differs || before.is_some_and(|s| s.differs),
                 answered: true,
             },
@@ -211,7 +212,7 @@ impl Mending {
     }
 }
 
-/// Chunks of which blocks are damaged.
+/// The repairs in progress, by chunk.
 pub(crate) type Mends = BTreeMap<ChunkId, Mending>;
 
 #[cfg(test)]
@@ -245,7 +246,7 @@ mod tests {
         m.answered(CsId(2), stands(1), stands(1), &[]);
         let Step::Ask(cs, asked) = m.step(Nanos(0), 8) else { panic!() };
         assert_eq!((cs, asked.len()), (CsId(2), 5));
-        // Silence: the other one is asked.
+        // After a timeout, the other member is asked.
         let late = Nanos(0) + SILENT;
         let Step::Ask(cs, asked) = m.step(late, 9) else { panic!() };
         assert_eq!((cs, asked.len()), (CsId(3), 5));
@@ -255,18 +256,18 @@ mod tests {
     }
 
     #[test]
-    fn lost_only_when_all_have_answered_and_have_it_damaged_or_nobody_else_is_there() {
+    fn blocks_are_lost_only_when_every_other_member_reports_them_corrupt() {
         let mut m = begun(1);
         m.step(Nanos(0), 1);
         m.answered(CsId(2), stands(1), stands(1), &[0]);
         m.step(Nanos(0), 2);
-        assert_eq!(m.step(Nanos(0) + SILENT, 3), Step::Decide(Verdict::Again), "one was silent");
+        assert_eq!(m.step(Nanos(0) + SILENT, 3), Step::Decide(Verdict::Again), "one member did not reply");
         let mut m = begun(1);
         m.step(Nanos(0), 1);
         m.answered(CsId(2), stands(1), stands(1), &[0]);
         m.step(Nanos(0), 2);
         m.answered(CsId(3), stands(1), None, &[]);
-        assert_eq!(m.step(Nanos(0), 3), Step::Decide(Verdict::Again), "a copy that is not plain may become so");
+        assert_eq!(m.step(Nanos(0), 3), Step::Decide(Verdict::Again), "an unusable replica may become usable later");
         let mut m = begun(1);
         for (id, cs) in [(1, 2), (2, 3)] {
             m.step(Nanos(0), id);
@@ -276,11 +277,11 @@ mod tests {
         let mut alone = begun(1);
         alone.members.clear();
         assert_eq!(alone.step(Nanos(0), 1), Step::Decide(Verdict::Lost));
-        let Step::Wait(_) = alone.step(Nanos(0), 2) else { panic!("it is asked for again, with a pause") };
+        let Step::Wait(_) = alone.step(Nanos(0), 2) else { panic!("the repair is retried after a delay") };
     }
 
     #[test]
-    fn other_content_is_believed_only_after_several_looks_at_the_same_standing() {
+    fn divergence_is_concluded_only_after_several_rounds() {
         let mut m = begun(1);
         let mut now = Nanos(0);
         for round in 1..=BELIEVE {
@@ -295,8 +296,8 @@ mod tests {
             assert_eq!(m.step(now, 5), Step::Locate);
             m.located(vec![member(2), member(3)]);
         }
-        // A member that stands further says nothing about this copy, and one behind it only if all others are plain and
-        // answer: then what they lack was never acknowledged.
+        // A member that is ahead proves nothing about this replica. One that is behind does only if all members reply
+        // and none is unusable or ahead: then what they lack was never acknowledged.
         for (last, third, gives_up) in
             [(6, stands(6), false), (4, None, false), (4, stands(6), false), (4, stands(5), true)]
         {

@@ -1,7 +1,7 @@
-//! Care for what is stored: looking for damage, mending it with content from others, comparing copies, telling the group.
+//! The scrubber: finds corruption, repairs it from other replicas, compares replicas and reports to the leader.
 //!
-//! What is decided (how fast, whom to ask, what answers mean) stands in pure modules beside this one; here is what joins
-//! them with the store and the network. The rules: `docs/internals/protocols/scrub.md`.
+//! The decisions (speed, which member to ask, what replies mean) are made in submodules without I/O. This module
+//! connects them to the store and the network. See `docs/internals/protocols/scrub.md`.
 
 mod compare;
 mod give;
@@ -29,67 +29,67 @@ use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::{Care as CareMsg, Integrity, Standing};
 
-/// Between reports to the leader.
+/// Interval between reports to the leader.
 const REPORT: Nanos = Nanos::from_millis(1000);
-/// News are told sooner.
+/// The shorter interval used while events are pending.
 const REPORT_NEWS: Nanos = Nanos::from_millis(200);
-/// Doubts that wait; what is beyond is found by the next look.
+/// Maximum number of queued suspect units. Corruption in any others is found by the next scrub.
 const DOUBTS_MAX: usize = 4096;
 
-/// What a ticket of the store stands for, as far as care is concerned.
+/// The scrubber operation that a store ticket belongs to.
 #[derive(Debug)]
 pub(crate) enum Task {
-    /// Units were looked at, block by block or as a whole.
+    /// A check of units, block by block if `per_block`. `confirming` means that an earlier read of the unit failed.
     Look {
         chunk: ChunkId,
         each: bool,
         seen: bool,
     },
     Structures,
-    /// Content was put back.
+    /// A write of repaired blocks.
     Mended {
         chunk: ChunkId,
         blocks: u32,
     },
-    /// A block for another server.
+    /// A read of a block that another server needs for a repair.
     Give {
         id: u64,
         block: u32,
     },
-    /// The mark of how far the look has come is durable.
+    /// A checkpoint that makes the scrub position durable.
     Marked,
 }
 
-/// Where the look at everything stands.
+/// The stage of the full scrub.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     Structures(Structure),
     Data,
-    /// Comparing with others; only in a look that was asked for.
+    /// Comparing with other replicas. Only a manual scrub has this stage.
     Compare,
-    /// All is looked at; what was found is still being mended. Only in a look that was asked for.
+    /// Everything has been checked, and repairs are still running. Only a manual scrub has this stage.
     Settle,
-    /// Until the next one begins.
+    /// Waiting for the next scrub.
     Rest,
 }
 
-/// All of it, for one life of the server.
+/// The scrubber's state for one incarnation of the server.
 #[derive(Debug)]
 pub(crate) struct Care {
     pub pace: Pace,
     pub clock: Clock,
     pub counts: Integrity,
     pub stage: Stage,
-    /// A look is under way.
+    /// A scrub read is in flight.
     looking: bool,
-    /// People have paused the look at everything; what is suspected is looked at all the same.
+    /// An administrator has paused the full scrub. Suspect units are still checked.
     pub paused: bool,
-    /// Units to be looked at block by block; true = a look at the whole unit saw something.
+    /// Units to check block by block. The value is true if a read of the unit has already failed on this server.
     doubts: BTreeMap<(ChunkId, u32), bool>,
-    /// Newest look that was asked for, as the leader says.
+    /// Number of the newest manual scrub, as reported by the leader.
     wanted: u64,
     pass_bytes: u64,
-    /// When the mark was last made durable.
+    /// When the scrub position was last made durable.
     marked: Nanos,
     pub mends: Mends,
     mends_due: Nanos,
@@ -127,22 +127,22 @@ impl Care {
             told: Integrity::default(),
         }
     }
-    /// Another speed from now on; the next piece does not wait for what the old one would have it wait for.
+    /// Changes the speed. The pause computed under the old speed is cancelled.
     pub fn set_pace(&mut self, pace: Pace, now: Nanos) {
         self.pace = pace;
         if self.stage != Stage::Rest {
             self.clock.hurry(now);
         }
     }
-    /// What the start of this life has found damaged is news too.
+    /// Reports the corruption that was found while opening the store.
     pub fn found_at_start(&mut self, cs: CsId, report: &OpenReport) {
         let copies = if report.copies_lost { report.unclean } else { report.damaged.len() };
         self.counts.given_up += copies as u64;
         if copies > 0 || report.copies_lost {
             let first = report.events.first().map_or("", String::as_str);
             let text = format!(
-                "chunk server {cs} was damaged while it was down: {copies} of its copies are given up and made anew from \
-                 others ({first})"
+                "chunk server {cs} found corruption at startup: {copies} of its replicas are discarded and \
+                 will be re-replicated from other servers ({first})"
             );
             self.news.tell(Kind::CsDamaged, cs, text);
         }
@@ -152,20 +152,20 @@ impl Care {
         self.next_id
     }
     pub fn deadline(&self, now: Nanos) -> Nanos {
-        let look = match self.stage {
+        let scrub = match self.stage {
             _ if self.looking => Nanos::NEVER,
             _ if !self.doubts.is_empty() => now,
             Stage::Compare | Stage::Settle => Nanos::NEVER,
             _ if self.paused => Nanos::NEVER,
             _ => self.clock.deadline(now),
         };
-        let look = if self.looking { look } else { look.min(self.looks.deadline()) };
-        look.min(self.mends_due).min(self.light.deadline()).min(self.report_at).min(self.news.deadline())
+        let scrub = if self.looking { scrub } else { scrub.min(self.looks.deadline()) };
+        scrub.min(self.mends_due).min(self.light.deadline()).min(self.report_at).min(self.news.deadline())
     }
 }
 
 impl ChunkServer {
-    /// Everything that care does by the clock.
+    /// Runs the scrubber's timers.
     pub(crate) fn step_care(&mut self, now: Nanos, fx: &mut Effects) {
         if !self.ready() {
             return;
@@ -177,15 +177,15 @@ impl ChunkServer {
         self.report_care(now, fx);
     }
 
-    /// A message about damage.
+    /// Handles a scrub or repair message.
     pub(crate) fn care_message(&mut self, now: Nanos, from: NodeId, m: CareMsg, fx: &mut Effects) {
         if self.gate().is_some() {
             return;
         }
         let cs = as_cs(from);
         match (m, cs) {
-            (CareMsg::Heard { incarnation, news, run }, None) if self.of_leader(from, incarnation) => {
-                self.care.news.heard(news);
+            (CareMsg::Heard { incarnation, news: events, run }, None) if self.of_leader(from, incarnation) => {
+                self.care.news.heard(events);
                 self.care.wanted = self.care.wanted.max(run);
             }
             (CareMsg::Members { incarnation, chunks }, None) if self.of_leader(from, incarnation) => {
@@ -202,24 +202,24 @@ impl ChunkServer {
             (CareMsg::Inspect { chunk, id }, _) => self.inspect(now, from, chunk, id, fx),
             (CareMsg::Mend { chunk, id, blocks }, Some(_)) => self.give(from, chunk, id, &blocks, fx),
             (CareMsg::Digest { chunk, id }, Some(_)) => {
-                let (stands, digest) = self.digest(chunk);
-                fx.send.push((from, Msg::Care(CareMsg::Digests { chunk, id, stands, digest })));
+                let (position, digest) = self.digest(chunk);
+                fx.send.push((from, Msg::Care(CareMsg::Digests { chunk, id, stands: position, digest })));
             }
-            (CareMsg::Digests { chunk, id, stands, digest }, Some(cs)) => {
-                self.light_answer(now, cs, chunk, id, stands, digest, fx);
+            (CareMsg::Digests { chunk, id, stands: position, digest }, Some(cs)) => {
+                self.light_answer(now, cs, chunk, id, position, digest, fx);
             }
-            (CareMsg::Outvoted { chunk, stands, digest }, Some(cs)) if self.digest(chunk) == (Some(stands), digest) => {
-                self.give_up(chunk, &format!("its content differs from that of the other members ({cs} compared)"));
+            (CareMsg::Outvoted { chunk, stands: position, digest }, Some(cs)) if self.digest(chunk) == (Some(position), digest) => {
+                self.give_up(chunk, &format!("its content differs from the majority of the replicas (compared by {cs})"));
             }
-            _ => {} // says it is somebody else
+            _ => {} // The sender is not entitled to send this message.
         }
     }
-    /// Does the leader speak, and to this life?
+    /// Whether a message comes from the leader and is addressed to this incarnation.
     fn of_leader(&self, from: NodeId, to: types::Incarnation) -> bool {
         to == self.cfg.incarnation && self.group.leader.is_some_and(|l| from == NodeId::Mds(l))
     }
 
-    /// Something of the store has ended that care asked for.
+    /// Handles the completion of a store operation that the scrubber started.
     pub(crate) fn care_done(&mut self, now: Nanos, task: Task, done: Done, fx: &mut Effects) {
         match task {
             Task::Look { chunk, each, seen } => self.looked(now, chunk, (each, seen), done),
@@ -233,21 +233,20 @@ impl ChunkServer {
         self.works.insert(t, Work::Care(task));
     }
 
-    /// This unit may hold damage: it is looked at block by block.
+    /// Queues a unit that may be corrupt for a block-by-block check.
     pub(crate) fn doubt(&mut self, chunk: ChunkId, unit: u32, seen: bool) {
         let d = &mut self.care.doubts;
         if d.len() < DOUBTS_MAX || seen {
             *d.entry((chunk, unit)).or_default() |= seen;
         }
     }
-    /// Where the copy stands, if it is one to count on.
+    /// Returns the replica's position if it is clean and not joining.
     pub(crate) fn standing(&self, chunk: ChunkId) -> Option<Standing> {
-        let plain = |c: &&replica::copy::CopyState| !c.unclean && c.joining.is_none();
-        let stands = |c: &replica::copy::CopyState| Standing { copy: c.copy, written: c.written, last: c.last };
-        self.store.copy(chunk).filter(plain).map(stands)
+        let usable = |c: &&replica::copy::CopyState| !c.unclean && c.joining.is_none();
+        let position = |c: &replica::copy::CopyState| Standing { copy: c.copy, written: c.written, last: c.last };
+        self.store.copy(chunk).filter(usable).map(position)
     }
-    /// The copy holds something else than it should and nothing can put it right: it says so from now on, durably, and the
-    /// group puts another one in its place.
+    /// Durably marks a replica with unrepairable content as corrupt, so that the leader replaces it.
     pub(crate) fn give_up(&mut self, chunk: ChunkId, why: &str) {
         self.care.mends.remove(&chunk);
         let Some(mut s) = self.store.copy(chunk).filter(|c| !c.unclean).cloned() else { return };
@@ -255,16 +254,16 @@ impl ChunkServer {
         match self.patch(chunk, Some(s), Vec::new(), true, None, crate::server::Then::Nothing) {
             Ok(()) => {
                 self.care.counts.given_up += 1;
-                let text = format!("chunk {chunk} on chunk server {}: {why}; the copy is given up", self.cfg.cs);
+                let text = format!("chunk {chunk} on chunk server {}: {why}; the replica is marked corrupt and will be replaced", self.cfg.cs);
                 self.note(text.clone());
                 self.care.news.tell(Kind::CopyGivenUp, self.cfg.cs, text);
             }
-            // Found again by the next look.
+            // The next scrub finds the corruption again.
             Err(e) => drop(self.refused(&e)),
         }
     }
 
-    /// Tells the leader how it stands.
+    /// Sends the integrity counters and pending events to the leader.
     fn report_care(&mut self, now: Nanos, fx: &mut Effects) {
         self.care.news.flush(now, self.cfg.cs);
         if now < self.care.report_at {
@@ -274,11 +273,11 @@ impl ChunkServer {
             self.care.report_at = now + REPORT;
             return;
         };
-        let news = self.care.news.open();
-        self.care.report_at = now + if news.is_empty() { REPORT } else { REPORT_NEWS };
-        let mends = &self.care.mends;
-        let lost: u64 = mends.values().map(|m| m.lost.len() as u64).sum();
-        let all: u64 = mends.values().map(|m| m.blocks.len() as u64).sum();
+        let events = self.care.news.open();
+        self.care.report_at = now + if events.is_empty() { REPORT } else { REPORT_NEWS };
+        let repairs = &self.care.mends;
+        let lost: u64 = repairs.values().map(|m| m.lost.len() as u64).sum();
+        let all: u64 = repairs.values().map(|m| m.blocks.len() as u64).sum();
         let c = &mut self.care.counts;
         (c.lost, c.pending) = (lost, all - lost);
         c.done = (self.care.pass_bytes.saturating_mul(1000)
@@ -286,20 +285,20 @@ impl ChunkServer {
             / u64::from(types::BLOCK))
         .min(999) as u16;
         self.care.told = *c;
-        let report = CareMsg::Report { cs: self.cfg.cs, incarnation: self.cfg.incarnation, integrity: *c, news };
+        let report = CareMsg::Report { cs: self.cfg.cs, incarnation: self.cfg.incarnation, integrity: *c, news: events };
         fx.send.push((NodeId::Mds(leader), Msg::Care(report)));
     }
-    /// The last words of a server whose disk has failed.
+    /// Sends a final report to the leader after a disk failure.
     pub(crate) fn tell_failure(&mut self, reason: &str, fx: &mut Effects) {
         let Some(leader) = self.group.leader else { return };
         let cs = self.cfg.cs;
-        let text = format!("{reason}; chunk server {cs} ends: replace its disk, or start it again if the disk is well");
+        let text = format!("{reason}; chunk server {cs} is shutting down: replace its disk, or restart it if the disk is healthy");
         self.care.news.tell(Kind::CsFailed, cs, text);
-        let (integrity, news) = (self.care.counts, self.care.news.open());
-        let report = CareMsg::Report { cs, incarnation: self.cfg.incarnation, integrity, news };
+        let (integrity, events) = (self.care.counts, self.care.news.open());
+        let report = CareMsg::Report { cs, incarnation: self.cfg.incarnation, integrity, news: events };
         fx.send.push((NodeId::Mds(leader), Msg::Care(report)));
     }
-    /// What was found and mended in this life.
+    /// The integrity counters of this incarnation, as last reported to the leader.
     pub fn integrity(&self) -> Integrity {
         self.care.told
     }

@@ -1,17 +1,18 @@
-//! News for the event log of the cluster: kept until the leader has them there, and summed up where there are many. Pure.
+//! Events for the cluster's event log. They are queued until the leader acknowledges them, and repairs are aggregated
+//! into summaries. Does no I/O.
 
 use std::collections::VecDeque;
 use types::{BLOCK, ChunkId, CsId, Nanos};
 use wire::events::{self, Kind};
 
-/// What is mended is summed up for so long.
+/// Repairs are aggregated for this long before they are reported.
 const SUM: Nanos = Nanos::from_secs(5);
-/// News kept; what is older is dropped.
+/// Maximum number of queued events. The oldest are dropped first.
 const KEPT: usize = 256;
-/// News in one report.
+/// Maximum number of events per report.
 const TOLD: usize = 16;
 
-/// News not yet in the log.
+/// Events that are not yet in the cluster's log.
 #[derive(Debug, Default)]
 pub(crate) struct News {
     next: u64,
@@ -28,7 +29,7 @@ struct Mended {
 }
 
 impl News {
-    /// Something for the log.
+    /// Queues an event.
     pub fn tell(&mut self, kind: Kind, cs: CsId, text: String) {
         self.next += 1;
         self.open.push_back((self.next, events::line(kind, cs, text)));
@@ -45,23 +46,23 @@ impl News {
             rewritten: vec![],
         })
     }
-    /// `blocks` blocks of `chunk` from about `block` on are whole again.
+    /// Records the repair of `blocks` blocks of `chunk`, starting near `block`.
     pub fn mended(&mut self, now: Nanos, chunk: ChunkId, block: u32, blocks: u64) {
         let m = self.sum(now);
         m.blocks += blocks;
         (m.chunk, m.block) = (chunk, block);
     }
-    /// Structures were written again.
+    /// Records that store structures were rewritten from memory.
     pub fn rewritten(&mut self, now: Nanos, what: Vec<String>) {
         self.sum(now).rewritten.extend(what);
     }
-    /// Makes one line of what was summed up, when it is time.
+    /// Turns the summary into events once its aggregation window has ended.
     pub fn flush(&mut self, now: Nanos, cs: CsId) {
         let Some(m) = self.mended.take_if(|m| now >= m.since + SUM) else { return };
         if m.blocks > 0 {
             let at = u64::from(m.block) * u64::from(BLOCK);
             let text = format!(
-                "chunk server {cs}: {} damaged blocks were found and are whole again, the last one in chunk {} at {at}",
+                "chunk server {cs}: repaired {} corrupt blocks, most recently in chunk {} at offset {at}",
                 m.blocks, m.chunk
             );
             self.tell(Kind::Mended, cs, text);
@@ -69,7 +70,7 @@ impl News {
         if let Some(first) = m.rewritten.first() {
             let n = m.rewritten.len();
             let text = format!(
-                "chunk server {cs}: {n} damaged structures were found and written again from memory, the first was {first}"
+                "chunk server {cs}: rewrote {n} corrupt on-disk structures from memory, starting with {first}"
             );
             self.tell(Kind::Mended, cs, text);
         }
@@ -77,11 +78,11 @@ impl News {
     pub fn deadline(&self) -> Nanos {
         self.mended.as_ref().map_or(Nanos::NEVER, |m| m.since + SUM)
     }
-    /// What the leader is to be told.
+    /// Returns the events for the next report.
     pub fn open(&self) -> Vec<(u64, String)> {
         self.open.iter().take(TOLD).cloned().collect()
     }
-    /// The log has everything up to `number`.
+    /// Removes the events up to `number`, which the leader has logged.
     pub fn heard(&mut self, number: u64) {
         self.open.retain(|(n, _)| *n > number);
     }
@@ -92,17 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn many_mended_blocks_are_one_line_and_stay_until_heard() {
+    fn repairs_are_aggregated_and_queued_until_acknowledged() {
         let mut n = News::default();
         let at = Nanos::from_secs(1);
         (0..50).for_each(|i| n.mended(at, ChunkId(3), i, 2));
         n.rewritten(at, vec!["map leaf 3".into()]);
         n.flush(at, CsId(1025));
-        assert!(n.open().is_empty(), "not yet");
+        assert!(n.open().is_empty(), "the aggregation window has not ended");
         n.flush(n.deadline(), CsId(1025));
         let open = n.open();
         assert_eq!(open.len(), 2, "{open:?}");
-        assert!(open[0].1.contains("100 damaged blocks") && open[0].1.contains("1025"), "{open:?}");
+        assert!(open[0].1.contains("100 corrupt blocks") && open[0].1.contains("1025"), "{open:?}");
         assert_eq!(n.deadline(), Nanos::NEVER);
         n.tell(Kind::Other, CsId(1025), "third".into());
         n.heard(open[1].0);

@@ -1,27 +1,27 @@
-//! The look at everything that is stored, piece by piece.
+//! Deep scrub: reads and verifies everything in the store, a few units at a time.
 
 use super::{Stage, Task};
 use crate::server::ChunkServer;
 use chunk_store::{Done, ScrubMark, StoreError, Structure, Ticket};
 use types::{BLOCK, ChunkId, Nanos};
 
-/// Units in one piece: usually, and in a look that somebody waits for.
+/// Units per read in a background scrub.
 const PIECE: u32 = 4;
 const PIECE_ASKED: u32 = 16;
-/// The mark is made durable at least so often while it moves.
+/// While the scrub advances, its position is made durable at least this often.
 const MARK: Nanos = Nanos::from_secs(600);
-/// A check of structures that a checkpoint crossed is tried again after so long.
+/// Delay before retrying a structure check that overlapped a checkpoint.
 const AGAIN: Nanos = Nanos::from_millis(50);
 
 impl ChunkServer {
-    /// The next piece, if it is time.
+    /// Starts the next scrub read if one is due.
     pub(crate) fn step_pass(&mut self, now: Nanos) {
         self.begin_asked(now);
         if self.care.looking || self.store.busy() {
             return;
         }
-        if let Some(((chunk, unit), seen)) = self.care.doubts.pop_first() {
-            return self.look(chunk, unit, 1, true, seen);
+        if let Some(((chunk, unit), confirming)) = self.care.doubts.pop_first() {
+            return self.look(chunk, unit, 1, true, confirming);
         }
         if self.step_looks(now) {
             return;
@@ -43,7 +43,7 @@ impl ChunkServer {
             Stage::Data => self.look_at_data(now),
         }
     }
-    /// A look that was asked for begins from the front, whatever is under way.
+    /// Starts a newly requested manual scrub from the beginning, abandoning any scrub in progress.
     fn begin_asked(&mut self, now: Nanos) {
         let mark = self.store.scrub_mark();
         if self.care.wanted > mark.run && mark.asked != self.care.wanted {
@@ -75,7 +75,7 @@ impl ChunkServer {
         self.care.stage = next.map_or(Stage::Data, Stage::Structures);
         if !bad.is_empty() {
             self.care.counts.rewritten += bad.len() as u64;
-            self.note(format!("damaged and written again from memory: {}", bad.join(", ")));
+            self.note(format!("rewrote corrupt on-disk structures from memory: {}", bad.join(", ")));
             self.care.news.rewritten(now, bad);
         }
         if again {
@@ -107,12 +107,12 @@ impl ChunkServer {
             self.care_work(t, Task::Marked);
         }
     }
-    pub(crate) fn look(&mut self, chunk: ChunkId, unit: u32, units: u32, each: bool, seen: bool) {
+    pub(crate) fn look(&mut self, chunk: ChunkId, unit: u32, units: u32, per_block: bool, confirming: bool) {
         let t = self.ticket();
-        match self.store.examine(Ticket(t), chunk, unit, units, each, &mut self.sfx) {
+        match self.store.examine(Ticket(t), chunk, unit, units, per_block, &mut self.sfx) {
             Ok(()) => {
                 self.care.looking = true;
-                self.care_work(t, Task::Look { chunk, each, seen });
+                self.care_work(t, Task::Look { chunk, each: per_block, seen: confirming });
             }
             Err(StoreError::NoCopy(_)) => {}
             Err(e) => drop(self.refused(&e)),
@@ -121,15 +121,15 @@ impl ChunkServer {
     pub(crate) fn looked(&mut self, now: Nanos, chunk: ChunkId, how: (bool, bool), done: Done) {
         self.care.looking = false;
         let Done::Inspected { blocks, bad, from_memory } = done else { return };
-        let (each, seen) = how;
-        self.look_went_on(now, chunk, if each { 0 } else { blocks }, if each { &bad } else { &[] });
+        let (per_block, confirming) = how;
+        self.look_went_on(now, chunk, if per_block { 0 } else { blocks }, if per_block { &bad } else { &[] });
         self.care.counts.rewritten += u64::from(from_memory);
         if from_memory > 0 {
             self.care.news.rewritten(now, vec![format!("{from_memory} journal blocks of chunk {chunk}")]);
         }
-        if each {
+        if per_block {
             if bad.is_empty() {
-                self.care.counts.transient += u64::from(seen);
+                self.care.counts.transient += u64::from(confirming);
             } else {
                 self.wants(now, chunk, &bad);
                 self.mend_zeros(chunk);
@@ -150,8 +150,8 @@ impl ChunkServer {
         let mark = ScrubMark { chunk: ChunkId::NONE, unit: 0, passes: mark.passes + 1, ..mark };
         self.store.mark_scrub(mark);
         self.care.counts.passes = mark.passes;
-        // And what the journal holds of before is needed no more: blocks that were overwritten since are looked at by nobody,
-        // and a start would read them. A start leaves none.
+        // The checkpoint also retires old journal records. The scrub does not check journal blocks that have since been
+        // overwritten, yet a restart would replay them. A restart itself leaves no such records.
         if mark.asked != 0 || now.since(self.care.marked) >= self.care.pace.rest {
             self.note_mark(now);
         }
@@ -163,7 +163,7 @@ impl ChunkServer {
             self.care.light.all_now(now);
         }
     }
-    /// A look that was asked for ends when it is known what becomes of everything it found.
+    /// Ends a manual scrub once every corrupt block that it found is repaired or declared unrecoverable.
     fn settle_asked(&mut self, now: Nanos) {
         if !self.care.doubts.is_empty() || self.care.mends.values().any(|m| m.open()) {
             return;

@@ -1,4 +1,4 @@
-//! Drives chunk servers over disks in memory: the tests play the holder and the metadata group.
+//! Runs chunk servers on in-memory disks. The tests act as the lease holder and the metadata cluster.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -42,28 +42,28 @@ pub struct Proc {
 pub struct World {
     pub now: Nanos,
     pub procs: BTreeMap<CsId, Proc>,
-    /// Messages to the holder and to the group, in order.
+    /// Messages to the holder and the leader, in order.
     pub inbox: Vec<(CsId, NodeId, Msg)>,
     net: VecDeque<(NodeId, CsId, Msg)>,
     /// Disk operations wait until this is false.
     pub hold_disks: bool,
-    /// Servers to whose messages between each other nobody listens.
+    /// Servers that are partitioned from the other chunk servers.
     pub cut: Vec<CsId>,
     pub rules: Rules,
     pub absent_mark: ChunkId,
     pub blocked: Vec<(SessionId, LeaseEpoch)>,
-    /// The group answers registrations and inventories.
+    /// Whether the simulated leader replies to registrations and inventories.
     pub group_up: bool,
-    /// What servers reported of damage, and their news.
+    /// The latest integrity report of each server.
     pub reports: BTreeMap<CsId, integrity::Integrity>,
     pub news: Vec<String>,
-    /// Members of [`CHUNK`] as the group knows them, and the look that it wants.
+    /// The members of [`CHUNK`] according to the leader.
     pub members: Vec<Member>,
     pub scrub_run: u64,
 }
 
 impl World {
-    /// Servers with these ids, registered and ready.
+    /// Creates servers with these ids and runs them until they are ready.
     pub fn new(ids: &[u32]) -> World {
         World::with(ids, Rules::ALL, None)
     }
@@ -115,7 +115,7 @@ impl World {
         w.inbox.clear();
         w
     }
-    /// A new life of server `id`.
+    /// Starts a new incarnation of server `id`.
     pub fn start(&mut self, id: u32) {
         let p = self.procs.get_mut(&CsId(id)).unwrap();
         p.life += 1;
@@ -132,7 +132,7 @@ impl World {
         cfg.host = format!("host{id}");
         p.node = Some(ChunkServer::open(&mut p.disk, Some(Box::new(p.ring.clone())), cfg).unwrap());
     }
-    /// A stop in order, which merges everything into the data area, and a new life.
+    /// Shuts the server down cleanly, which moves everything into the data area, and starts it again.
     pub fn restart_in_order(&mut self, id: u32) {
         let (now, mut fx) = (self.now, Effects::default());
         self.node(id).stop(now, &mut fx);
@@ -143,13 +143,13 @@ impl World {
         self.start(id);
         self.run(ms(700));
     }
-    /// The process dies; what its disk had not completed never happens.
+    /// Kills the process. Disk operations that have not completed are dropped.
     pub fn kill(&mut self, id: u32) {
         let p = self.procs.get_mut(&CsId(id)).unwrap();
         p.node = None;
         p.ops.clear();
     }
-    /// The host loses power: the ring is gone, nothing unflushed survives, the next boot is another one.
+    /// Cuts the host's power: the ring and all unflushed writes are lost, and the boot verifier changes.
     pub fn power(&mut self, id: u32) {
         self.kill(id);
         let p = self.procs.get_mut(&CsId(id)).unwrap();
@@ -161,13 +161,13 @@ impl World {
         self.procs.get_mut(&CsId(id)).unwrap().node.as_mut().unwrap()
     }
     pub fn copy(&mut self, id: u32) -> replica::copy::CopyState {
-        self.node(id).copy(CHUNK).expect("the copy is here").clone()
+        self.node(id).copy(CHUNK).expect("the replica exists").clone()
     }
 
     pub fn send(&mut self, from: NodeId, to: u32, m: Msg) {
         self.net.push_back((from, CsId(to), m));
     }
-    /// Sends and lets everything happen that needs no time.
+    /// Sends a message and runs until nothing more happens without advancing the clock.
     pub fn tell(&mut self, from: NodeId, to: u32, m: Msg) {
         self.send(from, to, m);
         self.pump();
@@ -188,7 +188,7 @@ impl World {
             match to {
                 NodeId::Cs(t) => {
                     if !self.cut.contains(&cs) && !self.cut.contains(&t) {
-                        // Through the codec, as on a link.
+                        // Round-trip through the codec, as on a real connection.
                         let m = Msg::decode_frame(&m.encode()).unwrap();
                         self.net.push_back((NodeId::Cs(cs), t, m));
                     }
@@ -198,7 +198,7 @@ impl World {
             }
         }
     }
-    /// What the group answers by itself.
+    /// Sends the simulated leader's automatic reply. Returns false if there is none for this message.
     fn auto(&mut self, cs: CsId, m: &Msg) -> bool {
         let answer = match m {
             Msg::CsToMds(CsToMds::Register { incarnation, .. }) => MdsToCs::RegisterOk {
@@ -254,7 +254,7 @@ impl World {
         node.settle(now, &mut fx);
         self.apply(cs, fx);
     }
-    /// Messages and disks until nothing moves.
+    /// Delivers messages and runs disk operations until none is left.
     pub fn pump(&mut self) {
         loop {
             if let Some((from, to, m)) = self.net.pop_front() {
@@ -267,7 +267,7 @@ impl World {
             break;
         }
     }
-    /// One disk operation of some server.
+    /// Runs one disk operation of any server. Returns false if there was none.
     pub fn disk_step(&mut self) -> bool {
         let ids: Vec<CsId> = self.procs.keys().copied().collect();
         for cs in ids {
@@ -280,7 +280,7 @@ impl World {
         }
         false
     }
-    /// Lets `span` pass.
+    /// Advances the clock by `span`.
     pub fn run(&mut self, span: Nanos) {
         let end = self.now + span;
         self.pump();
@@ -300,7 +300,7 @@ impl World {
         self.now = end;
     }
 
-    // ---------------------------------------------------------------- answers
+    // Helpers that extract replies from the inbox.
     pub fn take(&mut self) -> Vec<(CsId, NodeId, Msg)> {
         std::mem::take(&mut self.inbox)
     }
@@ -311,7 +311,7 @@ impl World {
         };
         self.take().iter().filter_map(|x| acks(&x.2)).collect()
     }
-    /// The only acknowledgement that came.
+    /// Returns the single acknowledgement in the inbox.
     pub fn ack(&mut self) -> CopyAns {
         let a = self.acks();
         assert_eq!(a.len(), 1, "{a:?}");
@@ -341,7 +341,7 @@ impl World {
             _ => None,
         })
     }
-    /// Reads as the holder of `epoch`.
+    /// Reads blocks as the lease holder.
     pub fn read(&mut self, to: u32, req: CopyReq, block: u32, blocks: u32) -> Result<Vec<u8>, Refusal> {
         self.take();
         self.ctl(to, DataCtl::Read { req, id: 9, offset: block * BLOCK, length: blocks * BLOCK });
@@ -350,7 +350,7 @@ impl World {
             Msg::Read(m) => Some(m.clone()),
             _ => None,
         });
-        let m = m.expect("every read is answered");
+        let m = m.expect("every read gets a reply");
         match m.ans.refusal {
             Some(r) => Err(r),
             None => {
@@ -359,13 +359,13 @@ impl World {
             }
         }
     }
-    /// First byte of each block, read as the holder of `epoch`.
+    /// Reads blocks as the lease holder and returns the first byte of each.
     pub fn bytes(&mut self, to: u32, req: CopyReq, block: u32, blocks: u32) -> Vec<u8> {
         self.read(to, req, block, blocks).unwrap().chunks(4096).map(|b| b[0]).collect()
     }
 }
 
-/// A request for the copy `copy` of [`CHUNK`] by a member's holder.
+/// Builds a holder's request for the member replica `copy` of [`CHUNK`].
 pub fn req(copy: u32, epoch: u64, stable: u64) -> CopyReq {
     CopyReq {
         chunk: CHUNK,

@@ -1,4 +1,5 @@
-//! A real sequencer over real chunk servers: writes under load, a join, a member that dies and comes back.
+//! Runs a real sequencer against real chunk servers: writes under load, a join, and a member that is killed and
+//! restarts.
 mod harness;
 use harness::*;
 use replica::rules::Rules;
@@ -10,7 +11,7 @@ use wire::*;
 
 struct Holder {
     seq: Sequencer,
-    /// What each block was last written with.
+    /// The byte that each block was last filled with.
     model: BTreeMap<u32, u8>,
     issued: u64,
     completed: u64,
@@ -43,7 +44,7 @@ impl Holder {
         self.model.insert(block, byte);
         self.deliver(w, out);
     }
-    /// Answers that came, and time; what it wishes of the group.
+    /// Feeds replies and the current time to the sequencer. Returns its view change requests.
     fn turn(&mut self, w: &mut World) -> Vec<ViewWish> {
         let mut out = SeqOut::default();
         for (cs, _, m) in w.take() {
@@ -66,7 +67,7 @@ impl Holder {
 }
 
 #[test]
-fn a_join_under_load_ends_with_equal_copies() {
+fn a_join_under_load_ends_with_equal_replicas() {
     for seed in 1..=6u64 {
         let mut w = World::new(&[1025, 1026, 1027]);
         let mut h = Holder::new(&[(1025, 1), (1026, 1)], w.now);
@@ -82,8 +83,8 @@ fn a_join_under_load_ends_with_equal_copies() {
                 h.write(&mut w, next(600) as u32, 1 + next(250) as u8, next(3) == 0);
             }
             w.run(ms(1 + next(4)));
-            for wish in h.turn(&mut w) {
-                if wish == ViewWish::Add(joiner) && !joined {
+            for change in h.turn(&mut w) {
+                if change == ViewWish::Add(joiner) && !joined {
                     joined = true;
                     let mut view = h.seq.view().clone();
                     view.members.push(joiner);
@@ -99,7 +100,7 @@ fn a_join_under_load_ends_with_equal_copies() {
             }
             if step == 100 + 100 * seed && !killed {
                 killed = true;
-                // A member dies with disk operations on their way and begins a new life.
+                // A member is killed with disk operations in flight and restarts.
                 w.hold_disks = true;
                 for block in 0..20 {
                     h.write(&mut w, 20 + block * 20, 251, block % 2 == 0);

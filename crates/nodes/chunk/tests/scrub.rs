@@ -1,4 +1,5 @@
-//! Damage that chunk servers find and mend among themselves: by a look at everything, by a client's doubt, by comparing.
+//! Tests that chunk servers find and repair corruption: by scrubbing, after a client's report, and by comparing
+//! replicas.
 
 mod harness;
 
@@ -9,7 +10,7 @@ use types::*;
 use wire::integrity::Care;
 use wire::*;
 
-/// Three servers whose copies hold blocks `0..n`, block i filled with i + 1, in the data area.
+/// Creates three servers whose replicas hold blocks `0..n` in the data area, with block i filled with i + 1.
 fn filled(n: u32) -> World {
     let mut w = World::new(&[1, 2, 3]);
     w.members = (1..=3).map(|i| Member { cs: CsId(i), copy: CopyId(i) }).collect();
@@ -18,7 +19,7 @@ fn filled(n: u32) -> World {
             w.tell(HOLDER, cs, Msg::Write(write(req(cs, 1, u64::from(i)), u64::from(i) + 1, i, 1, i as u8 + 1)));
         }
     }
-    // All is stable, and stands in the data area: a stop in order merges.
+    // Make all records stable. A clean shutdown then moves them from the journal to the data area.
     for cs in 1..=3 {
         w.ctl(cs, DataCtl::Stable(req(cs, 1, u64::from(n))));
         w.restart_in_order(cs);
@@ -48,11 +49,11 @@ fn scrub(w: &mut World) {
             return;
         }
     }
-    panic!("the look does not end: {:?}", w.reports);
+    panic!("the scrub did not finish: {:?}", w.reports);
 }
 
 #[test]
-fn a_look_finds_and_mends_from_others() {
+fn a_scrub_finds_corruption_and_repairs_it_from_other_replicas() {
     let mut w = filled(40);
     scrub(&mut w);
     let clean = w.reports[&CsId(1)];
@@ -71,14 +72,14 @@ fn a_look_finds_and_mends_from_others() {
     let (a, b) = (w.reports[&CsId(1)], w.reports[&CsId(2)]);
     assert_eq!((a.found, a.mended, a.lost, a.pending), (4, 4, 0, 0), "{a:?}");
     assert_eq!((b.found, b.mended, b.lost), (1, 1, 0), "{b:?}");
-    assert!(w.news.iter().any(|n| n.contains("4 damaged blocks")), "{:?}", w.news);
+    assert!(w.news.iter().any(|n| n.contains("4 corrupt blocks")), "{:?}", w.news);
     assert_eq!(w.bytes(1, req(1, 1, 40), 0, 40), (1..=40).collect::<Vec<u8>>());
     scrub(&mut w);
     assert_eq!(w.reports[&CsId(1)].found, 4, "nothing new");
 }
 
 #[test]
-fn a_doubt_of_a_client_is_looked_into() {
+fn corruption_reported_by_a_client_is_checked() {
     let mut w = filled(20);
     flip(&mut w, 3, 9);
     let doubt = |offset, length| Msg::Care(Care::Doubt { chunk: CHUNK, offset, length });
@@ -86,7 +87,7 @@ fn a_doubt_of_a_client_is_looked_into() {
     w.run(ms(2000));
     assert_eq!((w.reports[&CsId(3)].found, w.reports[&CsId(3)].mended), (1, 1));
     assert_eq!(w.bytes(3, req(3, 1, 20), 8, 1), [9]);
-    // One without a reason, one for nothing, one beyond all bounds.
+    // Report an intact block, an unallocated block and an invalid range.
     w.tell(HOLDER, 3, doubt(8 * BLOCK, BLOCK));
     w.tell(HOLDER, 3, doubt(900 * BLOCK, BLOCK));
     w.tell(HOLDER, 3, doubt(u32::MAX, u32::MAX));
@@ -95,7 +96,7 @@ fn a_doubt_of_a_client_is_looked_into() {
 }
 
 #[test]
-fn a_damaged_block_anywhere_in_what_another_server_fetches_is_mended() {
+fn corruption_found_by_a_peer_read_is_repaired() {
     let mut w = filled(40);
     flip(&mut w, 3, 37);
     let to = CopyId(9);
@@ -106,7 +107,7 @@ fn a_damaged_block_anywhere_in_what_another_server_fetches_is_mended() {
 }
 
 #[test]
-fn what_all_have_damaged_is_lost_and_said_so_until_it_is_written_again() {
+fn a_block_corrupt_on_all_replicas_is_reported_lost_until_rewritten() {
     let mut w = filled(20);
     for cs in 1..=3 {
         flip(&mut w, cs, 9);
@@ -118,7 +119,7 @@ fn what_all_have_damaged_is_lost_and_said_so_until_it_is_written_again() {
     }
     w.run(ms(1500));
     assert!(w.news.iter().any(|n| n.starts_with("LOST: 1 blocks of chunk")), "{:?}", w.news);
-    // Nothing right is handed out, and nothing is invented.
+    // The returned data fails its checksum: the server does not make up content.
     w.ctl(1, DataCtl::Read { req: req(1, 1, 20), id: 9, offset: 8 * BLOCK, length: BLOCK });
     let read = w.take().into_iter().find_map(|x| if let Msg::Read(m) = x.2 { Some(m) } else { None }).unwrap();
     assert_ne!(checksum::crc32c(&read.payload), read.crcs[0]);
@@ -133,14 +134,14 @@ fn what_all_have_damaged_is_lost_and_said_so_until_it_is_written_again() {
 }
 
 #[test]
-fn a_member_that_comes_back_ends_a_loss() {
+fn a_repair_completes_when_a_member_returns() {
     let mut w = filled(20);
     w.cut = vec![CsId(2), CsId(3)];
     flip(&mut w, 1, 9);
     w.scrub_run += 1;
     w.run(ms(20_000));
     let r = w.reports[&CsId(1)];
-    assert_eq!((r.found, r.mended, r.lost, r.run), (1, 0, 0, 0), "silent members say nothing: {r:?}");
+    assert_eq!((r.found, r.mended, r.lost, r.run), (1, 0, 0, 0), "unreachable members do not prove a loss: {r:?}");
     w.cut.clear();
     w.run(ms(70_000));
     let r = w.reports[&CsId(1)];
@@ -148,9 +149,9 @@ fn a_member_that_comes_back_ends_a_loss() {
 }
 
 #[test]
-fn a_copy_with_content_that_nobody_else_has_is_given_up_when_it_is_damaged() {
+fn a_diverged_replica_is_abandoned() {
     let mut w = filled(20);
-    // A stale block with a map that went stale too: server 2 holds another content at the same record.
+    // Simulate a stale block with a matching stale checksum: server 2 has different content at the same record.
     w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 20), 21, 8, 1, 50)));
     w.tell(HOLDER, 2, Msg::Write(write(req(2, 1, 20), 21, 8, 1, 60)));
     w.tell(HOLDER, 3, Msg::Write(write(req(3, 1, 20), 21, 8, 1, 50)));
@@ -158,15 +159,15 @@ fn a_copy_with_content_that_nobody_else_has_is_given_up_when_it_is_damaged() {
         w.ctl(cs, DataCtl::Stable(req(cs, 1, 21)));
     }
     let mut odd = w;
-    // Whole, it is found by comparing with the others.
+    // While its checksums match, only the comparison with the other replicas finds it.
     scrub(&mut odd);
     odd.run(ms(3000));
     let given_up: Vec<u64> = (1..=3).map(|i| odd.reports[&CsId(i)].given_up).collect();
     assert_eq!(given_up, [0, 1, 0], "{:?}", odd.reports);
     assert!(odd.copy(2).unclean && !odd.copy(1).unclean && !odd.copy(3).unclean);
-    assert!(odd.news.iter().any(|n| n.contains("the copy is given up")), "{:?}", odd.news);
+    assert!(odd.news.iter().any(|n| n.contains("the replica is marked corrupt")), "{:?}", odd.news);
 
-    // Damaged as well, no member can give it what it wants.
+    // If the block is also corrupt, no member has content with the expected checksum.
     let mut w = filled(20);
     w.members.truncate(2);
     w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 20), 21, 8, 1, 50)));
@@ -183,7 +184,7 @@ fn a_copy_with_content_that_nobody_else_has_is_given_up_when_it_is_damaged() {
 }
 
 #[test]
-fn two_copies_that_differ_are_told_and_nothing_is_chosen() {
+fn two_differing_replicas_are_reported_and_neither_is_abandoned() {
     let mut w = filled(4);
     w.members.truncate(2);
     w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 4), 5, 2, 1, 50)));
@@ -194,13 +195,13 @@ fn two_copies_that_differ_are_told_and_nothing_is_chosen() {
     scrub(&mut w);
     scrub(&mut w);
     w.run(ms(2000));
-    let told = w.news.iter().filter(|n| n.contains("no majority agrees")).count();
-    assert_eq!((told, w.reports[&CsId(1)].differing), (1, 2), "{:?}", w.news);
+    let reported = w.news.iter().filter(|n| n.contains("no majority agrees")).count();
+    assert_eq!((reported, w.reports[&CsId(1)].differing), (1, 2), "{:?}", w.news);
     assert!(!w.copy(1).unclean && !w.copy(2).unclean);
 }
 
 #[test]
-fn a_tail_is_no_difference() {
+fn a_tail_does_not_count_as_a_difference() {
     let mut w = filled(4);
     w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 4), 5, 2, 1, 50)));
     scrub(&mut w);
@@ -209,18 +210,18 @@ fn a_tail_is_no_difference() {
 }
 
 #[test]
-fn the_look_goes_on_behind_a_restart() {
+fn scrub_progress_survives_a_restart() {
     let mut w = filled(40);
     scrub(&mut w);
     let passes = w.reports[&CsId(1)].passes;
     w.restart_in_order(1);
     w.run(ms(3000));
     let r = w.reports[&CsId(1)];
-    assert_eq!((r.run, r.passes), (1, passes), "it knows that this look is complete: {r:?}");
+    assert_eq!((r.run, r.passes), (1, passes), "the completed scrub is still recorded: {r:?}");
 }
 
 #[test]
-fn a_failed_flush_ends_one_server_with_its_cause_and_the_others_go_on() {
+fn a_failed_flush_stops_one_server_with_its_cause_and_the_others_continue() {
     let mut w = filled(4);
     let durable = |cs: u32, seq: u64| {
         let mut m = write(req(cs, 1, 4), seq, 9, 1, 70);
@@ -243,14 +244,14 @@ fn a_failed_flush_ends_one_server_with_its_cause_and_the_others_go_on() {
     }
     w.hold_disks = false;
     w.pump();
-    let fatal = w.procs[&CsId(1)].fatal.clone().expect("it ends");
+    let fatal = w.procs[&CsId(1)].fatal.clone().expect("the server exits");
     assert!(fatal.contains("Input/output error"), "{fatal}");
     assert!(
-        w.news.iter().any(|n| n.contains("Input/output error") && n.contains("chunk server 1 ends")),
+        w.news.iter().any(|n| n.contains("Input/output error") && n.contains("chunk server 1 is shutting down")),
         "{:?}",
         w.news
     );
-    assert!(w.acks().iter().all(|a| a.last < Seq(5)), "what is not durable was not answered");
+    assert!(w.acks().iter().all(|a| a.last < Seq(5)), "a write that is not durable is not acknowledged");
     for cs in 2..=3 {
         w.tell(HOLDER, cs, durable(cs, 5));
         assert_eq!(w.ack().last, Seq(5));
@@ -258,46 +259,46 @@ fn a_failed_flush_ends_one_server_with_its_cause_and_the_others_go_on() {
     }
 }
 
-/// Asks server `cs` for a look at [`CHUNK`] until it ended.
+/// Polls an inspection of [`CHUNK`] on server `cs` until it ends.
 fn inspect(w: &mut World, cs: u32, id: u64) -> integrity::ChunkLook {
     for _ in 0..100 {
         w.tell(HOLDER, cs, Msg::Care(Care::Inspect { chunk: CHUNK, id }));
         let said = |x: (CsId, NodeId, Msg)| match x.2 {
-            Msg::Care(Care::Inspected { id: i, look, .. }) if i == id => Some(look),
+            Msg::Care(Care::Inspected { id: i, look: progress, .. }) if i == id => Some(progress),
             _ => None,
         };
-        let look = w.take().into_iter().find_map(said).expect("every question is answered");
-        if look.ended {
-            return look;
+        let progress = w.take().into_iter().find_map(said).expect("every poll gets a reply");
+        if progress.ended {
+            return progress;
         }
         w.run(ms(200));
     }
-    panic!("the look does not end");
+    panic!("the inspection did not finish");
 }
 
 #[test]
-fn a_look_at_one_chunk_counts_what_it_found_and_mended_alone() {
+fn an_inspection_counts_only_its_own_findings_and_repairs() {
     use integrity::Compared::{Elsewhere, Same};
     let mut w = filled(40);
     flip(&mut w, 2, 30);
-    assert_eq!(inspect(&mut w, 2, 1).found, 1, "an earlier look, which the next one does not count");
+    assert_eq!(inspect(&mut w, 2, 1).found, 1, "the next inspection does not count this finding");
     for byte in [3, 4, 39] {
         flip(&mut w, 1, byte);
     }
     flip(&mut w, 2, 5);
-    let looks: Vec<_> = (1..=3).map(|cs| inspect(&mut w, cs, 7)).collect();
-    let counts: Vec<_> = looks.iter().map(|l| (l.found, l.mended, l.lost, l.pending, l.given_up)).collect();
+    let inspections: Vec<_> = (1..=3).map(|cs| inspect(&mut w, cs, 7)).collect();
+    let counts: Vec<_> = inspections.iter().map(|l| (l.found, l.mended, l.lost, l.pending, l.given_up)).collect();
     assert_eq!(counts, [(3, 3, 0, 0, false), (1, 1, 0, 0, false), (0, 0, 0, 0, false)]);
-    assert!(looks.iter().all(|l| l.checked >= 36), "what was mended before stands in the journal: {looks:?}");
-    assert_eq!(looks.iter().map(|l| l.compared).collect::<Vec<_>>(), [Same, Elsewhere, Elsewhere]);
+    assert!(inspections.iter().all(|l| l.checked >= 36), "blocks repaired earlier are in the journal: {inspections:?}");
+    assert_eq!(inspections.iter().map(|l| l.compared).collect::<Vec<_>>(), [Same, Elsewhere, Elsewhere]);
     assert_eq!(w.bytes(1, req(1, 1, 40), 0, 40), (1..=40).collect::<Vec<u8>>());
-    // Nobody asks any more: nothing of it is left to do, and the number means another look.
+    // Without polls the inspection expires, so the same id starts a new one.
     w.run(ms(60_000));
     assert_eq!(inspect(&mut w, 1, 7).found, 0);
 }
 
 #[test]
-fn a_look_at_one_chunk_says_what_is_lost_and_waits_for_members_that_are_silent() {
+fn an_inspection_reports_lost_blocks_and_waits_for_unreachable_members() {
     let mut w = filled(20);
     flip(&mut w, 1, 9);
     w.cut = vec![CsId(2), CsId(3)];
@@ -307,7 +308,7 @@ fn a_look_at_one_chunk_says_what_is_lost_and_waits_for_members_that_are_silent()
         w.tell(HOLDER, 1, Msg::Care(Care::Inspect { chunk: CHUNK, id: 1 }));
     }
     let open = w.take().into_iter().rev().find_map(|x| match x.2 {
-        Msg::Care(Care::Inspected { look, .. }) => Some(look),
+        Msg::Care(Care::Inspected { look: progress, .. }) => Some(progress),
         _ => None,
     });
     let open = open.unwrap();
@@ -323,13 +324,13 @@ fn a_look_at_one_chunk_says_what_is_lost_and_waits_for_members_that_are_silent()
 }
 
 #[test]
-fn a_look_at_what_is_not_here_ends_and_too_many_are_told_to_ask_again() {
+fn inspections_of_absent_chunks_end_and_excess_ones_are_queued() {
     let mut w = filled(4);
     let mut ask = |chunk, id| {
         w.send(HOLDER, 1, Msg::Care(Care::Inspect { chunk, id }));
         w.pump();
         w.take().into_iter().find_map(|x| match x.2 {
-            Msg::Care(Care::Inspected { look, .. }) => Some(look),
+            Msg::Care(Care::Inspected { look: progress, .. }) => Some(progress),
             _ => None,
         })
     };
@@ -340,7 +341,7 @@ fn a_look_at_what_is_not_here_ends_and_too_many_are_told_to_ask_again() {
         w.send(HOLDER, 1, Msg::Care(Care::Inspect { chunk: CHUNK, id }));
     }
     w.pump();
-    let queued = |m: &Msg| matches!(m, Msg::Care(Care::Inspected { look, .. }) if look.queued && !look.ended);
+    let queued = |m: &Msg| matches!(m, Msg::Care(Care::Inspected { look: progress, .. }) if progress.queued && !progress.ended);
     assert_eq!(w.take().iter().filter(|x| queued(&x.2)).count(), 300 - 64);
     w.hold_disks = false;
     w.run(ms(15_000));

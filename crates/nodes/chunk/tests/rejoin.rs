@@ -1,5 +1,5 @@
-//! Servers that were away: a copy that comes back fetches what it missed and no more, and one that lost its memory and lacks
-//! nothing is taken for what it is.
+//! Tests of servers that return after being offline. A replica fetches only what it missed, and one that lost nothing
+//! in a power loss becomes clean again.
 
 mod harness;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use replica::rules::Rules;
 use types::{CopyId, CsId, Member, Seq, SessionId, ViewVer};
 use wire::{CopyReq, CsToMds, DataCtl, MdsToCs, Msg, WriteKind};
 
-/// Blocks of a region, so that block `n * R` begins region n.
+/// Blocks per region, so that region n begins at block `n * R`.
 const R: u32 = 16;
 
 fn send(w: &mut World, to: u32, r: CopyReq, seq: u64, block: u32, byte: u8) {
@@ -20,12 +20,13 @@ fn zeros(w: &mut World, to: u32, r: CopyReq, seq: u64, block: u32) {
     (m.crcs, m.payload) = (vec![], Bytes::new());
     w.tell(HOLDER, to, Msg::Write(m));
 }
-/// Requests that were sent under version `ver`, when copies were missing or not.
+/// Builds a request sent under view version `ver`, which is degraded if `short`.
 fn under(ver: u32, short: bool, copy: u32, stable: u64) -> CopyReq {
     CopyReq { ver: ViewVer(ver), short, ..req(copy, 1, stable) }
 }
 
-/// Eight records on both, one in each region; then 1026 leaves with a ninth that nobody else has, 1025 goes on alone.
+/// Writes eight records to both servers, one per region. Then 1026 leaves with a ninth record that only it has, and
+/// 1025 continues alone.
 fn apart(rules: Rules) -> World {
     let mut w = World::with(&[1025, 1026], rules, None);
     for s in 1..=8 {
@@ -40,7 +41,7 @@ fn apart(rules: Rules) -> World {
     w.take();
     w
 }
-/// 1026 joins by requests like this one from 1025. Blocks fetched.
+/// Makes 1026 join from 1025 with requests like `r`. Returns the number of blocks fetched.
 fn join(w: &mut World, r: CopyReq) -> u32 {
     let (joiner, base) = (CopyReq { member: false, ..r }, r.stable);
     w.ctl(1026, DataCtl::JoinStart { req: joiner, base });
@@ -51,19 +52,19 @@ fn join(w: &mut World, r: CopyReq) -> u32 {
         Msg::Data(DataCtl::JoinState { copied: true, done, .. }) => Some(done),
         _ => None,
     });
-    states.last().expect("it has everything")
+    states.last().expect("the join completes")
 }
-/// Do both hold the same, for the holder that sends this?
+/// Whether both servers return the same content for the request `r`.
 fn same(w: &mut World, r: CopyReq) -> bool {
     let mine = w.read(1026, r, 0, 10 * R).unwrap();
     mine == w.read(1025, CopyReq { copy: CopyId(1), ..r }, 0, 10 * R).unwrap()
 }
 
 #[test]
-fn a_copy_that_comes_back_fetches_what_it_missed() {
+fn a_returning_replica_fetches_only_what_it_missed() {
     let mut w = apart(Rules::ALL);
-    // Blocks that hold data in regions 1 and 2, in region 8 (of its record it had not heard that all have it), and in region 5,
-    // where it had a record of its own.
+    // It fetches the allocated blocks of regions 1 and 2, of region 8 (whose record it did not know to be stable) and
+    // of region 5 (where it had an unacknowledged record).
     assert_eq!(join(&mut w, under(3, true, 2, 11)), 5);
     assert!(same(&mut w, under(3, true, 2, 11)));
     let c = w.copy(1026);
@@ -71,12 +72,12 @@ fn a_copy_that_comes_back_fetches_what_it_missed() {
 }
 
 #[test]
-fn without_its_own_tail_or_with_a_source_that_forgot_it_would_differ() {
+fn resync_must_cover_the_old_tail_and_untracked_changes() {
     let mut w = apart(Rules::without("tails_are_missed").unwrap());
     join(&mut w, under(3, true, 2, 11));
-    assert!(!same(&mut w, under(3, true, 2, 11)), "the record that nobody acknowledged shows");
+    assert!(!same(&mut w, under(3, true, 2, 11)), "the unacknowledged record is visible");
     for rules in [Rules::ALL, Rules::without("missed_since_member").unwrap()] {
-        // Somebody else took its place for a while: what was missed is forgotten, and remembered anew from there.
+        // Another replica took its place for a while, so the tracking of missed writes restarted from that point.
         let mut w = apart(rules);
         w.ctl(1025, DataCtl::Stable(under(3, false, 1, 11)));
         send(&mut w, 1025, under(4, true, 1, 11), 12, 7 * R, 77);
@@ -88,11 +89,11 @@ fn without_its_own_tail_or_with_a_source_that_forgot_it_would_differ() {
     }
 }
 #[test]
-fn a_join_that_came_to_nothing_is_taken_up_where_it_was() {
+fn an_aborted_join_resumes_from_the_same_base() {
     let mut w = apart(Rules::ALL);
     let joiner = CopyReq { member: false, ..under(3, true, 2, 11) };
     w.ctl(1026, DataCtl::JoinStart { req: joiner, base: Seq(11) });
-    // A record of this join that nobody else ever gets; then both die.
+    // Only the joining replica receives this record. Then both servers are killed.
     send(&mut w, 1026, joiner, 12, 6 * R, 66);
     for cs in [1026, 1025] {
         w.kill(cs);
@@ -100,7 +101,7 @@ fn a_join_that_came_to_nothing_is_taken_up_where_it_was() {
     }
     w.run(ms(700));
     w.take();
-    assert_eq!(join(&mut w, under(3, true, 3, 11)), 6, "and the region of that record");
+    assert_eq!(join(&mut w, under(3, true, 3, 11)), 6, "the region of that record is fetched too");
     assert!(same(&mut w, under(3, true, 3, 11)));
 }
 
@@ -122,7 +123,7 @@ fn clear(w: &mut World, epoch: u64, last: u64) -> Option<(bool, bool)> {
 }
 
 #[test]
-fn a_copy_that_lost_its_memory_and_nothing_else_is_clean() {
+fn a_replica_that_lost_nothing_in_a_power_loss_becomes_clean() {
     let mut w = World::new(&[1026]);
     for s in 1..=3 {
         send(&mut w, 1026, under(1, false, 1, s - 1), s, s as u32, s as u8);
@@ -135,13 +136,13 @@ fn a_copy_that_lost_its_memory_and_nothing_else_is_clean() {
     assert!(w.copy(1026).unclean && !w.copy(1026).damaged);
     assert_eq!(clear(&mut w, 8, 4), Some((false, true)), "one record is missing");
     assert_eq!(clear(&mut w, 9, 3), Some((true, false)));
-    assert_eq!(clear(&mut w, 9, 3), Some((true, false)), "asked again");
-    assert_eq!(clear(&mut w, 7, 3), None, "from before");
+    assert_eq!(clear(&mut w, 9, 3), Some((true, false)), "a retry gets the same reply");
+    assert_eq!(clear(&mut w, 7, 3), None, "an older epoch is ignored");
     let c = w.copy(1026);
     assert_eq!((c.unclean, c.promised, c.last), (false, ep(9), Seq(3)));
     w.power(1026);
     w.start(1026);
     w.run(ms(700));
-    assert!(w.copy(1026).unclean, "the next loss is another one");
-    assert_eq!(w.copy(1026).promised, ep(9), "and what was promised stands");
+    assert!(w.copy(1026).unclean, "another power loss makes it unclean again");
+    assert_eq!(w.copy(1026).promised, ep(9), "the promised epoch is durable");
 }
