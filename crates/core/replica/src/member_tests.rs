@@ -148,7 +148,11 @@ fn joining_replica_accepts_writes_of_its_epoch_and_no_reads() {
         assert_eq!(all(&c, &r, Access::Promise), Err(Refusal::Joining));
         assert_eq!(all(&c, &r, Access::CopyRead), Err(Refusal::Joining));
     }
-    assert_eq!(all(&joiner(false), &req(4, 5), Access::Read), Err(Refusal::Joining), "addressed as a member, but the resync is incomplete");
+    assert_eq!(
+        all(&joiner(false), &req(4, 5), Access::Read),
+        Err(Refusal::Joining),
+        "addressed as a member, but the resync is incomplete"
+    );
     let v = all(&joiner(true), &req(4, 5), Access::Read).unwrap();
     assert!(v.meet && v.promise);
     assert!(all(&joiner(true), &req(3, 5), Access::Read).is_err(), "an older epoch cannot complete the join");
@@ -292,12 +296,20 @@ fn fences_wait_for_read_leases() {
     let (s, t) = (SessionId(1), SessionId(2));
     let mut server = ServerState::default();
     let mut p = Promises::new(ms(1000), &Rules::ALL);
-    assert_eq!(p.clear_at(s, &Rules::ALL), ms(1560), "the previous incarnation may have granted read leases until it stopped");
+    assert_eq!(
+        p.clear_at(s, &Rules::ALL),
+        ms(1560),
+        "the previous incarnation may have granted read leases until it stopped"
+    );
     assert_eq!(Promises::new(ms(1000), &Rules::without("restart_waits").unwrap()).clear_at(s, &Rules::ALL), ms(0));
     assert_eq!(p.give(ms(2000), s, &server), LeaseEpoch::NONE);
     assert_eq!((p.clear_at(s, &Rules::ALL), p.clear_at(t, &Rules::ALL)), (ms(2560), ms(1560)));
     p.give(ms(2100), t, &server);
-    assert_eq!(p.clear_at(SessionId::NONE, &Rules::ALL), ms(2660), "a fence against all sessions waits for the latest read lease");
+    assert_eq!(
+        p.clear_at(SessionId::NONE, &Rules::ALL),
+        ms(2660),
+        "a fence against all sessions waits for the latest read lease"
+    );
     assert_eq!(p.clear_at(s, &Rules::without("fence_waits").unwrap()), ms(1560));
     assert!(store_fence(&mut server, s, ep(5)) && !store_fence(&mut server, s, ep(4)));
     assert_eq!((p.give(ms(2200), s, &server), p.give(ms(2200), t, &server)), (ep(5), LeaseEpoch::NONE));

@@ -382,7 +382,9 @@ impl Takeover {
     fn winner(&self) -> &CopyReport {
         let rank = |r: &CopyReport| self.rank(r.written, r.last);
         let rollback = self.retry.rollback.and_then(|to| self.answers.values().find(|r| to.is_target(r)));
-        rollback.or(self.answers.values().max_by_key(|r| rank(r))).expect("the winner is chosen only after at least one clean reply")
+        rollback
+            .or(self.answers.values().max_by_key(|r| rank(r)))
+            .expect("the winner is chosen only after at least one clean reply")
     }
     /// The ranges in which the answering replicas may differ.
     fn ranges(&self) -> Vec<RangeRec> {
@@ -537,7 +539,9 @@ impl Takeover {
             .members
             .iter()
             .filter(|m| !self.answered(m.cs))
-            .filter(|m| self.unclean.contains_key(&m.cs) || tails || quorums_may_be_disjoint || self.accused.contains(m))
+            .filter(|m| {
+                self.unclean.contains_key(&m.cs) || tails || quorums_may_be_disjoint || self.accused.contains(m)
+            })
             .copied()
             .collect();
         if drop.is_empty() && self.view.joiner.is_none() {

@@ -483,7 +483,9 @@ impl ChunkServer {
         let requester = Asker::new(from, req);
         let id = u64::from(to.0) << 32 | id & u64::from(u32::MAX);
         if !in_range(offset, length) {
-            self.note(format!("{from}: invalid peer read of {length} bytes at offset {offset}: unaligned or out of range"));
+            self.note(format!(
+                "{from}: invalid peer read of {length} bytes at offset {offset}: unaligned or out of range"
+            ));
             return;
         }
         match self.enter_copy(req) {

@@ -345,7 +345,8 @@ impl ChunkServer {
                 if cs == self.cfg.cs && (self.group.leader.is_none() || self.group.leader == Some(sender)) {
                     self.group.registered = false;
                     self.group.leader = None;
-                    self.trouble = format!("{cs} is unknown to the metadata cluster: create a new chunk server directory");
+                    self.trouble =
+                        format!("{cs} is unknown to the metadata cluster: create a new chunk server directory");
                     self.note(self.trouble.clone());
                 }
             }
@@ -354,7 +355,7 @@ impl ChunkServer {
                 if cs == self.cfg.cs && (self.group.leader.is_none() || self.group.leader == Some(sender)) {
                     fx.fatal.get_or_insert_with(|| {
                         format!(
-                            "chunk server {cs} was permanently dropped from its cluster and its data is no \
+                            "chunk server {cs} was dropped from its cluster permanently and its data is no \
                              longer needed. Remove its directory; use `make-cs` to create a new chunk server"
                         )
                     });

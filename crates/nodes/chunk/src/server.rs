@@ -481,7 +481,8 @@ impl ChunkServer {
         };
         if let Done::Failed(e) = &done {
             match work {
-                Work::Read { asker: requester, id, offset, length, .. } | Work::CopyRead { asker: requester, id, offset, length, .. } => {
+                Work::Read { asker: requester, id, offset, length, .. }
+                | Work::CopyRead { asker: requester, id, offset, length, .. } => {
                     // A disk error does not identify the block, so the whole requested range is suspect.
                     let units = match e {
                         StoreError::Corrupt { offset, .. } => offset / types::UNIT..offset / types::UNIT + 1,
@@ -491,7 +492,9 @@ impl ChunkServer {
                     units.for_each(|unit| self.doubt(requester.chunk, unit, true));
                     let r = self.refused(e).unwrap_or(Refusal::Failed);
                     match work {
-                        Work::CopyRead { wanted, .. } => self.send_copy(now, &requester, id, offset, wanted, Err(r), fx),
+                        Work::CopyRead { wanted, .. } => {
+                            self.send_copy(now, &requester, id, offset, wanted, Err(r), fx)
+                        }
                         _ => self.send_data(now, &requester, id, offset, Err(r), false, fx),
                     }
                 }

@@ -154,7 +154,11 @@ fn nothing_is_served_before_registration() {
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Starting));
     w.group_up = true;
     w.run(ms(700));
-    assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Fenced), "blocked sessions are known before any request is served");
+    assert_eq!(
+        w.read(1025, req(1, 1, 1), 0, 1),
+        Err(Refusal::Fenced),
+        "blocked sessions are known before any request is served"
+    );
     let s2 = CopyReq { session: S2, epoch: ep(2), ..req(1, 1, 1) };
     assert_eq!(w.bytes(1025, s2, 0, 1), [1]);
 }
@@ -282,6 +286,10 @@ fn registration_follows_one_redirection_per_attempt() {
     turn(&mut n, ms(22), Input::Message(mds(3), done));
     assert!(n.ready());
     assert_eq!(turn(&mut n, ms(600), Input::Time), [mds(3)], "heartbeats go only to the leader");
-    assert_eq!(turn(&mut n, ms(4000), Input::Time), [mds(1), mds(2), mds(3)], "after a leader timeout all servers are tried");
+    assert_eq!(
+        turn(&mut n, ms(4000), Input::Time),
+        [mds(1), mds(2), mds(3)],
+        "after a leader timeout all servers are tried"
+    );
     assert!(n.ready(), "the inventory stays reconciled for this incarnation");
 }

@@ -341,7 +341,8 @@ fn inspections_of_absent_chunks_end_and_excess_ones_are_queued() {
         w.send(HOLDER, 1, Msg::Care(Care::Inspect { chunk: CHUNK, id }));
     }
     w.pump();
-    let queued = |m: &Msg| matches!(m, Msg::Care(Care::Inspected { look: progress, .. }) if progress.queued && !progress.ended);
+    let queued =
+        |m: &Msg| matches!(m, Msg::Care(Care::Inspected { look: progress, .. }) if progress.queued && !progress.ended);
     assert_eq!(w.take().iter().filter(|x| queued(&x.2)).count(), 300 - 64);
     w.hold_disks = false;
     w.run(ms(15_000));

@@ -1,5 +1,5 @@
-//! Bytes of one file that were written and not yet handed to the chunk servers: extents in order that do not overlap,
-//! none across a window, so that an extent is never longer than a record.
+//! The write-back buffer of one file: dirty bytes that have not been handed to the chunk servers yet. Extents are
+//! sorted, disjoint and never cross a window boundary, so each fits into one record.
 
 use bytes::{Bytes, BytesMut};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub(crate) struct Buffer {
     window: u64,
-    /// By first byte.
+    /// Dirty extents by start offset.
     extents: BTreeMap<u64, BytesMut>,
     bytes: u64,
-    /// Dirty bytes of each window that has any, and the windows that have nothing else.
+    /// Number of dirty bytes in each window that has any. `full` lists the windows that are entirely dirty.
     filled: BTreeMap<u64, u64>,
     full: BTreeSet<u64>,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Run {
 }
 
 impl Buffer {
-    /// An empty buffer; `window` is the longest record in bytes.
+    /// Creates an empty buffer. `window` is the maximum record size in bytes.
     pub fn new(window: u32) -> Buffer {
         Buffer {
             window: u64::from(window),
@@ -37,21 +37,21 @@ impl Buffer {
     pub fn is_empty(&self) -> bool {
         self.extents.is_empty()
     }
-    /// Dirty bytes.
+    /// Number of dirty bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Behind the last dirty byte; 0 = nothing is dirty.
+    /// The offset after the last dirty byte, or 0 if the buffer is empty.
     pub fn end(&self) -> u64 {
         self.extents.last_key_value().map_or(0, |(at, e)| at + e.len() as u64)
     }
 
-    /// Takes `data` at `offset`; it replaces what was there.
+    /// Stores `data` at `offset`, overwriting any buffered bytes there.
     pub fn write(&mut self, mut offset: u64, mut data: &[u8]) {
         while !data.is_empty() {
-            let room = self.window - offset % self.window;
-            let n = (data.len() as u64).min(room) as usize;
+            let window_left = self.window - offset % self.window;
+            let n = (data.len() as u64).min(window_left) as usize;
             let before = self.bytes;
             self.put(offset, &data[..n]);
             let filled = self.filled.entry(offset / self.window).or_default();
@@ -63,7 +63,7 @@ impl Buffer {
             data = &data[n..];
         }
     }
-    /// `data` lies within one window.
+    /// Stores `data`, which must lie within one window.
     fn put(&mut self, offset: u64, data: &[u8]) {
         let end = offset + data.len() as u64;
         if let Some((&at, e)) = self.extents.range_mut(..=offset).next_back()
@@ -84,7 +84,7 @@ impl Buffer {
         }
         self.extents.insert(offset, BytesMut::from(data));
     }
-    /// Forgets the bytes from `start` to `end`.
+    /// Removes the bytes in `start..end`.
     fn cut_out(&mut self, start: u64, end: u64) {
         if let Some((&at, e)) = self.extents.range_mut(..start).next_back()
             && at + e.len() as u64 > start
@@ -108,15 +108,15 @@ impl Buffer {
         }
     }
 
-    /// Is any byte from `start` to `end` dirty?
+    /// Whether any byte in `start..end` is dirty.
     pub fn overlaps(&self, start: u64, end: u64) -> bool {
         self.extents.range(..end).next_back().is_some_and(|(at, e)| at + e.len() as u64 > start)
     }
-    /// Dirty ranges within `start`..`end`: (offset, length).
+    /// Returns the dirty ranges within `start..end` as (offset, length).
     pub fn ranges(&self, start: u64, end: u64) -> impl Iterator<Item = (u64, u64)> {
         self.pieces(start, end).map(|(at, b)| (at, b.len() as u64))
     }
-    /// Lays what is dirty over `out`, which holds the bytes from `start` on.
+    /// Copies dirty bytes over `out`, which holds the file's content from `start` on.
     pub fn overlay(&self, start: u64, out: &mut [u8]) {
         let end = start + out.len() as u64;
         for (at, b) in self.pieces(start, end) {
@@ -132,14 +132,14 @@ impl Buffer {
         })
     }
 
-    /// Takes everything out, neighbours within a window joined.
+    /// Removes and returns everything, coalescing adjacent extents within a window.
     pub fn take(&mut self) -> Vec<Run> {
         self.bytes = 0;
         self.filled.clear();
         self.full.clear();
         join(std::mem::take(&mut self.extents), self.window)
     }
-    /// Takes out the windows that are dirty from end to end.
+    /// Removes and returns the windows that are entirely dirty.
     pub fn take_full(&mut self) -> Vec<Run> {
         let mut taken = BTreeMap::new();
         for n in std::mem::take(&mut self.full) {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn backwards_and_in_any_order_neighbours_are_joined() {
+    fn adjacent_writes_are_coalesced_in_any_order() {
         let mut b = Buffer::new(1 << 16);
         for i in [3u64, 1, 2, 0] {
             b.write(i * 100, &[i as u8; 100]);
@@ -198,9 +198,9 @@ mod tests {
         assert_eq!(&r[0].data[..], (0..400).map(|i| (i / 100) as u8).collect::<Vec<_>>());
     }
 
-    /// Random writes and takes against an array that remembers every byte.
+    /// Compares random writes and removals with a plain byte array.
     #[test]
-    fn it_is_the_array_it_stands_for() {
+    fn buffer_matches_an_array_model() {
         let mut x = 12345u64;
         let mut rnd = move |n: u64| {
             x = x.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);

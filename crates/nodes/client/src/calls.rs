@@ -1,47 +1,47 @@
-//! Calls to the group that the client makes for itself, and what their answers do.
+//! Dispatches the replies to metadata calls, including those that the client makes on its own behalf.
 
 use crate::{Client, ClientAnswer, ClientError};
 use types::{InodeId, LeaseEpoch, Nanos};
 use wire::LeaseKind;
 use wire::names::{MetaError, MetaOp, MetaOutcome, SetTime};
 
-/// Whom the answer of a call is for.
+/// The purpose of a metadata call, which determines how its reply is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum For {
-    /// An operation of the program, by its ticket.
+    /// An application operation, identified by its ticket.
     Program(u64),
-    /// A lease on a file.
+    /// A request for a lease on a file.
     Lease(InodeId),
-    /// Content that stands in the inode.
+    /// A read of a file's inline data.
     Body(InodeId, LeaseEpoch),
-    /// A new end, for the operation with this ticket.
+    /// A size change for the operation with this ticket.
     Truncate { ino: InodeId, epoch: LeaseEpoch, ticket: u64, size: u64 },
-    /// Content of a small file, on its way out.
+    /// A write-out of a small file's inline data.
     SetBody { ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64 },
-    /// The content stands in chunks.
+    /// The removal of inline data that has been moved to chunks.
     Unbody(InodeId, LeaseEpoch),
-    /// How much space the cluster has.
+    /// A query for the cluster's free space.
     Space,
-    /// That there is a leader.
+    /// A probe that confirms contact with a leader.
     Contact,
-    /// Nobody waits for this lock any more.
+    /// The cancellation of a lock wait.
     Unwait(u64),
-    /// Whether this lock has come.
+    /// A poll for whether a lock has been granted.
     Waiting(u64),
 }
 
 pub(crate) type Outcome = Result<MetaOutcome, MetaError>;
 
 impl Client {
-    /// An answer of the group, after the lease that came with it was taken; `now` = attributes in it are those under that
-    /// lease.
-    pub(crate) fn group_answered(&mut self, whom: For, op: &MetaOp, outcome: Outcome, now: bool) {
+    /// Handles the reply to a metadata call after any lease that came with it has been installed. `attrs_current` means
+    /// that the attributes in the reply are valid under that lease.
+    pub(crate) fn group_answered(&mut self, purpose: For, op: &MetaOp, outcome: Outcome, attrs_current: bool) {
         if let Ok(MetaOutcome::Attr { attr, inline, .. }) = &outcome
-            && now
+            && attrs_current
         {
             self.body_stands(attr.ino, *inline);
         }
-        match whom {
+        match purpose {
             For::Unwait(t) => self.unwaited(t, outcome),
             For::Waiting(t) => self.waiting(t, outcome),
             For::Program(t) => self.program_answered(t, op, outcome),
@@ -78,7 +78,8 @@ impl Client {
             }
         }
     }
-    /// What time it was when a file was touched is the group's to say, and the writer's to know from then on.
+    /// Adopts the modification time that the leader assigned to a "set to now" request. The write-lease holder is
+    /// authoritative for it from then on.
     pub(crate) fn touched(&mut self, op: &MetaOp, outcome: &Outcome) {
         if let (MetaOp::Setattr { set, .. }, Ok(MetaOutcome::Attr { attr, .. })) = (op, outcome)
             && set.mtime == Some(SetTime::Now)
@@ -102,17 +103,18 @@ impl Client {
     fn under(&self, ino: InodeId, epoch: LeaseEpoch) -> bool {
         self.files.get(&ino).and_then(|f| f.epoch()) == Some(epoch)
     }
-    /// A call that counts only under the lease of `epoch` has ended; false if that lease is not held any more.
+    /// Accounts for the end of a call that is valid only under the lease `epoch`. Returns whether that lease is still
+    /// held.
     fn call_over(&mut self, ino: InodeId, epoch: LeaseEpoch) -> bool {
-        let under = self.under(ino, epoch);
-        if let Some(f) = self.files.get_mut(&ino).filter(|_| under) {
+        let lease_held = self.under(ino, epoch);
+        if let Some(f) = self.files.get_mut(&ino).filter(|_| lease_held) {
             f.calls = f.calls.saturating_sub(1);
         }
         self.dirty.insert(ino);
-        under
+        lease_held
     }
     fn set_body_answered(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64, outcome: Outcome) {
-        let under = self.call_over(ino, epoch);
+        let lease_held = self.call_over(ino, epoch);
         if outcome.is_err()
             && let Some(f) = self.files.get_mut(&ino)
         {
@@ -120,30 +122,30 @@ impl Client {
             f.handed_mark = 0;
         }
         match outcome {
-            Ok(_) if under => self.body_set(ino, version),
+            Ok(_) if lease_held => self.body_set(ino, version),
             Ok(_) => {}
-            Err(MetaError::NotHeld) if under => {
+            Err(MetaError::NotHeld) if lease_held => {
                 self.note_dirty(ino);
                 self.suspend(ino);
             }
             Err(MetaError::NotHeld) => {}
             Err(MetaError::NotFound | MetaError::SessionGone) => {}
-            // Chunks stand there, left by a move that was broken off: so that is where it goes.
-            Err(_) if under => {
+            // An interrupted move left chunks behind, so the content must go to chunks.
+            Err(_) if lease_held => {
                 self.note_dirty(ino);
                 self.start_unbody(ino);
             }
             Err(_) => {}
         }
         let gone = matches!(outcome, Err(MetaError::NotFound | MetaError::SessionGone));
-        if gone && under {
+        if gone && lease_held {
             self.drop_dirty(ino);
         }
         let error = outcome.err().filter(|_| gone).map(crate::op::group_error);
         self.op_part_done(ticket, error);
     }
 
-    /// Asks the group to set where a file ends.
+    /// Asks the leader to set the file's size.
     pub(crate) fn call_truncate(&mut self, ino: InodeId, ticket: u64, size: u64) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(epoch) = f.epoch() else { return };
@@ -154,21 +156,21 @@ impl Client {
         self.call(For::Truncate { ino, epoch, ticket, size }, op, LeaseKind::None);
     }
     fn truncated(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, size: u64, outcome: Outcome) {
-        let under = self.call_over(ino, epoch);
-        if under && let Some(f) = self.files.get_mut(&ino) {
+        let lease_held = self.call_over(ino, epoch);
+        if lease_held && let Some(f) = self.files.get_mut(&ino) {
             f.stage = crate::stage::Stage::None;
         }
         match &outcome {
             Ok(MetaOutcome::Attr { attr, inline, zero, .. }) => {
                 let newer =
                     self.files.get(&ino).is_some_and(|f| f.lease.is_some() && f.truncate_gen < attr.truncate_gen);
-                if under || newer {
+                if lease_held || newer {
                     self.cut_at(ino, attr.size, attr.mtime, attr.truncate_gen, *zero, *inline);
                 }
             }
             Err(MetaError::NotHeld) => {
-                // It did not happen: asked again under the next lease.
-                return self.truncate_again(ino, ticket, size, under);
+                // The truncation was not applied. Retry it under the next lease.
+                return self.truncate_again(ino, ticket, size, lease_held);
             }
             _ => {}
         }

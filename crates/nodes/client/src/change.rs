@@ -1,5 +1,5 @@
-//! Changes of a file in the order in which they were asked for: each is taken from the queue when nothing before it
-//! stands in its way, and becomes pieces, dirty bytes, or a call to the group.
+//! The per-file queue of modifications. Changes are dequeued in submission order once nothing earlier blocks them, and
+//! each turns into write pieces, buffered bytes or a metadata call.
 
 use crate::file::{Content, Piece};
 use crate::op::OpKind;
@@ -13,18 +13,18 @@ use marks::mark;
 use types::{BLOCK, InodeId, Nanos};
 use wire::names::MetaError;
 
-/// Longest record of zeros: as much as four of them may be outstanding in a chunk.
+/// Maximum length of a zero record. Four of them may be outstanding per chunk.
 pub(crate) const ZERO_MAX: u32 = 4 << 20;
 
-/// A change that waits.
+/// A queued change.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub ticket: u64,
     pub since: Nanos,
     pub change: Change,
-    /// It went to a steward, or came from a sharer: it may have happened already.
+    /// Set if the change was sent to a write proxy or came from a shared writer, so it may already have been applied.
     pub tried: Option<Tried>,
-    /// A changed page that a front end is to drop, which it does once this is written.
+    /// A dirty page that the front end can drop only after it has been written.
     pub page: bool,
 }
 
@@ -34,10 +34,10 @@ impl Waiting {
     }
 }
 
-/// What is to change.
+/// A modification of a file.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
-    /// `at`: None = at the end.
+    /// A write at offset `at`, or an append if that is `None`.
     Write {
         at: Option<u64>,
         data: Bytes,
@@ -59,18 +59,18 @@ pub(crate) enum Change {
     },
 }
 
-/// What came of the change at the front of the queue.
+/// The result of trying to start the change at the front of the queue.
 enum Next {
-    /// It was taken.
+    /// The change was started and leaves the queue.
     Taken,
-    /// Not now.
+    /// The change cannot start yet.
     Wait,
-    /// It ends with this, and changes nothing.
+    /// The operation ends with this result and changes nothing.
     Ends(Result<ClientAnswer, ClientError>),
 }
 
 impl Client {
-    /// Takes changes from the queue as far as possible, then issues pieces.
+    /// Starts as many queued changes as possible, then issues their pieces.
     pub(crate) fn pump_writes(&mut self, ino: InodeId, fx: &mut Effects) {
         loop {
             let Some(f) = self.files.get(&ino) else { return };
@@ -114,7 +114,7 @@ impl Client {
         fx: &mut Effects,
     ) -> Next {
         let Some(f) = self.files.get(&ino) else { return Next::Wait };
-        let most = u64::from(u32::MAX) << f.layout.chunk_log2;
+        let max_size = u64::from(u32::MAX) << f.layout.chunk_log2;
         let (offset, end) = match &change {
             Change::Write { at, data, .. } => {
                 let at = at.unwrap_or(f.taken_end.max(f.end()));
@@ -124,7 +124,7 @@ impl Client {
             Change::Zero { offset, length, .. } => (*offset, offset.saturating_add(*length)),
             Change::Truncate { size } => (*size, *size),
         };
-        if end > most {
+        if end > max_size {
             return Next::Ends(Err(ClientError::Meta(MetaError::TooLarge)));
         }
         if !self.body_known(ino) {
@@ -213,7 +213,7 @@ impl Client {
         }
         Next::Taken
     }
-    /// A sharer's write: one record, that names its operation.
+    /// Starts a shared writer's write as a single record that carries its operation id.
     fn take_shared(
         &mut self,
         ino: InodeId,
@@ -236,7 +236,7 @@ impl Client {
         self.add_piece(ino, Piece { op, ..piece });
         Next::Taken
     }
-    /// One record, if what is expected stands there; for a sharer it names the operation.
+    /// Starts a compare-and-write as a single record. For a shared writer the record carries the operation id.
     fn take_compare(
         &mut self,
         ino: InodeId,
@@ -264,12 +264,12 @@ impl Client {
             self.write_out(ino);
         }
         let op = tried.filter(|_| self.cfg.steward).map_or_else(Default::default, |t| (t.op, piece.offset));
-        let file_end = Some(0); // it never moves the end
+        let file_end = Some(0); // A compare-and-write never extends the file.
         self.add_piece(ino, Piece { expected: Some(expected), file_end, op, ..piece });
         Next::Taken
     }
-    /// Has the group said where the file ends since then? If not, it is asked: what lies behind the end no server's promise
-    /// vouches for (R3).
+    /// Returns whether the leader has confirmed the lease, and so the file size, since `since`. If not, requests that
+    /// confirmation. No chunk read lease covers the range beyond the end of the file (R3).
     fn end_confirmed(&mut self, ino: InodeId, since: Nanos, fx: &mut Effects) -> bool {
         let confirmed = self.files.get(&ino).is_some_and(|f| f.checked >= since);
         if !confirmed {
@@ -277,7 +277,7 @@ impl Client {
         }
         confirmed
     }
-    /// Queues a piece, for which its operation waits.
+    /// Queues a piece and makes its operation wait for it.
     fn add_piece(&mut self, ino: InodeId, piece: Piece) {
         if let Some(op) = self.ops.get_mut(&piece.ticket) {
             op.left += 1;
@@ -305,7 +305,7 @@ impl Client {
         }
         let grow = !keep_size && end > size;
         if grow && busy {
-            return Next::Wait; // the group is told where the file ends when nothing past that is under way
+            return Next::Wait; // The new size is sent to the leader only when no write is in flight.
         }
         let n = self.add_zeros(ino, ticket, since, offset, end.min(size), discard);
         if let Some(op) = self.ops.get_mut(&ticket) {
@@ -318,7 +318,7 @@ impl Client {
         }
         Next::Taken
     }
-    /// Queues zeros over `start`..`end`, which lies within the file; returns how many pieces that are.
+    /// Queues zero pieces for `start..end`, which must lie within the file. Returns the number of pieces.
     pub(crate) fn add_zeros(
         &mut self,
         ino: InodeId,
@@ -350,7 +350,7 @@ impl Client {
         Next::Taken
     }
 
-    /// The program hears where its append stands.
+    /// Records the offset of an append, which is returned to the application.
     pub(crate) fn place(&mut self, ticket: u64, offset: u64) {
         if let Some(op) = self.ops.get_mut(&ticket)
             && let OpKind::Append { at, .. } = &mut op.kind
@@ -358,7 +358,7 @@ impl Client {
             *at = Some(offset);
         }
     }
-    /// An operation without pieces ends.
+    /// Completes an operation that has no pieces.
     pub(crate) fn op_done_at_once(&mut self, ticket: u64) {
         if let Some(op) = self.ops.get_mut(&ticket) {
             op.left += 1;
@@ -366,8 +366,8 @@ impl Client {
         self.op_part_done(ticket, None);
     }
 
-    /// The next lease is here and others may have written since the last one: appends that stand in the queue as pieces are
-    /// placed anew, and what was placed in part has failed.
+    /// Handles queued pieces after a new lease under which other clients may have written. Appends with no issued piece
+    /// are requeued to get a new offset. Partly issued appends and write-outs fail.
     pub(crate) fn replace_appends(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let mut waiting = vec![];
@@ -402,7 +402,7 @@ impl Client {
             self.op_part_done(t, Some(ClientError::LeaseLost));
         }
     }
-    /// Ends an operation of the queue with an answer of the group.
+    /// Completes a queued operation with the leader's reply to its size change.
     pub(crate) fn truncate_answered(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
         match (result, self.ops.get(&ticket).map(|o| &o.kind)) {
             (Err(e), _) => self.op_part_done(ticket, Some(e)),
@@ -412,7 +412,7 @@ impl Client {
     }
 }
 
-/// Cuts a write at chunk borders and at multiples of `record_max`.
+/// Splits a write at chunk boundaries and at multiples of `record_max`.
 #[allow(clippy::too_many_arguments)]
 pub(crate) fn cut(
     ticket: u64,
@@ -421,7 +421,7 @@ pub(crate) fn cut(
     chunk_log2: u8,
     record_max: u32,
     since: Nanos,
-    told: bool,
+    acknowledged: bool,
 ) -> Vec<Piece> {
     let mut pieces = vec![];
     let chunk_bytes = 1u64 << chunk_log2;
@@ -440,7 +440,7 @@ pub(crate) fn cut(
             expected: None,
             file_end: None,
             since,
-            told,
+            told: acknowledged,
             op: Default::default(),
         });
         offset += n;
@@ -448,15 +448,15 @@ pub(crate) fn cut(
     pieces
 }
 
-/// What is to become one record, however long. None = it crosses a chunk's border.
+/// Builds a single piece of any length. Returns `None` if the data crosses a chunk boundary.
 fn one_record(ticket: u64, offset: u64, data: Bytes, chunk_log2: u8, since: Nanos) -> Option<Piece> {
     let mut pieces = cut(ticket, offset, data, chunk_log2, u32::MAX, since, false);
     let first = pieces.pop();
     first.filter(|_| pieces.is_empty())
 }
 
-/// Cuts zeros over `start`..`end` of a file that ends at `size`: parts of blocks at the edges, whole blocks between them.
-/// Behind the end of the file everything is zero already, so its last block counts as whole.
+/// Splits the zeroing of `start..end` in a file of `size` bytes into partial blocks at the edges and whole blocks in
+/// between. Everything beyond the end of the file is already zero, so the last block counts as whole.
 pub(crate) fn cut_zeros(
     ticket: u64,
     start: u64,
@@ -481,7 +481,7 @@ pub(crate) fn cut_zeros(
             let n = (end / block * block - at).min(u64::from(ZERO_MAX)).min(chunk_bytes - u64::from(within));
             (n, Content::Zero { length: n as u32, discard })
         };
-        // Zeros never move the end.
+        // Zeroing never extends the file.
         pieces.push(Piece {
             ticket,
             index,
@@ -507,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_cut_at_blocks_chunks_and_records() {
+    fn zeros_are_split_at_blocks_chunks_and_records() {
         let z = |a, b, size| shape(&cut_zeros(1, a, b, size, 20, true, Nanos::ZERO));
         assert_eq!(z(0, 4096, 1 << 30), [(0, 0, 4096, true)]);
         assert_eq!(z(100, 200, 1 << 30), [(0, 100, 100, false)]);

@@ -1,4 +1,4 @@
-//! Chunks of held files: which there are, where their members stand, who the members are.
+//! The chunks of leased files: mapping them, finding their last record and tracking their views.
 
 use crate::file::{Chunk, File, Lease, Mapping};
 use crate::{Client, ClientError};
@@ -13,9 +13,9 @@ use wire::names::MetaError;
 use wire::{CopyAns, CopyReport, CopyReq, DataCtl, LeaseKind, Msg, ToMds};
 
 const ASK_AGAIN: Nanos = Nanos::from_millis(500);
-/// How long all members may take to say where they stand before the group is asked to take the chunk over.
+/// Time allowed for all members to report their position before the leader is asked to take the chunk over.
 pub(crate) const SETTLE: Nanos = Nanos::from_millis(300);
-/// Chunks asked for ahead of a read.
+/// Number of chunks mapped by one request for a read.
 const MAP_AHEAD: u32 = 16;
 
 impl Client {
@@ -23,7 +23,7 @@ impl Client {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = f.lease.clone() else { return };
-        let asks = self.cfg.steward || f.waiting.iter().any(|w| w.tried.is_some());
+        let needs_ops = self.cfg.steward || f.waiting.iter().any(|w| w.tried.is_some());
         for g in chunks {
             if f.chunks.contains_key(&g.index) {
                 continue;
@@ -45,15 +45,15 @@ impl Client {
                 full: false,
             };
             f.chunks.insert(g.index, Box::new(c));
-            // What copies know of operations only they can tell.
-            if let Some(last) = g.last.filter(|_| !asks) {
+            // Only the replicas know which shared-writer operations were applied, so query them if that is needed.
+            if let Some(last) = g.last.filter(|_| !needs_ops) {
                 settle(f, g.index, &l, last, self.link.session, self.cfg.rules, now);
             }
             f.note(g.index);
         }
     }
 
-    /// Asks for chunks of a held file.
+    /// Requests the chunk map of a leased file from index `first`, or the allocation of that chunk.
     pub(crate) fn map(&mut self, ino: InodeId, first: u32, allocate: bool, fx: &mut Effects) {
         let now = self.now;
         let id = self.id();
@@ -84,7 +84,7 @@ impl Client {
                 self.install_chunks(ino, chunks);
                 self.forget_cut(ino, first, count);
             }
-            // The group has given the lease up: what is under way waits for the next one.
+            // The leader has ended the lease. In-flight operations wait for the next one.
             Err(MetaError::NotHeld) => {
                 mark!("client.map-not-held");
                 self.suspend(ino);
@@ -95,7 +95,7 @@ impl Client {
         self.dirty.insert(ino);
     }
 
-    /// Chunks that do not stand at their places any more were cut off by somebody: nothing of them is to be made durable.
+    /// Drops the unflushed records of chunks that are no longer mapped. They were truncated away and need no flush.
     fn forget_cut(&mut self, ino: InodeId, first: u32, count: u32) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let (chunks, indices) = (&f.chunks, &f.indices);
@@ -105,7 +105,8 @@ impl Client {
         });
     }
 
-    /// Where a member stands, asked before the first access to a chunk of which the group does not know it.
+    /// Handles a member's position, which is queried before the first access to a chunk whose last record or applied
+    /// operations are unknown.
     pub(crate) fn chunk_state(&mut self, cs: CsId, ans: CopyAns, report: Option<CopyReport>, fx: &mut Effects) {
         let Some(&(ino, index)) = self.chunks.get(&ans.chunk) else { return };
         let rules = self.cfg.rules;
@@ -145,7 +146,7 @@ impl Client {
             _ => self.unsettled(ino, ans.chunk, fx),
         }
     }
-    /// All members end at `last`.
+    /// Makes a chunk usable now that all its members are known to end at `last`.
     fn stand_at(&mut self, ino: InodeId, index: u32, last: Seq) {
         let (session, rules, now) = (self.link.session, self.cfg.rules, self.now);
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -197,12 +198,12 @@ impl Client {
             self.unsettled(ino, chunk, fx);
         }
     }
-    /// The chunk at `index` is ready for use; otherwise what it needs is asked for.
+    /// Returns whether the chunk at `index` is ready for use, and requests whatever is missing if it is not.
     pub(crate) fn chunk_ready(&mut self, ino: InodeId, index: u32, allocate: bool, fx: &mut Effects) -> Ready {
         self.chunk_ready_since(ino, index, allocate, self.now, fx)
     }
-    /// As [`Self::chunk_ready`] for something begun at `since`: that a chunk does not exist must be confirmed by the group
-    /// after that, because no server's promise vouches for a hole (R3).
+    /// Like [`Self::chunk_ready`] for an operation begun at `since`. The absence of a chunk must be confirmed by the
+    /// leader after that time, because no chunk read lease covers a hole (R3).
     pub(crate) fn chunk_ready_since(
         &mut self,
         ino: InodeId,
@@ -226,7 +227,8 @@ impl Client {
         }
     }
 
-    /// A chunk with a joiner is made ready even if nobody reads or writes it: the holder drives the join.
+    /// Prepares chunks that have a joining replica even if they are not being accessed, because the holder drives the
+    /// join.
     pub(crate) fn drive_joins(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(f) = self.files.get(&ino) else { return };
         if !f.writes() || f.returning.is_some() || f.recalled {
@@ -238,7 +240,7 @@ impl Client {
             self.chunk_ready(ino, index, false, fx);
         }
     }
-    /// A committed view.
+    /// Handles a committed view.
     pub(crate) fn record(&mut self, ino: InodeId, epoch: LeaseEpoch, chunk: ChunkId, view: View, fx: &mut Effects) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -260,7 +262,7 @@ impl Client {
         match &mut c.seq {
             Some(s) => s.adopt(view, now, &mut out),
             None => {
-                // Whose word of operations that was is not known any more.
+                // The earlier replies may have come from replicas that are no longer members.
                 c.standing.clear();
                 c.asked = Nanos::ZERO;
             }
@@ -269,22 +271,23 @@ impl Client {
     }
 }
 
-/// Is a chunk ready?
+/// Whether a chunk is ready for use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ready {
     Yes,
-    /// It does not exist: zeros.
+    /// The chunk does not exist and reads as zeros.
     Hole,
-    /// Asked for.
+    /// The missing information has been requested.
     Wait,
 }
 
-/// Only the writer drives a join; the group waits for readers to give back before it commits one of its own.
+/// Removes the joining replica from a reader's view, because only the writer drives a join. Before the leader commits a
+/// join of its own, it waits for readers to return their leases.
 fn as_holder(l: &Lease, view: View) -> View {
     View { joiner: view.joiner.filter(|_| l.kind == LeaseKind::Write), ..view }
 }
 
-/// From now on the chunk can be used: all members end at `last`.
+/// Creates the sequencer of a chunk whose members all end at `last`.
 fn settle(
     f: &mut File,
     index: u32,
@@ -296,12 +299,13 @@ fn settle(
 ) {
     let (ino, norm) = (f.ino, usize::from(f.layout.norm));
     let Some(c) = f.chunks.get_mut(&index) else { return };
-    // A file may want more than its chunks have yet. Too low a number is never wrong: it takes more promises to read.
+    // The layout may require more replicas than the chunk has yet. A lower `min` is safe: reads then need more read
+    // leases.
     let min = usize::from(f.layout.min).min(c.view.members.len());
     if let Some((_, s)) = f.unflushed.get(&c.id)
         && *s > last
     {
-        // What we were told was written is not there: every server of the chunk lost its memory.
+        // An acknowledged write is missing, so every server of the chunk must have lost power.
         f.unflushed.remove(&c.id);
         mark!("client.loss-by-number");
         f.failed = f.failed.or(Some(ClientError::WritesLost));

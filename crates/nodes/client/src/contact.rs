@@ -1,10 +1,11 @@
-//! How long a front end may go on showing what its kernel keeps of files without another word of the group.
+//! Limits how long a front end may serve file content from its kernel's cache without hearing from the leader.
 //!
-//! A host that is cut off cannot be asked to drop its pages, and its kernel shows them without asking anybody. So what it
-//! keeps counts only for a while after the last question that a leader answered, reckoned from the sending of the question:
-//! such an answer is confirmed by a majority, so there was no other leader when the question was sent, and nobody else had
-//! been granted what this client holds. Whoever takes a lease from a holder that does not answer waits longer than that.
-//! While something is kept a question is asked every second; a front end that keeps nothing costs no message.
+//! A partitioned host cannot be asked to drop its pages, and its kernel serves them without consulting the client.
+//! Cached content is therefore valid only for a fixed time after the sending of the last query that a leader answered.
+//! Such a reply is confirmed by a majority, so when the query was sent there was no other leader and no conflicting
+//! lease. A leader that revokes an unresponsive holder's lease waits longer than that time.
+//!
+//! While content is cached the client sends a probe every second. A front end that caches nothing causes no messages.
 
 use crate::Client;
 use crate::calls::For;
@@ -15,55 +16,56 @@ use wire::LeaseKind;
 use wire::meta::CONTACT;
 use wire::names::MetaOp;
 
-/// From a question that was answered to the next one.
+/// Interval between the last answered query and the next probe.
 const ASK: Nanos = Nanos::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Contact {
-    /// When the newest question was sent that has been answered; zero = none was.
+    /// Send time of the newest answered query, or zero if there is none.
     heard: Nanos,
-    /// A question for this purpose is open.
+    /// A probe is in flight.
     asking: bool,
-    /// The front end may keep something.
+    /// The front end may have cached content.
     keeps: bool,
-    /// It was told that it may not any more.
+    /// The front end has been notified that contact is lost.
     lost: bool,
 }
 
 impl Client {
-    /// May what the front end keeps be shown to programs, and may more be kept?
+    /// Whether the front end may serve its cached content and cache more.
     pub fn in_contact(&self, now: Nanos) -> bool {
         !self.cfg.keeps_pages || !self.cfg.rules.pages_lapse || now < self.contact_until()
     }
     fn contact_until(&self) -> Nanos {
         if self.contact.heard == Nanos::ZERO { Nanos::ZERO } else { self.contact.heard + CONTACT }
     }
-    /// A question that was first sent at `asked` has been answered by a leader.
+    /// Records that a leader has answered a query first sent at `asked`.
     pub(crate) fn heard_of(&mut self, asked: Nanos) {
         self.contact.heard = self.contact.heard.max(asked);
         self.contact.lost &= !self.in_contact(self.now);
     }
-    /// The question for this purpose is answered, or lost with its session.
+    /// Records that the probe was answered or was lost with its session.
     pub(crate) fn contact_answered(&mut self) {
         self.contact.asking = false;
     }
-    /// The front end holds something back because [`Self::in_contact`] says no: a leader is asked until one answers.
+    /// Probes until a leader answers. Call this when the front end delays a reply because [`Self::in_contact`] is
+    /// false.
     pub fn seek_contact(&mut self) {
         (self.contact.keeps, self.contact.lost) = (true, true);
         self.wake = Nanos::ZERO;
     }
-    /// The front end keeps something from now on.
+    /// Records that the front end now has cached content.
     pub(crate) fn keeps_pages(&mut self) {
         self.contact.keeps |= self.cfg.keeps_pages;
         self.wake = Nanos::ZERO;
     }
-    /// Asks when it is time, and tells the front end when it is too late.
+    /// Sends a probe when one is due, and notifies the front end when contact is lost.
     pub(crate) fn tick_contact(&mut self) {
         if !self.contact.keeps || !self.cfg.rules.pages_lapse {
             return;
         }
         let now = self.now;
         if !self.contact.asking && now >= self.contact.heard + ASK {
-            // Out of contact answers are held back until there is one.
+            // While contact is lost the front end delays its replies, so probing must continue.
             self.contact.keeps = self.contact.lost || self.files.values().any(|f| f.cached);
             if self.contact.keeps {
                 self.contact.asking = true;
@@ -76,7 +78,7 @@ impl Client {
             self.events.push(Event::OutOfContact);
         }
     }
-    /// When [`Self::tick_contact`] is wanted.
+    /// When [`Self::tick_contact`] must be called next.
     pub(crate) fn contact_due(&self) -> Nanos {
         let c = &self.contact;
         if !c.keeps {

@@ -1,5 +1,5 @@
-//! What a front end with a cache of its own above this client is told: that a lease under which it keeps content is to go
-//! back, or is gone, and that a file lives on for its sake only.
+//! Notifications for a front end that has its own cache above this client: lease recalls and losses, attribute
+//! invalidations, and unlinked files that are retained for it.
 
 use crate::Client;
 use crate::file::{File, Taken};
@@ -8,62 +8,63 @@ use marks::mark;
 use types::{InodeId, LeaseEpoch, Nanos};
 use wire::LeaseKind;
 
-/// How long a front end may take to drop what it keeps before the lease goes back without its word. The group takes a
-/// lease by force that does not come further for 10 s.
+/// How long a front end may take to drop its cache before the lease is returned without its confirmation. The leader
+/// forcibly revokes a lease whose return makes no progress for 10 s.
 pub const REVOKE_MAX: Nanos = Nanos::from_millis(1500);
 
-/// Something a front end has to act on.
+/// A notification that a front end must act on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The lease on this file is to be given back: drop what is kept of its content, hand over what was written, then say
-    /// [`crate::ClientOp::Revoked`]. After [`REVOKE_MAX`] it goes back all the same.
+    /// The lease on this file is being returned. Write back dirty pages, drop the cached content, then submit
+    /// [`crate::ClientOp::Revoked`]. After [`REVOKE_MAX`] the lease is returned regardless.
     Revoke {
-        /// Which file.
+        /// The leased file.
         ino: InodeId,
-        /// Which lease.
+        /// The epoch of the lease.
         epoch: LeaseEpoch,
     },
-    /// The lease is gone: what is kept of the file's content is worth nothing.
+    /// The lease has ended, so the file's cached content is invalid.
     Lost {
-        /// Which file.
+        /// The file whose cache must be dropped.
         ino: InodeId,
     },
-    /// Attributes of these inodes are about to change: drop what is kept of them, then say
-    /// [`crate::ClientOp::Forgotten`]. Whoever changes them waits for it, a second at most.
+    /// The attributes of these inodes are about to change. Invalidate the cached values, then submit
+    /// [`crate::ClientOp::Forgotten`]. The change waits for that for at most one second.
     Forget {
-        /// Names the demand.
+        /// Identifies the invalidation request.
         number: u64,
-        /// Whose attributes.
+        /// The inodes to invalidate.
         inos: Vec<InodeId>,
     },
-    /// No leader has answered for so long that somebody else may be writing: drop what is kept of the content of all files,
-    /// and keep nothing more as long as [`Client::in_contact`] says no.
+    /// No leader has answered for so long that another client may be writing. Drop the cached content of all files, and
+    /// cache nothing until [`Client::in_contact`] is true again.
     OutOfContact,
-    /// The session is over, and with it every lock that programs held.
+    /// The session has ended, and all application locks are lost.
     SessionLost,
-    /// This file has no name any more and is kept for this session, which may have it open: when it has not, or once it
-    /// has not any more, the group wants a Forget. Told again as long as it is kept.
+    /// This file has been unlinked and is retained as an orphan because this session may have it open. Once the file is
+    /// not open, the front end must release it with a `Forget` metadata operation. The event repeats until then.
     Nameless {
-        /// Which file.
+        /// The unlinked file.
         ino: InodeId,
     },
 }
 
 impl Client {
-    /// What happened to leases on files that were declared as cached ([`crate::ClientOp::Cached`]) since the last call.
+    /// Returns the events since the last call. Lease events cover only files whose content is cached (see
+    /// [`crate::ClientOp::Cached`]).
     pub fn events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.events)
     }
 
-    /// An inode without a name is kept for this session.
+    /// Notifies the front end that an unlinked inode is retained for this session.
     pub(crate) fn nameless(&mut self, ino: InodeId) {
         let event = Event::Nameless { ino };
         if !self.events.contains(&event) {
             self.events.push(event);
         }
     }
-    /// The front end keeps content of this file, or is about to: of what waits for a lease it keeps what comes under that.
-    /// With nothing of the kind it must not: it hears so at once.
+    /// Records that the front end caches this file's content under the current lease, or under the one that pending
+    /// operations are waiting for. If there is neither, it must not cache, and gets [`Event::Lost`] at once.
     pub(crate) fn cached(&mut self, ino: InodeId) {
         let may = |f: &&mut File| f.held().is_some() || f.waits_for() != LeaseKind::None;
         match self.files.get_mut(&ino).filter(may) {
@@ -75,8 +76,8 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    /// A program's read or write of this file is answered. A front end that keeps pages may keep content from now on, under the
-    /// lease that is held.
+    /// Records that an application's read or write has completed. A front end with a page cache may now have content
+    /// cached under the current lease.
     pub(crate) fn served(&mut self, ino: InodeId) {
         let (now, pages) = (self.now, self.cfg.keeps_pages);
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -86,7 +87,7 @@ impl Client {
             self.keeps_pages();
         }
     }
-    /// The front end keeps nothing any more.
+    /// Handles the front end's confirmation that it has dropped its cached content.
     pub(crate) fn revoked(&mut self, ino: InodeId, epoch: LeaseEpoch, fx: &mut Effects) {
         if let Some(f) = self.files.get_mut(&ino)
             && f.taken.take_if(|t| t.epoch == epoch).is_some()
@@ -99,7 +100,7 @@ impl Client {
             self.dirty.insert(ino);
         }
     }
-    /// The lease is to go back: true when no front end stands in the way.
+    /// Asks the front end to drop its cache before the lease is returned. Returns true once the return may proceed.
     pub(crate) fn front_end_done(&mut self, ino: InodeId, _fx: &mut Effects) -> bool {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return true };
@@ -113,7 +114,8 @@ impl Client {
             Some(t) => {
                 let reads = f.held().is_some_and(|l| l.kind == LeaseKind::Read);
                 if reads && f.waits_for() == LeaseKind::Write && !f.greedy {
-                    // The write may come from a page that the kernel is to drop: neither ends before the lease does.
+                    // The write may be for a page that the kernel must drop. Both would block until the read lease
+                    // ends.
                     mark!("client.greedy");
                     f.greedy = true;
                 }
@@ -121,12 +123,13 @@ impl Client {
             }
         }
     }
-    /// The lease was taken by force, as Gone of this epoch says: false while the front end drops what it kept.
+    /// Asks the front end to drop its cache after a forced revocation up to `epoch`. Returns false while it is doing
+    /// so.
     pub(crate) fn front_end_robbed(&mut self, ino: InodeId, epoch: LeaseEpoch) -> bool {
         let (now, rule) = (self.now, self.cfg.rules.pages_dropped_first);
         let Some(f) = self.files.get_mut(&ino) else { return true };
-        let robbed = f.epoch().is_some_and(|e| e <= epoch) && f.cached && rule;
-        if robbed {
+        let must_drop = f.epoch().is_some_and(|e| e <= epoch) && f.cached && rule;
+        if must_drop {
             mark!("client.robbed-of-pages");
             (f.cached, f.revoking) = (false, None);
             f.taken = Some(Taken { epoch, since: now });
@@ -135,7 +138,7 @@ impl Client {
         f.taken.take_if(|t| now.since(t.since) >= REVOKE_MAX);
         f.taken.is_none()
     }
-    /// The lease has ended.
+    /// Notifies the front end that the lease has ended.
     pub(crate) fn front_end_lost(&mut self, ino: InodeId) {
         if let Some(f) = self.files.get_mut(&ino) {
             f.revoking = None;
@@ -168,19 +171,19 @@ mod tests {
     }
 
     #[test]
-    fn content_may_be_kept_under_a_lease_or_of_what_waits_for_one() {
+    fn content_may_be_cached_under_a_held_or_requested_lease() {
         let mut c = client();
         c.cached(INO);
-        assert_eq!(c.events(), [Event::Lost { ino: INO }], "neither");
+        assert_eq!(c.events(), [Event::Lost { ino: INO }], "no lease is held or requested");
         c.file(INO).waiting_reads.push_back(1);
         c.cached(INO);
         c.file(INO).lease = lease(1);
-        assert!(c.events().is_empty() && !c.front_end_done(INO, &mut Effects::default()), "the lease has come");
+        assert!(c.events().is_empty() && !c.front_end_done(INO, &mut Effects::default()), "the lease has been granted");
         assert_eq!(c.events(), [Event::Revoke { ino: INO, epoch: LeaseEpoch(1) }]);
     }
 
     #[test]
-    fn a_lease_that_became_another_one_is_taken_from_the_front_end_anew() {
+    fn an_upgraded_lease_is_revoked_from_the_front_end_again() {
         let mut c = client();
         let fx = &mut Effects::default();
         c.file(INO).lease = lease(1);
@@ -203,13 +206,13 @@ mod tests {
         };
         c.granted(grant, fx);
         c.revoked(INO, LeaseEpoch(1), fx);
-        assert!(!c.front_end_done(INO, fx), "what it said was of the lease for reading");
+        assert!(!c.front_end_done(INO, fx), "the confirmation was for the read lease");
         let asked = [1, 2].map(|e| Event::Revoke { ino: INO, epoch: LeaseEpoch(e) });
         assert_eq!(c.events(), asked);
     }
 
     #[test]
-    fn a_file_that_is_written_while_pages_are_dropped_is_had_for_writing_from_then_on() {
+    fn a_write_during_revocation_makes_later_reads_request_a_write_lease() {
         let mut c = client();
         c.file(INO).lease = lease(1);
         c.cached(INO);
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_declared_while_a_lease_goes_back_counts_for_the_next_one() {
+    fn caching_declared_during_a_return_applies_to_the_next_lease() {
         let mut c = client();
         c.file(INO).lease = lease(1);
         c.cached(INO);
@@ -235,7 +238,7 @@ mod tests {
         c.file(INO).waiting_reads.push_back(1);
         c.cached(INO);
         c.returned(INO, LeaseEpoch(1));
-        assert!(c.events().is_empty(), "nothing was kept under the old one");
+        assert!(c.events().is_empty(), "nothing was cached under the old lease");
         c.file(INO).lease = lease(2);
         assert!(!c.front_end_done(INO, &mut Effects::default()));
         assert_eq!(c.events(), [Event::Revoke { ino: INO, epoch: LeaseEpoch(2) }]);

@@ -1,8 +1,8 @@
-//! Where a file holds data: runs of the parts of the question, put in order and completed by what lies between them.
+//! Builds the reply to an extent query from the data ranges found in each chunk.
 
 use crate::op::Extent;
 
-/// `offset`..`offset + length` as runs without gaps; `data` are ranges that hold something, in any order.
+/// Covers `offset..offset + length` with alternating data and hole extents. `data` lists the data ranges in any order.
 pub(crate) fn whole(offset: u64, length: u64, mut data: Vec<(u64, u64)>) -> Vec<Extent> {
     let end = offset + length;
     let mut out: Vec<Extent> = vec![];
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gaps_are_filled_and_neighbours_joined() {
+    fn gaps_become_holes_and_adjacent_ranges_are_merged() {
         let w = |o, l, d: &[(u64, u64)]| {
             whole(o, l, d.to_vec()).iter().map(|e| (e.offset, e.length, e.data)).collect::<Vec<_>>()
         };

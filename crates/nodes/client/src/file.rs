@@ -1,4 +1,4 @@
-//! A file as this client knows it: its lease, its chunks, what waits for it and what is under way.
+//! The client's state of one file: its lease, its chunks, and its queued and in-flight operations.
 
 use crate::FileView;
 use crate::buffer::Buffer;
@@ -15,48 +15,50 @@ use wire::meta::{ChunkLoss, FileEnd};
 use wire::share::Placed;
 use wire::{LeaseKind, OpDone, WriteKind, WriteMsg};
 
-/// A lease held.
+/// A lease that this client holds.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
     pub kind: LeaseKind,
     pub epoch: LeaseEpoch,
-    /// When the group was last asked to take a chunk over.
+    /// When the leader was last asked to take over one of the file's chunks.
     pub unsettled: Nanos,
     /// When it was granted.
     pub since: Nanos,
-    /// A steward's: whose operations it may carry out.
+    /// For a write proxy, the share epoch whose operations it may execute.
     pub share: LeaseEpoch,
 }
 
-/// A chunk of a held file.
+/// A chunk of a leased file.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub id: ChunkId,
     pub view: View,
-    /// Present once it is known where all members stand.
+    /// The sequencer, created once the position of all members is known.
     pub seq: Option<Sequencer>,
-    /// Where they stand by the group's word; only what copies know of operations is missing then, and one of them tells that.
+    /// The last record according to the leader. If set, only the applied operations are missing, and one member's reply
+    /// suffices.
     pub known: Option<Seq>,
-    /// Without that: who has answered what.
+    /// The position that each member has reported, used if the leader does not know the last record.
     pub standing: BTreeMap<CsId, (LeaseEpoch, Seq)>,
-    /// What the first of them told of operations of sharers; then, once that is settled, what is known of them.
+    /// The shared-writer operations reported by the first member to reply. They become `ops` once the position is
+    /// known.
     pub told: Vec<OpDone>,
     pub ops: Option<Ops>,
     pub asked: Nanos,
     pub since: Nanos,
-    /// Blocks that a read-modify-write holds: (first byte, length, token).
+    /// Blocks locked by a read-modify-write, as (offset, length, token).
     pub locked: Vec<(u32, u32, u64)>,
     /// A member of this view refused a write because its disk is full.
     pub full: bool,
 }
 
 impl Chunk {
-    /// Whether one more record of `length` bytes fits. A partial write that is still reading has its place reserved.
+    /// Whether one more record of `length` bytes fits. Space is reserved for partial writes that are still reading.
     pub fn has_room(&self, length: u32) -> bool {
         let reserved = self.locked.iter().map(|(_, length, _)| u64::from(*length)).sum();
         self.seq.as_ref().is_some_and(|s| s.room_after(self.locked.len(), reserved, length))
     }
-    /// Time has to pass for it, or an answer has to come.
+    /// Whether the chunk has a pending timer or is waiting for a reply.
     fn busy(&self) -> bool {
         match &self.seq {
             Some(s) => !s.quiet() || s.joiner().is_some() || s.unannounced(),
@@ -65,30 +67,30 @@ impl Chunk {
     }
 }
 
-/// What a piece puts into its range.
+/// What a piece writes to its range.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
     Data(Bytes),
-    /// Zeros over whole blocks; nothing is stored where nothing stands.
+    /// Zeros over whole blocks. Unallocated blocks stay unallocated.
     Zero {
         length: u32,
         discard: bool,
     },
-    /// Zeros over a part of a block: only if it holds something else.
+    /// Zeros over part of a block. Written only if that part is not already zero.
     Edge {
         length: u32,
     },
 }
 
 impl Content {
-    /// Bytes covered.
+    /// Number of bytes covered.
     pub fn length(&self) -> u32 {
         match self {
             Content::Data(d) => d.len() as u32,
             Content::Zero { length, .. } | Content::Edge { length } => *length,
         }
     }
-    /// What of a record that did not happen is to be issued again.
+    /// Recovers the content of a record that was not applied and must be reissued.
     pub fn of(msg: WriteMsg) -> Content {
         let length = msg.header.length;
         match msg.header.kind {
@@ -99,27 +101,27 @@ impl Content {
     }
 }
 
-/// A part of a change within one chunk, not yet issued.
+/// The part of a change that lies within one chunk and has not been issued yet.
 #[derive(Debug)]
 pub(crate) struct Piece {
     pub ticket: u64,
     pub index: u32,
     pub offset: u32,
     pub content: Content,
-    /// It is written only where this stands.
+    /// For a compare-and-write, the content that must currently be there.
     pub expected: Option<Bytes>,
-    /// Where the file ends with it, when that is not where the piece ends.
+    /// The minimum file size after this piece, if that differs from the piece's end.
     pub file_end: Option<u64>,
-    /// When it was asked for: that there is no chunk must be confirmed after that.
+    /// When the piece was requested. The absence of its chunk must be confirmed after that time.
     pub since: Nanos,
-    /// The program was told that it is written: reads must see it.
+    /// The write has been acknowledged to the application, so reads must see it.
     pub told: bool,
-    /// The sharer's operation that it carries out, and where that begins in the chunk; NONE = it is this client's own.
+    /// The shared writer's operation and its offset in the chunk. The id is the default for this client's own writes.
     pub op: (OpId, u32),
 }
 
 impl Piece {
-    /// Where the file ends at least when this is written; zeros never move the end.
+    /// The minimum file size once this piece is written. Zeroing never extends the file.
     pub fn file_end_after(&self, chunk_log2: u8) -> u64 {
         let end = (u64::from(self.index) << chunk_log2) + u64::from(self.offset) + u64::from(self.content.length());
         match self.content {
@@ -129,15 +131,15 @@ impl Piece {
     }
 }
 
-/// Who asks for the next piece of a file within this time after the last one will ask for another.
+/// An application that submits its next request within this time of the last completion counts as streaming.
 const PAUSE: Nanos = Nanos::from_millis(2);
-/// So long it may do so although others wait.
+/// How long after the grant a streaming application may keep a lease that other clients are waiting for.
 const LEAST: Nanos = Nanos::from_millis(10);
-/// A front end drops pages while its lease goes back, and has to wait for reads and writes of some of them. What is begun within
-/// this time after that is still carried out; with all that comes, a program that never pauses would keep the file for ever.
+/// Requests begun within this time after a lease starts being returned are still served, because a front end needs some
+/// reads and writes to drop its pages. Without a limit, an application that never pauses would hold the file forever.
 const LAST_CALL: Nanos = Nanos::from_millis(10);
 
-/// A write under way when its lease was taken.
+/// An in-doubt write: one that was in flight when its lease was revoked.
 #[derive(Debug)]
 pub(crate) struct Limbo {
     pub index: u32,
@@ -146,19 +148,19 @@ pub(crate) struct Limbo {
     pub seq: Seq,
     pub token: u64,
     pub msg: WriteMsg,
-    /// A member had no space for it, and nobody could take that member's place.
+    /// A member had no space for it and could not be replaced.
     pub full: bool,
 }
 
-/// A lease that was taken by force while a front end kept content under it.
+/// A lease that was forcibly revoked while a front end had content cached under it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Taken {
-    /// As Gone names it.
+    /// The epoch in the leader's `Gone` message.
     pub epoch: LeaseEpoch,
     pub since: Nanos,
 }
 
-/// A question about chunks that is under way.
+/// A chunk map request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mapping {
     pub id: u64,
@@ -168,114 +170,115 @@ pub(crate) struct Mapping {
     pub asked: Nanos,
 }
 
-/// A file.
+/// The client's state of one file.
 #[derive(Debug)]
 pub(crate) struct File {
     pub ino: InodeId,
     pub lease: Option<Lease>,
-    /// Highest epoch of any grant, recall or Gone seen: grants up to here are ignored (L8).
+    /// Highest epoch seen in any grant, recall or revocation. Grants up to this epoch are ignored (L8).
     pub deaf: LeaseEpoch,
     pub asking: Option<LeaseKind>,
-    /// When it was last asked for; grants get lost with leaders.
+    /// When the lease was last requested. Requests are repeated because a grant can be lost in a leader change.
     pub asked: Nanos,
     pub layout: Layout,
-    /// Does its content stand in the inode?
+    /// Whether the content is stored inline in the inode.
     pub body: Body,
-    /// Content of a small file, when it is here.
+    /// The content of a small file, if loaded.
     pub small: Option<Small>,
-    /// Where it ends by what is issued.
+    /// The file size including all issued writes.
     pub size: u64,
-    /// Where it ends by what the program was told.
+    /// The file size including all writes acknowledged to the application.
     pub told_end: u64,
-    /// Where it ends by everything that was taken from the queue.
+    /// The file size including all dequeued changes.
     pub taken_end: u64,
     pub mtime: i64,
     pub truncate_gen: u32,
     pub end_dirty: bool,
-    /// Where the file ended when its lease was taken, until the group confirms that it knows.
+    /// The file size at the time its lease was revoked, retained until the leader acknowledges it.
     pub owed: Option<FileEnd>,
-    /// Nothing is written past the start of this before zeros stand there, durably.
+    /// The range left by a truncation. It must be durably zeroed before anything is written beyond its start.
     pub zero: Option<(u64, u64)>,
-    /// They do; the group is told with the file's end.
+    /// That range has been zeroed. The leader learns this with the next size report.
     pub zeroed: bool,
     pub stage: Stage,
-    /// Calls to the group that count only under this lease.
+    /// Number of in-flight metadata calls that are valid only under the current lease.
     pub calls: u32,
-    /// Boxed: most files have one, and a map makes room for eleven.
+    /// Chunks by index. They are boxed because most files have one, while a map node reserves space for eleven.
     pub chunks: BTreeMap<u32, Box<Chunk>>,
-    /// Places of chunks for which time has to pass.
+    /// Indices of chunks with a pending timer or reply.
     pub busy: BTreeSet<u32>,
-    /// Places without a chunk, and when the group was asked about them: an answer counts only for reads begun before.
+    /// Indices without a chunk, and when the leader was queried. The result is valid only for reads begun before then.
     pub absent: BTreeMap<u32, Nanos>,
-    /// When the group was last asked anything about this lease that it answered: the lease held at that time.
+    /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
     pub checked: Nanos,
     pub mapping: Option<Mapping>,
-    /// There was no room: changes wait until then before they try again.
+    /// After an out-of-space error, changes are not retried before this time.
     pub full_until: Nanos,
-    /// Changes in the order in which they were asked for.
+    /// Queued changes in submission order.
     pub waiting: VecDeque<Waiting>,
     pub pieces: VecDeque<Piece>,
-    /// Bytes the program was told are written and that are not in `pieces` yet.
+    /// Bytes acknowledged to the application that are not yet in `pieces`.
     pub buffer: Buffer,
-    /// Counts what was taken into memory, and how much of it was handed over.
+    /// Counts buffered changes. `handed_mark` is its value at the last write-out.
     pub dirty_mark: u64,
     pub handed_mark: u64,
-    /// Since when `buffer` or `small` holds something.
+    /// Since when `buffer` or `inline_data` has been dirty.
     pub dirty_since: Option<Nanos>,
-    /// Write-outs that have not ended.
+    /// Number of write-outs in flight.
     pub writing_out: u32,
     pub waiting_reads: VecDeque<u64>,
-    /// Read pieces that wait: ids into `Client::reads`.
+    /// Ids in `Client::reads` of read parts that are waiting to be sent.
     pub stalled_reads: BTreeSet<u64>,
     /// Writes issued and not acknowledged, read-modify-writes included.
     pub in_flight: usize,
-    /// The lease that it held last, or holds.
+    /// Epoch of the current or most recent lease.
     pub own: LeaseEpoch,
-    /// The write lease `own` was revoked, and every leader since has kept it from other sessions.
+    /// The write lease `last_epoch` was revoked, and no leader has granted the file to another session since.
     pub reclaimable: bool,
-    /// The present lease continues the one before it.
+    /// No other session has held the file between the previous lease and the current one.
     pub continued: bool,
     pub recalled: bool,
-    /// Since when the lease is on its way back: what is asked for later is for the next one.
+    /// When the return of the lease began. Requests submitted later wait for the next lease.
     pub leaves: Option<Nanos>,
-    /// When a program's last read or write was answered.
+    /// When the application's last read or write completed.
     pub served: Nanos,
-    /// The next one came right behind it.
+    /// The next request followed immediately, so the application is streaming.
     pub streams: bool,
     pub closing: bool,
     pub returning: Option<Nanos>,
-    /// The front end keeps content of its own under the lease.
+    /// The front end has content cached under the lease.
     pub cached: bool,
-    /// It was asked to drop it.
+    /// When the front end was asked to drop that content.
     pub revoking: Option<Nanos>,
-    /// It was asked to drop what it kept under a lease that is gone; the leader waits for that.
+    /// The front end is dropping content cached under a revoked lease, and the leader is waiting for that.
     pub taken: Option<Taken>,
     /// A flush needs a lease.
     pub flush_wants: bool,
     pub unflushed: BTreeMap<ChunkId, (LeaseEpoch, Seq)>,
-    /// What was unflushed when a steward wrote to the same chunk under a later lease: in between it may have been lost, of which
-    /// only stewards and grants know. With newer records in its place nobody would ask.
+    /// Records that were unflushed when a write proxy wrote to the same chunk under a later lease. They may have been
+    /// lost in between, which only proxies and grants can report. They are tracked separately so that newer records do
+    /// not hide the loss.
     pub unflushed_before: Vec<Placed>,
-    /// Places of chunks that have something unflushed.
+    /// Indices of the chunks that have unflushed records.
     pub indices: BTreeMap<ChunkId, u32>,
-    /// Writes that were under way when the lease was taken: the next lease tells whether they happened.
+    /// Writes that were in flight when the lease was revoked. The next lease shows whether they were applied.
     pub limbo: Vec<Limbo>,
-    /// What the next flush has to tell.
+    /// The error that the next flush must report.
     pub failed: Option<crate::ClientError>,
-    /// What of it was lost for good, by the last grant.
+    /// The file's permanent data losses, according to the last grant.
     pub losses: Vec<ChunkLoss>,
-    /// Somebody else writes it for all.
+    /// Set while the file is written through a write proxy.
     pub shared: Option<Shared>,
-    /// The share whose steward carried something out for nobody.
+    /// The share epoch under which the write proxy last refused operations.
     pub refused: LeaseEpoch,
-    /// What went there and is not answered.
+    /// Unanswered requests to the write proxy.
     pub parts: Vec<Part>,
-    /// It was at least so long, by the last word of whoever writes it.
+    /// A lower bound on the file size, as last reported by the write proxy or the leader.
     pub known_end: u64,
-    /// What waits takes a lease of one's own.
+    /// The queued operations need a lease of this client's own instead of a write proxy.
     pub alone: bool,
-    /// Programs here change it through mappings while other hosts use it: also reads ask for a lease for writing. Under one for
-    /// reading the kernel could not drop a changed page, for it wants to write it first.
+    /// Applications modify the file through memory mappings while other hosts use it, so reads also request a write
+    /// lease. Under a read lease the kernel could not drop a dirty page, because it must write the page first.
     pub greedy: bool,
 }
 
@@ -344,7 +347,7 @@ impl File {
             greedy: false,
         }
     }
-    /// A write lease is held.
+    /// Whether a write lease is held.
     pub fn writes(&self) -> bool {
         self.lease.as_ref().is_some_and(|l| l.kind == LeaseKind::Write)
     }
@@ -360,11 +363,11 @@ impl File {
     pub fn epoch(&self) -> Option<LeaseEpoch> {
         self.lease.as_ref().map(|l| l.epoch)
     }
-    /// The lease, unless it is on its way back.
+    /// The lease, unless it is being returned.
     pub fn held(&self) -> Option<&Lease> {
         self.lease.as_ref().filter(|_| self.returning.is_none())
     }
-    /// What is known of it under the lease, also of one that is on its way back.
+    /// The file's attributes under the lease, even if the lease is being returned.
     pub fn view(&self) -> Option<FileView> {
         let Lease { kind, epoch, .. } = *self.lease.as_ref()?;
         let dirty = self.dirty() || self.writing_out > 0;
@@ -373,7 +376,7 @@ impl File {
     pub fn sequencer(&self, index: u32) -> Option<&Sequencer> {
         self.chunks.get(&index).and_then(|c| c.seq.as_ref())
     }
-    /// What the program waits for.
+    /// The kind of lease that the pending operations need.
     pub fn waits_for(&self) -> LeaseKind {
         if !self.waiting.is_empty() || !self.pieces.is_empty() || !self.limbo.is_empty() {
             LeaseKind::Write
@@ -383,53 +386,54 @@ impl File {
             LeaseKind::None
         }
     }
-    /// The lease it takes to go on.
+    /// The kind of lease needed for the pending operations and any dirty data.
     pub fn wants(&self) -> LeaseKind {
         if self.dirty() { LeaseKind::Write } else { self.waits_for() }
     }
-    /// The program was told of writes that are still in memory here.
+    /// Whether writes acknowledged to the application are still only in memory.
     pub fn dirty(&self) -> bool {
         !self.buffer.is_empty() || self.small.as_ref().is_some_and(|s| s.dirty)
     }
-    /// The next flush has to make this record durable.
+    /// Records that the next flush must make this record durable.
     pub fn note_unflushed(&mut self, p: Placed) {
         let u = self.unflushed.entry(p.chunk).or_insert((p.epoch, p.record));
         *u = (*u).max((p.epoch, p.record));
         self.indices.insert(p.chunk, p.index);
     }
-    /// A program wants to read or write.
+    /// Records the submission of a read or write, to detect streaming.
     pub fn asked_for(&mut self, now: Nanos) {
         self.streams = self.served != Nanos::ZERO && now.since(self.served) < PAUSE;
     }
-    /// Until when a lease that others want stays although nothing waits for it: a program that reads or writes one piece after
-    /// the other gets some of them done, where every piece would cost a hand-over.
+    /// Until when a recalled lease is retained although no operation is pending. This lets a streaming application
+    /// complete several requests per lease instead of paying for a handover on each.
     pub fn stays_until(&self) -> Nanos {
         match &self.lease {
             Some(l) if self.streams && self.leaves.is_none() => (l.since + LEAST).min(self.served + PAUSE),
             _ => Nanos::ZERO,
         }
     }
-    /// Is something asked for at `since` for the next lease?
+    /// Whether a request submitted at `since` must wait for the next lease.
     pub fn too_late(&self, since: Nanos) -> bool {
         self.leaves.is_some_and(|t| since > t + LAST_CALL)
     }
-    /// What must end before the lease may go back.
+    /// Whether write-outs or calls must still complete before the lease may be returned.
     pub fn owes(&self) -> bool {
         self.dirty() || self.writing_out > 0 || self.calls > 0 || self.pieces.iter().any(|p| p.told)
     }
-    /// A number that grows less while what the lease waits for is done: blocks in memory, pieces, records, calls.
+    /// A measure of the work left before the lease can be returned: dirty blocks, pieces, records and calls. It
+    /// decreases as the return makes progress.
     pub fn left(&self) -> u64 {
         let small = self.small.as_ref().map_or(0, |s| u64::from(s.dirty));
         let blocks = self.buffer.bytes().div_ceil(u64::from(types::BLOCK)) + small;
-        let told = self.pieces.iter().filter(|p| p.told);
-        let pieces: u64 = told.map(|p| u64::from(p.content.length().div_ceil(types::BLOCK)) + 1).sum();
+        let acknowledged = self.pieces.iter().filter(|p| p.told);
+        let pieces: u64 = acknowledged.map(|p| u64::from(p.content.length().div_ceil(types::BLOCK)) + 1).sum();
         blocks + pieces + self.in_flight as u64 + self.writing_out as u64 + u64::from(self.calls)
     }
-    /// Where the file ends as the program may see it.
+    /// The file size as the application sees it.
     pub fn end(&self) -> u64 {
         self.size.max(self.told_end)
     }
-    /// Looks again whether a chunk needs time.
+    /// Updates whether the chunk at `index` is in `busy`.
     pub fn note(&mut self, index: u32) {
         if self.chunks.get(&index).is_some_and(|c| c.busy()) {
             self.busy.insert(index);
@@ -437,12 +441,12 @@ impl File {
             self.busy.remove(&index);
         }
     }
-    /// No record is under way.
+    /// Whether no record is in flight.
     pub fn settled(&self) -> bool {
         let quiet = |i: &u32| self.sequencer(*i).is_none_or(Sequencer::quiet);
         self.in_flight == 0 && self.busy.iter().all(quiet)
     }
-    /// Time need not pass for this file.
+    /// Whether the file needs no timer processing.
     pub fn quiet(&self) -> bool {
         self.in_flight == 0
             && self.busy.is_empty()
@@ -455,16 +459,16 @@ impl File {
             && !self.recalled
             && !self.closing
     }
-    /// Puts the last `n` pieces before all others: those of a stage, for which the others wait.
+    /// Moves the last `n` pieces to the front. Used for the pieces of a stage, which all others wait for.
     pub fn hurry(&mut self, n: usize) {
         self.pieces.rotate_right(n.min(self.pieces.len()));
     }
-    /// What the group is to know of its end.
+    /// Builds the size report for the leader.
     pub fn file_end(&self, epoch: LeaseEpoch) -> FileEnd {
         let (size, mtime, truncate_gen) = (self.size, self.mtime, self.truncate_gen);
         FileEnd { ino: self.ino, epoch, size, mtime, truncate_gen, zeroed: self.zeroed }
     }
-    /// The lease is about to go without having been returned.
+    /// Saves the unreported size before the lease is dropped without being returned.
     pub fn owe_end(&mut self) {
         let writer = self.lease.as_ref().filter(|l| l.kind == LeaseKind::Write && self.end_dirty);
         if let Some(l) = writer {
@@ -472,21 +476,21 @@ impl File {
         }
         self.end_dirty = false;
     }
-    /// What the group may not know of its end.
+    /// Returns the size reports that the leader may not have yet.
     pub fn ends(&self) -> impl Iterator<Item = FileEnd> + use<> {
         let now = self.epoch().filter(|_| self.writes() && self.end_dirty).map(|e| self.file_end(e));
         self.owed.into_iter().chain(now)
     }
-    /// Where it ends is known anew: by the group, or because something did not happen.
+    /// Recomputes the size fields from a new base `size`, after a report from the leader or a failed write.
     pub fn set_ends(&mut self, size: u64) {
         let log2 = self.layout.chunk_log2;
         let end = |p: &Piece| (u64::from(p.index) << log2) + u64::from(p.offset) + u64::from(p.content.length());
         let data = |p: &&Piece| matches!(p.content, Content::Data(_));
-        let told = self.pieces.iter().filter(data).filter(|p| p.told).map(end).max().unwrap_or(0);
+        let acknowledged = self.pieces.iter().filter(data).filter(|p| p.told).map(end).max().unwrap_or(0);
         let taken = self.pieces.iter().filter(data).map(end).max().unwrap_or(0);
         let small = self.small.as_ref().map_or(0, |s| s.content.len() as u64);
         self.size = size;
-        self.told_end = size.max(told).max(self.buffer.end()).max(small);
+        self.told_end = size.max(acknowledged).max(self.buffer.end()).max(small);
         self.taken_end = self.told_end.max(taken);
     }
 }

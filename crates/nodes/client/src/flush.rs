@@ -1,4 +1,5 @@
-//! Flush: everything acknowledged before it becomes durable on all members, or the program learns once that it is lost.
+//! Flushes. Every write acknowledged before a flush becomes durable on all members, or its loss is reported to the
+//! application exactly once.
 
 use crate::{Client, ClientAnswer, ClientError};
 use host::node::Effects;
@@ -8,14 +9,14 @@ use types::{ChunkId, CsId, InodeId, Nanos, NodeId, Seq};
 use wire::{CopyReq, DataCtl, Msg};
 
 const AGAIN: Nanos = Nanos::from_millis(500);
-/// Chunks that were not ready are tried again after this.
+/// Retry interval while some chunks are not ready.
 const SOON: Nanos = Nanos::from_millis(5);
-/// So many files, operations and chunks a flush looks at whenever anything happens; of more, each costs so much time between
-/// two looks.
+/// A flush with at most this many files, operations and chunks is rescanned on every event. A larger one waits
+/// [`SCAN_DELAY_PER_ITEM`] per item between scans.
 const FEW: usize = 256;
 const LOOK: Nanos = Nanos(5_000);
 const REQUESTS_MAX: usize = 512;
-/// Members that take so much longer than others are named, again and again.
+/// Interval at which members that flush more slowly than others are reported.
 const LATE: Nanos = Nanos::from_millis(100);
 
 /// What a flush waits for and how it reports lost writes.
@@ -27,7 +28,7 @@ enum Kind {
     PerFile,
     /// Waits only until the servers have acknowledged; fails with the first loss.
     WriteOut,
-    /// For a stage of a file. Leaves losses for the application's next flush.
+    /// Part of a file's stage. Leaves losses for the application's next flush.
     Stage,
     /// Started by the timer. Leaves losses for the application's next flush.
     Periodic,
@@ -46,28 +47,29 @@ pub(crate) struct Periodic {
     due: Nanos,
 }
 
-/// A flush under way.
+/// A flush in progress.
 #[derive(Debug)]
 pub(crate) struct Flushing {
     ticket: u64,
     files: BTreeSet<InodeId>,
-    /// Writes submitted before it that have not ended.
+    /// Unfinished writes that were submitted before the flush.
     before: BTreeSet<u64>,
-    /// Files with something in memory, and how much of it has to be written out first.
+    /// Files with dirty data, each with the dirty mark up to which it must be written out first.
     unwritten: BTreeMap<InodeId, u64>,
-    /// The same marks once the write-out has begun: a small file's can be refused and must then be repeated.
+    /// The same marks once the write-out has begun. The write-out of inline data can be refused and must then be
+    /// repeated.
     handed: BTreeMap<InodeId, u64>,
     targets: Option<BTreeMap<ChunkId, (InodeId, Seq)>>,
     kind: Kind,
     /// A loss that a concurrent flush has reported.
     error: Option<ClientError>,
     sent: Nanos,
-    /// Members are called late from here on.
+    /// When slow members are reported next.
     late_at: Nanos,
-    /// What it waits for is looked at again from here on.
+    /// When the flush's pending items are scanned next.
     look_at: Nanos,
     rounds: u32,
-    /// Some chunks were not ready when it was sent.
+    /// Some chunks were not ready when the requests were last sent.
     incomplete: bool,
 }
 
@@ -117,7 +119,7 @@ impl Client {
         let before = self.changes_of(&files);
         self.flushes.push(Flushing { before, unwritten, ..Flushing::new(ticket, kind, files) });
     }
-    /// A flush for a stage of a file: of what is acknowledged, whatever else is under way.
+    /// Starts the flush of a file's stage. It covers acknowledged records and does not wait for other operations.
     pub(crate) fn start_own_flush(&mut self, ticket: u64, ino: InodeId) {
         self.flushes.push(Flushing::new(ticket, Kind::Stage, [ino].into()));
     }
@@ -125,7 +127,8 @@ impl Client {
         let of = |o: &crate::op::Op| o.kind.changes().is_some_and(|i| files.contains(&i));
         self.ops.iter().filter(|(_, o)| of(o)).map(|(t, _)| *t).collect()
     }
-    /// Everything that was in memory when the flush began is on its way; what that is, is waited for.
+    /// Writes out the data that was dirty when the flush began, and makes the flush wait for those write-outs. Returns
+    /// whether all of them have started.
     fn hand_out_dirty(&mut self, fl: &mut Flushing) -> bool {
         let mut handed = BTreeSet::new();
         for (ino, mark) in std::mem::take(&mut fl.unwritten) {
@@ -135,7 +138,7 @@ impl Client {
                 handed.insert(ino);
                 fl.handed.insert(ino, mark);
             } else if f.failed.is_some() && f.small.is_some() {
-                // Neither the inode nor a chunk takes the content: report that instead of retrying for ever.
+                // The content could be stored neither inline nor in a chunk. Report that instead of retrying forever.
             } else {
                 fl.unwritten.insert(ino, mark);
             }
@@ -154,7 +157,7 @@ impl Client {
         fl.unwritten.extend(std::mem::take(&mut fl.handed).into_iter().filter(refused));
         !fl.unwritten.is_empty()
     }
-    /// Answers a flush. Losses are taken only now, so that no later flush can succeed before they are reported.
+    /// Completes a flush. Losses are consumed only now, so that no later flush can succeed before they are reported.
     fn end_flush(&mut self, fl: &Flushing, lost: &mut BTreeMap<InodeId, ClientError>) {
         let mut losses = Vec::new();
         for ino in &fl.files {
@@ -176,8 +179,8 @@ impl Client {
             _ => self.op_part_done(fl.ticket, fl.error.or(losses.first().map(|l| l.1))),
         }
     }
-    /// Starts the background flush when it is due. One that is still running takes the newer writes along, so an
-    /// unavailable chunk does not keep other files from being flushed.
+    /// Starts the background flush when it is due. If one is still running it is extended to the newer writes, so that
+    /// an unavailable chunk does not keep other files from being flushed.
     fn start_periodic_flush(&mut self) {
         let now = self.now;
         let Some(timer) = self.periodic_flush.as_mut().filter(|p| now >= p.due) else { return };
@@ -195,7 +198,7 @@ impl Client {
         }
     }
 
-    /// Sends what can be flushed and ends what is flushed.
+    /// Sends due flush requests and completes finished flushes.
     pub(crate) fn pump_flushes(&mut self, fx: &mut Effects) {
         if self.flushes.is_empty() {
             return;
@@ -203,25 +206,25 @@ impl Client {
         let mut flushes = std::mem::take(&mut self.flushes);
         let mut lost = BTreeMap::new();
         flushes.retain_mut(|f| !self.pump_flush(f, &mut lost, fx));
-        // What was lost is told once; but nobody who waits for it meanwhile may hear that it is durable.
+        // A loss is reported once, but concurrent flushes of the same file must not report success.
         for f in flushes.iter_mut().filter(|f| f.kind.reports_losses() && !lost.is_empty()) {
             f.error = f.error.or(f.files.iter().find_map(|ino| lost.get(ino)).copied());
         }
         flushes.append(&mut self.flushes);
         self.flushes = flushes;
     }
-    /// `lost` takes note of files of which somebody hears in this round that something of them was lost.
+    /// Advances one flush and returns whether it has completed. `lost` collects the losses reported in this round.
     fn pump_flush(&mut self, fl: &mut Flushing, lost: &mut BTreeMap<InodeId, ClientError>, fx: &mut Effects) -> bool {
         if self.now < fl.look_at {
             return false;
         }
         let handed = self.hand_out_dirty(fl);
         fl.before.retain(|t| self.ops.contains_key(t));
-        // Every message of a flush of very much comes by here: most of them change one thing, so all are looked at only so
-        // often that looking takes a small part of the time.
-        let most = fl.unwritten.len() + fl.before.len() + fl.targets.as_ref().map_or(0, BTreeMap::len);
-        if most > FEW {
-            fl.look_at = self.now + Nanos(LOOK.0 * most as u64);
+        // This runs for every message, and most messages change one item. Throttle the scans of a large flush so that
+        // they take only a small share of the time.
+        let items = fl.unwritten.len() + fl.before.len() + fl.targets.as_ref().map_or(0, BTreeMap::len);
+        if items > FEW {
+            fl.look_at = self.now + Nanos(LOOK.0 * items as u64);
         }
         if !handed || !fl.before.is_empty() || self.requeue_refused(fl) {
             return false;
@@ -238,7 +241,7 @@ impl Client {
         targets.retain(|chunk, (ino, seq)| {
             let Some(f) = self.files.get_mut(ino) else { return false };
             if !f.unflushed.contains_key(chunk) {
-                return false; // flushed by another one, or lost
+                return false; // Flushed by another flush, or lost.
             }
             if f.lease.is_none() {
                 open.insert(*ino);
@@ -246,7 +249,7 @@ impl Client {
             }
             let index = f.indices.get(chunk).copied().unwrap_or(0);
             if f.chunks.get(&index).is_some_and(|c| c.id != *chunk) {
-                f.unflushed.remove(chunk); // another one stands there: this one was cut off
+                f.unflushed.remove(chunk); // Another chunk is mapped at this index, so this one was truncated away.
                 return false;
             }
             let at = f.sequencer(index).filter(|s| s.chunk() == *chunk);
@@ -343,8 +346,8 @@ impl Client {
         self.wake = self.wake.min(now + Nanos::from_millis(if waiting { 5 } else { 20 }));
         waiting
     }
-    /// A lease has come: what waited for it is sent at once, because its turn may be short. Nobody has been asked under
-    /// it yet, so nobody is late.
+    /// Makes flushes that waited for a lease send their requests at once, because the lease may be held only briefly.
+    /// The retry count restarts, as no server has been asked under this lease yet.
     pub(crate) fn flush_granted(&mut self, ino: InodeId) {
         for f in self.flushes.iter_mut().filter(|f| f.files.contains(&ino)) {
             f.sent = Nanos::ZERO;
@@ -379,7 +382,7 @@ impl Client {
             }
         }
     }
-    /// The file cannot be opened any more: there is nothing left to make durable.
+    /// Drops the unflushed records of a file that can no longer be opened.
     pub(crate) fn flush_impossible(&mut self, ino: InodeId) {
         if let Some(f) = self.files.get_mut(&ino) {
             f.unflushed.clear();

@@ -1,5 +1,5 @@
-//! Looks at single copies that a program asks for: the server is asked again and again how far it is, which keeps the look
-//! alive there, until it ended or the server is silent.
+//! On-demand scrubs of single replicas. The client polls the server for progress, which keeps the inspection alive
+//! there, until it ends or the server stops replying.
 
 use crate::{Client, ClientAnswer};
 use host::node::Effects;
@@ -8,14 +8,14 @@ use types::{ChunkId, CsId, Incarnation, Nanos, NodeId};
 use wire::Msg;
 use wire::integrity::{Care, ChunkLook};
 
-/// Between questions.
+/// Interval between polls.
 const AGAIN: Nanos = Nanos::from_millis(250);
-/// A server that answers nothing for so long is silent.
+/// A server that does not reply for this long counts as unresponsive.
 const SILENT: Nanos = Nanos::from_secs(10);
-/// What is still being looked for after so long, since something became whole last, may take for ever.
+/// The wait ends if the inspection makes no progress for this long, because a pending repair may never finish.
 const STUCK: Nanos = Nanos::from_secs(30);
 
-/// One of them.
+/// One inspection in progress.
 #[derive(Debug)]
 pub(crate) struct Inspecting {
     cs: CsId,
@@ -24,29 +24,30 @@ pub(crate) struct Inspecting {
     heard: Nanos,
     moved: Nanos,
     look: ChunkLook,
-    /// What earlier lives of the server found and put right, which this one does not know of.
+    /// Corruption that earlier incarnations of the server found and resolved. The current one does not know about it.
     before: ChunkLook,
 }
-/// By ticket.
+/// Inspections by ticket.
 pub(crate) type Inspections = BTreeMap<u64, Inspecting>;
 
 impl Inspecting {
-    fn take(&mut self, now: Nanos, look: ChunkLook) {
+    fn take(&mut self, now: Nanos, progress: ChunkLook) {
         self.heard = now;
-        if look.life != self.look.life && self.look.life != Incarnation::NONE {
+        if progress.life != self.look.life && self.look.life != Incarnation::NONE {
             let over = self.look.mended + self.look.overtaken;
             self.before.found += over;
             self.before.mended += self.look.mended;
             self.before.overtaken += self.look.overtaken;
         }
-        let moved = look.queued
-            || (look.checked, look.mended, look.compared) != (self.look.checked, self.look.mended, self.look.compared);
-        if moved || look.life != self.look.life {
+        let moved = progress.queued
+            || (progress.checked, progress.mended, progress.compared)
+                != (self.look.checked, self.look.mended, self.look.compared);
+        if moved || progress.life != self.look.life {
             self.moved = now;
         }
-        self.look = look;
+        self.look = progress;
     }
-    /// All lives together.
+    /// Returns the totals over all incarnations of the server.
     fn sum(&self) -> ChunkLook {
         ChunkLook {
             found: self.look.found + self.before.found,
@@ -63,8 +64,8 @@ impl Inspecting {
 impl Client {
     pub(crate) fn start_inspect(&mut self, ticket: u64, cs: CsId, chunk: ChunkId) {
         let now = self.now;
-        let (look, before) = (ChunkLook::default(), ChunkLook::default());
-        let i = Inspecting { cs, chunk, sent: Nanos::ZERO, heard: now, moved: now, look, before };
+        let (progress, before) = (ChunkLook::default(), ChunkLook::default());
+        let i = Inspecting { cs, chunk, sent: Nanos::ZERO, heard: now, moved: now, look: progress, before };
         self.inspections.insert(ticket, i);
         self.wake = Nanos::ZERO;
     }
@@ -83,10 +84,10 @@ impl Client {
             }
         }
     }
-    pub(crate) fn inspected(&mut self, cs: CsId, chunk: ChunkId, id: u64, look: ChunkLook) {
+    pub(crate) fn inspected(&mut self, cs: CsId, chunk: ChunkId, id: u64, progress: ChunkLook) {
         let now = self.now;
         if let Some(i) = self.inspections.get_mut(&id).filter(|i| i.cs == cs && i.chunk == chunk) {
-            i.take(now, look);
+            i.take(now, progress);
             if i.look.ended {
                 self.wake = Nanos::ZERO;
             }
@@ -99,11 +100,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_earlier_life_put_right_counts_and_what_it_had_open_is_found_again() {
-        let look = |life, found, mended, pending| ChunkLook {
+    fn repairs_by_an_earlier_incarnation_count_and_pending_ones_are_not_counted_twice() {
+        let look = |life, found, repaired, pending| ChunkLook {
             life: Incarnation(life),
             found,
-            mended,
+            mended: repaired,
             pending,
             ..ChunkLook::default()
         };
@@ -119,7 +120,7 @@ mod tests {
         assert!(i.over(at));
     }
     #[test]
-    fn a_silent_server_and_a_search_without_end_end_the_wait() {
+    fn an_unresponsive_server_or_a_stalled_repair_ends_the_wait() {
         let at = Nanos::from_secs(1);
         let open = ChunkLook { life: Incarnation(1), pending: 1, found: 1, ..ChunkLook::default() };
         let (first, before) = (ChunkLook::default(), ChunkLook::default());
@@ -132,6 +133,6 @@ mod tests {
         i.take(at + STUCK, open);
         assert!(i.over(at + STUCK));
         i.take(at + STUCK, ChunkLook { queued: true, ..open });
-        assert!(!i.over(at + STUCK), "whoever waits for its turn waits");
+        assert!(!i.over(at + STUCK), "a queued inspection does not time out");
     }
 }

@@ -1,4 +1,4 @@
-//! Leases as this client holds them: asked for, granted, recalled, given back, taken.
+//! The client's side of file leases: requests, grants, recalls, returns and revocations.
 
 use crate::calls::For;
 use crate::chunks::{Ready, SETTLE};
@@ -17,22 +17,22 @@ use wire::share::Placed;
 use wire::{LeaseKind, ToMds};
 
 const RETURN_AGAIN: Nanos = Nanos::from_millis(500);
-/// A lease that was asked for and is neither granted nor refused is asked for again.
+/// A lease request that is neither granted nor refused within this time is repeated.
 const OPEN_AGAIN: Nanos = Nanos::from_millis(1000);
-/// A lease that is wanted by others serves what waited for it for so long at most: otherwise two hosts could hand a file
-/// back and forth without either getting anything done.
+/// How long a recalled lease may still serve the operations that waited for it. Without this, two hosts could pass a
+/// file back and forth with neither making progress.
 const TURN: Nanos = Nanos::from_millis(50);
-/// Ends of files told with one renewal.
+/// Maximum number of file sizes reported per renewal.
 const ENDS: usize = 1024;
 
 impl Client {
     pub(crate) fn file(&mut self, ino: InodeId) -> &mut File {
-        let deaf = if self.cfg.rules.deaf_to_older_grants { self.deaf } else { LeaseEpoch::NONE };
+        let ignore_grants_upto = if self.cfg.rules.deaf_to_older_grants { self.deaf } else { LeaseEpoch::NONE };
         let window = self.cfg.record_max;
-        self.files.entry(ino).or_insert_with(|| File { deaf, ..File::new(ino, window) })
+        self.files.entry(ino).or_insert_with(|| File { deaf: ignore_grants_upto, ..File::new(ino, window) })
     }
 
-    /// Does what this file allows by now, and notes whether time has to pass for it.
+    /// Advances the file's operations and updates whether it needs timer processing.
     pub(crate) fn pump_file(&mut self, ino: InodeId, fx: &mut Effects) {
         self.turn(ino, fx);
         if self.files.get(&ino).is_some_and(|f| !f.quiet() || (self.cfg.steward && f.lease.is_some())) {
@@ -53,11 +53,11 @@ impl Client {
         }
         let mut waits = f.waits_for();
         if waits == LeaseKind::None && (f.recalled || f.closing) && self.reads.values().any(|r| r.ino == ino) {
-            // Under the next lease it would begin anew, at a member that may be silent.
+            // A read in flight would restart under the next lease, possibly at an unresponsive member.
             waits = LeaseKind::Read;
         }
-        // Whether all members stand alike must come out, one way or the other, and what a change has to wait for must end,
-        // or no turn would ever get anywhere.
+        // Allow extra time for a position query or a stage to finish. Otherwise no lease would ever last long enough to
+        // make progress.
         let checks = |i: &u32| f.chunks.get(i).is_some_and(|c| c.seq.is_none() && c.asked != Nanos::ZERO);
         let limit = if f.busy.iter().any(checks) || !f.stage.is_none() { SETTLE + SETTLE } else { TURN };
         let fresh = f.lease.as_ref().is_some_and(|l| now.since(l.since) < limit);
@@ -75,7 +75,7 @@ impl Client {
         }
         self.work(ino, fx);
     }
-    /// Asks for the lease that is needed, or forgets a file that was closed.
+    /// Requests the lease that is needed, or releases the state of a closed file.
     fn without_lease(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.recalled = false;
@@ -89,20 +89,20 @@ impl Client {
         }
         self.ask_lease(ino);
     }
-    /// Asks for the lease that is needed; one for reading that is held already is given up for it only when it comes.
+    /// Requests the lease that is needed. A read lease that is already held stays valid until the new lease arrives.
     fn ask_lease(&mut self, ino: InodeId) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let wants = f.wants();
         if wants != LeaseKind::None && f.asking.is_none() {
-            let way = self.way(ino, wants);
+            let kind = self.way(ino, wants);
             let f = self.file(ino);
-            f.asking = Some(way);
+            f.asking = Some(kind);
             f.asked = now;
-            self.call(For::Lease(ino), MetaOp::Open { ino }, way);
+            self.call(For::Lease(ino), MetaOp::Open { ino }, kind);
         }
     }
-    /// The lease is to go back: what the program was told goes to the servers first, and a front end drops what it keeps.
+    /// Prepares to return the lease: the front end drops its cache and acknowledged writes are written out first.
     fn leave(&mut self, ino: InodeId, fx: &mut Effects) {
         let (now, rule) = (self.now, self.cfg.rules.latecomers_wait);
         if let Some(f) = self.files.get_mut(&ino).filter(|f| f.recalled && rule) {
@@ -111,8 +111,8 @@ impl Client {
         if !self.front_end_done(ino, fx) {
             return self.work(ino, fx);
         }
-        let limbo = self.files.get(&ino).is_some_and(|f| !f.limbo.is_empty());
-        if limbo {
+        let has_in_doubt = self.files.get(&ino).is_some_and(|f| !f.limbo.is_empty());
+        if has_in_doubt {
             return self.work(ino, fx);
         }
         self.pump_own_reads(ino, fx);
@@ -128,7 +128,8 @@ impl Client {
             if self.without_promises(ino)
                 && let Some(f) = self.files.get_mut(&ino)
             {
-                // They may wait for a promise until the lease is gone, and lock what the others write.
+                // Compare-and-writes go last: they may wait for a read lease until the lease ends, locking blocks that
+                // other pieces write.
                 f.pieces.make_contiguous().sort_by_key(|p| p.expected.is_some());
             }
             return self.pump_pieces(ino, fx);
@@ -138,32 +139,32 @@ impl Client {
         }
     }
     fn work(&mut self, ino: InodeId, fx: &mut Effects) {
-        // Chunks with writes in limbo are looked at first; nothing overtakes them.
-        let limbo: BTreeSet<u32> =
+        // In-doubt writes are resolved first, and no other operation may overtake them.
+        let in_doubt: BTreeSet<u32> =
             self.files.get(&ino).map(|f| f.limbo.iter().map(|l| l.index).collect()).unwrap_or_default();
         let since = self.files.get(&ino).and_then(|f| f.lease.as_ref()).map_or(self.now, |l| l.since);
-        for index in &limbo {
+        for index in &in_doubt {
             if self.chunk_ready_since(ino, *index, false, since, fx) == Ready::Hole {
-                // The chunk is gone, and the writes with it.
+                // The chunk no longer exists, and neither do the writes.
                 self.resolve_limbo(ino, false);
             }
         }
-        if limbo.is_empty() {
+        if in_doubt.is_empty() {
             self.pump_writes(ino, fx);
             self.pump_reads(ino, fx);
         }
     }
 
-    /// Returns the lease; everything is quiet.
+    /// Returns the lease. No operation may be in flight.
     pub(crate) fn give_back(&mut self, ino: InodeId, fx: &mut Effects) {
         let now = self.now;
         let mut out = SeqOut::default();
         let Some(f) = self.files.get_mut(&ino) else { return };
-        // The front end was asked, or had its time. What it declares from now on is meant for the next lease.
+        // The front end has dropped its cache or timed out. Any caching declared from now on applies to the next lease.
         f.cached = false;
         f.revoking = None;
-        let untold: Vec<u32> = f.busy.iter().copied().collect();
-        for index in untold {
+        let busy: Vec<u32> = f.busy.iter().copied().collect();
+        for index in busy {
             if let Some(s) = f.chunks.get_mut(&index).and_then(|c| c.seq.as_mut())
                 && s.unannounced()
             {
@@ -205,7 +206,7 @@ impl Client {
             self.file(ino).cached = next;
         }
     }
-    /// The lease is gone, with nothing outstanding under it.
+    /// Drops the lease. No operation may be outstanding under it.
     fn drop_lease(&mut self, ino: InodeId) {
         self.front_end_lost(ino);
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -217,7 +218,7 @@ impl Client {
             self.stewardship_over(ino);
         }
     }
-    /// What was known and under way by this lease only is over.
+    /// Clears all state that is valid only under the current lease.
     fn end_lease(&mut self, ino: InodeId) {
         self.drop_stage(ino);
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -267,13 +268,13 @@ impl Client {
         }
     }
 
-    /// The group took the lease away: nothing is read or written under it any more.
+    /// Handles the leader's revocation of leases up to `epoch`. Nothing is read or written under them any more.
     pub(crate) fn gone(&mut self, ino: InodeId, epoch: LeaseEpoch, fx: &mut Effects) {
         let f = self.file(ino);
         f.deaf = f.deaf.max(epoch);
-        let taken = f.lease.as_ref().is_some_and(|l| l.epoch <= epoch);
+        let revoked = f.lease.as_ref().is_some_and(|l| l.epoch <= epoch);
         let dropped = self.front_end_robbed(ino, epoch);
-        if taken {
+        if revoked {
             mark!("client.lease-taken");
             self.stats.gone += 1;
             self.suspend(ino);
@@ -282,13 +283,13 @@ impl Client {
             self.say_gone(ino, epoch, fx);
         }
     }
-    /// Nothing happens any more under leases up to this epoch, and the front end keeps nothing of them.
+    /// Confirms to the leader that leases up to `epoch` are no longer used and nothing is cached under them.
     pub(crate) fn say_gone(&mut self, ino: InodeId, epoch: LeaseEpoch, fx: &mut Effects) {
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
         let end = self.files.get(&ino).and_then(|f| f.owed);
         self.tell_leader(ToMds::GoneOk { session, incarnation, ino, epoch, end }, fx);
     }
-    /// Drops a lease but keeps what is under way until the next lease tells what became of it.
+    /// Drops a lease and retains its in-flight writes as in doubt until the next lease shows their outcome.
     pub(crate) fn suspend(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(epoch) = f.lease.as_ref().map(|l| l.epoch) else { return };
@@ -305,8 +306,8 @@ impl Client {
         self.requeue_rmw(ino, true);
         self.drop_lease(ino);
     }
-    /// The next lease is here: a write up to a chunk's `last` has happened, another one never will and is issued again.
-    /// When somebody else held the file in between nobody can tell, and the program hears of it.
+    /// Resolves in-doubt writes under a new lease. A write up to its chunk's `last` was applied; any other never will
+    /// be and is reissued. If another session held the file in between, the outcome is unknown and the writes fail.
     pub(crate) fn resolve_limbo(&mut self, ino: InodeId, continued: bool) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         if f.limbo.is_empty() {
@@ -333,7 +334,7 @@ impl Client {
             let last = f.sequencer(l.index).map_or(Seq(0), |s| s.done());
             if l.seq <= last {
                 mark!("client.limbo-happened");
-                f.in_flight += 1; // given back by the completion
+                f.in_flight += 1; // `write_completed` decrements it again.
                 f.note_unflushed(Placed { chunk: l.chunk, index: l.index, epoch: l.epoch, record: l.seq });
                 self.write_completed(l.token);
             } else if l.full && !self.waits_for_room(ino) {
@@ -345,7 +346,7 @@ impl Client {
             }
         }
     }
-    /// Drops a lease with what is under way: writes fail, reads wait for the next lease.
+    /// Drops a lease with operations in flight. Writes fail, and reads wait for the next lease.
     pub(crate) fn lose(&mut self, ino: InodeId, why: ClientError) {
         let mut tokens: Vec<u64> =
             self.tokens.iter().filter(|(_, t)| t.ino == ino && t.issued).map(|(id, _)| *id).collect();
@@ -373,7 +374,7 @@ impl Client {
                 self.tell_leader(ToMds::Leaving { session, incarnation, ino, epoch, left }, fx);
             }
             Some(l) if l.epoch > epoch => {}
-            // One that was to take the place of this lease, and has not come: both go, this one first.
+            // The recall is for a replacement lease whose grant has not arrived. Both must end, the held one first.
             Some(_) => {
                 mark!("client.recall-of-more");
                 f.deaf = f.deaf.max(epoch);
@@ -399,7 +400,8 @@ impl Client {
         }
     }
 
-    /// Takes a grant (L8): only a newer one, for this life and session.
+    /// Handles a grant. It is accepted only if it is for this session and incarnation and newer than any seen before
+    /// (L8).
     pub(crate) fn granted(&mut self, g: Grant, fx: &mut Effects) {
         let now = self.now;
         if g.session != self.link.session || g.incarnation != self.cfg.incarnation || self.outdated(g.epoch.term()) {
@@ -410,28 +412,29 @@ impl Client {
         if g.epoch <= f.deaf && ordered {
             if f.lease.as_ref().is_none_or(|l| l.epoch > g.epoch) {
                 mark!("client.grant-too-late");
-                // It ended here, and whoever grants it again has not heard of that: it was the answer to whatever is asked.
+                // This lease has already ended here, which the leader does not know. It was the reply to the pending
+                // request.
                 f.asking = None;
                 self.say_gone(g.ino, g.epoch, fx);
                 self.dirty.insert(g.ino);
             }
             return;
         }
-        // In the place of one that was held until now: what is known stays true, the front end keeps what it has.
+        // An upgrade of the held lease preserves the file's state and the front end's cache.
         let upgraded = f.epoch().is_some_and(|e| e == g.replaces);
         if upgraded {
             mark!("client.upgraded");
             self.end_lease(g.ino);
         } else if f.lease.is_some() {
             mark!("client.grant-while-held");
-            // A newer lease while one is held: the group has forgotten the old one; so do we.
+            // A newer lease that does not replace the held one means that the leader has already ended the old one.
             self.lose(g.ino, ClientError::LeaseLost);
         }
         self.give_up_steward(g.ino, false);
         let named = self.cfg.rules.chains_named;
         let detaching = self.link.detaching.is_some();
         let f = self.file(g.ino);
-        // A revoked writer gets its lease back without asking.
+        // A revoked writer gets its lease back without requesting it.
         f.closing |= detaching;
         f.reclaimable = false;
         f.deaf = g.epoch;
@@ -439,19 +442,19 @@ impl Client {
         f.alone = false;
         let (kind, epoch, share) = (g.kind, g.epoch, g.share);
         f.lease = Some(Lease { kind, epoch, unsettled: Nanos::ZERO, since: now, share });
-        // Of grants that never came the group does not know that.
+        // The leader does not know which grants never arrived, so compare with the last lease actually held.
         let continued = if named { g.unbroken <= f.own } else { g.unbroken < epoch };
         f.continued = continued;
         f.own = epoch;
-        // What the front end was asked to drop was kept under the old one, and so will its answer say.
+        // A pending cache revocation, and its confirmation, refer to the old lease.
         f.revoking = None;
         f.layout = g.layout;
         f.mtime = if f.dirty() { f.mtime.max(g.attr.mtime) } else { g.attr.mtime };
         f.truncate_gen = g.attr.truncate_gen;
         f.zero = g.zero;
         if !continued && !upgraded {
-            // The length does not tell: a file may have been made longer than an inode can hold while its content, which may
-            // be none, stood there, and may be about to leave.
+            // The size does not show where the content is: a file may have been extended beyond the inline limit while
+            // its content, possibly empty, is still inline.
             f.body = Body::Unknown;
         }
         let mut lost = false;
@@ -469,7 +472,7 @@ impl Client {
             f.failed = f.failed.or(Some(ClientError::WritesLost));
         }
         if !continued && !upgraded {
-            // Somebody else may have written since: what was told and not written out would go over that.
+            // Another client may have written in between, and writing out the dirty data would overwrite that.
             self.lose_dirty(g.ino, ClientError::LeaseLost);
             self.replace_appends(g.ino);
         }
@@ -485,14 +488,14 @@ impl Client {
         self.flush_granted(g.ino);
         self.dirty.insert(g.ino);
     }
-    /// A call for this file's lease has ended.
+    /// Handles the reply to a lease request.
     pub(crate) fn opened(&mut self, ino: InodeId, error: Option<MetaError>) {
         if let Some(e) = error {
             self.unopened(ino, ClientError::Meta(e));
         }
         self.dirty.insert(ino);
     }
-    /// The file cannot be opened: everything that waits for it fails, and flushes have nothing to do.
+    /// Fails all operations that wait for a file that cannot be opened. Flushes have nothing left to do for it.
     fn unopened(&mut self, ino: InodeId, why: ClientError) {
         self.fail_waiting(ino, why);
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -500,11 +503,11 @@ impl Client {
         f.flush_wants = false;
         self.flush_impossible(ino);
     }
-    /// Nothing that waits for the file goes on.
+    /// Fails all queued operations of the file.
     pub(crate) fn fail_waiting(&mut self, ino: InodeId, why: ClientError) {
         self.lose_dirty(ino, why);
         let Some(f) = self.files.get_mut(&ino) else { return };
-        let limbo = std::mem::take(&mut f.limbo);
+        let in_doubt = std::mem::take(&mut f.limbo);
         let mut tickets: BTreeSet<u64> = f.waiting.drain(..).map(|w| w.ticket).collect();
         tickets.extend(f.pieces.drain(..).map(|p| p.ticket));
         tickets.extend(f.waiting_reads.drain(..));
@@ -513,7 +516,7 @@ impl Client {
         for t in tickets {
             self.answer(t, Err(why));
         }
-        for l in limbo {
+        for l in in_doubt {
             self.write_failed(l.token, why);
         }
         if let Some(f) = self.files.get_mut(&ino) {
@@ -521,7 +524,7 @@ impl Client {
         }
     }
 
-    /// Time has passed for the files that need it.
+    /// Runs the timers of all files that have any.
     pub(crate) fn tick_files(&mut self, fx: &mut Effects) {
         let now = self.now;
         for ino in self.attention.clone() {
@@ -556,15 +559,15 @@ impl Client {
         }
     }
 
-    /// Under this lease no promise counts any more.
+    /// Whether chunk read leases are unusable under this file's lease, because of an unsettled fence.
     pub(crate) fn without_promises(&self, ino: InodeId) -> bool {
         self.link.fences_unsettled() && self.files.get(&ino).is_some_and(|f| self.link.of_an_earlier_term(f))
     }
-    /// A leader cannot settle fences of earlier terms with a session that holds leases from then: they are given back, and
-    /// taken anew where they are needed. What waits for promises under them waits in vain.
+    /// Returns leases from earlier terms, to be requested again as needed. A leader cannot settle fences of earlier
+    /// terms with a session that still holds such leases, so reads under them would wait for read leases forever.
     pub(crate) fn renew_old_leases(&mut self) {
         if !self.link.fences_unsettled() {
-            return; // as nearly always, however many files there are
+            return; // The common case, which must not scan all files.
         }
         let old = self.files.iter().filter(|(_, f)| self.link.of_an_earlier_term(f));
         let old: Vec<InodeId> = old.map(|(ino, _)| *ino).collect();
@@ -576,7 +579,7 @@ impl Client {
         }
     }
 
-    /// All leases are gone with the session.
+    /// Drops all leases after the session has ended.
     pub(crate) fn session_lost(&mut self) {
         let inos: Vec<InodeId> = self.files.keys().copied().collect();
         self.deaf = LeaseEpoch::NONE;
@@ -591,7 +594,7 @@ impl Client {
                     self.lose(ino, ClientError::SessionLost);
                 }
                 self.parts_lost(ino);
-                // The fence of the session has found the ends with the servers.
+                // The session's fence has recovered the file sizes from the chunk servers.
                 if let Some(f) = self.files.get_mut(&ino) {
                     f.owed = None;
                     self.ends.remove(&ino);
@@ -600,22 +603,22 @@ impl Client {
             self.dirty.insert(ino);
         }
     }
-    /// Ends of files that the group may not know, of files behind `after`.
+    /// Returns the unreported file sizes, starting at inode `after` and wrapping around.
     fn ends_behind(&self, after: InodeId) -> impl Iterator<Item = FileEnd> {
         let order = self.ends.range(after..).chain(self.ends.range(..after));
         order.filter_map(|i| self.files.get(i)).flat_map(File::ends)
     }
-    /// All of them.
+    /// Returns all unreported file sizes.
     pub(crate) fn all_ends(&self) -> Vec<FileEnd> {
         self.ends_behind(InodeId::NONE).collect()
     }
-    /// Of very many some with every renewal.
+    /// Returns the next batch of unreported file sizes for a renewal.
     pub(crate) fn some_ends(&mut self) -> Vec<FileEnd> {
         let ends: Vec<FileEnd> = self.ends_behind(self.ends_told).take(ENDS).collect();
         self.ends_told = ends.last().map_or(InodeId::NONE, |e| InodeId(e.ino.0 + 1));
         ends
     }
-    /// An empty answer for a read at or past the end.
+    /// Completes a read at or beyond the end of the file with no data.
     pub(crate) fn empty_read(&mut self, ticket: u64) {
         self.answer(ticket, Ok(ClientAnswer::Data(Bytes::new())));
     }

@@ -1,10 +1,18 @@
-//! The client library: a session with the metadata group, leases on files, sequenced writes to all members, reads under
-//! promises. A [`Client`] is a [`host::node::Node`]; a program submits [`ClientOp`]s and collects what came of them.
+//! The client library. It maintains a session with the metadata cluster and leases on files, replicates writes to all
+//! members of a chunk, and validates reads with chunk read leases.
 //!
-//! Rooms: [`session`] talks to the metadata servers, [`lease`] and `chunks` keep files and grants; `change` takes what
-//! programs want in its order, `write` and `read` move bytes, `writeout` buffers them, `small` and `stage` know content in
-//! the inode and ends that were cut, [`flush`] makes things durable. All are parts of one state machine without clock,
-//! socket or randomness.
+//! A [`Client`] is a [`host::node::Node`]: one state machine without clock, socket or randomness. An application
+//! submits [`ClientOp`]s with [`Client::submit`] and collects the results with [`Client::finished`].
+//!
+//! The main internal modules are:
+//!
+//! - `session`: the connection to the metadata leader.
+//! - `lease` and `chunks`: file leases and chunk maps.
+//! - `change`: the ordered queue of modifications.
+//! - `write`, `read` and `flush`: the data path.
+//! - `writeout`: write-back buffering.
+//! - `inline` and `stage`: inline data and zeroing after a truncation.
+//! - `share` and `proxy`: files that several clients write at once.
 #![forbid(unsafe_code)]
 
 mod buffer;
@@ -53,41 +61,43 @@ use wire::names::Attr;
 use wire::share::ShareCtl;
 use wire::{CopyAns, DataCtl, Msg, ToMds};
 
-/// What a client is told at its start.
+/// Configuration of a [`Client`].
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Metadata servers to try.
     pub mds: Vec<MdsId>,
-    /// This life; drawn at random.
+    /// Identifies this process. Must be chosen at random.
     pub incarnation: Incarnation,
-    /// Wall clock (ns since 1970) minus the boot-time clock; only stamps modification times.
+    /// Wall clock (ns since 1970) minus the boot-time clock. Used only for modification times.
     pub wall_base: i64,
-    /// Longest record of a write in bytes, a multiple of 64 KiB. Values above 16 MiB, which no server accepts, count as 16 MiB.
+    /// Maximum size of a write record in bytes, a multiple of 64 KiB. It is capped at 16 MiB, the most that servers
+    /// accept.
     pub record_max: u32,
-    /// Records of so many bytes or more go from member to member, and leave this host once; None = all go to each member.
+    /// Records of at least this many bytes are relayed from member to member, so they leave this host only once. `None`
+    /// sends every record directly to each member.
     pub relay_min: Option<u32>,
-    /// Dirty bytes that buffered writes may keep in memory; beyond it they wait.
+    /// Maximum number of dirty bytes in memory. Beyond it, buffered writes wait.
     pub buffer_max: u64,
-    /// How long they stay there at most before they are written out.
+    /// Maximum time for which dirty bytes stay in memory before they are written out.
     pub buffer_age: Nanos,
-    /// The program's kernel may keep attributes, and pages under a lease; the group is told.
+    /// Declares to the leader that the front end's kernel may cache attributes, and pages under a lease.
     pub may_cache: bool,
-    /// It keeps pages of what it reads and writes.
+    /// The front end caches the pages that it reads and writes.
     pub keeps_pages: bool,
-    /// It goes through a steward where one is named: its front end keeps no pages.
+    /// Use a write proxy when the leader assigns one. The front end must not cache pages.
     pub shares: bool,
-    /// It writes files for sharers, and nothing else.
+    /// Run as a write proxy, which only executes the operations of shared writers.
     pub steward: bool,
-    /// What finds no room waits for it, unless another host wants the file; else it fails.
+    /// When the cluster is out of space, writes wait instead of failing, unless another host wants the file.
     pub waits_for_room: bool,
-    /// Host, and what it is for, as people are told; may be empty.
+    /// The client's host and purpose, for display to administrators. May be empty.
     pub about: String,
-    /// Rules; all on in the product.
+    /// The enabled protocol rules, all of which are on in production.
     pub rules: Rules,
 }
 
 impl ClientConfig {
-    /// The usual.
+    /// Returns the default configuration.
     pub fn new(mds: Vec<MdsId>, incarnation: Incarnation, wall_base: i64) -> ClientConfig {
         ClientConfig {
             mds,
@@ -108,22 +118,22 @@ impl ClientConfig {
     }
 }
 
-/// Counters for whoever watches.
+/// Counters for monitoring.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ClientStats {
-    /// Writes acknowledged.
+    /// Writes acknowledged to the application.
     pub writes: u64,
-    /// Reads handed out.
+    /// Reads completed.
     pub reads: u64,
-    /// Reads repeated because of a write, a lost promise or a damaged answer.
+    /// Reads that had to be repeated, for example because they overlapped a write.
     pub repeated: u64,
-    /// Leases lost to a takeover.
+    /// Leases that the leader revoked.
     pub gone: u64,
-    /// Checksums that did not match on arrival.
+    /// Read replies whose checksums did not match.
     pub bad_crc: u64,
 }
 
-/// A client.
+/// A client of a pstorage cluster. See the [crate documentation](crate) for an overview.
 pub struct Client {
     cfg: ClientConfig,
     now: Nanos,
@@ -139,67 +149,67 @@ pub struct Client {
     inspections: inspect::Inspections,
     next_id: u64,
     finished: Vec<(u64, Result<ClientAnswer, ClientError>)>,
-    /// Files to be looked at.
+    /// Files whose state has changed and that must be processed.
     dirty: BTreeSet<InodeId>,
-    /// Files for which time has to pass.
+    /// Files with a pending timer.
     attention: BTreeSet<InodeId>,
-    /// They are looked at again from here on.
+    /// When the file timers run next.
     files_due: Nanos,
-    /// Files whose end the group does not know yet, and the one the last renewal ended before.
+    /// Files whose size the leader does not know yet. `ends_cursor` is where the next renewal continues reporting them.
     ends: BTreeSet<InodeId>,
     ends_told: InodeId,
-    /// Files of which a flush may have something to do or to tell.
+    /// Files that may have unflushed writes or an error for the next flush.
     unsynced: BTreeSet<InodeId>,
-    /// Highest epoch heard of for files that were forgotten since: a grant up to here may be one that was given back already.
+    /// Highest epoch seen for files whose state has been released. A grant up to it may already have been returned.
     deaf: LeaseEpoch,
-    /// When what is dirty of a file has been so for long enough.
+    /// Dirty files, ordered by the time at which they must be written out.
     ages: BTreeSet<(Nanos, InodeId)>,
-    /// Dirty bytes, those on their way to the servers included.
+    /// Number of dirty bytes, including those being written out.
     buffered: u64,
-    /// Files with buffered writes that wait for room.
+    /// Files with buffered writes that are waiting for buffer space.
     starved: BTreeSet<InodeId>,
-    /// Servers that left a read waiting for another member's answer are asked last until then.
+    /// Servers that were slow to answer a read, and until when they are tried last.
     late: BTreeMap<CsId, Nanos>,
     ways: ways::Ways,
-    /// Bytes each server will take.
+    /// The write credit in bytes that each server last granted.
     credits: BTreeMap<CsId, u64>,
-    /// Bytes the cluster has left, and when it said so.
+    /// The cluster's free space in bytes, and when it was reported.
     space: Option<(u64, Nanos)>,
     space_asked: Nanos,
     events: Vec<Event>,
     keeping: names::Keeping,
     contact: contact::Contact,
-    /// Programs that wait for locks.
+    /// Lock requests that are waiting for a grant.
     lock_waits: locks::Waiters,
     lockers: locks::Lockers,
-    /// Ids of operations that went to stewards.
+    /// Operation ids in use for requests to write proxies.
     share_slots: share::Slots,
-    /// What others asked of this client.
+    /// The state of this client as a write proxy.
     stewardship: steward::Stewardship,
     wake: Nanos,
     stats: ClientStats,
-    /// What programs waited for lately.
+    /// Measures recent application I/O latency.
     meter: Meter,
     settings: Vec<(String, String)>,
 }
 
-/// A file as its holder knows it.
+/// A file's attributes as its lease holder knows them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileView {
     /// Length in bytes.
     pub size: u64,
     /// Modification time, nanoseconds since 1970.
     pub mtime: i64,
-    /// The lease held.
+    /// The kind of lease held.
     pub kind: wire::LeaseKind,
-    /// Its epoch.
+    /// The epoch of the lease.
     pub epoch: LeaseEpoch,
-    /// Some of it is in this client's memory only.
+    /// Some of the content is only in this client's memory.
     pub dirty: bool,
 }
 
 impl FileView {
-    /// Attributes as the group tells them, with what only a writer knows.
+    /// Overrides attributes reported by the leader with the size and times that only the write-lease holder knows.
     pub fn correct(&self, attr: &mut Attr) {
         if self.kind == wire::LeaseKind::Write {
             attr.ctime = if self.mtime > attr.mtime { attr.ctime.max(self.mtime) } else { attr.ctime };
@@ -208,19 +218,19 @@ impl FileView {
     }
 }
 
-/// A server's word that it answers no fence before `until` (by our clock).
+/// A chunk server's guarantee that it replies to no fence before `until`, by this client's clock.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
     until: Nanos,
     fence: LeaseEpoch,
 }
-/// Length of a promise as the client counts it, from the sending of the request.
+/// Duration of a chunk read lease on the client's clock, counted from the sending of the request.
 const PROMISE: Nanos = Nanos::from_millis(500);
-/// Files for which time has to pass cost so much time each between two looks.
+/// Delay added between timer scans for each file with a pending timer.
 const FILE_LOOK: Nanos = Nanos(10_000);
 
 impl Client {
-    /// A client that has not spoken to anybody yet.
+    /// Creates a client that has not contacted any server yet.
     pub fn new(mut cfg: ClientConfig, now: Nanos) -> Client {
         cfg.record_max = cfg.record_max.min(replica::copy::TAIL_BYTES_MAX as u32);
         let link = session::Link::new(&cfg);
@@ -268,44 +278,45 @@ impl Client {
         }
     }
 
-    /// Begins an operation; `ticket`, below 2^63, comes back with [`Self::finished`]. Tickets in flight differ.
+    /// Starts an operation. `ticket` identifies it in [`Self::finished`]; it must be below 2^63 and unique among the
+    /// operations in flight.
     pub fn submit(&mut self, now: Nanos, ticket: u64, op: ClientOp, fx: &mut Effects) {
         self.now = self.now.max(now);
         self.start(ticket, op, fx);
         self.pump(fx);
     }
-    /// Operations that ended since the last call.
+    /// Returns the tickets and results of the operations that have ended since the last call.
     pub fn finished(&mut self) -> Vec<(u64, Result<ClientAnswer, ClientError>)> {
         std::mem::take(&mut self.finished)
     }
-    /// Counters.
+    /// Returns the client's counters.
     pub fn stats(&self) -> ClientStats {
         self.stats
     }
-    /// Operations that have not ended.
+    /// Number of application operations in flight.
     pub fn outstanding(&self) -> usize {
         self.ops.range(..op::OWN_TICKETS).count()
     }
-    /// The session is open with a leader that answers.
+    /// Whether the session is attached to a responsive leader.
     pub fn attached(&self) -> bool {
         self.link.attached()
     }
-    /// The session; NONE before there is one.
+    /// The session id, or `SessionId::NONE` if there is no session.
     pub fn session(&self) -> types::SessionId {
         self.link.session
     }
-    /// Files on which a lease is held.
+    /// Number of files on which a lease is held.
     pub fn leases(&self) -> usize {
         self.files.values().filter(|f| f.lease.is_some()).count()
     }
 
-    /// What this client knows of a file under the lease it holds; None = it holds none. It includes what is buffered and
-    /// may be newer than what the group would say. It is as old as the last word of the group about the lease, so it is
-    /// for attributes, not for decisions about content.
+    /// Returns the file's attributes under the current lease, or `None` without a lease. They include buffered writes
+    /// and may be newer than the leader's. The lease may have been revoked since the leader last confirmed it, so use
+    /// this for attributes only, not for decisions about content.
     pub fn view_of(&self, ino: InodeId) -> Option<FileView> {
         self.files.get(&ino).filter(|f| f.held().is_some())?.view()
     }
-    /// Bytes in memory that the program was told are written, those on their way included.
+    /// Number of bytes acknowledged to the application but held only in memory, including those being written out.
     pub fn buffered(&self) -> u64 {
         self.buffered
     }
@@ -318,7 +329,7 @@ impl Client {
         self.cfg.wall_base.saturating_add_unsigned(self.now.0)
     }
 
-    /// Carries out what a sequencer of `ino` wants.
+    /// Applies the output of the sequencer of `chunk`.
     fn carry_out(&mut self, ino: InodeId, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
         for (cs, m) in out.send {
             fx.send.push((NodeId::Cs(cs), m));
@@ -340,22 +351,22 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    fn wish(&mut self, ino: InodeId, chunk: ChunkId, mut wishes: Vec<ViewWish>, fx: &mut Effects) {
-        wishes
+    fn wish(&mut self, ino: InodeId, chunk: ChunkId, mut requests: Vec<ViewWish>, fx: &mut Effects) {
+        requests
             .retain(|w| !matches!(w, ViewWish::Drop(m, DropReason::Silent) if self.ways.is_backlogged(m.cs, self.now)));
-        if wishes.is_empty() {
+        if requests.is_empty() {
             return;
         }
         let Some(f) = self.files.get(&ino) else { return };
         let index = self.chunks.get(&chunk).map_or(0, |c| c.1);
         let (Some(l), Some(s)) = (&f.lease, f.sequencer(index)) else { return };
         let ver = s.ver();
-        let changes = wishes.into_iter().map(|w| (chunk, ver, w)).collect();
+        let changes = requests.into_iter().map(|w| (chunk, ver, w)).collect();
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
         let m = ToMds::ViewChange { session, incarnation, ino, epoch: l.epoch, changes };
         self.tell_leader(m, fx);
     }
-    /// Something is wrong with a chunk that only the group can mend.
+    /// Asks the leader to take over a chunk that the client cannot recover by itself.
     fn unsettled(&mut self, ino: InodeId, chunk: ChunkId, fx: &mut Effects) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -369,7 +380,7 @@ impl Client {
         self.tell_leader(ToMds::Unsettled { session, incarnation, ino, epoch, chunk }, fx);
     }
 
-    /// An answer of a copy: promise, progress, refusals.
+    /// Handles the common part of a replica's reply: read lease, progress and refusal.
     fn copy_answer(&mut self, cs: CsId, ans: &CopyAns, fx: &mut Effects) {
         self.credits.insert(cs, ans.credit);
         self.ways.heard(cs, Nanos(ans.stamp), self.now);
@@ -428,7 +439,7 @@ impl Client {
                 ShareCtl::Answer(said) => self.steward_said(c, m, said),
             },
             (NodeId::Cs(cs), Msg::Care(Care::Inspected { chunk, id, look })) => self.inspected(cs, chunk, id, look),
-            _ => {} // not for us: a peer of another role, or a message of a newer version
+            _ => {} // A message for another role, or from a newer version.
         }
     }
 
@@ -439,7 +450,7 @@ impl Client {
             NodeId::Client(c) => self.steward_reset(c),
         }
     }
-    /// Connection to a chunk server broke; `dead`: the group knows that it is gone.
+    /// Handles a broken connection to a chunk server. `dead` means that the leader knows the server to be down.
     pub(crate) fn server_reset(&mut self, cs: CsId, dead: bool, fx: &mut Effects) {
         self.ways.reset(cs);
         let now = self.now;
@@ -466,7 +477,7 @@ impl Client {
         self.flush_reset(cs, fx);
     }
 
-    /// Does what has become possible.
+    /// Runs all work that has become possible.
     fn pump(&mut self, fx: &mut Effects) {
         for _ in 0..64 {
             let Some(ino) = self.dirty.pop_first() else { break };
@@ -479,7 +490,7 @@ impl Client {
 
     fn tick(&mut self, fx: &mut Effects) {
         let now = self.now;
-        // As in `deadline`: what is due there and not done here would be due again at once.
+        // This must match `deadline`: anything due there but skipped here would be due again at once.
         if now < self.wake.min(self.link.deadline()) {
             return;
         }
@@ -493,7 +504,7 @@ impl Client {
         if now >= self.files_due {
             self.tick_chunks(fx);
             self.tick_files(fx);
-            // A flush of everything may want very many files: looking at them takes a small part of the time.
+            // A flush of all files can make this set very large. Throttle the scans to a small share of the time.
             self.files_due = now + Nanos(FILE_LOOK.0 * self.attention.len() as u64);
         }
         self.tick_reads(fx);
@@ -579,7 +590,7 @@ impl Node for Client {
     }
 }
 
-/// CRC32C of every block of `data` (whole blocks).
+/// Returns the CRC32C of every block of `data`, which must consist of whole blocks.
 fn block_crcs(data: &Bytes) -> Vec<u32> {
     data.chunks(types::BLOCK as usize).map(checksum::crc32c).collect()
 }

@@ -1,4 +1,4 @@
-//! Locks of programs on files: asked of the group, waited for, given up.
+//! Application file locks: requesting them from the metadata cluster, waiting for them and cancelling waits.
 
 use crate::calls::For;
 use crate::op::{Op, OpKind};
@@ -10,76 +10,76 @@ use wire::LeaseKind;
 use wire::locks::{Family, Lock, LockAnswer, LockKind, LockOwner, TO_END};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
-/// The group is asked again whether a lock has come: word of it may be lost with a leader.
+/// Interval at which a waiting lock request is polled, because the grant notification can be lost in a leader change.
 const ASK_AGAIN: Nanos = Nanos::from_secs(1);
 
-/// What is wanted of a lock.
+/// The action of a lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockWish {
-    /// To hold it; `wait` = as soon as nobody else is in the way, which [`crate::ClientOp::Unwait`] gives up.
+    /// Acquire the lock. A wait can be cancelled with [`crate::ClientOp::Unwait`].
     Set {
-        /// For what.
+        /// Whether the lock is shared or exclusive.
         kind: LockKind,
-        /// Otherwise at once or not at all.
+        /// Wait for conflicting locks to be released instead of failing at once.
         wait: bool,
     },
-    /// To know who is in the way.
+    /// Report a conflicting lock, if there is one.
     Test {
-        /// For what.
+        /// Whether the tested lock is shared or exclusive.
         kind: LockKind,
     },
-    /// To hold nothing of these bytes.
+    /// Release all of the owner's locks in the range.
     Clear,
 }
 
-/// A lock as a front end asks for it. Answer: Meta (Lock), of Clear Meta (Done).
+/// A lock request from a front end. The result is [`ClientAnswer::Meta`] with a `Lock` outcome, or `Done` for `Clear`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockCall {
-    /// File.
+    /// The file to lock.
     pub ino: InodeId,
-    /// What sort of lock.
+    /// The lock family. Locks of different families do not conflict.
     pub family: Family,
-    /// What the front end calls the process or open file.
+    /// The front end's identifier for the lock owner, which is a process or an open file.
     pub key: u64,
-    /// The process.
+    /// The id of the requesting process.
     pub pid: u32,
-    /// First byte.
+    /// Offset of the first byte.
     pub start: u64,
-    /// The byte behind the last one.
+    /// Offset after the last byte.
     pub end: u64,
-    /// What is wanted.
+    /// The requested action.
     pub wish: LockWish,
 }
 
-/// A program that waits for a lock.
+/// A lock request that is waiting for a grant.
 #[derive(Debug)]
 pub(crate) struct Waiter {
     ino: InodeId,
     family: Family,
-    /// The group has said that it waits; until then it may not.
+    /// The leader has confirmed that the request is queued.
     known: bool,
-    /// It is to wait no longer.
+    /// The application has cancelled the wait.
     given_up: bool,
-    /// Asked last.
+    /// When the request was last sent or polled.
     asked: Nanos,
 }
 
-/// By ticket, which is the number under which the group knows the wait.
+/// Waiters by ticket. The ticket also identifies the wait to the metadata cluster.
 pub(crate) type Waiters = BTreeMap<u64, Waiter>;
-/// Who may hold locks: file, family, and what the front end calls the process or open file.
+/// Owners that may hold locks, as (file, family, owner key).
 pub(crate) type Lockers = BTreeSet<(InodeId, Family, u64)>;
 
 impl Client {
     pub(crate) fn start_lock(&mut self, ticket: u64, c: LockCall) {
         self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
-        // Whose session it is, is filled in when it is asked.
+        // The session id is filled in when the request is sent.
         let owner = LockOwner { key: c.key, ..LockOwner::default() };
         let LockCall { ino, family, pid, start, end, .. } = c;
         let lock = |kind| Lock { owner, kind, start, end, pid };
-        let whom = (ino, family, c.key);
+        let locker = (ino, family, c.key);
         let op = match c.wish {
             LockWish::Set { kind, wait } => {
-                self.lockers.insert(whom);
+                self.lockers.insert(locker);
                 if wait {
                     let asked = self.now;
                     self.lock_waits.insert(ticket, Waiter { ino, family, known: false, given_up: false, asked });
@@ -89,14 +89,14 @@ impl Client {
             LockWish::Test { kind } => MetaOp::TestLock { ino, family, lock: lock(kind) },
             LockWish::Clear => {
                 if start == 0 && end == TO_END {
-                    self.lockers.remove(&whom);
+                    self.lockers.remove(&locker);
                 }
                 MetaOp::Unlock { ino, family, owner, start, end }
             }
         };
         self.call(For::Program(ticket), op, LeaseKind::None);
     }
-    /// The group has answered one that may wait. True = it does: the program hears later.
+    /// Handles the reply to a blocking lock request. Returns true if it was queued, in which case it completes later.
     pub(crate) fn lock_answered(&mut self, ticket: u64, outcome: &Result<MetaOutcome, MetaError>) -> bool {
         let waits = matches!(outcome, Ok(MetaOutcome::Lock(LockAnswer::Waits)));
         let Some(w) = self.lock_waits.get_mut(&ticket).filter(|_| waits) else {
@@ -112,7 +112,7 @@ impl Client {
         self.wake = self.wake.min(self.now + ASK_AGAIN);
         true
     }
-    /// A program waits no longer; its operation ends with Waits, or with Held if the lock has come meanwhile.
+    /// Cancels a lock wait. Its operation ends with `Waits`, or with `Held` if the lock was granted in the meantime.
     pub(crate) fn unwait(&mut self, ticket: u64) {
         let Some(w) = self.lock_waits.get_mut(&ticket).filter(|w| !w.given_up) else { return };
         w.given_up = true;
@@ -136,14 +136,14 @@ impl Client {
             self.answer(ticket, outcome.map(ClientAnswer::Meta).map_err(crate::op::group_error));
         }
     }
-    /// A lock has come.
+    /// Handles the grant of a lock that was waited for.
     pub(crate) fn locked(&mut self, ticket: u64) {
         if self.lock_waits.get(&ticket).is_some_and(|w| w.known && !w.given_up) {
             self.lock_waits.remove(&ticket);
             self.answer(ticket, Ok(ClientAnswer::Meta(MetaOutcome::Lock(LockAnswer::Held))));
         }
     }
-    /// The answer to the question whether it has.
+    /// Handles the reply to a poll of a waiting lock request.
     pub(crate) fn waiting(&mut self, ticket: u64, outcome: Result<MetaOutcome, MetaError>) {
         match outcome {
             Ok(MetaOutcome::Lock(LockAnswer::Held)) => {
@@ -170,8 +170,8 @@ impl Client {
             self.call(For::Waiting(number), MetaOp::Waiting { ino, family, session, number }, LeaseKind::None);
         }
     }
-    /// All locks are gone with the session. What was asked of locked files before does not go on under the next session:
-    /// others may have had the lock meanwhile, and nobody knows whether the program counted on it.
+    /// Handles the loss of all locks with the session. Pending operations on locked files fail instead of resuming in
+    /// the next session: another client may have held the lock in between, and the application may have relied on it.
     pub(crate) fn locks_lost(&mut self) {
         let files: BTreeSet<InodeId> = std::mem::take(&mut self.lockers).into_iter().map(|(ino, ..)| ino).collect();
         if self.cfg.rules.lost_locks_stop_work {
@@ -183,7 +183,7 @@ impl Client {
             }
         }
         for (ticket, w) in std::mem::take(&mut self.lock_waits) {
-            // What was not answered yet ends with its call.
+            // Requests that have no reply yet fail with their metadata call.
             if w.known {
                 mark!("client.lock-wait-lost");
                 self.answer(ticket, Err(ClientError::SessionLost));

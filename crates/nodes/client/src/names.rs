@@ -1,7 +1,8 @@
-//! Attributes that may be kept without asking again, as long as the leader's word holds.
+//! Tracks which inode attributes may be cached, and for how long.
 //!
-//! An answer that may be kept makes the leader remember this client until its time is up, and ask before anything of it
-//! changes. The time counts from the sending of the question: the leader cannot have known later than that.
+//! After a cacheable reply, the leader tracks this client until the entry expires and sends an invalidation before the
+//! attributes change. The expiry counts from the sending of the query, which is never later than the leader's own start
+//! time.
 
 use crate::Client;
 use crate::events::Event;
@@ -13,20 +14,20 @@ use wire::ToMds;
 use wire::meta::Kept;
 use wire::names::KEPT;
 
-/// Inodes remembered; of more, all are forgotten at once. The leader may remember more than that.
+/// Maximum number of cached inodes. Beyond it, the whole cache is dropped. The leader may track more than this.
 const MOST: usize = 1 << 17;
 
-/// What may be kept.
+/// The set of inodes whose attributes may be cached.
 #[derive(Debug, Default)]
 pub(crate) struct Keeping {
     term: Term,
-    /// Demands of that leader to forget, the newest one seen.
+    /// Number of the newest invalidation seen from that term's leader.
     forgets: u64,
     until: Nanos,
     inos: BTreeSet<InodeId>,
-    /// Rises when some of them are not to be kept any more.
+    /// The cache generation, which increases whenever entries are invalidated.
     spell: u64,
-    /// Demands that the front end has not answered.
+    /// Invalidations that the front end has not confirmed yet.
     asked: BTreeSet<u64>,
 }
 
@@ -36,7 +37,7 @@ impl Keeping {
             *self = Keeping { term, spell: self.spell + 1, ..Keeping::default() };
         }
     }
-    /// An answer to a question first sent at `asked` tells of `inos`.
+    /// Adds `inos` from the reply to a query first sent at `asked`.
     fn told(&mut self, kept: Kept, asked: Nanos, inos: Vec<InodeId>, now: Nanos) {
         self.of_term(kept.term);
         if now >= self.until || self.inos.len() + inos.len() > MOST {
@@ -47,35 +48,35 @@ impl Keeping {
         self.until = self.until.max(asked + KEPT);
         self.inos.extend(inos);
     }
-    /// How much longer the attributes of an inode may be kept.
-    fn left(&self, ino: InodeId, now: Nanos, lapses: bool) -> Nanos {
-        let left = if lapses { self.until.since(now) } else { KEPT };
+    /// How much longer the attributes of an inode may be cached.
+    fn left(&self, ino: InodeId, now: Nanos, expires: bool) -> Nanos {
+        let left = if expires { self.until.since(now) } else { KEPT };
         if self.inos.contains(&ino) { left } else { Nanos::ZERO }
     }
 }
 
 impl Client {
-    /// How long attributes of this inode that were told by now may be given to programs without asking again; zero = not
-    /// at all. It becomes longer with answers and ends at once with [`Event::Forget`].
+    /// Returns how long the attributes received so far for this inode may be served from a cache; zero means not at
+    /// all. Further replies extend the time, and [`Event::Forget`] ends it immediately.
     pub fn kept(&self, ino: InodeId, now: Nanos) -> Nanos {
         let attached = self.attached() && self.keeping.term == self.link.term;
         if attached { self.keeping.left(ino, now, self.cfg.rules.kept_lapses) } else { Nanos::ZERO }
     }
 
-    /// A number that is another one whenever attributes that might be kept may be no more. What was told in one spell and is
-    /// [kept](Self::kept) in the same one is right.
+    /// Returns the cache generation, which changes whenever cached attributes may have become invalid. Attributes are
+    /// current if they were received in the present generation and [`Self::kept`] is non-zero.
     pub fn spell(&self) -> u64 {
         self.keeping.spell
     }
-    /// The session is over, and with it all that the leader promised.
+    /// Invalidates all cached attributes because the session has ended.
     pub(crate) fn keep_nothing(&mut self) {
         self.keeping = Keeping { spell: self.keeping.spell + 1, ..Keeping::default() };
     }
 
-    /// An answer of the leader says that what it tells may be kept.
+    /// Records that the attributes of `inos` in a reply from the leader may be cached.
     pub(crate) fn may_keep(&mut self, kept: Kept, asked: Nanos, inos: Vec<InodeId>) {
         let current = self.attached() && kept.term == self.link.term;
-        // An answer from before a demand may tell what was to be forgotten.
+        // A reply that predates an invalidation may contain the invalidated attributes.
         let late = kept.term == self.keeping.term && kept.forgets < self.keeping.forgets;
         if !current || (late && self.cfg.rules.forgotten_stays_forgotten) {
             mark!("client.kept-late");
@@ -84,10 +85,10 @@ impl Client {
         self.keeping.told(kept, asked, inos, self.now);
     }
 
-    /// The leader wants attributes forgotten.
+    /// Handles the leader's request to invalidate cached attributes.
     pub(crate) fn forget(&mut self, term: Term, number: u64, inos: Vec<InodeId>, fx: &mut Effects) {
         if !self.attached() || term != self.link.term {
-            return; // a leader of now asks again
+            return; // The current leader will repeat the request if it is needed.
         }
         let now = self.now;
         let k = &mut self.keeping;
@@ -99,7 +100,7 @@ impl Client {
         let lapsed = now >= k.until;
         let known = inos.iter().filter(|i| k.inos.remove(i)).count();
         k.spell += u64::from(known > 0);
-        // What was demanded before may name the same inodes and still be under way.
+        // An earlier invalidation of the same inodes may still be in progress in the front end.
         if (known > 0 && !lapsed) || !k.asked.is_empty() {
             mark!("client.forget");
             k.asked.insert(number);
@@ -108,7 +109,7 @@ impl Client {
         }
         self.say_forgot(number, fx);
     }
-    /// The front end has forgotten what [`Event::Forget`] named.
+    /// Handles the front end's confirmation of an [`Event::Forget`].
     pub(crate) fn forgotten(&mut self, number: u64, fx: &mut Effects) {
         if self.keeping.asked.remove(&number) {
             self.say_forgot(number, fx);
@@ -137,7 +138,7 @@ mod tests {
         Kept { term: Term(term), forgets }
     }
 
-    /// One that is attached in this term.
+    /// Returns a client that is attached in the given term.
     fn client(term: u64) -> Client {
         let mut c = Client::new(ClientConfig::new(vec![LEADER], Incarnation(1), 0), at(0));
         let (session, term) = (SessionId(5), Term(term));
@@ -147,7 +148,7 @@ mod tests {
         assert!(c.attached());
         c
     }
-    /// Numbers of the demands it says to have carried out.
+    /// Returns the numbers of the invalidations that the client has confirmed.
     fn said(fx: Effects) -> Vec<u64> {
         let number = |m| match m {
             Msg::ToMds(ToMds::Forgot { number, .. }) => Some(number),
@@ -162,45 +163,49 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_lapses_a_second_after_the_last_question() {
+    fn cached_attributes_expire_a_second_after_the_last_query() {
         let mut c = client(3);
         c.may_keep(kept(3, 0), at(0), vec![X]);
         assert_eq!(c.kept(X, at(400)), Nanos::from_millis(600));
         assert_eq!(c.kept(Y, at(400)), Nanos::ZERO);
-        let spell = c.spell();
+        let generation = c.spell();
         c.now = at(900);
         c.may_keep(kept(3, 0), at(800), vec![Y]);
-        assert_eq!((c.kept(X, at(1_700)), c.spell()), (Nanos::from_millis(100), spell), "longer, all of it");
+        assert_eq!(
+            (c.kept(X, at(1_700)), c.spell()),
+            (Nanos::from_millis(100), generation),
+            "a reply extends all entries"
+        );
         assert_eq!(c.kept(X, at(1_800)), Nanos::ZERO);
         c.now = at(1_900);
         c.may_keep(kept(3, 0), at(1_850), vec![Y]);
-        assert!(c.kept(X, at(1_900)) == Nanos::ZERO && c.kept(Y, at(1_900)) > Nanos::ZERO && c.spell() > spell);
+        assert!(c.kept(X, at(1_900)) == Nanos::ZERO && c.kept(Y, at(1_900)) > Nanos::ZERO && c.spell() > generation);
     }
 
     #[test]
-    fn another_leader_s_word_and_an_answer_behind_a_demand_count_for_nothing() {
+    fn replies_from_an_old_term_or_before_an_invalidation_are_not_cached() {
         let mut c = client(3);
         c.may_keep(kept(2, 0), at(0), vec![X]);
-        assert_eq!(c.kept(X, at(1)), Nanos::ZERO, "a leader of before");
+        assert_eq!(c.kept(X, at(1)), Nanos::ZERO, "the reply is from an earlier term");
         c.may_keep(kept(3, 1), at(0), vec![Y]);
-        assert_eq!(forget(&mut c, 3, 2, X), [2], "it keeps nothing of the kind");
+        assert_eq!(forget(&mut c, 3, 2, X), [2], "the inode is not cached, so the invalidation is confirmed at once");
         c.may_keep(kept(3, 1), at(0), vec![X]);
         assert_eq!(c.kept(X, at(1)), Nanos::ZERO);
         assert!(c.kept(Y, at(1)) > Nanos::ZERO);
-        assert_eq!(forget(&mut c, 2, 3, Y), [], "nor does its demand");
+        assert_eq!(forget(&mut c, 2, 3, Y), [], "an invalidation from an earlier term is ignored");
         c.end_session();
         assert_eq!(c.kept(Y, at(1)), Nanos::ZERO);
     }
 
     #[test]
-    fn the_front_end_forgets_first_also_what_another_demand_names() {
+    fn invalidations_are_confirmed_only_after_the_front_end_has_applied_them() {
         let mut c = client(3);
         c.may_keep(kept(3, 0), at(0), vec![X]);
-        let spell = c.spell();
+        let generation = c.spell();
         assert_eq!(forget(&mut c, 3, 1, X), []);
-        assert!(c.kept(X, at(1)) == Nanos::ZERO && c.spell() > spell);
-        assert_eq!(forget(&mut c, 3, 1, X), [], "repeated");
-        assert_eq!(forget(&mut c, 3, 2, X), [], "the kernel may still have it");
+        assert!(c.kept(X, at(1)) == Nanos::ZERO && c.spell() > generation);
+        assert_eq!(forget(&mut c, 3, 1, X), [], "a repeated request waits too");
+        assert_eq!(forget(&mut c, 3, 2, X), [], "the kernel may still have the attributes cached");
         let event = |number| Event::Forget { number, inos: vec![X] };
         assert_eq!(c.events(), [event(1), event(2)]);
         let mut fx = Effects::default();
@@ -208,6 +213,6 @@ mod tests {
         c.forgotten(1, &mut fx);
         c.forgotten(2, &mut fx);
         assert_eq!(said(fx), [1, 2]);
-        assert_eq!(forget(&mut c, 3, 1, X), [1], "its word was lost");
+        assert_eq!(forget(&mut c, 3, 1, X), [1], "a repeated request is confirmed again");
     }
 }

@@ -1,4 +1,4 @@
-//! What a program asks of a client, and the bookkeeping of operations in flight.
+//! The operations that an application submits to a client, their results, and the tracking of operations in flight.
 
 use crate::Client;
 use crate::calls::For;
@@ -13,265 +13,256 @@ use wire::names::{MetaError, MetaOp, MetaOutcome, SetTime};
 use wire::status::{ClusterReport, EventReport};
 use wire::{LeaseKind, ToMds};
 
-/// Bit of the tickets of a client's own operations.
+/// The bit that marks the tickets of the client's internal operations.
 pub(crate) const OWN_TICKETS: u64 = 1 << 63;
 
-/// An operation.
+/// An operation that an application submits with [`Client::submit`].
 #[derive(Clone, Debug)]
 pub enum ClientOp {
-    /// A namespace operation, exactly once; `want` asks for a lease on the file it names or makes in the same round trip.
+    /// A namespace operation, executed exactly once.
     Meta {
-        /// What.
+        /// The operation.
         op: MetaOp,
-        /// Lease.
+        /// The lease to acquire in the same round trip on the file that the operation refers to or creates.
         want: LeaseKind,
     },
-    /// Write bytes. Acknowledged as the file's durability says; `buffered` = as soon as they are in this client's memory,
-    /// which the program's own reads see, and a flush, a recall or time bring to the servers. What goes wrong then the
-    /// next flush of the file tells, once.
+    /// Write bytes. An unbuffered write is acknowledged according to the file's durability setting.
+    ///
+    /// A buffered write is acknowledged once it is in this client's memory, where the client's reads see it. It is
+    /// written out by a flush, a lease recall or a timer. If that fails, the file's next flush reports the error once.
     Write {
-        /// File.
+        /// The file to write.
         ino: InodeId,
         /// Byte offset.
         offset: u64,
-        /// Content.
+        /// The bytes to write.
         data: Bytes,
-        /// Answer from memory.
+        /// Acknowledge the write from memory.
         buffered: bool,
     },
-    /// Write a changed page that the front end is about to drop: as a buffered Write. It is carried out also while the lease
-    /// goes back, which waits for that.
+    /// Write a dirty page that the front end is about to drop. It acts like a buffered `Write`, but is also executed
+    /// while the lease is being returned, and the return waits for it.
     WritePage {
-        /// File.
+        /// The file to write.
         ino: InodeId,
         /// Byte offset.
         offset: u64,
-        /// Content.
+        /// The bytes to write.
         data: Bytes,
     },
-    /// Write bytes at the end of the file, wherever that is when its turn comes. Answer: Placed.
+    /// Write bytes at the end of the file, as of the time the append is executed. Returns [`ClientAnswer::Placed`].
     Append {
-        /// File.
+        /// The file to append to.
         ino: InodeId,
-        /// Content.
+        /// The bytes to append.
         data: Bytes,
-        /// Answer from memory.
+        /// Acknowledge the append from memory.
         buffered: bool,
     },
-    /// Write bytes where `expected` stands, in one step that is seen, and survives, as a whole or not at all (COMPARE AND
-    /// WRITE of SBC-4 5.3). The range lies within one chunk and one record. Answer: Done, or Differs.
+    /// Write bytes only if the range contains `expected` (COMPARE AND WRITE, SBC-4 5.3). The operation is atomic for
+    /// readers and across crashes. The range must lie within one chunk and fit into one record. Returns
+    /// [`ClientAnswer::Done`] or [`ClientAnswer::Differs`].
     CompareWrite {
-        /// File.
+        /// The file to write.
         ino: InodeId,
         /// Byte offset.
         offset: u64,
-        /// What must stand there.
+        /// The content that the range must have.
         expected: Bytes,
-        /// What is written then; as long.
+        /// The bytes to write, of the same length as `expected`.
         data: Bytes,
     },
-    /// Make a range read as zeros; where nothing is stored nothing gets stored.
+    /// Make a range read as zeros. Unallocated parts stay unallocated.
     Zero {
-        /// File.
+        /// The file to modify.
         ino: InodeId,
         /// Byte offset.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u64,
-        /// Give the space back.
+        /// Also free the range's space.
         discard: bool,
-        /// Leave the end of the file where it is; otherwise it moves behind the range.
+        /// Leave the file size unchanged. Otherwise the file grows to cover the range.
         keep_size: bool,
     },
-    /// Set where a file ends. Answer: Meta (Attr). What stood behind a lower end never comes back.
+    /// Set the file size. Truncated data never reappears. Returns [`ClientAnswer::Meta`] with the new attributes.
     Truncate {
-        /// File.
+        /// The file to resize.
         ino: InodeId,
-        /// Length in bytes.
+        /// The new size in bytes.
         size: u64,
     },
-    /// Where a file holds data and where nothing. Answer: Extents.
+    /// List the data and holes in a range. Returns [`ClientAnswer::Extents`].
     Extents {
-        /// File.
+        /// The file to query.
         ino: InodeId,
         /// Byte offset.
         offset: u64,
-        /// Bytes; what is past the end of the file is not told.
+        /// Length in bytes. The range is clipped to the file size.
         length: u64,
     },
-    /// Read bytes; shorter at the end of the file.
+    /// Read bytes. The result is shorter than requested at the end of the file.
     Read {
-        /// File.
+        /// The file to read.
         ino: InodeId,
         /// Byte offset.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u32,
     },
-    /// Make everything acknowledged so far durable: of one file, or of all.
+    /// Make all writes acknowledged so far durable.
     Flush {
-        /// File; None = all.
+        /// The file to flush, or `None` for all files.
         ino: Option<InodeId>,
     },
-    /// Give the lease on a file back.
+    /// Return the lease on a file.
     Close {
-        /// File.
+        /// The file to close.
         ino: InodeId,
     },
-    /// The program needs nothing of this file any more: what is buffered of it is forgotten, the lease goes back.
+    /// Discard the file's buffered writes and return its lease, because the application no longer needs the file.
     Drop {
-        /// File.
+        /// The file to discard.
         ino: InodeId,
     },
-    /// The front end keeps content of this file from now on, under the lease held: it wants to hear before that lease goes
-    /// back ([`crate::Event`]).
+    /// Declare that the front end caches this file's content under the current lease. It will get an [`crate::Event`]
+    /// before the lease is returned.
     Cached {
-        /// File.
+        /// The cached file.
         ino: InodeId,
     },
-    /// Answer to [`crate::Event::Revoke`]: the front end keeps nothing any more.
+    /// Confirm an [`crate::Event::Revoke`]: the front end has dropped the file's cached content.
     Revoked {
-        /// File.
+        /// The file from the event.
         ino: InodeId,
-        /// The event's.
+        /// The epoch from the event.
         epoch: LeaseEpoch,
     },
-    /// Answer to [`crate::Event::Forget`]: nothing of these attributes is kept any more.
+    /// Confirm an [`crate::Event::Forget`]: the front end has invalidated the cached attributes.
     Forgotten {
-        /// The event's.
+        /// The number from the event.
         number: u64,
     },
-    /// A lock of a program on a file.
+    /// Acquire, test or release an application lock.
     Lock(LockCall),
-    /// A program waits no longer for the lock that it asked for under this ticket.
+    /// Cancel a waiting lock request.
     Unwait {
-        /// The ticket.
+        /// The ticket of the lock request.
         ticket: u64,
     },
-    /// The cluster as the leader sees it.
+    /// Get the cluster status. Returns [`ClientAnswer::Status`].
     Status,
-    /// What has happened in the cluster. Answer: Events.
+    /// Read the cluster's event log. Returns [`ClientAnswer::Events`].
     Events {
-        /// Only later ones than the event of this number.
+        /// Return only events with a higher number than this.
         after: u64,
-        /// The newest so many.
+        /// Return at most this many events, preferring the newest.
         most: u32,
     },
-    /// Look at everything that is stored, now. Answer: Scrubbing.
+    /// Start a manual scrub of the whole cluster. Returns [`ClientAnswer::Scrubbing`].
     Scrub,
-    /// Look at what the server `cs` holds of `chunk`, now, mend what is damaged, compare it with other copies. Answer:
-    /// Inspected.
+    /// Scrub one replica now: verify it, repair any corruption and compare it with the other replicas. Returns
+    /// [`ClientAnswer::Inspected`].
     Inspect {
-        /// Whose copy.
+        /// The server that holds the replica.
         cs: CsId,
-        /// Of which chunk.
+        /// The chunk to scrub.
         chunk: ChunkId,
     },
-    /// The process of `node` has ended, as its parent knows from wait().
+    /// Report that a node's process has exited, as its parent knows from `wait()`.
     Death {
-        /// Who.
+        /// The node that exited.
         node: NodeId,
-        /// Which life; NONE = whichever.
+        /// The incarnation that exited, or `Incarnation::NONE` for any.
         incarnation: Incarnation,
     },
-    /// Give everything back and end the session.
+    /// Return all leases and end the session.
     Detach,
     /// Send the buffered writes of a file to the servers and wait until they are acknowledged, without a disk flush. Reports
     /// a failed buffered write once, as a flush does.
     WriteOut {
-        /// File.
+        /// The file to write out.
         ino: InodeId,
     },
-    /// Flush all files and report failed buffered writes per file. Answer: Synced.
+    /// Flush all files and report failed buffered writes per file. Returns [`ClientAnswer::Synced`].
     SyncAll,
 }
 
-/// What came of it.
+/// The result of a successful operation.
 #[derive(Clone, PartialEq, Debug)]
 pub enum ClientAnswer {
-    /// Done.
+    /// The operation completed and has no result value.
     Done,
-    /// Of a namespace operation.
+    /// The outcome of a namespace operation.
     Meta(MetaOutcome),
-    /// Bytes read.
+    /// The bytes that were read.
     Data(Bytes),
-    /// Where an append was placed: the offset of its first byte.
+    /// The offset of the first byte of an append.
     Placed(u64),
-    /// What stands there differs from what was expected, so many bytes behind the beginning of the range; nothing was written.
+    /// A compare-and-write found a mismatch at this offset from the start of its range. Nothing was written.
     Differs(u64),
-    /// Runs of data and of nothing, in order and without gaps.
+    /// The data and hole extents of the range, in order and without gaps.
     Extents(Vec<Extent>),
-    /// Report.
+    /// The cluster status.
     Status(Box<ClusterReport>),
-    /// What has happened, oldest first.
+    /// Cluster events, oldest first.
     Events(Vec<EventReport>),
-    /// Number of the look that begins.
+    /// The number of the scrub that was started.
     Scrubbing(u64),
-    /// What a look at one copy has come to.
+    /// The result of scrubbing one replica.
     Inspected {
-        /// As the server said last; its earlier lives are counted.
+        /// The server's last progress report, including repairs made before any restart of the server.
         look: ChunkLook,
-        /// It does not answer, or no more.
+        /// The server stopped replying before the scrub ended.
         silent: bool,
     },
     /// Everything is durable, except that writes to these files were lost.
     Synced(Vec<(InodeId, ClientError)>),
 }
 
-/// A run of bytes of a file.
+/// A range of a file that is either data or a hole.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Extent {
-    /// First byte.
+    /// Offset of the first byte.
     pub offset: u64,
-    /// Bytes.
+    /// Length in bytes.
     pub length: u64,
-    /// Something is stored there; otherwise it is zeros.
+    /// True for stored data, false for a hole, which reads as zeros.
     pub data: bool,
 }
 
-/// Why it did not work.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The reason why an operation failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The metadata group refused.
+    /// The metadata cluster refused the operation.
+    #[error("{0}")]
     Meta(MetaError),
-    /// The lease was taken away while the write was under way; it may or may not have happened.
+    /// The lease was revoked while the write was in flight. The write may or may not have been applied.
+    #[error("the file's lease was revoked during a write because this host did not respond in time; retry the write")]
     LeaseLost,
     /// Writes acknowledged since the last flush were lost because all servers of a chunk lost power. Reported once.
+    #[error("writes since the last flush were lost: every server of a chunk lost power; write them again")]
     WritesLost,
-    /// The session ended while the operation was under way; it may or may not have happened.
+    /// The session ended while the operation was in flight. The operation may or may not have been applied.
+    #[error("the session with the cluster ended during the operation; try again")]
     SessionLost,
-    /// No copy has these bytes any more as they were written.
+    /// The requested bytes are corrupt on every replica.
+    #[error(
+        "this part of the file is corrupt on every replica; restore it from a backup (`pstorage status` lists the chunk)"
+    )]
     DataLost,
 }
-impl std::fmt::Display for ClientError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            ClientError::Meta(e) => write!(f, "{e}"),
-            ClientError::LeaseLost => f.write_str(
-                "the cluster took the file's lease away during a write (this host did not answer in time); write it again",
-            ),
-            ClientError::WritesLost => f.write_str(
-                "writes since the last flush were lost: every server of a chunk lost power; write them again",
-            ),
-            ClientError::DataLost => f.write_str(
-                "every copy of this part of the file is damaged; restore it from a backup (`pstorage status` names the chunk)",
-            ),
-            ClientError::SessionLost => f.write_str("the session with the cluster ended during the operation; try again"),
-        }
-    }
-}
-impl std::error::Error for ClientError {}
 
 /// An operation in flight.
 #[derive(Debug)]
 pub(crate) struct Op {
-    /// Pieces not yet done.
+    /// Number of unfinished parts.
     pub left: usize,
     pub kind: OpKind,
     pub error: Option<ClientError>,
     /// When it began.
     pub since: Nanos,
-    /// What a program waits for, and its bytes.
+    /// The kind of I/O and its size in bytes, for latency measurement.
     work: Option<(Work, u32)>,
 }
 impl Op {
@@ -291,40 +282,40 @@ pub(crate) enum OpKind {
         ino: InodeId,
         at: Option<u64>,
         data: Bytes,
-        /// No piece of it was issued.
+        /// No piece has been issued yet.
         whole: bool,
     },
-    /// Zeros.
+    /// A zeroing operation.
     Change {
         ino: InodeId,
     },
     Truncate {
         ino: InodeId,
     },
-    /// Dirty bytes on their way to the servers; nobody hears of its end.
+    /// A write-out of dirty bytes. Its completion is not reported to the application.
     WriteOut {
         ino: InodeId,
         bytes: u64,
     },
-    /// A part of a stage of a file.
+    /// An internal step of a file's stage.
     Own(Own),
     Extents {
         offset: u64,
         length: u64,
         runs: Vec<(u64, u64)>,
     },
-    /// Filled piece by piece; `skip`..`skip + length` of `buf` is what was asked for.
+    /// A read, whose parts are collected as (offset from the first block, data).
     Read {
         ino: InodeId,
         offset: u64,
         length: u32,
         parts: Vec<(usize, Bytes)>,
-        /// So much was asked for; `length` is what of it lies before the end.
+        /// The requested length. `length` is that clipped to the file size.
         wanted: u32,
-        /// Under which lease that was found.
+        /// The lease under which `length` was determined.
         under: LeaseEpoch,
     },
-    /// Waits for a call, a flush or a return.
+    /// Waits for a metadata call, a flush or the return of a lease.
     Call,
     Close {
         ino: InodeId,
@@ -332,18 +323,18 @@ pub(crate) enum OpKind {
     Detach,
 }
 
-/// Operations of the client's own.
+/// The internal steps of a file's stages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Own {
-    /// Zeros behind an end that was cut; then their flush.
+    /// Zeroes the range left by a truncation. `ZerosFlush` follows.
     Zeros(InodeId, LeaseEpoch),
     ZerosFlush(InodeId, LeaseEpoch),
-    /// Content of the inode goes into the first chunk; then its flush.
+    /// Writes inline data to the first chunk. `InlineFlush` follows.
     Body(InodeId, LeaseEpoch),
     BodyFlush(InodeId, LeaseEpoch),
 }
 impl Own {
-    /// Which file, under which lease.
+    /// Returns the step's file and lease epoch.
     pub fn about(self) -> (InodeId, LeaseEpoch) {
         match self {
             Own::Zeros(i, e) | Own::ZerosFlush(i, e) | Own::Body(i, e) | Own::BodyFlush(i, e) => (i, e),
@@ -351,7 +342,7 @@ impl Own {
     }
 }
 impl OpKind {
-    /// The file it changes.
+    /// The file that the operation modifies, if any.
     pub fn changes(&self) -> Option<InodeId> {
         match self {
             OpKind::Write { ino }
@@ -363,7 +354,7 @@ impl OpKind {
         }
     }
 }
-/// An error of the group as the program hears it.
+/// Converts a metadata error into the error that the application sees.
 pub(crate) fn group_error(e: MetaError) -> ClientError {
     match e {
         MetaError::SessionGone => ClientError::SessionLost,
@@ -372,7 +363,7 @@ pub(crate) fn group_error(e: MetaError) -> ClientError {
 }
 
 impl Client {
-    /// Tickets of this client's own operations lie above those of programs.
+    /// Allocates a ticket for an internal operation. These lie above all application tickets.
     pub(crate) fn own_ticket(&mut self) -> u64 {
         OWN_TICKETS | self.id()
     }
@@ -399,7 +390,7 @@ impl Client {
             }
             ClientOp::Meta { op, want } => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
-                // What this client writes under a lease ends where it says; so it takes note of what it sets itself.
+                // The write-lease holder is authoritative for size and mtime, so it must track the values that it sets.
                 if let MetaOp::Setattr { ino, set } = &op
                     && let Some(f) = self.files.get_mut(ino)
                 {
@@ -541,12 +532,12 @@ impl Client {
         }
     }
 
-    /// A change of nothing is done at once.
+    /// Completes an empty change that was just queued.
     fn unqueue(&mut self, ticket: u64, ino: InodeId) {
         self.file(ino).waiting.pop_back();
         self.finish_op(ticket);
     }
-    /// One piece of an operation is done.
+    /// Records that one part of an operation has ended, and completes the operation after the last part.
     pub(crate) fn op_part_done(&mut self, ticket: u64, error: Option<ClientError>) {
         let Some(op) = self.ops.get_mut(&ticket) else { return };
         op.left = op.left.saturating_sub(1);
@@ -592,7 +583,7 @@ impl Client {
             self.meter.note(self.now, work, bytes.into(), self.now.since(op.since));
         }
     }
-    /// Ends an operation with this answer.
+    /// Ends an operation with this result.
     pub(crate) fn answer(&mut self, ticket: u64, answer: Result<ClientAnswer, ClientError>) {
         if ticket & OWN_TICKETS != 0 {
             if let Some(op) = self.ops.get_mut(&ticket) {
@@ -609,7 +600,7 @@ impl Client {
             self.finished.push((ticket, answer));
         }
     }
-    /// Ends a read that found nothing to read, or fails it.
+    /// Completes a read with the parts collected so far, or fails it with `error`.
     pub(crate) fn end_read(&mut self, ticket: u64, error: Option<ClientError>) {
         if let Some(op) = self.ops.get_mut(&ticket) {
             op.error = op.error.or(error);
@@ -618,7 +609,7 @@ impl Client {
     }
 }
 
-/// Joins the parts of a read. Parts are (offset from the first block, whole blocks).
+/// Concatenates the parts of a read, given as (offset from the first block, whole blocks).
 fn assemble(offset: u64, length: u32, mut parts: Vec<(usize, Bytes)>) -> Bytes {
     let skip = (offset % u64::from(types::BLOCK)) as usize;
     let length = length as usize;

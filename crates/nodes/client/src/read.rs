@@ -1,5 +1,6 @@
-//! Reads: planned per chunk, asked of one member (of another when it is slow), handed out under promises
-//! (rules R1 to R4 and L5).
+//! The read path. A read is split per chunk and sent to one member, or to another if that one is slow. Its data is
+//! returned only while enough chunk read leases are held (rules R1 to R4 and L5 in
+//! `docs/internals/protocols/replication.md`).
 
 use crate::calls::For;
 use crate::chunks::Ready;
@@ -15,55 +16,55 @@ use types::{BLOCK, ChunkId, CsId, INLINE_MAX, InodeId, LeaseEpoch, Member, Nanos
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::{CopyAns, DataCtl, DataMsg, LeaseKind, Msg};
 
-/// Another member is asked after so long.
+/// Base delay before a read is also sent to another member.
 const HEDGE: Nanos = Nanos::from_millis(50);
-/// … and that server is asked last for so long, where others have the bytes too.
+/// How long a server that caused such a hedged read is tried last.
 const LATE: Nanos = Nanos::from_secs(10);
-/// Answers queue on this host's link: each byte that is asked for adds so many nanoseconds to [`HEDGE`], twice what it takes at
-/// 1 Gbit/s. Asking twice there makes every other read late as well.
+/// Nanoseconds added to [`HEDGE_DELAY`] per outstanding byte, twice the transfer time at 1 Gbit/s. Replies queue on
+/// this host's link, and duplicate requests would delay every other read too.
 const BYTE: u64 = 16;
 const HEDGE_MAX: Nanos = Nanos::from_millis(600);
-/// A member that leaves a read unanswered for so long is reported.
+/// A member that does not answer a read within this time is reported as unresponsive.
 const SILENT: Nanos = Nanos::from_millis(1000);
-/// Bytes that no member has undamaged for so long are lost.
+/// A range counts as lost once it has been corrupt on all members for this long.
 const LOST: Nanos = Nanos::from_secs(10);
 const PROMISE_AGAIN: Nanos = Nanos::from_millis(30);
 
-/// A part of a read within one chunk.
+/// The part of a read that lies within one chunk.
 #[derive(Debug)]
 pub(crate) struct Reading {
     pub ino: InodeId,
     pub ticket: u64,
-    /// A partial write that needs this block, instead of a ticket.
+    /// The token of the partial write that needs this data. If set, `ticket` is unused.
     pub rmw: Option<u64>,
     index: u32,
     chunk: Option<ChunkId>,
     offset: u32,
     length: u32,
-    /// Place of this part in what the program asked for.
+    /// Offset of this part from the first block of the application's read.
     at: usize,
     asked: Vec<CsId>,
-    /// When the program asked.
+    /// When the read was begun.
     begun: Nanos,
     since: Nanos,
     asked_at: Nanos,
     promised_at: Nanos,
     dirty: bool,
-    /// It asks where data stands instead of for the data.
+    /// The part requests the allocated ranges instead of the data.
     extents: bool,
-    /// Members whose bytes did not match their checksums, and since when.
+    /// Members whose data failed its checksums. `bad_since` is the time of the first failure.
     bad: Vec<CsId>,
     bad_since: Nanos,
     got: Option<(Member, Got)>,
 }
-/// What a member answered.
+/// A member's reply to a read.
 #[derive(Clone, Debug)]
 enum Got {
     Data(Bytes),
-    /// (offset, length) within the chunk.
+    /// Allocated ranges within the chunk, as (offset, length).
     Extents(Vec<(u32, u32)>),
 }
-/// Longest part of a read that is asked for in one piece although it crosses a record's border.
+/// A read of up to this size is not split at record boundaries.
 const PART_MAX: u64 = 2 << 20;
 
 impl crate::window::Request for Reading {
@@ -95,20 +96,20 @@ impl Reading {
             got: None,
         }
     }
-    /// A write is issued: an answer that crosses it is worth nothing (R2).
+    /// Invalidates the pending reply if it overlaps a newly issued write (R2).
     pub(crate) fn met_write(&mut self, chunk: ChunkId, offset: u32, length: u32) {
         if self.chunk == Some(chunk) && offset < self.offset + self.length && self.offset < offset + length {
             self.dirty = true;
         }
     }
-    /// Dirty bytes of the file are on their way out of memory.
+    /// Invalidates the pending reply if it overlaps dirty bytes that are leaving the buffer.
     pub(crate) fn met_range(&mut self, chunk_log2: u8, start: u64, end: u64) {
         let from = (u64::from(self.index) << chunk_log2) + u64::from(self.offset);
         if start < from + u64::from(self.length) && from < end {
             self.dirty = true;
         }
     }
-    /// It was asked of this chunk.
+    /// Whether the part was sent for this chunk.
     pub(crate) fn of(&self, chunk: ChunkId) -> bool {
         self.chunk == Some(chunk)
     }
@@ -121,7 +122,7 @@ impl Reading {
 }
 
 impl Client {
-    /// Plans waiting reads and asks for what can be asked for.
+    /// Splits queued reads into parts and sends those that are ready.
     pub(crate) fn pump_reads(&mut self, ino: InodeId, fx: &mut Effects) {
         loop {
             let Some(f) = self.files.get(&ino) else { return };
@@ -142,7 +143,7 @@ impl Client {
         }
         self.pump_stalled(ino, false, fx);
     }
-    /// Asks again for what has to be read for partial writes: writing out waits for them.
+    /// Sends only the stalled reads that partial writes need, because write-outs wait for them.
     pub(crate) fn pump_own_reads(&mut self, ino: InodeId, fx: &mut Effects) {
         self.pump_stalled(ino, true, fx);
     }
@@ -159,8 +160,8 @@ impl Client {
             }
         }
     }
-    /// Cuts a read into parts. False = not now: where the file ends, or that what is in memory counts, must be confirmed
-    /// first, because no server's promise vouches for it (R3).
+    /// Splits a read into parts. Returns false if the leader must first confirm the lease, because no chunk read lease
+    /// covers the file size or content served from memory (R3).
     fn plan_read(&mut self, ino: InodeId, ticket: u64, fx: &mut Effects) -> bool {
         let Some(f) = self.files.get(&ino) else { return true };
         let (size, log2) = (f.end(), f.layout.chunk_log2);
@@ -189,7 +190,7 @@ impl Client {
             self.empty_read(ticket);
         } else if in_inode && extents {
             if let OpKind::Extents { runs, .. } = &mut op.kind {
-                // What lies behind the longest body is a hole.
+                // Everything beyond the inline size limit is a hole.
                 let body = (offset + real).min(INLINE_MAX as u64).saturating_sub(offset);
                 runs.push((offset, body));
             }
@@ -242,7 +243,7 @@ impl Client {
         }
         id
     }
-    /// Reads one block for a partial write.
+    /// Reads the blocks that a partial write or compare-and-write needs.
     pub(crate) fn read_for(
         &mut self,
         token: u64,
@@ -292,14 +293,15 @@ impl Client {
             }
         }
     }
-    /// Something that the program was told is written is on its way to this range and not yet a record.
+    /// Whether the range overlaps an acknowledged write or a read-modify-write that has not been issued as a record
+    /// yet.
     fn in_the_way(&self, ino: InodeId, index: u32, offset: u32, length: u32) -> bool {
         let Some(f) = self.files.get(&ino) else { return false };
         let meets = |o: u32, l: u32| o < offset + length && offset < o + l;
         f.pieces.iter().any(|p| p.told && p.index == index && meets(p.offset, p.content.length()))
             || f.chunks.get(&index).is_some_and(|c| c.locked.iter().any(|(o, l, _)| meets(*o, *l)))
     }
-    /// Back to the queue: the lease changed, or the answer was worth nothing.
+    /// Requeues a read part, because the lease has changed or its reply was invalid.
     pub(crate) fn stall_read(&mut self, id: u64) {
         let Some(r) = self.reads.get_mut(&id) else { return };
         r.fresh();
@@ -311,7 +313,7 @@ impl Client {
         self.dirty.insert(ino);
     }
 
-    /// Asks the next member.
+    /// Sends the read to the next member.
     fn ask(&mut self, id: u64, fx: &mut Effects) {
         let now = self.now;
         let Some(r) = self.reads.get_mut(&id) else { return };
@@ -322,10 +324,10 @@ impl Client {
         if members.is_empty() {
             return;
         }
-        // Spread over the members by place, so that neighbours of a sequential reader share one server's cache.
+        // Choose the member by position, so that sequential reads of nearby blocks share one server's cache.
         let start = (r.offset >> 20) as usize + r.index as usize;
         let order = (0..members.len()).map(|i| members[(start + i) % members.len()]);
-        // The disk of one server may be slow for hours: it is tried again now and then, and the rest goes elsewhere.
+        // A server's disk may be slow for hours. Prefer other members, and retry that server only occasionally.
         let late = |m: &Member| self.late.get(&m.cs).is_some_and(|until| now < *until);
         let fresh = order.clone().filter(|m| !r.asked.contains(&m.cs)).min_by_key(late);
         let m = match fresh {
@@ -339,22 +341,22 @@ impl Client {
         r.asked_at = now;
         let req = s.request(m, now);
         let (offset, length) = (r.offset, r.length);
-        let question = match r.extents {
+        let request = match r.extents {
             true => DataCtl::Allocation { req, id, offset, length },
             false => DataCtl::Read { req, id, offset, length },
         };
-        fx.send.push((NodeId::Cs(m.cs), Msg::Data(question)));
-        // The others are asked for a promise at once where one will be missing when the answer is here.
+        fx.send.push((NodeId::Cs(m.cs), Msg::Data(request)));
+        // Request read leases from other members now if too few would be valid when the reply arrives.
         self.ask_promises(id, Nanos::from_millis(100), fx);
         self.wake = self.wake.min(now + Nanos::from_millis(20));
     }
-    /// Promises of members that end later than `margin` from now.
+    /// Counts the members whose read lease is valid for more than `margin` from now.
     fn promises(&self, members: &[Member], margin: Nanos) -> usize {
         let good =
             |m: &&Member| self.promises.get(&m.cs).is_some_and(|p| p.until > self.now + margin && self.counts(p.fence));
         members.iter().filter(good).count()
     }
-    /// A promise that names this fence says something: all that the session lost up to it is known.
+    /// Whether a read lease that carries `fence` is usable, which requires knowing every lease lost up to that fence.
     fn counts(&self, fence: LeaseEpoch) -> bool {
         fence <= self.link.settled || !self.cfg.rules.promises_name_fences
     }
@@ -397,20 +399,20 @@ impl Client {
             mark!("client.read-damaged");
             self.stats.bad_crc += 1; // R4
             fx.log
-                .push(format!("read of {:?} from {cs:?}: checksum does not match; asking another member", d.ans.chunk));
+                .push(format!("checksum mismatch reading {:?} from {cs:?}; retrying on another replica", d.ans.chunk));
             return self.bad_answer(cs, d.id, fx);
         }
         r.got = Some((Member { cs, copy: d.ans.copy }, Got::Data(d.payload)));
         self.hand_out(d.id, fx);
     }
-    /// The server is told, which mends what is damaged; another member is asked. Where all members are damaged at once,
-    /// they are given time to help each other before the bytes count as lost.
+    /// Reports suspected corruption to the server, which repairs it, and tries another member. If all members are
+    /// corrupt, they get time to repair each other before the data counts as lost.
     fn bad_answer(&mut self, cs: CsId, id: u64, fx: &mut Effects) {
         let now = self.now;
         let Some(r) = self.reads.get_mut(&id) else { return };
         let Some(chunk) = r.chunk else { return };
-        let doubt = wire::integrity::Care::Doubt { chunk, offset: r.offset, length: r.length };
-        fx.send.push((NodeId::Cs(cs), Msg::Care(doubt)));
+        let report = wire::integrity::Care::Doubt { chunk, offset: r.offset, length: r.length };
+        fx.send.push((NodeId::Cs(cs), Msg::Care(report)));
         if r.bad.is_empty() {
             r.bad_since = now;
         }
@@ -433,12 +435,12 @@ impl Client {
             f.stalled_reads.remove(&id);
         }
         match r.rmw {
-            // It may not invent what it does not overwrite.
+            // A partial write must fail instead of making up the bytes that it does not overwrite.
             Some(token) => self.rmw_lost(token, ClientError::DataLost),
             None => self.op_part_done(r.ticket, Some(ClientError::DataLost)),
         }
     }
-    /// Where data stands, by one member.
+    /// Handles a member's list of allocated ranges.
     pub(crate) fn allocation(&mut self, cs: CsId, ans: CopyAns, id: u64, runs: Vec<(u32, u32)>, fx: &mut Effects) {
         self.copy_answer(cs, &ans, fx);
         let offset = self.reads.get(&id).map_or(0, |r| r.offset);
@@ -449,17 +451,17 @@ impl Client {
         r.got = Some((Member { cs, copy: ans.copy }, Got::Extents(runs)));
         self.hand_out(id, fx);
     }
-    /// Is this the answer that read `id` waits for? A refusal makes it ask somebody else.
+    /// Returns whether this is a successful reply that read `id` is waiting for. After a refusal, tries another member.
     fn answers(&mut self, cs: CsId, ans: &CopyAns, id: u64, offset: u32, extents: bool, fx: &mut Effects) -> bool {
         let Some(r) = self.reads.get_mut(&id) else { return false };
         let held = self.files.get(&r.ino).and_then(|f| f.epoch()) == Some(ans.epoch);
-        // An answer to an earlier asking may have crossed the write because of which it is asked again (R2).
+        // A reply to an earlier attempt may have raced with the write that caused the retry (R2).
         let late = Nanos(ans.stamp) < r.since && self.cfg.rules.reads_wait_for_writes;
         if !held || late || !r.of(ans.chunk) || r.offset != offset || r.got.is_some() || r.extents != extents {
             return false;
         }
         if ans.refusal == Some(wire::Refusal::BadCrc) {
-            self.bad_answer(cs, id, fx); // its disk does not give the bytes at all
+            self.bad_answer(cs, id, fx); // The server could not read the data from its disk.
             return false;
         }
         if ans.refusal.is_some() {
@@ -469,7 +471,7 @@ impl Client {
                     self.ask(id, fx);
                 } else {
                     mark!("client.read-refused-by-all");
-                    r.asked_at = self.now; // they are asked again after a while, not as fast as they can refuse
+                    r.asked_at = self.now; // Retry after a delay instead of as fast as the servers refuse.
                     self.wake = self.wake.min(self.now + HEDGE);
                 }
             }
@@ -477,7 +479,7 @@ impl Client {
         }
         true
     }
-    /// Gives data to the program if everything that must hold does (R2, R3, L5).
+    /// Delivers a read part if it is still valid and enough read leases are held (R2, R3, L5).
     fn hand_out(&mut self, id: u64, fx: &mut Effects) {
         let rules = self.cfg.rules;
         let Some(r) = self.reads.get(&id) else { return };
@@ -496,15 +498,15 @@ impl Client {
             self.link.hurry_renew(self.now);
             return;
         }
-        let vouched = !rules.promises || self.promises(&s.view().members, Nanos::ZERO) >= s.promises_needed();
+        let validated = !rules.promises || self.promises(&s.view().members, Nanos::ZERO) >= s.promises_needed();
         let read = if let Got::Data(d) = &got { Some((r.offset, &d[..])) } else { None };
-        if !vouched && !r.rmw.is_some_and(|t| self.goes_into_a_record(t, read)) {
+        if !validated && !r.rmw.is_some_and(|t| self.goes_into_a_record(t, read)) {
             mark!("client.promises-missing");
             return self.ask_promises(id, Nanos::ZERO, fx);
         }
-        self.part_read(id, got, vouched, fx);
+        self.part_read(id, got, validated, fx);
     }
-    fn part_read(&mut self, id: u64, got: Got, vouched: bool, fx: &mut Effects) {
+    fn part_read(&mut self, id: u64, got: Got, validated: bool, fx: &mut Effects) {
         let Some(r) = self.reads.remove(&id) else { return };
         if let Some(f) = self.files.get_mut(&r.ino) {
             f.stalled_reads.remove(&id);
@@ -513,7 +515,7 @@ impl Client {
             }
         }
         match (got, r.rmw) {
-            (Got::Data(data), Some(token)) => return self.rmw_read(token, r.offset, data, vouched, fx),
+            (Got::Data(data), Some(token)) => return self.rmw_read(token, r.offset, data, validated, fx),
             (Got::Data(data), None) => {
                 let data = self.with_dirty(&r, data);
                 let epoch = self.held_epoch(r.ino);
@@ -521,7 +523,8 @@ impl Client {
                     parts.push((r.at, data));
                     if *under != epoch && self.cfg.keeps_pages {
                         mark!("client.read-over-leases");
-                        // The end, and other parts, were right in their time; kept longer they may be wrong.
+                        // The size and the other parts were read under an earlier lease and would be stale in the front
+                        // end's cache.
                         return self.read_again(r.ino, r.ticket);
                     }
                 }
@@ -535,18 +538,18 @@ impl Client {
         }
         self.op_part_done(r.ticket, None);
     }
-    /// Epoch of the lease that reads go by; none when it is on its way back.
+    /// Epoch of the lease that reads use, or `NONE` while it is being returned.
     fn held_epoch(&self, ino: InodeId) -> LeaseEpoch {
         self.files.get(&ino).and_then(|f| f.held()).map_or(LeaseEpoch::NONE, |l| l.epoch)
     }
-    /// Reads that were planned under a lease of this client's own are to go another way.
+    /// Requeues reads that were split under this client's own lease, so that they go through the write proxy.
     pub(crate) fn unplan_reads(&mut self, ino: InodeId) {
         let Some(f) = self.files.get(&ino) else { return };
         let planned = f.stalled_reads.iter().filter_map(|id| self.reads.get(id)).filter(|r| r.rmw.is_none());
         let tickets: BTreeSet<u64> = planned.map(|r| r.ticket).collect();
         tickets.into_iter().for_each(|t| self.read_again(ino, t));
     }
-    /// Begins a read anew.
+    /// Restarts a read from the beginning.
     fn read_again(&mut self, ino: InodeId, ticket: u64) {
         let others: Vec<u64> = self.reads.iter().filter(|(_, r)| r.ticket == ticket).map(|(id, _)| *id).collect();
         for id in others {
@@ -565,7 +568,7 @@ impl Client {
         self.file(ino).waiting_reads.push_back(ticket);
         self.dirty.insert(ino);
     }
-    /// What is in memory here lies over what the servers have.
+    /// Overlays buffered dirty bytes on the data from the servers.
     fn with_dirty(&self, r: &Reading, data: Bytes) -> Bytes {
         let Some(f) = self.files.get(&r.ino) else { return data };
         let start = (u64::from(r.index) << f.layout.chunk_log2) + u64::from(r.offset);
@@ -584,13 +587,13 @@ impl Client {
         stored.chain(f.buffer.ranges(start, start + u64::from(r.length))).collect()
     }
 
-    /// The body of an inline file has come.
+    /// Handles the inline data that was fetched for a read.
     pub(crate) fn body_read(&mut self, ino: InodeId, ticket: u64, outcome: Result<MetaOutcome, MetaError>) {
         let Some(op) = self.ops.get(&ticket) else { return };
         let OpKind::Read { offset, length, .. } = op.kind else { return };
         if self.cfg.keeps_pages && self.files.get(&ino).is_none_or(|f| f.held().is_none()) {
             mark!("client.body-without-lease");
-            // Somebody may have written it since, and the front end could not be told to drop it.
+            // Another client may have written the file since, and the front end would get no notice to drop the data.
             return self.read_again(ino, ticket);
         }
         match outcome {
@@ -598,11 +601,11 @@ impl Client {
                 let start = (offset as usize).min(b.len());
                 let end = (start + length as usize).min(b.len());
                 let mut data = b[start..end].to_vec();
-                // A file that was lengthened may end behind its body.
+                // A file that was extended may be longer than its inline data.
                 data.resize(length as usize, 0);
                 self.answer(ticket, Ok(crate::ClientAnswer::Data(data.into())));
             }
-            // It has moved to chunks, perhaps by this client's own doing while the question was under way.
+            // The content has moved to chunks, possibly by this client while the request was in flight.
             Err(MetaError::Invalid) => {
                 self.body_moved(ino);
                 self.file(ino).waiting_reads.push_back(ticket);
@@ -638,7 +641,7 @@ impl Client {
                 self.accuse(id, fx);
             }
             let Some(r) = self.reads.get(&id) else { continue };
-            // One other member is tried in any case. Beyond that, asking again would only lengthen the queues.
+            // One other member is always tried. Further attempts on busy servers would only lengthen their queues.
             let queued = r.bad.is_empty()
                 && r.asked.len() > 1
                 && r.asked.iter().any(|cs| self.ways.is_catching_up(*cs, r.asked_at, now));
@@ -650,20 +653,20 @@ impl Client {
             }
         }
     }
-    /// Members that neither answer reads nor give promises are reported, as a writer would.
+    /// Reports members that neither answer reads nor grant read leases, as a writer would.
     fn accuse(&mut self, id: u64, fx: &mut Effects) {
         let now = self.now;
         let Some(r) = self.reads.get(&id) else { return };
         let (ino, index, data) = (r.ino, r.index, r.got.is_some());
         let asked = r.asked.clone();
-        // A reply that spent long in a queue brings an expired read lease, but its server is not silent.
+        // A reply that spent long in a queue carries an expired read lease, but its server is not unresponsive.
         let backlog = Nanos(now.0.saturating_sub(crate::PROMISE.0));
-        let promised: Vec<CsId> = self.promises.iter().filter(|(_, p)| p.until > now).map(|(cs, _)| *cs).collect();
+        let leased: Vec<CsId> = self.promises.iter().filter(|(_, p)| p.until > now).map(|(cs, _)| *cs).collect();
         let Some(c) = self.files.get_mut(&ino).and_then(|f| f.chunks.get_mut(&index)) else { return };
         let chunk = c.id;
         let Some(s) = &mut c.seq else { return };
-        // At its smallest a view is read by the promise of any one member. A complaint would only have the lease taken back, and
-        // with a member dead nobody could read until it is replaced.
+        // A minimal view needs the read lease of only one member. A report would just get the file's lease revoked, and
+        // with one member dead no client could read until it is replaced.
         if data && s.promises_needed() <= 1 {
             return;
         }
@@ -672,7 +675,7 @@ impl Client {
             .members
             .iter()
             .map(|m| m.cs)
-            .filter(|cs| !promised.contains(cs) && (data || asked.contains(cs)))
+            .filter(|cs| !leased.contains(cs) && (data || asked.contains(cs)))
             .filter(|cs| !self.ways.is_catching_up(*cs, backlog, now))
             .collect();
         let mut out = SeqOut::default();

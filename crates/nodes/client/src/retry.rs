@@ -1,4 +1,4 @@
-//! Has an operation happened whose answer never came? The copies of the chunks where it can stand remember.
+//! Determines whether an unanswered shared-writer operation was applied, from the operation tables of the replicas.
 
 use crate::Client;
 use crate::chunks::Ready;
@@ -10,37 +10,37 @@ use replica::ops::Became;
 use types::{InodeId, Nanos};
 use wire::share::Placed;
 
-/// What is known of an operation.
+/// The result of looking up an operation.
 pub(crate) enum Known {
-    /// It has happened, at this offset in the file.
+    /// It was applied at this file offset.
     Happened {
         at: u64,
         placed: Placed,
     },
-    /// Its sharer has gone on since.
+    /// Its shared writer has since reused the slot.
     Past,
     Not,
-    /// Not yet.
+    /// The result is not available yet.
     Later,
-    /// It cannot be told under this lease.
+    /// The result cannot be determined under this lease.
     Nobody,
 }
 
 impl Client {
-    /// Looks for an operation, under a lease for writing. `append`: it may stand anywhere behind the place where the file
-    /// ended when it was asked for.
+    /// Looks up an operation under a write lease. An `append` may be anywhere beyond the size that the file had when it
+    /// was submitted.
     pub(crate) fn look_up(&mut self, ino: InodeId, t: &Tried, append: bool, since: Nanos, fx: &mut Effects) -> Known {
         let Some(f) = self.files.get(&ino).filter(|_| t.sent) else { return Known::Not };
         if f.body == Body::Yes || f.small.is_some() {
-            return Known::Not; // it would have moved the content into chunks
+            return Known::Not; // Applying it would have moved the content to chunks.
         }
-        let cut = f.truncate_gen != t.begun.truncate_gen;
+        let truncated = f.truncate_gen != t.begun.truncate_gen;
         let log2 = f.layout.chunk_log2;
         let first = (t.after >> log2) as u32;
         let last = if append { (f.end().max(f.taken_end) >> log2) as u32 } else { first };
         for index in first..=last.max(first) {
             match self.chunk_ready_since(ino, index, false, since, fx) {
-                Ready::Hole if cut => return self.cut_off(),
+                Ready::Hole if truncated => return self.cut_off(),
                 Ready::Hole => continue,
                 Ready::Wait => return Known::Later,
                 Ready::Yes => {}
@@ -49,7 +49,7 @@ impl Client {
             let Some(c) = f.chunks.get(&index) else { return Known::Later };
             let Some(ops) = &c.ops else { return Known::Nobody };
             match ops.find(t.op) {
-                Became::Not if cut && c.id > t.begun.chunks => return self.cut_off(),
+                Became::Not if truncated && c.id > t.begun.chunks => return self.cut_off(),
                 Became::Not => {}
                 Became::Past => return Known::Past,
                 Became::Done(d) => {
@@ -59,14 +59,14 @@ impl Client {
                 }
             }
         }
-        if cut && append { self.cut_off() } else { Known::Not }
+        if truncated && append { self.cut_off() } else { Known::Not }
     }
-    /// The file was cut since it was asked for, and with what was cut off it may have gone.
+    /// The file was truncated after the operation was submitted, which may have removed the evidence of it.
     fn cut_off(&self) -> Known {
         mark!("client.tried-before-a-cut");
         Known::Nobody
     }
-    /// It has: the operation ends, or this part of it.
+    /// Completes an operation, or one part of it, that was found to be applied already.
     pub(crate) fn happened(&mut self, ino: InodeId, ticket: u64, at: u64, placed: Placed, part: bool) {
         self.place(ticket, at);
         self.found_done(ticket, placed);

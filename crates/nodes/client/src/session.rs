@@ -1,4 +1,4 @@
-//! The session with the metadata group: finding the leader, attaching, renewing, calls exactly once.
+//! The session with the metadata cluster: leader discovery, attaching, renewal and exactly-once calls.
 
 use crate::calls::For;
 use crate::file::File;
@@ -13,19 +13,19 @@ use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind, Msg, ToMds};
 
-/// Length of a session as the client counts it, from the sending of the request that the leader answered.
+/// Duration of a session on the client's clock, counted from the sending of the last request that renewed it.
 const SESSION: Nanos = Nanos::from_secs(30);
 const RENEW: Nanos = Nanos::from_secs(5);
-/// While programs keep it busy: the leader paces recovery by what they wait for.
+/// Renewal interval while applications are active. The leader throttles recovery by the latency in these reports.
 const RENEW_BUSY: Nanos = Nanos::from_secs(1);
 const RENEW_HURRIED: Nanos = Nanos::from_millis(50);
 const ATTACH_AGAIN: Nanos = Nanos::from_millis(150);
 const CALL_AGAIN: Nanos = Nanos::from_millis(500);
-/// A leader that answers nothing for so long is given up for another one.
+/// If the leader does not reply for this long, the client tries another server.
 const LEADER_SILENT: Nanos = Nanos::from_millis(900);
-/// Somebody who does not lead is believed when no leader has answered a question for so long.
+/// A non-leader's reply to a status query is accepted if no leader has answered within this time.
 const NO_LEADER: Nanos = Nanos::from_millis(300);
-/// Slots of a session: calls in flight.
+/// Number of slots per session, which limits the calls in flight.
 pub(crate) const SLOTS: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -37,14 +37,14 @@ struct Call {
 #[derive(Debug, Default)]
 struct Slot {
     seq: u32,
-    /// With the time of its last sending.
+    /// The call in flight and when it was last sent.
     call: Option<(Call, Nanos)>,
     first_sent: Nanos,
-    /// Files that this client wrote until after the question was sent: the leader may not have known where they end.
+    /// Files whose write lease ended after the call was sent. The reply may contain a stale size for them.
     written: BTreeSet<InodeId>,
 }
 
-/// A question that every metadata server answers as well as it can, and the leader best.
+/// A query that any metadata server can answer, though only the leader's answer is current.
 #[derive(Debug)]
 pub(crate) struct Asked {
     what: ToMds,
@@ -52,7 +52,7 @@ pub(crate) struct Asked {
     sent: Nanos,
 }
 
-/// The link to the group.
+/// The client's connection to the metadata cluster.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub mds: Vec<MdsId>,
@@ -63,26 +63,26 @@ pub(crate) struct Link {
     pub term: Term,
     pub session: SessionId,
     pub settled: LeaseEpoch,
-    /// Highest fence named by a promise; above `settled` it makes promises worthless.
+    /// Highest fence carried by a read lease. Read leases with a fence above `settled` are unusable.
     pub fence_seen: LeaseEpoch,
     pub session_until: Nanos,
     attach_sent: Nanos,
     attach_tries: u32,
-    /// Redirections followed since the last attempt that nobody asked for.
+    /// Number of redirects followed since the last timer-driven attach attempt.
     hops: usize,
     renew_sent: Nanos,
     renew_due: Nanos,
     awaiting: Option<Nanos>,
     slots: Vec<Slot>,
     queue: VecDeque<Call>,
-    /// Questions about the cluster, by ticket.
+    /// Cluster queries in flight, by ticket.
     pub asked: BTreeMap<u64, Asked>,
-    /// Looks at everything that were asked for: ticket and when the question was last sent.
+    /// Scrub requests in flight, by ticket, with the time when each was last sent.
     pub scrubs: BTreeMap<u64, Nanos>,
     pub detaching: Option<u64>,
-    /// All metadata servers with their addresses, as the leader told them last.
+    /// All metadata servers with their addresses, as last reported by the leader.
     known: Vec<(MdsId, String)>,
-    /// Nobody has taken them yet.
+    /// That list has changed since it was last retrieved.
     news: bool,
     over: bool,
 }
@@ -118,11 +118,11 @@ impl Link {
     pub fn attached(&self) -> bool {
         self.attached
     }
-    /// Fences or the session's end make a renewal urgent.
+    /// Schedules an early renewal, because of an unsettled fence or an expired session.
     pub fn hurry_renew(&mut self, now: Nanos) {
         self.renew_due = self.renew_due.min(self.renew_sent + RENEW_HURRIED).max(now);
     }
-    /// An Open of this file waits or is under way.
+    /// Whether a lease request for this file is queued or in flight.
     pub fn opening(&self, ino: InodeId) -> bool {
         let is = |c: &Call| c.whom == For::Lease(ino);
         self.queue.iter().any(is) || self.slots.iter().any(|s| s.call.as_ref().is_some_and(|(c, _)| is(c)))
@@ -144,11 +144,11 @@ impl Link {
         let leader = self.mds[self.current % self.mds.len()];
         self.features.get(&leader).is_some_and(|f| f.contains(Features::LEASE_RECLAIM))
     }
-    /// A promise named a fence that is not settled with this session.
+    /// Whether a read lease carried a fence that the leader has not yet settled with this session.
     pub fn fences_unsettled(&self) -> bool {
         self.fence_seen > self.settled
     }
-    /// The file's lease is one that a leader of an earlier term gave.
+    /// Whether the file's lease was granted by the leader of an earlier term.
     pub fn of_an_earlier_term(&self, f: &File) -> bool {
         f.lease.as_ref().is_some_and(|l| l.epoch.term() < self.term)
     }
@@ -161,7 +161,7 @@ impl Link {
 }
 
 impl Client {
-    /// Sends to the leader while attached; otherwise the sender's own timer repeats it later.
+    /// Sends a message to the leader if attached. Otherwise it is dropped, and the caller's timer resends it later.
     pub(crate) fn tell_leader(&mut self, m: ToMds, fx: &mut Effects) {
         if self.link.attached {
             self.link.awaiting.get_or_insert(self.now);
@@ -169,16 +169,16 @@ impl Client {
         }
     }
 
-    /// Said by a leader of an earlier term than the one that this session is attached in.
+    /// Whether `term` is older than the term in which this session is attached.
     pub(crate) fn outdated(&self, term: Term) -> bool {
         term < self.link.term && self.cfg.rules.old_terms_ignored
     }
 
     /// Queues a namespace call.
-    pub(crate) fn call(&mut self, whom: For, op: MetaOp, want: LeaseKind) {
-        self.link.queue.push_back(Call { whom, op, want });
+    pub(crate) fn call(&mut self, purpose: For, op: MetaOp, want: LeaseKind) {
+        self.link.queue.push_back(Call { whom: purpose, op, want });
     }
-    /// Takes locks out of the queue that were never asked for; their tickets.
+    /// Removes the lock requests that have not been sent from the queue and returns their tickets.
     pub(crate) fn unasked_locks(&mut self) -> Vec<u64> {
         let ticket = |c: &Call| match (&c.op, c.whom) {
             (MetaOp::Lock { .. }, For::Program(t)) => Some(t),
@@ -209,13 +209,13 @@ impl Client {
             }
         }
     }
-    /// A lease for writing is over, and where the file ends is told: not in answers to what was asked before.
+    /// Notes that a write lease has ended. Replies to calls already in flight may not reflect the file's final size.
     pub(crate) fn wrote(&mut self, ino: InodeId) {
         for s in self.link.slots.iter_mut().filter(|s| s.call.is_some()) {
             s.written.insert(ino);
         }
     }
-    /// Nobody knows what became of the call: it is repeated under its id, and carried out once.
+    /// Resends a call whose outcome is unknown. It keeps its id, so it is executed only once.
     fn repeat_slot(&mut self, i: usize, fx: &mut Effects) {
         if !self.cfg.rules.one_id_per_request {
             self.link.slots[i].seq += 1;
@@ -310,7 +310,7 @@ impl Client {
         }
     }
 
-    /// Ends the session once everything has been given back.
+    /// Ends the session once all leases are returned and all calls have completed.
     pub(crate) fn pump_detach(&mut self, fx: &mut Effects) {
         if let Some(ticket) = self.link.detaching
             && self.link.attached
@@ -329,7 +329,7 @@ impl Client {
         }
     }
 
-    /// A steward with nothing to do: its session ends, in order.
+    /// Cleanly ends the session of an idle write proxy.
     pub(crate) fn fall_asleep(&mut self, fx: &mut Effects) {
         if self.link.attached {
             let (session, incarnation) = (self.link.session, self.cfg.incarnation);
@@ -340,13 +340,13 @@ impl Client {
     pub(crate) fn mds_reset(&mut self, m: MdsId) {
         if self.link.leader() == NodeId::Mds(m) {
             self.link.give_up_leader();
-            // At once, but not in a tight loop while all are down.
+            // Reconnect soon, but not in a tight loop while all servers are down.
             self.link.attach_sent = Nanos(self.now.0.saturating_sub(ATTACH_AGAIN.0 - 20_000_000));
             self.wake = self.wake.min(self.now + Nanos::from_millis(20));
         }
     }
 
-    /// Where servers are. Metadata servers that came are asked from now on, those that left are not.
+    /// Updates server addresses and replaces the list of metadata servers.
     fn addresses(&mut self, servers: Vec<(NodeId, String)>, fx: &mut Effects) {
         let named = |n: &(NodeId, String)| if let NodeId::Mds(m) = n.0 { Some((m, n.1.clone())) } else { None };
         let known: Vec<(MdsId, String)> = servers.iter().filter_map(named).collect();
@@ -367,22 +367,22 @@ impl Client {
         fx.address.extend(servers);
     }
 
-    /// Settings of the cluster for clients, as the leader said with the last renewal.
+    /// The cluster settings for clients as (name, value) pairs, from the last renewal.
     pub fn settings(&self) -> &[(String, String)] {
         &self.settings
     }
-    /// What its programs have waited for lately.
+    /// Returns the recent I/O load and latency of the client's applications.
     pub fn load(&mut self, now: Nanos) -> wire::load::Load {
         self.meter.load(now)
     }
 
-    /// All metadata servers with their addresses for clients, once after the leader has said that they are others than before.
-    /// Whoever starts this client again should know them.
+    /// Returns all metadata servers with their client addresses, once after each change. The caller should persist them
+    /// for the next start.
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
         std::mem::take(&mut self.link.news).then(|| self.link.known.clone())
     }
 
-    /// Metadata servers as one knows them that does not lead: it may be behind, so nobody is left out who was known.
+    /// Adds the metadata servers listed by a non-leader. Its list may be stale, so none are removed.
     fn further_servers(&mut self, mds: Vec<(MdsId, String)>, fx: &mut Effects) {
         for (m, addr) in mds {
             if !self.link.mds.contains(&m) {
@@ -458,7 +458,7 @@ impl Client {
                         Some(i) => self.link.current = i,
                         None => self.link.current = (self.link.current + 1) % self.link.mds.len(),
                     }
-                    // At once, but not in a tight loop while they name each other.
+                    // Follow the redirect at once, but not in a tight loop if servers point at each other.
                     let follow = another && self.link.hops < self.link.mds.len();
                     if follow || self.now.since(self.link.attach_sent) >= Nanos::from_millis(20) {
                         self.link.hops += 1;
@@ -471,8 +471,8 @@ impl Client {
                     self.call_done(usize::from(slot), seq, outcome, grant, kept, fx);
                 }
             }
-            FromMds::Shared { ino, share, steward, addr, attr, layout, chunks } => {
-                self.shared(ino, share, steward, addr, &attr, layout, chunks, fx);
+            FromMds::Shared { ino, share, steward: proxy, addr, attr, layout, chunks } => {
+                self.shared(ino, share, proxy, addr, &attr, layout, chunks, fx);
             }
             FromMds::Tell { ino, epoch, number } => self.tell_end(ino, epoch, number, fx),
             FromMds::Locked { number } => self.locked(number),
@@ -495,13 +495,13 @@ impl Client {
         }
     }
 
-    /// Asks all metadata servers about the cluster.
+    /// Sends a cluster query to all metadata servers.
     pub(crate) fn ask_cluster(&mut self, ticket: u64, what: ToMds, fx: &mut Effects) {
         self.link.asked.insert(ticket, Asked { what, since: self.now, sent: Nanos::ZERO });
         self.wake = Nanos::ZERO;
         self.tick_session(fx);
     }
-    /// The leader's own answer is preferred; another one is taken when none comes.
+    /// Handles a reply to a cluster query. A non-leader's reply is used only if the leader's does not arrive.
     fn cluster_told(&mut self, ticket: u64, current: bool, answer: ClientAnswer) {
         let Some(a) = self.link.asked.get(&ticket) else { return };
         if current || (!self.link.attached && self.now.since(a.since) >= NO_LEADER) {
@@ -526,15 +526,15 @@ impl Client {
         let Some((call, _)) = s.call.take() else { return };
         let asked = s.first_sent;
         let written = std::mem::take(&mut s.written);
-        // Only what a majority has confirmed says that there is no other leader.
+        // Only a reply confirmed by a majority proves that there is no other leader.
         if (kept.is_some() || call.whom == For::Contact) && outcome.is_ok() {
             self.heard_of(asked);
         }
         if let Some(kept) = kept {
             self.may_keep(kept, asked, wire::names::told(&call.op, &outcome));
         }
-        // A repeated answer may be older than the lease that comes with it.
-        let now = match (&grant, &outcome) {
+        // The reply to a repeated call may be older than the lease that comes with it.
+        let attrs_current = match (&grant, &outcome) {
             (Some(g), Ok(MetaOutcome::Attr { attr, .. })) => g.attr == *attr,
             _ => false,
         };
@@ -542,7 +542,8 @@ impl Client {
             self.granted(g, fx);
         }
         self.touched(&call.op, &outcome);
-        // What the client asks for itself, as a new end, it reckons with as it comes.
+        // Only replies to the application are corrected. Internal calls, such as a truncation, handle their own
+        // replies.
         if let Ok(MetaOutcome::Attr { attr, .. } | MetaOutcome::Info { attr, .. }) = &mut outcome
             && matches!(call.whom, For::Program(_))
             && self.cfg.rules.own_ends_known
@@ -553,17 +554,17 @@ impl Client {
             let op = if call.op.is_write() { MetaOp::Getattr { ino: attr.ino } } else { call.op };
             return self.link.queue.push_front(Call { whom: call.whom, op, want: LeaseKind::None });
         }
-        self.group_answered(call.whom, &call.op, outcome, now);
+        self.group_answered(call.whom, &call.op, outcome, attrs_current);
     }
 
-    /// Of a file that it writes only the writer knows where it ends, until the group has confirmed that the lease is back. False =
-    /// it is no such file.
+    /// Overrides `attr` with the local size if this client has the write lease, as only the writer knows the size until
+    /// the leader confirms the return. Returns false if it has no such lease.
     fn as_written_here(&self, attr: &mut Attr) -> bool {
         let view = self.files.get(&attr.ino).filter(|f| f.writes()).and_then(File::view);
         view.inspect(|v| v.correct(attr)).is_some()
     }
 
-    /// The session is over: everything under it is lost; a new one is opened.
+    /// Drops all state of an ended session. A new session is then opened.
     pub(crate) fn end_session(&mut self) {
         self.link.session = SessionId::NONE;
         self.link.attached = false;

@@ -1,6 +1,6 @@
-//! A file that several clients write at once goes through one of them, the steward: here a sharer sends what its programs
-//! want there, as it is, and learns what came of it. What was not answered when the steward is gone is asked again under the
-//! same id, of the next steward, or carried out under a lease of its own if the copies do not know it.
+//! The shared writer's side of a file that several clients write at once. It forwards its application's operations to
+//! the file's write proxy. If the proxy fails, unanswered operations are retried with the same id, either at the next
+//! proxy or under the client's own lease, unless the replicas show that they were applied.
 
 use crate::change::{Change, Waiting};
 use crate::file::File;
@@ -15,36 +15,36 @@ use wire::names::{Attr, MetaError};
 use wire::share::{Begun, Placed, ShareCtl, ShareError, ShareMsg, ShareOp, ShareSaid};
 use wire::{LeaseKind, Msg};
 
-/// Operations that a sharer may have under way with stewards, all files together.
+/// Maximum number of operations that a shared writer has in flight at write proxies, over all files.
 const SLOTS: usize = 32;
-/// What is not answered is sent again after this …
+/// An unanswered request is resent after this time.
 const AGAIN: Nanos = Nanos::from_millis(500);
-/// … and a steward that answers nothing for so long is given up: the group takes the file from it.
+/// A proxy that does not reply for this long is abandoned, and the leader revokes its lease.
 const SILENT: Nanos = Nanos::from_secs(2);
-/// Longest range that is compared and written: what is expected and what is written go into one message.
+/// Maximum length of a compare-and-write. The expected and new data must fit into one message.
 const COMPARE_MAX: u32 = 256 << 10;
-/// A share whose steward carries nothing out, perhaps because it is about to give the file back, is tried again after this.
+/// Delay before retrying a share whose proxy refused operations, for example because it is returning the file.
 const PAUSE: Nanos = Nanos::from_millis(10);
-/// With so many records of earlier leases a file is flushed, so that they can be forgotten.
+/// A file is flushed once it has this many unflushed records of earlier leases, so that they can be dropped.
 const BEFORE_MAX: usize = 64;
-/// Longest read in one piece.
+/// Maximum length of a read through a proxy.
 const READ_MAX: u32 = 1 << 20;
 
-/// Where the operations on a file go.
+/// The write proxy that a file's operations are sent to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shared {
     pub epoch: LeaseEpoch,
     pub steward: Incarnation,
     pub begun: Begun,
-    /// When it answered last, or was named.
+    /// When the proxy last replied or was assigned.
     pub heard: Nanos,
-    /// Nothing is asked before.
+    /// No request is sent before this time.
     pub from: Nanos,
-    /// It refuses what it is asked: the share is over when the rest is answered.
+    /// The proxy has refused a request. The share ends once the remaining requests are answered.
     pub over: bool,
 }
 
-/// Something that a steward is to do, or has done without having said so.
+/// An unanswered request to a write proxy.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
     ticket: u64,
@@ -53,62 +53,62 @@ pub(crate) struct Part {
     data: Bytes,
     since: Nanos,
     begun: Begun,
-    /// ZERO = not yet.
+    /// When it was last sent, or zero if it has not been sent.
     sent: Nanos,
-    /// Another steward may have carried it out before.
+    /// An earlier proxy may already have applied it.
     open: bool,
     attempt: u32,
 }
 
-/// The operation under which a change went to a steward that is gone.
+/// The identity and history of a change that was previously handed to a write proxy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Tried {
     pub op: OpId,
-    /// The file was at least so long then.
+    /// A lower bound on the file size at that time.
     pub after: u64,
     pub begun: Begun,
-    /// A part of an operation that counts it as begun.
+    /// The change is one part of an operation and is already counted in `Op::left`.
     pub part: bool,
-    /// It has been on its way.
+    /// It has been sent at least once.
     pub sent: bool,
-    /// As the next message says.
+    /// The attempt number for the next message.
     pub attempt: u32,
 }
 
-/// Ids of operations: what is under way in each slot.
+/// The slots for operation ids, each with its sequence number and current ticket.
 #[derive(Debug, Default)]
 pub(crate) struct Slots(Vec<(u32, u64)>);
 
 impl Client {
-    /// The most that goes into one operation: with the blocks that it covers in part it is one record.
+    /// Maximum size of one proxied write. Including partly covered blocks, it must fit into one record.
     pub(crate) fn share_max(&self) -> u32 {
         self.cfg.record_max.min(1 << 20) - BLOCK
     }
-    /// The most that can be compared and written.
+    /// Maximum size of a compare-and-write.
     pub(crate) fn compare_max(&self) -> u32 {
         self.share_max().min(COMPARE_MAX)
     }
-    /// The lease to ask for: one's own, or whichever way is quicker.
+    /// Chooses the kind of lease to request. `Shared` lets the leader choose between a lease and a write proxy.
     pub(crate) fn way(&self, ino: InodeId, wants: LeaseKind) -> LeaseKind {
         let Some(f) = self.files.get(&ino) else { return wants };
         if f.greedy && wants == LeaseKind::Read {
             return LeaseKind::Write;
         }
         if f.alone && wants == LeaseKind::Read && self.cfg.shares {
-            return LeaseKind::Write; // one for reading is not had beside a steward
+            return LeaseKind::Write; // A read lease is not granted while a proxy holds the file.
         }
         let shares = self.cfg.shares && !f.alone && wants == LeaseKind::Write && !f.dirty() && f.pieces.is_empty();
         let short = |w: &Waiting| matches!(&w.change, Change::Write { .. } | Change::CompareWrite { .. });
         if shares && f.limbo.is_empty() && f.waiting.iter().all(short) { LeaseKind::Shared } else { wants }
     }
 
-    /// The group says who writes the file for all.
+    /// Handles the leader's assignment of a write proxy for the file.
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn shared(
         &mut self,
         ino: InodeId,
         share: LeaseEpoch,
-        steward: Incarnation,
+        proxy: Incarnation,
         addr: String,
         attr: &Attr,
         layout: Layout,
@@ -127,7 +127,7 @@ impl Client {
         self.dirty.insert(ino);
         let f = self.file(ino);
         if let Some(l) = &f.lease {
-            // The steward writes only when nobody reads by a lease of his own.
+            // The proxy can write only after all read leases have been returned.
             f.recalled |= l.kind == LeaseKind::Read;
             return;
         }
@@ -135,20 +135,20 @@ impl Client {
             return;
         }
         if !addr.is_empty() {
-            fx.address.push((NodeId::Client(steward), addr));
+            fx.address.push((NodeId::Client(proxy), addr));
         }
         self.give_up_steward(ino, false);
         let f = self.file(ino);
         f.layout = layout;
         let begun = Begun { truncate_gen: attr.truncate_gen, chunks };
         let from = if f.refused == share { now + PAUSE } else { now };
-        f.shared = Some(Shared { epoch: share, steward, begun, heard: from, from, over: false });
+        f.shared = Some(Shared { epoch: share, steward: proxy, begun, heard: from, from, over: false });
         f.known_end = attr.size;
         self.unplan_reads(ino);
         mark!("client.shares");
     }
 
-    /// Does what a shared file allows.
+    /// Forwards the queued operations of a shared file to its write proxy.
     pub(crate) fn forward(&mut self, ino: InodeId, fx: &mut Effects) {
         let from = self.files.get(&ino).and_then(|f| f.shared).map_or(Nanos::ZERO, |s| s.from);
         if self.now < from {
@@ -168,7 +168,7 @@ impl Client {
         let Some(f) = self.files.get(&ino) else { return };
         let waits = f.waits_for() != LeaseKind::None;
         if f.parts.is_empty() && waits && self.slots_free() > 0 {
-            // What waits takes a lease.
+            // The remaining operations cannot be proxied and need a lease.
             self.give_up_steward(ino, true);
             self.dirty.insert(ino);
         } else if f.parts.is_empty() && f.closing && !waits {
@@ -191,7 +191,7 @@ impl Client {
         *s = (s.0 + 1, ticket);
         OpId { session, slot: i as u16, seq: s.0 }
     }
-    /// A slot is free although its operation goes on elsewhere.
+    /// Frees a slot although its ticket may still be in flight.
     fn free_slot(&mut self, op: OpId) {
         if let Some(s) = self.share_slots.0.get_mut(usize::from(op.slot)) {
             s.1 = 0;
@@ -199,19 +199,19 @@ impl Client {
     }
 
     fn take_change_to_share(&mut self, ino: InodeId) -> bool {
-        let (most, free) = (self.share_max(), self.slots_free());
+        let (max_len, free) = (self.share_max(), self.slots_free());
         let Some(f) = self.files.get(&ino) else { return false };
         let Some(w) = f.waiting.front() else { return false };
         let (ticket, since, tried) = (w.ticket, w.since, w.tried);
         let log2 = f.layout.chunk_log2;
         let parts = match &w.change {
-            Change::Write { at: None, data, .. } if data.len() > most as usize || data.is_empty() => return false,
+            Change::Write { at: None, data, .. } if data.len() > max_len as usize || data.is_empty() => return false,
             Change::Write { at: None, data, .. } => {
                 let after = tried.map_or(f.known_end, |t| t.after);
                 vec![(ShareOp::Append { after }, data.clone())]
             }
-            Change::Write { at: Some(at), data, .. } => pieces(*at, data.clone(), log2, most),
-            Change::CompareWrite { offset, data, .. } if pieces(*offset, data.clone(), log2, most).len() != 1 => {
+            Change::Write { at: Some(at), data, .. } => pieces(*at, data.clone(), log2, max_len),
+            Change::CompareWrite { offset, data, .. } if pieces(*offset, data.clone(), log2, max_len).len() != 1 => {
                 return false;
             }
             Change::CompareWrite { offset, expected, data } => {
@@ -219,7 +219,7 @@ impl Client {
             }
             _ => return false,
         };
-        // What was tried before has its slot.
+        // A retried change already has a slot.
         if (tried.is_none() && parts.len() > free) || parts.is_empty() {
             return false;
         }
@@ -272,8 +272,8 @@ impl Client {
     }
     fn take_flush_to_share(&mut self, ino: InodeId) {
         let Some(f) = self.files.get(&ino) else { return };
-        let under_way = f.parts.iter().any(|p| matches!(p.what, ShareOp::Flush { .. }));
-        if !f.flush_wants || under_way || self.slots_free() == 0 {
+        let in_flight = f.parts.iter().any(|p| matches!(p.what, ShareOp::Flush { .. }));
+        if !f.flush_wants || in_flight || self.slots_free() == 0 {
             return;
         }
         let place = |(c, u): (&types::ChunkId, &(LeaseEpoch, types::Seq))| Placed {
@@ -303,7 +303,7 @@ impl Client {
     fn begun(&self, ino: InodeId) -> Begun {
         self.files.get(&ino).and_then(|f| f.shared).map_or(Begun::default(), |s| s.begun)
     }
-    /// Sends what was not sent, and again what was not answered.
+    /// Sends new requests and resends unanswered ones.
     fn send_parts(&mut self, ino: InodeId, fx: &mut Effects) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -318,15 +318,15 @@ impl Client {
         self.wake = self.wake.min(now + Nanos::from_millis(20));
     }
 
-    /// The steward says what came of an operation.
-    pub(crate) fn steward_said(&mut self, from: Incarnation, m: ShareMsg, said: ShareSaid) {
+    /// Handles a write proxy's reply.
+    pub(crate) fn steward_said(&mut self, from: Incarnation, m: ShareMsg, reply: ShareSaid) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&m.ino) else { return };
         let Some(s) = f.shared.as_mut().filter(|s| (s.epoch, s.steward) == (m.share, from)) else { return };
         let Some(i) = f.parts.iter().position(|p| (p.op, p.attempt) == (m.op, m.attempt)) else { return };
         s.heard = now;
         self.dirty.insert(m.ino);
-        match said {
+        match reply {
             ShareSaid::Over => {
                 f.refused = m.share;
                 return self.give_up_steward(m.ino, false);
@@ -339,12 +339,12 @@ impl Client {
                 let part = f.parts.remove(i);
                 return self.put_back(m.ino, Part { sent: Nanos::ZERO, ..part });
             }
-            _ if !m.is_intact() => return, // asked again
+            _ if !m.is_intact() => return, // The request will be resent.
             _ => {}
         }
         let part = f.parts.remove(i);
         self.free_slot(part.op);
-        match (said, part.what) {
+        match (reply, part.what) {
             (
                 ShareSaid::Written { at, end, placed },
                 ShareOp::Write { .. } | ShareOp::Append { .. } | ShareOp::CompareWrite { .. },
@@ -383,24 +383,24 @@ impl Client {
             }
             (ShareSaid::Failed(e), ShareOp::Read { .. }) => self.end_read(part.ticket, Some(share_error(e))),
             (ShareSaid::Failed(e), _) => self.op_part_done(part.ticket, Some(share_error(e))),
-            // Nothing that this program sends: the operation fails rather than hangs.
+            // The reply does not match the request. Fail the operation instead of letting it hang.
             (_, ShareOp::Flush { .. }) => drop(self.ops.remove(&part.ticket)),
             (_, ShareOp::Read { .. }) => self.end_read(part.ticket, Some(ClientError::LeaseLost)),
             _ => self.op_part_done(part.ticket, Some(ClientError::LeaseLost)),
         }
     }
 
-    /// The steward is gone, or has no more to say: what it did not answer is asked again elsewhere. `alone`: under a lease
-    /// of one's own.
-    pub(crate) fn give_up_steward(&mut self, ino: InodeId, alone: bool) {
+    /// Stops using the file's write proxy and requeues its unanswered requests. With `own_lease`, they are retried
+    /// under this client's own lease.
+    pub(crate) fn give_up_steward(&mut self, ino: InodeId, own_lease: bool) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.shared = None;
-        f.alone |= alone;
+        f.alone |= own_lease;
         let parts = std::mem::take(&mut f.parts);
         parts.into_iter().rev().for_each(|p| self.put_back(ino, p));
         self.dirty.insert(ino);
     }
-    /// It waits again for somebody to carry it out.
+    /// Moves a proxy request back to the front of the file's queue.
     fn put_back(&mut self, ino: InodeId, p: Part) {
         let write = |at, data| Change::Write { at, data, buffered: false };
         let (change, after) = match p.what {
@@ -417,7 +417,7 @@ impl Client {
         let tried = Some(Tried { op: p.op, after, begun: p.begun, part: true, sent, attempt });
         self.file(ino).waiting.push_front(Waiting { tried, ..Waiting::new(p.ticket, p.since, change) });
     }
-    /// Time has passed for a shared file.
+    /// Abandons the file's write proxy if it has timed out.
     pub(crate) fn tick_share(&mut self, ino: InodeId) {
         let now = self.now;
         let silent = |f: &File| {
@@ -430,23 +430,24 @@ impl Client {
             self.give_up_steward(ino, true);
         }
     }
-    /// The connection to another client broke: if it is a steward, everything that went there is asked elsewhere.
-    pub(crate) fn steward_reset(&mut self, steward: Incarnation) {
-        let through = |f: &File| f.shared.is_some_and(|s| s.steward == steward);
+    /// Handles a broken connection to another client. If it is a write proxy, its requests are retried elsewhere.
+    pub(crate) fn steward_reset(&mut self, proxy: Incarnation) {
+        let through = |f: &File| f.shared.is_some_and(|s| s.steward == proxy);
         let files: Vec<InodeId> = self.files.iter().filter(|(_, f)| through(f)).map(|(ino, _)| *ino).collect();
         for ino in files {
             mark!("client.steward-lost");
-            // It may be dead, and the group not know it yet: who wants the file for himself makes it find out.
+            // The proxy may be dead without the leader knowing. Requesting an exclusive lease makes the leader find
+            // out.
             self.give_up_steward(ino, true);
         }
     }
-    /// Shares are the word of one leader, and others have to hold the file before locks of the dead are free: with the
-    /// leader they end.
+    /// Ends all shares after a leader change. A share is valid only under the leader that assigned it, and a proxy's
+    /// lease must end before the locks of dead sessions are released.
     pub(crate) fn leave_shares(&mut self) {
         let files: Vec<InodeId> = self.files.iter().filter(|(_, f)| f.shared.is_some()).map(|(ino, _)| *ino).collect();
         files.into_iter().for_each(|ino| self.give_up_steward(ino, false));
     }
-    /// What went to stewards under a session that is over: nobody knows whether it happened.
+    /// Fails the requests sent to write proxies under a session that has ended, because their outcome is unknown.
     pub(crate) fn parts_lost(&mut self, ino: InodeId) {
         self.give_up_steward(ino, false);
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -477,26 +478,26 @@ fn share_error(e: ShareError) -> ClientError {
     }
 }
 
-/// What is to be compared and written, as it goes in one message: what is expected, then what is written.
+/// Decodes a compare-and-write payload, which is the expected data followed by the new data.
 pub(crate) fn halves(offset: u64, both: Bytes) -> Change {
     let mut expected = both;
     let data = expected.split_off(expected.len() / 2);
     Change::CompareWrite { offset, expected, data }
 }
 
-/// A write in parts, each within one chunk and no longer than `most`.
-fn pieces(mut at: u64, mut data: Bytes, chunk_log2: u8, most: u32) -> Vec<(ShareOp, Bytes)> {
+/// Splits a write into requests that each lie within one chunk and have at most `max_len` bytes.
+fn pieces(mut at: u64, mut data: Bytes, chunk_log2: u8, max_len: u32) -> Vec<(ShareOp, Bytes)> {
     let mut parts = vec![];
     while !data.is_empty() {
         let to_end = (1u64 << chunk_log2) - (at & ((1 << chunk_log2) - 1));
-        let n = (data.len() as u64).min(to_end).min(u64::from(most));
+        let n = (data.len() as u64).min(to_end).min(u64::from(max_len));
         parts.push((ShareOp::Write { offset: at }, data.split_to(n as usize)));
         at += n;
     }
     parts
 }
 
-/// Takes out of a queue what fits, in order.
+/// Removes and returns the entries that match the predicate, in order.
 fn take_out(queue: &mut VecDeque<Waiting>, mut fits: impl FnMut(&Waiting) -> bool) -> Vec<Waiting> {
     let mut out = vec![];
     for w in std::mem::take(queue) {
@@ -510,7 +511,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_are_cut_at_chunks_and_at_their_longest() {
+    fn writes_are_split_at_chunk_boundaries_and_the_size_limit() {
         let p = pieces((1 << 20) - 10, Bytes::from(vec![1; 100]), 20, 50);
         let of = |p: &(ShareOp, Bytes)| match p.0 {
             ShareOp::Write { offset } => (offset, p.1.len()),

@@ -1,4 +1,5 @@
-//! Content of small files: it stands in the inode as long as whoever writes it buffers and it stays small.
+//! Inline data. The content of a small file is stored in its inode as long as it stays small and all writes are
+//! buffered.
 
 use crate::Client;
 use crate::calls::For;
@@ -6,10 +7,10 @@ use types::{INLINE_MAX, InodeId};
 use wire::LeaseKind;
 use wire::names::MetaOp;
 
-/// Where the content of a file stands.
+/// Whether a file's content is stored inline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Body {
-    /// It has to be asked for under the lease.
+    /// It must be queried under the lease.
     Unknown,
     /// In the inode.
     Yes,
@@ -17,20 +18,20 @@ pub(crate) enum Body {
     No,
 }
 
-/// The whole content of a small file.
+/// The entire content of a small file.
 #[derive(Debug)]
 pub(crate) struct Small {
     pub content: Vec<u8>,
     /// The inode does not have it yet.
     pub dirty: bool,
-    /// Counts changes.
+    /// Incremented on every change.
     pub version: u64,
-    /// Bytes of it in the client's count of dirty bytes.
+    /// Number of its bytes included in the client's total of dirty bytes.
     pub counted: u64,
 }
 
 impl Client {
-    /// True when it is known where the content stands; otherwise that is asked.
+    /// Returns true if it is known whether the content is inline. Otherwise starts the query.
     pub(crate) fn body_known(&mut self, ino: InodeId) -> bool {
         let Some(f) = self.files.get(&ino) else { return false };
         if f.body != Body::Unknown {
@@ -41,7 +42,7 @@ impl Client {
         }
         false
     }
-    /// True when the content stands in chunks; otherwise it begins to move there.
+    /// Returns true if the content is in chunks. Otherwise starts moving it there.
     pub(crate) fn body_left(&mut self, ino: InodeId) -> bool {
         let Some(f) = self.files.get(&ino) else { return false };
         if f.body == Body::No && f.small.is_none() {
@@ -59,7 +60,7 @@ impl Client {
         }
         false
     }
-    /// Content that no inode has yet becomes dirty bytes like any other.
+    /// Moves small-file content that was never stored in the inode to the ordinary write buffer.
     fn spill_small(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(s) = f.small.take() else { return };
@@ -67,13 +68,14 @@ impl Client {
         self.buffered = (self.buffered + s.content.len() as u64).saturating_sub(s.counted);
     }
 
-    /// A buffered write to a small file. None = it is none, or will not be one; false = not now.
+    /// Applies a buffered write to a small file's inline data. Returns `None` if the write cannot be stored inline, and
+    /// `Some(false)` if it has to wait.
     pub(crate) fn take_small(&mut self, ino: InodeId, ticket: u64, offset: u64, data: &[u8]) -> Option<bool> {
         let end = offset.checked_add(data.len() as u64).filter(|e| *e <= INLINE_MAX as u64)? as usize;
         let wall = self.wall();
         let f = self.files.get_mut(&ino)?;
         if f.end() > INLINE_MAX as u64 {
-            return None; // a hole made it too long to be small
+            return None; // A hole has made the file too long for inline data.
         }
         if f.small.is_none() {
             match f.body {
@@ -113,7 +115,7 @@ impl Client {
         self.op_done_at_once(ticket);
         Some(true)
     }
-    /// Hands the content of a small file to the group.
+    /// Sends a small file's content to the leader.
     pub(crate) fn write_out_small(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(epoch) = f.epoch() else { return };
@@ -127,7 +129,7 @@ impl Client {
         let whom = For::SetBody { ino, epoch, ticket, version };
         self.call(whom, MetaOp::SetBody { ino, body, mtime, epoch }, LeaseKind::None);
     }
-    /// The inode has the content of `version`.
+    /// Records that the inode now has the content of `version`.
     pub(crate) fn body_set(&mut self, ino: InodeId, version: u64) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.body = Body::Yes;
@@ -139,26 +141,27 @@ impl Client {
             self.note_clean(ino);
         }
     }
-    /// What the inode holds, or that it holds nothing.
+    /// Records the inode's inline data, or that it has none.
     pub(crate) fn body_is(&mut self, ino: InodeId, body: Option<Vec<u8>>) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         match body {
             Some(content) => {
                 f.body = Body::Yes;
-                // What was written meanwhile counts.
+                // Content written in the meantime takes precedence.
                 f.small.get_or_insert(Small { content, dirty: false, version: 0, counted: 0 });
             }
             None => f.body = Body::No,
         }
     }
-    /// An answer that came with the lease says where the content stands.
+    /// Records whether the content is inline, from a reply that came with the lease.
     pub(crate) fn body_stands(&mut self, ino: InodeId, inline: bool) {
         if let Some(f) = self.files.get_mut(&ino).filter(|f| f.lease.is_some() && f.small.is_none()) {
             f.body = if inline { Body::Yes } else { Body::No };
             self.dirty.insert(ino);
         }
     }
-    /// The inode turned out to hold no content: where it is has to be asked, unless that is known by now.
+    /// Handles an inode that turned out to have no inline data. The location is queried again unless it is known by
+    /// now.
     pub(crate) fn body_moved(&mut self, ino: InodeId) {
         let f = self.file(ino);
         if f.body == Body::Yes || f.lease.is_none() {
@@ -167,7 +170,7 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    /// What is dirty of this file is given up.
+    /// Discards the file's dirty data.
     pub(crate) fn drop_dirty(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         self.buffered = self.buffered.saturating_sub(f.buffer.bytes());
@@ -180,7 +183,7 @@ impl Client {
 }
 
 impl crate::file::File {
-    /// Nothing was ever written to it, as far as one can tell without asking.
+    /// Whether the file has never been written, as far as local state shows.
     fn is_blank(&self) -> bool {
         self.size == 0
             && self.taken_end == 0

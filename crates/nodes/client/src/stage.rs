@@ -1,5 +1,5 @@
-//! What a file goes through before its next change may be taken: zeros behind an end that was cut, and content that moves
-//! from the inode into chunks. Both end with a flush, because somebody else may rely on it next.
+//! Stages that must finish before a file's next change can start, chiefly zeroing the range left by a truncation and
+//! moving inline data to chunks. Both end with a flush, because another client may rely on the result next.
 
 use crate::calls::For;
 use crate::change::cut;
@@ -11,17 +11,17 @@ use types::{InodeId, LeaseEpoch};
 use wire::LeaseKind;
 use wire::names::MetaOp;
 
-/// What is going on; changes wait meanwhile.
+/// The stage in progress. Queued changes wait for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     None,
-    /// The group sets the end.
+    /// The leader is setting the file size.
     Truncating,
-    /// Zeros are put behind the end.
+    /// The range left by a truncation is being zeroed.
     Zeroing,
-    /// The content is asked for.
+    /// The inline data is being loaded.
     Loading,
-    /// The content moves into chunks.
+    /// The inline data is being moved to chunks.
     Unbodying,
 }
 
@@ -38,7 +38,7 @@ impl Client {
         f.stage = stage;
         Some(epoch)
     }
-    /// The stage is over; what waited goes on, or its first change hears why it cannot.
+    /// Ends the stage and resumes the queue. An error fails the first queued change, or else the next flush.
     fn end_stage(&mut self, ino: InodeId, error: Option<ClientError>) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.stage = Stage::None;
@@ -52,17 +52,17 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    fn own(&mut self, left: usize, own: Own) -> u64 {
+    fn own(&mut self, left: usize, step: Own) -> u64 {
         let ticket = self.own_ticket();
-        self.ops.insert(ticket, Op::new(left, OpKind::Own(own), self.now));
+        self.ops.insert(ticket, Op::new(left, OpKind::Own(step), self.now));
         ticket
     }
-    fn flush_for(&mut self, ino: InodeId, own: Own) {
-        let ticket = self.own(1, own);
+    fn flush_for(&mut self, ino: InodeId, step: Own) {
+        let ticket = self.own(1, step);
         self.start_own_flush(ticket, ino);
     }
 
-    /// Begins to put zeros where the file was cut.
+    /// Starts zeroing the range left by a truncation.
     pub(crate) fn start_zeroing(&mut self, ino: InodeId) {
         let Some(zero) = self.files.get(&ino).and_then(|f| f.zero) else { return };
         let Some(epoch) = self.begin(ino, Stage::Zeroing) else { return };
@@ -81,7 +81,7 @@ impl Client {
             self.op_done_at_once(ticket);
         }
     }
-    /// The content is here: begins to write it to the first chunk.
+    /// Starts moving the inline data to the first chunk, or loads it first if necessary.
     pub(crate) fn start_unbody(&mut self, ino: InodeId) {
         let record_max = self.cfg.record_max;
         let Some(content) = self.files.get(&ino).and_then(|f| f.small.as_ref()).map(|s| s.content.clone()) else {
@@ -103,19 +103,19 @@ impl Client {
             self.op_done_at_once(ticket);
         }
     }
-    /// Asks for the content that stands in the inode.
+    /// Requests the inline data from the leader.
     pub(crate) fn load_body(&mut self, ino: InodeId) {
         let Some(epoch) = self.begin(ino, Stage::Loading) else { return };
         self.call(For::Body(ino, epoch), MetaOp::ReadBody { ino }, LeaseKind::None);
     }
 
-    /// A part of a stage has ended.
-    pub(crate) fn own_done(&mut self, own: Own, error: Option<ClientError>) {
-        let (ino, epoch) = own.about();
+    /// Continues a stage after one of its steps has ended.
+    pub(crate) fn own_done(&mut self, step: Own, error: Option<ClientError>) {
+        let (ino, epoch) = step.about();
         if self.files.get(&ino).and_then(|f| f.epoch()) != Some(epoch) {
-            return; // the stage ended with its lease
+            return; // The stage ended with its lease.
         }
-        match (own, error) {
+        match (step, error) {
             (_, Some(e)) => self.end_stage(ino, Some(e)),
             (Own::Zeros(..), None) => self.flush_for(ino, Own::ZerosFlush(ino, epoch)),
             (Own::ZerosFlush(..), None) => self.zeros_durable(ino, epoch),
@@ -136,7 +136,7 @@ impl Client {
         self.ends.insert(ino);
         self.end_stage(ino, None);
     }
-    /// The inode has no content any more.
+    /// Finishes the move to chunks once the inline data has been removed from the inode.
     pub(crate) fn unbodied(&mut self, ino: InodeId, error: Option<ClientError>) {
         if error.is_none()
             && let Some(f) = self.files.get_mut(&ino)
@@ -150,18 +150,18 @@ impl Client {
         }
         self.end_stage(ino, error);
     }
-    /// The content of the inode has come, or there is none.
+    /// Handles the loaded inline data, or its absence.
     pub(crate) fn body_loaded(&mut self, ino: InodeId, body: Option<Vec<u8>>) {
         self.body_is(ino, body);
         self.end_stage(ino, None);
     }
-    /// Pieces of stages end with the lease: under the next one they may be wrong.
+    /// Cancels the stage and its pieces when the lease ends, because they may be invalid under the next lease.
     pub(crate) fn drop_stage(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.stage = Stage::None;
         f.calls = 0;
         let ops = &self.ops;
         f.pieces.retain(|p| !ops.get(&p.ticket).is_some_and(|o| matches!(o.kind, OpKind::Own(_))));
-        self.ops.retain(|_, o| !matches!(&o.kind, OpKind::Own(own) if own.about().0 == ino));
+        self.ops.retain(|_, o| !matches!(&o.kind, OpKind::Own(step) if step.about().0 == ino));
     }
 }

@@ -1,6 +1,8 @@
-//! The client that writes files for others. It stands beside a chunk server and does nothing until sharers ask it: then it
-//! takes the lease on the file and carries their operations out in the order in which they come, under it as any writer
-//! does. Each record names its operation, so that whoever writes after this one's death can tell what has happened.
+//! The write proxy: a client that runs beside a chunk server and writes files on behalf of shared writers.
+//!
+//! It is idle until it receives a request. It then acquires the file's lease and executes operations in arrival order,
+//! like any other writer. Each record carries its operation id, so that the next lease holder can tell what was applied
+//! if the proxy dies.
 
 use crate::change::{Change, Waiting};
 use crate::op::{Op, OpKind};
@@ -15,12 +17,12 @@ use wire::names::MetaError;
 use wire::share::{Placed, ShareCtl, ShareError, ShareMsg, ShareOp, ShareSaid};
 use wire::{Msg, ToMds};
 
-/// A sharer that was not heard of for so long shares no more; with less than two of them the file goes back.
+/// A shared writer counts as active for this long after a request. With fewer than two active, the lease is returned.
 const ACTIVE: Nanos = Nanos::from_secs(1);
-/// Without any file for so long the session ends.
+/// The proxy ends its session after being idle for this long.
 const DORMANT: Nanos = Nanos::from_secs(10);
 
-/// What a sharer waits for.
+/// A shared writer's request in progress.
 #[derive(Debug)]
 pub(crate) struct Asked {
     from: Incarnation,
@@ -30,11 +32,11 @@ pub(crate) struct Asked {
     attempt: u32,
     truncate_gen: u32,
     kind: Kind,
-    /// A record was issued for it.
+    /// A record has been issued for it.
     pub issued: bool,
     /// Where it was written.
     pub placed: Option<Placed>,
-    /// It takes a lease of the sharer's own.
+    /// It must be executed under the shared writer's own lease.
     alone: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,38 +48,40 @@ enum Kind {
     Flush,
 }
 
-/// What became here of the newest operation of a slot.
+/// The outcome of the newest operation of a slot at this proxy.
 #[derive(Clone, Copy, Debug)]
 struct Last {
     seq: u32,
     attempt: u32,
-    /// It may have happened.
+    /// It may have been applied.
     open: bool,
-    /// It has not happened, and never will: its sharer may have gone on, so a late message of it hears the same.
+    /// The final reply, if the operation was not applied and never will be. A delayed duplicate gets the same reply,
+    /// because the shared writer may have moved on.
     said: Option<ShareSaid>,
 }
-/// So many slots are remembered; then those of the oldest sessions are forgotten.
+/// Maximum number of slots tracked. Those of the oldest sessions are evicted first.
 const LASTS: usize = 1 << 16;
 
-/// What a steward has to remember.
+/// The state of a write proxy.
 #[derive(Debug, Default)]
 pub(crate) struct Stewardship {
-    /// By ticket.
+    /// Requests in progress, by ticket.
     pub asks: BTreeMap<u64, Asked>,
     slots: BTreeMap<(SessionId, u16), u64>,
-    /// What was asked for last in each slot, in this life.
+    /// The newest operation of each slot seen by this incarnation.
     lasts: BTreeMap<(SessionId, u16), Last>,
-    /// The newest session of which something was forgotten.
+    /// The newest session that has had an entry evicted.
     forgotten: SessionId,
-    /// Who asked for something of a file, and when last.
+    /// For each file, the time of each session's last request.
     active: BTreeMap<InodeId, BTreeMap<SessionId, Nanos>>,
-    /// Since when there is nothing to do.
+    /// When the proxy last had work.
     idle: Nanos,
 }
 
 impl Stewardship {
-    /// Is it carried out, as far as this steward `may`? Otherwise what its sharer hears: whether it may have happened here is
-    /// known of what was asked for in this life. An attempt that was refused stays so: whoever hears of it makes another one.
+    /// Returns `None` if the request is to be executed, and otherwise the reply. `may` is whether the proxy currently
+    /// can execute it. `Refused` is used only if this incarnation knows that the operation was not applied here. A
+    /// refused attempt stays refused, because the shared writer responds with a new attempt.
     fn judge(&mut self, m: &ShareMsg, may: bool) -> Option<ShareSaid> {
         let key = (m.op.session, m.op.slot);
         let last = self.lasts.get(&key).copied();
@@ -88,7 +92,7 @@ impl Stewardship {
             self.forgotten = self.forgotten.max(session);
         }
         let answer = match last {
-            // Its sharer has gone on since.
+            // The shared writer has since reused the slot.
             Some(l) if l.seq > m.op.seq => return Some(ShareSaid::Over),
             Some(l) if l.seq == m.op.seq && l.said.is_some() => return l.said,
             Some(l) if l.seq == m.op.seq && l.open => return (!may).then_some(ShareSaid::Over),
@@ -100,14 +104,14 @@ impl Stewardship {
         self.lasts.insert(key, Last { seq: m.op.seq, attempt: m.attempt, open, said: None });
         (!may).then_some(answer)
     }
-    /// Nothing of this operation is under way; of another one of its slot something may be.
+    /// Frees the operation's slot, unless a later operation is using it.
     fn free_slot(&mut self, op: OpId, ticket: u64) {
         let key = (op.session, op.slot);
         if self.slots.get(&key) == Some(&ticket) {
             self.slots.remove(&key);
         }
     }
-    /// It ends without an answer: has it certainly not happened here, now or before?
+    /// Whether an operation that ends without a result has certainly never been applied by this proxy.
     fn not_here(&self, a: &Asked) -> bool {
         let last = self.lasts.get(&(a.op.session, a.op.slot)).filter(|l| l.seq == a.op.seq);
         last.is_some_and(|l| !l.open) && !a.issued && a.placed.is_none()
@@ -121,7 +125,7 @@ impl Stewardship {
 }
 
 impl Client {
-    /// Something of a sharer.
+    /// Handles a request from a shared writer.
     pub(crate) fn sharer_asks(&mut self, from: Incarnation, m: ShareMsg, what: ShareOp, fx: &mut Effects) {
         if !self.cfg.steward || !m.is_intact() || !m.op.session.is_some() {
             return;
@@ -131,7 +135,7 @@ impl Client {
             && a.op.seq >= m.op.seq
         {
             a.from = from;
-            return; // under way
+            return; // The request is already in progress.
         }
         let comparable = m.payload.len().is_multiple_of(2) && !m.payload.is_empty();
         if matches!(what, ShareOp::CompareWrite { .. }) && !comparable {
@@ -154,9 +158,9 @@ impl Client {
             ShareOp::Flush { .. } => Kind::Flush,
         };
         let (ino, share, op, attempt, truncate_gen) = (m.ino, m.share, m.op, m.attempt, m.truncate_gen);
-        let asked =
+        let request =
             Asked { from, ino, share, op, attempt, truncate_gen, kind, issued: false, placed: None, alone: false };
-        self.stewardship.asks.insert(ticket, asked);
+        self.stewardship.asks.insert(ticket, request);
         self.stewardship.slots.insert(key, ticket);
         self.file(ino).closing = false;
         match what {
@@ -169,7 +173,7 @@ impl Client {
             ShareOp::Flush { records } => self.flush_for_sharer(ticket, ino, &records, fx),
         }
     }
-    /// It holds the file for this sharer, or does not hold it yet.
+    /// Whether the proxy holds the file under the request's share epoch, or has yet to acquire it.
     fn may_carry_out(&self, m: &ShareMsg) -> bool {
         let Some(f) = self.files.get(&m.ino) else { return true };
         let named = |share: LeaseEpoch| share == m.share || !self.cfg.rules.shares_named;
@@ -210,7 +214,8 @@ impl Client {
         self.start(ticket, ClientOp::Flush { ino: Some(ino) }, fx);
     }
 
-    /// The lease is here, or another one: whoever was told of another share, or of a file that was cut since, asks the group.
+    /// After a grant, fails requests made under another share epoch or before a truncation. Their senders ask the
+    /// leader again.
     pub(crate) fn others_shares(&mut self, ino: InodeId) {
         let Some(f) = self.files.get(&ino) else { return };
         let Some(l) = &f.lease else { return };
@@ -228,7 +233,7 @@ impl Client {
             self.answer(t, Err(ClientError::LeaseLost));
         }
     }
-    /// The group says that nobody shares this file here.
+    /// Handles the leader's reply that this proxy is not assigned to the file.
     pub(crate) fn not_steward(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.asking = None;
@@ -236,12 +241,12 @@ impl Client {
             self.stewardship_over(ino);
         }
     }
-    /// Without the lease nothing is carried out: sharers find somebody else.
+    /// Fails all requests for a file whose lease has ended. The shared writers retry them elsewhere.
     pub(crate) fn stewardship_over(&mut self, ino: InodeId) {
         self.fail_waiting(ino, ClientError::LeaseLost);
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.flush_wants = false;
-        // Sharers know what of it they were told.
+        // Each shared writer tracks its own unflushed records.
         f.unflushed.clear();
         f.indices.clear();
         f.failed = None;
@@ -254,7 +259,7 @@ impl Client {
         self.dirty.insert(ino);
     }
 
-    /// The group asks how far a file goes.
+    /// Answers the leader's query for the current file size.
     pub(crate) fn tell_end(&mut self, ino: InodeId, epoch: LeaseEpoch, number: u64, fx: &mut Effects) {
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
         let held = self.files.get(&ino).filter(|f| f.epoch() == Some(epoch));
@@ -262,20 +267,20 @@ impl Client {
             self.tell_leader(ToMds::Told { session, incarnation, number, end }, fx);
         }
     }
-    /// Time has passed: a file that nobody shares any more goes back.
+    /// Returns the lease on a file that is no longer shared.
     pub(crate) fn tick_steward(&mut self, ino: InodeId) {
         let now = self.now;
         let Some(f) = self.files.get(&ino) else { return };
         let Some(l) = f.lease.as_ref().filter(|_| !f.closing) else { return };
         let active = self.stewardship.active.get(&ino);
-        let sharers = active.map_or(0, |a| a.values().filter(|t| now.since(**t) < ACTIVE).count());
-        if sharers < 2 && now.since(l.since) >= ACTIVE {
+        let writers = active.map_or(0, |a| a.values().filter(|t| now.since(**t) < ACTIVE).count());
+        if writers < 2 && now.since(l.since) >= ACTIVE {
             mark!("steward.alone");
             self.file(ino).recalled = true;
             self.dirty.insert(ino);
         }
     }
-    /// A steward without any file needs no session.
+    /// Whether this is a write proxy that has been idle long enough to need no session.
     pub(crate) fn dormant(&mut self) -> bool {
         if !self.cfg.steward {
             return false;
@@ -287,13 +292,13 @@ impl Client {
         !self.link.attached() || self.now.since(self.stewardship.idle) >= DORMANT
     }
 
-    /// Tells sharers what has come of what they asked for.
+    /// Sends the results of finished operations to their shared writers.
     pub(crate) fn answer_sharers(&mut self, fx: &mut Effects) {
         for (ticket, result) in self.finished() {
             let Some(a) = self.stewardship.asks.remove(&ticket) else { continue };
             self.stewardship.free_slot(a.op, ticket);
             let end = self.files.get(&a.ino).map_or(0, |f| f.end());
-            let not_here = self.stewardship.not_here(&a);
+            let unapplied = self.stewardship.not_here(&a);
             let written = |at| a.placed.map_or(ShareSaid::Over, |placed| ShareSaid::Written { at, end, placed });
             let mut bytes = Bytes::new();
             let what = match (result, a.kind) {
@@ -311,7 +316,7 @@ impl Client {
                 (Err(ClientError::Meta(MetaError::TooLarge)), _) => ShareSaid::Failed(ShareError::TooLarge),
                 (Err(ClientError::DataLost), _) => ShareSaid::Failed(ShareError::DataLost),
                 (Err(ClientError::WritesLost), Kind::Flush) => ShareSaid::Failed(ShareError::WritesLost),
-                _ if not_here => ShareSaid::Refused,
+                _ if unapplied => ShareSaid::Refused,
                 _ => ShareSaid::Over,
             };
             self.stewardship.answered(a.op, what);
@@ -319,20 +324,20 @@ impl Client {
             fx.send.push((NodeId::Client(a.from), Msg::Share(ShareMsg { attempt: a.attempt, ..m })));
         }
     }
-    /// An operation was found among those that have happened.
+    /// Records where an operation was found to have been applied already.
     pub(crate) fn found_done(&mut self, ticket: u64, placed: Placed) {
         mark!("client.operation-had-happened");
         if let Some(a) = self.stewardship.asks.get_mut(&ticket) {
             a.placed = Some(placed);
         }
     }
-    /// What a sharer asks for takes a lease of its own.
+    /// Marks a request as one that the shared writer must execute under its own lease.
     pub(crate) fn takes_own_lease(&mut self, ticket: u64) {
         if let Some(a) = self.stewardship.asks.get_mut(&ticket) {
             a.alone = true;
         }
     }
-    /// A repeated message of an operation whose sharer has gone on since.
+    /// Drops a duplicate request whose slot the shared writer has since reused.
     pub(crate) fn outdated_ask(&mut self, ticket: u64) {
         mark!("steward.outdated");
         self.ops.remove(&ticket);
@@ -355,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_refused_is_never_carried_out() {
+    fn a_refused_attempt_is_never_executed() {
         let mut s = Stewardship::default();
         let ask = |slot, seq, attempt| {
             let op = OpId { session: SessionId(7), slot, seq };
@@ -363,23 +368,27 @@ mod tests {
             ShareMsg { attempt, ..ShareMsg::bare(InodeId(2), LeaseEpoch(5), op, 0, ask) }
         };
         assert_eq!(s.judge(&ask(0, 1, 0), false), Some(ShareSaid::Refused));
-        assert_eq!(s.judge(&ask(0, 1, 0), true), Some(ShareSaid::Refused), "it came twice");
-        assert_eq!(s.judge(&ask(0, 1, 1), true), None, "asked for anew");
+        assert_eq!(s.judge(&ask(0, 1, 0), true), Some(ShareSaid::Refused), "a duplicate stays refused");
+        assert_eq!(s.judge(&ask(0, 1, 1), true), None, "a new attempt is admitted");
         s.answered(ask(0, 1, 1).op, ShareSaid::Refused);
         assert_eq!(s.judge(&ask(0, 1, 1), true), Some(ShareSaid::Refused));
-        assert_eq!(s.judge(&ask(0, 1, 0), true), Some(ShareSaid::Refused), "late");
+        assert_eq!(s.judge(&ask(0, 1, 0), true), Some(ShareSaid::Refused), "a delayed older attempt is refused");
         assert_eq!(s.judge(&ask(0, 1, 2), true), None);
         s.answered(ask(0, 1, 2).op, ShareSaid::Over);
-        assert_eq!(s.judge(&ask(0, 1, 3), false), Some(ShareSaid::Over), "it may have happened");
-        assert_eq!(s.judge(&ask(0, 1, 3), true), None, "and is looked up");
-        assert_eq!(s.judge(&ask(0, 2, 0), false), Some(ShareSaid::Refused), "the next one");
-        assert_eq!(s.judge(&ask(0, 1, 3), true), Some(ShareSaid::Over), "its sharer has gone on");
+        assert_eq!(s.judge(&ask(0, 1, 3), false), Some(ShareSaid::Over), "the operation may have been applied");
+        assert_eq!(s.judge(&ask(0, 1, 3), true), None, "it is admitted so that it can be looked up");
+        assert_eq!(s.judge(&ask(0, 2, 0), false), Some(ShareSaid::Refused), "the slot's next operation starts afresh");
+        assert_eq!(s.judge(&ask(0, 1, 3), true), Some(ShareSaid::Over), "the slot has been reused");
         assert_eq!(s.judge(&ask(0, 3, 0), true), None);
         s.answered(ask(0, 3, 0).op, ShareSaid::Differs { at: 4 });
-        assert_eq!(s.judge(&ask(0, 3, 0), true), Some(ShareSaid::Differs { at: 4 }), "whatever stands there now");
-        assert_eq!(s.judge(&ask(0, 1, 4), false), Some(ShareSaid::Over), "long past");
+        assert_eq!(
+            s.judge(&ask(0, 3, 0), true),
+            Some(ShareSaid::Differs { at: 4 }),
+            "a duplicate gets the stored reply"
+        );
+        assert_eq!(s.judge(&ask(0, 1, 4), false), Some(ShareSaid::Over), "the slot was reused long ago");
         s.forgotten = SessionId(7);
-        assert_eq!(s.judge(&ask(1, 1, 0), false), Some(ShareSaid::Over), "nobody knows");
+        assert_eq!(s.judge(&ask(1, 1, 0), false), Some(ShareSaid::Over), "the outcome is unknown after an eviction");
         assert_eq!(s.judge(&ask(1, 1, 1), false), Some(ShareSaid::Over));
     }
 }

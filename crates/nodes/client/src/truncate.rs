@@ -1,4 +1,4 @@
-//! What a new end of a file does to what this client knows of it.
+//! Updates the client's state of a file after its size has been set.
 
 use crate::Client;
 use crate::change::{Change, Waiting};
@@ -7,8 +7,8 @@ use crate::small::Body;
 use types::InodeId;
 
 impl Client {
-    /// The group has set the end of a file: chunks past it are gone, and what the last one keeps behind it is to be zeroed
-    /// before the file grows.
+    /// Applies a size change committed by the leader. Chunks beyond the new size are dropped, and the rest of the last
+    /// chunk must be zeroed before the file grows again.
     pub(crate) fn cut_at(
         &mut self,
         ino: InodeId,
@@ -51,9 +51,9 @@ impl Client {
             self.stall_read(id);
         }
     }
-    /// The lease was over when the group looked: the change goes back to the front of the queue.
-    pub(crate) fn truncate_again(&mut self, ino: InodeId, ticket: u64, size: u64, under: bool) {
-        if under {
+    /// Requeues a size change at the front, because the leader found that the lease had ended.
+    pub(crate) fn truncate_again(&mut self, ino: InodeId, ticket: u64, size: u64, lease_held: bool) {
+        if lease_held {
             self.suspend(ino);
         }
         let change = match self.ops.get(&ticket).map(|o| &o.kind) {

@@ -1,23 +1,23 @@
-//! What a client knows of its ways to the chunk servers: who answers, how far behind, and whether relaying works.
+//! Tracks the client's connections to chunk servers: their responsiveness, their backlog and whether relaying works.
 
 use std::collections::BTreeMap;
 use types::{CsId, Member, Nanos};
 
-/// After a relay has failed none is tried for so long, and twice as long each time it fails again: servers that all reach the
-/// client need not reach each other.
+/// Initial time for which relaying is disabled after a failure. It doubles with each further failure, because servers
+/// that all reach the client may be unable to reach each other.
 const PAUSE: Nanos = Nanos::from_millis(100);
 const PAUSE_MAX: Nanos = Nanos::from_secs(600);
-/// Relays that have worked for so long, and for as long as the last pause, begin with the shortest one again.
+/// The backoff resets once relaying has worked for this long and for at least the last backoff.
 const PROVED: Nanos = Nanos::from_secs(2);
 
 /// A request that took this long has waited in a queue.
 const QUEUED: Nanos = Nanos::from_millis(50);
-/// A server that answers nothing for this long is not just busy.
+/// A server that sends no reply for this long is stalled rather than busy.
 const STALLED: Nanos = Nanos::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Ways {
-    /// Of servers with a connection: when the newest request that they have answered was sent, and when answered.
+    /// For each connected server, the send and reply times of the newest request that it has answered.
     newest: BTreeMap<CsId, (Nanos, Nanos)>,
     /// When each server last reported a backlog.
     backlogged: BTreeMap<CsId, Nanos>,
@@ -26,14 +26,14 @@ pub(crate) struct Ways {
 }
 
 impl Ways {
-    /// A server answers a request that was `sent` then.
+    /// Records a server's reply to a request sent at `sent`.
     pub fn heard(&mut self, cs: CsId, sent: Nanos, now: Nanos) {
         let newest = self.newest.entry(cs).or_default();
         if sent >= newest.0 {
             *newest = (sent, now);
         }
     }
-    /// The connection to it has broken.
+    /// Clears the state of a server whose connection has broken.
     pub fn reset(&mut self, cs: CsId) {
         self.newest.remove(&cs);
         self.backlogged.remove(&cs);
@@ -45,7 +45,7 @@ impl Ways {
     pub fn is_backlogged(&self, cs: CsId, now: Nanos) -> bool {
         self.backlogged.get(&cs).is_some_and(|at| now.since(*at) < replica::sequencer::SILENCE)
     }
-    /// See [`replica::sequencer::Sequencer::queued`].
+    /// See [`replica::sequencer::Sequencer::note_queue_progress`].
     pub fn newest(&self, cs: CsId) -> Option<(Nanos, Nanos)> {
         self.newest.get(&cs).copied()
     }
@@ -55,11 +55,12 @@ impl Ways {
             newest <= sent && answered.since(newest) >= QUEUED && now.since(answered) < STALLED
         })
     }
-    /// May records be relayed among these? A server cannot connect to a client to answer it.
+    /// Whether records may be relayed among these members. All need an open connection, because a server cannot connect
+    /// to a client to reply.
     pub fn may_relay(&self, members: &[Member], now: Nanos) -> bool {
         now >= self.paused_until && members.iter().all(|m| self.newest.contains_key(&m.cs))
     }
-    /// Records that were relayed had to be sent again.
+    /// Backs off from relaying after relayed records had to be resent.
     pub fn relay_failed(&mut self, now: Nanos) {
         if now < self.paused_until {
             return;

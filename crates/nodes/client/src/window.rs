@@ -18,7 +18,7 @@ pub(crate) trait Request {
     fn ino(&self) -> InodeId;
 }
 
-/// A request and the bytes of the window that it occupies; 0 = it is not outstanding.
+/// A request and the bytes of the window that it occupies, which is 0 while it is not outstanding.
 #[derive(Debug)]
 struct Entry<R> {
     request: R,
@@ -45,11 +45,11 @@ impl<R: Request> Window<R> {
     pub fn insert(&mut self, id: u64, request: R) {
         self.entries.insert(id, Entry { request, cost: 0 });
     }
-    /// Request `id` is outstanding, with a payload of `bytes`.
+    /// Marks request `id` as outstanding, with a payload of `bytes`.
     pub fn occupy(&mut self, id: u64, bytes: u32) {
         self.set_cost(id, bytes.max(COST_MIN));
     }
-    /// Request `id` is no longer outstanding, and will be sent again.
+    /// Marks request `id` as no longer outstanding. It stays in the table to be resent.
     pub fn release(&mut self, id: u64) {
         self.set_cost(id, 0);
     }

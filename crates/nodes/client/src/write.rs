@@ -1,4 +1,4 @@
-//! Writes: cut into pieces per chunk, filled to whole blocks, issued, completed.
+//! The write path: pads pieces to whole blocks by read-modify-write, issues them as records and completes them.
 
 use crate::chunks::Ready;
 use crate::file::{Content, Piece};
@@ -12,20 +12,20 @@ use types::{BLOCK, Durability, InodeId, Nanos, OpId, Seq};
 use wire::share::Placed;
 use wire::{WriteHeader, WriteKind, WriteMsg, flags};
 
-/// What found no room and waits for it tries again after this.
+/// Retry interval for a write that is waiting for free space.
 const ROOM_AGAIN: Nanos = Nanos::from_millis(250);
 
-/// A piece of a write under way.
+/// A piece of a write in flight.
 #[derive(Debug)]
 pub(crate) struct Token {
     pub ino: InodeId,
     pub index: u32,
     pub ticket: u64,
-    /// A record was issued for it; before that it reads the blocks it only partly covers.
+    /// A record has been issued. Until then, the piece is reading the blocks that it covers only partly.
     pub issued: bool,
     pub seq: Seq,
     pub rmw: Option<Rmw>,
-    /// As the piece names it.
+    /// The shared-writer operation, as in `Piece::op`.
     pub op: (OpId, u32),
 }
 impl crate::window::Request for Token {
@@ -33,14 +33,14 @@ impl crate::window::Request for Token {
         self.ino
     }
 }
-/// A write that covers its first or last block only partly.
+/// A read-modify-write: a write that covers its first or last block only partly, or a compare-and-write.
 #[derive(Debug)]
 pub(crate) struct Rmw {
     pub offset: u32,
     pub data: Bytes,
-    /// Zeros: nothing is to be written where they stand already.
+    /// The write zeroes part of a block and is skipped if that part is already zero.
     pub edge: bool,
-    /// Nothing is to be written unless this stands there: the whole range is read.
+    /// For a compare-and-write, the content that must be there. The whole range is read.
     pub expected: Option<Bytes>,
     pub file_end: Option<u64>,
     pub head: Option<Bytes>,
@@ -53,50 +53,51 @@ impl Client {
     pub(crate) fn pump_pieces(&mut self, ino: InodeId, fx: &mut Effects) {
         loop {
             let Some(f) = self.files.get(&ino) else { return };
-            // Whoever else wants the file is not to wait for room.
+            // Skip the wait for free space if another client wants the file.
             let full = self.now < f.full_until && !f.recalled;
             if !f.writes() || full || self.front_waits(ino) {
                 return;
             }
             let Some(p) = self.files.get(&ino).and_then(|f| f.pieces.front()) else { return };
             let (index, since, stores) = (p.index, p.since, matches!(p.content, Content::Data(_)));
-            let gone_on = match self.chunk_ready_since(ino, index, stores, since, fx) {
+            let advanced = match self.chunk_ready_since(ino, index, stores, since, fx) {
                 Ready::Yes => self.issue_front(ino, fx),
                 Ready::Hole => self.skip_front(ino),
                 Ready::Wait => false,
             };
-            if !gone_on {
+            if !advanced {
                 return;
             }
         }
     }
-    /// The first piece may have been cut under an earlier lease, and others may have cut the file since, or put content
-    /// into the inode. It waits for whatever a change taken from the queue now would wait for.
+    /// Returns whether the first piece must wait. It may have been queued under an earlier lease, and other clients may
+    /// have truncated the file or stored inline data since, so it is subject to the same waits as a newly dequeued
+    /// change.
     fn front_waits(&mut self, ino: InodeId) -> bool {
         let Some(f) = self.files.get(&ino) else { return true };
         let Some(p) = f.pieces.front() else { return true };
         if self.front_is_own(ino) || !self.cfg.rules.queued_writes_wait {
             return false;
         }
-        let (told, end) = (p.told, p.file_end_after(f.layout.chunk_log2));
+        let (acknowledged, end) = (p.told, p.file_end_after(f.layout.chunk_log2));
         if f.zero.is_some_and(|z| end > z.0) {
             if f.stage.is_none() {
                 self.start_zeroing(ino);
             }
             return !self.front_is_own(ino);
         }
-        if told || (self.body_known(ino) && self.body_left(ino)) {
+        if acknowledged || (self.body_known(ino) && self.body_left(ino)) {
             return false;
         }
         !self.front_is_own(ino)
     }
-    /// Is the first piece part of a stage of the file?
+    /// Whether the first piece belongs to a stage of the file.
     fn front_is_own(&self, ino: InodeId) -> bool {
         let ticket = self.files.get(&ino).and_then(|f| f.pieces.front()).map(|p| p.ticket);
         let op = ticket.and_then(|t| self.ops.get(&t));
         op.is_some_and(|o| matches!(o.kind, OpKind::Own(_)))
     }
-    /// Zeros where nothing stands are there already.
+    /// Completes the first piece, which zeroes a hole and so has nothing to do.
     fn skip_front(&mut self, ino: InodeId) -> bool {
         let piece = self.files.get_mut(&ino).and_then(|f| f.pieces.pop_front());
         if let Some(p) = piece {
@@ -104,7 +105,7 @@ impl Client {
         }
         true
     }
-    /// There is no room for a change: it is tried again in a moment. False = its program is to be told.
+    /// Schedules a retry after an out-of-space error. Returns false if the error must go to the application instead.
     pub(crate) fn waits_for_room(&mut self, ino: InodeId) -> bool {
         let now = self.now;
         let waits = self.cfg.waits_for_room;
@@ -113,10 +114,10 @@ impl Client {
         f.full_until = now + ROOM_AGAIN;
         true
     }
-    /// Pieces for a place where no chunk can be.
+    /// Fails the pieces for an index whose chunk cannot be allocated.
     pub(crate) fn fail_pieces(&mut self, ino: InodeId, index: u32, why: ClientError) {
         let Some(f) = self.files.get_mut(&ino) else { return };
-        // Only writes need a chunk that is not there.
+        // Only writes need a missing chunk to be allocated.
         let tickets: Vec<u64> = f.pieces.iter().filter(|p| p.index == index).map(|p| p.ticket).collect();
         f.pieces.retain(|p| p.index != index);
         f.set_ends(f.size);
@@ -125,7 +126,7 @@ impl Client {
         }
     }
 
-    /// Issues the first waiting piece. False = not now.
+    /// Issues the first queued piece. Returns false if it has to wait.
     fn issue_front(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
         let bounded = self.cfg.rules.requests_are_bounded;
         if bounded && !self.tokens.admits(ino) {
@@ -139,11 +140,11 @@ impl Client {
         let (first, last) = (start / BLOCK * BLOCK, end.div_ceil(BLOCK) * BLOCK);
         let Some(c) = f.chunks.get_mut(&p.index) else { return false };
         let Some(s) = &c.seq else { return false };
-        let room = if bounded { c.has_room(last - first) } else { s.room(last - first) };
-        if !room || c.locked.iter().any(|(o, l, _)| *o < last && first < o + l) {
+        let fits = if bounded { c.has_room(last - first) } else { s.room(last - first) };
+        if !fits || c.locked.iter().any(|(o, l, _)| *o < last && first < o + l) {
             return false;
         }
-        // Bytes past the end of the file are zeros; only blocks that hold something must be read first.
+        // Bytes beyond the end of the file are zeros, so only blocks within the file must be read first.
         let size = f.size;
         let holds = |block: u32| chunk_base + u64::from(block) < size;
         let need_head = start > first && holds(first);
@@ -166,7 +167,7 @@ impl Client {
             self.tokens.insert(id, token);
             self.tokens.occupy(id, if matches!(p.content, Content::Data(_)) { last - first } else { 0 });
             if let Content::Edge { .. } = p.content {
-                self.nothing_to_write(id); // behind the end everything is zero
+                self.nothing_to_write(id); // Everything beyond the end of the file is already zero.
                 return true;
             }
             let content = match p.content {
@@ -194,8 +195,8 @@ impl Client {
         true
     }
 
-    /// A block that a partial write needs has been read. `vouched`: promises say that it is the newest.
-    pub(crate) fn rmw_read(&mut self, id: u64, offset: u32, block: Bytes, vouched: bool, fx: &mut Effects) {
+    /// Handles a block read for a partial write. `validated` means that read leases prove it to be current.
+    pub(crate) fn rmw_read(&mut self, id: u64, offset: u32, block: Bytes, validated: bool, fx: &mut Effects) {
         let Some(t) = self.tokens.get_mut(&id) else { return };
         let (ino, index) = (t.ino, t.index);
         if t.rmw.as_ref().is_some_and(|r| r.expected.is_some()) {
@@ -217,7 +218,7 @@ impl Client {
             c.locked.retain(|l| l.2 != id);
         }
         self.dirty.insert(ino);
-        if r.edge && vouched && r.zero_already() {
+        if r.edge && validated && r.zero_already() {
             return self.nothing_to_write(id);
         }
         let end = r.offset + r.data.len() as u32;
@@ -227,7 +228,7 @@ impl Client {
         let file_end = r.file_end.unwrap_or((u64::from(index) << log2) + u64::from(end));
         self.issue(id, first, Content::Data(data), file_end, fx);
     }
-    /// What stands in the whole range of a write that compares has been read.
+    /// Continues a compare-and-write after its whole range has been read.
     fn compared(&mut self, id: u64, first: u32, found: &[u8], fx: &mut Effects) {
         let rules = self.cfg.rules;
         let Some(t) = self.tokens.get_mut(&id) else { return };
@@ -245,7 +246,7 @@ impl Client {
             self.tokens.remove(&id);
             return self.answer(ticket, Ok(ClientAnswer::Differs(n as u64)));
         }
-        // What a copy holds behind the end of the file is none of it.
+        // Bytes that a replica holds beyond the end of the file are not file content, so zero them.
         let behind = f.size.saturating_sub(u64::from(index) << f.layout.chunk_log2).saturating_sub(u64::from(first));
         let mut buf = BytesMut::from(found);
         buf[(behind as usize).min(found.len())..].fill(0);
@@ -260,7 +261,7 @@ impl Client {
         self.op_part_done(t.ticket, None);
     }
 
-    /// Issues a record of whole blocks; the file ends at `file_end` or later afterwards.
+    /// Issues a record of whole blocks. The file size becomes at least `file_end`.
     fn issue(&mut self, id: u64, offset: u32, content: Content, file_end: u64, fx: &mut Effects) {
         let now = self.now;
         let wall = self.wall();
@@ -268,7 +269,8 @@ impl Client {
         let (ino, index) = (t.ino, t.index);
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.size = f.size.max(file_end);
-        // What comes from memory changed the file when it was taken there, and its time may have been set since.
+        // A write-out does not update mtime: that happened when the data was buffered, and mtime may have been set
+        // since.
         if t.ticket & OWN_TICKETS == 0 {
             f.mtime = f.mtime.max(wall);
         }
@@ -315,22 +317,32 @@ impl Client {
         self.carry_out(ino, chunk, out, fx);
     }
 
-    /// A write that did not happen under the last lease goes back to the front of the queue.
+    /// Requeues at the front a write that was not applied under the previous lease.
     pub(crate) fn issue_again(&mut self, ino: InodeId, l: crate::file::Limbo) {
         let Some(t) = self.tokens.remove(&l.token) else { return };
-        let told = self.ops.get(&t.ticket).is_some_and(|o| matches!(o.kind, OpKind::WriteOut { .. }));
+        let acknowledged = self.ops.get(&t.ticket).is_some_and(|o| matches!(o.kind, OpKind::WriteOut { .. }));
         let since = self.now;
         if let Some(f) = self.files.get_mut(&ino) {
             let (offset, file_end) = (l.msg.header.offset, Some(l.msg.header.file_end));
             let content = Content::of(l.msg);
             let (ticket, index, op) = (t.ticket, l.index, t.op);
-            let expected = None; // it stood there, and nobody else has written since
-            f.pieces.push_front(Piece { ticket, index, offset, content, expected, file_end, since, told, op });
+            let expected = None; // The comparison succeeded, and no other client has written since.
+            f.pieces.push_front(Piece {
+                ticket,
+                index,
+                offset,
+                content,
+                expected,
+                file_end,
+                since,
+                told: acknowledged,
+                op,
+            });
             f.set_ends(f.size);
         }
     }
 
-    /// A write is on all members.
+    /// Completes a write that all members have acknowledged.
     pub(crate) fn write_completed(&mut self, id: u64) {
         let Some(t) = self.tokens.remove(&id) else { return };
         if let Some(f) = self.files.get_mut(&t.ino) {
@@ -353,7 +365,7 @@ impl Client {
             self.op_part_done(t.ticket, Some(why));
         }
     }
-    /// A partial write cannot be: what it does not cover of a block cannot be had.
+    /// Fails a partial write because the rest of its block cannot be read.
     pub(crate) fn rmw_lost(&mut self, id: u64, why: ClientError) {
         let Some(t) = self.tokens.remove(&id) else { return };
         self.drop_rmw_reads(t.ino, t.index, id);
@@ -363,7 +375,7 @@ impl Client {
         self.dirty.insert(t.ino);
         self.op_part_done(t.ticket, Some(why));
     }
-    /// Partial writes that were still reading go back to the queue, all or those that compare.
+    /// Requeues the partial writes that are still reading: all of them, or only the compare-and-writes.
     pub(crate) fn requeue_rmw(&mut self, ino: InodeId, all: bool) {
         let partial = |t: &Token| t.ino == ino && t.rmw.as_ref().is_some_and(|r| all || r.expected.is_some());
         let ids: Vec<u64> = self.tokens.iter().filter(|(_, t)| partial(t)).map(|(id, _)| *id).collect();
@@ -371,18 +383,28 @@ impl Client {
             let Some(t) = self.tokens.remove(&id) else { continue };
             let Some(r) = t.rmw else { continue };
             self.drop_rmw_reads(ino, t.index, id);
-            let told = self.ops.get(&t.ticket).is_some_and(|o| matches!(o.kind, OpKind::WriteOut { .. }));
+            let acknowledged = self.ops.get(&t.ticket).is_some_and(|o| matches!(o.kind, OpKind::WriteOut { .. }));
             let since = self.now;
             if let Some(f) = self.files.get_mut(&ino) {
                 let (offset, file_end, expected) = (r.offset, r.file_end, r.expected);
                 let length = r.data.len() as u32;
                 let content = if r.edge { Content::Edge { length } } else { Content::Data(r.data) };
                 let (ticket, index, op) = (t.ticket, t.index, t.op);
-                f.pieces.push_front(Piece { ticket, index, offset, content, expected, file_end, since, told, op });
+                f.pieces.push_front(Piece {
+                    ticket,
+                    index,
+                    offset,
+                    content,
+                    expected,
+                    file_end,
+                    since,
+                    told: acknowledged,
+                    op,
+                });
             }
         }
     }
-    /// What a partial write was reading is not waited for any more.
+    /// Cancels the reads of a partial write and unlocks its blocks.
     fn drop_rmw_reads(&mut self, ino: InodeId, index: u32, id: u64) {
         let reads: Vec<u64> = self.reads.iter().filter(|(_, x)| x.rmw == Some(id)).map(|x| *x.0).collect();
         for r in &reads {
@@ -397,9 +419,9 @@ impl Client {
             c.locked.retain(|l| l.2 != id);
         }
     }
-    /// Does what is read for a partial write go into a record, and nowhere else? Then it takes no promises: where the lease
-    /// is over and others have written since, one of the members has been fenced and refuses the record. Where promises are
-    /// not to be had, zeros are written even where there may be some, and what stands as expected goes on.
+    /// Whether data read for a partial write is used only in a record. Such a read needs no read leases: if the file's
+    /// lease has ended and another client has written, a fenced member refuses the record. When read leases are
+    /// unavailable, zeros are written even if they may be there already, and a matching compare-and-write proceeds.
     pub(crate) fn goes_into_a_record(&self, token: u64, read: Option<(u32, &[u8])>) -> bool {
         let Some(t) = self.tokens.get(&token) else { return false };
         let Some(r) = &t.rmw else { return false };
@@ -414,13 +436,13 @@ impl Client {
 }
 
 impl Rmw {
-    /// Place of the first byte that is not as expected, from the first that is compared; `found` stands at `first` in the chunk.
+    /// Returns the index of the first byte that differs from `expected`. `found` starts at chunk offset `first`.
     fn differs(&self, first: u32, found: &[u8]) -> Option<usize> {
         let at = (self.offset - first) as usize;
         let there = found.get(at..at + self.data.len())?;
         there.iter().zip(self.expected.iter().flatten()).position(|(a, b)| a != b)
     }
-    /// The part to be zeroed reads as zeros.
+    /// Whether the part to be zeroed is already zero.
     fn zero_already(&self) -> bool {
         let within = (self.offset % BLOCK) as usize;
         let block = self.head.as_ref().or(self.tail.as_ref());
@@ -428,7 +450,7 @@ impl Rmw {
     }
 }
 
-/// Whole blocks from `first` to `last` with `data` at `start`; what it does not cover comes from `head` and `tail`.
+/// Builds the blocks `first..last` with `data` at `start`. The uncovered bytes come from `head` and `tail`.
 fn fill(first: u32, last: u32, start: u32, data: &[u8], head: Option<Bytes>, tail: Option<Bytes>) -> Bytes {
     let mut buf = BytesMut::zeroed((last - first) as usize);
     if let Some(h) = head {

@@ -1,5 +1,6 @@
-//! Buffered writes: taken into memory under the write lease and answered at once; handed to the chunk servers by a flush,
-//! a recall, age, or when too much is dirty. What goes wrong then, the next flush of the file tells.
+//! Write-back buffering. Buffered writes are stored in memory under the write lease and acknowledged at once. They are
+//! written out on a flush, on a recall, when they get old or when too much is dirty. The file's next flush reports any
+//! failure.
 
 use crate::calls::For;
 use crate::change::cut;
@@ -10,21 +11,21 @@ use types::{InodeId, Nanos};
 use wire::LeaseKind;
 use wire::names::MetaOp;
 
-/// How long what the group said about free space is good for.
+/// How long the leader's free space figure stays valid.
 const SPACE_AGE: Nanos = Nanos::from_secs(5);
 
-/// May a buffered write be taken?
+/// Whether a write can be buffered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Room {
     Yes,
-    /// When something was written out, or it is known how much space there is.
+    /// Retry after a write-out has finished or the free space is known.
     Later,
-    /// It has to go to the servers before it is answered.
+    /// The write must go to the servers before it is acknowledged.
     Through,
 }
 
 impl Client {
-    /// Takes a buffered write into memory if there is room for it.
+    /// Stores a buffered write in memory if there is space for it.
     pub(crate) fn absorb(&mut self, ino: InodeId, offset: u64, data: &[u8]) -> Room {
         let n = data.len() as u64;
         match self.room(ino, offset, n) {
@@ -65,8 +66,8 @@ impl Client {
             Some(_) => Room::Through,
         }
     }
-    /// Dirty bytes for which the servers behind a place in a file have room, so that a write that was answered does not
-    /// fail for lack of it. None = asked for.
+    /// Returns how many dirty bytes the servers for this file offset can take, so that an acknowledged write does not
+    /// fail later for lack of space. Returns `None` while the figure is being requested.
     fn credit(&mut self, ino: InodeId, offset: u64) -> Option<u64> {
         let f = self.files.get(&ino)?;
         let chunk = f.chunks.get(&((offset >> f.layout.chunk_log2) as u32));
@@ -82,7 +83,7 @@ impl Client {
         }
         self.space.map(|(free, _)| free)
     }
-    /// Something was told to the program and is in memory only.
+    /// Records that the file has data that is acknowledged but only in memory.
     pub(crate) fn note_dirty(&mut self, ino: InodeId) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -97,7 +98,7 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    /// Looks again whether anything of the file is in memory only.
+    /// Cancels the file's write-out timer if it has no dirty data left.
     pub(crate) fn note_clean(&mut self, ino: InodeId) {
         let age = self.cfg.buffer_age;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -108,14 +109,14 @@ impl Client {
         }
     }
 
-    /// Hands everything dirty of a file to the chunk servers, or its content to the group if it is small.
+    /// Sends all of a file's dirty data to the chunk servers, or to the leader if it is inline.
     pub(crate) fn write_out(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         if !f.writes() || !f.dirty() {
             return;
         }
         if f.body == Body::Yes && f.small.is_none() {
-            return; // the content moves into chunks first
+            return; // The inline data must move to chunks first.
         }
         if f.small.is_some() {
             if f.writing_out == 0 && f.stage.is_none() {
@@ -147,7 +148,7 @@ impl Client {
             self.ops.insert(ticket, Op::new(pieces.len(), kind, self.now));
             f.pieces.extend(pieces);
             f.writing_out += 1;
-            // A read that has asked already may be answered with what was there before; a partial write wants just that.
+            // A read in flight may return the old data, so invalidate it. A partial write needs exactly that old data.
             let end = start + bytes;
             for x in self.reads.values_mut().filter(|x| x.ino == ino && x.rmw.is_none()) {
                 x.met_range(log2, start, end);
@@ -156,12 +157,12 @@ impl Client {
         self.note_clean(ino);
         self.dirty.insert(ino);
     }
-    /// Everything of the file is with the servers; what is not, goes there.
+    /// Starts a write-out and returns whether the servers have all of the file's data.
     pub(crate) fn written_out(&mut self, ino: InodeId) -> bool {
         self.write_out(ino);
         self.files.get(&ino).is_none_or(|f| !f.owes())
     }
-    /// A write-out has ended.
+    /// Handles the end of a write-out.
     pub(crate) fn write_out_done(&mut self, ino: InodeId, bytes: u64, error: Option<ClientError>) {
         self.buffered = self.buffered.saturating_sub(bytes);
         if let Some(f) = self.files.get_mut(&ino) {
@@ -179,7 +180,7 @@ impl Client {
         self.dirty.extend(std::mem::take(&mut self.starved));
     }
 
-    /// Too much is dirty: this file's and the oldest one's goes.
+    /// Frees buffer space by writing out this file and the one that has been dirty the longest.
     fn relieve(&mut self, ino: InodeId) {
         let oldest = self.ages.first().map(|(_, i)| *i);
         self.write_out(ino);
@@ -187,13 +188,14 @@ impl Client {
             self.write_out(i);
         }
     }
-    /// What has been dirty for long enough goes.
+    /// Writes out the files that have been dirty for `buffer_age`.
     pub(crate) fn tick_buffers(&mut self) {
         let now = self.now;
         let due: Vec<InodeId> = self.ages.iter().take_while(|(t, _)| *t <= now).map(|(_, i)| *i).collect();
         for ino in due {
             self.write_out(ino);
-            // What could not go waits for a lease or for its content to move: that brings it on.
+            // Data that is still dirty is waiting for a lease or a move to chunks, which will resume it. Restart its
+            // timer.
             let Some(f) = self.files.get_mut(&ino) else { continue };
             if let Some(t) = f.dirty_since {
                 self.ages.remove(&(t + self.cfg.buffer_age, ino));
@@ -202,7 +204,7 @@ impl Client {
             }
         }
     }
-    /// Nobody needs the file any more: no write-out, no error to be told, no lease.
+    /// Discards a file's dirty data and pending error, and returns its lease.
     pub(crate) fn drop_file(&mut self, ino: InodeId) {
         if !self.files.contains_key(&ino) {
             return;
@@ -217,7 +219,8 @@ impl Client {
         self.unsynced.remove(&ino);
         self.dirty.insert(ino);
     }
-    /// Another lease, and others may have held one since: what was told and not written out is lost.
+    /// Discards acknowledged data that was not written out, because another client may have held the lease since. The
+    /// next flush reports `why`.
     pub(crate) fn lose_dirty(&mut self, ino: InodeId, why: ClientError) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let lost = f.dirty();
@@ -226,7 +229,7 @@ impl Client {
             self.unsynced.insert(ino);
         }
         self.drop_dirty(ino);
-        // What is queued of write-outs as well.
+        // Queued write-out pieces are discarded too.
         let Some(f) = self.files.get_mut(&ino) else { return };
         let mut tickets = vec![];
         f.pieces.retain(|p| {

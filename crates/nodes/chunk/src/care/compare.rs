@@ -96,7 +96,11 @@ mod tests {
         assert_eq!(judge(&[]), Verdict::Later);
         let three = all(&[(Some(3), 7), (Some(3), 9), (Some(3), 7)]);
         assert_eq!(judge(&three), Verdict::Odd(vec![three[1]]));
-        assert_eq!(judge(&all(&[(Some(3), 7), (Some(3), 9)])), Verdict::Unclear, "two differing replicas have no majority");
+        assert_eq!(
+            judge(&all(&[(Some(3), 7), (Some(3), 9)])),
+            Verdict::Unclear,
+            "two differing replicas have no majority"
+        );
         assert_eq!(judge(&all(&[(Some(3), 1), (Some(3), 2), (Some(3), 3)])), Verdict::Unclear);
         assert_eq!(judge(&all(&[(Some(3), 1), (Some(3), 1), (Some(3), 3), (Some(3), 3)])), Verdict::Unclear);
     }

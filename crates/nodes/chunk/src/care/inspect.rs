@@ -64,7 +64,9 @@ impl ChunkServer {
         let progress = match self.store.copy(chunk).map(|c| c.copy) {
             _ if known => self.how_far(key),
             None => ChunkLook { life: incarnation, ended: true, given_up: true, ..ChunkLook::default() },
-            Some(copy) if all.len() >= LOOKS_MAX => ChunkLook { life: incarnation, copy, queued: true, ..ChunkLook::default() },
+            Some(copy) if all.len() >= LOOKS_MAX => {
+                ChunkLook { life: incarnation, copy, queued: true, ..ChunkLook::default() }
+            }
             Some(copy) => {
                 let new = Look {
                     chunk,
@@ -86,7 +88,9 @@ impl ChunkServer {
     }
     fn how_far(&self, key: (NodeId, u64)) -> ChunkLook {
         let incarnation = self.cfg.incarnation;
-        let Some(l) = self.care.looks.all.get(&key) else { return ChunkLook { life: incarnation, ..ChunkLook::default() } };
+        let Some(l) = self.care.looks.all.get(&key) else {
+            return ChunkLook { life: incarnation, ..ChunkLook::default() };
+        };
         let usable = self.standing(l.chunk).is_some_and(|s| s.copy == l.copy);
         let repairs = self.care.mends.get(&l.chunk).filter(|_| usable);
         let mut progress = ChunkLook {
@@ -137,7 +141,9 @@ impl ChunkServer {
     /// Records that `blocks` blocks of `chunk` were checked and that `bad` are confirmed corrupt.
     pub(crate) fn look_went_on(&mut self, now: Nanos, chunk: ChunkId, blocks: u32, bad: &[chunk_store::BadBlock]) {
         let (busy, inspections) = (self.care.clock.busy(now), &mut self.care.looks);
-        if let Some(l) = inspections.reading.take().and_then(|k| inspections.all.get_mut(&k)).filter(|l| l.chunk == chunk) {
+        if let Some(l) =
+            inspections.reading.take().and_then(|k| inspections.all.get_mut(&k)).filter(|l| l.chunk == chunk)
+        {
             l.checked += u64::from(blocks);
             inspections.next = now + self.care.pace.pause(u64::from(blocks) * u64::from(BLOCK), 0, true, busy);
         }

@@ -159,8 +159,9 @@ impl Mending {
         }
         // Every acknowledged record is on all members, and a clean replica loses nothing. A record that no other member
         // has was therefore never acknowledged, and a takeover must not wait for its content.
-        let alone =
-            !replies.is_empty() && replies.values().all(|s| s.answered && s.plain) && replies.values().any(|s| s.differs);
+        let alone = !replies.is_empty()
+            && replies.values().all(|s| s.answered && s.plain)
+            && replies.values().any(|s| s.differs);
         if alone {
             return if self.tries >= BELIEVE { Verdict::GiveUp } else { Verdict::Again };
         }

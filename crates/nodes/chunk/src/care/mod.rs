@@ -208,8 +208,13 @@ impl ChunkServer {
             (CareMsg::Digests { chunk, id, stands: position, digest }, Some(cs)) => {
                 self.light_answer(now, cs, chunk, id, position, digest, fx);
             }
-            (CareMsg::Outvoted { chunk, stands: position, digest }, Some(cs)) if self.digest(chunk) == (Some(position), digest) => {
-                self.give_up(chunk, &format!("its content differs from the majority of the replicas (compared by {cs})"));
+            (CareMsg::Outvoted { chunk, stands: position, digest }, Some(cs))
+                if self.digest(chunk) == (Some(position), digest) =>
+            {
+                self.give_up(
+                    chunk,
+                    &format!("its content differs from the majority of the replicas (compared by {cs})"),
+                );
             }
             _ => {} // The sender is not entitled to send this message.
         }
@@ -254,7 +259,10 @@ impl ChunkServer {
         match self.patch(chunk, Some(s), Vec::new(), true, None, crate::server::Then::Nothing) {
             Ok(()) => {
                 self.care.counts.given_up += 1;
-                let text = format!("chunk {chunk} on chunk server {}: {why}; the replica is marked corrupt and will be replaced", self.cfg.cs);
+                let text = format!(
+                    "chunk {chunk} on chunk server {}: {why}; the replica is marked corrupt and will be replaced",
+                    self.cfg.cs
+                );
                 self.note(text.clone());
                 self.care.news.tell(Kind::CopyGivenUp, self.cfg.cs, text);
             }
@@ -285,14 +293,17 @@ impl ChunkServer {
             / u64::from(types::BLOCK))
         .min(999) as u16;
         self.care.told = *c;
-        let report = CareMsg::Report { cs: self.cfg.cs, incarnation: self.cfg.incarnation, integrity: *c, news: events };
+        let report =
+            CareMsg::Report { cs: self.cfg.cs, incarnation: self.cfg.incarnation, integrity: *c, news: events };
         fx.send.push((NodeId::Mds(leader), Msg::Care(report)));
     }
     /// Sends a final report to the leader after a disk failure.
     pub(crate) fn tell_failure(&mut self, reason: &str, fx: &mut Effects) {
         let Some(leader) = self.group.leader else { return };
         let cs = self.cfg.cs;
-        let text = format!("{reason}; chunk server {cs} is shutting down: replace its disk, or restart it if the disk is healthy");
+        let text = format!(
+            "{reason}; chunk server {cs} is shutting down: replace its disk, or restart it if the disk is healthy"
+        );
         self.care.news.tell(Kind::CsFailed, cs, text);
         let (integrity, events) = (self.care.counts, self.care.news.open());
         let report = CareMsg::Report { cs, incarnation: self.cfg.incarnation, integrity, news: events };

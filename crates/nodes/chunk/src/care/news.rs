@@ -69,9 +69,8 @@ impl News {
         }
         if let Some(first) = m.rewritten.first() {
             let n = m.rewritten.len();
-            let text = format!(
-                "chunk server {cs}: rewrote {n} corrupt on-disk structures from memory, starting with {first}"
-            );
+            let text =
+                format!("chunk server {cs}: rewrote {n} corrupt on-disk structures from memory, starting with {first}");
             self.tell(Kind::Mended, cs, text);
         }
     }
