@@ -1,4 +1,5 @@
-//! `get-attr` and `set-attr`: how files are kept, and what is made in folders from now on.
+//! `get-attr` and `set-attr`: show and change the layout of files, and the layout that new files in a directory
+//! inherit.
 
 use crate::cluster::At;
 use crate::fs;
@@ -15,64 +16,65 @@ use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::status::CsReport;
 
-/// Failure domains as people call them; the place is the number in a layout.
+/// Failure domain names, indexed by the value stored in a layout.
 const DOMAINS: [&str; 5] = ["disk", "host", "rack", "row", "room"];
-/// Changes under way at once.
+/// Maximum number of changes in flight.
 const ASKED: usize = 64;
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Show how a file is kept, or what is made in a folder.
+/// Show the storage attributes of a file or directory.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage get-attr /mnt/vms              a path on a mount
-  pstorage -c mycl get-attr -p /vms       a path in the cluster")]
+  pstorage -c mycl get-attr -p /vms       a path inside the cluster")]
 pub struct GetAttr {
-    /// The path is one in the cluster, not on a mount of this host.
+    /// Treat PATH as a path inside the cluster, not as a path on a local mount.
     #[arg(short = 'p', long)]
     path: bool,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// File or folder.
+    /// File or directory.
     #[arg(value_name = "PATH")]
     target: String,
 }
 
-/// Change how a file is kept, or what is made in a folder from now on.
+/// Change the storage attributes of a file or directory.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage set-attr -R /mnt/vms replicas=3:2          a path on a mount, with everything below it
+  pstorage set-attr -R /mnt/vms replicas=3:2          a directory on a mount, recursively
   pstorage -c mycl set-attr -p -R / replicas=3:2      everything in the cluster
   pstorage -c mycl set-attr -p /scratch replicas=1:1 failure-domain=disk
 
 Attributes:
-  replicas=NORM[:MIN]     copies wanted, and those without which no write is answered; MIN alone is NORM - 1
-  failure-domain=WHAT     what may hold only one copy of a thing: disk, host, rack, row, room
-  tier=0..3               the group of disks that copies stand on, as chunk servers were given by `make-cs -t`
-  chunk-size=BYTES        of files made from now on: a power of two, as 64M
-  durability=WHAT         what an answer promises: flush (survives killed processes), sync (is on disk)
+  replicas=NORM[:MIN]     target number of replicas, and the minimum needed to acknowledge a write (default NORM - 1)
+  failure-domain=DOMAIN   unit that holds at most one replica of a chunk: disk, host, rack, row or room
+  tier=0..3               storage tier of the replicas, as assigned to chunk servers with `make-cs -t`
+  chunk-size=BYTES        chunk size of new files: a power of two, such as 64M
+  durability=MODE         guarantee of an acknowledged write: flush (survives a process crash) or sync (is on disk)
 
-The command returns when the attributes are set. Copies are made, moved and removed in the background: `pstorage jobs` shows
-how far that is. A file that is in use goes on after a moment. A folder without -R changes what is made in it later, and nothing
-that is there.")]
+The command returns once the attributes are set. Replicas are created, moved and removed in the background; `pstorage jobs`
+shows the progress. I/O to a file that is in use pauses briefly. Without -R, changing a directory affects only the files
+created in it later.")]
 pub struct SetAttr {
-    /// Everything below it too.
+    /// Also change everything below the directory.
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// The path is one in the cluster, not on a mount of this host.
+    /// Treat PATH as a path inside the cluster, not as a path on a local mount.
     #[arg(short = 'p', long)]
     path: bool,
-    /// No progress bar.
+    /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
-    /// File or folder.
+    /// File or directory.
     #[arg(value_name = "PATH")]
     target: String,
-    /// What changes.
+    /// Attributes to set.
     #[arg(value_name = "NAME=VALUE", required = true)]
     changes: Vec<String>,
 }
 
+/// Parses a size such as `64M` and returns its base-2 logarithm, or `None` if it is not a power of two.
 fn size(text: &str) -> Option<u8> {
     let at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(at);
@@ -87,7 +89,7 @@ fn size(text: &str) -> Option<u8> {
     n.is_power_of_two().then(|| n.trailing_zeros() as u8)
 }
 
-/// What is to change.
+/// The attribute changes requested on the command line.
 #[derive(Clone, Copy)]
 struct Change {
     layout: LayoutChange,
@@ -95,7 +97,8 @@ struct Change {
 }
 
 impl Change {
-    /// The tier comes first: copies that the rest asks for are made there at once.
+    /// Returns the operations that apply the change. The tier is set first, so that any replicas the new layout adds
+    /// are created on the right tier.
     fn ops(self, ino: InodeId) -> impl Iterator<Item = MetaOp> {
         let layout = (self.layout != LayoutChange::default()).then_some(MetaOp::SetLayout { ino, change: self.layout });
         self.tier.map(|tier| MetaOp::SetTier { ino, tier }).into_iter().chain(layout)
@@ -105,46 +108,52 @@ impl Change {
 fn parse(changes: &[String]) -> Result<Change> {
     let (mut c, mut tier) = (LayoutChange::default(), None);
     for text in changes {
-        let (name, value) =
-            text.split_once('=').with_context(|| format!("`{text}`: write NAME=VALUE, as replicas=3:2"))?;
+        let (name, value) = text
+            .split_once('=')
+            .with_context(|| format!("invalid attribute `{text}`: expected NAME=VALUE, for example replicas=3:2"))?;
         match name {
             "replicas" => c.replicas = Some(make::parse_replicas(value)?),
             "durability" => c.durability = Some(make::parse_durability(value)?),
             "failure-domain" => match DOMAINS.iter().position(|d| *d == value) {
                 Some(n) => c.domain = Some(n as u8),
-                None => bail!("failure-domain `{value}`: use one of {}", DOMAINS.join(", ")),
+                None => bail!("invalid failure-domain `{value}`: expected one of {}", DOMAINS.join(", ")),
             },
             "chunk-size" => {
                 let log2 = size(value).filter(|l| (CHUNK_LOG2_MIN..=CHUNK_LOG2_MAX).contains(l));
                 let (least, most) = (units::bytes(1 << CHUNK_LOG2_MIN), units::bytes(1 << CHUNK_LOG2_MAX));
-                let log2 = log2
-                    .with_context(|| format!("chunk-size `{value}`: a power of two from {least} to {most}, as 64M"))?;
+                let log2 = log2.with_context(|| {
+                    format!(
+                        "invalid chunk-size `{value}`: expected a power of two from {least} to {most}, for \
+                         example 64M"
+                    )
+                })?;
                 c.chunk_log2 = Some(log2);
             }
             "tier" => tier = Some(make::parse_tier(value)?),
-            _ => bail!("attribute `{name}` is not known: replicas, failure-domain, tier, chunk-size, durability are"),
+            _ => bail!("unknown attribute `{name}`: expected replicas, failure-domain, tier, chunk-size or durability"),
         }
     }
     Ok(Change { layout: c, tier })
 }
 
-/// A connection with the cluster that the path is in, and the inode.
+/// Connects to the cluster that holds `target` and resolves the path to an inode.
 pub fn open(at: &At, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> {
     if in_cluster {
         let mut link = Link::open(at, PATIENCE)?;
         let ino = fs::attributes(&mut link, target)?.ino;
         return Ok((link, ino));
     }
-    let meta = std::fs::symlink_metadata(target).with_context(|| format!("`{target}`"))?;
-    let source = fuse::mountinfo::source_of(meta.dev()).context("read /proc/self/mountinfo")?;
+    let meta = std::fs::symlink_metadata(target).with_context(|| format!("failed to stat `{target}`"))?;
+    let source = fuse::mountinfo::source_of(meta.dev()).context("failed to read /proc/self/mountinfo")?;
     let name = source.as_deref().and_then(|s| s.strip_prefix("pstorage://"));
     let Some(name) = name else {
         bail!(
-            "`{target}` is on no mount of a cluster: for a path in the cluster use -p, as `pstorage -c NAME get-attr -p /`"
+            "`{target}` is not on a pstorage mount; use -p for a path inside the cluster, for example \
+             `pstorage -c NAME get-attr -p /`"
         )
     };
     if let Some(other) = at.name.as_deref().filter(|n| *n != name) {
-        bail!("`{target}` is in the cluster `{name}`, not in `{other}`: leave -c away");
+        bail!("`{target}` is in cluster `{name}`, not `{other}`; omit -c");
     }
     let at = At { name: Some(name.into()), bootstrap: at.bootstrap.clone(), ways: at.ways.clone() };
     Ok((Link::open(&at, PATIENCE)?, InodeId(meta.ino())))
@@ -153,7 +162,7 @@ pub fn open(at: &At, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> 
 fn layout(link: &mut Link, ino: InodeId) -> Result<(FileKind, Layout)> {
     match link.meta(MetaOp::Getattr { ino })?? {
         MetaOutcome::Attr { attr, layout, .. } => Ok((attr.kind, layout)),
-        other => bail!("the cluster answered {other:?} instead of attributes"),
+        other => bail!("unexpected reply from the cluster: expected attributes, got {other:?}"),
     }
 }
 
@@ -171,7 +180,7 @@ pub fn get_attr(at: &At, a: &GetAttr) -> Result<()> {
         println!("{v}");
         return Ok(());
     }
-    println!("{}: {}", a.target, if kind == FileKind::Dir { "folder" } else { "file" });
+    println!("{}: {}", a.target, if kind == FileKind::Dir { "directory" } else { "file" });
     println!("  replicas={replicas}");
     println!("  failure-domain={domain}");
     println!("  tier={}", l.tier);
@@ -194,7 +203,8 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
             if change.layout.chunk_log2.is_some() && layout(&mut link, ino)?.0 == FileKind::File =>
         {
             Err(anyhow::anyhow!(
-                "`{}` has content, and its chunks stay as they are; set chunk-size on a folder and copy the file",
+                "cannot change the chunk size of `{}` because it already has data; set chunk-size on a \
+                 directory and copy the file into it",
                 a.target
             ))
         }
@@ -208,47 +218,50 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
         lacks(change, &wanted, &report.cs).iter().for_each(|what| eprintln!("pstorage: {what}"));
     }
     if changed > 1 {
-        println!("Files and folders changed: {changed}.");
+        println!("Files and directories changed: {changed}.");
     }
     Ok(())
 }
 
-/// What the chunk servers that run cannot give of what was just asked for.
+/// Returns a warning for each part of the new layout that the running chunk servers cannot satisfy.
 fn lacks(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
-    let (norm, min, mut said) = (usize::from(l.norm), usize::from(l.min), vec![]);
+    let (norm, min, mut warnings) = (usize::from(l.norm), usize::from(l.min), vec![]);
     let alive = || servers.iter().filter(|c| c.alive);
-    let run = alive().count();
-    if change.layout.replicas.is_some() && run < norm {
-        let missing = if norm - run == 1 { "1 is missing".to_owned() } else { format!("{} are missing", norm - run) };
-        let writes = if run < min { format!("; files cannot grow before {min} run") } else { String::new() };
-        said.push(format!(
-            "{norm} copies are wanted, and {run} chunk servers run, {missing}: the others are made when more have joined{writes}"
+    let running = alive().count();
+    if change.layout.replicas.is_some() && running < norm {
+        let missing =
+            if norm - running == 1 { "1 is missing".to_owned() } else { format!("{} are missing", norm - running) };
+        let writes = if running < min { format!("; files cannot grow until {min} are running") } else { String::new() };
+        warnings.push(format!(
+            "{norm} replicas are requested but only {running} chunk servers are running ({missing}); the \
+             remaining replicas will be created when more servers join{writes}"
         ));
     }
     let (tier, on_tier) = (l.tier, alive().filter(|c| c.site.tier == l.tier).count());
     if change.tier.is_some() && on_tier < norm {
-        said.push(format!(
-            "{norm} copies are wanted, and {on_tier} chunk servers of tier {tier} run: the others go there when more were made with \
-             `make-cs -t {tier}`"
+        warnings.push(format!(
+            "{norm} replicas are requested but only {on_tier} chunk servers of tier {tier} are running; the \
+             remaining replicas will move to that tier when you add servers with `make-cs -t {tier}`"
         ));
     }
     if let Some(domain @ 2..) = change.layout.domain.map(usize::from) {
-        let there = alive().map(|c| &c.site.location[..DOMAINS.len() - domain]).collect::<BTreeSet<_>>().len();
-        if there < norm {
-            said.push(format!(
-                "{norm} copies are wanted, and chunk servers run in {there} {}(s), so some share one: write ROOM.ROW.RACK into \
-                 /etc/pstorage/location on each host and restart its chunk servers",
+        let domains = alive().map(|c| &c.site.location[..DOMAINS.len() - domain]).collect::<BTreeSet<_>>().len();
+        if domains < norm {
+            warnings.push(format!(
+                "{norm} replicas are requested but the running chunk servers span only {domains} {}(s), so \
+                 some replicas will share one; write ROOM.ROW.RACK to /etc/pstorage/location on each host \
+                 and restart its chunk servers",
                 DOMAINS[domain]
             ));
         }
     }
-    said
+    warnings
 }
 
-/// Changes everything below a folder; says how much that was, the folder included.
+/// Applies `change` to everything below `root`. Returns the number of inodes changed, including `root`.
 fn below(link: &mut Link, root: InodeId, change: Change, quiet: bool) -> Result<u64> {
     let bar = fs::progress_bar(quiet, "changed");
-    // Chunks that are there stay as they are cut.
+    // Existing files keep their chunk size.
     let for_files = Change { layout: LayoutChange { chunk_log2: None, ..change.layout }, ..change };
     let (mut done, mut todo) = (1, vec![root]);
     while let Some(dir) = todo.pop() {
@@ -286,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_as_people_write_them() {
+    fn attributes_are_parsed() {
         let all = ["replicas=3:2", "failure-domain=disk", "chunk-size=64M", "durability=sync"].map(String::from);
         let c = parse(&all).unwrap().layout;
         assert_eq!(parse(&["tier=3".into()]).unwrap().tier, Some(3));

@@ -1,4 +1,4 @@
-//! `auth-node`: lets this host into a cluster with a password, changes the password, shuts hosts out.
+//! `auth-node`: authenticates this host to a password-protected cluster, changes the password, or revokes a host.
 
 use crate::cluster::{At, client_address, parse_bootstrap};
 use crate::link::Link;
@@ -21,38 +21,40 @@ use wire::hello::{Hello, Security};
 use wire::names::{MetaError, MetaOp};
 use wire::trust::{Secret, Why};
 
-/// A server that answers does so within this.
+/// Time to wait for a reply from a server.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two rounds to metadata servers that cannot give keys yet.
+/// Delay before retrying metadata servers that cannot issue keys yet.
 const AGAIN: Duration = Duration::from_millis(200);
-/// For a change of the password, and for this host's new key after it: a change of the leader takes a few seconds.
+/// Time limit for a password change, and again for this host's new key to arrive. It allows for a leader election,
+/// which takes a few seconds.
 const CHANGE: Duration = Duration::from_secs(30);
 
-/// Let this host into a cluster with a password; change the password; shut a host out.
+/// Authenticate this host to a cluster, change the cluster password, or revoke a host.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl -b 10.0.0.1 auth-node          once on each host: asks for the password
-  pstorage -c mycl auth-node -P < FILE            reads it from standard input
-  pstorage -c mycl auth-node --client-only        this host mounts, and runs no servers
-  pstorage -c mycl auth-node --change-password    connected hosts get new keys, all old ones are worth nothing
-  pstorage -c mycl auth-node --revoke lost-host   by its name; only the password lets it in again
+  pstorage -c mycl -b 10.0.0.1 auth-node          authenticate this host (once); prompts for the password
+  pstorage -c mycl auth-node -P < FILE            read the password from standard input
+  pstorage -c mycl auth-node --client-only        allow this host to mount but not to run servers
+  pstorage -c mycl auth-node --change-password    issue new keys to connected hosts and invalidate all old keys
+  pstorage -c mycl auth-node --revoke lost-host   revoke a host; it needs the password to authenticate again
 
-The key is written to /etc/pstorage/clusters/NAME/auth_digest.key. Every service of the host uses it; none asks for the password
-again. Who reads it is this host: revoke the host when that may have happened, and then change the password.")]
+The key is written to /etc/pstorage/clusters/NAME/auth_digest.key. All services on the host use it, so the password is not
+needed again. Any user who can read the key can impersonate this host. If it may have leaked, revoke the host and then change
+the password.")]
 pub struct AuthNode {
-    /// Read the password from standard input, one line.
+    /// Read the password from the first line of standard input.
     #[arg(short = 'P', long = "password-stdin")]
     stdin: bool,
-    /// Ask for a key that can mount and nothing else.
+    /// Request a key that can mount the cluster but cannot run servers.
     #[arg(long, conflicts_with_all = ["change_password", "revoke"])]
     client_only: bool,
-    /// What the cluster calls this host; its own name unless given.
+    /// Name of this host in the cluster. Defaults to the host name.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["change_password", "revoke"])]
     host: Option<String>,
-    /// Set another password.
+    /// Change the cluster password.
     #[arg(long, conflicts_with = "revoke")]
     change_password: bool,
-    /// Shut out the host of this name.
+    /// Revoke the key of the named host.
     #[arg(long, value_name = "HOST")]
     revoke: Option<String>,
 }
@@ -66,14 +68,14 @@ pub fn auth_node(at: &At, a: &AuthNode) -> Result<()> {
     }
 }
 
-/// Asks for a password on the terminal without showing it, twice for a new one; or reads a line of standard input.
+/// Prompts for a password without echo, twice if it is `new`. With `stdin`, reads one line of standard input instead.
 pub fn ask(stdin: bool, what: &str, new: bool) -> Result<Vec<u8>> {
     let password = if stdin {
         line()?
     } else {
         let first = hidden(&format!("{what}: "))?;
-        if new && hidden(&format!("{what}, again: "))? != first {
-            bail!("the two passwords differ; nothing was changed");
+        if new && hidden(&format!("{what} (repeat): "))? != first {
+            bail!("the passwords do not match; nothing was changed");
         }
         first
     };
@@ -82,8 +84,12 @@ pub fn ask(stdin: bool, what: &str, new: bool) -> Result<Vec<u8>> {
 }
 fn line() -> Result<Vec<u8>> {
     let mut bytes = vec![];
-    // One more than is allowed, so that a longer one is refused and not cut; and the end of the line.
-    std::io::stdin().lock().take(PASSWORD_MAX as u64 + 3).read_until(b'\n', &mut bytes).context("standard input")?;
+    // Read one byte beyond the limit, plus CR LF, so that an overlong password is rejected instead of truncated.
+    std::io::stdin()
+        .lock()
+        .take(PASSWORD_MAX as u64 + 3)
+        .read_until(b'\n', &mut bytes)
+        .context("failed to read standard input")?;
     while bytes.last().is_some_and(|b| matches!(b, b'\n' | b'\r')) {
         bytes.pop();
     }
@@ -92,13 +98,16 @@ fn line() -> Result<Vec<u8>> {
 fn hidden(what: &str) -> Result<Vec<u8>> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
-        bail!("there is no terminal to ask for the password: give it on standard input, with -P");
+        bail!(
+            "cannot prompt for the password because standard input is not a terminal; use -P to read it from \
+             standard input"
+        );
     }
     let before = tcgetattr(&stdin)?;
     let mut quiet = before.clone();
     quiet.local_modes -= LocalModes::ECHO;
     quiet.local_modes |= LocalModes::ECHONL;
-    // First: whoever answers at once would be seen, and not heard.
+    // Disable echo before prompting. Otherwise an immediate response would be echoed and then discarded by the flush.
     tcsetattr(&stdin, OptionalActions::Flush, &quiet)?;
     eprint!("{what}");
     std::io::stderr().flush()?;
@@ -107,17 +116,18 @@ fn hidden(what: &str) -> Result<Vec<u8>> {
     read
 }
 
-/// A metadata server that is asked without a key.
+/// An unauthenticated connection to a metadata server.
 struct Door {
     line: Line,
     hello: Hello,
 }
+/// Why a metadata server did not issue a key.
 enum Closed {
-    /// Another one may do.
+    /// This server failed; another one may succeed.
     Next(String),
-    /// It runs, and cannot give keys yet.
+    /// The server is running but cannot issue keys yet.
     Yet(String),
-    /// None will.
+    /// No other server would succeed either.
     For(anyhow::Error),
 }
 fn knock(name: &str, at: SocketAddr) -> Result<Door, Closed> {
@@ -128,91 +138,95 @@ fn knock(name: &str, at: SocketAddr) -> Result<Door, Closed> {
     line.send(&Msg::Hello(Box::new(mine))).map_err(next)?;
     match line.receive().map_err(next)? {
         Msg::Hello(h) if h.name != name => Err(Closed::For(anyhow!(
-            "at {at} runs cluster `{}`, not `{name}`; name that one, or another address",
+            "the server at {at} belongs to cluster `{}`, not `{name}`; correct the cluster name or the address",
             h.name
         ))),
-        Msg::Hello(h) if h.security != Security::Sealed => {
-            Err(Closed::For(anyhow!("cluster `{name}` has no password: its servers let everybody in who reaches them")))
-        }
+        Msg::Hello(h) if h.security != Security::Sealed => Err(Closed::For(anyhow!(
+            "cluster `{name}` has no password, so no authentication is needed: its servers accept any \
+                 host that can reach them"
+        ))),
         Msg::Hello(hello) => Ok(Door { line, hello: *hello }),
-        _ => Err(Closed::Next(format!("{at}: answers something else than it should"))),
+        _ => Err(Closed::Next(format!("{at}: unexpected reply to the handshake"))),
     }
 }
 
-/// Whoever asks for a key, from one metadata server after the other.
+/// Requests a key for this host, trying each metadata server in turn.
 struct Newcomer<'a> {
     name: &'a str,
     host: String,
     role: Role,
     stdin: bool,
-    /// What was typed.
+    /// The password, once the user has entered it.
     password: Option<Vec<u8>>,
 }
 impl Newcomer<'_> {
-    /// Asks this server for a key; and people for the password, once there is a server that wants it.
+    /// Requests a key from one server. The user is prompted for the password only after a server that needs it has
+    /// responded.
     fn asks(&mut self, address: SocketAddr) -> Result<Key, Closed> {
         let first = knock(self.name, address)?;
-        let (mut door, password) = match &self.password {
+        let (mut connection, password) = match &self.password {
             Some(p) => (first, p),
             None => {
                 let typed =
-                    ask(self.stdin, &format!("Password of cluster {}", self.name), false).map_err(Closed::For)?;
-                // Whoever typed may have taken longer than a stranger may stand at the door.
-                let door = if self.stdin { first } else { knock(self.name, address)? };
-                (door, &*self.password.insert(typed))
+                    ask(self.stdin, &format!("Password for cluster {}", self.name), false).map_err(Closed::For)?;
+                // Reconnect, because typing may have taken longer than the server keeps an unauthenticated connection
+                // open.
+                let connection = if self.stdin { first } else { knock(self.name, address)? };
+                (connection, &*self.password.insert(typed))
             }
         };
-        let key = enrol(door.hello.cluster, password, &self.host, self.role, |m| -> Result<_, anyhow::Error> {
-            door.line.send(&Msg::Trust(m))?;
-            match door.line.receive()? {
+        let key = enrol(connection.hello.cluster, password, &self.host, self.role, |m| -> Result<_, anyhow::Error> {
+            connection.line.send(&Msg::Trust(m))?;
+            match connection.line.receive()? {
                 Msg::Trust(m) => Ok(m),
                 _ => Err(EnrolError::Unexpected.into()),
             }
         });
         let next = |why: &dyn std::fmt::Display| Closed::Next(format!("{address}: {why:#}"));
         match key {
-            Ok(key) if key.has_expired(keys::wall()) => Err(next(
-                &"by this host's clock the key that it gives has ended already: one of the two clocks is wrong",
-            )),
+            Ok(key) if key.has_expired(keys::wall()) => {
+                Err(next(&"the issued key has already expired by this host's clock; check the clocks of both hosts"))
+            }
             Ok(key) => Ok(key),
             Err(e) => Err(match e.downcast_ref::<EnrolError>() {
                 Some(EnrolError::Refused(Why::NotHere)) => Closed::Yet(format!("{address}: {e}")),
                 Some(EnrolError::Password(PasswordError::Wrong) | EnrolError::Refused(Why::Password)) => {
                     Closed::For(anyhow::anyhow!(
-                        "host {} is not let into cluster `{}`: {e}; try again, or set another one with `auth-node --change-password` on a host \
-                     that has a key",
+                        "authentication of host {} to cluster `{}` failed: {e}; try again, or set a new \
+                         password with `auth-node --change-password` on a host that has a key",
                         self.host,
                         self.name
                     ))
                 }
-                Some(_) => {
-                    Closed::For(e.context(format!("host {} is not let into cluster `{}`", self.host, self.name)))
-                }
+                Some(_) => Closed::For(
+                    e.context(format!("authentication of host {} to cluster `{}` failed", self.host, self.name)),
+                ),
                 None => next(&e),
             }),
         }
     }
-    /// Asks these servers, again while one of them has just been started.
+    /// Tries each address, and retries for a limited time while any server is still starting up.
     fn goes_round(&mut self, addresses: &[SocketAddr]) -> Result<Key> {
         let mut until = None;
         loop {
-            let (mut closed, mut yet) = (vec![], false);
+            let (mut errors, mut starting) = (vec![], false);
             for address in addresses {
                 match self.asks(*address) {
                     Ok(key) => return Ok(key),
                     Err(Closed::For(e)) => return Err(e),
-                    Err(Closed::Next(why)) => closed.push(why),
+                    Err(Closed::Next(why)) => errors.push(why),
                     Err(Closed::Yet(why)) => {
-                        yet = true;
-                        closed.push(why);
+                        starting = true;
+                        errors.push(why);
                     }
                 }
             }
-            if !yet || Instant::now() > *until.get_or_insert_with(|| Instant::now() + PATIENCE) {
+            if !starting || Instant::now() > *until.get_or_insert_with(|| Instant::now() + PATIENCE) {
                 bail!(
-                    "no metadata server of cluster `{}` gives a key ({}); is one running, and is this its address?",
+                    "no metadata server of cluster `{}` issued a key ({}); check that one is running and \
+                     that the address is correct",
                     self.name,
-                    closed.join("; ")
+                    errors.join("; ")
                 );
             }
             std::thread::sleep(AGAIN);
@@ -224,12 +238,12 @@ fn let_in(at: &At, name: &str, a: &AuthNode) -> Result<()> {
     let role = if a.client_only { Role::Client } else { Role::Server };
     if a.client_only && keys::find(name).is_ok_and(|k| k.is_some_and(|k| k.facts.role == Role::Server)) {
         bail!(
-            "this host has a key for servers, and those that run here would be refused with one for clients only. If there are \
-             none, remove `{}` first",
+            "this host already has a server key, and its servers would be rejected with a client-only key; \
+             if it runs no servers, remove `{}` first",
             keys::place(name)?.display()
         );
     }
-    // Who has a key already may have an old one.
+    // Probe without a key, because any key that this host already has may be outdated.
     let me = Incarnation(host::random::nonzero_u64()?);
     let asked = find::find(at, Asker::without_key(me), PATIENCE)?.asked;
     let others = match at.bootstrap[..] {
@@ -238,15 +252,18 @@ fn let_in(at: &At, name: &str, a: &AuthNode) -> Result<()> {
     };
     let addresses: Vec<_> = std::iter::once(asked).chain(others.into_iter().filter(|o| *o != asked)).collect();
     let host = a.host.clone().unwrap_or_else(host_name);
-    let mut newcomer = Newcomer { name, host, role, stdin: a.stdin, password: None };
-    let key = newcomer.goes_round(&addresses)?;
+    let mut request = Newcomer { name, host, role, stdin: a.stdin, password: None };
+    let key = request.goes_round(&addresses)?;
     let path = keys::write(name, &key)?;
-    // Whoever said where it is need not say so again.
+    // Cache the cluster's addresses, so that later commands do not need -b.
     if let Ok(group) = find::find(at, Asker::with_key(me), PATIENCE) {
         known::remember(name, group.cluster, &group.mds);
     }
-    let (host, may) = (newcomer.host, if a.client_only { "mount" } else { "run servers and mount" });
-    println!("Host {host} may {may} in cluster `{name}`. Its key is in {}: keep it secret.", path.display());
+    let (host, may) = (request.host, if a.client_only { "mount" } else { "run servers and mount" });
+    println!(
+        "Host {host} is authenticated and can {may} in cluster `{name}`. Its key is in {}; keep it secret.",
+        path.display()
+    );
     Ok(())
 }
 
@@ -254,52 +271,59 @@ fn change(at: &At, name: &str, stdin: bool) -> Result<()> {
     let mut link = Link::open(at, PATIENCE)?;
     let Some(before) = link.key().cloned() else {
         bail!(
-            "cluster `{name}` was made without a password and cannot get one: make another cluster with `make-mds -I -p`"
+            "cluster `{name}` was created without a password and one cannot be added; create a new cluster \
+             with `make-mds -I -p`"
         );
     };
-    let password = ask(stdin, &format!("New password of cluster {name}"), true)?;
+    let password = ask(stdin, &format!("New password for cluster {name}"), true)?;
     let authority = Secret(Authority::found(link.cluster)?.encode());
     let op = MetaOp::ChangePassword { authority, password: Secret(Record::of(&password)?.encode()) };
     let Some(done) = link.meta_within(CHANGE, op)? else {
         bail!(
-            "no metadata server has said within {} s whether the password is changed now. When `pstorage -c {name} status` says that the \
-             cluster has a leader, run `pstorage -c {name} auth-node` here with the new password: if that is wrong, the old one counts \
-             still, and it can be changed again",
+            "timed out after {} s waiting for confirmation, so the password may or may not have changed. \
+             Once `pstorage -c {name} status` shows a leader, run `pstorage -c {name} auth-node` here with \
+             the new password. If it is rejected, the old password is still valid and you can repeat the \
+             change",
             CHANGE.as_secs()
         );
     };
-    done.map_err(|e| anyhow!("the password is not changed: {e}"))?;
-    // This host is one of those that get a new key over their connection.
-    let begun = Instant::now();
+    done.map_err(|e| anyhow!("failed to change the password: {e}"))?;
+    // Like every connected host, this one receives its new key over the existing connection.
+    let started = Instant::now();
     while link.key().is_some_and(|k| k.authority == before.authority) {
-        if begun.elapsed() > CHANGE {
-            bail!("the password is changed, and this host has no new key yet: run `pstorage -c {name} auth-node`");
+        if started.elapsed() > CHANGE {
+            bail!(
+                "the password was changed, but this host has not received a new key; run `pstorage -c {name} \
+                 auth-node`"
+            );
         }
         link.turn(Duration::from_millis(50))?;
     }
     if let Some(key) = link.key() {
         keys::write_newer(name, key)?;
     }
-    let mut said = false;
+    let mut notified = false;
     while link.password_is_changing() {
-        if !said && begun.elapsed() > Duration::from_nanos(2 * change::LEAST.0) {
-            said = true;
+        if !notified && started.elapsed() > Duration::from_nanos(2 * change::LEAST.0) {
+            notified = true;
             eprintln!(
-                "pstorage: the password is changed; a host is being waited for that has no new key yet, a minute at most"
+                "pstorage: the password was changed; waiting up to a minute for the remaining hosts to \
+                 receive new keys"
             );
         }
-        if begun.elapsed() > Duration::from_nanos(change::MOST.0) + CHANGE {
+        if started.elapsed() > Duration::from_nanos(change::MOST.0) + CHANGE {
             bail!(
-                "the password is changed, but keys from before it count still, because too few metadata servers run to end that: see \
-                 `pstorage -c {name} status`. It ends by itself when they do"
+                "the password was changed, but old keys are still valid because too few metadata servers are \
+                 running to complete the change; see `pstorage -c {name} status`. The change completes \
+                 automatically once they are back"
             );
         }
         link.turn(Duration::from_millis(50))?;
     }
     link.close()?;
     println!(
-        "The password of cluster `{name}` is changed. Hosts that are connected get new keys by themselves; on each other one run\n  \
-         pstorage -c {name} auth-node"
+        "The password of cluster `{name}` was changed. Connected hosts receive new keys automatically. On \
+         every other host, run\n  pstorage -c {name} auth-node"
     );
     Ok(())
 }
@@ -307,21 +331,24 @@ fn change(at: &At, name: &str, stdin: bool) -> Result<()> {
 fn revoke(at: &At, name: &str, host: &str) -> Result<()> {
     let mut link = Link::open(at, PATIENCE)?;
     let Some(key) = link.key() else {
-        bail!("cluster `{name}` was made without a password: whoever reaches its servers is let in");
+        bail!(
+            "cannot revoke a host: cluster `{name}` has no password and accepts any host that can reach its \
+             servers"
+        );
     };
     if key.facts.host == host {
-        bail!("{host} is this host: revoke it from another one");
+        bail!("{host} is this host; revoke it from a different host");
     }
     match link.meta(MetaOp::Revoke { host: host.into() })? {
         Ok(_) => {}
         Err(MetaError::Invalid) => bail!("host `{host}`: {}", Why::HostName),
-        Err(e) => bail!("host `{host}` is not shut out: {e}"),
+        Err(e) => bail!("failed to revoke host `{host}`: {e}"),
     }
     link.close()?;
     println!(
-        "Host `{host}` is shut out of cluster `{name}`: its connections end, its key is worth nothing.\n\
-         If somebody there knows the password, or it ran a metadata server, change the password too:\n  \
-         pstorage -c {name} auth-node --change-password"
+        "Host `{host}` was revoked from cluster `{name}`: its connections are closed and its key is no \
+         longer valid.\nIf its users know the password, or it ran a metadata server, change the password \
+         too:\n  pstorage -c {name} auth-node --change-password"
     );
     Ok(())
 }

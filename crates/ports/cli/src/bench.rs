@@ -1,4 +1,5 @@
-//! `bench`: this cluster through the library, beside the raw disk through the same ring, in one run.
+//! `bench`: measures the cluster through the client library and, in the same run, the raw disk through the I/O layer
+//! that the servers use.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -16,25 +17,25 @@ use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{MetaOp, MetaOutcome, NewInode};
 
-/// Measure this cluster through the library, beside the raw disk.
+/// Benchmark the cluster through the client library and compare it with the raw disk.
 #[derive(clap::Args)]
 #[command(
     after_help = "Example:\n  pstorage -c dev bench --raw /var/tmp\n  pstorage -c dev bench --case '1M' --seconds 10"
 )]
 pub struct Bench {
-    /// Seconds for each line.
+    /// Duration of each case, in seconds.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// Only lines whose name contains this.
+    /// Run only the cases whose name contains TEXT.
     #[arg(long, value_name = "TEXT")]
     case: Option<String>,
-    /// Size of the file, MiB.
+    /// Size of the test file, in MiB.
     #[arg(long, default_value_t = 256)]
     size: u64,
-    /// Folder for the raw disk's figures; on the disk that the chunk servers use.
+    /// Directory for the raw disk test. It should be on the disk that the chunk servers use.
     #[arg(long, default_value = "/var/tmp")]
     raw: PathBuf,
-    /// As JSON, one line for each figure.
+    /// Print JSON, one line per case.
     #[arg(long)]
     json: bool,
 }
@@ -53,7 +54,8 @@ struct Case {
     bytes: u32,
     depth: usize,
 }
-/// Random writes come last: servers go on for seconds to bring them to their places, which other lines would pay for.
+/// Random writes run last: the servers keep writing them back for several seconds, which would slow down any later
+/// case.
 const CASES: [Case; 7] = [
     Case { name: "1M sequential write, QD8", what: What::SeqWrite, bytes: 1 << 20, depth: 8 },
     Case { name: "1M sequential read, QD8", what: What::SeqRead, bytes: 1 << 20, depth: 8 },
@@ -78,7 +80,7 @@ impl Figures {
     }
 }
 
-/// A generator of places and contents; good enough to be neither sequential nor compressible.
+/// An xorshift generator for offsets and data, random enough to be neither sequential nor compressible.
 struct Random(u64);
 impl Random {
     fn next(&mut self) -> u64 {
@@ -96,7 +98,7 @@ impl Random {
     }
 }
 
-/// Something that takes operations by number and says which are done.
+/// The system under test. It accepts numbered operations and reports which of them have completed.
 trait Target {
     fn begin(&mut self, id: u64, what: What, offset: u64, data: &Bytes) -> Result<()>;
     fn done(&mut self) -> Result<Vec<u64>>;
@@ -105,32 +107,32 @@ trait Target {
 fn run(t: &mut dyn Target, c: &Case, size: u64, seconds: f64, cpu: &dyn Fn() -> f64) -> Result<Figures> {
     let mut rng = Random(0x9e37_79b9_7f4a_7c15 ^ c.depth as u64);
     let data: Vec<Bytes> = (0..8).map(|_| rng.data(c.bytes as usize)).collect();
-    let places = size / u64::from(c.bytes);
+    let blocks = size / u64::from(c.bytes);
     let mut f = Figures::default();
-    let mut under_way: BTreeMap<u64, Instant> = BTreeMap::new();
-    let (begun, cpu_before) = (Instant::now(), cpu());
+    let mut in_flight: BTreeMap<u64, Instant> = BTreeMap::new();
+    let (started, cpu_before) = (Instant::now(), cpu());
     let limit = Duration::from_secs_f64(seconds);
     let mut next = 0u64;
     loop {
-        let time_left = begun.elapsed() < limit;
-        while time_left && under_way.len() < c.depth {
-            let place =
-                if matches!(c.what, What::SeqRead | What::SeqWrite) { next % places } else { rng.next() % places };
-            under_way.insert(next, Instant::now());
-            t.begin(next, c.what, place * u64::from(c.bytes), &data[(next % 8) as usize])?;
+        let time_left = started.elapsed() < limit;
+        while time_left && in_flight.len() < c.depth {
+            let block =
+                if matches!(c.what, What::SeqRead | What::SeqWrite) { next % blocks } else { rng.next() % blocks };
+            in_flight.insert(next, Instant::now());
+            t.begin(next, c.what, block * u64::from(c.bytes), &data[(next % 8) as usize])?;
             next += 1;
         }
-        if under_way.is_empty() {
+        if in_flight.is_empty() {
             break;
         }
         for id in t.done()? {
-            if let Some(at) = under_way.remove(&id) {
+            if let Some(at) = in_flight.remove(&id) {
                 f.ops += 1;
                 f.micros.push(at.elapsed().as_micros().min(u128::from(u32::MAX)) as u32);
             }
         }
     }
-    f.secs = begun.elapsed().as_secs_f64();
+    f.secs = started.elapsed().as_secs_f64();
     f.cpu = cpu() - cpu_before;
     f.micros.sort_unstable();
     Ok(f)
@@ -193,7 +195,7 @@ impl Target for Raw {
         let mut out = vec![];
         for (tag, d) in self.reaped.drain(..) {
             if let DiskDone::Failed(e) = d {
-                bail!("raw disk: {e}");
+                bail!("raw disk I/O failed: {e}");
             }
             if self.flush.insert(tag.0, false) == Some(true) {
                 self.disk.submit(tag, DiskOp::Flush { file: self.file });
@@ -206,7 +208,7 @@ impl Target for Raw {
     }
 }
 
-/// CPU seconds of this process and of all servers started from this program on this host.
+/// Returns the CPU seconds used by this process and by all other local processes that run the same executable.
 fn cpu_of_all() -> f64 {
     let me = std::env::current_exe().ok();
     let mut ns = host::clock::process_cpu().0;
@@ -228,10 +230,10 @@ fn cpu_of_all() -> f64 {
 pub fn bench(at: &At, a: &Bench) -> Result<()> {
     let size = a.size << 20;
     if size < 16 << 20 {
-        bail!("--size {}: at least 16 MiB", a.size);
+        bail!("invalid --size {}: the minimum is 16 MiB", a.size);
     }
     if let Some(text) = a.case.as_ref().filter(|t| CASES.iter().all(|c| !c.name.contains(t.as_str()))) {
-        bail!("--case {text}: no line has this in its name; there are: {}", CASES.map(|c| c.name).join("; "));
+        bail!("invalid --case {text}: no case name contains it; the cases are: {}", CASES.map(|c| c.name).join("; "));
     }
     let mut link = Link::open(at, Duration::from_secs(20))?;
     let name = format!(".pstorage-bench-{:08x}", host::random::nonzero_u64()? as u32).into_bytes();
@@ -241,7 +243,7 @@ pub fn bench(at: &At, a: &Bench) -> Result<()> {
     let ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }) =
         link.run(ClientOp::Meta { op, want: LeaseKind::Write })??
     else {
-        bail!("the cluster did not create the file")
+        bail!("failed to create the benchmark file: unexpected reply from the cluster")
     };
     let result = measure(&mut link, attr.ino, size, a);
     link.run(ClientOp::Close { ino: attr.ino })??;
@@ -253,7 +255,7 @@ pub fn bench(at: &At, a: &Bench) -> Result<()> {
 fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
     let fill = Case { name: "fill", what: What::SeqWrite, bytes: 1 << 20, depth: 8 };
     let mut c = Cluster { link, ino, ids: BTreeMap::new() };
-    // Every place once, so that nothing is read or overwritten that was never there.
+    // Fill the whole file first, so that no case reads or overwrites a hole.
     let mut at = 0;
     let mut rng = Random(42);
     while at < size || !c.ids.is_empty() {
@@ -267,10 +269,10 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
     c.link.run(ClientOp::Flush { ino: Some(ino) })??;
     let mut raw = raw_disk(&a.raw, size)?;
     if !a.json {
-        println!("{:<26} {:>28}   {:>28}", "", "cluster", "raw disk, one copy");
+        println!("{:<26} {:>28}   {:>28}", "", "cluster", "raw disk, one replica");
         println!(
             "{:<26} {:>10} {:>8} {:>8} {:>7} {:>10} {:>8} {:>8} {:>7}",
-            "", "per s", "p50 µs", "p99 µs", "CPU µs", "per s", "p50 µs", "p99 µs", "CPU µs"
+            "", "rate", "p50 µs", "p99 µs", "CPU µs", "rate", "p50 µs", "p99 µs", "CPU µs"
         );
     }
     for case in CASES.iter().filter(|c| a.case.as_ref().is_none_or(|text| c.name.contains(text))) {
@@ -309,7 +311,7 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
         }
     }
     drop(raw);
-    std::fs::remove_dir_all(raw_folder(&a.raw)).context("remove the raw disk's file")?;
+    std::fs::remove_dir_all(raw_folder(&a.raw)).context("failed to remove the raw disk test file")?;
     Ok(())
 }
 
@@ -317,9 +319,9 @@ fn raw_folder(dir: &Path) -> PathBuf {
     dir.join(format!("pstorage-bench-{}", std::process::id()))
 }
 fn raw_disk(dir: &Path, size: u64) -> Result<Raw> {
-    let folder = raw_folder(dir);
-    std::fs::create_dir(&folder).with_context(|| format!("create `{}`", folder.display()))?;
-    let disk = RealDisk::open(&folder, Options::default())?;
+    let test_dir = raw_folder(dir);
+    std::fs::create_dir(&test_dir).with_context(|| format!("failed to create `{}`", test_dir.display()))?;
+    let disk = RealDisk::open(&test_dir, Options::default())?;
     let file = disk.folder().create("raw", size)?;
     Ok(Raw { disk, file, flush: BTreeMap::new(), reaped: vec![] })
 }

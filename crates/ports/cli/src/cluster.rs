@@ -1,4 +1,4 @@
-//! Cluster names, and addresses of metadata servers as people write them: for `-b`, and in `clusters/NAME/bs.list`.
+//! Parsing of cluster names and of metadata server addresses, as given with `-b` or in `clusters/NAME/bs.list`.
 
 use crate::defaults;
 use crate::find::Way;
@@ -8,30 +8,30 @@ use discovery::list::{bare, words};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
-/// The name of a bootstrap list in a cluster's folder.
+/// File name of the bootstrap list in a cluster's configuration directory.
 pub const BOOTSTRAP_LIST: &str = "bs.list";
 
-/// The cluster a command is for.
+/// The cluster that a command operates on, and how to find it.
 #[derive(Clone)]
 pub struct At {
-    /// `-c`.
+    /// The value of `-c`.
     pub name: Option<String>,
-    /// `-b`.
+    /// The values of `-b`.
     pub bootstrap: Vec<String>,
-    /// `--find-by`, or all of them.
+    /// The discovery methods from `--find-by`, or all of them by default.
     pub ways: Vec<Way>,
 }
 
-/// Names are what a file name, a DNS label and a shell can carry.
+/// Checks that a cluster name is safe to use as a file name, a DNS label and a shell word.
 pub fn check_name(name: &str) -> Result<()> {
     if !discovery::is_name(name) {
-        bail!("cluster name `{name}`: use 1 to 63 of the characters a-z, A-Z, 0-9, `_` and `-`");
+        bail!("invalid cluster name `{name}`: use 1 to 63 characters from a-z, A-Z, 0-9, `_` and `-`");
     }
     Ok(())
 }
 
 impl At {
-    /// The name, checked; where none is given, the one that this host knows.
+    /// Returns the validated cluster name. Without `-c`, this is the host's default cluster.
     pub fn name(&self) -> Result<&str> {
         let n = match &self.name {
             Some(n) => n,
@@ -42,11 +42,12 @@ impl At {
     }
 }
 
-/// The only configuration folder, where the environment names one: nothing of the host's is read or changed then.
+/// Returns the directory named by `PSTORAGE_CONFIG`. If it is set, the host's own configuration is neither read nor
+/// changed.
 pub fn own_folder() -> Option<PathBuf> {
     std::env::var_os("PSTORAGE_CONFIG").map(PathBuf::from)
 }
-/// Folders that may hold `clusters/NAME`, the one to write to first.
+/// Returns the directories that may hold `clusters/NAME`. New files are written to the first one.
 pub fn config_folders() -> Vec<PathBuf> {
     if let Some(own) = own_folder() {
         return vec![own];
@@ -59,18 +60,18 @@ pub fn config_folders() -> Vec<PathBuf> {
     if rustix::process::geteuid().is_root() { vec![system] } else { user.into_iter().chain([system]).collect() }
 }
 
-/// What `-b` takes: ADDR[:PORT], separated by commas, blanks, tabs or semicolons.
+/// Parses the values of `-b`: `ADDR[:PORT]` entries separated by commas, spaces, tabs or semicolons.
 pub fn parse_bootstrap(all: &[String]) -> Result<Vec<SocketAddr>> {
     let words = all.iter().flat_map(|text| words(text));
     let out: Vec<SocketAddr> = words.map(|w| parse_address(w, MDS_PORT)).collect::<Result<_>>()?;
     if out.is_empty() {
-        bail!("-b names no address: write it like 192.168.1.1 or 192.168.1.1:{MDS_PORT}");
+        bail!("-b contains no address; expected for example 192.168.1.1 or 192.168.1.1:{MDS_PORT}");
     }
     Ok(out)
 }
 
-/// What the bootstrap lists of a cluster say, in the order of their folders. Entries that are none are complained about, and the
-/// others count.
+/// Reads a cluster's bootstrap lists from all configuration directories, in order. Invalid entries are reported and
+/// skipped.
 pub fn bootstrap_list(name: &str) -> Vec<SocketAddr> {
     let mut out = vec![];
     for dir in config_folders() {
@@ -84,13 +85,13 @@ pub fn bootstrap_list(name: &str) -> Vec<SocketAddr> {
                 out.extend(list.addresses);
             }
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-            Err(e) => eprintln!("pstorage: `{}` is not used: {e}; let this user read it", path.display()),
+            Err(e) => eprintln!("pstorage: ignoring `{}`: {e}; make it readable by this user", path.display()),
         }
     }
     out
 }
 
-/// ADDR[:PORT]; IPv6 with a port in brackets; names are resolved.
+/// Parses `ADDR[:PORT]` and resolves host names. An IPv6 address with a port must be in brackets.
 pub fn parse_address(text: &str, port: u16) -> Result<SocketAddr> {
     if let Ok(a) = text.parse::<SocketAddr>() {
         return Ok(a);
@@ -99,15 +100,16 @@ pub fn parse_address(text: &str, port: u16) -> Result<SocketAddr> {
         return Ok(SocketAddr::new(ip, port));
     }
     let full = if text.contains(':') { text.to_string() } else { format!("{text}:{port}") };
-    let mut all = full.to_socket_addrs().with_context(|| format!("address `{text}`"))?;
-    all.next().with_context(|| format!("address `{text}` resolves to nothing"))
+    let mut all = full.to_socket_addrs().with_context(|| format!("failed to resolve `{text}`"))?;
+    all.next().with_context(|| format!("failed to resolve `{text}`: no addresses found"))
 }
 
-/// The port for clients and chunk servers that belongs to a lower port.
+/// Converts a metadata server's peer address to its client address. The server listens on two consecutive ports: the
+/// lower one for other metadata servers, the upper one for clients and chunk servers.
 pub fn client_address(a: SocketAddr) -> SocketAddr {
     SocketAddr::new(a.ip(), a.port().wrapping_add(1))
 }
-/// The lower port that belongs to one for clients.
+/// Converts a metadata server's client address to its peer address.
 pub fn lower_address(a: SocketAddr) -> SocketAddr {
     SocketAddr::new(a.ip(), a.port().wrapping_sub(1))
 }
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_as_people_write_them() {
+    fn bootstrap_addresses_are_parsed() {
         let all = ["192.168.1.1:2510, 192.168.1.2", "192.168.1.3;10.0.0.1:7\t[::1]:9 ::2 [::3]"].map(String::from);
         let text: Vec<String> = parse_bootstrap(&all).unwrap().iter().map(|a| a.to_string()).collect();
         let first = ["192.168.1.1:2510", "192.168.1.2:2510", "192.168.1.3:2510", "10.0.0.1:7"];

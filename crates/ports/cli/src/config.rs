@@ -1,4 +1,4 @@
-//! `get-config` and `set-config`: settings of a cluster, the same for all of it.
+//! `get-config` and `set-config`: show and change cluster-wide settings.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -11,51 +11,52 @@ use wire::settings::{ALL, Setting};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Settings of the cluster, and what they mean.
+/// Show the cluster's settings and their descriptions.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl get-config
-  pstorage -c mycl get-config mds.wd.offline_tout    its value alone
+  pstorage -c mycl get-config mds.wd.offline_tout    print only this value
 
-Settings are changed with `set-config`.")]
+Use `set-config` to change settings.")]
 pub struct GetConfig {
-    /// Only the value of this one.
+    /// Print only the value of this setting.
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Change settings of the cluster. All servers and mounts act on them within seconds.
+/// Change cluster settings. All servers and mounts apply them within seconds.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl set-config mds.wd.offline_tout=600000     wait 10 minutes for a chunk server that is away
-  pstorage -c mycl set-config mds.wd.max_offline_cs_hosts=   as usual again
+  pstorage -c mycl set-config mds.wd.offline_tout=600000     wait 10 minutes for an unreachable chunk server
+  pstorage -c mycl set-config mds.wd.max_offline_cs_hosts=   restore the default
 
-Several are changed together or not at all. Names, values and meanings are shown by `get-config`.")]
+Several changes in one command are applied atomically. `get-config` lists the settings with their values and descriptions.")]
 pub struct SetConfig {
-    /// What to change; without a value it is as usual again.
+    /// Settings to change. An empty value restores the default.
     #[arg(value_name = "NAME=VALUE", required = true)]
     changes: Vec<String>,
-    /// Only if nobody has changed anything since this version, which `get-config` shows.
+    /// Apply the change only if the settings are still at this version, as shown by `get-config`.
     #[arg(long, value_name = "NUMBER")]
     version: Option<u64>,
 }
 
 fn setting(name: &str) -> Result<&'static Setting> {
     let names = || ALL.iter().map(|s| s.name).collect::<Vec<_>>().join(", ");
-    Setting::named(name).with_context(|| format!("`{name}` is no setting; there are {}", names()))
+    Setting::named(name).with_context(|| format!("unknown setting `{name}`; valid settings are {}", names()))
 }
 
-/// Version, and what was set.
+/// Extracts the settings version and the explicitly set values from a reply.
 fn answered(r: Result<MetaOutcome, MetaError>) -> Result<(u64, Vec<(String, String)>)> {
     match r {
         Ok(MetaOutcome::Settings { version, set }) => Ok((version, set)),
-        Ok(_) => bail!("the cluster tells no settings"),
-        Err(MetaError::Changed) => {
-            Err(anyhow!("{}: nothing was done; look at them with `get-config` and try again", MetaError::Changed))
-        }
+        Ok(_) => bail!("unexpected reply from the cluster: expected settings"),
+        Err(MetaError::Changed) => Err(anyhow!(
+            "{}: nothing was changed; review the settings with `get-config` and try again",
+            MetaError::Changed
+        )),
         Err(e) => Err(e.into()),
     }
 }
@@ -76,17 +77,18 @@ pub fn get_config(at: &At, a: &GetConfig) -> Result<()> {
     }
     println!("Settings of cluster {}, version {version}", at.name()?);
     for s in &ALL {
-        let (now, usual) = (s.of(&set), s.usual);
-        let changed = if now == usual { String::new() } else { format!(" (usually {usual})") };
+        let (now, default) = (s.of(&set), s.usual);
+        let changed = if now == default { String::new() } else { format!(" (default {default})") };
         println!("\n  {} = {now}{changed}\n      {}", s.name, s.what);
     }
     Ok(())
 }
 
-/// Names and values, checked.
+/// Parses and validates `NAME=VALUE` arguments.
 fn changes(texts: &[String]) -> Result<Vec<(String, String)>> {
     let one = |text: &String| {
-        let (name, value) = text.split_once('=').with_context(|| format!("`{text}`: write NAME=VALUE"))?;
+        let (name, value) =
+            text.split_once('=').with_context(|| format!("invalid argument `{text}`: expected NAME=VALUE"))?;
         let s = setting(name.trim())?;
         let value = match value.trim() {
             "" => String::new(),
@@ -97,7 +99,7 @@ fn changes(texts: &[String]) -> Result<Vec<(String, String)>> {
     let all: Vec<(String, String)> = texts.iter().map(one).collect::<Result<_>>()?;
     let mut names = BTreeSet::new();
     if let Some((name, _)) = all.iter().find(|c| !names.insert(&c.0)) {
-        bail!("`{name}` is named twice");
+        bail!("setting `{name}` is given twice");
     }
     Ok(all)
 }
@@ -111,7 +113,7 @@ pub fn set_config(at: &At, a: &SetConfig) -> Result<()> {
     for name in names {
         println!("{name} = {}", setting(&name)?.of(&set));
     }
-    println!("Settings have version {version} now.");
+    println!("Settings are now at version {version}.");
     Ok(())
 }
 
@@ -120,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_checked_before_anybody_is_asked() {
+    fn changes_are_validated_before_connecting() {
         let read = |all: &[&str]| changes(&all.iter().map(|s| s.to_string()).collect::<Vec<_>>());
         let pair = |n: &str, v: &str| (n.to_owned(), v.to_owned());
         assert_eq!(

@@ -1,4 +1,4 @@
-//! `mdsd` and `csd`: run one server in the foreground.
+//! `mdsd` and `csd`: run a metadata server or a chunk server.
 
 mod options;
 mod presence;
@@ -43,87 +43,89 @@ use wire::settings::SCRUB_DAYS;
 /// Run a server in the foreground.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  mdsd -r /var/lib/pstorage/mds             a metadata server, until a signal ends it
-  csd -r /disk1/cs                          a chunk server
-  csd -D -l /var/log/cs1.log -r /disk1/cs   in the background
+  mdsd -r /var/lib/pstorage/mds             run a metadata server in the foreground
+  csd -r /disk1/cs                          run a chunk server in the foreground
+  csd -D -l /var/log/cs1.log -r /disk1/cs   run a chunk server in the background
   csd -v --metrics 127.0.0.1:2530 -r /disk1/cs
 
-`make-mds` and `make-cs` make repositories, and the host starts those servers by itself: see `pstorage service --help`. SIGTERM
-stops a server in order. At SIGHUP it reads what of its description may change while it runs.
+`make-mds` and `make-cs` create repositories and register them, so the host normally starts these servers automatically; see
+`pstorage service --help`. SIGTERM shuts a server down cleanly. SIGHUP reloads the options that can change at run time.
 
-`mds.config` and `cs.config` hold options for all servers of a host: see pstorage-config-files(7). The settings mds.log.level and
-cs.log.level (`pstorage set-config`) change the level of all servers while they run.")]
+`mds.config` and `cs.config` hold options for all servers on a host; see pstorage-config-files(7). The settings mds.log.level
+and cs.log.level (`pstorage set-config`) change the log level of all running servers.")]
 pub struct Daemon {
-    /// Its repository.
+    /// Repository directory of the server.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     pub repository: PathBuf,
-    /// Go on in the background; this command ends when the server can be used.
+    /// Run in the background. The command returns once the server is ready.
     #[arg(short = 'D', long, requires = "log", conflicts_with = "with_parent")]
     daemonize: bool,
-    /// File for messages.
+    /// Append log messages to FILE.
     #[arg(short = 'l', long, value_name = "FILE")]
     log: Option<PathBuf>,
-    /// What is logged: 1 starts and failures, 2 what happens (the default), 3 also the load, 4 also every message.
+    /// Log level: 1 startup and failures, 2 normal operation (default), 3 adds load statistics, 4 adds every network
+    /// message.
     #[arg(short = 'd', long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..=i64::from(observe::MESSAGES)))]
     log_level: Option<u8>,
-    /// One level more, each time it is given.
+    /// Raise the log level by one. Can be repeated.
     #[arg(short = 'v', long, action = clap::ArgAction::Count)]
     verbose: u8,
-    /// Run as this user, who must own the repository and /etc/pstorage/clusters/NAME.
+    /// Run as USER, who must own the repository and /etc/pstorage/clusters/NAME.
     #[arg(short = 'u', long, value_name = "USER")]
     user: Option<String>,
-    /// Serve metrics for Prometheus here, at the first free port.
+    /// Serve Prometheus metrics on the first free port of this range.
     #[arg(long, value_name = "ADDR:PORT[-PORT]")]
     metrics: Option<Ports>,
-    /// Stop in order when the process that started this one ends.
+    /// Shut down cleanly when the parent process exits.
     #[arg(long)]
     pub with_parent: bool,
 }
 
-/// With `on` the end of the parent is a request to stop from now on.
+/// If `on` is set, arranges for this process to receive SIGTERM when its parent exits.
 pub fn follow_parent(on: bool) -> Result<()> {
     if on {
         let parent = rustix::process::getppid();
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
-            .context("watch the parent process")?;
+            .context("failed to set the parent death signal")?;
         if rustix::process::getppid() != parent || parent.is_none_or(|p| p.is_init()) {
-            bail!("the process that started this one has ended already");
+            bail!("the parent process has already exited");
         }
     }
     Ok(())
 }
 
-/// A server that fails leaves its peers this time to read why, before its connections are reset.
+/// Time that a failing server gives its peers to read its final report before the connections are reset.
 const LAST_WORDS: Duration = Duration::from_millis(100);
-/// A stop in order may take so long before the process ends without it.
+/// Time limit for a clean shutdown. After it the process exits anyway.
 const STOP: Duration = Duration::from_secs(20);
 
 fn incarnation() -> Result<Incarnation> {
-    Ok(Incarnation(host::random::nonzero_u64().context("random numbers")?))
+    Ok(Incarnation(host::random::nonzero_u64().context("failed to get random bytes")?))
 }
-fn log(who: String) -> Box<dyn FnMut(&str) + Send> {
+fn log(prefix: String) -> Box<dyn FnMut(&str) + Send> {
     Box::new(move |line| {
         if !observe::logs() {
             return;
         }
         let now = link::wall_base().saturating_add_unsigned(host::clock::now().0);
-        eprintln!("{} {who}: {line}", crate::units::time(now));
+        eprintln!("{} {prefix}: {line}", crate::units::time(now));
     })
 }
 
-/// Runs the loop until a signal or an error. `after` each turn. `who` can be used from now on.
-fn run<N: Node>(looped: &mut Loop<N>, who: &str, mut after: impl FnMut(&mut Loop<N>)) -> Result<()> {
-    stop_on_signals(&looped.stop_handle()).context("signal handlers")?;
-    let mut watchdog = notify::Watchdog::begin(looped.stop_handle())?;
-    eprintln!("{who}");
-    notify::ready(who);
-    let turned = |looped: &mut Loop<N>| {
+/// Announces readiness with the status line `banner`, then runs the event loop until a signal or an error. Calls
+/// `after` following each iteration.
+fn run<N: Node>(event_loop: &mut Loop<N>, banner: &str, mut after: impl FnMut(&mut Loop<N>)) -> Result<()> {
+    stop_on_signals(&event_loop.stop_handle()).context("failed to install signal handlers")?;
+    let mut watchdog = notify::Watchdog::begin(event_loop.stop_handle())?;
+    eprintln!("{banner}");
+    notify::ready(banner);
+    let turned = |event_loop: &mut Loop<N>| {
         watchdog.turned();
-        after(looped);
+        after(event_loop);
     };
-    if let Err(e) = looped.run_with(turned) {
-        // By such a report a chunk server tells the event log why it ends.
-        looped.last_words(|m| matches!(m, wire::Msg::Care(wire::integrity::Care::Report { .. })));
+    if let Err(e) = event_loop.run_with(turned) {
+        // A chunk server uses this report to record the cause of its failure in the event log.
+        event_loop.last_words(|m| matches!(m, wire::Msg::Care(wire::integrity::Care::Report { .. })));
         std::thread::sleep(LAST_WORDS);
         bail!("{e}");
     }
@@ -131,7 +133,8 @@ fn run<N: Node>(looped: &mut Loop<N>, who: &str, mut after: impl FnMut(&mut Loop
     Ok(())
 }
 
-/// The same command in the background and as another user, if that is wanted: true = it runs in another process.
+/// Handles `-D`, `-l` and `-u`. Returns true if the server was started in a background process, in which case the
+/// caller is done.
 fn elsewhere(a: &Daemon) -> Result<bool> {
     if let Some(log) = a.log.as_ref().filter(|_| !user::changed()) {
         if a.daemonize && !notify::in_background() {
@@ -158,14 +161,16 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let cluster = repo::cluster_id(&path, &desc.cluster_id)?;
     Space::prepare(dir);
     let disk = open_disk(dir, Options::default())?;
-    let presence = Presence::watch(disk.folder(), path.clone())?;
+    let file_watch = Presence::watch(disk.folder(), path.clone())?;
     let seed = host::random::nonzero_u64()?;
     let owner = Some(MdsId(desc.id));
     let options = consensus::OpenOptions { cluster: Some(cluster), owner, seed, ..consensus::OpenOptions::default() };
     let (log_core, recovered) = consensus::open(&mut disk.folder(), &options)
-        .with_context(|| format!("metadata server {} in `{}`", desc.id, dir.display()))?;
+        .with_context(|| format!("failed to open metadata server {} in `{}`", desc.id, dir.display()))?;
     let state = match &recovered.snapshot {
-        Some(s) => State::load(&s.data).map_err(|e| anyhow!("snapshot in `{}`: {e}", dir.display()))?,
+        Some(s) => {
+            State::load(&s.data).map_err(|e| anyhow!("failed to load the snapshot in `{}`: {e}", dir.display()))?
+        }
         None => State::open(MemoryKv::default()).map_err(|e| anyhow!("{e:?}"))?,
     };
     let mut peers = vec![];
@@ -174,9 +179,9 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     }
     let me = MdsId(desc.id);
     let Some(own) = peers.iter().find(|p| p.0 == me).map(|p| p.1) else {
-        bail!("{}: metadata server {} itself is not among the peers", repo::damaged(&path), desc.id);
+        bail!("{}: metadata server {} is missing from its own peer list", repo::damaged(&path), desc.id);
     };
-    // Whoever came later finds a cluster that was founded by others.
+    // Only the initial members create the cluster. A server that was added later joins an existing one.
     let init = || Command::Init {
         cluster,
         name: desc.cluster.clone(),
@@ -187,55 +192,55 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let found = desc.born.is_empty().then(|| founding::command(init(), dir)).transpose()?;
     let secured = desc.secured || state.trust_number() > 0;
     let trust = if secured { Some(founding::keeper(&desc, cluster, &state, dir)?) } else { None };
-    let life = incarnation()?;
+    let incarnation_id = incarnation()?;
     let cfg = MetaConfig {
         id: me,
         peers: peers.iter().map(|(m, a)| (*m, client_address(*a).to_string())).collect(),
         wall_base: link::wall_base(),
-        nonce: life.0,
+        nonce: incarnation_id.0,
         rules: Rules::ALL,
         found,
     };
     let node = MetaServer::new(cfg, log_core, state, host::clock::now());
-    let hello = Hello::new(cluster, &desc.cluster, NodeId::Mds(me), life);
+    let hello = Hello::new(cluster, &desc.cluster, NodeId::Mds(me), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![own, client_address(own)];
     config.disk = Some(disk);
     config.addresses = peers.iter().filter(|p| p.0 != me).map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
     config.log = log(format!("mds {me}"));
     config.trust = trust;
-    let mut looped = Loop::new(node, config).map_err(|e| anyhow!("metadata server {me}: {e}"))?;
+    let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("metadata server {me}: {e}"))?;
     let begin = |wanted: bool| wanted.then(|| announce(&desc.cluster, cluster, me, own)).flatten();
     let mut announced = begin(desc.announce);
     let mut watch = founding::Watch::new(&desc.cluster);
-    let mut pulse = Pulse::new(host::clock::now());
-    let hangup = HangupFlag::install().context("signal handlers")?;
-    let who = format!("metadata server {me} of cluster `{}` listens at {own}", desc.cluster);
+    let mut sampler = Pulse::new(host::clock::now());
+    let hangup = HangupFlag::install().context("failed to install signal handlers")?;
+    let banner = format!("metadata server {me} of cluster `{}` is listening on {own}", desc.cluster);
     let HostOptions { level, metrics, syslog } = HostOptions::read(Kind::Mds, a);
-    let mut observer = Observer::new(&mut looped, &desc.cluster, level, metrics.as_ref());
+    let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
     let mut forwarder = syslog.map(|to| Forwarder::begin(&desc.cluster, dir, to)).transpose()?;
-    run(&mut looped, &who, |looped| {
-        observer.turned(looped);
+    run(&mut event_loop, &banner, |event_loop| {
+        observer.turned(event_loop);
         if secured {
-            watch.look(looped);
+            watch.look(event_loop);
         }
-        let now = looped.now();
-        if looped.node_mut().tell_people(now) {
-            looped.apply(Effects::default());
+        let now = event_loop.now();
+        if event_loop.node_mut().tell_people(now) {
+            event_loop.apply(Effects::default());
         }
-        if pulse.due(now) {
-            if let Some(reason) = presence.lost() {
+        if sampler.due(now) {
+            if let Some(reason) = file_watch.lost() {
                 let fatal = Some(format!(
-                    "metadata server {me}: {reason}. Mount its disk again and restart it; if the files are lost, remove \
-                     it with `rm-mds` and add a new one with `make-mds`"
+                    "metadata server {me}: {reason}. Remount its disk and restart it; if the files are lost, \
+                     remove the server with `rm-mds` and add a new one with `make-mds`"
                 ));
-                return looped.apply(Effects { fatal, ..Effects::default() });
+                return event_loop.apply(Effects { fatal, ..Effects::default() });
             }
-            let (applied, disk, mut fx) = (looped.node().applied(), looped.disk_load(), Effects::default());
-            looped.node_mut().set_vitals(pulse.look(now, applied, disk), &mut fx);
-            looped.apply(fx);
+            let (applied, disk, mut fx) = (event_loop.node().applied(), event_loop.disk_load(), Effects::default());
+            event_loop.node_mut().set_vitals(sampler.look(now, applied, disk), &mut fx);
+            event_loop.apply(fx);
             if let Some(f) = &mut forwarder {
-                f.look(looped.node().state());
+                f.look(event_loop.node().state());
             }
         }
         if hangup.take() {
@@ -243,23 +248,26 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
             match repo::read::<MdsRepo>(dir, "mds.json", "make-mds") {
                 Ok(new) if new.announce == announced.is_some() => {}
                 Ok(new) => announced = begin(new.announce),
-                Err(e) => return eprintln!("metadata server {me}: {e:#}; what was read before stays in force"),
+                Err(e) => {
+                    return eprintln!("metadata server {me}: reload failed: {e:#}; keeping the previous configuration");
+                }
             }
-            eprintln!("metadata server {me}: `{}` was read again", path.display());
+            eprintln!("metadata server {me}: reloaded `{}`", path.display());
         }
     })?;
     drop(announced);
-    finish(&mut looped, MetaServer::stop, MetaServer::stopped)
+    finish(&mut event_loop, MetaServer::stop, MetaServer::stopped)
 }
 
-/// Announces a metadata server by multicast, for as long as the result lives. On loopback there is nobody to tell.
+/// Announces a metadata server by multicast until the result is dropped. A server on a loopback address is not
+/// announced, because no other host can reach it.
 fn announce(name: &str, cluster: types::ClusterId, me: MdsId, address: SocketAddr) -> Option<Announcement> {
     if address.ip().is_loopback() {
         return None;
     }
     let service = Service { cluster: name.into(), id: cluster.0, mds: me.0, address };
-    let begun = Announcement::begin(service, log(format!("mds {me}")));
-    begun.inspect_err(|e| eprintln!("metadata server {me} is not announced by multicast: {e}")).ok()
+    let started = Announcement::begin(service, log(format!("mds {me}")));
+    started.inspect_err(|e| eprintln!("metadata server {me}: failed to start multicast announcements: {e}")).ok()
 }
 
 pub fn csd(at: &At, a: &Daemon) -> Result<()> {
@@ -275,7 +283,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     let cs = CsId(desc.id);
     let key = if desc.secured { Some(keys::for_server(&desc.cluster, cluster)?) } else { None };
     let keeper = || key.clone().map(|k| keys::keeper_of(&desc.cluster, k)).transpose();
-    let (trust, stewards) = (keeper()?, keeper()?);
+    let (trust, proxy_trust) = (keeper()?, keeper()?);
     let boot = BootId::read()?;
     let ring = ShmRing::open(Path::new(SHM_FOLDER), cluster, cs, &boot, desc.ring_bytes as usize)
         .with_context(|| format!("chunk server {cs}"))?;
@@ -283,14 +291,15 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     let space = Space::prepare(dir);
     let reserve = space.reserve();
     let disk = open_disk(dir, Options { reserve, zeros: host::folder::Zeros::Allocated, ..Options::default() })?;
-    let presence = Presence::watch(disk.folder(), path.clone())?;
-    let life = replica::lineage::tracked(incarnation()?);
-    let mut lower = vec![];
+    let file_watch = Presence::watch(disk.folder(), path.clone())?;
+    let incarnation_id = replica::lineage::tracked(incarnation()?);
+    let mut peer_addresses = vec![];
     for (id, text) in &desc.mds {
-        lower.push((*id, repo::address(&path, text)?));
+        peer_addresses.push((*id, repo::address(&path, text)?));
     }
-    // The group may have moved; when nobody answers yet, what is written down will do.
-    let addresses: Vec<SocketAddr> = lower.iter().map(|l| l.1).collect();
+    // The metadata servers may have moved, so try discovery first. If none responds yet, fall back to the stored
+    // addresses.
+    let addresses: Vec<SocketAddr> = peer_addresses.iter().map(|l| l.1).collect();
     let near = match at.bootstrap[..] {
         [] => find::written_down(&desc.cluster, &at.ways, addresses),
         _ => parse_bootstrap(&at.bootstrap)?,
@@ -300,30 +309,32 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         near,
         want: Some(cluster),
         ways: &at.ways,
-        who: probe::Asker::with_key(life),
+        who: probe::Asker::with_key(incarnation_id),
     };
     let mds: Vec<(MdsId, SocketAddr)> = match search.run(Duration::ZERO) {
         Ok(g) if !g.mds.is_empty() => g.mds,
         Err(e) if e.is::<probe::Stranger>() => {
-            return Err(e).with_context(|| format!("chunk server {cs}: what answers is not its cluster"));
+            return Err(e).with_context(|| {
+                format!("chunk server {cs}: the metadata servers that responded are not those of its cluster")
+            });
         }
-        _ => lower.iter().map(|(i, a)| (MdsId(*i), client_address(*a))).collect(),
+        _ => peer_addresses.iter().map(|(i, a)| (MdsId(*i), client_address(*a))).collect(),
     };
     let known: Vec<(u32, String)> = mds.iter().map(|(m, a)| (m.0, lower_address(*a).to_string())).collect();
     if known != desc.mds {
         desc.mds = known;
-        // A full disk must not prevent the start.
+        // A full disk must not prevent the server from starting.
         if let Err(e) = repo::write(dir, "cs.json", &desc) {
-            eprintln!("chunk server {cs}: the addresses of the metadata servers were not saved: {e:#}");
+            eprintln!("chunk server {cs}: failed to save the metadata server addresses: {e:#}");
         }
     }
     let listen = repo::address(&path, &desc.addr)?;
-    // A free port is taken before the node is made, because it tells everybody where it is.
+    // Reserve a free port before creating the node, because the node advertises its address.
     let reserved = (listen.port() == 0).then(|| reserve_port(here(cs, listen, &mds))).transpose()?;
     let listen = reserved.as_ref().map_or(listen, |(_, at)| *at);
     let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-    let (steward, tell_steward) = steward(cs, cluster, &desc.cluster, listen, &peers, stewards)?;
+    let (proxy, send_key_to_proxy) = steward(cs, cluster, &desc.cluster, listen, &peers, proxy_trust)?;
     let mut own_pace = pace(&path, desc.scrub_days)?;
     let cfg = ChunkConfig {
         addr: listen.to_string(),
@@ -335,68 +346,68 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         pace: own_pace,
         disk_free: space.free(),
         max_files: store_files(),
-        steward,
-        ..ChunkConfig::new(cs, cluster, life, verifier(&boot), host::clock::now())
+        steward: proxy,
+        ..ChunkConfig::new(cs, cluster, incarnation_id, verifier(&boot), host::clock::now())
     };
     let mut node = ChunkServer::open(&mut disk.folder(), Some(ring), cfg)
         .map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     node.set_disk_exhausted(space.is_exhausted());
     explain_limits(cs, &node, &space);
     node.set_disk_id(crate::disk_id::of(dir, boot.as_str()));
-    let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), life);
+    let hello = Hello::new(cluster, &desc.cluster, NodeId::Cs(cs), incarnation_id);
     let mut config = LoopConfig::new(hello);
     config.listen = vec![listen];
     config.disk = Some(disk);
     config.addresses = peers;
     config.log = log(format!("cs {cs}"));
     config.trust = trust;
-    let mut looped = Loop::new(node, config).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
+    let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
     drop(reserved);
-    let who = format!("chunk server {cs} of cluster `{}` listens at {listen}", desc.cluster);
-    let hangup = HangupFlag::install().context("signal handlers")?;
+    let banner = format!("chunk server {cs} of cluster `{}` is listening on {listen}", desc.cluster);
+    let hangup = HangupFlag::install().context("failed to install signal handlers")?;
     let newest = |l: &Loop<ChunkServer>| l.key().map(|k| (k.facts.number, k.facts.until));
-    let mut told = newest(&looped);
-    // What the cluster wants, if anything.
+    let mut last_key = newest(&event_loop);
+    // The cluster-wide scrub period in days, or 0 if none is set.
     let mut days = SCRUB_DAYS.usual;
-    let mut looked = Instant::now();
-    let mut space_checked = looked;
+    let mut last_poll = Instant::now();
+    let mut space_checked = last_poll;
     let HostOptions { level, metrics, .. } = HostOptions::read(Kind::Cs, a);
-    let mut observer = Observer::new(&mut looped, &desc.cluster, level, metrics.as_ref());
-    run(&mut looped, &who, |looped| {
-        observer.turned(looped);
+    let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
+    run(&mut event_loop, &banner, |event_loop| {
+        observer.turned(event_loop);
         if space.is_copy_on_write() && space_checked.elapsed() >= COW_CHECK {
             space_checked = Instant::now();
-            looped.node_mut().set_disk_exhausted(space.is_exhausted());
+            event_loop.node_mut().set_disk_exhausted(space.is_exhausted());
         }
-        if looked.elapsed() >= LOOK {
-            looked = Instant::now();
-            if let Some(reason) = presence.lost() {
-                let (now, mut fx) = (looped.now(), Effects::default());
-                looped.node_mut().store_vanished(now, &reason, &mut fx);
-                return looped.apply(fx);
+        if last_poll.elapsed() >= LOOK {
+            last_poll = Instant::now();
+            if let Some(reason) = file_watch.lost() {
+                let (now, mut fx) = (event_loop.now(), Effects::default());
+                event_loop.node_mut().store_vanished(now, &reason, &mut fx);
+                return event_loop.apply(fx);
             }
-            let load = looped.disk_load();
-            looped.node_mut().set_load(load);
+            let load = event_loop.disk_load();
+            event_loop.node_mut().set_load(load);
             if let Some(free) = space.free() {
-                looped.node_mut().set_disk_free(free);
+                event_loop.node_mut().set_disk_free(free);
             }
-            let wanted = SCRUB_DAYS.of(looped.node().settings());
+            let wanted = SCRUB_DAYS.of(event_loop.node().settings());
             if std::mem::replace(&mut days, wanted) != wanted {
-                let now = looped.now();
-                looped.node_mut().set_pace(pace_within(wanted, own_pace), now);
+                let now = event_loop.now();
+                event_loop.node_mut().set_pace(pace_within(wanted, own_pace), now);
             }
         }
-        if newest(looped) != told {
-            told = newest(looped);
-            looped.key().cloned().into_iter().for_each(&tell_steward);
+        if newest(event_loop) != last_key {
+            last_key = newest(event_loop);
+            event_loop.key().cloned().into_iter().for_each(&send_key_to_proxy);
         }
-        if let Some(known) = looped.node_mut().new_metadata_servers()
+        if let Some(known) = event_loop.node_mut().new_metadata_servers()
             && let Err(e) = remember(dir, &known)
         {
-            eprintln!("chunk server {cs}: where the metadata servers are is not written down: {e:#}");
+            eprintln!("chunk server {cs}: failed to save the metadata server addresses: {e:#}");
         }
-        for text in looped.notices() {
-            looped.node_mut().notice(founding::kind_of_notice(&text), &text);
+        for text in event_loop.notices() {
+            event_loop.node_mut().notice(founding::kind_of_notice(&text), &text);
         }
         if !hangup.take() {
             return;
@@ -405,19 +416,21 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         match reload(dir) {
             Ok(pace) => {
                 own_pace = pace;
-                let now = looped.now();
-                looped.node_mut().set_pace(pace_within(days, own_pace), now);
-                eprintln!("chunk server {cs}: `{}` was read again", path.display());
+                let now = event_loop.now();
+                event_loop.node_mut().set_pace(pace_within(days, own_pace), now);
+                eprintln!("chunk server {cs}: reloaded `{}`", path.display());
             }
-            Err(e) => eprintln!("chunk server {cs}: {e:#}; what was read before stays in force"),
+            Err(e) => eprintln!("chunk server {cs}: reload failed: {e:#}; keeping the previous configuration"),
         }
     })?;
-    finish(&mut looped, ChunkServer::stop, ChunkServer::stopped)
+    finish(&mut event_loop, ChunkServer::stop, ChunkServer::stopped)
 }
 
-/// Starts the client beside a chunk server that writes files for hosts that share them, on a thread and a port of its own:
-/// it sleeps until somebody asks. Who it is, and where; and what takes new keys of this host to it, for while it sleeps it is
-/// connected with nobody who would tell it.
+/// Starts the write proxy: a client inside the chunk server process that writes on behalf of shared writers. It has its
+/// own thread and port, and is idle until a shared writer connects.
+///
+/// Returns the proxy's incarnation and address, and a callback that passes renewed host keys to it. An idle proxy has
+/// no connection over which it could receive them.
 fn steward(
     cs: CsId,
     cluster: types::ClusterId,
@@ -426,40 +439,44 @@ fn steward(
     mds: &[(NodeId, String)],
     trust: Option<Keeper>,
 ) -> Result<((Incarnation, String), Box<dyn Fn(Key)>)> {
-    let life = incarnation()?;
+    let incarnation_id = incarnation()?;
     let ids = mds.iter().filter_map(|(n, _)| if let NodeId::Mds(m) = n { Some(*m) } else { None }).collect();
-    let usual = ClientConfig::new(ids, life, link::wall_base());
-    let node = Client::new(ClientConfig { steward: true, ..usual }, host::clock::now());
-    let mut config = LoopConfig::new(Hello::new(cluster, name, NodeId::Client(life), life));
+    let default = ClientConfig::new(ids, incarnation_id, link::wall_base());
+    let node = Client::new(ClientConfig { steward: true, ..default }, host::clock::now());
+    let mut config = LoopConfig::new(Hello::new(cluster, name, NodeId::Client(incarnation_id), incarnation_id));
     config.listen = vec![SocketAddr::new(listen.ip(), 0)];
     config.addresses = mds.to_vec();
-    config.log = log(format!("cs {cs} steward"));
+    config.log = log(format!("cs {cs} write proxy"));
     config.trust = trust;
-    let mut looped = Loop::new(node, config).map_err(|e| anyhow!("chunk server {cs} at {listen}, beside it: {e}"))?;
-    let addr = looped.local_addrs().first().context("a port for the steward")?.to_string();
-    let (tell, told) = std::sync::mpsc::channel::<Key>();
-    let bell = looped.stop_handle();
-    std::thread::Builder::new().name("steward".into()).spawn(move || {
-        if let Err(e) = looped.run_with(|looped| told.try_iter().for_each(|key| looped.offer_key(key))) {
-            // One process, one fate: whoever shares files through it has to find another one.
-            eprintln!("chunk server {cs}: steward: {e}");
+    let mut event_loop = Loop::new(node, config)
+        .map_err(|e| anyhow!("chunk server {cs} at {listen}: failed to start the write proxy: {e}"))?;
+    let addr = event_loop.local_addrs().first().context("the write proxy has no listening port")?.to_string();
+    let (key_sender, key_receiver) = std::sync::mpsc::channel::<Key>();
+    let waker = event_loop.stop_handle();
+    std::thread::Builder::new().name("write-proxy".into()).spawn(move || {
+        if let Err(e) =
+            event_loop.run_with(|event_loop| key_receiver.try_iter().for_each(|key| event_loop.offer_key(key)))
+        {
+            // Exit the whole process, so that shared writers fail over to another proxy.
+            eprintln!("chunk server {cs}: write proxy failed: {e}");
             std::process::exit(1);
         }
     })?;
-    let tell = move |key| {
-        // It ends with this process and not before.
-        let _ = tell.send(key);
-        bell.wake();
+    let key_sender = move |key| {
+        // The receiver lives as long as the process.
+        let _ = key_sender.send(key);
+        waker.wake();
     };
-    Ok(((life, addr), Box::new(tell)))
+    Ok(((incarnation_id, addr), Box::new(key_sender)))
 }
 
-/// Writes down where the metadata servers are: this server finds them again when all that it was made with are gone.
+/// Stores the current metadata server addresses, so that this server can still find the cluster after all the original
+/// metadata servers have been replaced.
 fn remember(dir: &Path, known: &[(MdsId, String)]) -> Result<()> {
     let mut desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
     let mut mds = vec![];
     for (m, a) in known {
-        let a: SocketAddr = a.parse().with_context(|| format!("address `{a}` of metadata server {m}"))?;
+        let a: SocketAddr = a.parse().with_context(|| format!("invalid address `{a}` for metadata server {m}"))?;
         mds.push((m.0, lower_address(a).to_string()));
     }
     if mds != desc.mds {
@@ -469,13 +486,13 @@ fn remember(dir: &Path, known: &[(MdsId, String)]) -> Result<()> {
     Ok(())
 }
 
-/// What of a chunk server's description may change while it runs.
+/// Rereads `cs.json` and returns the only setting that can change at run time, the scrub pace.
 fn reload(dir: &Path) -> Result<Pace> {
     let desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
     pace(&dir.join("cs.json"), desc.scrub_days)
 }
 
-/// How fast it looks where the cluster wants it done in so many days; 0 = by its own description.
+/// Returns the scrub pace for a cluster-wide period of `days`. With 0, the server's own setting applies.
 fn pace_within(days: u64, own: Pace) -> Pace {
     match days {
         0 => own,
@@ -483,54 +500,61 @@ fn pace_within(days: u64, own: Pace) -> Pace {
     }
 }
 
-/// How fast a chunk server looks for damage, by its description `path`.
+/// Converts `scrub_days` from the configuration file at `path` to a scrub pace.
 fn pace(path: &Path, days: Option<f64>) -> Result<Pace> {
-    let usual = Pace::default();
-    let Some(days) = days else { return Ok(usual) };
+    let default = Pace::default();
+    let Some(days) = days else { return Ok(default) };
     if !(0.001..=3650.0).contains(&days) {
-        bail!("`{}`: scrub_days is {days}; give a number from 0.001 to 3650, or leave it out for 30", path.display());
+        bail!(
+            "invalid scrub_days in `{}`: {days}; use a number from 0.001 to 3650, or omit it for the default \
+             of 30",
+            path.display()
+        );
     }
-    Ok(Pace { period: types::Nanos((days * 86_400e9) as u64), ..usual })
+    Ok(Pace { period: types::Nanos((days * 86_400e9) as u64), ..default })
 }
 
-/// The server of this folder alone. One that was killed just now may take a moment to be gone.
+/// Locks the repository. Retries briefly, because a server that was just killed may still hold the lock.
 fn lock(dir: &Path) -> Result<FolderLock> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         match FolderLock::take(dir) {
-            Err(LockError::Held { .. }) if begun.elapsed() < DYING => std::thread::sleep(DYING / 100),
+            Err(LockError::Held { .. }) if started.elapsed() < DYING => std::thread::sleep(DYING / 100),
             taken => return Ok(taken?),
         }
     }
 }
 const DYING: Duration = Duration::from_secs(2);
 
-/// Lets a node finish what makes its folder clean.
+/// Stops the node and runs the event loop until it has left its repository in a clean state.
 fn finish<N: Node>(
-    looped: &mut Loop<N>,
+    event_loop: &mut Loop<N>,
     stop: fn(&mut N, types::Nanos, &mut Effects),
     stopped: fn(&N) -> bool,
 ) -> Result<()> {
-    let begun = Instant::now();
-    let now = looped.now();
+    let started = Instant::now();
+    let now = event_loop.now();
     let mut fx = Effects::default();
-    stop(looped.node_mut(), now, &mut fx);
-    looped.apply(fx);
-    while !stopped(looped.node()) {
-        if begun.elapsed() > STOP {
-            bail!("the disk did not finish within {} s; the next start recovers", STOP.as_secs());
+    stop(event_loop.node_mut(), now, &mut fx);
+    event_loop.apply(fx);
+    while !stopped(event_loop.node()) {
+        if started.elapsed() > STOP {
+            bail!(
+                "shutdown timed out after {} s waiting for the disk; the server will recover on its next start",
+                STOP.as_secs()
+            );
         }
-        looped.turn(Some(Duration::from_millis(100))).map_err(|e| anyhow!("{e}"))?;
+        event_loop.turn(Some(Duration::from_millis(100))).map_err(|e| anyhow!("{e}"))?;
     }
     Ok(())
 }
 
-/// What passes between a chunk server and whoever runs it is looked at this often.
+/// Interval at which the daemon passes disk load, free space and settings to the chunk server.
 const LOOK: Duration = Duration::from_secs(1);
 /// Overwrites use up a copy-on-write file system at the speed of the disk, so its free space is read this often.
 const COW_CHECK: Duration = Duration::from_millis(20);
 
-/// Descriptors that the store may use. The rest of the limit is for connections.
+/// Returns how many file descriptors the store may use. The rest of the limit is left for connections.
 fn store_files() -> u32 {
     let limit = host::open_files::limit();
     u32::try_from(limit - (limit / 2).min(CONNECTION_FILES)).unwrap_or(u32::MAX)
@@ -541,16 +565,16 @@ const CONNECTION_FILES: u64 = 4096;
 fn explain_limits(cs: CsId, node: &ChunkServer, space: &Space) {
     if space.free().is_some_and(|free| node.store().is_limited_by_files(free)) {
         eprintln!(
-            "chunk server {cs}: the hard limit of {} open files caps its capacity at {} MiB; raise it (`ulimit -Hn`, or \
-             LimitNOFILE for a service) to use the whole disk",
+            "chunk server {cs}: the hard limit of {} open files caps its capacity at {} MiB; raise it \
+             (`ulimit -Hn`, or LimitNOFILE for a service) to use the whole disk",
             host::open_files::limit(),
             node.space().capacity >> 20
         );
     }
     if space.is_copy_on_write() {
         eprintln!(
-            "chunk server {cs}: its files are copy-on-write, so it leaves a quarter of the disk free for overwrites; on \
-             btrfs, a chunk server newly made with `make-cs` does not need that"
+            "chunk server {cs}: its files are copy-on-write, so a quarter of the disk is reserved for \
+             overwrites; on btrfs, a chunk server newly created with `make-cs` does not need this reserve"
         );
     }
 }
@@ -559,36 +583,36 @@ fn open_disk(dir: &Path, options: Options) -> Result<RealDisk> {
     let store = repo::store_folder(dir);
     RealDisk::open(&store, options).map_err(|e| match e.kind {
         DiskErrorKind::Missing => anyhow!(
-            "`{}` is missing: restore it from a copy, or make the repository anew in another folder",
+            "`{}` is missing; restore it from a backup, or create a new repository in another directory",
             store.display()
         ),
-        _ => anyhow!("{e}; `{}` is the store of this repository: restore it as it was", store.display()),
+        _ => anyhow!("failed to open the store `{}`: {e}; restore it to its original state", store.display()),
     })
 }
-/// What the memory of this host is known by.
+/// Derives the boot verifier, which changes whenever the host loses its memory contents, from the boot id.
 fn verifier(boot: &BootId) -> BootVerifier {
-    // FNV-1a, 64 bit: only has to differ between boots.
+    // 64-bit FNV-1a is enough: the value only has to differ between boots.
     let h =
         boot.as_str().bytes().fold(0xcbf2_9ce4_8422_2325u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     BootVerifier(h.max(1))
 }
-/// The address that a chunk server was made with; the one from which the cluster is reached, if this host does not have that.
-fn here(cs: CsId, made: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
-    let moved = std::net::UdpSocket::bind(made).is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable);
+/// Returns the configured address. If this host no longer has it, returns the local address that routes to the cluster.
+fn here(cs: CsId, configured: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
+    let moved = std::net::UdpSocket::bind(configured).is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable);
     let Some(ip) = mds.iter().filter(|_| moved).find_map(|(_, a)| crate::make::own_address(*a).ok()) else {
-        return made;
+        return configured;
     };
-    eprintln!("chunk server {cs}: {} is no address of this host; it listens at {ip}", made.ip());
+    eprintln!("chunk server {cs}: {} is not an address of this host; listening on {ip} instead", configured.ip());
     SocketAddr::new(ip, 0)
 }
-/// A free port, and a socket that keeps the kernel from handing it to the steward or another server meanwhile. The socket does
-/// not listen, so whoever names the port can (socket(7), SO_REUSEADDR).
+/// Picks a free port and returns a socket that stops the kernel from assigning it to the write proxy or another server.
+/// The socket does not listen, so an explicit bind to the port still succeeds (see `SO_REUSEADDR` in socket(7)).
 fn reserve_port(a: SocketAddr) -> Result<(std::os::fd::OwnedFd, SocketAddr)> {
     use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt};
     let family = if a.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
     sockopt::set_socket_reuseaddr(&socket, true)?;
-    bind(&socket, &a).with_context(|| format!("listen at {a}"))?;
+    bind(&socket, &a).with_context(|| format!("failed to bind {a}"))?;
     let at = getsockname(&socket)?.try_into()?;
     Ok((socket, at))
 }

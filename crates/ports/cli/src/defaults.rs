@@ -1,4 +1,4 @@
-//! What commands take for granted on this host when they are not told: `pstorage.conf`, and the only cluster that it knows.
+//! Per-host defaults for commands: the contents of `pstorage.conf`, and the default cluster.
 
 use crate::cluster::config_folders;
 use crate::find::Way;
@@ -8,19 +8,19 @@ use clap::ValueEnum;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
-/// The file in a configuration folder.
+/// File name within a configuration directory.
 const FILE: &str = "pstorage.conf";
 
-/// What the file says.
+/// The parsed contents of `pstorage.conf`.
 #[derive(Default, Debug, PartialEq, Eq)]
 struct Said {
     cluster: Option<String>,
     find_by: Vec<Way>,
-    /// For `stat` and `top`, by name.
+    /// Display options for `stat` and `top`, by name.
     shown: BTreeMap<String, String>,
 }
 
-/// What `stat` and `top` read from the file.
+/// Names of the display options that `stat` and `top` read.
 pub const SHOWN: [&str; 7] = [
     "numeric.addrs",
     "refresh.time",
@@ -31,7 +31,7 @@ pub const SHOWN: [&str; 7] = [
     "clnt.sort",
 ];
 
-/// Lines of `NAME = VALUE`, with their places from 0 on; `#` begins a comment.
+/// Splits `NAME = VALUE` lines into (zero-based line number, name, value). `#` starts a comment.
 pub fn assignments(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
     let lines = text.lines().map(|l| l.split('#').next().unwrap_or_default().trim()).enumerate();
     lines.filter(|(_, l)| !l.is_empty()).map(|(i, line)| {
@@ -40,39 +40,46 @@ pub fn assignments(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
     })
 }
 
-/// What the file says and what is wrong with it.
+/// Parses the file. Returns the valid settings and an error message for each invalid line.
 fn parse(text: &str) -> (Said, Vec<String>) {
-    let (mut said, mut wrong) = (Said::default(), vec![]);
+    let (mut defaults, mut errors) = (Said::default(), vec![]);
     for (i, name, value) in assignments(text) {
         match name {
-            "cluster" if discovery::is_name(value) => said.cluster = Some(value.into()),
+            "cluster" if discovery::is_name(value) => defaults.cluster = Some(value.into()),
             "find-by" => match value.split(',').map(|w| Way::from_str(w.trim(), false)).collect() {
-                Ok(ways) => said.find_by = ways,
-                Err(_) => wrong.push(format!("line {}: `{value}` is not a list of list, dns and zeroconf", i + 1)),
+                Ok(methods) => defaults.find_by = methods,
+                Err(_) => errors.push(format!(
+                    "line {}: invalid find-by `{value}`: expected a comma-separated list of `list`, `dns` \
+                     and `zeroconf`",
+                    i + 1
+                )),
             },
-            "cluster" => wrong.push(format!("line {}: `{value}` is no cluster name", i + 1)),
-            _ if SHOWN.contains(&name) && !value.is_empty() => drop(said.shown.insert(name.into(), value.into())),
+            "cluster" => errors.push(format!("line {}: invalid cluster name `{value}`", i + 1)),
+            _ if SHOWN.contains(&name) && !value.is_empty() => drop(defaults.shown.insert(name.into(), value.into())),
             _ => {
                 let known = SHOWN.join(", ");
-                wrong.push(format!("line {}: `{name}` is not known; known are cluster, find-by, {known}", i + 1));
+                errors.push(format!(
+                    "line {}: unknown option `{name}`; valid options are cluster, find-by, {known}",
+                    i + 1
+                ));
             }
         }
     }
-    (said, wrong)
+    (defaults, errors)
 }
 
 fn said() -> &'static Said {
-    static SAID: OnceLock<Said> = OnceLock::new();
-    SAID.get_or_init(|| {
+    static DEFAULTS: OnceLock<Said> = OnceLock::new();
+    DEFAULTS.get_or_init(|| {
         let mut all = Said::default();
         for path in config_folders().into_iter().map(|d| d.join(FILE)) {
-            // Mostly it is not there.
+            // The file is optional.
             let Ok(text) = std::fs::read_to_string(&path) else { continue };
-            let (said, wrong) = parse(&text);
-            wrong.iter().for_each(|w| eprintln!("pstorage: `{}`, {w}", path.display()));
-            all.cluster = all.cluster.or(said.cluster);
-            all.find_by = if all.find_by.is_empty() { said.find_by } else { all.find_by };
-            for (name, value) in said.shown {
+            let (defaults, errors) = parse(&text);
+            errors.iter().for_each(|w| eprintln!("pstorage: `{}`, {w}", path.display()));
+            all.cluster = all.cluster.or(defaults.cluster);
+            all.find_by = if all.find_by.is_empty() { defaults.find_by } else { all.find_by };
+            for (name, value) in defaults.shown {
                 all.shown.entry(name).or_insert(value);
             }
         }
@@ -80,7 +87,7 @@ fn said() -> &'static Said {
     })
 }
 
-/// Ways to look a name up; all unless the file says some.
+/// Returns the configured discovery methods, or all of them by default.
 pub fn ways() -> Vec<Way> {
     match &said().find_by[..] {
         [] => Way::ALL.to_vec(),
@@ -88,12 +95,12 @@ pub fn ways() -> Vec<Way> {
     }
 }
 
-/// What the file says of how `stat` and `top` show things: one of [`SHOWN`].
+/// Returns the value of one of the [`DISPLAY_OPTIONS`].
 pub fn shown(name: &str) -> Option<&'static str> {
     said().shown.get(name).map(String::as_str)
 }
 
-/// The cluster that is meant when none is named.
+/// Returns the cluster to use without `-c`: the one in `pstorage.conf`, or else the only one that this host knows.
 pub fn cluster() -> Result<&'static str> {
     static KNOWN: OnceLock<BTreeSet<String>> = OnceLock::new();
     if let Some(name) = &said().cluster {
@@ -106,20 +113,26 @@ pub fn cluster() -> Result<&'static str> {
         (None, _) => Err(nameless()),
         _ => {
             let all: Vec<&str> = known.iter().map(String::as_str).collect();
-            bail!("which cluster? This host knows {}: name one with -c NAME or in PSTORAGE_NAME", all.join(", "))
+            bail!(
+                "no cluster specified, and this host knows several ({}); choose one with -c NAME or PSTORAGE_NAME",
+                all.join(", ")
+            )
         }
     }
 }
-/// Nobody named a cluster.
+/// Returns the error for a missing cluster name.
 pub fn nameless() -> anyhow::Error {
-    anyhow!("which cluster? Name it with -c NAME or in PSTORAGE_NAME; `pstorage discover` lists those of this network")
+    anyhow!(
+        "no cluster specified; use -c NAME or set PSTORAGE_NAME. `pstorage discover` lists the clusters on \
+         this network"
+    )
 }
 
-/// Clusters of which something is written down here.
+/// Returns the clusters that have configuration or registered servers on this host.
 fn known() -> BTreeSet<String> {
-    let folders = config_folders().into_iter().filter_map(|d| std::fs::read_dir(d.join("clusters")).ok());
+    let dirs = config_folders().into_iter().filter_map(|d| std::fs::read_dir(d.join("clusters")).ok());
     let mut names: BTreeSet<String> =
-        folders.flatten().flatten().filter_map(|e| e.file_name().into_string().ok()).collect();
+        dirs.flatten().flatten().filter_map(|e| e.file_name().into_string().ok()).collect();
     names.extend(register::read().unwrap_or_default().into_iter().map(|e| e.cluster));
     names.retain(|n| discovery::is_name(n));
     names
@@ -130,15 +143,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_says_what_it_says_and_names_what_is_wrong() {
-        let (said, wrong) = parse("# x\n\ncluster = mycl # ours\nfind-by=dns, list\ncs.sort = free\n");
+    fn valid_lines_are_parsed_and_invalid_lines_are_reported() {
+        let (defaults, errors) = parse("# x\n\ncluster = mycl # ours\nfind-by=dns, list\ncs.sort = free\n");
         let (cluster, find_by) = (Some("mycl".into()), vec![Way::Dns, Way::List]);
-        assert_eq!(said, Said { cluster, find_by, shown: [("cs.sort".into(), "free".into())].into() });
-        assert!(wrong.is_empty(), "{wrong:?}");
-        let (said, wrong) = parse("cluster = a b\nfind-by = luck\ncolour = red\ncluster\n");
-        assert_eq!(said, Said::default());
+        assert_eq!(defaults, Said { cluster, find_by, shown: [("cs.sort".into(), "free".into())].into() });
+        assert!(errors.is_empty(), "{errors:?}");
+        let (defaults, errors) = parse("cluster = a b\nfind-by = luck\ncolour = red\ncluster\n");
+        assert_eq!(defaults, Said::default());
         let lines: Vec<bool> =
-            wrong.iter().enumerate().map(|(i, w)| w.starts_with(&format!("line {}", i + 1))).collect();
-        assert_eq!(lines, [true; 4], "{wrong:?}");
+            errors.iter().enumerate().map(|(i, w)| w.starts_with(&format!("line {}", i + 1))).collect();
+        assert_eq!(lines, [true; 4], "{errors:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! `dev`: a whole cluster of real processes on this host, in one folder, for trying, developing and testing.
+//! `dev`: runs a complete cluster of real processes in one local directory, for evaluation, development and testing.
 
 use crate::cluster::{At, BOOTSTRAP_LIST, MDS_PORT, check_name, config_folders};
 use crate::link::Link;
@@ -18,49 +18,49 @@ use types::{ClusterId, CsId, Incarnation, MdsId, NodeId};
 use wire::LeaseKind;
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
 
-/// Run a whole cluster of real processes on this host.
+/// Run a complete development cluster on this host.
 #[derive(clap::Args)]
 #[command(
     after_help = "Example:\n  pstorage dev\n  pstorage dev --mount /mnt\n  pstorage -c dev fs put -r /usr/share/doc /doc     (in another terminal)"
 )]
 pub struct Dev {
-    /// Name of the cluster; several can run side by side.
+    /// Cluster name. Clusters with different names can run side by side.
     #[arg(long, default_value = "dev")]
     name: String,
-    /// Folder for everything; below the user's data folder unless given.
+    /// Directory for all data and logs. Defaults to pstorage/NAME in the user's data directory.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
-    /// Metadata servers: 1 or 3.
+    /// Number of metadata servers: 1 or 3.
     #[arg(long, default_value_t = 3)]
     mds: u32,
-    /// Chunk servers.
+    /// Number of chunk servers.
     #[arg(long, default_value_t = 3)]
     cs: u32,
-    /// Copies, and how many a write needs.
+    /// Number of replicas, and the minimum that a write needs, as NORM[:MIN].
     #[arg(long, default_value = "3:2")]
     replicas: String,
-    /// What an answered write promises: `flush` or `sync`.
+    /// Durability of an acknowledged write: `flush` or `sync`.
     #[arg(long, default_value = "flush")]
     durability: String,
-    /// Also mount it here.
+    /// Also mount the cluster on DIR.
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
 }
 
-/// What the folder remembers.
+/// The contents of `dev.json`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DevFolder {
     version: u32,
     name: String,
-    /// 127.x.y.0 of a block of eight addresses.
+    /// Base of a block of eight loopback addresses.
     net: [u8; 4],
     mds: u32,
     cs: u32,
 }
 
 struct Process {
-    /// None: the mount.
+    /// `None` for the mount process.
     node: Option<NodeId>,
     args: Vec<String>,
     log: PathBuf,
@@ -70,31 +70,31 @@ struct Process {
     again: Option<Instant>,
 }
 
-/// A merge of 16 MiB of tails is one record, of which a journal takes a quarter of its size.
+/// Merging 16 MiB of tails produces a single record, and a record can take at most a quarter of the journal.
 const JOURNAL: u64 = 72 << 20;
 const SEGMENT: u64 = 32 << 20;
 const RING: u64 = 8 << 20;
-/// All servers share one host.
+/// Small, because all servers share one host.
 const CACHE: u64 = 16 << 20;
 const LOG_SEGMENT: u64 = 8 << 20;
 
 pub fn dev(a: Dev) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     check_name(&a.name)?;
     if !matches!(a.mds, 1 | 3) {
-        bail!("--mds {}: a group has 1 or 3 metadata servers in this version", a.mds);
+        bail!("invalid --mds {}: a dev cluster has 1 or 3 metadata servers", a.mds);
     }
     let replicas = parse_replicas(&a.replicas)?;
     let dir = a.dir.clone().map_or_else(|| default_dir(&a.name), Ok)?;
     repo::make_folder(&dir)?;
     if !dir.join("dev.json").exists() {
-        // Nothing of ours is left in a folder of somebody else, not even a lock.
+        // Check before locking, so that not even a lock file is left in an unrelated directory.
         check_empty(&dir)?;
     }
     let _lock = FolderLock::take(&dir)?;
-    let (folder, fresh) = open_folder(&dir, &a)?;
-    let base = Ipv4Addr::from(folder.net);
-    let mds: Vec<(u32, SocketAddr)> = (1..=folder.mds).map(|i| (i, host_address(base, i, MDS_PORT))).collect();
+    let (config, fresh) = open_folder(&dir, &a)?;
+    let base = Ipv4Addr::from(config.net);
+    let mds: Vec<(u32, SocketAddr)> = (1..=config.mds).map(|i| (i, host_address(base, i, MDS_PORT))).collect();
     let list: Vec<String> = mds.iter().map(|m| m.1.to_string()).collect();
     if fresh {
         let cluster = ClusterId(host::random::nonzero_u128()?);
@@ -115,7 +115,7 @@ pub fn dev(a: Dev) -> Result<()> {
         }
     }
     register(&a.name, &list)?;
-    let exe = std::env::current_exe().context("this program's own path")?;
+    let exe = std::env::current_exe().context("failed to get the path of this executable")?;
     let mut all = vec![];
     for (id, _) in &mds {
         let repo = dir.join(format!("mds{id}"));
@@ -126,7 +126,7 @@ pub fn dev(a: Dev) -> Result<()> {
     let stop = stop_flag()?;
     let at = At { name: Some(a.name.clone()), bootstrap: list, ways: vec![] };
     let mut known: Vec<CsId> = vec![];
-    for i in 1..=folder.cs {
+    for i in 1..=config.cs {
         let repo = dir.join(format!("cs{i}"));
         if repo.join("cs.json").exists() {
             let d: CsRepo = repo::read(&repo, "cs.json", "dev")?;
@@ -135,12 +135,12 @@ pub fn dev(a: Dev) -> Result<()> {
         }
     }
     let mut link =
-        Link::open(&at, Duration::from_secs(30)).context("the metadata servers did not come up; see their logs")?;
-    for i in known.len() as u32 + 1..=folder.cs {
+        Link::open(&at, Duration::from_secs(30)).context("the metadata servers failed to start; see their logs")?;
+    for i in known.len() as u32 + 1..=config.cs {
         let repo = dir.join(format!("cs{i}"));
         if repo.exists() {
-            // Left from a start that was interrupted before the server had an id.
-            std::fs::remove_dir_all(&repo).with_context(|| format!("remove `{}`", repo.display()))?;
+            // Left over from a start that was interrupted before the server had an id.
+            std::fs::remove_dir_all(&repo).with_context(|| format!("failed to remove `{}`", repo.display()))?;
         }
         repo::create_folder(&repo)?;
         let id = make::new_cs_id(&mut link)?;
@@ -179,17 +179,18 @@ pub fn dev(a: Dev) -> Result<()> {
     println!(
         "cluster `{}` is ready after {:.1} s: {} metadata servers, {} chunk servers, replicas {}, in {}",
         a.name,
-        begun.elapsed().as_secs_f64(),
-        folder.mds,
-        folder.cs,
+        started.elapsed().as_secs_f64(),
+        config.mds,
+        config.cs,
         a.replicas,
         dir.display()
     );
     if let Some(point) = &a.mount {
-        println!("it is mounted on {}", point.display());
+        println!("mounted on {}", point.display());
     }
     println!(
-        "try, in another terminal:\n  pstorage -c {0} fs put -r /usr/share/doc /doc\n  pstorage -c {0} fs ls -l /\n  pstorage -c {0} status\nCtrl-C stops it; the next start goes on with the same data.",
+        "try these in another terminal:\n  pstorage -c {0} fs put -r /usr/share/doc /doc\n  pstorage -c {0} \
+         fs ls -l /\n  pstorage -c {0} status\nPress Ctrl-C to stop. The data is kept for the next start.",
         a.name
     );
     while !stop() {
@@ -215,12 +216,14 @@ fn start_mount(exe: &Path, dir: &Path, at: &At, point: &Path) -> Result<Process>
     args.push(point.display().to_string());
     start_process(exe, None, args, dir.join("mount.log"))
 }
-/// The device that a folder is on.
+/// Returns the device number of the file system that holds `point`.
 fn device(point: &Path) -> Result<u64> {
     let found = std::fs::metadata(point);
-    Ok(std::os::unix::fs::MetadataExt::dev(&found.with_context(|| format!("mount point `{}`", point.display()))?))
+    Ok(std::os::unix::fs::MetadataExt::dev(
+        &found.with_context(|| format!("failed to stat mount point `{}`", point.display()))?,
+    ))
 }
-/// Waits until the mount stands, and writes and reads 4 KiB through it. False = asked to stop before.
+/// Waits for the mount to appear, then writes and reads 4 KiB through it. Returns false if a stop was requested first.
 fn wait_mounted(
     link: &mut Link,
     all: &mut [Process],
@@ -228,16 +231,16 @@ fn wait_mounted(
     stop: &dyn Fn() -> bool,
     (point, outside): (&Path, u64),
 ) -> Result<bool> {
-    let begun = Instant::now();
+    let started = Instant::now();
     while device(point).is_ok_and(|d| d == outside) {
         link.turn(Duration::from_millis(10))?;
         if let Some(p) = all.last_mut().filter(|p| p.node.is_none())
             && let Some(status) = p.child.try_wait()?
         {
-            // What stands in the way of a mount does not go away by itself.
-            p.again = Some(begun);
+            // A mount failure will not fix itself, so the process is not restarted.
+            p.again = Some(started);
             let log = std::fs::read_to_string(&p.log).unwrap_or_default();
-            bail!("the mount ended ({status}): {}", log.lines().last().unwrap_or_default());
+            bail!("the mount process exited ({status}): {}", log.lines().last().unwrap_or_default());
         }
         if let [servers @ .., _] = &mut *all {
             tend(servers, exe, None)?;
@@ -245,8 +248,8 @@ fn wait_mounted(
         if stop() {
             return Ok(false);
         }
-        if begun.elapsed() > Duration::from_secs(30) {
-            bail!("nothing was mounted on `{}` within 30 s; see mount.log", point.display());
+        if started.elapsed() > Duration::from_secs(30) {
+            bail!("timed out after 30 s waiting for the mount on `{}`; see mount.log", point.display());
         }
     }
     let path = point.join(format!(".pstorage-ready-{:08x}", host::random::nonzero_u64()? as u32));
@@ -258,13 +261,13 @@ fn wait_mounted(
         std::fs::remove_file(&path)?;
         Ok(same)
     };
-    match proof().with_context(|| format!("the first write through the mount, `{}`", path.display()))? {
+    match proof().with_context(|| format!("test write to `{}` through the mount failed", path.display()))? {
         true => Ok(true),
-        false => bail!("the first write through the mount was read back differently; this is a defect"),
+        false => bail!("test write through the mount read back different data; this is a bug"),
     }
 }
 
-/// The first durable write of 4 KiB and its read-back. False = asked to stop before.
+/// Checks the cluster with a durable 4 KiB write and a read. Returns false if a stop was requested first.
 fn proof(link: &mut Link, all: &mut [Process], exe: &Path, stop: &dyn Fn() -> bool) -> Result<bool> {
     let name = format!(".pstorage-ready-{:08x}", host::random::nonzero_u64()? as u32).into_bytes();
     let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
@@ -280,7 +283,7 @@ fn proof(link: &mut Link, all: &mut [Process], exe: &Path, stop: &dyn Fn() -> bo
         match step(link, t, all, exe, stop) {
             Ok(Some(_)) => break,
             Ok(None) => return Ok(false),
-            // Chunk servers are still coming up.
+            // The chunk servers are still starting.
             Err(e)
                 if e.downcast_ref::<client::ClientError>() == Some(&client::ClientError::Meta(MetaError::NoSpace)) =>
             {
@@ -296,7 +299,7 @@ fn proof(link: &mut Link, all: &mut [Process], exe: &Path, stop: &dyn Fn() -> bo
     let t = link.submit(ClientOp::Read { ino: attr.ino, offset: 0, length: 4096 });
     match step(link, t, all, exe, stop)? {
         Some(ClientAnswer::Data(d)) if d == data => {}
-        Some(_) => bail!("the first write of the cluster was read back differently; this is a defect"),
+        Some(_) => bail!("test write to the cluster read back different data; this is a bug"),
         None => return Ok(false),
     }
     let t = link.submit(ClientOp::Close { ino: attr.ino });
@@ -304,6 +307,7 @@ fn proof(link: &mut Link, all: &mut [Process], exe: &Path, stop: &dyn Fn() -> bo
     let t = link.submit(ClientOp::Meta { op: MetaOp::Unlink { parent, name, keep: false }, want: LeaseKind::None });
     Ok(step(link, t, all, exe, stop)?.is_some())
 }
+/// Waits for the operation `ticket` while supervising the children. Returns `None` if a stop was requested first.
 fn step(
     link: &mut Link,
     ticket: u64,
@@ -334,15 +338,15 @@ fn start_process(exe: &Path, node: Option<NodeId>, args: Vec<String>, log: PathB
 }
 fn spawn(exe: &Path, args: &[String], log: &Path) -> Result<Child> {
     let out = std::fs::OpenOptions::new().create(true).append(true).open(log);
-    let out = out.with_context(|| format!("log `{}`", log.display()))?;
+    let out = out.with_context(|| format!("failed to open log file `{}`", log.display()))?;
     let mut c = Command::new(exe);
     c.args(args).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);
-    // Ctrl-C goes to this process alone, which then stops its children in order.
+    // Use a separate process group, so that Ctrl-C reaches only this process, which then stops its children in order.
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
-    c.spawn().with_context(|| format!("start `{} {}`", exe.display(), args.join(" ")))
+    c.spawn().with_context(|| format!("failed to start `{} {}`", exe.display(), args.join(" ")))
 }
 
-/// Restarts children that died, and tells the cluster that they did.
+/// Restarts children that have exited, and reports their death to the cluster.
 fn tend(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<()> {
     for p in all {
         if let Some(t) = p.again {
@@ -355,7 +359,7 @@ fn tend(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<
         }
         let Some(status) = p.child.try_wait()? else { continue };
         if p.node.is_none() && status.success() {
-            println!("unmounted; the cluster goes on");
+            println!("unmounted; the cluster is still running");
             p.again = Some(Instant::now() + Duration::from_secs(1 << 30));
             continue;
         }
@@ -363,9 +367,9 @@ fn tend(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<
             link.submit(ClientOp::Death { node, incarnation: Incarnation::NONE });
         }
         p.restarts = if p.started.elapsed() > Duration::from_secs(10) { 1 } else { p.restarts + 1 };
-        // At once the first time; a child that keeps dying is given more and more time.
+        // Restart immediately at first, and back off if the child keeps exiting.
         let wait = Duration::from_millis(if p.restarts <= 2 { 0 } else { 100 << p.restarts.min(8) });
-        println!("{} ended ({status}); starting it again, its log is {}", p.name(), p.log.display());
+        println!("{} exited ({status}); restarting it, see its log {}", p.name(), p.log.display());
         p.again = Some(Instant::now() + wait);
     }
     Ok(())
@@ -375,7 +379,8 @@ impl Process {
     fn name(&self) -> String {
         self.node.map_or("the mount".into(), |n| n.to_string())
     }
-    /// Stops before those with a higher number: the mount writes out, then chunk servers say to the group that they go.
+    /// Shutdown order, lowest first: the mount writes back its data, then the chunk servers notify the metadata servers
+    /// that they are stopping.
     fn order(&self) -> u8 {
         match self.node {
             None => 0,
@@ -385,21 +390,21 @@ impl Process {
     }
 }
 
-/// Stops all in order. The mount has time: what it holds in memory is nowhere else.
+/// Stops all children in order. The mount gets a long timeout because it may hold the only copy of buffered writes.
 fn end(mut all: Vec<Process>) -> Result<()> {
     for order in 0..3 {
         let mut some: Vec<&mut Process> = all.iter_mut().filter(|p| p.order() == order && p.again.is_none()).collect();
         for p in &mut some {
             if let Some(pid) = i32::try_from(p.child.id()).ok().and_then(Pid::from_raw) {
-                // It may have ended already; then there is nobody to tell.
+                // The process may already have exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         for p in some {
             while p.child.try_wait()?.is_none() {
-                if begun.elapsed() > Duration::from_secs(if order == 0 { 600 } else { 20 }) {
-                    println!("{} does not stop; killing it", p.name());
+                if started.elapsed() > Duration::from_secs(if order == 0 { 600 } else { 20 }) {
+                    println!("{} did not stop in time; killing it", p.name());
                     p.child.kill()?;
                     p.child.wait()?;
                     break;
@@ -412,7 +417,7 @@ fn end(mut all: Vec<Process>) -> Result<()> {
 }
 
 fn stop_flag() -> Result<impl Fn() -> bool> {
-    let stop = net::SignalFlag::install().context("signal handlers")?;
+    let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     Ok(move || stop.is_set())
 }
 
@@ -420,20 +425,21 @@ fn default_dir(name: &str) -> Result<PathBuf> {
     let data = std::env::var_os("XDG_DATA_HOME")
         .map(PathBuf::from)
         .or_else(|| std::env::var_os("HOME").map(|h| PathBuf::from(h).join(".local/share")));
-    let data = data.context("neither XDG_DATA_HOME nor HOME is set: name a folder with --dir")?;
+    let data = data.context("neither XDG_DATA_HOME nor HOME is set; specify a directory with --dir")?;
     Ok(data.join("pstorage").join(name))
 }
 
-/// Opens or begins the folder; true = new.
+/// Opens or initializes the cluster directory. The flag is true if the metadata servers have yet to be created.
 fn open_folder(dir: &Path, a: &Dev) -> Result<(DevFolder, bool)> {
     if dir.join("dev.json").exists() {
         let f: DevFolder = repo::read(dir, "dev.json", "dev")?;
         if f.name != a.name {
-            bail!("`{}` belongs to cluster `{}`: use --name {} or another --dir", dir.display(), f.name, f.name);
+            bail!("`{}` belongs to cluster `{}`; use --name {} or a different --dir", dir.display(), f.name, f.name);
         }
         if f.mds != a.mds || f.cs > a.cs {
             bail!(
-                "`{}` has {} metadata and {} chunk servers: start it with --mds {} --cs {} (or more chunk servers)",
+                "`{}` was created with {} metadata servers and {} chunk servers; start it with --mds {} --cs \
+                 {} (or more chunk servers)",
                 dir.display(),
                 f.mds,
                 f.cs,
@@ -445,7 +451,7 @@ fn open_folder(dir: &Path, a: &Dev) -> Result<(DevFolder, bool)> {
         repo::write(dir, "dev.json", &more)?;
         let fresh = (1..=more.mds).any(|i| !dir.join(format!("mds{i}")).join("mds.json").exists());
         if fresh {
-            // The first start was interrupted before it was complete: nothing can be lost yet.
+            // The first start was interrupted, so there is no data to lose yet.
             for i in 1..=more.mds {
                 let p = dir.join(format!("mds{i}"));
                 if p.exists() {
@@ -463,21 +469,27 @@ fn open_folder(dir: &Path, a: &Dev) -> Result<(DevFolder, bool)> {
 }
 
 fn check_empty(dir: &Path) -> Result<()> {
-    for e in std::fs::read_dir(dir).with_context(|| format!("read `{}`; name another --dir", dir.display()))? {
+    for e in std::fs::read_dir(dir)
+        .with_context(|| format!("failed to read `{}`; choose a different --dir", dir.display()))?
+    {
         let name = e?.file_name();
         if name != host::lock::LOCK_NAME && name != "lost+found" {
-            bail!("folder `{}` is not empty ({}): name another --dir", dir.display(), name.to_string_lossy());
+            bail!(
+                "directory `{}` is not empty (it contains {}); choose a different --dir",
+                dir.display(),
+                name.to_string_lossy()
+            );
         }
     }
     Ok(())
 }
 
 fn host_address(base: Ipv4Addr, host: u32, port: u16) -> SocketAddr {
-    let host = u8::try_from((host - 1) % 6 + 1).expect("1 to 6");
+    let host = u8::try_from((host - 1) % 6 + 1).expect("the host number is between 1 and 6");
     let [a, b, c, d] = base.octets();
     SocketAddr::new(IpAddr::V4(Ipv4Addr::new(a, b, c, d + host)), port)
 }
-/// A block of eight loopback addresses on which nobody listens at our ports.
+/// Finds a block of eight loopback addresses on which the metadata server ports are free.
 fn free_net() -> Result<[u8; 4]> {
     for _ in 0..200 {
         let r = host::random::nonzero_u64()?.to_le_bytes();
@@ -489,19 +501,19 @@ fn free_net() -> Result<[u8; 4]> {
             return Ok(net);
         }
     }
-    bail!("no free block of loopback addresses found: is 127.0.0.0/8 usable here?")
+    bail!("no free block of loopback addresses found; check that 127.0.0.0/8 is usable on this host")
 }
 
-/// Makes the name known on this host.
+/// Writes the cluster's bootstrap list, so that other commands can find it by name.
 fn register(name: &str, list: &[String]) -> Result<()> {
-    let Some(folder) = config_folders().into_iter().next() else {
-        bail!("no configuration folder: set HOME or XDG_CONFIG_HOME")
+    let Some(config_dir) = config_folders().into_iter().next() else {
+        bail!("no configuration directory; set HOME or XDG_CONFIG_HOME")
     };
-    let dir = folder.join("clusters").join(name);
-    std::fs::create_dir_all(&dir).with_context(|| format!("create `{}`", dir.display()))?;
-    // Whatever had this name here before is not meant any more.
+    let dir = config_dir.join("clusters").join(name);
+    std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
+    // Discard the cached identity of any earlier cluster with this name.
     crate::known::forget(name);
     let path = dir.join(BOOTSTRAP_LIST);
     let text = format!("# written by `pstorage dev`\n{}\n", list.join(", "));
-    std::fs::write(&path, text).with_context(|| format!("write `{}`", path.display()))
+    std::fs::write(&path, text).with_context(|| format!("failed to write `{}`", path.display()))
 }

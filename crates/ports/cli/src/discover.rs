@@ -1,4 +1,4 @@
-//! `discover`: which clusters there are, where they were found, who leads them.
+//! `discover`: lists the reachable clusters, how each was found, and its leader.
 
 use crate::cluster::{At, BOOTSTRAP_LIST, bootstrap_list, check_name, config_folders, parse_bootstrap};
 use crate::find::{self, Way, ZEROCONF};
@@ -16,33 +16,34 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 use types::Incarnation;
 
-/// Which clusters there are, where they were found, and who leads them.
+/// List the clusters that this host can find, with their leaders.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage discover                       all clusters that this host can find
-  pstorage discover mycl                  one of them, with its metadata servers
-  pstorage discover --find-by dns         what DNS says
-  pstorage -b 10.0.0.1 discover mycl      what this metadata server says
+  pstorage discover                       list all clusters that this host can find
+  pstorage discover mycl                  show one cluster and its metadata servers
+  pstorage discover --find-by dns         use only DNS
+  pstorage -b 10.0.0.1 discover mycl      query a specific metadata server
 
-Exit codes: 0 found and led, 1 not found, or nobody answers or leads, or several clusters have the name.")]
+Exit codes: 0 a cluster with a leader was found; 1 the cluster was not found, does not respond or has no leader, or several
+clusters have the name.")]
 pub struct Discover {
-    /// Only this one; all unless given.
+    /// Show only this cluster.
     #[arg(value_name = "NAME")]
     name: Option<String>,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// How long to look, in seconds.
+    /// Time limit for the search, in seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
     timeout: u64,
 }
 
-/// Metadata servers that are asked at once.
+/// Maximum number of metadata servers probed concurrently.
 const AT_ONCE: usize = 256;
-/// Answers come within so long, or not at all.
+/// Time reserved for metadata servers to reply.
 const ANSWERS: Duration = Duration::from_millis(900);
 
-/// What was said of a name.
+/// The addresses found for a cluster name, and the methods that found them.
 #[derive(Clone, Default)]
 struct Named {
     by: BTreeSet<&'static str>,
@@ -50,7 +51,7 @@ struct Named {
 }
 type Names = BTreeMap<String, Named>;
 
-/// A cluster, or a name behind which nobody answers.
+/// A cluster, or a name for which no server replied.
 struct Row {
     name: String,
     by: BTreeSet<&'static str>,
@@ -61,17 +62,17 @@ struct Row {
 pub fn discover(at: &At, a: &Discover) -> Result<ExitCode> {
     a.name.as_deref().map_or(Ok(()), check_name)?;
     if a.name.is_none() && !at.bootstrap.is_empty() {
-        bail!("-b names metadata servers of one cluster: name that too, as `pstorage -b ADDR discover NAME`");
+        bail!("-b applies to a single cluster; give its name too, as in `pstorage -b ADDR discover NAME`");
     }
     let until = Instant::now() + Duration::from_secs(a.timeout);
     let (mut names, mut notes) = look(at, a.name.as_deref(), until - ANSWERS)?;
-    let who = Asker::with_key(Incarnation(host::random::nonzero_u64()?));
+    let identity = Asker::with_key(Incarnation(host::random::nonzero_u64()?));
     let mut rows = vec![];
-    let others = ask(&names, until, who, &mut rows, &mut notes);
+    let others = ask(&names, until, identity, &mut rows, &mut notes);
     if a.name.is_none() {
-        // DNS does not tell `A` from `a`; who answers does.
+        // DNS is case-insensitive, so retry with the exact names that the servers reported.
         names = others.into_iter().filter(|(n, _)| !names.contains_key(n)).collect();
-        ask(&names, Instant::now() + ANSWERS, who, &mut rows, &mut notes);
+        ask(&names, Instant::now() + ANSWERS, identity, &mut rows, &mut notes);
     }
     rows.sort_by(|a, b| {
         (&a.name, a.group.as_ref().map(|g| g.cluster)).cmp(&(&b.name, b.group.as_ref().map(|g| g.cluster)))
@@ -89,21 +90,22 @@ pub fn discover(at: &At, a: &Discover) -> Result<ExitCode> {
         twice.iter().for_each(|t| eprintln!("pstorage: {}", t.1));
         if let (Some(name), []) = (&a.name, &rows[..]) {
             eprintln!(
-                "pstorage: cluster `{name}` is not found: is the name right? Name a running metadata server with -b ADDR[:PORT]"
+                "pstorage: cluster `{name}` not found; check the name, or specify a running metadata server \
+                 with -b ADDR[:PORT]"
             );
         }
         for r in rows.iter().filter(|r| r.group.is_none() && r.addresses.is_empty()) {
             eprintln!(
-                "pstorage: cluster `{0}` is listed, but nobody says where its metadata servers are: add SRV records \
-                 `_pstorage._tcp.{0}`, or name one with -b ADDR[:PORT]",
+                "pstorage: cluster `{0}` is listed but has no metadata server addresses; add SRV records for \
+                 `_pstorage._tcp.{0}`, or specify a server with -b ADDR[:PORT]",
                 r.name
             );
         }
         for r in rows.iter().filter(|r| r.group.is_none() && !r.addresses.is_empty()) {
             let at: Vec<String> = r.addresses.iter().map(SocketAddr::to_string).collect();
             eprintln!(
-                "pstorage: cluster `{}` is found, but no metadata server of it answers at {}: start one, or name one that runs with \
-                 -b ADDR[:PORT]",
+                "pstorage: cluster `{}` was found, but no metadata server responds at {}; start one, or \
+                 specify a running one with -b ADDR[:PORT]",
                 r.name,
                 at.join(", ")
             );
@@ -114,7 +116,7 @@ pub fn discover(at: &At, a: &Discover) -> Result<ExitCode> {
     Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Asks all ways at once.
+/// Runs all enabled discovery methods concurrently. Returns the candidates and any diagnostic notes.
 fn look(at: &At, only: Option<&str>, until: Instant) -> Result<(Names, Vec<String>)> {
     let mut names = Names::new();
     let mut add = |by: &'static str, c: Clue| {
@@ -133,23 +135,23 @@ fn look(at: &At, only: Option<&str>, until: Instant) -> Result<(Names, Vec<Strin
         add("-b", Clue { name: name.into(), addresses: parse_bootstrap(&at.bootstrap)? });
         return Ok((names, vec![]));
     }
-    let (tell, told) = channel();
+    let (sender, receiver) = channel();
     if at.ways.contains(&Way::Dns) {
-        let (only, tell) = (only.map(str::to_owned), tell.clone());
-        std::thread::Builder::new().name("dns".into()).spawn(move || ask_dns(only.as_deref(), until, &tell))?;
+        let (only, sender) = (only.map(str::to_owned), sender.clone());
+        std::thread::Builder::new().name("dns".into()).spawn(move || ask_dns(only.as_deref(), until, &sender))?;
     }
     if at.ways.contains(&Way::Zeroconf) {
-        let tell = tell.clone();
+        let sender = sender.clone();
         let until = until.min(Instant::now() + ZEROCONF);
         std::thread::Builder::new().name("zeroconf".into()).spawn(move || {
-            // Nobody listens any more: then nobody needs it.
-            let _ = tell.send(match zeroconf::browse(until, |_| false) {
+            // The receiver is dropped once the search has timed out.
+            let _ = sender.send(match zeroconf::browse(until, |_| false) {
                 Ok(all) => ("multicast", all, vec![]),
                 Err(e) => ("multicast", vec![], vec![e]),
             });
         })?;
     }
-    drop(tell);
+    drop(sender);
     if at.ways.contains(&Way::List) {
         for name in folders() {
             if only.is_some_and(|o| o != name) {
@@ -165,27 +167,29 @@ fn look(at: &At, only: Option<&str>, until: Instant) -> Result<(Names, Vec<Strin
         }
     }
     let mut notes = vec![];
-    // A little more than each of them takes.
-    while let Ok((by, clues, said)) = told.recv_timeout((until + PAUSE).saturating_duration_since(Instant::now())) {
+    // Wait slightly beyond the deadline that each method was given.
+    while let Ok((by, clues, new_notes)) =
+        receiver.recv_timeout((until + PAUSE).saturating_duration_since(Instant::now()))
+    {
         clues.into_iter().for_each(|c| add(by, c));
-        notes.extend(said);
+        notes.extend(new_notes);
     }
     Ok((names, notes))
 }
 const PAUSE: Duration = Duration::from_millis(200);
 
-fn ask_dns(only: Option<&str>, until: Instant, tell: &Sender<(&'static str, Vec<Clue>, Vec<String>)>) {
+fn ask_dns(only: Option<&str>, until: Instant, sender: &Sender<(&'static str, Vec<Clue>, Vec<String>)>) {
     let conf = find::dns();
     let r = Resolver::new(&conf, until);
     let found = only.map_or_else(|| search::list(&r), |name| search::find(&r, name));
-    let mut said: Vec<String> = found.troubles.iter().map(ToString::to_string).collect();
+    let mut notes: Vec<String> = found.troubles.iter().map(ToString::to_string).collect();
     if conf.domains.is_empty() {
-        said.push("DNS: /etc/resolv.conf names no domain to `search`".into());
+        notes.push("DNS: /etc/resolv.conf has no `search` domain".into());
     }
-    let _ = tell.send(("DNS", found.clues, said));
+    let _ = sender.send(("DNS", found.clues, notes));
 }
 
-/// Names of clusters for which this host has a folder.
+/// Returns the clusters that have a bootstrap list or cached addresses on this host.
 fn folders() -> BTreeSet<String> {
     let all =
         config_folders().into_iter().filter_map(|d| std::fs::read_dir(d.join("clusters")).ok()).flatten().flatten();
@@ -193,8 +197,9 @@ fn folders() -> BTreeSet<String> {
     names.filter_map(|e| e.file_name().into_string().ok()).filter(|n| discovery::is_name(n)).collect()
 }
 
-/// Asks who is behind the names. Returns other names to which metadata servers say they belong.
-fn ask(names: &Names, until: Instant, who: Asker, rows: &mut Vec<Row>, notes: &mut Vec<String>) -> Names {
+/// Probes each candidate's addresses and appends the results to `rows`. Returns the clusters whose servers replied with
+/// a different name than expected.
+fn ask(names: &Names, until: Instant, identity: Asker, rows: &mut Vec<Row>, notes: &mut Vec<String>) -> Names {
     let mut others = Names::new();
     let mut open: Vec<_> = names.iter().collect();
     while !open.is_empty() {
@@ -204,10 +209,10 @@ fn ask(names: &Names, until: Instant, who: Asker, rows: &mut Vec<Row>, notes: &m
             count <= AT_ONCE || count == n.addresses.len()
         });
         let now: Vec<_> = open.drain(..now.count().max(1)).collect();
-        let asked: Vec<_> = now.into_iter().map(|(name, n)| (name, n, ask_all(name, &n.addresses, who))).collect();
+        let asked: Vec<_> = now.into_iter().map(|(name, n)| (name, n, ask_all(name, &n.addresses, identity))).collect();
         for (name, n, answers) in asked {
             let mut groups: Vec<Group> = vec![];
-            let mut stranger = false;
+            let mut mismatch = false;
             while let Ok((at, answer)) = answers.recv_timeout(until.saturating_duration_since(Instant::now())) {
                 match answer {
                     Ok(g) => match groups.iter_mut().find(|k| k.cluster == g.cluster) {
@@ -216,17 +221,17 @@ fn ask(names: &Names, until: Instant, who: Asker, rows: &mut Vec<Row>, notes: &m
                     },
                     Err(e) => {
                         if let Some(real) = e.downcast_ref::<Stranger>().and_then(|s| s.name.clone()) {
-                            stranger = true;
+                            mismatch = true;
                             let o = others.entry(real).or_default();
                             o.by.extend(&n.by);
                             o.addresses.push(at);
-                            notes.push(format!("{at} was named for cluster `{name}`: {e}"));
+                            notes.push(format!("{at} is listed for cluster `{name}`: {e}"));
                         }
                     }
                 }
             }
             let row = |group| Row { name: name.clone(), by: n.by.clone(), addresses: n.addresses.clone(), group };
-            if groups.is_empty() && !stranger {
+            if groups.is_empty() && !mismatch {
                 rows.push(row(None));
             }
             rows.extend(groups.into_iter().map(|g| row(Some(g))));
@@ -235,7 +240,7 @@ fn ask(names: &Names, until: Instant, who: Asker, rows: &mut Vec<Row>, notes: &m
     others
 }
 
-/// Names that several clusters have, with a sentence each.
+/// Returns each name that several clusters share, with an error message.
 fn twice(rows: &[Row]) -> Vec<(String, String)> {
     let mut by_name: BTreeMap<&str, Vec<Group>> = BTreeMap::new();
     for r in rows {
@@ -263,7 +268,7 @@ fn as_json(r: &Row) -> Value {
 }
 fn print(rows: &[Row], whole: bool) {
     if rows.is_empty() {
-        return println!("no cluster was found");
+        return println!("no clusters found");
     }
     let wide = rows.iter().map(|r| r.name.len()).max().unwrap_or(0).max(7);
     println!("{:<wide$}  {:<32}  {:<28}  found by", "cluster", "id", "leader");
@@ -271,9 +276,9 @@ fn print(rows: &[Row], whole: bool) {
         let by: Vec<&str> = r.by.iter().copied().collect();
         let id = r.group.as_ref().map_or("-".into(), |g| format!("{:032x}", g.cluster.0));
         let lead = match r.group.as_ref().map(leader) {
-            _ if r.group.as_ref().is_some_and(|g| g.locked) => "asks for a key".into(),
-            None => "does not answer".into(),
-            Some(None) => "nobody leads".into(),
+            _ if r.group.as_ref().is_some_and(|g| g.locked) => "needs authentication".into(),
+            None => "not responding".into(),
+            Some(None) => "no leader".into(),
             Some(Some((m, a))) => format!("{m} at {a}"),
         };
         println!("{:<wide$}  {id:<32}  {lead:<28}  {}", r.name, by.join(", "));

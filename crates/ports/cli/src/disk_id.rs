@@ -17,8 +17,8 @@ pub fn of(dir: &Path, boot: &str) -> Option<DiskId> {
     Some(DiskId(u64::from(boot) << 32 | u64::from(pool)))
 }
 
-/// Looks a mount up in `/proc/self/mountinfo`. Its device number there, unlike that from `stat`, is the same for all btrfs
-/// subvolumes. ZFS datasets have one each, and are grouped by the name of their pool.
+/// Looks up a mount in `/proc/self/mountinfo`. The device number there, unlike the one from `stat`, is the same for all
+/// btrfs subvolumes. ZFS datasets each have their own number, so they are grouped by pool name.
 fn pool(table: &str, mount_id: u64) -> Option<&str> {
     let line = table.lines().find(|l| l.split(' ').next().and_then(|id| id.parse().ok()) == Some(mount_id))?;
     match line.split_once(" - zfs ") {

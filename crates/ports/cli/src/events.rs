@@ -1,4 +1,4 @@
-//! `get-event`: what has happened in the cluster, the same from every host.
+//! `get-event`: prints the cluster's event log, which is the same from every host.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -9,36 +9,36 @@ use std::time::Duration;
 use wire::events::{Kind, Severity};
 use wire::status::EventReport;
 
-/// What has happened in the cluster: the newest event stands last.
+/// Show the cluster's event log, oldest first.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl get-event                           all that is kept
-  pstorage -c mycl get-event -n 20 -f                  the newest 20, and then those that come
+  pstorage -c mycl get-event                           show all retained events
+  pstorage -c mycl get-event -n 20 -f                  show the last 20, then follow new ones
   pstorage -c mycl get-event --severity warn --since 12h
   pstorage -c mycl get-event --kind cs-silent,cs-back --since '2026-12-01 08:00'
   pstorage -c mycl get-event --json | jq -r .text
 
-The metadata servers keep the newest 1024 events. Times are UTC. `pstorage-eventlog` is the same command.")]
+The metadata servers retain the last 1024 events. Times are in UTC. `pstorage-eventlog` is an alias for this command.")]
 pub struct GetEvent {
-    /// Only the newest so many of those that are wanted.
+    /// Show only the last COUNT matching events.
     #[arg(short = 'n', long, value_name = "COUNT")]
     lines: Option<usize>,
-    /// Go on with those that come, until Ctrl-C.
+    /// Keep printing new events until interrupted.
     #[arg(short, long)]
     follow: bool,
-    /// Only these and worse ones.
+    /// Show only events of this severity or higher.
     #[arg(short, long, value_name = "SEVERITY", value_parser = severities())]
     severity: Option<Severity>,
-    /// Only events of these kinds, separated by commas.
+    /// Show only events of these kinds, separated by commas.
     #[arg(short, long, value_name = "KIND", value_delimiter = ',', value_parser = kinds())]
     kind: Vec<Kind>,
-    /// Only later ones: `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`.
+    /// Show only events at or after TIME: `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`.
     #[arg(long, value_name = "TIME", value_parser = units::moment)]
     since: Option<i64>,
-    /// Only earlier ones.
+    /// Show only events before TIME.
     #[arg(long, value_name = "TIME", value_parser = units::moment)]
     until: Option<i64>,
-    /// As JSON, one event a line.
+    /// Print JSON, one event per line.
     #[arg(long)]
     json: bool,
 }
@@ -75,14 +75,14 @@ fn row(time: &str, source: &str, severity: &str, text: &str) -> String {
     format!("{time:<19}  {source:<4}  {severity:<4}  {text}")
 }
 
-/// Between questions for what is new.
+/// Interval between polls for new events.
 const STEP: Duration = Duration::from_secs(1);
 
 pub fn get_event(at: &At, a: &GetEvent) -> Result<()> {
     let mut link = Link::for_questions(at, Duration::from_secs(5))?;
     link.stop_on_signals()?;
     let ended = tell(&mut link, a);
-    // Ctrl-C is how a command ends that follows.
+    // Ctrl-C is the normal way to end `--follow`.
     if a.follow && link.was_stopped() { Ok(()) } else { ended }
 }
 
@@ -122,13 +122,13 @@ mod tests {
             EventReport::new(1, at(0), &line(Kind::CsStarted, 1025, "x")),
             EventReport::new(2, at(86_400), &line(Kind::CsSilent, 1025, "x")),
             EventReport::new(3, at(2 * 86_400), &line(Kind::Lost, 1026, "x")),
-            EventReport::new(4, at(3 * 86_400), "from before there were kinds"),
+            EventReport::new(4, at(3 * 86_400), "legacy event without a kind"),
         ];
         all.iter().filter(|e| a.wants(e)).map(|e| e.seq).collect()
     }
 
     #[test]
-    fn filters_leave_what_is_wanted() {
+    fn filters_select_matching_events() {
         assert_eq!(wanted(&[]), [1, 2, 3, 4]);
         assert_eq!(wanted(&["-s", "warn"]), [2, 3]);
         assert_eq!(wanted(&["-k", "cs-started,lost"]), [1, 3]);
@@ -136,7 +136,7 @@ mod tests {
         assert!(Line::try_parse_from(["get-event", "-k", "nonsense"]).is_err());
     }
 
-    /// The page explains every kind, in the words that `--help` uses.
+    /// The documentation must describe every event kind with the same text as `--help`.
     #[test]
     fn kinds_are_documented() {
         let page = include_str!("../../../../docs/events.md");

@@ -1,41 +1,43 @@
-//! Exit codes: part of what scripts rely on.
+//! Exit codes. Scripts depend on these values.
 
 use std::process::ExitCode;
 
-/// The cluster answers but is not healthy.
+/// The cluster responds but is not healthy.
 pub const UNHEALTHY: u8 = 3;
-/// One of the servers or mounts that were asked for does not run: what service(8) expects.
+/// A requested server or mount is not running. The value follows service(8).
 pub const NOT_RUNNING: u8 = 3;
-/// A disk has lost what it had reported as flushed.
+/// A disk lost data that it had reported as flushed.
 pub const DISK_LOSES: u8 = 3;
-/// Nothing of the kind is set up on this host: what service(8) expects.
+/// No server of the requested kind is configured on this host. The value follows service(8).
 pub const NOT_SET_UP: u8 = 6;
-/// What mount(8) expects of a helper that was used wrongly.
+/// The code that mount(8) expects from a helper after a usage error.
 const HELPER_USAGE: u8 = 1;
-/// And of one that could not mount.
+/// The code that mount(8) expects from a helper after a mount failure.
 const HELPER_FAILED: u8 = 32;
 
-/// Each with its meaning, as the manual prints it.
+/// Every exit code with its description for the man page.
 pub const CODES: [(u8, &str); 6] = [
-    (0, "Done."),
+    (0, "Success."),
     (
         1,
-        "Failed. Standard error says what, why, and what to do next. Also: a mount helper called by mount(8) was used wrongly.",
+        "Failure. The cause and the next step are printed to standard error. Also returned for a usage error \
+         when called by mount(8).",
     ),
-    (2, "Wrong usage: the arguments are not understood, and nothing was done."),
+    (2, "Usage error: the arguments are invalid and nothing was done."),
     (
         UNHEALTHY,
-        "The cluster answers but is not healthy (status, scrub); a disk has lost what was flushed (hwflush-check); or a server or mount that was asked for does not run (service).",
+        "The cluster responds but is not healthy (status, scrub); a disk lost flushed data (hwflush-check); \
+         or a requested server or mount is not running (service).",
     ),
-    (NOT_SET_UP, "No server of that kind is set up on this host (service)."),
-    (HELPER_FAILED, "A mount helper called by mount(8) could not mount."),
+    (NOT_SET_UP, "No server of the requested kind is configured on this host (service)."),
+    (HELPER_FAILED, "Mounting failed when called by mount(8)."),
 ];
 
-/// The code of a command that failed.
+/// Returns the exit code for a failed command. `helper` is set when the caller is mount(8).
 pub fn failed(helper: bool) -> ExitCode {
     if helper { ExitCode::from(HELPER_FAILED) } else { ExitCode::FAILURE }
 }
-/// Says why arguments are not understood, or what was asked about them.
+/// Prints clap's usage error, help or version text and returns the matching exit code.
 pub fn usage(e: &clap::Error, helper: bool) -> ExitCode {
     let printed = e.print();
     if !e.use_stderr() {

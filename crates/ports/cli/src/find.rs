@@ -1,6 +1,7 @@
-//! Finds the metadata servers of a cluster by its name. What is written down on this host is asked first; when nobody answers
-//! there, DNS and then multicast are asked, while the others are tried again. What answers is believed only if it is of the right
-//! cluster.
+//! Finds the metadata servers of a cluster by name.
+//!
+//! Locally stored addresses are probed first. If none responds, DNS and then multicast are queried while the local
+//! addresses are retried. A reply is accepted only if it comes from the expected cluster.
 
 use crate::cluster::{At, bootstrap_list, parse_bootstrap};
 use crate::known;
@@ -9,76 +10,82 @@ use anyhow::{Result, anyhow};
 use discovery::dns::resolver::Resolver;
 use discovery::dns::{Conf, conf, search};
 use discovery::{Clue, zeroconf};
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 use types::ClusterId;
 
-/// A way to look a name up.
+/// A method of resolving a cluster name to metadata server addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
 pub enum Way {
-    /// `clusters/NAME/bs.list`.
+    /// The bootstrap list `clusters/NAME/bs.list`.
     List,
-    /// SRV and TXT records.
+    /// DNS SRV and TXT records.
     Dns,
-    /// Multicast.
+    /// Multicast DNS.
     Zeroconf,
 }
 impl Way {
-    /// In the order in which they are tried.
+    /// All methods, in the order in which they are tried.
     pub const ALL: [Way; 3] = [Way::List, Way::Dns, Way::Zeroconf];
 }
 
-/// DNS may take so long for one name.
+/// Time limit for resolving one name through DNS.
 const DNS: Duration = Duration::from_millis(2500);
-/// So long multicast is listened to: a question, and once more what may have been lost.
+/// Time to listen for multicast replies, enough for one query and one retransmission.
 pub const ZEROCONF: Duration = Duration::from_millis(2300);
-/// Between two attempts.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(30);
-/// A key that signs zone transfers, as `tsig-keygen` writes it.
+/// The TSIG key for zone transfers, in the format written by `tsig-keygen`.
 const TRANSFER_KEY: &str = "/etc/pstorage/transfer.key";
 
-/// What this host knows of its DNS.
+/// Reads this host's resolver configuration and zone transfer key.
 pub fn dns() -> Conf {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let mut c = Conf::parse(&text, &crate::make::host_name());
     if let Ok(text) = std::fs::read_to_string(TRANSFER_KEY) {
         c.key = conf::parse_key(&text);
         if c.key.is_none() {
-            eprintln!("pstorage: `{TRANSFER_KEY}` holds no key and is not used; write one with `tsig-keygen`");
+            eprintln!(
+                "pstorage: ignoring `{TRANSFER_KEY}` because it contains no valid key; generate one with \
+                 `tsig-keygen`"
+            );
         }
     }
     c
 }
 
-/// The group of the cluster that `at` names. What is known and silent is tried for `patience`.
-pub fn find(at: &At, who: Asker, patience: Duration) -> Result<Group> {
+/// Finds the cluster described by `at`. Known addresses that do not respond are retried for up to `timeout`.
+pub fn find(at: &At, identity: Asker, timeout: Duration) -> Result<Group> {
     let name = at.name()?;
     if !at.bootstrap.is_empty() {
-        // The last word: this is also how one of two clusters with one name is chosen, so nothing else may take its place.
+        // `-b` is authoritative. It is also how users choose between clusters with the same name, so there is no
+        // fallback.
         let near = parse_bootstrap(&at.bootstrap)?;
-        return Search { name, near, want: None, ways: &[], who }.run(patience);
+        return Search { name, near, want: None, ways: &[], who: identity }.run(timeout);
     }
     let known = known::read(name);
     let near = written_down(name, &at.ways, known.iter().flat_map(|k| k.mds.clone()));
     let want = known.as_ref().map(|k| k.id);
-    let found = Search { name, near, want, ways: &at.ways, who }.run(patience);
+    let found = Search { name, near, want, ways: &at.ways, who: identity }.run(timeout);
     match known {
         Some(k) => found.map_err(|e| {
             if !e.is::<Stranger>() {
                 return e;
             }
             let (id, path) = (k.id.0, k.path.display());
-            anyhow!("{e:#}. This host stays with the cluster `{name}` that it knows ({id:032x}); if that one is gone for good, remove `{path}`")
+            anyhow!(
+                "{e:#}. This host is bound to cluster `{name}` with id {id:032x}; if that cluster no longer \
+                 exists, remove `{path}`"
+            )
         }),
         None => found,
     }
 }
 
-/// Where the cluster should be by what stands on this host: its bootstrap list, and then what is `remembered`.
-pub fn written_down(name: &str, ways: &[Way], remembered: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddr> {
-    let mut near = if ways.contains(&Way::List) { bootstrap_list(name) } else { vec![] };
+/// Returns the locally stored addresses of a cluster: its bootstrap list, followed by the `remembered` ones.
+pub fn written_down(name: &str, methods: &[Way], remembered: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddr> {
+    let mut near = if methods.contains(&Way::List) { bootstrap_list(name) } else { vec![] };
     for a in remembered {
         if !near.contains(&a) {
             near.push(a);
@@ -89,26 +96,26 @@ pub fn written_down(name: &str, ways: &[Way], remembered: impl IntoIterator<Item
 
 /// A search for one cluster.
 pub struct Search<'a> {
-    /// Its name.
+    /// The cluster name.
     pub name: &'a str,
-    /// Lower ports that are written down on this host.
+    /// Peer addresses stored on this host.
     pub near: Vec<SocketAddr>,
-    /// Its id, if it is known.
+    /// The expected cluster id, if known.
     pub want: Option<ClusterId>,
-    /// What may be asked besides.
+    /// Discovery methods to use in addition to the local addresses.
     pub ways: &'a [Way],
-    /// Who asks.
+    /// The identity to present to the servers.
     pub who: Asker,
 }
 
 impl Search<'_> {
-    /// Searches for `patience`, and at least until every way was tried once.
-    pub fn run(&self, patience: Duration) -> Result<Group> {
-        let begun = Instant::now();
-        let mut far: Option<Receiver<Result<Group>>> = None;
-        let mut nowhere: Option<anyhow::Error> = None;
+    /// Searches for `timeout`, but at least until every method has been tried once.
+    pub fn run(&self, timeout: Duration) -> Result<Group> {
+        let started = Instant::now();
+        let mut network: Option<Receiver<Result<Group>>> = None;
+        let mut network_error: Option<anyhow::Error> = None;
         loop {
-            let wrong = match self.near[..] {
+            let local_error = match self.near[..] {
                 [] => None,
                 _ => match probe(self.name, &self.near, self.want, self.who) {
                     Ok(g) => return Ok(g),
@@ -116,141 +123,140 @@ impl Search<'_> {
                     Err(e) => Some(e),
                 },
             };
-            match far.get_or_insert_with(|| self.far()).recv_timeout(PAUSE) {
+            match network.get_or_insert_with(|| self.far()).recv_timeout(PAUSE) {
                 Ok(Ok(g)) => return Ok(g),
                 Ok(Err(e)) if e.is::<Ambiguous>() => return Err(e),
-                Ok(Err(e)) => nowhere = Some(e),
+                Ok(Err(e)) => network_error = Some(e),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => std::thread::sleep(PAUSE),
             }
-            let Some(tried) = &nowhere else { continue };
-            let over = begun.elapsed() >= patience;
-            match wrong {
-                Some(e) if over || e.is::<Stranger>() => return Err(both(e, tried)),
+            let Some(tried) = &network_error else { continue };
+            let timed_out = started.elapsed() >= timeout;
+            match local_error {
+                Some(e) if timed_out || e.is::<Stranger>() => return Err(both(e, tried)),
                 Some(_) => {}
                 None => {
-                    // It may still be starting, or the network is.
-                    if over || !tried.downcast_ref::<Nowhere>().is_some_and(|n| n.again) {
-                        return Err(nowhere.take().expect("it was there two lines above"));
+                    // The cluster or the network may still be starting.
+                    if timed_out || !tried.downcast_ref::<Nowhere>().is_some_and(|n| n.again) {
+                        return Err(network_error.take().expect("the network search error was checked above"));
                     }
-                    (far, nowhere) = (None, None);
+                    (network, network_error) = (None, None);
                 }
             }
         }
     }
 
-    /// Asks the network, on a thread of its own.
+    /// Starts DNS and multicast discovery on a separate thread.
     fn far(&self) -> Receiver<Result<Group>> {
-        let (tell, told) = channel();
-        // A cluster that is written down with loopback addresses is of this host: nobody else knows it.
+        let (sender, receiver) = channel();
+        // A cluster with only loopback addresses is local to this host, so the network cannot know it.
         let own = !self.near.is_empty() && self.near.iter().all(|a| a.ip().is_loopback());
-        let ways = if own { vec![] } else { self.ways.to_vec() };
-        let (name, want, who) = (self.name.to_owned(), self.want, self.who);
+        let methods = if own { vec![] } else { self.ways.to_vec() };
+        let (name, want, identity) = (self.name.to_owned(), self.want, self.who);
         let ask = {
-            let tell = tell.clone();
-            move || drop(tell.send(ask_network(&name, &ways, want, who)))
+            let sender = sender.clone();
+            move || drop(sender.send(ask_network(&name, &methods, want, identity)))
         };
         if let Err(e) = std::thread::Builder::new().name("find".into()).spawn(ask) {
-            let _ = tell.send(Err(e.into()));
+            let _ = sender.send(Err(e.into()));
         }
-        told
+        receiver
     }
 }
 
-/// The reason with what the network said, if it was asked.
+/// Adds the results of network discovery, if it ran, to the error `e`.
 fn both(e: anyhow::Error, tried: &anyhow::Error) -> anyhow::Error {
     match tried.downcast_ref::<Nowhere>() {
         Some(n) if !n.said.is_empty() && !e.is::<Stranger>() => {
-            let message = format!("{e:#} Others were asked too: {}", n.said.join("; "));
+            let message = format!("{e:#}. Network discovery also failed: {}", n.said.join("; "));
             NoAnswer { message, addresses: silent_addresses(&e).to_vec() }.into()
         }
         _ => e,
     }
 }
 
-/// Whether a search failed because the cluster's servers are down, and not because it is unknown or refuses this host.
+/// Whether a search failed because the cluster's servers are down, as opposed to the cluster being unknown or rejecting
+/// this host.
 pub fn is_down(e: &anyhow::Error) -> bool {
     e.is::<NoAnswer>() || e.downcast_ref::<Nowhere>().is_some_and(|n| !n.silent.is_empty())
 }
 
-/// The lower ports at which such a search got no answer.
+/// Returns the peer addresses that did not respond during a failed search.
 pub fn silent_addresses(e: &anyhow::Error) -> &[SocketAddr] {
     let listed = e.downcast_ref::<NoAnswer>().map(|n| &n.addresses);
     listed.or(e.downcast_ref::<Nowhere>().map(|n| &n.silent)).map_or(&[], Vec::as_slice)
 }
 
-/// No way led to the cluster.
-#[derive(Debug, Default)]
+/// No discovery method found a responding metadata server.
+#[derive(Debug, Default, thiserror::Error)]
+#[error("{}", self.message())]
 pub struct Nowhere {
     name: String,
     said: Vec<String>,
-    /// Somebody named its metadata servers.
+    /// Whether any method returned addresses for the cluster.
     named: bool,
-    /// Where they were said to be, if none answered.
+    /// The addresses that were found but did not respond.
     silent: Vec<SocketAddr>,
-    /// It may be worth asking again in a moment.
+    /// Whether the failure may be temporary.
     again: bool,
 }
-impl fmt::Display for Nowhere {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Nowhere {
+    fn message(&self) -> String {
         let Nowhere { name, said, named, .. } = self;
         let why = if said.is_empty() { "it has no bootstrap list".into() } else { said.join("; ") };
         if *named {
-            return write!(
-                f,
-                "cluster `{name}` was found, but none of its metadata servers answers ({why}): start one, or name one that runs \
-                 with -b ADDR[:PORT]"
+            return format!(
+                "cluster `{name}` was found, but none of its metadata servers responds ({why}); start one, or specify a \
+                 running one with -b ADDR[:PORT]"
             );
         }
-        write!(
-            f,
-            "cluster `{name}` is not known on this host or its network ({why}): name a running metadata server with \
-             -b ADDR[:PORT], or see `pstorage discover` for the clusters there are"
+        format!(
+            "cluster `{name}` not found on this host or its network ({why}); specify a running metadata server with \
+             -b ADDR[:PORT], or run `pstorage discover` to list clusters"
         )
     }
 }
-impl std::error::Error for Nowhere {}
 
-fn ask_network(name: &str, ways: &[Way], want: Option<ClusterId>, who: Asker) -> Result<Group> {
-    let mut nowhere = Nowhere { name: name.into(), ..Nowhere::default() };
-    if ways.contains(&Way::Dns) {
+fn ask_network(name: &str, methods: &[Way], want: Option<ClusterId>, identity: Asker) -> Result<Group> {
+    let mut error = Nowhere { name: name.into(), ..Nowhere::default() };
+    if methods.contains(&Way::Dns) {
         let conf = dns();
         let found = search::find(&Resolver::new(&conf, Instant::now() + DNS), name);
         if conf.domains.is_empty() {
-            nowhere.said.push("DNS: /etc/resolv.conf names no domain to `search`".into());
+            error.said.push("DNS: /etc/resolv.conf has no `search` domain".into());
         }
-        nowhere.again |= found.troubles.iter().any(|t| !t.fault.is_final());
-        nowhere.said.extend(found.troubles.iter().map(ToString::to_string));
-        if let Some(g) = nowhere.try_at("DNS", addresses(&found.clues, name), want, who)? {
+        error.again |= found.troubles.iter().any(|t| !t.fault.is_final());
+        error.said.extend(found.troubles.iter().map(ToString::to_string));
+        if let Some(g) = error.try_at("DNS", addresses(&found.clues, name), want, identity)? {
             return Ok(g);
         }
     }
-    if ways.contains(&Way::Zeroconf) {
+    if methods.contains(&Way::Zeroconf) {
         let mut tried = vec![];
-        let mut met = None;
+        let mut found_cluster = None;
         let heard = zeroconf::browse(Instant::now() + ZEROCONF, |clues| {
             let new: Vec<SocketAddr> = addresses(clues, name).into_iter().filter(|a| !tried.contains(a)).collect();
-            // Without an id all have to be heard, because there may be two of that name.
+            // Without a known id, wait for all replies, because two clusters may share the name.
             if want.is_some() && !new.is_empty() {
                 tried.extend(&new);
-                met = probe(name, &new, want, who).ok();
+                found_cluster = probe(name, &new, want, identity).ok();
             }
-            met.is_some()
+            found_cluster.is_some()
         });
-        if let Some(g) = met {
+        if let Some(g) = found_cluster {
             return Ok(g);
         }
         match heard.map(|clues| addresses(&clues, name)) {
-            Err(e) => nowhere.said.push(e),
-            Ok(all) if all.is_empty() => nowhere.said.push("nobody announces it by multicast".into()),
+            Err(e) => error.said.push(e),
+            Ok(all) if all.is_empty() => error.said.push("no multicast announcement received".into()),
             Ok(all) => {
-                if let Some(g) = nowhere.try_at("multicast", all, want, who)? {
+                if let Some(g) = error.try_at("multicast", all, want, identity)? {
                     return Ok(g);
                 }
             }
         }
     }
-    Err(nowhere.into())
+    Err(error.into())
 }
 
 impl Nowhere {
@@ -259,12 +265,12 @@ impl Nowhere {
         way: &str,
         addresses: Vec<SocketAddr>,
         want: Option<ClusterId>,
-        who: Asker,
+        identity: Asker,
     ) -> Result<Option<Group>> {
         if addresses.is_empty() {
             return Ok(None);
         }
-        match probe(&self.name, &addresses, want, who) {
+        match probe(&self.name, &addresses, want, identity) {
             Ok(g) => Ok(Some(g)),
             Err(e) if e.is::<Ambiguous>() => Err(e),
             Err(e) => {
@@ -277,7 +283,7 @@ impl Nowhere {
     }
 }
 
-/// Where the clues lead for this very name.
+/// Returns the addresses that discovery found for exactly this name.
 fn addresses(clues: &[Clue], name: &str) -> Vec<SocketAddr> {
     clues.iter().filter(|c| c.name == name).flat_map(|c| c.addresses.clone()).collect()
 }

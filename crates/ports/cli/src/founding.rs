@@ -1,5 +1,5 @@
-//! What a metadata server needs of trust: the secrets with which a cluster is founded, from `make-mds` to the first leader, and
-//! those of the replicated state while it runs.
+//! Trust setup for a metadata server: it carries the initial secrets from `make-mds` to the first leader, and keeps the
+//! connection layer in step with the replicated trust state.
 
 use crate::keys;
 use crate::make::host_name;
@@ -16,8 +16,8 @@ use types::ClusterId;
 use wire::events::Kind;
 use wire::trust::Secret;
 
-/// Holds authority and password record until a snapshot of the group's state has them: a start that has to make this host's key
-/// finds them nowhere else before.
+/// Holds the certificate authority and the password record until a snapshot of the replicated state contains them.
+/// Before that, a server that must reissue its host key at startup has no other source for them.
 const FILE: &str = "founding.json";
 
 /// The secrets of a new cluster.
@@ -27,13 +27,13 @@ pub struct Founding {
     key: Key,
 }
 
-/// Asks for the password of a new cluster and makes what follows from it. Nothing is written yet.
+/// Prompts for the password of a new cluster and derives its secrets. Writes nothing.
 pub fn prepare(name: &str, cluster: ClusterId, stdin: bool) -> Result<Founding> {
     let path = keys::place(name)?;
     if path.exists() {
         anyhow::bail!(
-            "this host has a key of another cluster that is called `{name}`, `{}`: choose another name, or remove that file if \
-             the cluster is gone",
+            "this host already has a key for another cluster named `{name}` in `{}`; choose a different \
+             name, or remove the file if that cluster no longer exists",
             path.display()
         );
     }
@@ -43,11 +43,12 @@ pub fn prepare(name: &str, cluster: ClusterId, stdin: bool) -> Result<Founding> 
     Ok(Founding { authority, password, key })
 }
 impl Founding {
-    /// Writes the secrets into the repository, before what makes a server of it: without them it founds nothing.
+    /// Writes the secrets to the repository. Call this before writing `mds.json`, so that a server can never start
+    /// without them.
     pub fn write_secrets(&self, repository: &Path) -> Result<()> {
         let path = repository.join(FILE);
         let text = serde_json::to_vec(&(&self.authority, &self.password))?;
-        trust::key::write_secret(&path, &text).with_context(|| format!("write `{}`", path.display()))
+        trust::key::write_secret(&path, &text).with_context(|| format!("failed to write `{}`", path.display()))
     }
     /// Writes this host's key.
     pub fn write_key(&self, name: &str) -> Result<()> {
@@ -58,7 +59,7 @@ impl Founding {
 fn ground(agreed: Agreed) -> Result<Ground> {
     Ground::new(agreed).map_err(|e| anyhow!("{e}"))
 }
-/// Of a cluster that is founded with these.
+/// Returns the trust state of a new cluster with these secrets.
 fn first_ground(authority: &[u8], password: &[u8]) -> Result<Ground> {
     let (authority, password) = (authority.to_vec(), password.to_vec());
     ground(Agreed { number: 1, since: 1, authority, password, ..Agreed::default() })
@@ -77,24 +78,27 @@ fn ground_of(state: &State) -> Result<Option<Ground>> {
     };
     ground(agreed).map(Some)
 }
-fn own_key(ground: &Ground, cluster: ClusterId) -> Result<Key> {
+fn own_key(trust_state: &Ground, cluster: ClusterId) -> Result<Key> {
     let facts = Facts { cluster, host: host_name(), role: Role::Server, number: 0, until: 0 };
-    ground.own_key(facts, keys::wall()).map_err(|e| anyhow!("the key of this host {e}"))
+    trust_state.own_key(facts, keys::wall()).map_err(|e| anyhow!("failed to issue a key for this host: {e}"))
 }
 
-/// Authority and password record, as long as they wait in the repository.
+/// Reads the certificate authority and the password record, if the repository still holds them.
 fn secrets(repository: &Path) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
     let path = repository.join(FILE);
     let bytes = match std::fs::read(&path) {
         Ok(b) => b,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(e).with_context(|| format!("read `{}`", path.display())),
+        Err(e) => return Err(e).with_context(|| format!("failed to read `{}`", path.display())),
     };
     serde_json::from_slice(&bytes).map(Some).with_context(|| {
-        format!("`{}` is damaged: remove it if this server has run before; else make the cluster anew", path.display())
+        format!(
+            "`{}` is corrupt; remove it if this server has run before, otherwise create the cluster again",
+            path.display()
+        )
     })
 }
-/// The command that founds the cluster, with its secrets where it has some.
+/// Returns the command that creates the cluster, including its initial secrets if it has any.
 pub fn command(init: Command, repository: &Path) -> Result<Command> {
     Ok(match secrets(repository)? {
         Some((authority, password)) => {
@@ -105,15 +109,17 @@ pub fn command(init: Command, repository: &Path) -> Result<Command> {
     })
 }
 
-/// The key of a host that runs a metadata server. One that is missing or has expired is made from the state of the newest snapshot,
-/// which holds the authority, or from the secrets that wait for one; where the password was changed since, the log brings the next.
-/// One from before such a change is not replaced, for the state is as old.
+/// Loads the key of a host that runs a metadata server.
+///
+/// A missing or expired key is reissued from the authority in the latest snapshot, or from the initial secrets if there
+/// is no snapshot yet. If the password has changed since then, replaying the log yields the next key. A key from before
+/// such a change is not replaced here, because the snapshot is just as old.
 pub fn keeper(desc: &MdsRepo, cluster: ClusterId, state: &State, repository: &Path) -> Result<Keeper> {
     let name = &desc.cluster;
     let found = keys::for_server(name, cluster);
     let good = found.as_ref().is_ok_and(|k| !k.has_expired(keys::wall()));
     let known = match ground_of(state)? {
-        // Of a young cluster the state is in the log alone, which has not been read yet.
+        // A new cluster has its state only in the log, which has not been replayed yet.
         None => secrets(repository)?.map(|(a, p)| first_ground(&a, &p)).transpose()?,
         known => {
             let _ = std::fs::remove_file(repository.join(FILE));
@@ -121,81 +127,83 @@ pub fn keeper(desc: &MdsRepo, cluster: ClusterId, state: &State, repository: &Pa
         }
     };
     let key = match (good, known) {
-        (false, Some(ground)) if keys::find(name).is_ok_and(|k| k.is_none_or(|k| k.has_expired(keys::wall()))) => {
-            let key = own_key(&ground, cluster)?;
+        (false, Some(trust_state)) if keys::find(name).is_ok_and(|k| k.is_none_or(|k| k.has_expired(keys::wall()))) => {
+            let key = own_key(&trust_state, cluster)?;
             let path = keys::write(name, &key)?;
-            eprintln!("this host's key was missing or had expired; a new one is in {}", path.display());
+            eprintln!("this host's key was missing or expired; wrote a new key to {}", path.display());
             key
         }
         (false, Some(_)) => found.context(
-            "this metadata server has no key that it can use; if no other one runs that could let this host in, move the file \
-             with the key away: it then makes itself a new one",
+            "this metadata server has no usable key; if no other metadata server is running to authenticate \
+             this host, move the key file away and the server will issue itself a new one",
         )?,
         _ => found?,
     };
     keys::keeper_of(name, key)
 }
 
-/// Looks after each turn whether the group has changed what it says of trust, and tells it who was refused. On the leader it ends
-/// changes of the password.
+/// Runs after each event loop iteration. Applies changes of the replicated trust state and records rejected hosts in
+/// the event log. On the leader, it also completes password changes.
 pub struct Watch {
     name: String,
-    /// Numbers of the state, of this host's key, and of its key on the disk: others are told of each.
+    /// Version numbers of the trust state, this host's key in memory, and its key on disk. Peers are notified when any
+    /// of them changes.
     known: (u64, u64, u64),
     change: Change,
-    /// People were told that the state is older than the key.
+    /// Whether the event that the state is older than the host key has been logged.
     told: bool,
 }
 impl Watch {
     pub fn new(name: &str) -> Watch {
         Watch { name: name.into(), known: (0, 0, 0), change: Change::default(), told: false }
     }
-    pub fn look(&mut self, looped: &mut Loop<MetaServer>) {
-        let number = looped.node().state().trust_number();
-        let (key, saved) = looped.keeper().map_or((0, 0), |k| (k.key().facts.number, k.saved()));
+    pub fn look(&mut self, event_loop: &mut Loop<MetaServer>) {
+        let number = event_loop.node().state().trust_number();
+        let (key, saved) = event_loop.keeper().map_or((0, 0), |k| (k.key().facts.number, k.saved()));
         let known = (number, key, saved);
         if number > 0 && known != self.known {
             self.known = known;
-            match ground_of(looped.node().state()) {
-                Ok(Some(ground)) => looped.set_ground(ground),
+            match ground_of(event_loop.node().state()) {
+                Ok(Some(trust_state)) => event_loop.set_ground(trust_state),
                 Ok(None) => {}
-                Err(e) => eprintln!("{e:#}: this server gives no keys"),
+                Err(e) => eprintln!("this server cannot issue keys: {e:#}"),
             }
         }
-        self.lead(looped);
-        for text in looped.notices() {
-            notice(looped, kind_of_notice(&text), &text);
+        self.lead(event_loop);
+        for text in event_loop.notices() {
+            notice(event_loop, kind_of_notice(&text), &text);
         }
     }
-    /// What the leader alone does: nobody's state is newer than its.
-    fn lead(&mut self, looped: &mut Loop<MetaServer>) {
-        let now = looped.now();
-        let keeper = looped.keeper().filter(|_| looped.node().leads());
-        let (is_behind, goes_on) = keeper.map_or((false, false), |k| (k.is_behind(), k.changing()));
+    /// Performs the checks that only the leader can make, because only its state is known to be current.
+    fn lead(&mut self, event_loop: &mut Loop<MetaServer>) {
+        let now = event_loop.now();
+        let keeper = event_loop.keeper().filter(|_| event_loop.node().leads());
+        let (is_behind, changing) = keeper.map_or((false, false), |k| (k.is_behind(), k.changing()));
         if is_behind && !std::mem::replace(&mut self.told, true) {
-            notice(looped, Kind::NoKeys, &behind(&self.name));
+            notice(event_loop, Kind::NoKeys, &behind(&self.name));
         }
-        let others = if goes_on { looped.node().other_voters() } else { vec![] };
-        if self.change.ends(now, goes_on, || looped.all_have_new_keys(&others)) {
-            looped.node_mut().end_change_of_password();
-            looped.apply(host::node::Effects::default());
+        let others = if changing { event_loop.node().other_voters() } else { vec![] };
+        if self.change.ends(now, changing, || event_loop.all_have_new_keys(&others)) {
+            event_loop.node_mut().end_change_of_password();
+            event_loop.apply(host::node::Effects::default());
         }
     }
 }
-/// What connections note for people is that somebody was refused, or got a key.
+/// Classifies a notice from the connection layer: a host was either refused or issued a key.
 pub fn kind_of_notice(text: &str) -> Kind {
     if text.contains(": refused: ") { Kind::Refused } else { Kind::KeyGiven }
 }
-fn notice(looped: &mut Loop<MetaServer>, kind: Kind, text: &str) {
+fn notice(event_loop: &mut Loop<MetaServer>, kind: Kind, text: &str) {
     let mut fx = host::node::Effects::default();
-    looped.node_mut().notice(kind, text, &mut fx);
-    looped.apply(fx);
+    event_loop.node_mut().notice(kind, text, &mut fx);
+    event_loop.apply(fx);
 }
 fn behind(name: &str) -> String {
     let key = keys::place(name).map_or_else(|_| "the key".into(), |p| format!("`{}`", p.display()));
     format!(
-        "gives no keys and renews none: the state of the cluster is from a backup that is older than the last change of the password, and \
-         the key of this host is from after it. Move {key} away and start this server again: then the password of that time counts. Run \
-         `pstorage -c {name} auth-node` on each other host, and start its services again"
+        "cannot issue or renew keys: the cluster state was restored from a backup made before the last \
+         password change, but this host's key was issued after it. Move {key} away and restart this server, \
+         which reinstates the password from the time of the backup. Then run `pstorage -c {name} auth-node` \
+         on every other host and restart its services"
     )
 }

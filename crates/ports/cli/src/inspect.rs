@@ -1,4 +1,4 @@
-//! `scrub PATH`: look at what is stored of a file or folder tree, on all servers that have copies, and say what was found.
+//! `scrub PATH`: scrubs every replica of a file or directory tree and reports the results.
 
 use crate::exit::UNHEALTHY;
 use crate::fs::{Pages, attributes, progress_bar};
@@ -17,18 +17,18 @@ use wire::LeaseKind;
 use wire::integrity::{ChunkLook, Compared};
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 
-/// Looks at copies under way at once.
+/// Maximum number of replicas scrubbed concurrently.
 const LOOKS: usize = 64;
-/// Files whose chunks are known at the same time.
+/// Number of files whose chunks are tracked at a time.
 const FILES: usize = 256;
-/// How often members are asked for until all of them were looked at.
+/// Maximum number of times that views are fetched again to pick up new members.
 const ROUNDS: usize = 5;
 
-/// What was found, in this look alone.
+/// The results of this scrub only, as opposed to the servers' cumulative counters.
 #[derive(Clone, Debug, Default, Serialize)]
 struct Total {
     files: u64,
-    /// Files that went while it was looked.
+    /// Files that were removed during the scrub.
     gone: u64,
     chunks: u64,
     copies: u64,
@@ -41,7 +41,7 @@ struct Total {
     given_up: u64,
     compared: u64,
     differing: u64,
-    /// Chunks of which not all copies could be compared.
+    /// Chunks whose replicas could not all be compared.
     not_compared: u64,
 }
 impl Total {
@@ -60,22 +60,22 @@ impl Total {
     }
 }
 
-/// A chunk being looked at.
+/// The scrub progress of one chunk.
 #[derive(Default)]
 struct Chunk {
     bytes: u64,
     members: Vec<Member>,
-    /// Copies that were looked at, and servers that did not answer for theirs.
+    /// Replicas that have been scrubbed. `unresponsive` holds the servers that did not reply.
     done: BTreeSet<Member>,
     silent: BTreeSet<CsId>,
 }
 impl Chunk {
-    /// Members that are still to be looked at.
+    /// Returns the members that have yet to be scrubbed.
     fn left(&self) -> Vec<Member> {
         let left = |m: &&Member| !self.done.contains(m) && !self.silent.contains(&m.cs);
         self.members.iter().filter(left).copied().collect()
     }
-    /// Members that nobody could look at.
+    /// Returns the servers whose replicas could not be scrubbed.
     fn missing(&self) -> impl Iterator<Item = CsId> {
         self.members.iter().filter(|m| !self.done.contains(m)).map(|m| m.cs)
     }
@@ -85,15 +85,15 @@ struct Inspection<'a> {
     link: &'a mut Link,
     bar: ProgressBar,
     total: Total,
-    /// Chunks with copies on servers that did not answer, or could not be followed.
+    /// Per server, the number of replicas that were not scrubbed because it did not reply or the view kept changing.
     missing: BTreeMap<CsId, u64>,
     seen: BTreeSet<InodeId>,
 }
 
-/// Looks at everything at and below `path`.
+/// Scrubs everything at and below `path`.
 pub fn inspect(link: &mut Link, path: &str, as_json: bool) -> Result<ExitCode> {
     let top = attributes(link, path)?;
-    let bar = progress_bar(as_json, "looking");
+    let bar = progress_bar(as_json, "scrubbing");
     let mut i = Inspection { link, bar, total: Total::default(), missing: BTreeMap::new(), seen: BTreeSet::new() };
     if top.kind == FileKind::Dir {
         i.tree(top.ino)?;
@@ -126,7 +126,7 @@ impl Inspection<'_> {
         self.files(files)
     }
 
-    /// Looks at all chunks of these files; members that come meanwhile are looked at as well.
+    /// Scrubs all chunks of these files, including members that join during the scrub.
     fn files(&mut self, files: Vec<InodeId>) -> Result<()> {
         self.total.files += files.len() as u64;
         let mut known: BTreeMap<ChunkId, Chunk> = BTreeMap::new();
@@ -149,13 +149,14 @@ impl Inspection<'_> {
         }
         Ok(())
     }
-    /// Asks for the chunks of `files` and their members; files that are gone, or have no chunks, leave the list.
+    /// Fetches the chunks and views of `files`, and drops files that were removed or have no chunks. Returns the number
+    /// of removed files.
     fn locate(&mut self, files: &mut Vec<InodeId>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<u64> {
         let ask =
             |link: &mut Link, ino| link.submit(ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None });
-        let asked: Vec<(InodeId, u64)> = files.drain(..).map(|ino| (ino, ask(self.link, ino))).collect();
+        let requests: Vec<(InodeId, u64)> = files.drain(..).map(|ino| (ino, ask(self.link, ino))).collect();
         let (mut gone, mut found) = (0, BTreeSet::new());
-        for (ino, t) in asked {
+        for (ino, t) in requests {
             match self.link.wait(t)? {
                 Ok(ClientAnswer::Meta(MetaOutcome::Info { attr, layout, chunks, .. })) => {
                     if !chunks.is_empty() {
@@ -169,11 +170,11 @@ impl Inspection<'_> {
                     }
                 }
                 Err(ClientError::Meta(MetaError::NotFound)) => gone += 1,
-                Ok(o) => bail!("the cluster answered {o:?} to a question about file {ino}"),
-                Err(e) => return Err(e).with_context(|| format!("file {ino}")),
+                Ok(o) => bail!("unexpected reply from the cluster for inode {ino}: {o:?}"),
+                Err(e) => return Err(e).with_context(|| format!("failed to query inode {ino}")),
             }
         }
-        // Chunks that were cut off or removed meanwhile have no members any more.
+        // Chunks that have since been truncated or removed have no members left to scrub.
         known.iter_mut().filter(|k| !found.contains(k.0)).for_each(|k| k.1.members.clear());
         Ok(gone)
     }
@@ -182,19 +183,19 @@ impl Inspection<'_> {
         self.bar.inc_length(chunk.left().len() as u64 * bytes);
     }
 
-    /// Has these copies looked at, some at a time.
+    /// Scrubs these replicas with bounded concurrency.
     fn look(&mut self, mut left: Vec<(ChunkId, Member)>, known: &mut BTreeMap<ChunkId, Chunk>) -> Result<()> {
-        let mut asked = BTreeMap::new();
-        while !left.is_empty() || !asked.is_empty() {
-            while let (true, Some((chunk, m))) = (asked.len() < LOOKS, left.last().copied()) {
+        let mut requests = BTreeMap::new();
+        while !left.is_empty() || !requests.is_empty() {
+            while let (true, Some((chunk, m))) = (requests.len() < LOOKS, left.last().copied()) {
                 left.pop();
                 let t = self.link.submit(ClientOp::Inspect { cs: m.cs, chunk });
-                asked.insert(t, (chunk, m));
+                requests.insert(t, (chunk, m));
             }
             self.link.turn(Duration::from_millis(50))?;
             for (t, a) in self.link.take() {
-                let Some((id, m)) = asked.remove(&t) else { continue };
-                let ClientAnswer::Inspected { look, silent } = a? else { bail!("a look gave something else") };
+                let Some((id, m)) = requests.remove(&t) else { continue };
+                let ClientAnswer::Inspected { look, silent } = a? else { bail!("unexpected reply to a scrub request") };
                 let Some(chunk) = known.get_mut(&id) else { continue };
                 self.bar.inc(chunk.bytes);
                 if silent {
@@ -203,7 +204,8 @@ impl Inspection<'_> {
                 if look.copy == m.copy || look.found > 0 {
                     self.total.add(&look);
                 }
-                // Another copy there, or none: the view tells in the next round whether this one still counts.
+                // If the server has a different replica or none, the next round's view shows whether this one still
+                // matters.
                 if !silent && look.copy == m.copy {
                     chunk.done.insert(m);
                 }
@@ -219,33 +221,36 @@ impl Inspection<'_> {
             false => self.link.status()?.cs,
         };
         let addr = |cs: CsId| servers.iter().find(|s| s.id == cs).map_or("?", |s| s.addr.as_str());
-        let whole = self.missing.is_empty() && t.not_compared == 0 && t.pending == 0;
-        let well = t.lost == 0 && t.pending == 0;
+        let complete = self.missing.is_empty() && t.not_compared == 0 && t.pending == 0;
+        let healthy = t.lost == 0 && t.pending == 0;
         if as_json {
             let missing: Vec<_> =
                 self.missing.iter().map(|(c, n)| json!({ "cs": c.0, "address": addr(*c), "chunks": n })).collect();
-            let v = json!({ "path": path, "complete": whole, "well": well, "all": t, "missing": missing });
+            let v = json!({ "path": path, "complete": complete, "well": healthy, "all": t, "missing": missing });
             println!("{v}");
         } else {
             print(path, t);
             for (cs, n) in &self.missing {
                 println!(
-                    "  NOT LOOKED AT              {n} chunks on chunk server {cs} at {}: it does not answer",
+                    "  NOT SCRUBBED               {n} chunks on chunk server {cs} at {}: not responding",
                     addr(*cs)
                 );
             }
         }
-        Ok(if whole && well { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
+        Ok(if complete && healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
     }
 }
 fn print(path: &str, t: &Total) {
-    println!("{path}: {} files, {} chunks, {} copies looked at", t.files, t.chunks, t.copies);
+    println!("{path}: scrubbed {} files, {} chunks, {} replicas", t.files, t.chunks, t.copies);
     scrub::print_blocks([t.checked, t.found, t.mended, t.overtaken, t.pending, t.lost]);
     println!("  chunks compared            {} ({} differed)", t.compared, t.differing);
     if t.not_compared > 0 {
-        println!("  chunks NOT COMPARED        {}: written meanwhile, or a member is silent", t.not_compared);
+        println!(
+            "  chunks NOT COMPARED        {}: written during the scrub, or a replica did not respond",
+            t.not_compared
+        );
     }
-    println!("  copies given up            {}", t.given_up);
+    println!("  replicas unusable          {}", t.given_up);
 }
 
 #[cfg(test)]
@@ -254,14 +259,14 @@ mod tests {
     use types::CopyId;
 
     #[test]
-    fn copies_that_come_meanwhile_are_looked_at_and_those_that_go_are_not_missed() {
+    fn new_replicas_are_scrubbed_and_removed_ones_are_not_reported_missing() {
         let m = |cs, copy| Member { cs: CsId(cs), copy: CopyId(copy) };
         let mut c = Chunk { members: vec![m(1, 1), m(2, 2), m(3, 3)], ..Chunk::default() };
         c.done.extend([m(1, 1), m(2, 2)]);
         c.silent.insert(CsId(3));
         assert!(c.left().is_empty());
         assert_eq!(c.missing().collect::<Vec<_>>(), [CsId(3)]);
-        // The silent one is replaced, and another copy stands on the first server.
+        // The unresponsive member is replaced, and the first server gets a new replica.
         c.members = vec![m(1, 5), m(2, 2), m(4, 4)];
         assert_eq!(c.left(), [m(1, 5), m(4, 4)]);
         c.done.extend([m(1, 5), m(4, 4)]);

@@ -1,4 +1,4 @@
-//! `jobs`: what the cluster does in the background, how far that is, and pauses.
+//! `jobs`: shows, pauses, resumes and waits for the cluster's background jobs.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -12,51 +12,51 @@ use wire::jobs::{Job, JobReport};
 use wire::names::MetaOp;
 use wire::status::ClusterReport;
 
-/// What the cluster does in the background: how far it is, how fast, how long it will take.
+/// Show the progress of background jobs, or pause, resume or wait for them.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl jobs
-  pstorage -c mycl jobs wait                 until nothing is left to do
+  pstorage -c mycl jobs wait                 wait until no work is pending
   pstorage -c mycl jobs pause balance scrub
-  pstorage -c mycl jobs resume               all of them
+  pstorage -c mycl jobs resume               resume all jobs
 
 Jobs:
-  replicate   makes copies that chunks lack, or that stand on offline servers
-  release     takes copies from servers that leave (rm-cs)
-  relocate    brings copies to their tier, or out of a shared failure domain
-  balance     evens out how full the servers are
-  trim        removes copies beyond those that are wanted; every move ends so
-  scrub       reads everything and compares it with its checksums
+  replicate   re-creates replicas that are missing or are on offline servers
+  release     drains servers that are being removed (rm-cs)
+  relocate    moves replicas to their tier, or out of a shared failure domain
+  balance     evens out space usage across servers
+  trim        removes surplus replicas, which is the last step of every move
+  scrub       reads all data and verifies its checksums
 
-How much clients may feel of copies being made is the setting mds.recovery.latency_growth.")]
+The setting mds.recovery.latency_growth limits how much replication may slow down clients.")]
 pub struct Jobs {
-    /// What to do; without it they are shown.
+    /// Action to take. Without one, the jobs are listed.
     action: Option<Action>,
-    /// Which jobs; all unless given.
+    /// Jobs to act on. Defaults to all.
     #[arg(value_name = "JOB", value_parser = job)]
     which: Vec<Job>,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, clap::ValueEnum)]
 enum Action {
-    /// Begin nothing more; copies that are being made are finished.
+    /// Start no new work. Replicas that are already being copied are completed.
     Pause,
-    /// Go on.
+    /// Resume paused jobs.
     Resume,
-    /// Show the progress until they are done.
+    /// Show progress until the jobs are done.
     Wait,
 }
 
-/// Between looks.
+/// Interval between status polls.
 const STEP: Duration = Duration::from_millis(300);
-/// Between lines where nobody looks at a terminal.
+/// Interval between progress lines when standard error is not a terminal.
 const LINE: Duration = Duration::from_secs(10);
 
 fn job(name: &str) -> Result<Job, String> {
-    let all = || format!("jobs are {}", Job::ALL.map(Job::name).join(", "));
+    let all = || format!("valid jobs are {}", Job::ALL.map(Job::name).join(", "));
     Job::ALL.into_iter().find(|j| j.name() == name).ok_or_else(all)
 }
 
@@ -80,11 +80,14 @@ pub fn jobs(at: &At, a: &Jobs) -> Result<()> {
     if a.json {
         println!("{}", json!({"jobs": r.jobs, "counting": r.counting, "allowance": r.allowance}));
     } else if r.jobs.is_empty() {
-        println!("{}", if r.counting { "What is to be done is being counted." } else { "No job has anything to do." });
+        println!(
+            "{}",
+            if r.counting { "The leader is still counting pending work." } else { "No jobs have pending work." }
+        );
     } else {
         table(&r.jobs).lines("  ").iter().for_each(|l| println!("{l}"));
         if let Some(rate) = r.allowance {
-            println!("\nClients are at work: copies are made at no more than {}/s.", units::bytes(rate));
+            println!("\nClients are active, so replication is limited to {}/s.", units::bytes(rate));
         }
     }
     Ok(())
@@ -101,40 +104,46 @@ fn table(jobs: &[JobReport]) -> Table {
             Cell::text(outlook(j)),
         ]
     };
-    Table { columns: &["JOB", "DONE", "COPIES", "LEFT", "RATE", "ETA"], rows: jobs.iter().map(row).collect() }
+    Table { columns: &["JOB", "DONE", "REPLICAS", "LEFT", "RATE", "ETA"], rows: jobs.iter().map(row).collect() }
 }
 
 fn outlook(j: &JobReport) -> String {
     match j.eta {
         _ if j.paused => "paused".into(),
-        _ if j.stuck > 0 => format!("{} copies wait for a server", j.stuck),
-        Some(seconds) => format!("about {} to go", units::duration(Duration::from_secs(seconds))),
-        None => "time not known yet".into(),
+        _ if j.stuck > 0 => format!("{} replicas are waiting for a server", j.stuck),
+        Some(seconds) => format!("about {} left", units::duration(Duration::from_secs(seconds))),
+        None => "estimating".into(),
     }
 }
 
-/// A job in a line.
+/// Formats a job's progress as one line.
 pub fn line(j: &JobReport) -> String {
     let (left, rate) = (units::bytes(j.bytes), units::bytes(j.rate));
     format!("{}: {} % done, {left} left, {rate}/s; {}", j.job.name(), j.done / 10, outlook(j))
 }
 
-/// Shows how far the first of these jobs is that has something to do, until `over` says so of a leader's report.
-pub fn follow(name: &str, link: &mut Link, which: &[Job], over: impl Fn(&ClusterReport) -> Result<bool>) -> Result<()> {
+/// Shows the progress of the first of these jobs that has pending work, until `is_done` returns true for a leader's
+/// report.
+pub fn follow(
+    name: &str,
+    link: &mut Link,
+    which: &[Job],
+    is_done: impl Fn(&ClusterReport) -> Result<bool>,
+) -> Result<()> {
     let terminal = std::io::stderr().is_terminal();
-    let hint = || format!("the work goes on without this command; `pstorage -c {name} jobs` shows how far it is");
-    let mut told: Option<Instant> = None;
+    let hint = || format!("the work continues in the background; run `pstorage -c {name} jobs` to see its progress");
+    let mut last_printed: Option<Instant> = None;
     loop {
         let r = link.status().with_context(hint)?;
-        if r.current && over(&r)? {
+        if r.current && is_done(&r)? {
             break;
         }
         if let Some(j) = r.jobs.iter().find(|j| which.contains(&j.job) && j.is_open()) {
             if terminal {
                 eprint!("\r{}\x1b[K", line(j));
-            } else if told.is_none_or(|t| t.elapsed() >= LINE) {
+            } else if last_printed.is_none_or(|t| t.elapsed() >= LINE) {
                 eprintln!("{}", line(j));
-                told = Some(Instant::now());
+                last_printed = Some(Instant::now());
             }
         }
         link.rest(STEP).with_context(hint)?;

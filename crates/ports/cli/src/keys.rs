@@ -1,4 +1,5 @@
-//! This host's key for a cluster with a password: `clusters/NAME/auth_digest.key`, or what PSTORAGE_KEY names.
+//! This host's key for a password-protected cluster, stored in `clusters/NAME/auth_digest.key` or in the file named by
+//! `PSTORAGE_KEY`.
 
 use crate::cluster::config_folders;
 use anyhow::{Context, Result, anyhow, bail};
@@ -18,19 +19,19 @@ fn places(name: &str) -> Vec<PathBuf> {
         None => config_folders().into_iter().map(|d| d.join("clusters").join(name).join(FILE)).collect(),
     }
 }
-/// Where a new key goes.
+/// Returns the path to which a new key is written.
 pub fn place(name: &str) -> Result<PathBuf> {
-    places(name).into_iter().next().context("no configuration folder: set HOME or XDG_CONFIG_HOME")
+    places(name).into_iter().next().context("no configuration directory; set HOME or XDG_CONFIG_HOME")
 }
 fn read_at(path: &Path) -> Result<Option<Key>> {
     Key::read(path).map_err(|e| match e {
         trust::KeyError::Io(e) if e.kind() == std::io::ErrorKind::PermissionDenied => {
-            anyhow!("key `{}`: {e}; run this as root, or as the user who owns that file", path.display())
+            anyhow!("failed to read key file `{}`: {e}; run as root or as the owner of the file", path.display())
         }
-        e => anyhow!("key `{}` {e}", path.display()),
+        e => anyhow!("cannot use key file `{}`: {e}", path.display()),
     })
 }
-/// This host's key; None = it has none, and the cluster no password as far as is known here.
+/// Reads this host's key. `None` means that it has none and assumes the cluster has no password.
 pub fn find(name: &str) -> Result<Option<Key>> {
     for path in places(name) {
         if let Some(key) = read_at(&path)? {
@@ -40,31 +41,32 @@ pub fn find(name: &str) -> Result<Option<Key>> {
     Ok(None)
 }
 
-/// A new id for a client on this host, which nobody can take who has a key of another host.
+/// Generates a client id. It is bound to this host's key, so another host cannot claim it.
 pub fn client_id(name: &str) -> Result<Incarnation> {
-    let drawn = Incarnation(host::random::nonzero_u64().context("random numbers")?);
+    let drawn = Incarnation(host::random::nonzero_u64().context("failed to get random bytes")?);
     Ok(find(name)?.map_or(drawn, |key| trust::admission::client_id(&key.facts.host, drawn)))
 }
 
-/// Seconds since 1970.
+/// Returns the seconds since the Unix epoch.
 pub fn wall() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
-/// The file of a cluster's key.
+/// Stores a cluster's host key in its key file.
 struct File {
     name: String,
-    /// Number of the newest key that stands there.
+    /// Version number of the newest key in the file.
     saved: Arc<AtomicU64>,
 }
 impl Store for File {
     fn save(&mut self, key: &Key) {
-        // On a thread of its own: a disk may take long, and leases do not wait.
+        // Write on a separate thread, so that a slow disk cannot delay lease renewal.
         let (name, key, saved) = (self.name.clone(), key.clone(), self.saved.clone());
         std::thread::spawn(move || match write_newer(&name, &key) {
             Ok(()) => drop(saved.fetch_max(key.facts.number, Ordering::Relaxed)),
             Err(e) => eprintln!(
-                "pstorage: the new key of this host is not written down: {e:#}; run `pstorage -c {name} auth-node` before the next start"
+                "pstorage: failed to save this host's new key: {e:#}; run `pstorage -c {name} auth-node` \
+                 before the next start"
             ),
         });
     }
@@ -75,7 +77,7 @@ impl Store for File {
         Some(self.saved.load(Ordering::Relaxed))
     }
 }
-/// Writes a key down, unless another service of this host has put a newer one there.
+/// Writes a key, unless another process on this host has already stored a newer one.
 pub fn write_newer(name: &str, key: &Key) -> Result<()> {
     let path = place(name)?;
     if read_at(&path).ok().flatten().is_some_and(|old| !key.is_newer_than(&old)) {
@@ -83,45 +85,46 @@ pub fn write_newer(name: &str, key: &Key) -> Result<()> {
     }
     write(name, key).map(drop)
 }
-/// Writes a key down; where.
+/// Writes a key and returns its path.
 pub fn write(name: &str, key: &Key) -> Result<PathBuf> {
     let path = place(name)?;
-    key.write(&path, name).with_context(|| format!("write key `{}`", path.display()))?;
+    key.write(&path, name).with_context(|| format!("failed to write key file `{}`", path.display()))?;
     Ok(path)
 }
 
-/// What a process of this host knows of trust, from its key.
+/// Creates a process's trust state from this host's key.
 pub fn keeper_of(name: &str, key: Key) -> Result<Keeper> {
-    // It was read from there, or has just been written.
+    // The key was just read from the file or written to it, so it counts as saved.
     let saved = Arc::new(AtomicU64::new(key.facts.number));
     Keeper::new(key, Box::new(File { name: name.to_owned(), saved }))
-        .map_err(|e| anyhow!("the key of cluster `{name}` {e}"))
+        .map_err(|e| anyhow!("cannot use the key for cluster `{name}`: {e}"))
 }
-/// The same with the key that is found; None = there is none.
+/// Creates the trust state from the stored key. Returns `None` if this host has no key.
 pub fn keeper(name: &str) -> Result<Option<Keeper>> {
     find(name)?.map(|key| keeper_of(name, key)).transpose()
 }
-/// The key for a server of a cluster with a password, which does not start without.
+/// Reads the key that a server of a password-protected cluster needs in order to start.
 pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
     let Some(key) = find(name)? else { return Err(none(name)) };
     if key.facts.cluster != cluster {
         bail!(
-            "`{}` is the key of another cluster that is also called `{name}`: put the right one there, or run \
-             `pstorage -c {name} auth-node`",
+            "`{}` is the key of a different cluster that is also named `{name}`; restore the correct key, or \
+             run `pstorage -c {name} auth-node`",
             place(name)?.display()
         );
     }
     if key.facts.role == Role::Client {
         bail!(
-            "this host's key for cluster `{name}` is for clients only; `pstorage -c {name} auth-node` gives one for servers too"
+            "this host has a client-only key for cluster `{name}`; run `pstorage -c {name} auth-node` to get \
+             a server key"
         );
     }
     Ok(key)
 }
-/// Says what lets a host in.
+/// Returns the error for a host that has not been authenticated.
 pub fn none(name: &str) -> anyhow::Error {
     anyhow!(
-        "cluster `{name}` lets in only hosts that have proved its password, and this one has no key: run \
-         `pstorage -c {name} auth-node` here once"
+        "cluster `{name}` requires authentication and this host has no key; run `pstorage -c {name} \
+         auth-node` once on this host"
     )
 }

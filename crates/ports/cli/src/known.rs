@@ -1,5 +1,5 @@
-//! What this host remembers of a cluster it was connected with: the hidden id, by which it tells it from others of the same
-//! name, and where the metadata servers were last. `clusters/NAME/known.json`, beside the bootstrap list.
+//! This host's cache of a cluster it has connected to, stored in `clusters/NAME/known.json`. It holds the cluster id,
+//! which distinguishes clusters with the same name, and the last known metadata server addresses.
 
 use crate::cluster::{config_folders, lower_address};
 use crate::repo;
@@ -9,29 +9,28 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use types::{ClusterId, MdsId};
 
-/// Version of the file.
+/// Format version of the file.
 const VERSION: u32 = 1;
-/// The file in a cluster's folder.
+/// File name within a cluster's configuration directory.
 pub const FILE: &str = "known.json";
 
-/// The file.
+/// The contents of `known.json`.
 #[derive(Serialize, Deserialize, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 struct File {
     version: u32,
-    /// 32 hexadecimal digits.
+    /// The cluster id as 32 hexadecimal digits.
     cluster_id: String,
-    /// (id, address with the lower port).
+    /// The id and peer address of each metadata server.
     mds: Vec<(u32, SocketAddr)>,
 }
 
-/// A cluster that this host knows.
+/// The cached identity and addresses of a cluster.
 pub struct Known {
-    /// Which of those with its name.
     pub id: ClusterId,
-    /// Its metadata servers' lower ports.
+    /// Peer addresses of the metadata servers.
     pub mds: Vec<SocketAddr>,
-    /// Where that is written.
+    /// The file from which this was read.
     pub path: PathBuf,
 }
 
@@ -43,13 +42,16 @@ fn read_file(path: &PathBuf) -> Option<File> {
     match serde_json::from_slice::<File>(&text) {
         Ok(f) if f.version == VERSION => Some(f),
         _ => {
-            eprintln!("pstorage: `{}` is damaged or of another version and not used; remove it", path.display());
+            eprintln!(
+                "pstorage: ignoring `{}` because it is corrupt or has an unsupported version; remove it",
+                path.display()
+            );
             None
         }
     }
 }
 
-/// What this host knows of a name.
+/// Reads the cache entry for a cluster name.
 pub fn read(name: &str) -> Option<Known> {
     paths(name).into_iter().find_map(|path| {
         let f = read_file(&path)?;
@@ -58,16 +60,16 @@ pub fn read(name: &str) -> Option<Known> {
     })
 }
 
-/// Remembers where a cluster is. If this host knows another one of that name, nothing changes: who wants to look at one must
-/// not change where others go. The addresses are those for clients.
+/// Caches a cluster's id and client addresses. Does nothing if a different cluster of that name is cached, because
+/// inspecting one cluster must not redirect the host's other commands to it.
 pub fn remember(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
     if read(name).is_none_or(|k| k.id == id) {
         replace(name, id, mds);
     }
 }
 
-/// The same, whatever was known before. A cluster on loopback addresses is of this host alone, comes and goes, and is found by
-/// its list: it is not remembered.
+/// Caches a cluster, replacing any existing entry. Clusters on loopback addresses are not cached: they are local,
+/// short-lived, and found through their bootstrap list.
 pub fn replace(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
     if mds.is_empty() || mds.iter().all(|m| m.1.ip().is_loopback()) {
         return;
@@ -80,21 +82,21 @@ pub fn replace(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
         return;
     }
     if let Err(e) = write(&path, &new) {
-        // The command itself has what it needs.
-        eprintln!("pstorage: where cluster `{name}` is cannot be remembered: {e:#}");
+        // The current command does not depend on the cache.
+        eprintln!("pstorage: failed to cache the addresses of cluster `{name}`: {e:#}");
     }
 }
 
-/// Forgets a name.
+/// Removes the cache entry for a cluster name.
 pub fn forget(name: &str) {
     for path in paths(name) {
-        // Mostly it is not there.
+        // The file usually does not exist.
         let _ = std::fs::remove_file(path);
     }
 }
 
 fn write(path: &Path, new: &File) -> Result<()> {
-    let folder = path.parent().unwrap_or(path);
-    std::fs::create_dir_all(folder).with_context(|| format!("make folder `{}`", folder.display()))?;
-    repo::write(folder, FILE, new)
+    let dir = path.parent().unwrap_or(path);
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create directory `{}`", dir.display()))?;
+    repo::write(dir, FILE, new)
 }

@@ -1,4 +1,4 @@
-//! A client driven by the calling thread: no other thread, no hand-off.
+//! A blocking client for commands. The calling thread drives the event loop, so no other thread is involved.
 
 use crate::cluster::At;
 use crate::make::host_name;
@@ -22,54 +22,54 @@ use wire::status::{ClusterReport, EventReport};
 
 pub use host::clock::wall_base;
 
-/// What came of an operation.
+/// The result of a client operation.
 pub type Answer = Result<ClientAnswer, ClientError>;
 
 /// A connection to a cluster.
 pub struct Link {
-    /// None: something else drives it from now on.
+    /// `None` after [`Self::into_loop`] has taken it.
     inner: Option<Loop<Client>>,
     next: u64,
     done: BTreeMap<u64, Answer>,
     outstanding: usize,
     patience: Duration,
     stop: Option<SignalFlag>,
-    /// A signal has stopped the command: what is done now is done to end it.
+    /// Set during cleanup, when operations must run even though a signal has been received.
     ending: bool,
-    /// It has said goodbye.
+    /// Whether the session has been closed.
     left: bool,
     pub cluster: ClusterId,
-    /// Its metadata servers when the connection was made.
+    /// The metadata servers at the time of connecting.
     pub group: Group,
-    /// This connection, as the cluster knows it.
+    /// This client's id in the cluster.
     pub me: Incarnation,
 }
 
-/// What a client does for the kernel above it. By default there is none: a command reads and writes files by itself.
+/// Client options for a mount. The default suits a command that accesses files directly.
 #[derive(Clone, Copy, Default)]
 pub struct Front {
-    /// The kernel keeps what it reads and writes.
+    /// Whether the kernel caches file pages.
     pub pages: bool,
-    /// It keeps nothing: files that others write too are shared with them.
+    /// Whether to become a shared writer for files that other clients also write. This requires that nothing is cached.
     pub shares: bool,
-    /// Who writes where there is no room waits instead of being told.
+    /// Whether writes wait for free space instead of failing with ENOSPC.
     pub waits_for_room: bool,
 }
 
 impl Link {
-    /// Connects to the cluster; waits for a session up to `patience`.
-    pub fn open(at: &At, patience: Duration) -> Result<Link> {
-        Self::open_as(at, patience, Front::default(), &host_name())
+    /// Connects to the cluster and waits up to `timeout` for a session.
+    pub fn open(at: &At, timeout: Duration) -> Result<Link> {
+        Self::open_as(at, timeout, Front::default(), &host_name())
     }
-    /// As [`Self::open`], for a mount.
-    pub fn open_mount(at: &At, patience: Duration, front: Front, point: &Path) -> Result<Link> {
-        Self::open_as(at, patience, front, &format!("{} {}", host_name(), point.display()))
+    /// Like [`Self::open`], for a mount on `point`.
+    pub fn open_mount(at: &At, timeout: Duration, options: Front, point: &Path) -> Result<Link> {
+        Self::open_as(at, timeout, options, &format!("{} {}", host_name(), point.display()))
     }
-    fn open_as(at: &At, patience: Duration, front: Front, about: &str) -> Result<Link> {
-        let begun = Instant::now();
-        let mut link = Self::connect(at, patience, front, about)?;
+    fn open_as(at: &At, timeout: Duration, options: Front, about: &str) -> Result<Link> {
+        let started = Instant::now();
+        let mut link = Self::connect(at, timeout, options, about)?;
         while !link.attached() {
-            if begun.elapsed() > patience {
+            if started.elapsed() > timeout {
                 let report = Monitor::of(at, &link.group).poll()?.report;
                 return Err(NoQuorum::from_report(at.name()?, &report).into());
             }
@@ -77,24 +77,31 @@ impl Link {
         }
         Ok(link)
     }
-    /// Connects to the cluster for questions that a metadata server answers also where nobody leads.
-    pub fn for_questions(at: &At, patience: Duration) -> Result<Link> {
-        Self::connect(at, patience, Front::default(), &host_name())
+    /// Connects for queries that a metadata server can answer even without a leader.
+    pub fn for_questions(at: &At, timeout: Duration) -> Result<Link> {
+        Self::connect(at, timeout, Front::default(), &host_name())
     }
-    /// Without waiting for a session.
-    fn connect(at: &At, patience: Duration, front: Front, about: &str) -> Result<Link> {
+    /// Connects without waiting for a session.
+    fn connect(at: &At, timeout: Duration, options: Front, about: &str) -> Result<Link> {
         let name = at.name()?;
         let me = keys::client_id(name)?;
-        let group = find::find(at, Asker::with_key(me), patience)?;
+        let group = find::find(at, Asker::with_key(me), timeout)?;
         if group.locked {
             return Err(keys::none(name));
         }
         let trust = keys::keeper(name)?;
         let ids: Vec<MdsId> = group.mds.iter().map(|m| m.0).collect();
-        let Front { pages, shares, waits_for_room } = front;
-        let usual = ClientConfig::new(ids, me, wall_base());
+        let Front { pages, shares, waits_for_room: wait_for_space } = options;
+        let default = ClientConfig::new(ids, me, wall_base());
         let about = about.to_owned();
-        let cfg = ClientConfig { may_cache: pages, keeps_pages: pages, shares, waits_for_room, about, ..usual };
+        let cfg = ClientConfig {
+            may_cache: pages,
+            keeps_pages: pages,
+            shares,
+            waits_for_room: wait_for_space,
+            about,
+            ..default
+        };
         let node = Client::new(cfg, host::clock::now());
         let hello = Hello::new(group.cluster, name, NodeId::Client(me), me);
         let mut config = LoopConfig::new(hello);
@@ -113,7 +120,7 @@ impl Link {
             next: 1,
             done: BTreeMap::new(),
             outstanding: 0,
-            patience,
+            patience: timeout,
             stop: None,
             ending: false,
             left: false,
@@ -123,22 +130,22 @@ impl Link {
         })
     }
 
-    /// From now on SIGINT and SIGTERM make [`Self::turn`] fail, so that the command ends in order; the second of them
-    /// ends the process.
+    /// Makes [`Self::poll`] fail after SIGINT or SIGTERM, so that the command can clean up. A second signal terminates
+    /// the process.
     pub fn stop_on_signals(&mut self) -> Result<()> {
-        self.stop = Some(SignalFlag::install().context("watch for signals")?);
+        self.stop = Some(SignalFlag::install().context("failed to install signal handlers")?);
         Ok(())
     }
-    /// One of them came, and nothing was begun because of it.
+    /// Whether a stop signal has been received and cleanup has not started yet.
     pub fn stopped(&self) -> bool {
         !self.ending && self.was_stopped()
     }
-    /// One of them came.
+    /// Whether a stop signal has been received.
     pub fn was_stopped(&self) -> bool {
         self.stop.as_ref().is_some_and(SignalFlag::is_set)
     }
 
-    /// Begins an operation.
+    /// Starts an operation and returns its ticket.
     pub fn submit(&mut self, op: ClientOp) -> u64 {
         let ticket = self.next;
         self.next += 1;
@@ -150,7 +157,7 @@ impl Link {
         inner.apply(fx);
         ticket
     }
-    /// One turn of the loop, at most this long.
+    /// Runs one event loop iteration, blocking for at most `limit`.
     pub fn turn(&mut self, limit: Duration) -> Result<()> {
         if self.stopped() {
             bail!("interrupted");
@@ -163,23 +170,23 @@ impl Link {
         }
         Ok(())
     }
-    /// Answers that have come.
+    /// Takes the results of completed operations.
     pub fn take(&mut self) -> Vec<(u64, Answer)> {
         std::mem::take(&mut self.done).into_iter().collect()
     }
-    /// Operations begun and not ended.
+    /// Returns the number of operations in flight.
     pub fn outstanding(&self) -> usize {
         self.outstanding
     }
-    /// Turns until no more than `leave` operations are under way; their answers are to be taken.
+    /// Polls until at most `leave` operations are in flight. The caller collects the results.
     pub fn turn_until(&mut self, leave: usize) -> Result<()> {
         while self.outstanding > leave {
             self.turn(Duration::from_millis(100))?;
         }
         Ok(())
     }
-    /// Turns until no more than `leave` changes are under way, and sees that the others ended well. What somebody has removed meanwhile
-    /// did.
+    /// Polls until at most `leave` operations are in flight, and fails if a completed one failed. `NotFound` is
+    /// ignored, because another client may have removed the file.
     pub fn settle(&mut self, leave: usize) -> Result<()> {
         self.turn_until(leave)?;
         for (_, answer) in self.take() {
@@ -190,58 +197,61 @@ impl Link {
         }
         Ok(())
     }
-    /// Waits for one operation, without end: a cluster that heals goes on.
+    /// Waits for one operation with no time limit, because the cluster may recover. Prints a notice if the wait is
+    /// long.
     pub fn wait(&mut self, ticket: u64) -> Result<Answer> {
-        let begun = Instant::now();
-        let mut said = false;
+        let started = Instant::now();
+        let mut notified = false;
         loop {
             if let Some(a) = self.done.remove(&ticket) {
                 return Ok(a);
             }
             self.turn(Duration::from_millis(200))?;
-            if !said && begun.elapsed() > self.patience {
-                said = true;
+            if !notified && started.elapsed() > self.patience {
+                notified = true;
                 eprintln!(
-                    "pstorage: waiting for the cluster (too few servers answer); it goes on by itself, Ctrl-C gives up"
+                    "pstorage: waiting for the cluster (too few servers are responding); the command will \
+                     continue automatically, or press Ctrl-C to abort"
                 );
             }
         }
     }
-    /// Carries out one operation if that takes no longer than `limit`, also when a signal came.
+    /// Runs one operation with a time limit, even after a stop signal.
     pub fn within(&mut self, limit: Duration, op: ClientOp) -> Result<Answer> {
         self.ending = true;
-        let (t, begun) = (self.submit(op), Instant::now());
-        while begun.elapsed() < limit {
+        let (t, started) = (self.submit(op), Instant::now());
+        while started.elapsed() < limit {
             self.turn(Duration::from_millis(100))?;
             if let Some(a) = self.done.remove(&t) {
                 return Ok(a);
             }
         }
-        bail!("the cluster does not answer")
+        bail!("timed out waiting for the cluster")
     }
-    /// Carries out one operation.
+    /// Runs one operation to completion.
     pub fn run(&mut self, op: ClientOp) -> Result<Answer> {
         let t = self.submit(op);
         self.wait(t)
     }
-    /// This host's key; None in a cluster without a password.
+    /// Returns this host's key, or `None` in a cluster without a password.
     pub fn key(&self) -> Option<&Key> {
         self.inner.as_ref().and_then(Loop::key)
     }
-    /// Keys from before the password was changed count too.
+    /// Whether a password change is in progress, during which old keys are still valid.
     pub fn password_is_changing(&self) -> bool {
         self.inner.as_ref().and_then(Loop::keeper).is_some_and(Keeper::changing)
     }
-    /// A namespace operation.
+    /// Runs a metadata operation.
     pub fn meta(&mut self, op: MetaOp) -> Result<Result<MetaOutcome, MetaError>> {
         self.may_order(&op)?;
         outcome(self.run(ClientOp::Meta { op, want: LeaseKind::None })?)
     }
-    /// The same; None = there was no answer within `limit`, and nobody knows whether it has happened.
+    /// Runs a metadata operation with a time limit. `None` means that it timed out and may or may not have taken
+    /// effect.
     pub fn meta_within(&mut self, limit: Duration, op: MetaOp) -> Result<Option<Result<MetaOutcome, MetaError>>> {
         self.may_order(&op)?;
-        let (ticket, begun) = (self.submit(ClientOp::Meta { op, want: LeaseKind::None }), Instant::now());
-        while begun.elapsed() < limit {
+        let (ticket, started) = (self.submit(ClientOp::Meta { op, want: LeaseKind::None }), Instant::now());
+        while started.elapsed() < limit {
             self.turn(Duration::from_millis(100))?;
             if let Some(a) = self.done.remove(&ticket) {
                 return outcome(a).map(Some);
@@ -251,43 +261,46 @@ impl Link {
     }
     fn may_order(&self, op: &MetaOp) -> Result<()> {
         if op.is_for_operators() && self.key().is_some_and(|k| k.facts.role == Role::Client) {
-            bail!("this host's key is for clients only: run this on another host, or get another key with `auth-node`");
+            bail!(
+                "permission denied: this host has a client-only key; run the command on another host, or get \
+                 a server key with `auth-node`"
+            );
         }
         Ok(())
     }
-    /// Goes on turning for so long.
+    /// Keeps the event loop running for `time`.
     pub fn rest(&mut self, time: Duration) -> Result<()> {
-        let begun = Instant::now();
-        while begun.elapsed() < time {
-            self.turn(time.saturating_sub(begun.elapsed()))?;
+        let started = Instant::now();
+        while started.elapsed() < time {
+            self.turn(time.saturating_sub(started.elapsed()))?;
         }
         Ok(())
     }
-    /// The loop with the client, for whoever goes on turning it.
+    /// Hands the event loop and its client over to the caller.
     pub fn into_loop(mut self) -> Loop<Client> {
-        self.inner.take().expect("nobody but this call takes it, and it ends the link")
+        self.inner.take().expect("only into_loop takes the event loop, and it consumes the link")
     }
     fn driven(&mut self) -> &mut Loop<Client> {
-        self.inner.as_mut().expect("into_loop takes it, and nobody has the link after that")
+        self.inner.as_mut().expect("only into_loop takes the event loop, and it consumes the link")
     }
     fn attached(&self) -> bool {
         self.inner.as_ref().is_some_and(|l| l.node().attached())
     }
-    /// What the cluster says of itself.
+    /// Fetches the cluster's status report.
     pub fn status(&mut self) -> Result<Box<ClusterReport>> {
         match self.run(ClientOp::Status)?? {
             ClientAnswer::Status(r) => Ok(r),
-            _ => bail!("the cluster gives no status"),
+            _ => bail!("unexpected reply from the cluster: expected a status report"),
         }
     }
-    /// What has happened behind event `after`, as far as it is kept.
+    /// Fetches the retained events with sequence numbers above `after`.
     pub fn events(&mut self, after: u64) -> Result<Vec<EventReport>> {
         match self.run(ClientOp::Events { after, most: u32::MAX })?? {
             ClientAnswer::Events(events) => Ok(events),
-            _ => bail!("the cluster tells no events"),
+            _ => bail!("unexpected reply from the cluster: expected events"),
         }
     }
-    /// Ends the session in order.
+    /// Closes the session cleanly.
     pub fn close(mut self) -> Result<()> {
         self.leave(Duration::from_secs(2))
     }
@@ -295,25 +308,26 @@ impl Link {
         self.ending = true;
         self.left = true;
         let t = self.submit(ClientOp::Detach);
-        let begun = Instant::now();
-        while !self.done.contains_key(&t) && begun.elapsed() < most {
+        let started = Instant::now();
+        while !self.done.contains_key(&t) && started.elapsed() < most {
             self.turn(Duration::from_millis(100))?;
         }
-        self.turn(Duration::ZERO) // the last message leaves with this turn
+        self.turn(Duration::ZERO) // Sends the last queued message.
     }
 }
-/// What came of a namespace operation.
+/// Separates metadata errors from all other failures of an operation.
 fn outcome(answer: Answer) -> Result<Result<MetaOutcome, MetaError>> {
     match answer {
         Ok(ClientAnswer::Meta(m)) => Ok(Ok(m)),
         Err(ClientError::Meta(e)) => Ok(Err(e)),
         Err(e) => Err(e.into()),
-        Ok(other) => bail!("the cluster answered {other:?} to a namespace operation"),
+        Ok(other) => bail!("unexpected reply from the cluster to a metadata operation: {other:?}"),
     }
 }
 impl Drop for Link {
     fn drop(&mut self) {
-        // A command that fails must not leave a session behind: others would wait for it at the next change of the leader.
+        // Close the session even if the command failed. Otherwise other clients would wait for it after the next leader
+        // change.
         if !self.left && self.attached() {
             let _ = self.leave(Duration::from_millis(500));
         }

@@ -1,4 +1,4 @@
-//! `locks`: which programs hold locks on files, and who waits for them.
+//! `locks`: lists the file locks that applications hold or are waiting for.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -7,16 +7,16 @@ use std::time::Duration;
 use wire::locks::{Family, LockKind, TO_END};
 use wire::status::LockReport;
 
-/// Locks that programs hold on files, and who waits.
+/// List the file locks that applications hold or are waiting for.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl locks                         those that are waited for first
-  find /mnt/mycl -inum 1234                      the file with that number, on a mount
+  pstorage -c mycl locks                         list locks, contended ones first
+  find /mnt/mycl -inum 1234                      find the file with that inode number on a mount
 
-A lock ends with its program, at the latest with the session of its mount: 0.5 s after a mount died for which somebody waits,
-34 s after its host was cut off.")]
+A lock is released when its process exits, or at the latest when the session of its mount ends. That takes 0.5 s if the mount
+process died and another client is waiting, and 34 s if the host became unreachable.")]
 pub struct Locks {
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
@@ -30,9 +30,9 @@ pub fn locks(at: &At, a: &Locks) -> Result<()> {
         println!("{out}");
         return Ok(());
     }
-    println!("{} locks are held, {} are waited for", r.locks_held, r.locks_waited);
+    println!("{} locks held, {} waiting", r.locks_held, r.locks_waited);
     if !r.locks.is_empty() {
-        println!("\n  file       lock    for    bytes                      session   process   ");
+        println!("\n  inode      type    mode   range                      session   pid");
     }
     for l in &r.locks {
         println!("  {}", row(l));
@@ -55,10 +55,10 @@ fn row(l: &LockReport) -> String {
     };
     let bytes = match (l.lock.start, l.lock.end) {
         (0, TO_END) => "all".into(),
-        (a, TO_END) => format!("{a} to the end"),
+        (a, TO_END) => format!("{a} to EOF"),
         (a, b) => format!("{a} to {}", b - 1),
     };
-    let waits = if l.waits { "waits" } else { "" };
+    let waits = if l.waits { "waiting" } else { "" };
     let (session, pid) = (l.lock.owner.session.0, l.lock.pid);
     let line = format!("{:<10} {family:<7} {kind:<6} {bytes:<26} {session:<9} {pid:<9} {waits}", l.ino.0);
     line.trim_end().to_owned()
@@ -71,12 +71,12 @@ mod tests {
     use wire::locks::{Lock, LockOwner};
 
     #[test]
-    fn a_row_says_who_holds_what() {
+    fn rows_show_holder_and_range() {
         let owner = LockOwner { session: SessionId(3), key: 9 };
         let lock = Lock { owner, kind: LockKind::Write, start: 10, end: 20, pid: 77 };
         let mut l = LockReport { ino: InodeId(5), family: Family::Bytes, lock, waits: true };
         let words = |l: &LockReport| row(l).split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-        assert_eq!(words(&l), ["5", "fcntl", "write", "10", "to", "19", "3", "77", "waits"]);
+        assert_eq!(words(&l), ["5", "fcntl", "write", "10", "to", "19", "3", "77", "waiting"]);
         (l.lock.start, l.lock.end, l.waits) = (0, TO_END, false);
         assert_eq!(words(&l)[3..], ["all", "3", "77"]);
     }

@@ -1,9 +1,9 @@
-//! The program: parses the command line, runs one command, turns what came of it into an exit code.
+//! The `pstorage` binary: parses the command line, runs one command, and maps its result to an exit code.
 #![forbid(unsafe_code)]
-// Help texts print optional parts in brackets, which are no links.
+// Help texts put optional parts in brackets, which rustdoc would mistake for links.
 #![allow(rustdoc::broken_intra_doc_links)]
 
-// First, so that its macros are in scope in every other module.
+// Declared first, so that its macros are in scope in every other module.
 #[macro_use]
 mod output;
 
@@ -60,50 +60,51 @@ use clap::{CommandFactory, Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Highly available storage for virtual machines and containers, out of ordinary Linux hosts.
+/// Highly available storage for virtual machines and containers on ordinary Linux hosts.
 #[derive(Parser)]
 #[command(name = "pstorage", version, after_help = EXAMPLES)]
 struct Args {
-    /// Name of the cluster; the one that this host knows unless given.
+    /// Cluster name. Defaults to the cluster in pstorage.conf, or to the only one that this host knows.
     #[arg(short = 'c', long = "cluster", env = "PSTORAGE_NAME", global = true)]
     cluster: Option<String>,
-    /// Metadata servers to ask instead of looking the name up: ADDR[:PORT], several separated by commas, blanks or semicolons.
+    /// Contact these metadata servers instead of using discovery. Separate addresses with commas, spaces or semicolons.
     #[arg(short = 'b', long = "bootstrap", global = true, value_name = "ADDR[:PORT]")]
     bootstrap: Vec<String>,
-    /// Ways to look a name up, separated by commas; all of them unless given.
-    #[arg(long, env = "PSTORAGE_FIND_BY", global = true, value_name = "WAYS", value_delimiter = ',')]
+    /// Discovery methods to use, separated by commas. Defaults to all.
+    #[arg(long, env = "PSTORAGE_FIND_BY", global = true, value_name = "METHODS", value_delimiter = ',')]
     find_by: Vec<find::Way>,
     #[command(subcommand)]
     command: Command,
 }
 
 const EXAMPLES: &str = "Examples:
-  pstorage dev                                   a cluster of real processes on this host, to try things
-  pstorage -c dev fs put -r /usr/share /share    copy a folder into it
-  pstorage -c dev mount /mnt                     use it as a file system of this host
-  pstorage discover                              which clusters there are on this network
-  pstorage -c dev status                         is my data safe, is it available, what next
-  pstorage -c dev top                            who does how much, all the time
-  pstorage -c dev get-event --since 12h          what has happened
-  pstorage -c dev scrub --now --wait             look at every block, mend what is damaged
-  pstorage -c dev scrub /share                   the same for one folder
+  pstorage dev                                   start a development cluster on this host
+  pstorage -c dev fs put -r /usr/share /share    upload a directory
+  pstorage -c dev mount /mnt                     mount the cluster
+  pstorage discover                              list the clusters on this network
+  pstorage -c dev status                         check whether data is safe and available
+  pstorage -c dev top                            watch the load of servers and clients
+  pstorage -c dev get-event --since 12h          show recent events
+  pstorage -c dev scrub --now --wait             verify every block and repair corruption
+  pstorage -c dev scrub /share                   scrub one directory
   pstorage -c mycl make-mds -I -p -a 10.0.0.1 -r /var/lib/pstorage/mds
-  pstorage -c mycl -b 10.0.0.1 auth-node         once on each other host: the password lets it in
+  pstorage -c mycl -b 10.0.0.1 auth-node         authenticate another host with the password
   pstorage -c mycl make-cs -r /var/lib/pstorage/cs
-  pstorage service csd status                    which chunk servers of this host run
+  pstorage service csd status                    check this host's chunk servers
 
-Exit codes: 0 done, 1 failed, 2 wrong usage, 3 the cluster answers but is not healthy (status, scrub); all are in pstorage(1).";
+Exit codes: 0 success, 1 failure, 2 usage error, 3 the cluster responds but is not healthy (status, scrub). See pstorage(1) for
+the full list.";
 
 #[derive(Subcommand)]
 enum Command {
-    /// Create the repository of a metadata server; with -I also the cluster.
+    /// Create a metadata server repository, and with -I a new cluster.
     MakeMds(make::MakeMds),
-    /// Create the repository of a chunk server.
+    /// Create a chunk server repository.
     MakeCs(make::MakeCs),
     ConfigureCs(ssd::configure::ConfigureCs),
     AdviseConfiguration(ssd::advise::Advise),
     AuthNode(auth::AuthNode),
-    /// Take a metadata server out of the cluster.
+    /// Remove a metadata server from the cluster.
     RmMds(make::RmMds),
     RmCs(release::RmCs),
     Maintenance(maintenance::Maintenance),
@@ -115,15 +116,15 @@ enum Command {
     Mdsd(daemon::Daemon),
     /// Run a chunk server.
     Csd(daemon::Daemon),
-    /// Start, stop and look at the servers that are set up on this host.
+    /// Start, stop and check the servers configured on this host.
     Service(service::Service),
-    /// Run a whole cluster of real processes on this host.
+    /// Run a complete development cluster on this host.
     Dev(dev::Dev),
-    /// Which clusters there are, where they were found, and who leads them.
+    /// List the clusters that this host can find, with their leaders.
     Discover(discover::Discover),
-    /// Files of the cluster: put, get, cp, mv, du, ls, cat, rm, mkdir, info, leftovers.
+    /// Work with files without mounting: put, get, cp, mv, du, ls, cat, rm, mkdir, info, leftovers.
     Fs(fs::Fs),
-    /// Is my data safe, is it available, what next.
+    /// Show whether data is safe and available, and what to do next.
     Status(status::Status),
     Stat(stat::Stat),
     Top(stat::top::Top),
@@ -135,20 +136,20 @@ enum Command {
     MakeReport(report::MakeReport),
     Revoke(revoke::Revoke),
     HwflushCheck(hwflush::HwflushCheck),
-    /// Locks that programs hold on files, and who waits.
+    /// List the file locks that applications hold or are waiting for.
     Locks(locks::Locks),
-    /// Look at everything that is stored, now, and say what was found.
+    /// Verify stored data against its checksums, repair corruption, and report the results.
     Scrub(scrub::Scrub),
-    /// Use the cluster as a file system of this host.
+    /// Mount the cluster as a file system.
     Mount(mount::MountArgs),
-    /// Measure this cluster through the library, beside the raw disk.
+    /// Benchmark the cluster through the client library and compare it with the raw disk.
     Bench(bench::Bench),
     #[command(hide = true)]
     Pages(pages::Pages),
-    /// Called by systemd with three folders for units.
+    /// Generate systemd units. Called by systemd with its three generator output directories.
     #[command(hide = true)]
     GenerateUnits {
-        folders: Vec<PathBuf>,
+        dirs: Vec<PathBuf>,
     },
 }
 
@@ -158,7 +159,7 @@ fn main() -> ExitCode {
     let args = match Args::try_parse_from(&args) {
         Ok(args) => args,
         Err(e) => {
-            // The message quotes arguments, so it is taken from a second pass over escaped ones.
+            // The error message quotes arguments, so parse again with escaped arguments to get a safe one.
             let escaped = Args::try_parse_from(args.iter().map(|a| escape::bytes(a.as_encoded_bytes())));
             return ended(Ok(exit::usage(&escaped.err().unwrap_or(e), helper)), helper);
         }
@@ -166,13 +167,13 @@ fn main() -> ExitCode {
     if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_))
         && let Err(e) = host::allocator::give_back_freed_memory()
     {
-        eprintln!("pstorage: memory that a burst has used is kept: {e}");
+        eprintln!("pstorage: freed memory will not be returned to the system: {e}");
     }
     if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_) | Command::Web(_)) {
         host::open_files::raise_limit();
     }
-    let ways = if args.find_by.is_empty() { defaults::ways() } else { args.find_by };
-    let at = cluster::At { name: args.cluster, bootstrap: args.bootstrap, ways };
+    let methods = if args.find_by.is_empty() { defaults::ways() } else { args.find_by };
+    let at = cluster::At { name: args.cluster, bootstrap: args.bootstrap, ways: methods };
     let result = match args.command {
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
@@ -208,7 +209,7 @@ fn main() -> ExitCode {
         Command::Mount(a) => mount::mount(at, &a),
         Command::Bench(a) => bench::bench(&at, &a),
         Command::Pages(a) => pages::pages(Args::command(), &a),
-        Command::GenerateUnits { folders } => folders.first().map_or(Ok(()), |normal| service::generate(normal)),
+        Command::GenerateUnits { dirs } => dirs.first().map_or(Ok(()), |normal| service::generate(normal)),
     };
     ended(result.map(|()| ExitCode::SUCCESS), helper)
 }
@@ -232,9 +233,11 @@ fn command_of(name: &str) -> Option<&'static str> {
         _ => None,
     }
 }
-/// A link named after a command runs that command: `mdsd -r DIR` is `pstorage mdsd -r DIR`, `pstorage-mount DIR` is
-/// `pstorage mount DIR`; mount(8) calls `mount.fuse.pstorage` for entries of that type in fstab, and has its own meaning of some
-/// options and exit codes. Returns the arguments, and whether it is mount(8) that called.
+/// Returns the arguments, with the subcommand implied by the program name, and whether the caller is mount(8).
+///
+/// A link named after a command runs that command: `mdsd -r DIR` is `pstorage mdsd -r DIR`, and `pstorage-mount DIR` is
+/// `pstorage mount DIR`. mount(8) calls `mount.fuse.pstorage` for fstab entries of that type, and gives some options
+/// and exit codes its own meaning.
 fn by_name() -> (Vec<std::ffi::OsString>, bool) {
     let mut args: Vec<_> = std::env::args_os().collect();
     let name = args.first().map(PathBuf::from).and_then(|p| p.file_name().map(|n| n.to_string_lossy().into_owned()));

@@ -1,4 +1,4 @@
-//! `maintenance`: chunk servers that will be away are waited for.
+//! `maintenance`: marks chunk servers as temporarily offline, so that their data is not re-replicated.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -9,20 +9,20 @@ use types::CsId;
 use wire::names::MetaOp;
 use wire::status::CsState;
 
-/// Say that chunk servers will be away: their copies are not made anew elsewhere, however long it takes.
+/// Put chunk servers into maintenance, so that their data is not re-replicated however long they are offline.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl maintenance host2          all chunk servers of a host, before it is switched off
-  pstorage -c mycl maintenance --end host2    when it is back
-  pstorage -c mycl maintenance 1026 1027      by their ids
+  pstorage -c mycl maintenance host2          all chunk servers of a host, before shutting it down
+  pstorage -c mycl maintenance --end host2    once the host is back
+  pstorage -c mycl maintenance 1026 1027      specific chunk servers
 
-They serve as long as they run. While they are away files have a copy less, and when they are back they fetch what was written
-meanwhile. A chunk whose view is down to one copy does not wait for them.")]
+Servers in maintenance keep serving requests while they run. While they are offline, their chunks have one replica fewer, and
+when they return they resync the writes that they missed. A chunk that is down to one replica is re-replicated without waiting.")]
 pub struct Maintenance {
-    /// It is over: they are done without after `mds.wd.offline_tout`, as all others.
+    /// End maintenance. If the servers stay down, their data is re-replicated after `mds.wd.offline_tout` as usual.
     #[arg(long)]
     end: bool,
-    /// Ids of chunk servers, or names of hosts, as `stat` shows them.
+    /// Chunk server ids or host names, as shown by `stat`.
     #[arg(value_name = "ID|HOST", required = true)]
     which: Vec<String>,
 }
@@ -42,25 +42,29 @@ pub fn maintenance(at: &At, a: &Maintenance) -> Result<()> {
         ids.extend(named.iter().filter(|c| c.state != CsState::Releasing).map(|c| c.id));
         ensure!(
             ids.len() > before,
-            "`{word}` is being released; `pstorage -c {name} rm-cs -U {}` lets it stay",
+            "`{word}` is being removed; cancel that first with `pstorage -c {name} rm-cs -U {}`",
             named[0].id
         );
     }
     for cs in ids.iter().copied() {
         if let Err(e) = link.meta(if a.end { MetaOp::KeepCs { cs } } else { MetaOp::MaintainCs { cs } })? {
-            bail!("chunk server {cs}: {e}; `pstorage -c {name} status` shows how it stands with all of them");
+            bail!(
+                "failed to change chunk server {cs}: {e}; run `pstorage -c {name} status` to see the state \
+                 of all servers"
+            );
         }
     }
     link.close()?;
     if a.end {
-        println!("Chunk servers whose maintenance is over: {}.", list(&ids));
+        println!("Maintenance ended for chunk servers: {}.", list(&ids));
         return Ok(());
     }
     println!("Chunk servers in maintenance: {}.", list(&ids));
-    println!("Afterwards: pstorage -c {name} maintenance --end {}", a.which.join(" "));
+    println!("When finished, run: pstorage -c {name} maintenance --end {}", a.which.join(" "));
     if report.single + report.degraded + report.standby + report.blocked > 0 {
         eprintln!(
-            "pstorage: some chunks have one copy or lack some already: see `pstorage -c {name} status` before you stop a server"
+            "pstorage: some chunks are already degraded or have only one replica; check `pstorage -c {name} \
+             status` before stopping a server"
         );
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `make-mds` and `make-cs`: create repositories.
+//! `make-mds`, `make-cs` and `rm-mds`: create server repositories and remove metadata servers.
 
 use crate::cluster::{At, MDS_PORT, check_name, client_address, parse_address};
 use crate::known;
@@ -17,35 +17,36 @@ use std::time::Duration;
 use types::{ClusterId, CsId, Durability, Layout, MdsId};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
-/// Create the repository of a metadata server.
+/// Create a metadata server repository.
 #[derive(clap::Args)]
 #[command(
     after_help = "Example:\n  pstorage -c mycl make-mds -I -p -a 10.0.0.1 -r /var/lib/pstorage/mds --replicas 3:2\n  service pstorage-mdsd start\n  \
-                  pstorage -c mycl -b 10.0.0.1 make-mds -a 10.0.0.2 -r /var/lib/pstorage/mds    (a further one)"
+                  pstorage -c mycl -b 10.0.0.1 make-mds -a 10.0.0.2 -r /var/lib/pstorage/mds    (add another server)"
 )]
 pub struct MakeMds {
-    /// Create the cluster: this is its first metadata server. Without it the server joins the running cluster.
+    /// Create a new cluster with this as its first metadata server. Without -I, the server joins a running cluster.
     #[arg(short = 'I', long = "init")]
     init: bool,
-    /// With -I: ask for a password, twice. Every other host has to prove it once, by `auth-node`.
+    /// With -I: prompt for a cluster password. Every other host must then authenticate once with `auth-node`.
     #[arg(short = 'p', long = "password", requires = "init", conflicts_with_all = ["password_stdin", "no_password"])]
     password: bool,
-    /// With -I: read the password from standard input, one line.
+    /// With -I: read the password from the first line of standard input.
     #[arg(short = 'P', long, requires = "init", conflicts_with = "no_password")]
     password_stdin: bool,
-    /// Without a password also where others than this host reach it: for a network in which everybody is trusted.
+    /// Allow a cluster without a password on a non-loopback address. Use this only on a trusted network.
     #[arg(long)]
     no_password: bool,
-    /// Where it listens: this port (2510 unless given) for metadata servers, the next one for clients and chunk servers.
+    /// Listen address. PORT (default 2510) is used by metadata servers, and PORT+1 by clients and chunk servers.
     #[arg(short = 'a', long = "address", value_name = "ADDR[:PORT]")]
     address: String,
-    /// Its repository, an empty or new folder.
+    /// Repository directory. It must be empty or not exist.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     repository: PathBuf,
-    /// With -I: copies of every chunk, and how many of them a write needs.
+    /// With -I: the number of replicas per chunk, and the minimum that a write needs.
     #[arg(long, value_name = "NORM[:MIN]", default_value = "1:1", requires = "init")]
     replicas: String,
-    /// With -I: what an answered write promises: `flush` = a later flush makes it durable, `sync` = it is durable.
+    /// With -I: durability of an acknowledged write. With `flush` it is durable after the next flush; with `sync` it is
+    /// durable at once.
     #[arg(long, value_name = "flush|sync", default_value = "flush", requires = "init")]
     durability: String,
     /// Do not announce this server by multicast.
@@ -53,44 +54,44 @@ pub struct MakeMds {
     no_announce: bool,
 }
 
-/// Create the repository of a chunk server.
+/// Create a chunk server repository.
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  pstorage -c mycl -b 10.0.0.1 make-cs -r /var/lib/pstorage/cs\n  \
-                  pstorage -c mycl make-cs -r /disk2/cs -j /ssd -s 1024    (its journal on an SSD)\n  service pstorage-csd start")]
+                  pstorage -c mycl make-cs -r /disk2/cs -j /ssd -s 1024    (journal on an SSD)\n  service pstorage-csd start")]
 pub struct MakeCs {
-    /// Its repository, an empty or new folder on the disk it is to use.
+    /// Repository directory on the disk to use. It must be empty or not exist.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     repository: PathBuf,
-    /// Where it listens; any free port of the address that reaches the cluster unless given.
+    /// Listen address. Defaults to any free port on the address that routes to the cluster.
     #[arg(short = 'a', long = "address", value_name = "ADDR[:PORT]")]
     address: Option<String>,
-    /// Without a password also where others than this host reach it.
+    /// Allow a non-loopback address in a cluster without a password. Use this only on a trusted network.
     #[arg(long)]
     no_password: bool,
-    /// Its group of disks, by convention the higher the faster; files choose theirs by `set-attr tier=N`.
+    /// Storage tier. By convention, higher tiers are faster. Assign files to a tier with `set-attr tier=N`.
     #[arg(short, long, value_name = "0..3", default_value_t = 0, value_parser = parse_tier)]
     tier: u8,
-    /// Host it stands on, for placement; the one that it is started on unless given.
+    /// Host name used for replica placement. Defaults to the host on which the server is started.
     #[arg(long)]
     host: Option<String>,
-    /// Put its journal below this folder of a faster device; several servers may name the same one.
+    /// Put the journal below this directory on a faster device. Several servers can share the directory.
     #[arg(short = 'j', long, value_name = "PATH")]
     journal_on: Option<PathBuf>,
-    /// Journal, MiB.
+    /// Journal size, in MiB.
     #[arg(short = 's', long, value_name = "MIB", default_value_t = 256)]
     journal: u64,
-    /// Data segments, MiB each.
+    /// Size of each data segment, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 256)]
     segment: u64,
-    /// Shared-memory ring, MiB.
+    /// Size of the shared-memory ring, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 32)]
     ring: u64,
-    /// Read cache, MiB.
+    /// Size of the read cache, in MiB.
     #[arg(long, value_name = "MIB", default_value_t = 128)]
     cache: u64,
 }
 
-/// NORM[:MIN].
+/// Parses `NORM[:MIN]`. MIN defaults to NORM - 1, but is at least 1.
 pub fn parse_replicas(text: &str) -> Result<(u8, u8)> {
     let (n, m) = text.split_once(':').map_or((text, None), |(n, m)| (n, Some(m)));
     let parsed = n.parse::<u8>().ok().and_then(|n| {
@@ -98,55 +99,58 @@ pub fn parse_replicas(text: &str) -> Result<(u8, u8)> {
         (1..=15).contains(&n).then_some(())?;
         (1..=n).contains(&m).then_some((n, m))
     });
-    parsed.with_context(|| format!("replicas `{text}`: NORM[:MIN] with 1 to 15 copies and MIN at most NORM, as 3:2"))
+    parsed.with_context(|| {
+        format!(
+            "invalid replicas `{text}`: expected NORM[:MIN] with NORM from 1 to 15 and MIN from 1 to NORM, for \
+         example 3:2"
+        )
+    })
 }
 
-/// The number of a tier.
 pub fn parse_tier(text: &str) -> Result<u8> {
-    text.parse().ok().filter(|t| *t < types::TIERS).with_context(|| format!("tier `{text}`: a number from 0 to 3"))
+    text.parse()
+        .ok()
+        .filter(|t| *t < types::TIERS)
+        .with_context(|| format!("invalid tier `{text}`: expected a number from 0 to 3"))
 }
 
-/// A new cluster's layout.
+/// Returns the root layout of a new cluster.
 pub fn layout(replicas: (u8, u8), durability: Durability) -> Layout {
     Layout { norm: replicas.0, min: replicas.1, durability, ..Layout::default() }
 }
-/// `flush` or `sync`.
 pub fn parse_durability(text: &str) -> Result<Durability> {
     match text {
         "flush" => Ok(Durability::Flush),
         "sync" => Ok(Durability::Sync),
-        _ => bail!("durability `{text}`: `flush` or `sync`"),
+        _ => bail!("invalid durability `{text}`: expected `flush` or `sync`"),
     }
 }
 
-/// One metadata server of a new group.
+/// The parameters of a new metadata server.
 pub struct NewMds<'a> {
-    /// Cluster name.
     pub name: &'a str,
-    /// Hidden id.
     pub cluster: ClusterId,
-    /// Who it is.
     pub id: u32,
-    /// All of the group with lower ports.
+    /// The id and peer address of every metadata server, including this one.
     pub peers: &'a [(u32, SocketAddr)],
-    /// The voters with which the group was born; empty: all of `peers`.
+    /// The initial voters of the Raft group. Empty means all of `peers`.
     pub born: &'a [MdsId],
-    /// Root layout.
+    /// Layout of the root directory.
     pub layout: Layout,
-    /// Bytes of a log segment.
+    /// Size of a log segment, in bytes.
     pub segment_bytes: u64,
-    /// It announces itself by multicast.
+    /// Whether the server announces itself by multicast.
     pub announce: bool,
-    /// The cluster has a password.
+    /// Whether the cluster has a password.
     pub secured: bool,
 }
 
-/// Makes its repository.
+/// Creates a metadata server repository in `dir`.
 pub fn new_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
     repo::create_folder(dir)?;
     fill_mds(dir, new)
 }
-/// Makes its repository in the folder made by [`repo::create_folder`].
+/// Formats a metadata server repository in a directory prepared by [`repo::create_repository_dir`].
 fn fill_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
     let _lock = FolderLock::take(dir)?;
     let disk = RealDisk::open(&repo::store_folder(dir), Options::default())?;
@@ -154,7 +158,7 @@ fn fill_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
     let voters = if new.born.is_empty() { first } else { new.born.to_vec() };
     let config =
         consensus::Config { cluster: new.cluster, me: MdsId(new.id), voters, segment_bytes: new.segment_bytes };
-    consensus::format(&mut disk.folder(), &config).with_context(|| format!("format `{}`", dir.display()))?;
+    consensus::format(&mut disk.folder(), &config).with_context(|| format!("failed to format `{}`", dir.display()))?;
     let created = crate::link::wall_base().saturating_add_unsigned(host::clock::now().0);
     let desc = MdsRepo {
         version: REPO_VERSION,
@@ -172,14 +176,17 @@ fn fill_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
 }
 
 pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
-    // A new cluster never gets the name of one that this host knows by accident.
+    // Require an explicit name, so that a new cluster never takes the default cluster's name by accident.
     if a.init && at.name.is_none() {
         return Err(crate::defaults::nameless());
     }
     let name = at.name()?;
     let address = parse_address(&a.address, MDS_PORT)?;
     if address.port() == u16::MAX || address.port() == 0 {
-        bail!("address `{}`: two consecutive ports are needed, the lower one from 1 to 65534", a.address);
+        bail!(
+            "invalid address `{}`: the server needs two consecutive ports, so the port must be from 1 to 65534",
+            a.address
+        );
     }
     if !a.init {
         return join(at, name, address, &a);
@@ -187,8 +194,8 @@ pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
     let secured = a.password || a.password_stdin;
     if !secured && !a.no_password && !address.ip().is_loopback() {
         bail!(
-            "whoever reaches {address} could do everything with the cluster: give it a password with -p, or say --no-password if \
-             everybody in that network is trusted"
+            "any host that can reach {address} would have full access to the cluster; set a password with \
+             -p, or use --no-password if the whole network is trusted"
         );
     }
     let replicas = parse_replicas(&a.replicas)?;
@@ -216,38 +223,38 @@ pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
         f.write_key(name)?;
     }
     known::replace(name, cluster, &[(MdsId(1), client_address(address))]);
-    println!("Cluster `{name}` with metadata server 1 at {address} in {}.", a.repository.display());
+    println!("Created cluster `{name}` with metadata server 1 at {address} in {}.", a.repository.display());
     if replicas.0 == 1 {
         println!(
-            "Warning: every chunk will have one copy; a lost disk loses data. With three chunk servers make it three:\n  \
-             pstorage -c {name} set-attr -p -R / replicas=3:2"
+            "Warning: every chunk will have only one replica, so a disk failure loses data. Once you have \
+             three chunk servers, run:\n  pstorage -c {name} set-attr -p -R / replicas=3:2"
         );
     }
     service::made(Kind::Mds, name, 1, &a.repository);
     if secured {
         println!(
-            "This host has its key. On each other one run, once\n  pstorage -c {name} -b {} auth-node",
+            "This host is authenticated. On every other host, run once:\n  pstorage -c {name} -b {} auth-node",
             address.ip()
         );
     }
     Ok(())
 }
 
-/// In a cluster without a password that so far is reached from this host only, a server that others reach has to be wished for.
-fn check_open(name: &str, secured: bool, insists: bool, address: SocketAddr, group: &Group) -> Result<()> {
-    if !secured && !insists && !address.ip().is_loopback() && group.mds.iter().all(|m| m.1.ip().is_loopback()) {
+/// Requires `--no-password` before a server exposes a cluster that has no password and has so far been loopback-only.
+fn check_open(name: &str, secured: bool, no_password: bool, address: SocketAddr, group: &Group) -> Result<()> {
+    if !secured && !no_password && !address.ip().is_loopback() && group.mds.iter().all(|m| m.1.ip().is_loopback()) {
         bail!(
-            "cluster `{name}` has no password, and whoever reaches {address} could do everything with it: choose a loopback \
-             address, or say --no-password if everybody in that network is trusted"
+            "cluster `{name}` has no password, so any host that can reach {address} would have full access; \
+             choose a loopback address, or use --no-password if the whole network is trusted"
         );
     }
     Ok(())
 }
 
-/// Bytes of a log segment.
+/// Size of a Raft log segment, in bytes.
 const LOG_SEGMENT: u64 = 64 << 20;
 
-/// A further metadata server for a running cluster.
+/// Adds a metadata server to a running cluster.
 fn join(at: &At, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
     let dir = a.repository.as_path();
     repo::create_folder(dir)?;
@@ -258,17 +265,18 @@ fn join(at: &At, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
         let nonce = host::random::nonzero_u64()?;
         let (id, cluster, born, group) = match link.meta(MetaOp::NewMds { nonce, addr: address.to_string() })? {
             Ok(MetaOutcome::Mds { id, cluster, born, group }) => (id, cluster, born, group),
-            Ok(other) => bail!("the cluster answered {other:?} instead of an id"),
+            Ok(other) => bail!("unexpected reply from the cluster: expected a server id, got {other:?}"),
             Err(MetaError::Exists) => bail!(
-                "a metadata server of cluster `{name}` has address {address} already: name another one, or remove that one with \
-                 `pstorage -c {name} rm-mds ID` (its id is shown by `pstorage -c {name} status`)"
+                "a metadata server of cluster `{name}` already uses address {address}; choose another \
+                 address, or remove that server with `pstorage -c {name} rm-mds ID` (`pstorage -c {name} \
+                 status` shows its id)"
             ),
-            Err(e) => bail!("the cluster takes no further metadata server: {e}"),
+            Err(e) => bail!("failed to add a metadata server: {e}"),
         };
         link.close()?;
         let mut peers = vec![];
         for (m, a) in &group {
-            peers.push((m.0, a.parse().with_context(|| format!("address `{a}` of metadata server {m}"))?));
+            peers.push((m.0, a.parse().with_context(|| format!("invalid address `{a}` for metadata server {m}"))?));
         }
         let new = NewMds {
             name,
@@ -282,36 +290,37 @@ fn join(at: &At, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
             secured,
         };
         fill_mds(dir, &new).with_context(|| {
-            format!("metadata server {id} is known to the cluster and cannot be made; forget it with `rm-mds {id}`")
+            format!(
+                "metadata server {id} was registered, but its repository could not be created; remove it \
+                 with `rm-mds {id}`"
+            )
         })?;
         Ok(id)
     };
     let id = match made() {
         Ok(id) => id,
         Err(e) => {
-            // Nothing of ours may stay behind: the next try finds an empty folder again.
+            // Clean up, so that a retry finds an empty directory.
             let _ = std::fs::remove_dir_all(repo::store_folder(dir));
             let _ = std::fs::remove_file(dir.join(host::lock::LOCK_NAME));
             return Err(e);
         }
     };
-    println!("Metadata server {id} of cluster `{name}` at {address} in {}.", dir.display());
-    println!("It follows the others as soon as it runs, and decides with them when that makes their number odd.");
+    println!("Created metadata server {id} of cluster `{name}` at {address} in {}.", dir.display());
+    println!("It joins as a non-voting member and becomes a voter once the number of voters would be odd.");
     service::made(Kind::Mds, name, id.0, dir);
     Ok(())
 }
 
-/// Take a metadata server out of the cluster.
+/// Remove a metadata server from the cluster.
 #[derive(clap::Args)]
-#[command(
-    after_help = "Example:\n  pstorage -c mycl rm-mds 2\n\nIts id is shown by `pstorage -c mycl status`. It leaves for \
-                        ever: its folder can be removed afterwards."
-)]
+#[command(after_help = "Example:\n  pstorage -c mycl rm-mds 2\n\n`pstorage -c mycl status` shows the ids. Removal is \
+                        permanent; the server's repository can be deleted afterwards.")]
 pub struct RmMds {
-    /// Its id.
+    /// Id of the metadata server.
     #[arg(value_name = "ID")]
     id: u32,
-    /// Do not wait until it has left.
+    /// Do not wait for the removal to complete.
     #[arg(long)]
     no_wait: bool,
 }
@@ -319,83 +328,81 @@ pub struct RmMds {
 pub fn rm_mds(at: &At, a: &RmMds) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, Duration::from_secs(10))?;
-    let who = MdsId(a.id);
-    match link.meta(MetaOp::RmMds { mds: who })? {
+    let mds_id = MdsId(a.id);
+    match link.meta(MetaOp::RmMds { mds: mds_id })? {
         Ok(_) => {}
         Err(MetaError::NoMds) => {
-            bail!("cluster `{name}` has no metadata server {who}; see `pstorage -c {name} status` for those it has")
+            bail!("cluster `{name}` has no metadata server {mds_id}; `pstorage -c {name} status` lists its servers")
         }
         Err(MetaError::Quorum) => {
             let r = link.status()?;
             let dead: Vec<String> =
-                r.mds.iter().filter(|m| !m.alive && m.id != who).map(|m| format!("{} ({})", m.id, m.addr)).collect();
+                r.mds.iter().filter(|m| !m.alive && m.id != mds_id).map(|m| format!("{} ({})", m.id, m.addr)).collect();
             if dead.is_empty() {
                 bail!(
-                    "metadata server {who} cannot leave: without it the cluster has none that decides. Make another one first with \
-                     `pstorage -c {name} make-mds -a ADDR -r DIR` and start it"
+                    "cannot remove metadata server {mds_id}: the cluster would have no voting member left. \
+                     First add another with `pstorage -c {name} make-mds -a ADDR -r DIR` and start it"
                 );
             }
             bail!(
-                "metadata server {who} cannot leave: without it those that run are no majority. Start {}, or remove what is \
-                 dead for good first",
+                "cannot remove metadata server {mds_id}: the remaining running servers would not form a quorum. \
+                 Start {}, or first remove the servers that have failed permanently",
                 dead.join(", ")
             );
         }
-        Err(e) => bail!("metadata server {who} cannot leave: {e}"),
+        Err(e) => bail!("cannot remove metadata server {mds_id}: {e}"),
     }
-    let begun = std::time::Instant::now();
-    while !a.no_wait && link.status()?.mds.iter().any(|m| m.id == who) {
-        if begun.elapsed() > Duration::from_secs(30) {
+    let started = std::time::Instant::now();
+    while !a.no_wait && link.status()?.mds.iter().any(|m| m.id == mds_id) {
+        if started.elapsed() > Duration::from_secs(30) {
             bail!(
-                "metadata server {who} is to leave and has not left yet; it goes on by itself: see `pstorage -c {name} status`"
+                "timed out waiting for metadata server {mds_id} to leave; the removal continues in the \
+                 background, see `pstorage -c {name} status`"
             );
         }
         link.rest(Duration::from_millis(50))?;
     }
     link.close()?;
-    println!("Metadata server {who} has left cluster `{name}`{}.", if a.no_wait { " or is about to" } else { "" });
+    println!("Metadata server {mds_id} {} removed from cluster `{name}`.", if a.no_wait { "is being" } else { "was" });
     Ok(())
 }
 
-/// A new chunk server.
+/// The parameters of a new chunk server.
 pub struct NewCs<'a> {
-    /// Cluster name.
     pub name: &'a str,
-    /// Hidden id.
     pub cluster: ClusterId,
-    /// Who it is.
     pub id: CsId,
-    /// Where it listens.
+    /// Listen address.
     pub addr: SocketAddr,
-    /// Host; empty = the one that it is started on.
+    /// Host name for placement. Empty means the host on which the server is started.
     pub host: String,
-    /// Its group of disks.
     pub tier: u8,
-    /// Metadata servers with lower ports.
+    /// The id and peer address of each metadata server.
     pub mds: Vec<(u32, SocketAddr)>,
-    /// Folder of another device for its journal.
+    /// Directory on another device for the journal.
     pub journal_on: Option<&'a Path>,
     /// Sizes in bytes.
     pub journal: u64,
     pub segment: u64,
     pub ring: u64,
     pub cache: u64,
-    /// The cluster has a password.
+    /// Whether the cluster has a password.
     pub secured: bool,
 }
-/// Makes its repository in the folder made by [`repo::create_folder`].
+/// Formats a chunk server repository in a directory prepared by [`repo::create_repository_dir`].
 pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
     let _lock = FolderLock::take(dir)?;
     let disk = RealDisk::open(&repo::store_folder(dir), Options::default())?;
     let config = chunk_store::StoreConfig {
         cluster: new.cluster,
         cs: new.id,
-        // One that is replaced at once need not be large.
+        // A journal that is replaced immediately below can be small.
         journal_bytes: if new.journal_on.is_some() { 1 << 20 } else { new.journal },
         segment_bytes: new.segment,
         max_segments: None,
     };
-    chunk_store::format(&mut disk.folder(), &config).with_context(|| format!("format `{}`", dir.display()))?;
+    chunk_store::format(&mut disk.folder(), &config)
+        .with_context(|| format!("failed to format `{}`", dir.display()))?;
     if let Some(device) = new.journal_on {
         journal::replace(dir, Some(&journal::home(device, new.cluster, new.id)), new.journal, || Ok(()))?;
     }
@@ -416,13 +423,13 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
     repo::write(dir, "cs.json", &desc)
 }
 
-/// Asks the group for an id.
+/// Requests a new chunk server id from the metadata servers.
 pub fn new_cs_id(link: &mut Link) -> Result<CsId> {
     let nonce = host::random::nonzero_u64()?;
     match link.meta(MetaOp::NewCs { nonce })? {
         Ok(MetaOutcome::Cs(id, _)) => Ok(id),
-        Ok(other) => bail!("the cluster answered {other:?} instead of an id"),
-        Err(e) => bail!("the cluster gives no id: {e}"),
+        Ok(other) => bail!("unexpected reply from the cluster: expected a server id, got {other:?}"),
+        Err(e) => bail!("failed to allocate a chunk server id: {e}"),
     }
 }
 
@@ -433,7 +440,7 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
     let device = a.journal_on.as_deref().map(journal::device).transpose()?;
     for (what, mib, least) in [("segment", a.segment, 8), ("ring", a.ring, 1)] {
         if mib < least {
-            bail!("--{what} {mib}: at least {least} MiB");
+            bail!("invalid --{what} {mib}: the minimum is {least} MiB");
         }
     }
     repo::create_folder(&a.repository)?;
@@ -473,7 +480,7 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
     let id = match made() {
         Ok(id) => id,
         Err(e) => {
-            // Nothing of ours may stay behind: the next try finds an empty folder again.
+            // Clean up, so that a retry finds an empty directory.
             let _ = journal::discard(&a.repository);
             let _ = std::fs::remove_dir_all(repo::store_folder(&a.repository));
             let _ = std::fs::remove_file(a.repository.join(host::lock::LOCK_NAME));
@@ -481,30 +488,29 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
         }
     };
     let size = units::bytes(journal) + &device.map_or(String::new(), |d| format!(" below {}", d.display()));
-    println!("Chunk server {id} of cluster `{name}` in {} (journal {size}).", a.repository.display());
+    println!("Created chunk server {id} of cluster `{name}` in {} (journal {size}).", a.repository.display());
     service::made(Kind::Cs, name, id.0, &a.repository);
     Ok(())
 }
 
-/// Says so while data has one copy.
+/// Prints a warning if the cluster's default layout has only one replica.
 fn warn_single(name: &str, link: &mut Link) -> Result<()> {
     if link.status()?.norm == 1 {
         println!(
-            "Warning: cluster `{name}` keeps one copy of every chunk; a lost disk loses data. With three chunk servers make it \
-             three:\n  pstorage -c {name} set-attr -p -R / replicas=3:2"
+            "Warning: cluster `{name}` stores only one replica of each chunk, so a disk failure loses data. \
+             Once you have three chunk servers, run:\n  pstorage -c {name} set-attr -p -R / replicas=3:2"
         );
     }
     Ok(())
 }
 
-/// The address from which this host reaches `to`.
+/// Returns the local address from which this host reaches `to`.
 pub fn own_address(to: SocketAddr) -> Result<std::net::IpAddr> {
     let any: SocketAddr = if to.is_ipv4() { "0.0.0.0:0".parse()? } else { "[::]:0".parse()? };
     let s = std::net::UdpSocket::bind(any)?;
     s.connect(to)?;
     Ok(s.local_addr()?.ip())
 }
-/// This host's name.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
@@ -514,11 +520,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_as_people_write_them() {
+    fn replica_counts_are_parsed() {
         assert_eq!(parse_replicas("3:2").unwrap(), (3, 2));
         assert_eq!(parse_replicas("3").unwrap(), (3, 2));
         assert_eq!(parse_replicas("1").unwrap(), (1, 1));
-        assert_eq!(parse_replicas("5").unwrap(), (5, 4), "one may be away");
+        assert_eq!(parse_replicas("5").unwrap(), (5, 4), "the default minimum tolerates one offline replica");
         for bad in ["0", "2:3", "16", "3:0", "x", "3:"] {
             assert!(parse_replicas(bad).is_err(), "{bad}");
         }

@@ -1,5 +1,5 @@
-//! Asks the metadata servers for the state of the cluster, in bounded time and without a session, so it also works when there is
-//! no quorum or no server at all.
+//! Polls the metadata servers for the cluster's state. It uses no session and has bounded timeouts, so it also works
+//! without a quorum or with all servers down.
 
 use crate::cluster::{At, parse_bootstrap};
 use crate::link::Link;
@@ -17,8 +17,8 @@ use wire::names::{MetaOp, MetaOutcome};
 use wire::status::ClusterReport;
 use wire::{FromMds, Msg, ToMds};
 
-/// A server that is silent for this long counts as down. A poll takes at most three times as long, which is within the default
-/// scrape timeout of Prometheus.
+/// A server that does not reply within this time counts as down. A poll takes at most three times as long, which is
+/// within the default scrape timeout of Prometheus.
 const TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// The cluster at one moment. Without a leader (`report.current` is false) only `report.mds` is up to date.
@@ -38,7 +38,10 @@ impl Connection {
     fn open(name: &str, lower: SocketAddr, cluster: Option<ClusterId>) -> Result<Connection> {
         let (line, hello) = probe::greet(name, lower, Asker::with_key(keys::client_id(name)?), TIMEOUT)?;
         let Some(line) = line else { return Err(keys::none(name)) };
-        ensure!(cluster.is_none_or(|id| id == hello.cluster), "it belongs to another cluster with the same name");
+        ensure!(
+            cluster.is_none_or(|id| id == hello.cluster),
+            "the server belongs to a different cluster with the same name"
+        );
         Ok(Connection { line, features: hello.features() })
     }
 
@@ -59,13 +62,13 @@ impl Connection {
 
     fn call<T>(&mut self, query: Msg, parse: impl Fn(Msg) -> Option<T>) -> Result<T> {
         self.line.send(&query)?;
-        // Notices about keys may come first.
+        // Messages about keys may arrive before the reply.
         for _ in 0..8 {
             if let Some(reply) = parse(self.line.receive()?) {
                 return Ok(reply);
             }
         }
-        bail!("it sends something other than a reply")
+        bail!("the server sent unexpected messages instead of a reply")
     }
 }
 
@@ -73,20 +76,20 @@ impl Connection {
 pub struct Monitor {
     at: At,
     cluster: Option<ClusterId>,
-    /// Lower ports of the metadata servers.
+    /// Peer addresses of the metadata servers.
     addresses: Vec<SocketAddr>,
     leader: Option<Connection>,
-    /// A search for the cluster by name, which runs while no known address answers.
+    /// A background search for the cluster by name, which runs while no known address responds.
     search: Option<Receiver<Result<Group>>>,
 }
 
 impl Monitor {
-    /// Finds the cluster, trying for `patience`.
-    pub fn open(at: &At, patience: Duration) -> Result<Monitor> {
-        Ok(Monitor::of(at, &locate(at, patience)?))
+    /// Finds the cluster, retrying for up to `timeout`.
+    pub fn open(at: &At, timeout: Duration) -> Result<Monitor> {
+        Ok(Monitor::of(at, &locate(at, timeout)?))
     }
 
-    /// Like [`Self::open`], but a cluster whose servers are all down is no error.
+    /// Like [`Self::open`], but succeeds even if all of the cluster's servers are down.
     pub fn open_even_if_down(at: &At) -> Result<Monitor> {
         match Monitor::open(at, Duration::ZERO) {
             Err(e) if find::is_down(&e) => {
@@ -101,13 +104,13 @@ impl Monitor {
         }
     }
 
-    /// For a cluster that has been found already.
+    /// Creates a monitor for a cluster that has already been found.
     pub fn of(at: &At, group: &Group) -> Monitor {
         let addresses = group.lower().into_iter().map(|(_, address)| address).collect();
         Monitor { at: at.clone(), cluster: Some(group.cluster), addresses, leader: None, search: None }
     }
 
-    /// Fails with [`NoAnswer`] if no metadata server answers.
+    /// Returns the current state. Fails with [`Unreachable`] if no metadata server responds.
     pub fn poll(&mut self) -> Result<Snapshot> {
         let from_leader = self.leader.as_mut().and_then(|c| c.ask().ok()).filter(|s| s.report.current);
         let snapshot = match from_leader {
@@ -126,7 +129,8 @@ impl Monitor {
         Ok(snapshot)
     }
 
-    /// Like [`Self::poll`], and the allocatable space is filled in even if the leader's release has no health report.
+    /// Like [`Self::poll`], but also fills in the allocatable space if the leader runs a release without health
+    /// reports.
     pub fn poll_with_space(&mut self) -> Result<Snapshot> {
         let mut snapshot = self.poll()?;
         if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
@@ -138,14 +142,14 @@ impl Monitor {
         Ok(snapshot)
     }
 
-    /// Asks all servers at once, and returns as soon as the leader has answered.
+    /// Queries all servers concurrently and returns as soon as the leader replies.
     fn ask_all(&mut self) -> Result<Snapshot> {
         let (sender, replies) = channel();
         for address in self.addresses.iter().copied() {
             let (name, cluster, sender) = (self.at.name()?.to_owned(), self.cluster, sender.clone());
             std::thread::Builder::new().name("monitor".into()).spawn(move || {
                 let reply = Connection::open(&name, address, cluster).and_then(|mut c| Ok((c.ask()?, c)));
-                // The receiver is gone once the leader has answered.
+                // The receiver is dropped once the leader has replied.
                 let _ = sender.send((address, reply));
             })?;
         }
@@ -167,7 +171,7 @@ impl Monitor {
             errors.sort();
             return Err(NoAnswer::new(self.at.name()?, &self.addresses, &errors.join("; ")).into());
         };
-        // Followers do not hear from each other, so their own view of who is up is useless.
+        // Followers do not hear from each other, so they cannot tell which servers are up.
         for mds in &mut newest.report.mds {
             (mds.alive, mds.leader) = (answered.contains(&mds.id), false);
         }
@@ -191,9 +195,9 @@ impl Monitor {
     }
 }
 
-fn locate(at: &At, patience: Duration) -> Result<Group> {
+fn locate(at: &At, timeout: Duration) -> Result<Group> {
     let name = at.name()?;
-    let group = find::find(at, Asker::with_key(keys::client_id(name)?), patience)?;
+    let group = find::find(at, Asker::with_key(keys::client_id(name)?), timeout)?;
     if group.locked {
         return Err(keys::none(name));
     }

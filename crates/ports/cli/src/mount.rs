@@ -1,4 +1,4 @@
-//! `mount`: the cluster as a file system of this host.
+//! `mount`: mounts the cluster as a FUSE file system.
 
 mod cache;
 mod guard;
@@ -20,36 +20,43 @@ use std::time::Duration;
 use types::{Incarnation, InodeId, Nanos};
 use wire::names::{MetaOp, SetAttr};
 
-/// What a helper of mount(8) is told instead of its -f, which means something else here.
+/// Replaces the `-f` (fake mount) passed by mount(8), because `-f` means foreground here.
 pub const PRETEND: &str = "--pretend";
-/// How long to look for the cluster.
+/// Time limit for finding the cluster.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// What a process in the background tells the one that started it.
+/// The line with which a background process tells its parent that the mount is ready.
 const READY: &str = "mounted";
 
-/// Use the cluster as a file system of this host.
+/// Mount the cluster as a file system.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl mount /mnt/mycl
   pstorage-mount -c mycl -o ro,allow_other /mnt/mycl
   pstorage-mount -c mycl -C /ssd/cache -R 20000 /mnt/mycl
-  umount /mnt/mycl                               writes out what is in memory, then ends
+  umount /mnt/mycl                               write back buffered data and unmount
 
-In fstab, with a link `mount.fuse.pstorage` to this program in /sbin (packages have it):
+To mount from fstab, /sbin needs a link `mount.fuse.pstorage` to this program (the packages install it):
   pstorage://mycl /mnt/mycl fuse.pstorage rw,nosuid,nodev,nofail,_netdev 0 0
-`_netdev` waits for the network and the servers of this host; with `nofail` the host starts also without the cluster.
+`_netdev` waits for the network and this host's servers. `nofail` lets the host boot even if the cluster is unavailable.
 
-Options of its own beside the usual ones: cache=auto|strict|none (auto: the kernel keeps pages under a lease, names and
-attributes for a second, or until another host changes them; strict: names and attributes never; none: nothing, and writes
-go straight to the servers),
-cache=/PATH,cachesize=MIB (a read cache in that file, as -C and -R; see pstorage-ssd(7)),
-soft=SECONDS (operations that have no answer by then fail with an I/O error instead of waiting for the cluster),
-metrics=ADDR:PORT[-PORT] (serve metrics for Prometheus at the first free port),
-full=error|wait (error: who writes where there is no room is told so; wait: it waits until there is some),
-queue=auto|device (auto: the kernel hands requests over by io_uring, if `echo Y > /sys/module/fuse/parameters/enable_uring` was done
-before the mount; device: never).")]
+In addition to the standard mount options, -o accepts the following.
+
+cache=auto|strict|none: with auto, the kernel caches pages under a lease, and caches names and attributes for a second or until
+another host changes them. With strict, names and attributes are never cached. With none, nothing is cached and writes go
+directly to the servers.
+
+cache=/PATH,cachesize=MIB: use a read cache in that file, like -C and -R. See pstorage-ssd(7).
+
+soft=SECONDS: fail an operation with an I/O error after this time instead of waiting for the cluster.
+
+metrics=ADDR:PORT[-PORT]: serve Prometheus metrics on the first free port.
+
+full=error|wait: when the cluster is full, fail writes with ENOSPC (error) or block them until space is free (wait).
+
+queue=auto|device: with auto, the kernel passes requests through io_uring if
+`echo Y > /sys/module/fuse/parameters/enable_uring` was run before mounting. With device, it always uses /dev/fuse.")]
 pub struct MountArgs {
-    /// `pstorage://NAME` (or -c), and the mount point.
+    /// The cluster as `pstorage://NAME` (or use -c), and the mount point.
     #[arg(value_name = "[pstorage://NAME] DIR", num_args = 1..=2, required = true)]
     what: Vec<PathBuf>,
     /// Mount options, separated by commas.
@@ -57,42 +64,42 @@ pub struct MountArgs {
     options: Vec<String>,
     #[command(flatten)]
     read_cache: cache::CacheArgs,
-    /// File for messages.
+    /// Append log messages to FILE.
     #[arg(short = 'l', long = "log", value_name = "FILE")]
     log: Option<PathBuf>,
-    /// Permission bits of the root folder, octal.
+    /// Permission bits of the root directory, in octal.
     #[arg(short = 'm', long = "mode", value_name = "MODE")]
     mode: Option<String>,
-    /// Owner of the root folder, a name or a number.
+    /// Owner of the root directory, as a name or numeric id.
     #[arg(short = 'u', long = "user", value_name = "USER")]
     user: Option<String>,
-    /// Group of the root folder, a name or a number.
+    /// Group of the root directory, as a name or numeric id.
     #[arg(short = 'g', long = "group", value_name = "GROUP")]
     group: Option<String>,
     /// Stay in the foreground.
     #[arg(short = 'f', long)]
     foreground: bool,
-    /// Unmount when the process that started this one ends.
+    /// Unmount when the parent process exits.
     #[arg(long)]
     pub with_parent: bool,
-    /// Everything but the mount itself; mount(8) calls it -f.
+    /// Check the arguments but do not mount. This is the -f option of mount(8).
     #[arg(long, hide = true)]
     pretend: bool,
-    /// Nothing; mount(8) passes it on.
+    /// Ignored; passed by mount(8).
     #[arg(short = 'n', hide = true)]
     no_mtab: bool,
-    /// Nothing; mount(8) passes it on.
+    /// Ignored; passed by mount(8).
     #[arg(short = 's', hide = true)]
     sloppy: bool,
-    /// Nothing; mount(8) passes it on.
+    /// Ignored; passed by mount(8).
     #[arg(short = 'v', hide = true)]
     verbose: bool,
-    /// Nothing; mount(8) passes it on.
+    /// Ignored; passed by mount(8).
     #[arg(short = 't', hide = true)]
     kind: Option<String>,
 }
 
-/// What the command line says, checked.
+/// The validated command line.
 struct Wanted {
     at: At,
     point: PathBuf,
@@ -124,41 +131,42 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
     let (spec, point) = match a.what.as_slice() {
         [point] => (None, point),
         [spec, point] => (Some(spec), point),
-        _ => bail!("name the mount point"),
+        _ => bail!("no mount point specified"),
     };
     if let Some(spec) = spec {
         let text = spec.to_string_lossy();
         let name = text.strip_prefix("pstorage://").unwrap_or(&text).trim_end_matches('/');
         if at.name.as_deref().is_some_and(|n| n != name) {
-            bail!("`{text}` names another cluster than -c {}", at.name.unwrap_or_default());
+            bail!("`{text}` conflicts with -c {}; specify only one cluster", at.name.unwrap_or_default());
         }
         at.name = Some(name.to_owned());
     }
     let mut options = Options { fsname: format!("pstorage://{}", at.name()?), ..Options::default() };
     if rustix::process::geteuid().is_root() {
-        // Everybody on the host, as with every other file system that root mounts.
+        // Like any other file system mounted by root, this one is accessible to all users.
         options.allow_other = true;
     }
-    let (mut soft, mut waits_for_room, mut over_io_uring) = (None, false, true);
+    let (mut soft, mut wait_for_space, mut over_io_uring) = (None, false, true);
     let mut read_cache = a.read_cache.clone();
     let mut metrics = None;
     for text in &a.options {
         for o in text.split(',') {
             if let Some(ports) = o.strip_prefix("metrics=") {
-                metrics = Some(ports.parse().map_err(|e| anyhow!("-o metrics: {e}"))?);
+                metrics = Some(ports.parse().map_err(|e| anyhow!("invalid option -o metrics: {e}"))?);
                 continue;
             }
             match o.strip_prefix("soft=") {
                 Some(s) => {
-                    let s: u64 = s.parse().with_context(|| format!("-o {o}: not a number of seconds"))?;
+                    let s: u64 =
+                        s.parse().with_context(|| format!("invalid option -o {o}: expected a number of seconds"))?;
                     soft = Some(Nanos::from_secs(s.max(1)));
                 }
-                None if o == "full=wait" => waits_for_room = true,
-                None if o == "full=error" => waits_for_room = false,
-                None if o.starts_with("full=") => bail!("-o {o}: full is error or wait"),
+                None if o == "full=wait" => wait_for_space = true,
+                None if o == "full=error" => wait_for_space = false,
+                None if o.starts_with("full=") => bail!("invalid option -o {o}: expected full=error or full=wait"),
                 None if o == "queue=device" => over_io_uring = false,
                 None if o == "queue=auto" => over_io_uring = true,
-                None if o.starts_with("queue=") => bail!("-o {o}: queue is auto or device"),
+                None if o.starts_with("queue=") => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
                 None if read_cache.take(o)? => {}
                 None => options.parse(o)?,
             }
@@ -178,61 +186,71 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
     };
     let root = (root != SetAttr::default()).then_some(root);
     let settings = Settings { cache, read_only: options.read_only(), soft };
-    Ok(Wanted { at, point: point.clone(), options, settings, metrics, waits_for_room, over_io_uring, root, read_cache })
+    Ok(Wanted {
+        at,
+        point: point.clone(),
+        options,
+        settings,
+        metrics,
+        waits_for_room: wait_for_space,
+        over_io_uring,
+        root,
+        read_cache,
+    })
 }
 fn mode(text: &str) -> Result<u16> {
     let mode = u16::from_str_radix(text, 8).ok().filter(|m| *m <= 0o7777);
-    mode.with_context(|| format!("-m {text}: not permission bits in octal, such as 755"))
+    mode.with_context(|| format!("invalid mode -m {text}: expected octal permission bits, such as 755"))
 }
-/// A user's or group's number, by the host's own list.
+/// Resolves a user or group name to its id, using the file `list`.
 fn id(list: &str, what: &str, name: &str) -> Result<u32> {
     if let Ok(n) = name.parse() {
         return Ok(n);
     }
-    let text = std::fs::read_to_string(list).with_context(|| format!("read `{list}`"))?;
+    let text = std::fs::read_to_string(list).with_context(|| format!("failed to read `{list}`"))?;
     let mut lines = text.lines().map(|l| l.split(':').collect::<Vec<_>>());
     let line = lines.find(|f| f.first() == Some(&name));
     let number = line.and_then(|f| f.get(2)?.parse().ok());
-    number.with_context(|| format!("no {what} `{name}` on this host; give a number"))
+    number.with_context(|| format!("{what} `{name}` not found on this host; use a numeric id"))
 }
 
-/// Set for a process that is to go on in the background: which of the two it is.
+/// Environment variable that marks a background process and holds its role.
 const BACKGROUND: &str = "PSTORAGE_MOUNT_BACKGROUND";
-/// Waits for the end of the other one.
+/// Role of the process that waits for the server process to exit.
 const GUARD: &str = "guard";
-/// Serves the mount.
+/// Role of the process that serves the mount.
 const SERVER: &str = "server";
 
-/// Does a process of this host still serve a mount, or write out what it had in memory?
+/// Whether any process on this host is still serving a mount or writing back its buffered data.
 pub fn serves() -> bool {
     let sign = format!("{BACKGROUND}={SERVER}");
     let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    // Processes that are not ours to look at are none that we could wait for.
+    // Processes that this user cannot inspect are skipped.
     let environments = all.filter_map(|e| std::fs::read(e.path().join("environ")).ok());
     environments.into_iter().any(|e| e.split(|b| *b == 0).any(|v| v == sign.as_bytes()))
 }
 
-/// Starts the same command again, as that part, and waits until it says that the mount stands; what it said besides. Ends
-/// this process as that one did when it does not come to that.
+/// Re-runs this command in the background in the role `part` and waits until it reports that the mount is ready.
+/// Returns the child and the rest of its ready line. If the child fails first, this process exits with the same code.
 fn background(part: &str) -> Result<(Child, String)> {
     let mut c = notify::same_command()?;
     c.env(BACKGROUND, part).stdin(Stdio::null()).stdout(Stdio::piped());
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
-    let mut child = c.spawn().context("start the mount in the background")?;
+    let mut child = c.spawn().context("failed to start the background mount process")?;
     let mut line = String::new();
     if let Some(out) = child.stdout.take() {
-        BufReader::new(out).read_line(&mut line).context("wait for the mount")?;
+        BufReader::new(out).read_line(&mut line).context("failed to wait for the background mount process")?;
     }
     if let Some(more) = line.trim_end().strip_prefix(READY) {
         return Ok((child, more.trim_start().to_owned()));
     }
     let status = child.wait()?;
-    // It has said why.
+    // The child has already printed the error.
     std::process::exit(status.code().unwrap_or(1));
 }
-/// The mount stands: whoever waits is told, and the terminal is let go.
-fn detach(told: &str) {
-    println!("{told}");
+/// Reports readiness to the waiting parent and detaches from the terminal.
+fn detach(ready_line: &str) {
+    println!("{ready_line}");
     let _ = std::io::stdout().flush();
     let _ = rustix::process::setsid();
     if let Ok(null) = File::options().read(true).write(true).open("/dev/null") {
@@ -252,26 +270,27 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
         }
     });
     let pages = w.settings.cache != Caching::None;
-    let front = Front { pages, shares: !pages, waits_for_room: w.waits_for_room };
-    let mut link = Link::open_mount(&w.at, PATIENCE, front, &std::path::absolute(&w.point)?)?;
+    let link_options = Front { pages, shares: !pages, waits_for_room: w.waits_for_room };
+    let mut link = Link::open_mount(&w.at, PATIENCE, link_options, &std::path::absolute(&w.point)?)?;
     if let Some(set) = w.root {
         let set = MetaOp::Setattr { ino: InodeId(1), set };
-        link.meta(set)?.map_err(|e| anyhow!("the root folder: {}", ClientError::Meta(e)))?;
+        link.meta(set)?
+            .map_err(|e| anyhow!("failed to set the attributes of the root directory: {}", ClientError::Meta(e)))?;
     }
-    let stop = net::SignalFlag::install().context("signal handlers")?;
+    let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let stop = || stop.is_set();
     let (name, cluster) = (w.at.name()?.to_owned(), link.cluster);
-    let (me, mut looped) = (link.me, link.into_loop());
-    looped.set_log(Box::new(move |line| {
+    let (me, mut event_loop) = (link.me, link.into_loop());
+    event_loop.set_log(Box::new(move |line| {
         if observe::logs() {
             clients_log(line);
         }
     }));
-    let mut observer = Observer::new(&mut looped, &name, observe::USUAL, w.metrics.as_ref());
-    let mut look = |looped: &mut net::Loop<client::Client>| {
-        observer.turned(looped);
-        // The next mount has to find them.
-        let Some(all) = looped.node_mut().new_metadata_servers() else { return };
+    let mut observer = Observer::new(&mut event_loop, &name, observe::USUAL, w.metrics.as_ref());
+    let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
+        observer.turned(event_loop);
+        // Cache the new addresses, so that the next mount can find the metadata servers.
+        let Some(all) = event_loop.node_mut().new_metadata_servers() else { return };
         let mds: Vec<_> = all.iter().filter_map(|(m, a)| Some((*m, a.parse().ok()?))).collect();
         known::remember(&name, cluster, &mds);
     };
@@ -283,13 +302,13 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
         read_cache,
         stop: &stop,
         log: &mut log,
-        look: &mut look,
+        look: &mut on_iteration,
     };
-    serve(looped, plan, || ready(me))?;
+    serve(event_loop, plan, || ready(me))?;
     Ok(())
 }
 
-/// Takes lines for the log: a file, or the terminal.
+/// Returns a logger that appends to the file `path`, or else writes to standard error.
 fn log(path: Option<&Path>) -> Result<Box<dyn FnMut(&str) + Send>> {
     let Some(path) = path else { return Ok(Box::new(|line| eprintln!("pstorage: {line}"))) };
     let mut file = notify::open_log(path)?;

@@ -71,7 +71,7 @@ pub fn is_closed() -> bool {
         || poll(&mut fds, Some(&Timespec::default())).is_ok() && fds[0].revents().contains(PollFlags::ERR)
 }
 
-/// Fails if output was lost. A closed pipe is not a failure: its reader has all it wants.
+/// Fails if output was lost. A closed pipe is not a failure, because its reader wants no more output.
 pub fn check() -> anyhow::Result<()> {
     match FAILURE.get().filter(|e| e.kind() != ErrorKind::BrokenPipe) {
         Some(e) => {

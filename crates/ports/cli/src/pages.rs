@@ -1,4 +1,4 @@
-//! Manual pages and completions, written from the same descriptions that `--help` prints: for packages.
+//! Generates man pages and shell completions for packaging, from the same definitions as `--help`.
 
 use crate::exit;
 use anyhow::{Context, Result};
@@ -8,15 +8,15 @@ use clap_mangen::Man;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-/// Write manual pages and shell completions.
+/// Generate man pages and shell completions.
 #[derive(clap::Args)]
 pub struct Pages {
-    /// Folder for them; `man1`, `man8` and `completions` are made in it.
+    /// Output directory. `man1`, `man8` and `completions` are created in it.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }
 
-/// Pages that speak of other matters, by command.
+/// The SEE ALSO entries of each page.
 const SEE: &[(&str, &str)] = &[
     ("pstorage", "pstorage-overview(7), pstorage-discovery(7), pstorage-config-files(7)"),
     ("pstorage-make-mds", "mdsd(1), pstorage-service(1), pstorage-auth-node(1), pstorage-discovery(7)"),
@@ -33,7 +33,7 @@ const SEE: &[(&str, &str)] = &[
     ("mdsd", "pstorage-make-mds(1), pstorage-service(1), pstorage-config-files(7)"),
     ("csd", "pstorage-make-cs(1), pstorage-service(1), pstorage-config-files(7)"),
 ];
-/// Commands whose page has the name of the link that runs them.
+/// Commands whose page is named after the symlink that runs them.
 const LINKS: [&str; 2] = ["mdsd", "csd"];
 
 pub fn pages(command: Command, a: &Pages) -> Result<()> {
@@ -42,32 +42,33 @@ pub fn pages(command: Command, a: &Pages) -> Result<()> {
     root.build();
     let make = |name: &str| -> Result<PathBuf> {
         let dir = a.dir.join(name);
-        std::fs::create_dir_all(&dir).with_context(|| format!("make `{}`", dir.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         Ok(dir)
     };
     write(&root, &make("man1")?)?;
-    // mount(8) and its helpers are found in section 8.
+    // mount(8) and its helpers belong in section 8.
     std::fs::write(make("man8")?.join("mount.fuse.pstorage.8"), ".so man1/pstorage-mount.1\n")?;
     let completions = make("completions")?;
     for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-        clap_complete::generate_to(shell, &mut root, "pstorage", &completions).context("completions")?;
+        clap_complete::generate_to(shell, &mut root, "pstorage", &completions)
+            .context("failed to write shell completions")?;
     }
     Ok(())
 }
 
-/// The page of a command and those of all below it.
+/// Writes the page of a command and those of all its subcommands.
 fn write(command: &Command, dir: &Path) -> Result<()> {
     let name = command.get_display_name().unwrap_or(command.get_name()).to_owned();
     let path = dir.join(format!("{name}.1"));
-    let page = page(&name, command).with_context(|| format!("page `{}`", path.display()))?;
+    let page = page(&name, command).with_context(|| format!("failed to render `{}`", path.display()))?;
     std::io::Write::write_all(&mut File::create(&path)?, &page)
-        .with_context(|| format!("write `{}`", path.display()))?;
+        .with_context(|| format!("failed to write `{}`", path.display()))?;
     command.get_subcommands().filter(|c| !c.is_hide_set()).try_for_each(|c| write(c, dir))
 }
 
 fn page(name: &str, command: &Command) -> Result<Vec<u8>> {
     let man = Man::new(command.clone());
-    // The same pages at every build: without a date.
+    // Omit the date, so that builds are reproducible.
     let title = format!(".TH {} 1 \"\" \"pstorage {}\" pstorage\n", name.to_uppercase(), env!("CARGO_PKG_VERSION"));
     let mut out = title.into_bytes();
     man.render_name_section(&mut out)?;
@@ -84,7 +85,7 @@ fn page(name: &str, command: &Command) -> Result<Vec<u8>> {
             text.push_str(&format!(".TP\n.B {code}\n{}\n", roff(meaning)));
         }
     } else {
-        text.push_str("As told in\n.BR pstorage (1).\n");
+        text.push_str("See\n.BR pstorage (1).\n");
     }
     let see = SEE.iter().find(|s| s.0 == name).map_or(String::new(), |s| format!(", {}", s.1));
     let own = if name == "pstorage" { "" } else { "pstorage(1)" };
@@ -94,7 +95,7 @@ fn page(name: &str, command: &Command) -> Result<Vec<u8>> {
     Ok(out)
 }
 
-/// What stands below the options in a help text: examples stay as they are, prose is filled.
+/// Converts the text that follows the options in `--help` to roff. Examples keep their layout and prose is filled.
 fn after_help(text: &str) -> String {
     let mut out = String::new();
     let mut notes = false;
@@ -113,7 +114,7 @@ fn after_help(text: &str) -> String {
     out
 }
 
-/// Text that the formatter takes as text.
+/// Escapes text for roff.
 fn roff(text: &str) -> String {
     let text = text.replace('\\', "\\e").replace('-', "\\-");
     let lines = text.lines().map(|l| if l.starts_with(['.', '\'']) { format!("\\&{l}") } else { l.to_owned() });

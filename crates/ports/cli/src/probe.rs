@@ -1,5 +1,5 @@
-//! Asks addresses who they are: one connection, one Hello, one status question. How a client or a chunk server that knows
-//! addresses only learns which metadata server stands behind each.
+//! Probes addresses with a handshake and a status query. This is how a client or chunk server that has only addresses
+//! learns which cluster and metadata server is behind each.
 
 use crate::cluster::{client_address, lower_address};
 use crate::keys;
@@ -14,145 +14,133 @@ use wire::{FromMds, Msg, ToMds};
 
 const PATIENCE: Duration = Duration::from_millis(700);
 
-/// A group as one of its members describes it.
+/// A metadata cluster, as described by one of its members.
 #[derive(Clone)]
 pub struct Group {
-    /// Hidden id.
     pub cluster: ClusterId,
-    /// All members with their addresses for clients.
+    /// The id and client address of every member.
     pub mds: Vec<(MdsId, SocketAddr)>,
-    /// Who leads, if the member knows.
+    /// The leader, if the probed member knows it.
     pub leader: Option<MdsId>,
-    /// The lower port of the member that was asked.
+    /// The peer address of the probed member.
     pub asked: SocketAddr,
-    /// It has a password, and whoever asked no key: nothing else is told.
+    /// Set if the cluster has a password and the probe had no key. The members and the leader are then unknown.
     pub locked: bool,
 }
 
-/// Who asks.
+/// The identity with which a probe connects.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
     me: Incarnation,
-    /// With this host's key for the cluster, if there is one.
+    /// Whether to use this host's key for the cluster, if it has one.
     key: bool,
 }
 impl Asker {
-    /// A member of the cluster, if this host is one.
+    /// Authenticates with this host's key, if it has one.
     pub fn with_key(me: Incarnation) -> Asker {
         Asker { me, key: true }
     }
-    /// A stranger.
+    /// Connects without authenticating.
     pub fn without_key(me: Incarnation) -> Asker {
         Asker { me, key: false }
     }
 }
 
 impl Group {
-    /// Members with their lower ports.
+    /// Returns the id and peer address of every member.
     pub fn lower(&self) -> Vec<(MdsId, SocketAddr)> {
         self.mds.iter().map(|(m, a)| (*m, lower_address(*a))).collect()
     }
-    /// Is the metadata server with this lower port one of them?
+    /// Whether this peer address belongs to a member.
     fn has(&self, lower: SocketAddr) -> bool {
         self.asked == lower || self.mds.iter().any(|m| m.1 == client_address(lower))
     }
 }
 
-/// Who answers belongs to another cluster, or speaks another protocol, or does not let this host in: asking again changes
-/// nothing.
-#[derive(Debug)]
+/// The server belongs to another cluster, uses an incompatible protocol, or rejects this host. Retrying will not help.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
 pub struct Stranger {
     why: String,
-    /// The cluster to which it belongs, if it has another name.
+    /// The name of the server's cluster, if it differs from the expected one.
     pub name: Option<String>,
 }
-impl std::fmt::Display for Stranger {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.why)
-    }
-}
-impl std::error::Error for Stranger {}
 
-/// No metadata server answers at the addresses that are known.
-#[derive(Debug)]
+/// No metadata server responds at the known addresses.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct NoAnswer {
     pub message: String,
-    /// Their lower ports.
+    /// The peer addresses that were tried.
     pub addresses: Vec<SocketAddr>,
 }
 impl NoAnswer {
     pub fn new(name: &str, addresses: &[SocketAddr], why: &str) -> NoAnswer {
         let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
-        let message =
-            format!("no metadata server of cluster `{name}` answers{why}; is it running, and is this its address?");
+        let message = format!(
+            "no metadata server of cluster `{name}` is responding{why}; check that one is running and \
+                 that the address is correct"
+        );
         NoAnswer { message, addresses: addresses.to_vec() }
     }
 }
-impl std::fmt::Display for NoAnswer {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-impl std::error::Error for NoAnswer {}
 
-/// Several clusters have the name, and nothing says which is meant.
-#[derive(Debug)]
+/// Several clusters have the requested name, and nothing identifies the intended one.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Ambiguous(String);
-impl std::fmt::Display for Ambiguous {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-impl std::error::Error for Ambiguous {}
 
-/// Asks all these addresses (lower ports) at once for the cluster `name`; each answer as it comes.
-pub fn ask_all(name: &str, addresses: &[SocketAddr], who: Asker) -> Receiver<(SocketAddr, Result<Group>)> {
-    let (tell, answers) = channel();
+/// Probes all these peer addresses concurrently for the cluster `name`. Results are delivered as they arrive.
+pub fn ask_all(name: &str, addresses: &[SocketAddr], identity: Asker) -> Receiver<(SocketAddr, Result<Group>)> {
+    let (sender, answers) = channel();
     for a in addresses {
-        let (a, name, told) = (*a, name.to_owned(), tell.clone());
-        // Who has heard enough does not listen any more.
-        let ask = move || drop(told.send((a, ask(&name, a, who))));
+        let (a, name, thread_sender) = (*a, name.to_owned(), sender.clone());
+        // The receiver is dropped once the caller has seen enough replies.
+        let ask = move || drop(thread_sender.send((a, ask(&name, a, identity))));
         if let Err(e) = std::thread::Builder::new().name("probe".into()).spawn(ask) {
-            let _ = tell.send((a, Err(e.into())));
+            let _ = sender.send((a, Err(e.into())));
         }
     }
     answers
 }
 
-/// Asks addresses (lower ports) for the cluster `name`, the one with the id `want` if that is known. The error is a
-/// [`Stranger`] when all of them answer for something else, and [`Ambiguous`] when several clusters of that name answer.
-pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, who: Asker) -> Result<Group> {
-    let answers = ask_all(name, addresses, who);
-    // Each step of a conversation has its limit; one that takes many small steps has this one.
+/// Probes peer addresses for the cluster `name`, which must have the id `want` if that is given. Fails with
+/// [`Rejected`] if all servers belong to other clusters or one rejects this host, and with [`AmbiguousName`] if several
+/// clusters of that name reply.
+pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, identity: Asker) -> Result<Group> {
+    let answers = ask_all(name, addresses, identity);
+    // Each step of a probe has its own timeout. This deadline bounds a server that sends its reply in many small
+    // pieces.
     let until = Instant::now() + PATIENCE * 4;
     let mut open = addresses.to_vec();
     let mut groups: Vec<Group> = vec![];
     let mut why = vec![];
-    let (mut strangers, mut refused) = (0, 0);
+    let (mut rejections, mut refused) = (0, 0);
     while !open.is_empty() {
         let Ok((a, answer)) = answers.recv_timeout(until.saturating_duration_since(Instant::now())) else {
-            why.extend(open.iter().map(|a| format!("{a}: no whole answer in time")));
+            why.extend(open.iter().map(|a| format!("{a}: timed out waiting for a complete reply")));
             break;
         };
         open.retain(|o| *o != a);
         match answer {
             Ok(g) if want.is_some_and(|w| w != g.cluster) => {
-                strangers += 1;
+                rejections += 1;
                 let (is, wanted) = (g.cluster.0, want.unwrap_or(ClusterId::NONE).0);
                 why.push(format!(
-                    "{a}: another cluster is called `{name}` too, with another id ({is:032x}, not {wanted:032x})"
+                    "{a}: this is a different cluster that is also named `{name}` (id {is:032x}, expected \
+                     {wanted:032x})"
                 ));
             }
             Ok(g) if want.is_some() => return Ok(g),
             Ok(g) => {
-                // Whoever is of the same group says the same.
+                // Other members of the same cluster would give the same reply.
                 open.retain(|o| !g.has(*o));
                 if groups.iter().all(|known| known.cluster != g.cluster) {
                     groups.push(g);
                 }
             }
             Err(e) => {
-                strangers += usize::from(e.is::<Stranger>());
+                rejections += usize::from(e.is::<Stranger>());
                 refused += usize::from(matches!(e.downcast_ref(), Some(LineError::Refused(_))));
                 why.push(format!("{a}: {e:#}"));
             }
@@ -166,35 +154,35 @@ pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, who:
     }
     why.sort();
     let why = why.join("; ").replace("`auth-node`", &format!("`pstorage -c {name} auth-node`"));
-    if strangers == addresses.len() {
-        let why = format!("{why}; name the cluster that runs there, or other addresses");
+    if rejections == addresses.len() {
+        let why = format!("{why}; correct the cluster name or the addresses");
         return Err(Stranger { why, name: None }.into());
     }
     if refused > 0 {
-        return Err(Stranger {
-            why: format!("this host and cluster `{name}` do not come together ({why})"),
-            name: None,
-        }
-        .into());
+        return Err(
+            Stranger { why: format!("failed to authenticate with cluster `{name}` ({why})"), name: None }.into()
+        );
     }
     Err(NoAnswer::new(name, addresses, &why).into())
 }
 
-/// Says which clusters share a name.
+/// Builds the error that lists the clusters sharing a name.
 pub fn ambiguous(name: &str, groups: &[Group]) -> Ambiguous {
     let each: Vec<String> = groups.iter().map(|g| format!("{:032x} at {}", g.cluster.0, g.asked)).collect();
     Ambiguous(format!(
-        "{} clusters are called `{name}`: {}; choose one by an address of it with -b ADDR[:PORT], then this host stays with it",
+        "{} clusters are named `{name}`: {}; choose one by passing its address with -b ADDR[:PORT], and this \
+         host will remember the choice",
         groups.len(),
         each.join(", ")
     ))
 }
 
-/// Connects to a metadata server and exchanges Hellos. There is no line if the cluster has a password and the asker no key.
-pub fn greet(name: &str, lower: SocketAddr, who: Asker, patience: Duration) -> Result<(Option<Line>, Box<Hello>)> {
-    let trust = if who.key { keys::keeper(name)? } else { None };
-    let mut line = Line::open(client_address(lower), patience, trust.as_ref())?;
-    let me = trust.as_ref().map_or(who.me, |t| trust::admission::client_id(&t.key().facts.host, who.me));
+/// Connects to a metadata server and exchanges `Hello` messages. Returns no connection if the cluster has a password
+/// and the probe has no key.
+pub fn greet(name: &str, lower: SocketAddr, identity: Asker, timeout: Duration) -> Result<(Option<Line>, Box<Hello>)> {
+    let trust = if identity.key { keys::keeper(name)? } else { None };
+    let mut line = Line::open(client_address(lower), timeout, trust.as_ref())?;
+    let me = trust.as_ref().map_or(identity.me, |t| trust::admission::client_id(&t.key().facts.host, identity.me));
     let mut hello = Hello::new(ClusterId::NONE, name, NodeId::Client(me), me);
     if trust.is_some() {
         hello.security = Security::Sealed;
@@ -210,15 +198,15 @@ pub fn greet(name: &str, lower: SocketAddr, who: Asker, patience: Duration) -> R
             return Err(Stranger { why, name: other }.into());
         }
         if !matches!(h.node, NodeId::Mds(_)) {
-            bail!("{} is no metadata server", h.node);
+            bail!("{} is not a metadata server", h.node);
         }
         return Ok((Some(line), h));
     }
-    bail!("answers something else")
+    bail!("unexpected reply to the handshake")
 }
 
-fn ask(name: &str, lower: SocketAddr, who: Asker) -> Result<Group> {
-    let (line, hello) = greet(name, lower, who, PATIENCE)?;
+fn ask(name: &str, lower: SocketAddr, identity: Asker) -> Result<Group> {
+    let (line, hello) = greet(name, lower, identity, PATIENCE)?;
     let cluster = hello.cluster;
     let Some(mut line) = line else {
         return Ok(Group { cluster, mds: vec![], leader: None, asked: lower, locked: true });
@@ -231,5 +219,5 @@ fn ask(name: &str, lower: SocketAddr, who: Asker) -> Result<Group> {
             return Ok(Group { cluster, mds, leader, asked: lower, locked: false });
         }
     }
-    bail!("answers something else")
+    bail!("unexpected reply to the status query")
 }

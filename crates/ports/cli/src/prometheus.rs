@@ -1,17 +1,17 @@
-//! The text format of Prometheus, version 0.0.4.
+//! The Prometheus text exposition format, version 0.0.4.
 
 use std::fmt::Write;
 
-/// Its media type.
+/// The HTTP content type of the format.
 pub const TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// A page of metrics. Labels are validated cluster names, numbers and constants: none has a character to be escaped.
+/// A page of metrics. Label values are validated cluster names, numbers and constants, so none needs escaping.
 pub struct Metrics {
     text: String,
     labels: String,
 }
 impl Metrics {
-    /// Every value is labelled with the cluster, and with `more`, written as `,name="value"`.
+    /// Every sample gets the `cluster` label and the labels in `more`, written as `,name="value"`.
     pub fn new(cluster: &str, more: &str) -> Metrics {
         Metrics { text: String::new(), labels: format!("cluster=\"{cluster}\"{more}") }
     }
@@ -21,19 +21,19 @@ impl Metrics {
             let _ = writeln!(self.text, "pstorage_{name}{{{}{labels}}} {value}", self.labels);
         }
     }
-    /// Values that rise and fall, each with labels of its own.
+    /// Adds a gauge with one sample per label set.
     pub fn gauge(&mut self, name: &str, help: &str, values: impl IntoIterator<Item = (String, f64)>) {
         self.family("gauge", name, help, values);
     }
-    /// One such value.
+    /// Adds a gauge with a single sample.
     pub fn one(&mut self, name: &str, help: &str, value: f64) {
         self.gauge(name, help, [(String::new(), value)]);
     }
-    /// A sum since the start of the process; `_total` is added to its name.
+    /// Adds a counter that runs from process start. `_total` is appended to its name.
     pub fn counter(&mut self, name: &str, help: &str, value: f64) {
         self.family("counter", &format!("{name}_total"), help, [(String::new(), value)]);
     }
-    /// The page.
+    /// Returns the rendered page.
     pub fn text(self) -> String {
         self.text
     }

@@ -1,5 +1,5 @@
-//! What is set up on this host: the repositories of its servers, `services.json` in the configuration folder. `make-mds` and
-//! `make-cs` write it down, services read it.
+//! The registry of servers configured on this host, stored as `services.json` in the configuration directory.
+//! `make-mds` and `make-cs` add entries, and `service` reads them.
 
 use crate::cluster::config_folders;
 use crate::repo;
@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Version of the file.
+/// Format version of the file.
 pub const REGISTER_VERSION: u32 = 1;
 const FILE: &str = "services.json";
 
-/// What a repository makes.
+/// The kind of server that a repository belongs to.
 #[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -23,28 +23,28 @@ pub enum Kind {
     Cs,
 }
 impl Kind {
-    /// The command that runs it.
+    /// Returns the command that runs this kind of server.
     pub fn daemon(self) -> &'static str {
         match self {
             Kind::Mds => "mdsd",
             Kind::Cs => "csd",
         }
     }
-    /// The service of all that are set up here.
+    /// Returns the name of the system service for all servers of this kind.
     pub fn service(self) -> &'static str {
         match self {
             Kind::Mds => "pstorage-mdsd",
             Kind::Cs => "pstorage-csd",
         }
     }
-    /// The file that describes one, in its repository.
+    /// Returns the name of the configuration file in the repository.
     pub fn description(self) -> &'static str {
         match self {
             Kind::Mds => "mds.json",
             Kind::Cs => "cs.json",
         }
     }
-    /// The command that sets one up.
+    /// Returns the command that creates this kind of server.
     pub fn maker(self) -> &'static str {
         match self {
             Kind::Mds => "make-mds",
@@ -61,19 +61,17 @@ impl fmt::Display for Kind {
     }
 }
 
-/// One server of this host.
+/// A server configured on this host.
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Entry {
-    /// What it is.
     pub kind: Kind,
-    /// Whose. This and the id stand in the repository too, which may be on a disk that is not there now.
+    /// The cluster name. It and the id are duplicated from the repository, whose disk may not be mounted.
     pub cluster: String,
-    /// Which.
     pub id: u32,
-    /// Its folder.
     pub repository: PathBuf,
-    /// Folders outside of it with a journal of its: units are made before any disk is mounted that could tell.
+    /// Journal directories outside the repository. They are listed here because systemd units are generated before
+    /// disks are mounted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub journals: Vec<PathBuf>,
 }
@@ -90,45 +88,45 @@ struct Register {
     services: Vec<Entry>,
 }
 
-fn read_at(folder: &Path) -> Result<Vec<Entry>> {
-    match folder.join(FILE).exists() {
-        // `read` names the file and what to do about it, a version that is too new too.
-        true => Ok(repo::read::<Register>(folder, FILE, "make-cs")?.services),
+fn read_at(dir: &Path) -> Result<Vec<Entry>> {
+    match dir.join(FILE).exists() {
+        // `repo::read` produces errors that name the file and the remedy, including for a newer format version.
+        true => Ok(repo::read::<Register>(dir, FILE, "make-cs")?.services),
         false => Ok(vec![]),
     }
 }
 
-/// All that are set up for this user, in the order in which they were.
+/// Returns all servers configured for this user, in the order in which they were added.
 pub fn read() -> Result<Vec<Entry>> {
     let mut all = vec![];
-    for folder in config_folders() {
-        all.extend(read_at(&folder)?);
+    for dir in config_folders() {
+        all.extend(read_at(&dir)?);
     }
     Ok(all)
 }
 
-/// Changes it; several commands may at once.
+/// Modifies the registry under a lock, because several commands may run concurrently.
 fn change<T>(how: impl FnOnce(&mut Vec<Entry>) -> T) -> Result<T> {
-    let Some(folder) = config_folders().into_iter().next() else {
-        bail!("no configuration folder: set HOME or XDG_CONFIG_HOME");
+    let Some(dir) = config_folders().into_iter().next() else {
+        bail!("no configuration directory; set HOME or XDG_CONFIG_HOME");
     };
-    repo::make_folder(&folder)?;
-    let held = std::fs::File::open(&folder).with_context(|| format!("open `{}`", folder.display()))?;
-    flock(&held, FlockOperation::LockExclusive).with_context(|| format!("lock `{}`", folder.display()))?;
-    let mut services = read_at(&folder)?;
+    repo::make_folder(&dir)?;
+    let held = std::fs::File::open(&dir).with_context(|| format!("failed to open `{}`", dir.display()))?;
+    flock(&held, FlockOperation::LockExclusive).with_context(|| format!("failed to lock `{}`", dir.display()))?;
+    let mut services = read_at(&dir)?;
     let result = how(&mut services);
-    repo::write(&folder, FILE, &Register { version: REGISTER_VERSION, services })?;
+    repo::write(&dir, FILE, &Register { version: REGISTER_VERSION, services })?;
     Ok(result)
 }
 
-/// Writes a server down, in place of what was in its folder before.
+/// Adds a server, replacing any entry for the same repository.
 pub fn add(new: Entry) -> Result<()> {
     change(|all| match all.iter_mut().find(|e| e.repository == new.repository) {
         Some(old) => *old = new,
         None => all.push(new),
     })
 }
-/// Forgets what is in a folder. False: it was not written down.
+/// Removes the entry for a repository. Returns false if there was none.
 pub fn forget(repository: &Path) -> Result<bool> {
     change(|all| {
         let before = all.len();

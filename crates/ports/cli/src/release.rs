@@ -1,4 +1,4 @@
-//! `rm-cs`: chunk servers give up their copies to others and leave, or stay after all.
+//! `rm-cs`: drains chunk servers and removes them from the cluster, or cancels their removal.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -10,27 +10,27 @@ use wire::jobs::Job;
 use wire::names::{MetaError, MetaOp};
 use wire::status::{ClusterReport, CsReport, CsState};
 
-/// Take chunk servers out of the cluster: their copies are made anew on others, then they are dropped for ever.
+/// Remove chunk servers from the cluster permanently, after moving their replicas to other servers.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl rm-cs --wait 1026 1027   release two chunk servers and wait until they hold nothing
-  pstorage -c mycl rm-cs -U 1026            let it stay after all; what has gone elsewhere stays there
+  pstorage -c mycl rm-cs --wait 1026 1027   drain two chunk servers and wait until they are removed
+  pstorage -c mycl rm-cs -U 1026            cancel the removal; replicas that have moved are not moved back
 
-Ids are shown by `pstorage -c mycl status`. Everything stays readable and writable meanwhile. When the last copy has gone, the
-server is dropped and its daemon ends; its folder can be removed, and its id is never given again. Without --wait, or when
-this command is broken off, the work goes on by itself.")]
+`pstorage -c mycl status` shows the ids. All data stays readable and writable during the removal. Once the last replica has
+moved, the server is removed and its daemon exits. Its repository can then be deleted, and its id is never reused. Without
+--wait, or if this command is interrupted, the removal continues in the background.")]
 pub struct RmCs {
-    /// Wait until they hold nothing any more.
+    /// Wait until the servers are drained and removed.
     #[arg(long, conflicts_with = "undo")]
     wait: bool,
-    /// Undo a release that is not complete.
+    /// Cancel a removal that has not completed.
     #[arg(short = 'U', long)]
     undo: bool,
-    /// Also where the others have no room for everything, or are too few for all the copies that files want. What finds no
-    /// other place stays, and the server with it, until there is one.
+    /// Proceed even if the other servers lack the space, or are too few, to hold all replicas. Replicas that cannot be
+    /// moved stay on the server, which is not removed until they can.
     #[arg(short, long, conflicts_with = "undo")]
     force: bool,
-    /// Their ids.
+    /// Ids of the chunk servers.
     #[arg(value_name = "ID", required = true)]
     ids: Vec<u32>,
 }
@@ -45,10 +45,11 @@ pub fn rm_cs(at: &At, a: &RmCs) -> Result<()> {
             let error = refused(name, *cs, a.undo, e, &*link.status()?);
             return match &ids[..i] {
                 [] => Err(error),
-                before if a.undo => Err(error.context(format!("{} stay, and no other", list(before)))),
+                before if a.undo => {
+                    Err(error.context(format!("removal was cancelled only for chunk servers {}", list(before))))
+                }
                 before => Err(error.context(format!(
-                    "of the chunk servers named, {} give up their copies now (`pstorage -c {name} rm-cs -U {}` lets them stay), and \
-                     no other",
+                    "only chunk servers {} are being drained (cancel with `pstorage -c {name} rm-cs -U {}`)",
                     list(before),
                     before.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(" ")
                 ))),
@@ -57,22 +58,22 @@ pub fn rm_cs(at: &At, a: &RmCs) -> Result<()> {
     }
     if a.undo {
         link.close()?;
-        println!("Chunk servers that stay: {}. They take copies again.", list(&ids));
+        println!("Removal cancelled for chunk servers: {}. They accept replicas again.", list(&ids));
         return Ok(());
     }
     if a.wait {
         crate::jobs::follow(name, &mut link, &[Job::Release, Job::Trim], |r| gone(r, &ids))?;
         link.close()?;
-        println!("Chunk servers that were dropped: {}. Their folders can be removed.", list(&ids));
+        println!("Removed chunk servers: {}. Their repositories can be deleted.", list(&ids));
         return Ok(());
     }
     link.close()?;
-    println!("Chunk servers that give up their copies: {}.", list(&ids));
-    println!("How far they are is shown by `pstorage -c {name} jobs`; with --wait this command waits for the end.");
+    println!("Draining chunk servers: {}.", list(&ids));
+    println!("Run `pstorage -c {name} jobs` to see the progress, or use --wait to wait for completion.");
     Ok(())
 }
 
-/// Ids as people read them.
+/// Formats ids as a comma-separated list.
 pub fn list(ids: &[CsId]) -> String {
     ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
@@ -82,12 +83,13 @@ fn refused(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) ->
     let run = r.cs.iter().filter(stays).count();
     match e {
         MetaError::NoCs => anyhow::anyhow!(
-            "cluster `{name}` has no chunk server {}; see `pstorage -c {name} status` for those it has",
+            "cluster `{name}` has no chunk server {}; `pstorage -c {name} status` lists its servers",
             cs.0
         ),
         MetaError::TooFewCs => anyhow::anyhow!(
-            "chunk server {} cannot leave: files want {} copies on hosts of their own, and {run} other chunk servers run. Add one \
-             first with `pstorage -c {name} make-cs -r DIR`, or release it with -f: copies that find no other place stay on it until there is one",
+            "cannot remove chunk server {}: files need {} replicas on separate hosts, but only {run} other \
+             chunk servers are running. Add one first with `pstorage -c {name} make-cs -r DIR`, or use -f to \
+             leave the replicas that cannot be moved on it until they can",
             cs.0,
             r.norm
         ),
@@ -95,23 +97,24 @@ fn refused(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) ->
             let holds = r.cs.iter().find(|c| c.id == cs).map_or(0, |c| c.allocated);
             let free: u64 = r.cs.iter().filter(stays).map(|c| c.capacity.saturating_sub(c.allocated)).sum();
             anyhow::anyhow!(
-                "chunk server {} cannot leave: it holds {}, and the others have {} free, of which a twentieth of each disk is kept. \
-                 Add one first with `pstorage -c {name} make-cs -r DIR`, or remove files",
+                "cannot remove chunk server {}: it holds {}, but the other servers have only {} free, and 5 \
+                 % of each disk is reserved. Add a server first with `pstorage -c {name} make-cs -r DIR`, or \
+                 delete files",
                 cs.0,
                 units::bytes(holds),
                 units::bytes(free)
             )
         }
-        e if undo => anyhow::anyhow!("chunk server {} cannot stay: {e}", cs.0),
-        e => anyhow::anyhow!("chunk server {} cannot leave: {e}", cs.0),
+        e if undo => anyhow::anyhow!("cannot cancel the removal of chunk server {}: {e}", cs.0),
+        e => anyhow::anyhow!("cannot remove chunk server {}: {e}", cs.0),
     }
 }
 
-/// Have all of these been dropped? An error if one of them is not going to be.
+/// Whether all of these servers have been removed. Fails if the removal of one was cancelled.
 fn gone(r: &ClusterReport, ids: &[CsId]) -> Result<bool> {
     let mut there = r.cs.iter().filter(|c| ids.contains(&c.id));
     if let Some(c) = there.clone().find(|c| c.state != CsState::Releasing) {
-        bail!("chunk server {} stays: somebody undid its release", c.id);
+        bail!("the removal of chunk server {} was cancelled by another command", c.id);
     }
     Ok(there.next().is_none())
 }

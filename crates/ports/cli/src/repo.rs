@@ -1,4 +1,5 @@
-//! Repositories of daemons: a folder with a description (`mds.json` or `cs.json`), a lock and the store's own folder.
+//! Server repositories. A repository is a directory with a configuration file (`mds.json` or `cs.json`), a lock file
+//! and a `store` subdirectory.
 
 use anyhow::{Context, Result, bail};
 use host::lock::{FolderLock, LockError};
@@ -7,69 +8,69 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use types::Layout;
 
-/// Version of both descriptions.
+/// Format version of both configuration files.
 pub const REPO_VERSION: u32 = 1;
 
-/// What makes a metadata server.
+/// The contents of `mds.json`.
 #[derive(Serialize, Deserialize, Clone)]
 #[serde(deny_unknown_fields)]
 pub struct MdsRepo {
-    /// [`REPO_VERSION`].
+    /// Always [`REPO_VERSION`].
     pub version: u32,
     /// Cluster name.
     pub cluster: String,
-    /// Hidden id, 32 hexadecimal digits.
+    /// The cluster id as 32 hexadecimal digits.
     pub cluster_id: String,
-    /// Who it is.
+    /// This server's id.
     pub id: u32,
-    /// All of the group when this was made: (id, address with the lower port).
+    /// The id and peer address of every metadata server at the time this one was created.
     pub peers: Vec<(u32, String)>,
-    /// The voters with which the group was born, where it was there before this server; empty: all of `peers`.
+    /// The initial voters of the Raft group, if it existed before this server. Empty means all of `peers`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub born: Vec<u32>,
-    /// The cluster has a password: without a key of this host the server does not start.
+    /// Whether the cluster has a password. If so, the server does not start without a host key.
     #[serde(default, skip_serializing_if = "is_false")]
     pub secured: bool,
-    /// Layout of the root, written into the log by the first leader.
+    /// Layout of the root directory, which the first leader writes to the log.
     pub layout: Layout,
-    /// When the cluster was made, ns since 1970.
+    /// Creation time, in nanoseconds since the Unix epoch.
     pub created: i64,
-    /// It announces itself by multicast where it listens.
+    /// Whether the server announces its address by multicast.
     #[serde(default = "yes", skip_serializing_if = "Clone::clone")]
     pub announce: bool,
 }
 fn yes() -> bool {
     true
 }
-/// What makes a chunk server.
+/// The contents of `cs.json`.
 #[derive(Serialize, Deserialize, Clone)]
 #[serde(deny_unknown_fields)]
 pub struct CsRepo {
-    /// [`REPO_VERSION`].
+    /// Always [`REPO_VERSION`].
     pub version: u32,
     /// Cluster name.
     pub cluster: String,
-    /// Hidden id, 32 hexadecimal digits.
+    /// The cluster id as 32 hexadecimal digits.
     pub cluster_id: String,
-    /// Who it is.
+    /// This server's id.
     pub id: u32,
-    /// Where it listens; port 0 = any free one at every start.
+    /// Listen address. Port 0 picks a free port at every start.
     pub addr: String,
-    /// Host for placement; empty = the one that it is started on.
+    /// Host name for placement. Empty means the host on which the server is started.
     pub host: String,
-    /// Its group of disks.
+    /// Storage tier.
     #[serde(default)]
     pub tier: u8,
-    /// Metadata servers known: (id, address with the lower port).
+    /// The id and peer address of each known metadata server.
     pub mds: Vec<(u32, String)>,
-    /// The cluster has a password: without a key of this host the server does not start.
+    /// Whether the cluster has a password. If so, the server does not start without a host key.
     #[serde(default, skip_serializing_if = "is_false")]
     pub secured: bool,
-    /// Shared-memory ring in bytes.
+    /// Size of the shared-memory ring, in bytes.
     pub ring_bytes: u64,
-    /// Read cache in bytes.
+    /// Size of the read cache, in bytes.
     pub cache_bytes: u64,
-    /// Days in which everything that is stored is looked through once for damage; 30 when it is not given.
+    /// Days that one background scrub of all stored data takes. Defaults to 30.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scrub_days: Option<f64>,
 }
@@ -78,17 +79,17 @@ fn is_false(x: &bool) -> bool {
     !x
 }
 
-/// The log or the store below a repository.
+/// Returns the subdirectory that holds the Raft log or the chunk store.
 pub fn store_folder(repo: &Path) -> PathBuf {
     repo.join("store")
 }
 
-/// The lock of a chunk server that has to be stopped for what follows.
+/// Locks the repository of a chunk server, failing with a hint if the server is running.
 pub fn lock_stopped(dir: &Path, desc: &CsRepo) -> Result<FolderLock> {
     match FolderLock::take(dir) {
         Err(LockError::Held { .. }) => {
             bail!(
-                "chunk server {} in `{}` is in use: stop it with `pstorage service csd stop {1}`",
+                "chunk server {} in `{}` is in use; stop it with `pstorage service csd stop {1}`",
                 desc.id,
                 dir.display()
             )
@@ -97,11 +98,11 @@ pub fn lock_stopped(dir: &Path, desc: &CsRepo) -> Result<FolderLock> {
     }
 }
 
-/// Creates the folder of a new repository; it must be empty (a `lost+found` does not count).
+/// Creates the directory of a new repository. An existing directory must be empty apart from `lost+found`.
 pub fn create_folder(dir: &Path) -> Result<()> {
     make_folder(dir)?;
     let mut found = vec![];
-    for e in std::fs::read_dir(dir).with_context(|| format!("read `{}`; {}", dir.display(), NAME_A_FOLDER))? {
+    for e in std::fs::read_dir(dir).with_context(|| format!("failed to read `{}`; {}", dir.display(), NAME_A_FOLDER))? {
         let name = e?.file_name().to_string_lossy().into_owned();
         if name != "lost+found" {
             found.push(name);
@@ -111,30 +112,31 @@ pub fn create_folder(dir: &Path) -> Result<()> {
         found.sort();
         found.truncate(4);
         let what = if found.iter().any(|f| f == "mds.json" || f == "cs.json") {
-            "it holds a repository already; run its daemon, or remove the folder if its data is not needed"
+            "it already holds a repository; start its server, or delete the directory if its data is not needed"
         } else {
-            "name an empty folder"
+            "specify an empty directory"
         };
-        bail!("folder `{}` is not empty ({} …): {what}", dir.display(), found.join(", "));
+        bail!("directory `{}` is not empty ({} …): {what}", dir.display(), found.join(", "));
     }
     let store = store_folder(dir);
     make_folder(&store)?;
-    // Everybody's files are in there, and the authority of a cluster with a password.
+    // The store holds every user's data and, in a cluster with a password, the certificate authority.
     std::fs::set_permissions(&store, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-        .with_context(|| format!("keep `{}` from others", store.display()))
+        .with_context(|| format!("failed to restrict the permissions of `{}`", store.display()))
 }
-/// What to do about a folder that cannot be made or read.
-const NAME_A_FOLDER: &str = "name a new or empty folder where this user may write";
+/// The remedy for a directory that cannot be created or read.
+const NAME_A_FOLDER: &str = "specify a new or empty directory that this user can write to";
 
-/// Creates a folder and those above it, where they are missing.
+/// Creates a directory and any missing parents.
 pub fn make_folder(dir: &Path) -> Result<()> {
-    std::fs::create_dir_all(dir).with_context(|| format!("folder `{}` cannot be made; {NAME_A_FOLDER}", dir.display()))
+    std::fs::create_dir_all(dir)
+        .with_context(|| format!("failed to create directory `{}`; {NAME_A_FOLDER}", dir.display()))
 }
 
-/// Writes a description durably, replacing an older one as a whole.
+/// Writes a JSON file durably, replacing any existing file atomically.
 pub fn write<T: Serialize>(dir: &Path, name: &str, what: &T) -> Result<()> {
     let path = dir.join(name);
-    // Several commands may write the same file at once.
+    // The temporary name includes the process id, because several commands may write the file concurrently.
     let tmp = dir.join(format!("{name}.{}", std::process::id()));
     let text = serde_json::to_string_pretty(what)?;
     let save = || -> std::io::Result<()> {
@@ -145,39 +147,40 @@ pub fn write<T: Serialize>(dir: &Path, name: &str, what: &T) -> Result<()> {
         std::fs::rename(&tmp, &path)?;
         std::fs::File::open(dir)?.sync_all()
     };
-    save().with_context(|| format!("write `{}`", path.display()))
+    save().with_context(|| format!("failed to write `{}`", path.display()))
 }
 
-/// Reads a description. Errors name the file and what to do.
+/// Reads a versioned JSON file. Errors name the file and the remedy; `command` is the command that creates it.
 pub fn read<T: DeserializeOwned>(dir: &Path, name: &str, command: &str) -> Result<T> {
     let path = dir.join(name);
     let text = match std::fs::read_to_string(&path) {
         Ok(t) => t,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
-            bail!("`{}` is no repository (no `{name}` in it): make one with `pstorage {command}`", dir.display())
+            bail!("`{}` is not a repository (it has no `{name}`); create one with `pstorage {command}`", dir.display())
         }
         Err(e) if e.kind() == std::io::ErrorKind::InvalidData => return Err(e).with_context(|| damaged(&path)),
         Err(e) => {
             return Err(e).with_context(|| {
-                format!("read `{}`; name a repository's folder, and run as the user whom it belongs to", path.display())
+                format!("failed to read `{}`; specify a repository directory and run as its owner", path.display())
             });
         }
     };
     let version: Version = serde_json::from_str(&text).with_context(|| damaged(&path))?;
     if version.version != REPO_VERSION {
         bail!(
-            "`{}` is of version {}, this program reads {REPO_VERSION}: start the program that wrote it, or a newer one",
+            "`{}` has format version {}, but this program supports version {REPO_VERSION}; use the release \
+             that wrote it, or a newer one",
             path.display(),
             version.version
         );
     }
     serde_json::from_str(&text).with_context(|| damaged(&path))
 }
-/// A description that cannot be used, and what to do about it.
+/// Returns the error message, with remedies, for a corrupt configuration file.
 pub fn damaged(path: &Path) -> String {
     format!(
-        "`{}` is damaged: correct it or restore it from a copy, or make the repository anew in another folder and let the \
-         cluster refill it",
+        "`{}` is corrupt; fix it, restore it from a backup, or create a new repository in another directory \
+         and let the cluster rebuild its data",
         path.display()
     )
 }
@@ -186,12 +189,12 @@ struct Version {
     version: u32,
 }
 
-/// The cluster id of a description `path` from its 32 digits.
+/// Parses the hexadecimal cluster id from the configuration file at `path`.
 pub fn cluster_id(path: &Path, text: &str) -> Result<types::ClusterId> {
     let id = u128::from_str_radix(text, 16).ok().filter(|id| *id != 0);
-    Ok(types::ClusterId(id.with_context(|| format!("{}: `{text}` is no cluster id", damaged(path)))?))
+    Ok(types::ClusterId(id.with_context(|| format!("{}: invalid cluster id `{text}`", damaged(path)))?))
 }
-/// An address of a description `path`.
+/// Parses an address from the configuration file at `path`.
 pub fn address(path: &Path, text: &str) -> Result<std::net::SocketAddr> {
-    text.parse().with_context(|| format!("{}: `{text}` is no address", damaged(path)))
+    text.parse().with_context(|| format!("{}: invalid address `{text}`", damaged(path)))
 }

@@ -1,4 +1,4 @@
-//! `make-report`: what somebody needs to understand a cluster from afar, in one file, without secrets.
+//! `make-report`: collects diagnostics for remote support into one archive that contains no secrets.
 
 use crate::cluster::{At, config_folders};
 use crate::escape;
@@ -13,25 +13,26 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Collect status, events, descriptions and logs in a file for support. Keys and passwords are not in it.
+/// Collect status, events, configuration and logs into an archive for support. Keys and passwords are excluded.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl make-report
   pstorage -c mycl make-report -o /tmp/mycl.tar.gz
 
-It tells of this host what its servers say, and of the cluster what everybody sees: run it on each host that has trouble. Names
-and contents of files are not in it.")]
+The report holds the cluster's status and events, but only this host's logs and configuration, so run the command on each
+affected host. It contains no names or contents of files stored in the cluster.")]
 pub struct MakeReport {
-    /// The file to write; `pstorage-NAME-HOST.tar.gz` here unless given.
+    /// Output file. Defaults to `pstorage-NAME-HOST.tar.gz` in the current directory.
     #[arg(short, long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
 
-/// Of each log so many bytes, the newest ones.
+/// Maximum number of bytes kept from the end of each log.
 const LOG_MAX: usize = 4 << 20;
-/// Time limit for each command and query. A report is wanted most when something hangs.
+/// Time limit for each command and query, because a report is needed most when something hangs.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// What is told of the host. `df` skips our own mounts because it would wait on them for as long as the cluster is down.
+/// Commands that describe the host. `df` skips pstorage mounts because it would block on them while the cluster is
+/// down.
 const HOST: &[(&str, &[&str])] = &[
     ("kernel", &["uname", "-a"]),
     ("disks", &["df", "-h", "--exclude-type=fuse.pstorage"]),
@@ -45,29 +46,33 @@ pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
     let title = format!("pstorage-{name}-{}", crate::make::host_name());
     let out = a.output.clone().unwrap_or_else(|| format!("{title}.tar.gz").into());
     let out = std::path::absolute(&out)?;
-    let near = out.parent().context("a file needs a folder")?;
-    // Beside the result: what is collected there belongs to the same user, and is removed with this.
+    let near = out.parent().context("the output path has no parent directory")?;
+    // Stage the files next to the output, where this user has write access. They are removed on drop.
     let stage = Stage(near.join(format!(".{title}.{}", std::process::id())));
     let dir = stage.0.join(&title);
-    std::fs::create_dir_all(&dir).with_context(|| format!("make `{}`; name another place with -o", dir.display()))?;
+    std::fs::create_dir_all(&dir)
+        .with_context(|| format!("failed to create `{}`; choose another location with -o", dir.display()))?;
 
     let mut missing = vec![];
     if let Err(e) = cluster(at, &dir) {
-        missing.push(format!("the cluster: {e:#}"));
+        missing.push(format!("cluster status: {e:#}"));
     }
     for (file, command) in HOST {
         if let Err(e) = capture(command, &dir.join(format!("{file}.txt"))) {
             missing.push(format!("{file}: {}: {e:#}", command[0]));
         }
     }
-    for folder in config_folders() {
-        for file in
-            [folder.join("pstorage.conf"), folder.join("clusters").join(name).join(crate::cluster::BOOTSTRAP_LIST)]
-        {
+    for config_dir in config_folders() {
+        for file in [
+            config_dir.join("pstorage.conf"),
+            config_dir.join("clusters").join(name).join(crate::cluster::BOOTSTRAP_LIST),
+        ] {
             keep(&file, &dir)?;
         }
-        [Kind::Mds, Kind::Cs].into_iter().try_for_each(|k| keep(&folder.join(crate::daemon::options_file(k)), &dir))?;
-        logs(&folder.join("log"), name, &dir)?;
+        [Kind::Mds, Kind::Cs]
+            .into_iter()
+            .try_for_each(|k| keep(&config_dir.join(crate::daemon::options_file(k)), &dir))?;
+        logs(&config_dir.join("log"), name, &dir)?;
     }
     logs(Path::new("/var/log/pstorage"), name, &dir)?;
     let servers = register::read()?.into_iter().filter(|e| e.cluster == name);
@@ -81,16 +86,16 @@ pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
         std::fs::write(dir.join("missing.txt"), escaped_lines(missing.iter().map(String::as_str)))?;
     }
     let packed = Command::new("tar").arg("-C").arg(&stage.0).arg("-czf").arg(&out).arg(&title).output();
-    let packed = packed.context("`tar` packs the report: install it")?;
+    let packed = packed.context("failed to run `tar`; check that it is installed")?;
     if !packed.status.success() {
         bail!("tar: {}", String::from_utf8_lossy(&packed.stderr).trim());
     }
-    missing.iter().for_each(|m| eprintln!("pstorage: not in the report: {m}"));
+    missing.iter().for_each(|m| eprintln!("pstorage: omitted from the report: {m}"));
     println!("{}", out.display());
     Ok(())
 }
 
-/// A folder that is gone with this value.
+/// A temporary directory that is removed on drop.
 struct Stage(PathBuf);
 impl Drop for Stage {
     fn drop(&mut self) {
@@ -98,13 +103,13 @@ impl Drop for Stage {
     }
 }
 
-/// What everybody sees of the cluster.
+/// Writes the cluster's status and events to `dir`.
 fn cluster(at: &At, dir: &Path) -> Result<()> {
     let report = Monitor::open(at, Duration::from_secs(5))?.poll()?.report;
     std::fs::write(dir.join("status.json"), escaped_lines(serde_json::to_string_pretty(&report)?.lines()))?;
     let mut link = Link::for_questions(at, Duration::from_secs(5))?;
     let ClientAnswer::Events(events) = link.within(TIMEOUT, ClientOp::Events { after: 0, most: u32::MAX })?? else {
-        bail!("the cluster tells no events")
+        bail!("unexpected reply from the cluster: expected events")
     };
     let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
     std::fs::write(dir.join("events.json"), escaped_lines(lines.iter().map(String::as_str)))?;
@@ -124,12 +129,12 @@ fn capture(command: &[&str], file: &Path) -> Result<()> {
         .stderr(out.try_clone()?)
         .stdout(out)
         .spawn()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     while child.try_wait()?.is_none() {
-        if begun.elapsed() > TIMEOUT {
-            // It is not waited for: a process that is stuck in a file system may outlive SIGKILL.
+        if started.elapsed() > TIMEOUT {
+            // Do not wait for the child: a process stuck in a file system may outlive SIGKILL.
             child.kill()?;
-            bail!("it did not finish within {} s", TIMEOUT.as_secs());
+            bail!("timed out after {} s", TIMEOUT.as_secs());
         }
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -139,21 +144,21 @@ fn capture(command: &[&str], file: &Path) -> Result<()> {
 fn tail(bytes: &[u8]) -> &[u8] {
     &bytes[bytes.len().saturating_sub(LOG_MAX)..]
 }
-/// Copies the end of a file, if there is one.
+/// Copies the end of a file into `dir`, if the file exists.
 fn keep(file: &Path, dir: &Path) -> Result<()> {
     let (Ok(bytes), Some(name)) = (std::fs::read(file), file.file_name()) else { return Ok(()) };
-    std::fs::write(dir.join(name), tail(&bytes)).with_context(|| format!("copy `{}`", file.display()))
+    std::fs::write(dir.join(name), tail(&bytes)).with_context(|| format!("failed to copy `{}`", file.display()))
 }
-/// Logs of the cluster's servers in a folder.
-fn logs(folder: &Path, cluster: &str, dir: &Path) -> Result<()> {
-    let files = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|e| e.path());
+/// Copies the logs of the cluster's servers from `log_dir` into `dir`.
+fn logs(log_dir: &Path, cluster: &str, dir: &Path) -> Result<()> {
+    let files = std::fs::read_dir(log_dir).into_iter().flatten().flatten().map(|e| e.path());
     let of = |p: &PathBuf| {
         let name = p.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         name.contains(&format!("-{cluster}-")) && name.ends_with(".log")
     };
     files.filter(of).try_for_each(|f| keep(&f, dir))
 }
-/// Files of a store with their sizes.
+/// Lists the files of a store with their sizes.
 fn sizes(store: &Path) -> String {
     let files = std::fs::read_dir(store).into_iter().flatten().flatten();
     let line = |e: std::fs::DirEntry| {

@@ -1,4 +1,4 @@
-//! `revoke`: files are taken from whoever writes them or has locked them, so that another host can begin with them at once.
+//! `revoke`: revokes the leases and locks on files, so that another host can use them immediately.
 
 use crate::cluster::At;
 use crate::link::Link;
@@ -9,59 +9,62 @@ use std::collections::BTreeMap;
 use types::{InodeId, SessionId};
 use wire::names::{FileKind, MetaOp, MetaOutcome};
 
-/// Files that are asked for at once: a holder that is silent is waited for once for all of them.
+/// Number of files recalled at once. An unresponsive lease holder then costs one timeout per batch.
 const ASKED: usize = 256;
 
-/// Take files from the clients that write them or have locked them, before another host uses them.
+/// Revoke files from the clients that are writing or locking them, so that another host can use them.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage revoke /mnt/vms/web.img                 a path on a mount
-  pstorage -c mycl revoke -p -R --force /vms/web   before its machine is started elsewhere: its old host hangs
+  pstorage -c mycl revoke -p -R --force /vms/web   before restarting a VM elsewhere because its host hangs
 
-A writer that answers writes out what it has in memory and loses nothing. One that does not is fenced: nothing that it has under
-way arrives later. A program without a lock may write again afterwards; `auth-node --revoke` keeps a host out.
+A responsive writer writes back its buffered data and loses nothing. An unresponsive writer is fenced, so none of its in-flight
+writes can take effect later. An application that holds no lock may start writing again afterwards; use `auth-node --revoke` to
+keep a host out.
 
-Locks end only with the session of their mount. --force ends it: that mount loses its locks on all files, and what its programs
-wrote to other files without fsync may be lost, which their next fsync reports. Files that it had locked give I/O errors there
-until they are closed. The mount itself goes on.")]
+Locks can be revoked only by ending the session of their mount, which --force does. That mount loses its locks on all files.
+Data that its applications wrote to other files without fsync may be lost, which their next fsync reports. Files that it had
+locked return I/O errors there until they are closed. The mount itself keeps running.")]
 pub struct Revoke {
-    /// All files below a folder.
+    /// Revoke all files below a directory.
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// The path is one in the cluster, not on a mount of this host.
+    /// Treat PATH as a path inside the cluster, not as a path on a local mount.
     #[arg(short = 'p', long)]
     path: bool,
-    /// End the sessions of clients that hold locks on the files; otherwise these are named, and the command fails.
+    /// End the sessions of clients that hold locks on the files. Without this option, the command lists those clients
+    /// and fails.
     #[arg(short, long)]
     force: bool,
-    /// File or folder.
+    /// File or directory.
     #[arg(value_name = "PATH")]
     target: String,
 }
 
-/// Files with their paths.
+/// File paths by inode.
 type Files = BTreeMap<InodeId, String>;
 
 pub fn revoke(at: &At, a: &Revoke) -> Result<()> {
     let (mut link, ino) = attributes::open(at, a.path, &a.target)?;
     let files = files(&mut link, ino, a)?;
     let inos: Vec<InodeId> = files.keys().copied().collect();
-    // Before any session ends: whoever still answers brings what it has to the servers.
+    // Recall leases before ending any session, so that responsive clients can write back their data.
     recall(&mut link, &inos)?;
     let mut holders = lockers(&mut link, &inos, &files)?;
     if a.force && !holders.is_empty() {
         for (session, who) in &holders {
-            link.meta(MetaOp::EndSession { session: *session })?.with_context(|| format!("client {session}"))?;
+            link.meta(MetaOp::EndSession { session: *session })?
+                .with_context(|| format!("failed to end the session of client {session}"))?;
             println!("Session ended: {who}.");
         }
         recall(&mut link, &inos)?;
-        // Whoever has a lock by now has waited for it, and is meant to have it.
+        // Any lock held by now was granted to a waiting client, which is the intended result.
         holders.clear();
     }
     link.close()?;
     if !holders.is_empty() {
         let all: Vec<String> = holders.into_values().collect();
-        bail!("{}: stop the program there, or end that client's session with --force", all.join("; "));
+        bail!("{}: stop the application on that host, or end the client's session with --force", all.join("; "));
     }
     println!("Files revoked: {}.", files.len());
     Ok(())
@@ -72,19 +75,19 @@ fn files(link: &mut Link, ino: InodeId, a: &Revoke) -> Result<Files> {
     match link.meta(MetaOp::Getattr { ino })?.with_context(|| format!("`{target}`"))? {
         MetaOutcome::Attr { attr, .. } if attr.kind == FileKind::File => return Ok([(ino, target.clone())].into()),
         MetaOutcome::Attr { attr, .. } if attr.kind == FileKind::Dir => {}
-        _ => bail!("`{target}` is neither a file nor a folder: if it is a link, name what it leads to"),
+        _ => bail!("`{target}` is not a regular file or a directory; for a symlink, specify its target"),
     }
     if !a.recursive {
-        bail!("`{target}` is a folder: use -R for all files below it");
+        bail!("`{target}` is a directory; use -R to revoke all files below it");
     }
-    let (mut files, mut folders) = (Files::new(), vec![(ino, target.trim_end_matches('/').to_owned())]);
-    while let Some((dir, above)) = folders.pop() {
+    let (mut files, mut dirs) = (Files::new(), vec![(ino, target.trim_end_matches('/').to_owned())]);
+    while let Some((dir, above)) = dirs.pop() {
         let mut pages = fs::Pages::of(dir);
         while let Some(entries) = pages.next(link)? {
             for e in entries {
                 let path = format!("{above}/{}", String::from_utf8_lossy(&e.name));
                 match e.attr.kind {
-                    FileKind::Dir => folders.push((e.attr.ino, path)),
+                    FileKind::Dir => dirs.push((e.attr.ino, path)),
                     FileKind::File => drop(files.insert(e.attr.ino, path)),
                     _ => {}
                 }
@@ -94,9 +97,10 @@ fn files(link: &mut Link, ino: InodeId, a: &Revoke) -> Result<Files> {
     Ok(files)
 }
 
-/// Holds each file for a moment, as any reader may: that is granted only when its writer has given it back or was fenced.
+/// Briefly takes a read lease on each file. The lease is granted only after the writer has returned its lease or has
+/// been fenced.
 fn recall(link: &mut Link, inos: &[InodeId]) -> Result<()> {
-    // Unlike a read this never goes through the steward of a shared file.
+    // Unlike a read, an extents query never goes through the write proxy of a shared file.
     let hold = |ino| ClientOp::Extents { ino, offset: 0, length: 1 };
     for some in inos.chunks(ASKED) {
         for op in [hold, |ino| ClientOp::Close { ino }] {
@@ -109,12 +113,12 @@ fn recall(link: &mut Link, inos: &[InodeId]) -> Result<()> {
     Ok(())
 }
 
-/// Sessions that hold locks on the files, as people are told of them.
+/// Returns the sessions that hold locks on the files, each with a description for the user.
 fn lockers(link: &mut Link, inos: &[InodeId], files: &Files) -> Result<BTreeMap<SessionId, String>> {
     let mut all = BTreeMap::new();
     for some in inos.chunks(ASKED) {
         let MetaOutcome::Lockers(found) = link.meta(MetaOp::Lockers { inos: some.to_vec() })?? else {
-            bail!("the cluster does not tell who holds locks: upgrade its metadata servers");
+            bail!("the cluster cannot list lock holders; upgrade its metadata servers");
         };
         for (session, about, ino) in found {
             let path = files.get(&ino).map_or("", String::as_str);

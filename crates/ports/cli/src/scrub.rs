@@ -1,4 +1,4 @@
-//! `scrub`: look at everything that is stored, now, and say what was found.
+//! `scrub`: starts a manual scrub of all stored data and reports scrub results.
 
 use crate::cluster::At;
 use crate::exit::UNHEALTHY;
@@ -12,39 +12,40 @@ use std::time::Duration;
 use wire::integrity::Integrity;
 use wire::status::ClusterReport;
 
-/// Look at everything that is stored, now, beside the look that goes on all the time.
+/// Verify stored data against its checksums now, in addition to the continuous background scrub.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl scrub                what the looks have found so far
-  pstorage -c mycl scrub --now --wait   look at everything, mend what can be mended, wait for the end
-  pstorage -c mycl scrub /share /vm.img look at these now, all copies, and wait for the end
+  pstorage -c mycl scrub                  show what scrubbing has found so far
+  pstorage -c mycl scrub --now --wait     scrub everything, repair corruption, and wait for completion
+  pstorage -c mycl scrub /share /vm.img   scrub all replicas of these paths and wait for completion
 
-Every chunk server reads all its blocks and structures and compares them with their checksums, and compares its copies with
-those of other servers. What is damaged is replaced from another copy. With paths, the figures are those
-of this look alone, and a server that does not answer is named. Exit code 3: something is lost, or waits, or was not
-looked at.")]
+Every chunk server verifies all its blocks and on-disk structures against their checksums, and compares its replicas with those
+on other servers. Corrupt data is repaired from another replica. With paths, the figures cover only this scrub, and servers that
+do not respond are listed.
+
+Exit code 3 means that some data is unrecoverable, is awaiting repair, or could not be scrubbed.")]
 pub struct Scrub {
-    /// Begin a look at everything.
+    /// Start a manual scrub of the whole cluster.
     #[arg(long)]
     now: bool,
-    /// Wait until it is complete.
+    /// Wait for the scrub to complete.
     #[arg(long, requires = "now")]
     wait: bool,
-    /// As JSON; a line for each path.
+    /// Print JSON, one line per path.
     #[arg(long)]
     json: bool,
-    /// Files and folders of the cluster: these alone are looked at, at once, with everything below them.
+    /// Files and directories in the cluster to scrub immediately and recursively.
     paths: Vec<String>,
 }
 
-/// Between looks at how far it is.
+/// Interval between progress polls.
 const STEP: Duration = Duration::from_millis(300);
 
-/// Has every living server that has anything to look at completed the look `run`?
+/// Whether every live chunk server has completed the scrub numbered `run`.
 fn complete(r: &ClusterReport, run: u64) -> bool {
     r.current && r.cs.iter().filter(|c| c.alive).all(|c| c.integrity.run >= run)
 }
-/// How much is done, in thousandths, over all living servers.
+/// Returns the average progress of the live chunk servers, in thousandths.
 fn done(r: &ClusterReport, run: u64) -> u64 {
     let parts = r.cs.iter().filter(|c| c.alive).map(|c| match (c.integrity.run >= run, c.integrity.asked == run) {
         (true, _) => 1000,
@@ -54,7 +55,7 @@ fn done(r: &ClusterReport, run: u64) -> u64 {
     let (n, sum) = parts.fold((0, 0), |(n, s), p| (n + 1, s + p));
     u64::checked_div(sum, n).unwrap_or(0)
 }
-/// All servers together.
+/// Sums the integrity counters of all chunk servers.
 fn sum(r: &ClusterReport) -> Integrity {
     let mut all = Integrity::default();
     for i in r.cs.iter().map(|c| &c.integrity) {
@@ -83,7 +84,9 @@ pub fn scrub(at: &At, a: &Scrub) -> Result<ExitCode> {
     let mut report = link.status()?;
     let mut run = report.scrub;
     if a.now {
-        let ClientAnswer::Scrubbing(n) = link.run(ClientOp::Scrub)?? else { bail!("the cluster gives no number") };
+        let ClientAnswer::Scrubbing(n) = link.run(ClientOp::Scrub)?? else {
+            bail!("unexpected reply from the cluster: expected a scrub number")
+        };
         run = n;
         if a.wait {
             report = follow(&mut link, run, std::io::stderr().is_terminal() && !a.json)?;
@@ -91,15 +94,15 @@ pub fn scrub(at: &At, a: &Scrub) -> Result<ExitCode> {
     }
     link.close()?;
     let all = sum(&report);
-    let well = all.lost == 0 && all.pending == 0;
-    let whole = complete(&report, run);
+    let healthy = all.lost == 0 && all.pending == 0;
+    let finished = complete(&report, run);
     if a.json {
         let cs: Vec<_> = report.cs.iter().map(|c| json!({ "id": c.id.0, "integrity": c.integrity })).collect();
-        println!("{}", json!({ "run": run, "complete": whole, "well": well, "all": all, "cs": cs }));
+        println!("{}", json!({ "run": run, "complete": finished, "well": healthy, "all": all, "cs": cs }));
     } else {
-        print(run, whole, &all);
+        print(run, finished, &all);
     }
-    Ok(if well { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
+    Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
 fn paths(link: &mut Link, a: &Scrub) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
@@ -111,44 +114,44 @@ fn paths(link: &mut Link, a: &Scrub) -> Result<ExitCode> {
     }
     Ok(code)
 }
-/// Waits until the look `run` is complete; `bar` = shows how far it is.
+/// Waits for the scrub numbered `run` to complete, showing its progress if `bar` is set.
 fn follow(link: &mut Link, run: u64, bar: bool) -> Result<Box<ClusterReport>> {
     loop {
         let report = link.status()?;
-        let whole = complete(&report, run);
+        let finished = complete(&report, run);
         if bar {
-            let share = if whole { 1000 } else { done(&report, run) };
-            eprint!("\rlooking: {:>3}.{} %", share / 10, share % 10);
-            if whole {
+            let share = if finished { 1000 } else { done(&report, run) };
+            eprint!("\rscrubbing: {:>3}.{} %", share / 10, share % 10);
+            if finished {
                 eprintln!();
             }
         }
-        if whole {
+        if finished {
             return Ok(report);
         }
         link.rest(STEP)?;
     }
 }
-fn print(run: u64, whole: bool, i: &Integrity) {
-    match (run, whole) {
-        (0, _) => println!("no look at everything was asked for yet; the usual one goes on all the time"),
-        (n, true) => println!("look {n} is complete"),
-        (n, false) => println!("look {n} goes on; `pstorage status` shows how far it is"),
+fn print(run: u64, finished: bool, i: &Integrity) {
+    match (run, finished) {
+        (0, _) => println!("No manual scrub has been requested. Background scrubbing is running."),
+        (n, true) => println!("Scrub {n} is complete."),
+        (n, false) => println!("Scrub {n} is in progress; `pstorage status` shows its progress."),
     }
-    println!("since the servers started:");
+    println!("Totals since the servers started:");
     print_blocks([i.checked, i.found, i.mended, i.overtaken, i.pending, i.lost]);
     println!("  rewritten from memory      {}", i.rewritten);
     println!("  chunks compared            {} ({} differed)", i.compared, i.differing);
-    println!("  copies given up            {}", i.given_up);
+    println!("  replicas marked unclean    {}", i.given_up);
 }
-/// What looks at blocks came to.
-pub fn print_blocks([checked, found, mended, overtaken, pending, lost]: [u64; 6]) {
-    println!("  blocks read and compared   {checked}");
-    println!("  damaged blocks found       {found}");
-    println!("    whole again              {mended}");
+/// Prints the block counters of a scrub.
+pub fn print_blocks([checked, found, repaired, overtaken, pending, lost]: [u64; 6]) {
+    println!("  blocks verified            {checked}");
+    println!("  corrupt blocks found       {found}");
+    println!("    repaired                 {repaired}");
     println!("    overwritten or dropped   {overtaken}");
-    println!("    being looked for         {pending}");
-    println!("    LOST                     {lost}");
+    println!("    awaiting repair          {pending}");
+    println!("    UNRECOVERABLE            {lost}");
 }
 
 #[cfg(test)]
@@ -163,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn complete_when_all_living_servers_say_so() {
+    fn scrub_is_complete_when_all_live_servers_have_finished() {
         let at = |run, asked, done| Integrity { run, asked, done, found: 1, ..Integrity::default() };
         let mut r = ClusterReport { current: true, ..ClusterReport::default() };
         r.cs = vec![cs(true, at(3, 0, 0)), cs(true, at(2, 3, 500)), cs(false, at(0, 0, 0))];
@@ -172,7 +175,7 @@ mod tests {
         r.cs[1].integrity = at(3, 0, 0);
         assert!(complete(&r, 3));
         r.current = false;
-        assert!(!complete(&r, 3), "an old answer proves nothing");
+        assert!(!complete(&r, 3), "a stale report does not prove completion");
         assert_eq!(sum(&r).found, 3);
     }
 }

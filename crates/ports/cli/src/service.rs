@@ -1,4 +1,4 @@
-//! `service`: starts, stops and looks at the servers that are set up on this host: through systemd where that runs, by itself
+//! `service`: starts, stops and checks the servers configured on this host, through systemd where it runs and directly
 //! elsewhere.
 
 mod by_hand;
@@ -18,26 +18,27 @@ use clap::ValueEnum;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Start, stop and look at the servers that are set up on this host.
+/// Start, stop and check the servers configured on this host.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage service mdsd start               all metadata servers of this host
-  pstorage service csd restart mycl         its chunk servers of one cluster
-  pstorage service csd status /disk1/cs     the one in this repository
-  pstorage service csd add /disk2/cs        a disk that came from another host
-  pstorage service mounts stop              unmounts all clusters, and waits until everything is written
+  pstorage service mdsd start               start all metadata servers on this host
+  pstorage service csd restart mycl         restart this host's chunk servers of one cluster
+  pstorage service csd status /disk1/cs     check the server of one repository
+  pstorage service csd add /disk2/cs        register a disk moved from another host
+  pstorage service mounts stop              unmount all clusters and wait until all data is written
 
-`make-mds` and `make-cs` set servers up. `service pstorage-mdsd start` and `service pstorage-csd start` do the same as the first
-line; where systemd runs they act on all servers, because service(8) does not pass on what follows.
+`make-mds` and `make-cs` register the servers that they create. `service pstorage-mdsd start` and `service pstorage-csd start`
+are equivalent to the form in the first example. Under systemd they always act on all servers, because service(8) does not pass
+on further arguments.
 
-Exit codes: 0 done, or all run; 3 one does not run; 6 none is set up.")]
+Exit codes: 0 success, or all servers are running; 3 a server is not running; 6 no server is configured.")]
 pub struct Service {
-    /// Which servers; or the mounts of this host.
+    /// The kind of server to act on, or this host's mounts.
     #[arg(value_name = "SERVICE")]
     what: What,
-    /// What to do.
+    /// Action to take.
     action: Action,
-    /// Only those of this cluster, or the one in this repository.
+    /// Act only on the servers of this cluster, or on the server in this repository.
     #[arg(value_name = "CLUSTER|DIR")]
     which: Option<String>,
 }
@@ -50,27 +51,27 @@ enum What {
     /// Chunk servers.
     #[value(alias = "pstorage-csd")]
     Csd,
-    /// Clusters that are mounted here.
+    /// The clusters mounted on this host.
     #[value(alias = "pstorage-mounts")]
     Mounts,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Action {
-    /// Start those that do not run.
+    /// Start the servers that are not running.
     Start,
-    /// Stop them in order.
+    /// Stop the servers cleanly.
     Stop,
     /// Stop, then start.
     Restart,
-    /// Let them read their descriptions again.
+    /// Make the servers reload their configuration.
     #[value(alias = "force-reload")]
     Reload,
-    /// Which run.
+    /// Show which servers are running.
     Status,
-    /// Set up the server of a repository that was made elsewhere.
+    /// Register an existing repository, such as a disk moved from another host.
     Add,
-    /// Do not start the server of a repository any more; the repository stays.
+    /// Unregister a repository, so that its server is no longer started. The data is kept.
     Forget,
 }
 
@@ -81,13 +82,16 @@ pub fn service(a: &Service) -> Result<ExitCode> {
         What::Mounts => {
             return match (a.action, &a.which) {
                 (_, Some(w)) => {
-                    bail!("`{w}`: mounts are started and stopped together; one alone by mount(8) and umount(8)")
+                    bail!(
+                        "cannot select `{w}`: mounts are started and stopped together; use mount(8) or \
+                         umount(8) for a single one"
+                    )
                 }
                 (Action::Start, _) => mounts::start(),
                 (Action::Stop, _) => mounts::stop(),
                 (Action::Restart, _) => mounts::stop().and_then(|_| mounts::start()),
                 (Action::Status, _) => mounts::status(),
-                _ => bail!("mounts can be started, stopped, restarted and asked for their status"),
+                _ => bail!("mounts support only start, stop, restart and status"),
             };
         }
     };
@@ -99,7 +103,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     let all: Vec<Entry> = register::read()?.into_iter().filter(|e| e.kind == kind).collect();
     if all.is_empty() {
         eprintln!(
-            "pstorage: no {kind} is set up on this host: make one with `pstorage -c NAME {} -r DIR`",
+            "pstorage: no {kind} is configured on this host; create one with `pstorage -c NAME {} -r DIR`",
             kind.maker()
         );
         return Ok(ExitCode::from(NOT_SET_UP));
@@ -126,7 +130,7 @@ pub fn service(a: &Service) -> Result<ExitCode> {
     })
 }
 
-/// Does it to all, also after one that failed.
+/// Applies `act` to every server, continuing after failures.
 fn each(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     for e in chosen {
@@ -138,20 +142,20 @@ fn each(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Result<ExitCod
     Ok(code)
 }
 
-/// Those of a cluster, or the one in a folder.
+/// Selects the servers of a cluster, or the one in a repository if `which` contains a `/`.
 fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&'a Entry>> {
     let Some(which) = which else { return Ok(all.iter().collect()) };
     let chosen: Vec<&Entry> = if which.contains('/') {
-        let folder = place(Path::new(which))?;
-        all.iter().filter(|e| e.repository == folder).collect()
+        let dir = place(Path::new(which))?;
+        all.iter().filter(|e| e.repository == dir).collect()
     } else {
         all.iter().filter(|e| e.cluster == which).collect()
     };
     if chosen.is_empty() {
         let known: Vec<String> = all.iter().map(|e| format!("{} in `{}`", e.cluster, e.repository.display())).collect();
         bail!(
-            "no {kind} for `{which}` is set up on this host; there are {}. A repository from elsewhere is set up with \
-             `pstorage service {} add DIR`",
+            "no {kind} for `{which}` is configured on this host; configured are: {}. To register an existing \
+             repository, run `pstorage service {} add DIR`",
             known.join(", "),
             kind.daemon()
         );
@@ -159,12 +163,13 @@ fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&
     Ok(chosen)
 }
 
-/// A folder as it is written down. One that is gone cannot be resolved, and is taken as it is.
+/// Returns a path in the form stored in the registry. A missing directory cannot be canonicalized, so it is only made
+/// absolute.
 fn place(dir: &Path) -> Result<PathBuf> {
     Ok(dir.canonicalize().or_else(|_| std::path::absolute(dir))?)
 }
 
-/// Servers belong to whom their repositories belong to.
+/// Checks that the user is root or owns the repositories of all these servers.
 fn may(chosen: &[&Entry]) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     let me = rustix::process::geteuid();
@@ -172,38 +177,41 @@ fn may(chosen: &[&Entry]) -> Result<()> {
     if !me.is_root()
         && let Some(e) = chosen.iter().find(other)
     {
-        bail!("{e} belongs to another user: run this as root, for example with sudo");
+        bail!("{e} belongs to another user; run this command as root, for example with sudo");
     }
     Ok(())
 }
 
 fn add(kind: Kind, which: Option<&str>) -> Result<ExitCode> {
-    let Some(dir) = which else { bail!("which repository? `pstorage service {} add DIR`", kind.daemon()) };
+    let Some(dir) = which else { bail!("no repository specified; use `pstorage service {} add DIR`", kind.daemon()) };
     let dir = Path::new(dir);
     let (cluster, id) = match kind {
         Kind::Mds => repo::read::<MdsRepo>(dir, "mds.json", kind.maker()).map(|d| (d.cluster, d.id))?,
         Kind::Cs => repo::read::<CsRepo>(dir, "cs.json", kind.maker()).map(|d| (d.cluster, d.id))?,
     };
     let start = set_up(kind, &cluster, id, dir)?;
-    println!("The {kind} {id} of cluster `{cluster}` is set up. Start it with\n  {start}");
+    println!("Registered {kind} {id} of cluster `{cluster}`. Start it with\n  {start}");
     Ok(ExitCode::SUCCESS)
 }
 
 fn forget(which: Option<&str>) -> Result<ExitCode> {
-    let Some(dir) = which else { bail!("which repository? `pstorage service csd forget DIR`") };
+    let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd forget DIR`") };
     let dir = place(Path::new(dir))?;
     if let Ok(Some(pid)) = by_hand::holder(&dir) {
-        bail!("process {pid} runs with `{}`: stop it first", dir.display());
+        bail!("process {pid} is using `{}`; stop it first", dir.display());
     }
     if !register::forget(&dir)? {
-        bail!("`{}` is not set up on this host; `pstorage service csd status` lists what is", dir.display());
+        bail!(
+            "`{}` is not registered on this host; `pstorage service csd status` lists the registered servers",
+            dir.display()
+        );
     }
     systemd::look_again();
-    println!("`{}` is not started any more. What is in it stays.", dir.display());
+    println!("`{}` will no longer be started. Its data was not deleted.", dir.display());
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes a new server down. Returns the command that starts it.
+/// Registers a server on this host and returns the command that starts it.
 fn set_up(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
     let repository = dir.canonicalize().with_context(|| format!("`{}`", dir.display()))?;
     let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
@@ -213,7 +221,7 @@ fn set_up(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
     Ok(if packaged { format!("service {} start", kind.service()) } else { direct })
 }
 
-/// Lets the host know where the journals of the repository `dir` are now, if it starts that server.
+/// Updates the registry with the current journal directories of the repository `dir`, if it is registered.
 pub fn journals_changed(dir: &Path) -> Result<()> {
     let journals = journal::homes(dir);
     if let Some(e) = register::read()?.into_iter().find(|e| e.repository == dir && e.journals != journals) {
@@ -223,15 +231,16 @@ pub fn journals_changed(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Says how to start a repository that was just made, and lets the host know it.
+/// Registers a newly created repository and prints how to start its server.
 pub fn made(kind: Kind, cluster: &str, id: u32, dir: &Path) {
     match set_up(kind, cluster, id, dir) {
         Ok(start) => println!("Start it with\n  {start}"),
-        // The repository is complete; only the host will not start it by itself.
+        // The repository is complete; only automatic startup is missing.
         Err(e) => {
             let (daemon, dir) = (kind.daemon(), dir.display());
             eprintln!(
-                "pstorage: this host will not start it by itself ({e:#}): run `pstorage service {daemon} add {dir}`"
+                "pstorage: failed to register the server for automatic startup ({e:#}); run `pstorage \
+                 service {daemon} add {dir}`"
             );
             println!("Start it with\n  pstorage {daemon} -r {dir}");
         }

@@ -1,5 +1,5 @@
-//! Where this host stands, by the files `location` and `host_id` of its configuration. A chunk server reads them at each start,
-//! so a disk that was carried to another host counts as that one's.
+//! Reads this host's physical location from the configuration files `location` and `host_id`. A chunk server reads them
+//! at every start, so a disk moved to another host takes on that host's location.
 
 use crate::cluster::config_folders;
 use crate::repo::CsRepo;
@@ -7,33 +7,38 @@ use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
 use wire::server::Site;
 
-/// Longest name of a room, row, rack or host, bytes.
+/// Maximum length of a room, row, rack or host name, in bytes.
 const NAME_MAX: usize = 64;
 
-/// Name of the host of this chunk server, and its site. Errors: a file is there and cannot be used.
+/// Returns the host name and site of a chunk server. Fails if a configuration file exists but is invalid.
 pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
-    ensure!(desc.tier < types::TIERS, "`tier` in `cs.json` is {}: make it 0 to 3", desc.tier);
+    ensure!(desc.tier < types::TIERS, "invalid `tier` in `cs.json`: {}; expected 0 to 3", desc.tier);
     let mut site = Site { tier: desc.tier, ..Site::default() };
     if let Some((path, text)) = first_line("location")? {
-        let wrong = || format!("`{}` says `{text}`: write ROOM.ROW.RACK, as 0.0.1", path.display());
+        let wrong =
+            || format!("invalid location `{text}` in `{}`: expected ROOM.ROW.RACK, for example 0.0.1", path.display());
         site.location = location(&text).with_context(wrong)?;
     }
-    // A host that was named is that one, wherever the server runs.
+    // An explicitly configured host name applies wherever the server runs.
     let own = crate::make::host_name();
     if !desc.host.is_empty() && desc.host != own {
         return Ok((desc.host.clone(), site));
     }
     if let Some((path, text)) = first_line("host_id")? {
-        ensure!(is_name(&text), "`{}` says `{text}`: write one word that no other host has", path.display());
+        ensure!(
+            is_name(&text),
+            "invalid host id `{text}` in `{}`: expected a single word that is unique to this host",
+            path.display()
+        );
         site.host_id = text;
     }
     Ok((own, site))
 }
 
-/// The first line of a file of the configuration that is neither empty nor a comment.
+/// Returns the first line of a configuration file that is neither empty nor a comment.
 fn first_line(name: &str) -> Result<Option<(PathBuf, String)>> {
     let Some(path) = config_folders().into_iter().map(|d| d.join(name)).find(|p| p.exists()) else { return Ok(None) };
-    let text = std::fs::read_to_string(&path).with_context(|| format!("read `{}`", path.display()))?;
+    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
     let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     Ok(lines.find(|l| !l.is_empty() && !l.starts_with('#')).map(|l| (path, l.to_owned())))
 }

@@ -1,4 +1,4 @@
-//! Fast devices beside slow ones: where the journal of a chunk server lies, and how to divide a device among its users.
+//! SSD support: placing chunk server journals on fast devices, and dividing a device between journals and a read cache.
 
 pub mod advise;
 pub mod configure;

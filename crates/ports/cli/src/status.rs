@@ -1,4 +1,4 @@
-//! `status`: is my data safe, is it available, what next.
+//! `status`: reports whether data is safe and available, and what the operator should do next.
 
 mod quorum;
 mod verdict;
@@ -21,21 +21,21 @@ use std::time::Duration;
 use verdict::Verdict;
 use wire::status::ClusterReport;
 
-/// Is my data safe, is it available, what next.
+/// Show whether data is safe and available, and what to do next.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl status
   pstorage -c mycl status --json | jq .next
 
-Exit codes: 0 healthy, 3 the cluster answers but is not healthy, 1 it does not answer or has no quorum. Without a quorum the
+Exit codes: 0 healthy; 3 the cluster responds but is not healthy; 1 it does not respond or has no quorum. Without a quorum, the
 output lists the metadata servers that are down.")]
 pub struct Status {
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// The states that have chunks; they add up to the total. Work in progress follows the semicolon.
+/// Lists the non-empty chunk states, which add up to the total. Work in progress follows the semicolon.
 fn chunk_states(r: &ClusterReport) -> String {
     let list = |counts: &[(u64, &str)]| -> String {
         counts.iter().filter(|(n, _)| *n > 0).map(|(n, name)| format!(", {n} {name}")).collect()
@@ -48,11 +48,11 @@ fn chunk_states(r: &ClusterReport) -> String {
         (r.blocked.saturating_sub(r.offline), "blocked"),
         (r.offline, "offline"),
     ]);
-    let work = list(&[(r.joining, "replicating"), (r.overcommitted, "overcommitted")]).replacen(',', "; of all,", 1);
-    format!("{} in all{states}{work}", r.chunks)
+    let work = list(&[(r.joining, "replicating"), (r.overcommitted, "overcommitted")]).replacen(',', "; of these,", 1);
+    format!("{} total{states}{work}", r.chunks)
 }
 
-/// A leader's report, and whether connections are sealed.
+/// Fetches the leader's report, and whether connections are encrypted.
 fn ask(at: &At) -> Result<(Snapshot, bool)> {
     // Opening a session takes a commit, which proves that the leader has a working quorum.
     let link = Link::open(at, Duration::from_secs(5))?;
@@ -86,7 +86,7 @@ pub fn status(at: &At, a: &Status) -> Result<ExitCode> {
 }
 
 fn print_outage(name: &str, outage: &NoQuorum, as_json: bool) {
-    let safe = "unknown: only a leader knows the chunk servers".into();
+    let safe = "unknown: the state of the chunk servers is not available without a leader".into();
     let v = Verdict { safe, available: format!("no: {}", outage.cause()), next: outage.remedies(), healthy: false };
     if as_json {
         let out = json!({
@@ -99,7 +99,7 @@ fn print_outage(name: &str, outage: &NoQuorum, as_json: bool) {
     println!("\n  MDS  address                state");
     for m in &outage.members {
         let id = m.id.map_or("?".into(), |id| id.to_string());
-        println!("  {id:<4} {:<22} {}", m.addr, if m.alive { "runs" } else { "does not answer" });
+        println!("  {id:<4} {:<22} {}", m.addr, if m.alive { "running" } else { "not responding" });
     }
 }
 
@@ -110,14 +110,15 @@ fn print_verdict(v: &Verdict) {
     v.next.iter().skip(1).for_each(|step| println!("             {step}"));
 }
 
-/// How the cluster is protected. Neither side lets itself be talked out of it, so what this host does is what all do.
+/// Describes how the cluster is secured. Neither end of a connection accepts a downgrade, so this host's mode applies
+/// to all hosts.
 fn protection(r: &ClusterReport, sealed: bool) -> &'static str {
     let local = |a: &str| a.parse::<SocketAddr>().is_ok_and(|a| a.ip().is_loopback());
     let reached = r.mds.iter().map(|m| &m.addr).chain(r.cs.iter().map(|c| &c.addr)).any(|a| !local(a));
     match (sealed, reached) {
-        (true, _) => "password; every connection proves both hosts and is encrypted",
-        (false, false) => "none; only this host reaches it",
-        (false, true) => "NONE: whoever reaches its servers can read, change and remove everything",
+        (true, _) => "password; all connections are mutually authenticated and encrypted",
+        (false, false) => "none; reachable only from this host",
+        (false, true) => "NONE: any host that can reach the servers can read, modify and delete all data",
     }
 }
 
@@ -133,33 +134,33 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
     println!("  chunks:    {}", chunk_states(r));
     r.jobs.iter().filter(|j| j.is_open()).for_each(|j| println!("  job:       {}", crate::jobs::line(j)));
     println!("  protected: {}", protection(r, sealed));
-    println!("\n  {} files and folders, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
+    println!("\n  {} files and directories, {}, {} sessions", r.inodes, units::bytes(r.bytes), r.sessions);
     if r.locks_held + r.locks_waited > 0 {
         let more = format!("pstorage -c {name} locks");
-        println!("  {} locks are held, {} are waited for: `{more}`", r.locks_held, r.locks_waited);
+        println!("  {} locks held, {} waiting; see `{more}`", r.locks_held, r.locks_waited);
     }
     println!("\n  MDS  address                state");
     for m in &r.mds {
         let state = match (m.alive, m.leader, m.leaving, m.voter) {
-            (_, _, true, _) => "is to leave",
-            (true, true, ..) => "leads",
-            (true, false, _, true) => "runs",
-            (true, false, _, false) => "runs, to spare",
-            (false, _, _, true) => "does not answer",
-            (false, _, _, false) => "does not answer, not needed",
+            (_, _, true, _) => "leaving",
+            (true, true, ..) => "leader",
+            (true, false, _, true) => "follower",
+            (true, false, _, false) => "non-voter",
+            (false, _, _, true) => "not responding",
+            (false, _, _, false) => "not responding (non-voter)",
         };
         println!("  {:<4} {:<22} {state}", m.id.0, m.addr);
     }
-    println!("\n  CS    address                state            used        of          copies  tier  place");
+    println!("\n  CS    address                state            used        capacity    replicas  tier  location");
     for c in &r.cs {
         let state = view::state(c.state);
         let (used, of) = (units::bytes(c.allocated), units::bytes(c.capacity));
         let place: Vec<&str> =
             c.site.location.iter().chain([&c.host]).map(String::as_str).filter(|n| !n.is_empty()).collect();
         let (id, addr, copies, tier, place) = (c.id.0, &c.addr, c.copies, c.site.tier, place.join("."));
-        println!("  {id:<5} {addr:<22} {state:<16} {used:<11} {of:<11} {copies:<7} {tier:<5} {place}");
+        println!("  {id:<5} {addr:<22} {state:<16} {used:<11} {of:<11} {copies:<9} {tier:<5} {place}");
     }
-    println!("\n  CS    looked at (this look)   found      whole again  wanted   lost     looks");
+    println!("\n  CS    scrub progress          corrupt    repaired     pending  lost     passes");
     for c in &r.cs {
         let i = &c.integrity;
         let share = format!("{}.{} %", i.done / 10, i.done % 10);
@@ -174,7 +175,7 @@ fn print(name: &str, r: &ClusterReport, v: &Verdict, sealed: bool) {
         );
     }
     if !r.events.is_empty() {
-        println!("\n  newest events (more: `pstorage -c {name} get-event`)");
+        println!("\n  recent events (see `pstorage -c {name} get-event` for more)");
         for e in r.events.iter().rev().take(5).rev() {
             println!("  {} {:<4} {}", units::time(e.time), e.severity, e.text);
         }

@@ -1,6 +1,6 @@
-//! A table as people sort and read it.
+//! Sortable, filterable text tables.
 
-/// One entry: what is shown, and what it is sorted by.
+/// A table cell: its text, and its numeric sort key (NaN to sort by the text).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Cell {
     pub shown: String,
@@ -18,40 +18,40 @@ impl Cell {
     }
 }
 
-/// Columns and rows.
+/// A table with fixed column titles.
 #[derive(Clone, Debug)]
 pub struct Table {
     pub columns: &'static [&'static str],
     pub rows: Vec<Vec<Cell>>,
 }
 
-/// What rows are sorted by, the most important column first.
+/// A sort order, with the most significant column first.
 pub type Order = Vec<Key>;
-/// One column of an order.
+/// One column of a sort order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Key {
-    /// Its place among the columns.
+    /// Index of the column.
     pub column: usize,
-    /// From the highest to the lowest.
     pub falling: bool,
 }
 
-/// A title as people type it and as an attribute: `%CPU` is `cpu`, `IOLAT(ms)` is `iolat`.
+/// Converts a column title to the name used in sort options and XML attributes: `%CPU` becomes `cpu`, `IOLAT(ms)`
+/// becomes `iolat`.
 pub fn word(title: &str) -> String {
     title.trim_start_matches('%').split('(').next().unwrap_or_default().to_lowercase()
 }
 
-/// Reads `COLUMN[=inv],…`: titles in any case, `inv` = from the highest to the lowest.
+/// Parses `COLUMN[=inv],…`. Names are case-insensitive, and `inv` means descending.
 pub fn order(columns: &[&str], text: &str) -> Result<Order, String> {
     let key = |part: &str| {
         let (name, how) = part.split_once('=').unwrap_or((part, ""));
         let column = columns.iter().position(|c| word(c) == word(name.trim()));
         match (column, how) {
             (Some(column), "" | "inv") => Ok(Key { column, falling: how == "inv" }),
-            (Some(_), _) => Err(format!("`{part}`: write `{name}` or `{name}=inv`")),
+            (Some(_), _) => Err(format!("invalid sort key `{part}`: expected `{name}` or `{name}=inv`")),
             (None, _) => {
                 let all: Vec<String> = columns.iter().map(|c| word(c)).collect();
-                Err(format!("`{name}` is no column of this table; it has {}", all.join(", ")))
+                Err(format!("unknown column `{name}`; valid columns are {}", all.join(", ")))
             }
         }
     };
@@ -59,7 +59,7 @@ pub fn order(columns: &[&str], text: &str) -> Result<Order, String> {
 }
 
 impl Table {
-    /// Sorts the rows; those that are equal stay as they are.
+    /// Sorts the rows. The sort is stable.
     pub fn sort(&mut self, order: &[Key]) {
         self.rows.sort_by(|a, b| {
             let by = |k: &Key| {
@@ -70,16 +70,16 @@ impl Table {
             order.iter().map(by).find(|o| o.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
         });
     }
-    /// Keeps rows in which one of the entries has this text.
+    /// Keeps the rows in which any cell contains `text`, ignoring case.
     pub fn filter(&mut self, text: &str) {
         let text = text.to_lowercase();
         self.rows.retain(|r| r.iter().any(|c| c.shown.to_lowercase().contains(&text)));
     }
-    /// Does a column hold numbers, which stand to the right?
+    /// Whether a column holds numbers, which are right-aligned.
     pub fn is_right(&self, column: usize) -> bool {
         self.rows.first().is_none_or(|r| !r[column].is_text())
     }
-    /// Titles and rows, numbers to the right, with this between columns.
+    /// Renders the header and the rows, with `gap` between columns.
     pub fn lines(&self, gap: &str) -> Vec<String> {
         let widths: Vec<usize> = (0..self.columns.len())
             .map(|i| self.rows.iter().map(|r| r[i].shown.chars().count()).max().unwrap_or(0))

@@ -1,4 +1,4 @@
-//! `trash`: lists what a stopped chunk server keeps of removed files, and copies it out.
+//! `trash`: lists or extracts the chunks of deleted files that a stopped chunk server still holds.
 
 use crate::repo::{self, CsRepo};
 use crate::table::{Cell, Table};
@@ -14,29 +14,30 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use types::{BLOCK, BootVerifier, ChunkId};
 
-/// Bytes read at once.
+/// Size of one read, in bytes.
 const PIECE: u32 = 1 << 20;
 
-/// List the chunks of removed files that a stopped chunk server still has, or copy them out.
+/// List or extract the chunks of deleted files that a stopped chunk server still holds.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage service csd stop /disk1/cs
   pstorage trash -r /disk1/cs
   pstorage trash -r /disk1/cs --inode 4711 --to /srv/rescued
 
-The repository is not changed. Each chunk becomes a file INODE-CHUNK; other chunks of the inode may be on other servers. Chunks of a
-file that was written from front to back are in the order of their names: join them, and cut the result to the largest FILE_END.")]
+The repository is not modified. Each chunk is extracted to a file named INODE-CHUNK; other chunks of the same inode may be on
+other servers. If the file was written sequentially, its chunks sort by name in file order: concatenate them and truncate the
+result to the largest FILE_END.")]
 pub struct Trash {
-    /// Its repository.
+    /// Repository directory of the chunk server.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     repository: PathBuf,
-    /// Only chunks of this inode.
+    /// Select only the chunks of this inode.
     #[arg(long, value_name = "NUMBER")]
     inode: Option<u64>,
-    /// Copy them into this folder.
-    #[arg(long, value_name = "FOLDER")]
+    /// Copy the chunks into this directory.
+    #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
@@ -45,8 +46,8 @@ pub fn trash(a: &Trash) -> Result<()> {
     let dir = &a.repository;
     let desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
     let _lock = repo::lock_stopped(dir, &desc)?;
-    let mut folder = Unchanged::new(RealFolder::open(&repo::store_folder(dir), true, 0)?);
-    let opened = chunk_store::open(&mut folder, None, OpenOptions::new(BootVerifier(1)));
+    let mut store_dir = Unchanged::new(RealFolder::open(&repo::store_folder(dir), true, 0)?);
+    let opened = chunk_store::open(&mut store_dir, None, OpenOptions::new(BootVerifier(1)));
     let (store, _) = opened.map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     let mut chunks: Vec<_> = store.trash().filter(|c| a.inode.is_none_or(|ino| c.file.0 == ino)).collect();
     chunks.sort_by_key(|c| (c.file, c.chunk));
@@ -56,7 +57,8 @@ pub fn trash(a: &Trash) -> Result<()> {
         let bar = crate::fs::progress_bar(a.json, "copied");
         for c in bar.wrap_iter(chunks.iter()) {
             let path = to.join(format!("{}-{:012}", c.file.0, c.chunk.0));
-            copy_out(&store, &mut folder, c.chunk, &path).with_context(|| format!("make `{}`", path.display()))?;
+            copy_out(&store, &mut store_dir, c.chunk, &path)
+                .with_context(|| format!("failed to extract a chunk to `{}`", path.display()))?;
         }
         bar.finish_and_clear();
     }
@@ -76,14 +78,14 @@ pub fn trash(a: &Trash) -> Result<()> {
     Ok(())
 }
 
-fn copy_out(store: &ChunkStore, folder: &mut dyn Folder, chunk: ChunkId, path: &Path) -> Result<()> {
-    // Whose file it was is not known any more.
+fn copy_out(store: &ChunkStore, store_dir: &mut dyn Folder, chunk: ChunkId, path: &Path) -> Result<()> {
+    // The original owner is unknown, so only the current user gets access.
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     for (offset, length) in store.allocated(chunk) {
         for at in (offset..offset + length).step_by(PIECE as usize) {
-            let (data, crcs) = store.read_now(folder, chunk, at, PIECE.min(offset + length - at))?;
+            let (data, crcs) = store.read_now(store_dir, chunk, at, PIECE.min(offset + length - at))?;
             let whole = data.chunks(BLOCK as usize).map(checksum::crc32c).eq(crcs);
-            ensure!(whole, "chunk {chunk} is damaged behind byte {at}: take it from another chunk server");
+            ensure!(whole, "chunk {chunk} is corrupt after byte {at}; extract it from another chunk server");
             file.write_all_at(&data, at.into())?;
         }
     }

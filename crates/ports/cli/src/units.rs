@@ -1,8 +1,8 @@
-//! Bytes and times as people read and write them. Sizes are IEC: 1 KiB = 1024 bytes.
+//! Formatting and parsing of sizes and times. Sizes use IEC units: 1 KiB = 1024 bytes.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// "1.5 GiB".
+/// Formats a size, such as `1.5 GiB`.
 pub fn bytes(n: u64) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let mut x = n as f64;
@@ -14,7 +14,7 @@ pub fn bytes(n: u64) -> String {
     if i == 0 { format!("{n} B") } else { format!("{x:.1} {}", UNITS[i]) }
 }
 
-/// A time span as people say it: `40 s`, `12 min`, `3 h 5 min`.
+/// Formats a duration, such as `40 s`, `12 min` or `3 h 5 min`.
 pub fn duration(d: std::time::Duration) -> String {
     let s = d.as_secs();
     match s {
@@ -24,7 +24,7 @@ pub fn duration(d: std::time::Duration) -> String {
     }
 }
 
-/// A time (ns since 1970) as "2026-11-21 15:04:05" in UTC.
+/// Formats nanoseconds since the Unix epoch as `2026-11-21 15:04:05`, in UTC.
 pub fn time(ns: i64) -> String {
     let secs = ns.div_euclid(1_000_000_000);
     let (days, s) = (secs.div_euclid(86_400), secs.rem_euclid(86_400));
@@ -41,8 +41,8 @@ pub fn time(ns: i64) -> String {
     format!("{year:04}-{month:02}-{day:02} {:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60)
 }
 
-/// A moment as people say it, in nanoseconds since 1970: so long ago (`30m`), a time of the last 24 hours (`08:00`), or a date with or
-/// without a time, all UTC.
+/// Parses a point in time to nanoseconds since the Unix epoch. It accepts an age (`30m`), a time within the last 24
+/// hours (`08:00`), or a date with an optional time, all in UTC.
 pub fn moment(text: &str) -> Result<i64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs().cast_signed());
     let seconds = ago(text).map(|s| now - s).or_else(|| date(text)).or_else(|| {
@@ -50,7 +50,8 @@ pub fn moment(text: &str) -> Result<i64, String> {
         Some(if today > now { today - DAY } else { today })
     });
     let seconds = seconds.and_then(|s| s.checked_mul(1_000_000_000));
-    seconds.ok_or_else(|| "use a time like `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`".into())
+    seconds
+        .ok_or_else(|| "expected a time such as `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`".into())
 }
 const DAY: i64 = 86_400;
 
@@ -64,7 +65,7 @@ fn ago(text: &str) -> Option<i64> {
     };
     i64::from(text[..text.len() - 1].parse::<u32>().ok()?).checked_mul(unit)
 }
-/// Seconds of the day.
+/// Parses `HH:MM[:SS]` to seconds since midnight.
 fn clock(text: &str) -> Option<i64> {
     let parts: Vec<i64> = text.split(':').map(|p| p.parse::<u8>().ok().map(i64::from)).collect::<Option<_>>()?;
     let (h, m, s) = match parts[..] {
@@ -78,7 +79,7 @@ fn date(text: &str) -> Option<i64> {
     let (date, time) = text.split_once([' ', 'T']).map_or((text, 0), |(d, t)| (d, clock(t).unwrap_or(-1)));
     let parts: Vec<i64> = date.split('-').map(|p| p.parse::<u16>().ok().map(i64::from)).collect::<Option<_>>()?;
     let [year, month @ 1..=12, day @ 1..=31] = parts[..] else { return None };
-    // The way back of `time` below.
+    // The inverse of the calendar algorithm in the function `time`.
     let y = year - i64::from(month <= 2);
     let era = y.div_euclid(400);
     let yoe = y - era * 400;
@@ -90,7 +91,7 @@ fn date(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn sizes_and_times_read_well() {
+    fn sizes_and_times_are_formatted() {
         assert_eq!(super::bytes(512), "512 B");
         assert_eq!(super::bytes(1536 << 20), "1.5 GiB");
         assert_eq!(super::time(0), "1970-01-01 00:00:00");
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_understood() {
+    fn times_are_parsed() {
         for t in ["2000-02-29 12:34:56", "1970-01-01 00:00:00", "2026-12-31 23:59:59", "2100-03-01 00:00:01"] {
             assert_eq!(super::moment(t).map(super::time), Ok(t.into()));
         }

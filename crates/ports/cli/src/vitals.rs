@@ -1,10 +1,10 @@
-//! How it stands with this process: processor, memory, and what it has done lately, looked at once a second.
+//! Samples this process's CPU usage, memory and commit rate once a second.
 
 use std::collections::VecDeque;
 use types::Nanos;
 use wire::load::{Load, SPAN, Vitals};
 
-/// Between looks.
+/// Interval between samples.
 const LOOK: Nanos = Nanos::from_secs(1);
 
 struct Sample {
@@ -13,7 +13,7 @@ struct Sample {
     applied: u64,
 }
 
-/// What it takes to know it.
+/// A sliding window of samples from which rates are computed.
 pub struct Pulse {
     begun: Nanos,
     samples: VecDeque<Sample>,
@@ -23,11 +23,11 @@ impl Pulse {
     pub fn new(now: Nanos) -> Pulse {
         Pulse { begun: now, samples: VecDeque::new() }
     }
-    /// Is it time to look again?
+    /// Whether the next sample is due.
     pub fn due(&self, now: Nanos) -> bool {
         self.samples.back().is_none_or(|s| now.since(s.at) >= LOOK)
     }
-    /// Takes note of the present; `applied` entries of the log are.
+    /// Takes a sample and returns the current figures. `applied` is the index of the last applied log entry.
     pub fn look(&mut self, now: Nanos, applied: u64, disk: Load) -> Vitals {
         self.samples.push_back(Sample { at: now, cpu: host::clock::process_cpu(), applied });
         if self.samples.len() > SPAN as usize {
@@ -45,7 +45,7 @@ impl Pulse {
     }
 }
 
-/// Bytes of memory that this process has.
+/// Returns the resident memory of this process, in bytes.
 pub fn memory() -> u64 {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = text.split(' ').nth(1).and_then(|w| w.parse().ok()).unwrap_or(0);
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_about_the_last_samples() {
+    fn rates_cover_the_most_recent_samples() {
         let at = Nanos::from_secs;
         let mut p = Pulse::new(at(10));
         assert!(p.due(at(10)));

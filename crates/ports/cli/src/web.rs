@@ -1,4 +1,4 @@
-//! `web`: the cluster as a page for people and as metrics for Prometheus. One process on one host tells of all of it.
+//! `web`: serves a status page and Prometheus metrics. One process reports on the whole cluster.
 
 mod metrics;
 mod page;
@@ -11,28 +11,29 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tiny_http::{Header, Method, Request, Response, Server, StatusCode};
 
-/// Show the cluster in browsers, and to Prometheus.
+/// Serve a status page and Prometheus metrics for the cluster.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c mycl web                             then open http://localhost:2520
-  pstorage -c mycl web --listen 10.0.0.1:2520      for others too
+  pstorage -c mycl web                             serve on http://localhost:2520
+  pstorage -c mycl web --listen 10.0.0.1:2520      serve to other hosts too
   curl -s localhost:2520/metrics
 
-`/` is a page that renews itself, `/metrics` what Prometheus reads, `/status.json` what `status --json` calls report. Nothing can be
-changed. Whoever reaches the address may read it: names of hosts and mount points, events, no file names. It runs until Ctrl-C,
-also while the cluster is down: `pstorage_answers` and `pstorage_leader` then say so.")]
+`/` is a status page that reloads itself, `/metrics` serves Prometheus metrics, and `/status.json` is the `report` object of
+`status --json`. The server is read-only and unauthenticated: any client that can reach it sees host names, mount points and
+events, but no file names. It runs until interrupted, even while the cluster is down, which the metrics `pstorage_answers` and
+`pstorage_leader` then show.")]
 pub struct Web {
-    /// Where to listen.
+    /// Listen address.
     #[arg(long, value_name = "ADDR:PORT", default_value = "127.0.0.1:2520")]
     listen: SocketAddr,
 }
 
-/// What is known of the cluster is no older than this when it is told.
+/// Maximum age of the cached cluster state in a response.
 const FRESH: Duration = Duration::from_secs(1);
-/// Between checks for a signal.
+/// Interval between checks for a stop signal.
 const STEP: Duration = Duration::from_millis(100);
 
-/// What was asked last.
+/// The result of the last poll of the cluster.
 struct Known {
     name: String,
     at: Option<Instant>,
@@ -41,47 +42,50 @@ struct Known {
 
 pub fn web(at: &At, a: &Web) -> Result<()> {
     let mut monitor = Monitor::open_even_if_down(at)?;
-    let stop = net::SignalFlag::install().context("watch for signals")?;
+    let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let server = Server::http(a.listen).map_err(|e| anyhow!("{e}"));
-    let server = server.with_context(|| format!("listen at {}; name a free port with --listen", a.listen))?;
-    let mut known = Known { name: at.name()?.into(), at: None, report: Err(anyhow!("nothing is known yet")) };
-    println!("Cluster `{}` is shown at http://{}", known.name, a.listen);
+    let server =
+        server.with_context(|| format!("failed to listen on {}; choose a free port with --listen", a.listen))?;
+    let mut cached =
+        Known { name: at.name()?.into(), at: None, report: Err(anyhow!("the cluster has not been polled yet")) };
+    println!("Serving the status of cluster `{}` at http://{}", cached.name, a.listen);
     while !stop.is_set() {
-        let Some(request) = server.recv_timeout(STEP).context("the page's socket")? else { continue };
-        if known.at.is_none_or(|t| t.elapsed() >= FRESH) {
-            known.report = monitor.poll_with_space();
-            known.at = Some(Instant::now());
+        let Some(request) = server.recv_timeout(STEP).context("failed to accept an HTTP request")? else { continue };
+        if cached.at.is_none_or(|t| t.elapsed() >= FRESH) {
+            cached.report = monitor.poll_with_space();
+            cached.at = Some(Instant::now());
         }
         // A client that has disconnected does not need the reply.
-        let _ = answer(request, &known);
+        let _ = answer(request, &cached);
     }
     Ok(())
 }
 
-fn answer(request: Request, known: &Known) -> std::io::Result<()> {
+fn answer(request: Request, cached: &Known) -> std::io::Result<()> {
     let (code, kind, body) = match request.method() {
-        Method::Get | Method::Head => told(request.url(), known),
-        _ => (405, TEXT, "only GET\n".into()),
+        Method::Get | Method::Head => told(request.url(), cached),
+        _ => (405, TEXT, "method not allowed; use GET\n".into()),
     };
-    let kind = Header::from_bytes("Content-Type", kind).expect("a constant without control characters");
+    let kind =
+        Header::from_bytes("Content-Type", kind).expect("the content type is a constant without control characters");
     request.respond(Response::from_string(body).with_status_code(StatusCode(code)).with_header(kind))
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 
-/// Status, type and content for a path.
-fn told(path: &str, known: &Known) -> (u16, &'static str, String) {
+/// Returns the status code, content type and body for a request path.
+fn told(path: &str, cached: &Known) -> (u16, &'static str, String) {
     let path = path.split('?').next().unwrap_or_default();
-    match (path, &known.report) {
-        ("/metrics", report) => (200, METRICS, metrics::text(&known.name, report.as_ref().ok())),
+    match (path, &cached.report) {
+        ("/metrics", report) => (200, METRICS, metrics::text(&cached.name, report.as_ref().ok())),
         ("/" | "/status.json", Err(e)) => (503, TEXT, format!("{}\n", crate::escape::text(&format!("{e:#}")))),
-        ("/", Ok(snapshot)) => (200, HTML, page::html(&known.name, snapshot)),
+        ("/", Ok(snapshot)) => (200, HTML, page::html(&cached.name, snapshot)),
         ("/status.json", Ok(snapshot)) => match serde_json::to_string(&snapshot.report) {
             Ok(json) => (200, "application/json", crate::escape::text(&json).into_owned()),
             Err(e) => (500, TEXT, format!("{e}\n")),
         },
-        _ => (404, TEXT, "there are /, /metrics and /status.json\n".into()),
+        _ => (404, TEXT, "not found; use /, /metrics or /status.json\n".into()),
     }
 }
 
@@ -93,25 +97,25 @@ mod tests {
     use wire::status::{ClientReport, ClusterReport, CsReport};
 
     #[test]
-    fn each_path_tells_what_it_should() {
-        let mut known = Known { name: "mycl".into(), at: None, report: Err(anyhow!("nobody answers")) };
-        assert_eq!(told("/", &known).0, 503);
-        assert!(told("/metrics", &known).2.contains("pstorage_answers{cluster=\"mycl\"} 0\n"));
+    fn each_route_returns_its_content() {
+        let mut cached = Known { name: "mycl".into(), at: None, report: Err(anyhow!("no server is responding")) };
+        assert_eq!(told("/", &cached).0, 503);
+        assert!(told("/metrics", &cached).2.contains("pstorage_answers{cluster=\"mycl\"} 0\n"));
         let cs = CsReport { id: CsId(1025), alive: true, capacity: 7, ..CsReport::default() };
         let about = "<script>".into();
         let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
         let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
         let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
-        known.report = Ok(Snapshot { report: Box::new(r), health });
-        let page = told("/?x", &known).2;
+        cached.report = Ok(Snapshot { report: Box::new(r), health });
+        let page = told("/?x", &cached).2;
         assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
-        let metrics = told("/metrics", &known).2;
+        let metrics = told("/metrics", &cached).2;
         for line in [
             "pstorage_allocatable_free_bytes{cluster=\"mycl\"} 5",
             "pstorage_cs_capacity_bytes{cluster=\"mycl\",cs=\"1025\"} 7",
         ] {
             assert!(metrics.lines().any(|l| l == line), "{line} is missing: {metrics}");
         }
-        assert!(told("/status.json", &known).2.starts_with('{') && told("/x", &known).0 == 404);
+        assert!(told("/status.json", &cached).2.starts_with('{') && told("/x", &cached).0 == 404);
     }
 }

@@ -1,7 +1,8 @@
-//! How the program behaves to people and scripts that have nothing but it: every command explains itself with an example and has a
-//! page, exit codes mean what the manual says, and whoever has no cluster, no server or no rights is told what to do.
+//! Black-box tests of the command line: every command has an example and a man page, exit codes match the manual, and
+//! errors about a missing cluster, server or permission suggest a next step.
 //!
-//! Because the program has a test of this kind, cargo builds it wherever it builds all tests: those of other packages use it.
+//! Because this package has an integration test, cargo builds the binary whenever it builds all tests. Tests in other
+//! packages rely on that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{chown, symlink};
@@ -11,11 +12,11 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_pstorage");
-/// Pages that people wrote.
+/// The man pages that are written by hand instead of generated.
 const WRITTEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../package/man");
 const NOBODY: u32 = 65_534;
 
-/// A host without anything: a configuration folder of its own.
+/// An unconfigured host, simulated by a private configuration directory.
 struct Fresh {
     dir: PathBuf,
     address: String,
@@ -25,9 +26,9 @@ impl Fresh {
         static NUMBER: AtomicU8 = AtomicU8::new(1);
         let n = NUMBER.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
-        let dir = std::env::temp_dir().join(format!("manners-{name}-{pid}"));
+        let dir = std::env::temp_dir().join(format!("cli-{name}-{pid}"));
         std::fs::create_dir_all(dir.join("etc")).unwrap();
-        // Every process and test has a loopback address of its own, so the usual ports are free.
+        // Each test in each process gets its own loopback address, so the default ports are free.
         Fresh { dir, address: format!("127.{}.{}.{n}", 64 + pid / 250 % 64, 1 + pid % 250) }
     }
     fn command(&self, program: &Path, args: &[&str]) -> Command {
@@ -39,7 +40,7 @@ impl Fresh {
     fn call(&self, args: &[&str]) -> (i32, String) {
         told(self.command(Path::new(PROGRAM), args).output().unwrap())
     }
-    /// Called by another name, as through a link.
+    /// Runs the program through a symlink called `name`.
     fn as_link(&self, name: &str, args: &[&str]) -> (i32, String) {
         let link = self.dir.join(name);
         if !link.exists() {
@@ -47,12 +48,12 @@ impl Fresh {
         }
         told(self.command(&link, args).output().unwrap())
     }
-    /// Ends with that code and says all of these.
+    /// Asserts that the command exits with `code` and that its output contains all of `words`.
     #[track_caller]
     fn says(&self, args: &[&str], code: i32, words: &[&str]) {
         expect(args, self.call(args), code, words);
     }
-    /// The first metadata server of a cluster, not started.
+    /// Creates a cluster with one metadata server, without starting it.
     #[track_caller]
     fn found(&self, name: &str) {
         self.says(&["-c", name, "make-mds", "-I", "-a", &self.address, "-r", "mds"], 0, &["Start it with"]);
@@ -76,13 +77,13 @@ fn expect(args: &[&str], (ended, text): (i32, String), code: i32, words: &[&str]
     }
 }
 
-/// What `--help` lists below a command.
+/// Returns the subcommands that `--help` lists for a command.
 fn below(host: &Fresh, command: &[String]) -> Vec<String> {
     let args: Vec<&str> = command.iter().map(String::as_str).chain(["--help"]).collect();
     let (code, help) = host.call(&args);
     assert_eq!(code, 0, "{command:?}: {help}");
     let list = help.split_once("\nCommands:\n").map_or("", |l| l.1);
-    // Names are indented by two blanks, what goes on from the line before by more.
+    // Names are indented by two spaces, and continuation lines by more.
     let names = list.lines().take_while(|l| !l.is_empty()).filter_map(|l| l.strip_prefix("  "));
     let names = names.filter(|l| !l.starts_with(' ')).filter_map(|l| l.split_whitespace().next());
     names.filter(|n| *n != "help").map(String::from).collect()
@@ -114,7 +115,7 @@ fn every_command_shows_an_example() {
 
 #[test]
 fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step() {
-    /// They need no cluster.
+    /// Commands that need no cluster.
     const LOCAL: [&str; 7] = ["dev", "discover", "list-services", "service", "mdsd", "csd", "hwflush-check"];
     let host = Fresh::new("wrong");
     std::fs::write(host.dir.join("file"), "x").unwrap();
@@ -137,13 +138,13 @@ fn every_command_answers_wrong_arguments_and_a_missing_cluster_with_a_next_step(
         args.extend(needed);
         match host.call(&args) {
             (2, text) if needed.is_empty() => assert!(text.contains("--help"), "{args:?}: {text}"),
-            said if args == ["top"] => expect(&args, said, 1, &["stat"]),
-            said => expect(&args, said, 1, &["which cluster?", "pstorage discover"]),
+            result if args == ["top"] => expect(&args, result, 1, &["stat"]),
+            result => expect(&args, result, 1, &["no cluster specified", "pstorage discover"]),
         }
     }
 }
 
-/// Pages that a page names under SEE ALSO, in any way of writing them.
+/// Returns the pages listed under SEE ALSO, in either roff notation.
 fn see_also(page: &str) -> BTreeSet<String> {
     let text =
         page.split_once(".SH SEE ALSO").map_or("", |s| s.1).replace("\\-", "-").replace(".BR ", "").replace(" (", "(");
@@ -174,12 +175,12 @@ fn every_command_has_a_page_and_every_page_that_is_named_exists() {
     let own = |n: &String| n.starts_with("pstorage") || n.starts_with("mdsd.") || n.starts_with("csd.");
     for (name, page) in &pages {
         let named = see_also(page);
-        assert!(!named.is_empty(), "{name} leads nowhere");
+        assert!(!named.is_empty(), "{name} has no SEE ALSO entries");
         for other in named.iter().filter(|n| own(n)) {
             assert!(pages.contains_key(other), "{name} names {other}, which does not exist");
         }
     }
-    // Those that the manual of such systems names.
+    // The overview must link to every page that the original Parallels manual lists.
     let overview = see_also(&pages["pstorage-overview.7"]);
     assert!(overview.len() >= 13, "{overview:?}");
 }
@@ -199,19 +200,19 @@ fn exit_codes_are_those_of_the_manual() {
         seen.insert(code);
     };
     provoke(&["--version"], 0, &["pstorage "]);
-    provoke(&["-c", "nowhere", "status"], 1, &["`nowhere` is not known", "-b ADDR"]);
+    provoke(&["-c", "nowhere", "status"], 1, &["`nowhere` not found", "-b ADDR"]);
     provoke(&["make-cs"], 2, &["--repository", "--help"]);
-    provoke(&["service", "csd", "start"], 6, &["no chunk server is set up on this host", "make-cs"]);
+    provoke(&["service", "csd", "start"], 6, &["no chunk server is configured on this host", "make-cs"]);
     host.found("codes");
-    provoke(&["service", "mdsd", "status"], 3, &["does not run"]);
-    // A cluster that answers and has no place for data.
-    host.says(&["service", "mdsd", "start"], 0, &["runs, process"]);
+    provoke(&["service", "mdsd", "status"], 3, &["is not running"]);
+    // A cluster that responds but has no chunk servers.
+    host.says(&["service", "mdsd", "start"], 0, &["is running, pid"]);
     provoke(&["-b", &host.address, "status"], 3, &["start chunk servers"]);
 
-    // mount(8) has codes of its own for its helpers, and passes on options of its own.
+    // mount(8) expects its own exit codes from helpers and passes its own options to them.
     let helper = "mount.fuse.pstorage";
     let mount = ["pstorage://nowhere", "mnt", "-o", "rw,nofail,_netdev"];
-    expect(&mount, host.as_link(helper, &mount), 32, &["`nowhere` is not known"]);
+    expect(&mount, host.as_link(helper, &mount), 32, &["`nowhere` not found"]);
     seen.insert(32);
     expect(&["-f"], host.as_link(helper, &["pstorage://nowhere", "mnt", "-f", "-n", "-o", "rw"]), 0, &[]);
     expect(&[], host.as_link(helper, &[]), 1, &["Usage"]);
@@ -223,62 +224,67 @@ fn servers_are_started_stopped_and_found_without_systemd() {
     let host = Fresh::new("service");
     host.found("home");
     host.says(&["service", "mdsd", "start", "elsewhere"], 1, &["no metadata server for `elsewhere`", "home in"]);
-    host.says(&["service", "mdsd", "reload"], 1, &["does not run: start it"]);
+    host.says(&["service", "mdsd", "reload"], 1, &["is not running; start it"]);
     host.says(
         &["service", "pstorage-mdsd", "start", "home"],
         0,
-        &["metadata server 1 of cluster `home` runs, process"],
+        &["metadata server 1 of cluster `home` is running, pid"],
     );
-    host.says(&["service", "mdsd", "start"], 0, &["runs already"]);
-    host.says(&["service", "mdsd", "status", "./mds"], 0, &["runs, process"]);
-    host.says(&["service", "mdsd", "reload"], 0, &["reads its description again"]);
-    host.says(&["service", "mdsd", "restart"], 0, &["has stopped", "runs, process"]);
+    host.says(&["service", "mdsd", "start"], 0, &["is already running"]);
+    host.says(&["service", "mdsd", "status", "./mds"], 0, &["is running, pid"]);
+    host.says(&["service", "mdsd", "reload"], 0, &["is reloading its configuration"]);
+    host.says(&["service", "mdsd", "restart"], 0, &["has stopped", "is running, pid"]);
     host.says(&["service", "mdsd", "forget", "mds"], 1, &["stop it first"]);
     host.says(&["service", "mdsd", "stop"], 0, &["has stopped"]);
-    host.says(&["service", "mdsd", "stop"], 0, &["does not run"]);
+    host.says(&["service", "mdsd", "stop"], 0, &["is not running"]);
     let log = std::fs::read_to_string(host.dir.join("etc/log/mdsd-home-1.log")).unwrap();
-    assert!(log.contains("was read again") && log.matches("listens at").count() == 2, "{log}");
+    assert!(log.contains("reloaded") && log.matches("is listening on").count() == 2, "{log}");
 
-    // A server that does not start says why where it was asked for.
+    // A startup failure is reported by the command that started the server.
     let (store, aside) = (host.dir.join("mds/store"), host.dir.join("aside"));
     std::fs::rename(&store, &aside).unwrap();
-    host.says(&["service", "mdsd", "start"], 1, &["does not start", "store` is missing", "log`"]);
+    host.says(&["service", "mdsd", "start"], 1, &["failed to start", "store` is missing", "log`"]);
     std::fs::rename(&aside, &store).unwrap();
 
-    // A disk that is not there, and one that comes from elsewhere.
+    // A missing disk, and a disk moved from another host.
     let moved = host.dir.join("moved");
     std::fs::rename(host.dir.join("mds"), &moved).unwrap();
     host.says(&["service", "mdsd", "status"], 3, &["is missing", "mount its disk", "forget"]);
     host.says(&["service", "mdsd", "forget", &host.dir.join("mds").display().to_string()], 0, &[]);
     host.says(&["service", "mdsd", "status"], 6, &["make-mds"]);
-    host.says(&["service", "mdsd", "add", "moved"], 0, &["is set up"]);
-    host.says(&["service", "mdsd", "start"], 0, &["runs, process"]);
+    host.says(&["service", "mdsd", "add", "moved"], 0, &["Registered"]);
+    host.says(&["service", "mdsd", "start"], 0, &["is running, pid"]);
 
-    // By the options of the daemon itself.
+    // Start the server directly, with the daemon's own options.
     host.says(&["service", "mdsd", "stop"], 0, &[]);
     expect(&["-D"], host.as_link("mdsd", &["-D", "-l", "own.log", "-r", "moved"]), 0, &[]);
-    host.says(&["service", "mdsd", "status"], 0, &["runs, process"]);
-    assert!(std::fs::read_to_string(host.dir.join("own.log")).unwrap().contains("listens at"));
+    host.says(&["service", "mdsd", "status"], 0, &["is running, pid"]);
+    assert!(std::fs::read_to_string(host.dir.join("own.log")).unwrap().contains("is listening on"));
 }
 
 #[test]
-fn whoever_has_no_cluster_or_no_rights_is_told_what_to_do() {
-    let host = Fresh::new("told");
-    host.says(&["status"], 1, &["which cluster?", "-c NAME", "pstorage discover"]);
+fn missing_cluster_or_permission_errors_suggest_a_next_step() {
+    let host = Fresh::new("hints");
+    host.says(&["status"], 1, &["no cluster specified", "-c NAME", "pstorage discover"]);
     let make = ["make-mds", "-I", "-a", &host.address, "-r", "x"];
     host.found("one");
-    host.says(&make, 1, &["which cluster?"]);
-    // The only one that this host knows is meant; of two, none.
+    host.says(&make, 1, &["no cluster specified"]);
+    // The only known cluster is the default. With two, there is no default.
     host.says(&["status"], 1, &["`one`"]);
     host.says(&["-c", "two", "make-mds", "-I", "-a", &host.address, "-r", "mds2"], 0, &[]);
-    host.says(&["status"], 1, &["which cluster?", "one, two"]);
+    host.says(&["status"], 1, &["no cluster specified", "one, two"]);
     std::fs::write(host.dir.join("etc/pstorage.conf"), "cluster = two\ncolour = red\n").unwrap();
-    host.says(&["status"], 1, &["`two`", "line 2: `colour` is not known"]);
+    host.says(&["status"], 1, &["`two`", "line 2: unknown option `colour`"]);
     host.says(&["statsu"], 2, &["status", "--help"]);
 
-    // Tests that run without rights have tried it already.
+    // Only root can switch users, so an unprivileged test run skips this part.
     if chown(host.dir.join("mds2"), Some(NOBODY), Some(NOBODY)).is_ok() {
         let mut other = host.command(Path::new(PROGRAM), &["service", "mdsd", "start", "one"]);
-        expect(&["as nobody"], told(other.uid(NOBODY).gid(NOBODY).output().unwrap()), 1, &["another user", "as root"]);
+        expect(
+            &["as another user"],
+            told(other.uid(NOBODY).gid(NOBODY).output().unwrap()),
+            1,
+            &["another user", "as root"],
+        );
     }
 }

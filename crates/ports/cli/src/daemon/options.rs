@@ -1,5 +1,5 @@
-//! Options of a server: those of its command line, and where that is silent those of `mds.config` or `cs.config`, which hold for all
-//! servers of that kind on the host.
+//! Server options. The command line overrides `mds.config` or `cs.config`, which apply to all servers of that kind on
+//! the host.
 
 use super::Daemon;
 use crate::cluster::config_folders;
@@ -8,10 +8,10 @@ use crate::observe::{MESSAGES, Ports, USUAL};
 use crate::register::Kind;
 use std::path::PathBuf;
 
-/// Where journald and syslog daemons listen.
+/// The socket on which journald and syslog daemons listen.
 const SYSLOG: &str = "/dev/log";
 
-/// The file of a kind of servers, in a configuration folder.
+/// Returns the name of the options file for a kind of server.
 pub fn file(kind: Kind) -> &'static str {
     match kind {
         Kind::Mds => "mds.config",
@@ -19,27 +19,28 @@ pub fn file(kind: Kind) -> &'static str {
     }
 }
 
-/// What counts.
+/// The effective options of a server.
 pub struct HostOptions {
-    /// Level of the log while the cluster sets none.
+    /// Log level to use unless the cluster sets one.
     pub level: u8,
-    /// Where metrics are served.
+    /// Address on which to serve metrics.
     pub metrics: Option<Ports>,
-    /// The socket that takes the cluster's events.
+    /// Syslog socket to which cluster events are forwarded.
     pub syslog: Option<PathBuf>,
 }
 
 impl HostOptions {
-    /// A wrong line is reported and left out: a typing error must not keep all servers of a host from starting.
+    /// Reads the options. Invalid lines are reported and skipped, so that a typo cannot stop every server on the host
+    /// from starting.
     pub fn read(kind: Kind, a: &Daemon) -> HostOptions {
-        // The children of `dev` are no services of this host.
+        // Servers started by `dev` are not host services, so they ignore the host's files.
         let service = !a.with_parent;
         let mut o = HostOptions { level: USUAL, metrics: None, syslog: service.then(|| SYSLOG.into()) };
         for path in config_folders().iter().rev().filter(|_| service).map(|d| d.join(file(kind))) {
             let text = std::fs::read_to_string(&path).unwrap_or_else(|e| {
                 if path.exists() {
                     eprintln!(
-                        "pstorage: `{}` is left out: {e}; make it a text that this user may read",
+                        "pstorage: ignoring `{}`: {e}; it must be a text file that this user can read",
                         path.display()
                     );
                 }
@@ -47,7 +48,7 @@ impl HostOptions {
             });
             for (i, name, value) in assignments(&text) {
                 if let Err(why) = o.set(kind, name, value) {
-                    eprintln!("pstorage: `{}`, line {} is left out: {why}", path.display(), i + 1);
+                    eprintln!("pstorage: ignoring `{}` line {}: {why}", path.display(), i + 1);
                 }
             }
         }
@@ -59,14 +60,18 @@ impl HostOptions {
         match (name, value, kind) {
             ("log-level", ..) => {
                 let level = value.parse().ok().filter(|l| (1..=MESSAGES).contains(l));
-                self.level = level.ok_or_else(|| format!("`{value}`: give a level from 1 to {MESSAGES}"))?;
+                self.level = level.ok_or_else(|| format!("invalid log level `{value}`: expected 1 to {MESSAGES}"))?;
             }
             ("metrics", "off", _) => self.metrics = None,
             ("metrics", ..) => self.metrics = Some(value.parse()?),
             ("syslog", "off", Kind::Mds) => self.syslog = None,
             ("syslog", _, Kind::Mds) if value.starts_with('/') => self.syslog = Some(value.into()),
-            ("syslog", _, Kind::Mds) => return Err(format!("`{value}`: write off, or a socket such as {SYSLOG}")),
-            _ => return Err(format!("`{name}` is not known; see pstorage-config-files(7)")),
+            ("syslog", _, Kind::Mds) => {
+                return Err(format!(
+                    "invalid syslog target `{value}`: expected `off` or a socket path such as {SYSLOG}"
+                ));
+            }
+            _ => return Err(format!("unknown option `{name}`; see pstorage-config-files(7)")),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Notices that the files of a running server were deleted, replaced or unmounted.
+//! Detects that the files of a running server were deleted, replaced or unmounted.
 
 use host::folder::RealFolder;
 use std::path::PathBuf;
@@ -8,11 +8,11 @@ use std::time::Duration;
 /// Time between checks.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Checks on a thread of its own, because a store has thousands of files and `stat` can block.
+/// Checks the files on a separate thread, because a store has thousands of them and `stat` can block.
 pub struct Presence(Receiver<String>);
 
 impl Presence {
-    /// Watches the open files of `store` and the server's `description`.
+    /// Starts watching the open files of `store` and the server's configuration file, `description`.
     pub fn watch(store: RealFolder, description: PathBuf) -> std::io::Result<Presence> {
         let (report, reports) = channel();
         let check = move || {
@@ -23,7 +23,8 @@ impl Presence {
             }
         };
         std::thread::Builder::new().name("presence".into()).spawn(move || {
-            // The same finding twice in a row: a log segment that the server itself removes is missing for a moment.
+            // Report only a problem seen twice in a row: a log segment that the server itself removes is briefly
+            // missing.
             let mut previous = None;
             loop {
                 std::thread::sleep(INTERVAL);
@@ -35,7 +36,7 @@ impl Presence {
         })?;
         Ok(Presence(reports))
     }
-    /// What is wrong with the files, once.
+    /// Returns the detected problem, if any. It is returned only once.
     pub fn lost(&self) -> Option<String> {
         self.0.try_recv().ok()
     }

@@ -1,4 +1,5 @@
-//! How much of its disk a server leaves free, and how it starts on a full copy-on-write file system.
+//! The free space that a server reserves on its disk, and the ballast file that lets it start on a full copy-on-write
+//! file system.
 
 use crate::repo;
 use host::cow::{Overwrite, overwrite_of};
@@ -6,11 +7,12 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// What a chunk server leaves free on its disk at most: two segments of a metadata server's log and a snapshot find room.
+/// Maximum space that a chunk server leaves free: enough for two log segments and a snapshot of a metadata server on
+/// the same disk.
 const RESERVE: u64 = 256 << 20;
-/// Where overwrites need space, data is refused below this much free space at most.
+/// Upper bound on the free space threshold below which writes are refused on a copy-on-write file system.
 const FLOOR: u64 = 4 << 30;
-/// A file in the repository whose only purpose is to be deleted when a start needs space.
+/// A ballast file in the repository, which is deleted when the server needs free space in order to start.
 const BALLAST: &str = "ballast";
 const BALLAST_MAX: u64 = 64 << 20;
 
@@ -25,14 +27,17 @@ impl Space {
     /// Examines the repository `dir`, which the caller has locked, and creates or releases its ballast.
     pub fn prepare(dir: &Path) -> Space {
         let store = repo::store_folder(dir);
-        // A store without a superblock is refused with a better message when it is opened.
+        // A store without a superblock is rejected with a better message when it is opened.
         let overwrite = overwrite_of(&store.join("super")).unwrap_or(Overwrite::InPlace);
         let total = rustix::fs::statvfs(&store).map_or(0, |s| s.f_blocks * s.f_frsize);
         let space = Space { dir: store, overwrite, total };
         if overwrite != Overwrite::InPlace
             && let Err(e) = space.adjust_ballast(dir)
         {
-            eprintln!("`{}`: {e}; a start on a full disk may fail", dir.join(BALLAST).display());
+            eprintln!(
+                "failed to adjust the ballast file `{}`: {e}; the server may fail to start on a full disk",
+                dir.join(BALLAST).display()
+            );
         }
         space
     }
@@ -41,7 +46,7 @@ impl Space {
         let Some(free) = self.available() else { return Ok(()) };
         if path.exists() && free < size {
             fs::remove_file(&path)?;
-            // btrfs returns the space when it commits.
+            // btrfs frees the space only when it commits a transaction.
             rustix::fs::syncfs(File::open(dir)?)?;
         } else if !path.exists() && free >= 4 * size {
             let mut file = File::create(&path)?;
@@ -58,11 +63,11 @@ impl Space {
     pub fn is_copy_on_write(&self) -> bool {
         self.overwrite == Overwrite::Copies
     }
-    /// Bytes that a chunk server's growth leaves free.
+    /// Bytes that a chunk server leaves free when it grows.
     pub fn reserve(&self) -> u64 {
         if self.is_copy_on_write() { self.total / 4 } else { (self.total / 8).min(RESERVE) }
     }
-    /// Bytes that the store may still grow by. None: the file system does not say.
+    /// Bytes by which the store may still grow, or `None` if the file system does not report its free space.
     pub fn free(&self) -> Option<u64> {
         Some(self.available()?.saturating_sub(self.reserve()))
     }

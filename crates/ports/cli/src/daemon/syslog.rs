@@ -1,5 +1,7 @@
-//! A metadata server passes the cluster's events on to the log of its host. A thread of its own does that, for a syslog daemon may
-//! hang; how far it has come stands in the repository, for a server that starts applies old events again.
+//! Forwards cluster events from a metadata server to the host's syslog.
+//!
+//! Sending happens on a separate thread because a syslog daemon can hang. The position is stored in the repository
+//! because a restarted server applies old events again.
 
 use anyhow::{Context, Result};
 use meta_state::State;
@@ -9,18 +11,19 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 use wire::events::{self, Severity};
 
-/// Has the number of the last event that was passed on. It is not flushed: without it some are told twice.
+/// File that holds the sequence number of the last forwarded event. It is not synced: losing it only causes duplicates.
 const MARK: &str = "forwarded";
-/// Events that wait for the thread. Further ones wait in the state, as long as that keeps them.
+/// Maximum number of events queued for the thread. Later events are picked up from the state, provided it still retains
+/// them.
 const WAITING: usize = 256;
-/// Between attempts while nobody listens.
+/// Delay between attempts while no syslog daemon is listening.
 const AGAIN: Duration = Duration::from_secs(5);
 /// The facility `daemon` (RFC 5424, 6.2.1).
 const FACILITY: u8 = 3 << 3;
-/// Characters of an event at most: a line that no datagram holds would keep all later ones back.
+/// Maximum length of an event in characters. A line too long for a datagram would block all later ones.
 const TEXT_MAX: usize = 2000;
 
-/// The loop's end of it.
+/// The event loop's handle to the forwarding thread.
 pub struct Forwarder {
     cluster: String,
     newest: u64,
@@ -28,24 +31,24 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Goes on where the server in `repository` stopped.
+    /// Starts the thread, resuming from the position stored in `repository`.
     pub fn begin(cluster: &str, repository: &Path, to: PathBuf) -> Result<Forwarder> {
         let mark = repository.join(MARK);
         let newest = std::fs::read_to_string(&mark).ok().and_then(|t| t.trim().parse().ok()).unwrap_or(0);
-        let socket = UnixDatagram::unbound().context("a socket for syslog")?;
+        let socket = UnixDatagram::unbound().context("failed to create the syslog socket")?;
         let (lines, waiting) = sync_channel::<(u64, String)>(WAITING);
         std::thread::Builder::new().name("syslog".into()).spawn(move || {
             for (seq, line) in waiting {
                 while socket.send_to(line.as_bytes(), &to).is_err() {
                     std::thread::sleep(AGAIN);
                 }
-                // A disk that takes nothing is noticed by the server's own log.
+                // Errors are ignored: the server detects a failed disk through its Raft log.
                 let _ = std::fs::write(&mark, format!("{seq}\n"));
             }
         })?;
         Ok(Forwarder { cluster: cluster.into(), newest, lines })
     }
-    /// Takes what is new in the state.
+    /// Queues the events that were added to `state` since the last call.
     pub fn look(&mut self, state: &State) {
         let new = state.events(1).first().map_or(0, |e| e.seq.saturating_sub(self.newest));
         for e in state.events(new as usize) {
@@ -64,7 +67,7 @@ fn line(cluster: &str, seq: u64, time: i64, event: &str) -> String {
         Severity::Warn => 4,
         Severity::Info => 6,
     };
-    // Events quote what peers call themselves, and a peer must not be able to begin a line.
+    // Events quote names chosen by peers, so they are escaped to prevent forged log lines.
     let text: String = crate::escape::text(e.text).chars().take(TEXT_MAX).collect();
     let (priority, pid, time) = (FACILITY + severity, std::process::id(), crate::units::time(time));
     format!("<{priority}>pstorage-event[{pid}]: {cluster} #{seq} {time} {}: {text}", e.kind)

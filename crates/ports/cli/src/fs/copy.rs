@@ -1,4 +1,4 @@
-//! `fs cp`: copies within the cluster. Content passes through this host, many files at once, in bounded memory.
+//! `fs cp`: copies files within the cluster. Data passes through this host, many files at a time, in bounded memory.
 
 use super::incoming::{Incoming, Wanted, What};
 use super::partial::{ATTRIBUTE, PREFIX};
@@ -17,31 +17,31 @@ use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, SetAttr, SetTime};
 
-/// Copy files and folders within the cluster: content, holes, mode, owner, time, hard links.
+/// Copy files and directories within the cluster, preserving holes, mode, owner, modification time and hard links.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c dev fs cp /a.txt /b.txt        a copy; a file that has this name is replaced when the copy is whole
-  pstorage -c dev fs cp -r /share /backup    a folder with everything below it; into /backup if that exists
-  pstorage -c dev fs cp -a /vm /vm2          extended attributes and times of access as well
+  pstorage -c dev fs cp /a.txt /b.txt        copy a file; an existing target is replaced once the copy is complete
+  pstorage -c dev fs cp -r /share /backup    copy a directory recursively (into /backup, if that exists)
+  pstorage -c dev fs cp -a /vm /vm2          also preserve extended attributes and access times
 
-A copy that is broken off leaves the file that was there before, or none: names come when their content is flushed.")]
+A file gets its final name only after its data is flushed, so an interrupted copy leaves either the previous file or none.")]
 pub struct Cp {
-    /// Folders with everything below them.
+    /// Copy directories recursively.
     #[arg(short, long)]
     recursive: bool,
-    /// As -r, with extended attributes and times of access.
+    /// Like -r, and also preserve extended attributes and access times.
     #[arg(short, long)]
     archive: bool,
-    /// The target is the new name itself, also if it is a folder that exists.
+    /// Treat the target as the new name, even if it is an existing directory.
     #[arg(short = 'T', long)]
     no_target_directory: bool,
-    /// No progress bar.
+    /// Do not show a progress bar.
     #[arg(short, long)]
     quiet: bool,
-    /// What was copied, as JSON.
+    /// Print a summary as JSON.
     #[arg(long)]
     json: bool,
-    /// Paths in the cluster; the last one is the target.
+    /// Paths in the cluster. The last one is the target.
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
     paths: Vec<String>,
 }
@@ -49,36 +49,36 @@ pub struct Cp {
 struct Copy<'a> {
     to: Incoming<'a>,
     archive: bool,
-    /// First copies of files with several names, and the names that follow.
+    /// For files with several hard links: the location of the first copy. The remaining links are queued in `links`.
     first: BTreeMap<InodeId, (InodeId, Vec<u8>)>,
     links: Vec<(InodeId, InodeId, Vec<u8>)>,
-    /// Folders made or found, to get their times at the end.
+    /// Target directories, whose times are set at the end.
     dirs: Vec<(Attr, InodeId)>,
 }
 
 pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
-    let Some((target, sources)) = a.paths.split_last() else { bail!("name a source and a target") };
-    let begun = Instant::now();
+    let Some((target, sources)) = a.paths.split_last() else { bail!("specify a source and a target") };
+    let started = Instant::now();
     let bar = bar(a.quiet || a.json, 0, "cp");
     let mut c =
         Copy { to: Incoming::new(link, bar), archive: a.archive, first: BTreeMap::new(), links: vec![], dirs: vec![] };
     for source in sources {
         let from = match path::names(source)?.is_empty() {
-            true => bail!("`{source}` is the root: copy what is in it"),
+            true => bail!("cannot copy the root directory `{source}`; copy its entries instead"),
             false => origin(c.to.link, source)?,
         };
         let to = place(c.to.link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
         if from.attr.kind == FileKind::Dir && !(a.recursive || a.archive) {
-            bail!("`{source}` is a folder: use -r");
+            bail!("`{source}` is a directory; use -r");
         }
         c.one(&from, &to)?;
     }
     c.end()?;
     c.to.bar.finish_and_clear();
-    let (secs, bytes) = (begun.elapsed().as_secs_f64(), c.to.bytes);
+    let (secs, bytes) = (started.elapsed().as_secs_f64(), c.to.bytes);
     if a.json {
-        let (files, folders) = (c.to.files, c.dirs.len());
-        println!("{}", json!({ "files": files, "folders": folders, "bytes": bytes, "seconds": secs }));
+        let (files, directories) = (c.to.files, c.dirs.len());
+        println!("{}", json!({ "files": files, "folders": directories, "bytes": bytes, "seconds": secs }));
     } else if !a.quiet {
         let rate = units::bytes((bytes as f64 / secs.max(0.001)) as u64);
         println!("copied {} files, {} in {secs:.1} s ({rate}/s), flushed", c.to.files, units::bytes(bytes));
@@ -92,10 +92,10 @@ impl Copy<'_> {
         match &to.old {
             Some(old) if old.ino == from.attr.ino => bail!("`{}` and `{}` are the same file", from.show, to.show),
             Some(old) if dir && old.kind != FileKind::Dir => {
-                bail!("`{}` exists and is no folder: `{}` cannot be copied there", to.show, from.show)
+                bail!("cannot overwrite non-directory `{}` with directory `{}`", to.show, from.show)
             }
             Some(old) if !dir && old.kind == FileKind::Dir => {
-                bail!("`{}` is a folder and cannot be replaced by a copy of `{}`", to.show, from.show)
+                bail!("cannot overwrite directory `{}` with non-directory `{}`", to.show, from.show)
             }
             _ => {}
         }
@@ -104,7 +104,7 @@ impl Copy<'_> {
             return self.file(from.attr.clone(), body, to.parent, to.name.clone(), from.show.clone());
         }
         if is_within(self.to.link, to.parent, from.attr.ino)? {
-            bail!("`{}` cannot be copied into itself, to `{}`", from.show, to.show);
+            bail!("cannot copy `{}` into itself, `{}`", from.show, to.show);
         }
         let made = self.folder(&from.attr, to.parent, &to.name, &to.show)?;
         self.tree(from.attr.clone(), made)
@@ -132,40 +132,40 @@ impl Copy<'_> {
         }
         Ok(())
     }
-    /// Content of the files of these that are small, wherever it stands, all at once.
+    /// Reads, concurrently, those of `files` that are small enough to be stored inline.
     fn small<'a>(&mut self, files: impl Iterator<Item = &'a Attr>) -> Result<BTreeMap<InodeId, Vec<u8>>> {
         let small = |a: &&Attr| a.kind == FileKind::File && a.size > 0 && a.size <= types::INLINE_MAX as u64;
-        let mut asked = BTreeMap::new();
+        let mut requests = BTreeMap::new();
         for a in files.filter(small).filter(|a| !self.first.contains_key(&a.ino)) {
-            asked.entry(a.ino).or_insert_with(|| {
+            requests.entry(a.ino).or_insert_with(|| {
                 self.to.link.submit(ClientOp::Read { ino: a.ino, offset: 0, length: a.size as u32 })
             });
         }
         let mut out = BTreeMap::new();
-        for (ino, t) in asked {
+        for (ino, t) in requests {
             match self.to.link.wait(t)? {
                 Ok(ClientAnswer::Data(d)) => drop(out.insert(ino, d.to_vec())),
-                Ok(o) => bail!("the cluster answered {o:?} instead of content"),
-                Err(e) => return Err(e).with_context(|| format!("read of file {ino}")),
+                Ok(o) => bail!("unexpected reply from the cluster: expected file data, got {o:?}"),
+                Err(e) => return Err(e).with_context(|| format!("failed to read inode {ino}")),
             }
             self.to.link.submit(ClientOp::Close { ino });
         }
         Ok(out)
     }
-    /// Makes these folders in `to`, all at once.
+    /// Creates the directories `dirs` in `to`, concurrently.
     fn folders(&mut self, dirs: Vec<DirEntry>, to: InodeId, todo: &mut VecDeque<(InodeId, InodeId)>) -> Result<()> {
-        let mut asked = vec![];
+        let mut requests = vec![];
         for e in dirs {
             let op = MetaOp::Mkdir { parent: to, name: e.name.clone(), new: new_inode(&e.attr) };
-            asked.push((self.to.link.submit(ClientOp::Meta { op, want: LeaseKind::None }), e));
+            requests.push((self.to.link.submit(ClientOp::Meta { op, want: LeaseKind::None }), e));
         }
-        for (t, e) in asked {
+        for (t, e) in requests {
             let show = String::from_utf8_lossy(&e.name).into_owned();
             let made = match self.to.link.wait(t)? {
                 Ok(ClientAnswer::Meta(o)) => path::attr(o)?.0.ino,
                 Err(ClientError::Meta(MetaError::Exists)) => self.found(to, &e.name, &show)?,
-                Ok(o) => bail!("make folder `{show}`: the cluster answered {o:?}"),
-                Err(err) => bail!("make folder `{show}`: {err}"),
+                Ok(o) => bail!("failed to create directory `{show}`: unexpected reply {o:?}"),
+                Err(err) => bail!("failed to create directory `{show}`: {err}"),
             };
             self.xattrs_of(e.attr.ino, made)?;
             todo.push_back((e.attr.ino, made));
@@ -178,16 +178,16 @@ impl Copy<'_> {
         let made = match self.to.link.meta(op)? {
             Ok(o) => path::attr(o)?.0.ino,
             Err(MetaError::Exists) => self.found(parent, name, show)?,
-            Err(e) => bail!("make folder `{show}`: {e}"),
+            Err(e) => bail!("failed to create directory `{show}`: {e}"),
         };
         self.xattrs_of(from.ino, made)?;
         Ok(made)
     }
-    /// A folder that exists already.
+    /// Looks up a target directory that already exists.
     fn found(&mut self, parent: InodeId, name: &[u8], show: &str) -> Result<InodeId> {
         let (a, _) = path::attr(self.to.link.meta(MetaOp::Lookup { parent, name: name.to_vec() })??)?;
         if a.kind != FileKind::Dir {
-            bail!("`{show}` exists and is no folder");
+            bail!("`{show}` exists and is not a directory");
         }
         Ok(a.ino)
     }
@@ -204,13 +204,13 @@ impl Copy<'_> {
             return Ok(out);
         }
         let MetaOutcome::List(names) = self.to.link.meta(MetaOp::Listxattr { ino })?? else {
-            bail!("the cluster answered something else than names of attributes")
+            bail!("unexpected reply from the cluster: expected a list of extended attributes")
         };
         for name in names.into_iter().filter(|n| n != ATTRIBUTE) {
             match self.to.link.meta(MetaOp::Getxattr { ino, name: name.clone() })? {
                 Ok(MetaOutcome::Body(value)) => out.push((name, value)),
-                Ok(o) => bail!("the cluster answered {o:?} instead of an attribute"),
-                Err(MetaError::NoAttr) => {} // removed meanwhile
+                Ok(o) => bail!("unexpected reply from the cluster: expected an extended attribute, got {o:?}"),
+                Err(MetaError::NoAttr) => {} // Removed since it was listed.
                 Err(e) => return Err(e.into()),
             }
         }
@@ -236,7 +236,7 @@ impl Copy<'_> {
         Ok(match (attr.kind, body) {
             (FileKind::Symlink, _) => match self.to.link.meta(MetaOp::ReadBody { ino })?? {
                 MetaOutcome::Body(b) => What::Symlink(b),
-                other => bail!("the cluster answered {other:?} instead of a link"),
+                other => bail!("unexpected reply from the cluster: expected a symlink target, got {other:?}"),
             },
             (FileKind::File, Some(body)) => What::Body(body),
             (FileKind::File, None) if attr.size == 0 => What::Body(vec![]),
@@ -245,11 +245,12 @@ impl Copy<'_> {
         })
     }
 
-    /// Flushes, names, links, and sets the times of folders, which every entry made in them changed.
+    /// Flushes and names the copied files, creates hard links, and then sets directory times, which creating entries
+    /// has changed.
     fn end(&mut self) -> Result<()> {
         self.to.flush()?;
         for (ino, parent, name) in std::mem::take(&mut self.links) {
-            let first = self.first.get(&ino).cloned().context("a further name has a first one")?;
+            let first = self.first.get(&ino).cloned().context("internal error: a hard link has no first copy")?;
             let show = String::from_utf8_lossy(&name).into_owned();
             let made = path::hard_link(self.to.link, first, (parent, name), &show)?;
             self.to.files += u64::from(made);

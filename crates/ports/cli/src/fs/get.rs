@@ -1,4 +1,4 @@
-//! `fs get` and `fs cat`: files of the cluster to this host. Blocks of zeros become holes.
+//! `fs get` and `fs cat`: download files from the cluster. Blocks of zeros become holes.
 
 use super::part::{Part, Tree, Version};
 use super::partial::{PREFIX, RECORDED, mtime};
@@ -25,12 +25,12 @@ const FILES: usize = 48;
 const PIECE: u32 = 1 << 20;
 const PIECES: usize = 8;
 
-/// How to get.
+/// Options of `fs get`.
 pub struct How {
     pub recursive: bool,
-    /// The target is the new name itself, also if it is a folder that exists.
+    /// Treat the target as the new name, even if it is an existing directory.
     pub exact: bool,
-    /// Go on with what another get of the same began.
+    /// Resume an interrupted download of the same source.
     pub resume: bool,
     pub quiet: bool,
     pub json: bool,
@@ -40,13 +40,13 @@ struct Job {
     attr: Attr,
     path: PathBuf,
     part: Part,
-    /// Where this process began, and the next byte to ask for.
+    /// The offset at which this process started. `next` is the next offset to request.
     from: u64,
     next: u64,
     under_way: BTreeMap<u64, u64>,
 }
 impl Job {
-    /// Everything below is written.
+    /// Returns the offset below which all data has been written.
     fn low(&self) -> u64 {
         self.under_way.values().copied().min().unwrap_or(self.next)
     }
@@ -58,7 +58,7 @@ struct Get<'a> {
     jobs: BTreeMap<u64, Job>,
     tickets: BTreeMap<u64, u64>,
     next_job: u64,
-    /// First names of files with several, and the further ones.
+    /// For files with several hard links: the first local path. The remaining links are queued in `links`.
     linked: BTreeMap<InodeId, PathBuf>,
     links: Vec<(InodeId, PathBuf)>,
     bar: ProgressBar,
@@ -70,14 +70,15 @@ struct Get<'a> {
 }
 
 pub fn get(link: &mut Link, source: &str, target: &Path, how: &How) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let (attr, _) = path::must(link, source)?;
     if attr.kind == FileKind::Dir && !how.recursive {
-        bail!("`{source}` is a folder: use -r");
+        bail!("`{source}` is a directory; use -r");
     }
     let own = path::names(source)?.last().map(|n| n.to_vec());
     let version = Version::of(link.cluster, &attr);
-    // A folder that the same command began is no folder to get into.
+    // If the target directory was created by an interrupted run of this command, resume in it instead of nesting the
+    // source below it.
     let mut tree = match how.resume && attr.kind == FileKind::Dir && target.is_dir() && target.file_name().is_some() {
         true => Tree::find(target, &version)?,
         false => None,
@@ -112,7 +113,7 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &How) -> Result<()
         g.drain(0)?;
     }
     g.bar.finish_and_clear();
-    let secs = begun.elapsed().as_secs_f64();
+    let secs = started.elapsed().as_secs_f64();
     if how.json {
         let (files, bytes) = (g.files, g.bytes);
         let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": g.skipped, "kept_bytes": g.went_on });
@@ -126,9 +127,10 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &How) -> Result<()
 impl Get<'_> {
     fn tell(&self, secs: f64) {
         let rate = units::bytes((self.bytes as f64 / secs.max(0.001)) as u64);
-        let mut line = format!("got {} files, {} in {secs:.1} s ({rate}/s)", self.files, units::bytes(self.bytes));
+        let mut line =
+            format!("downloaded {} files, {} in {secs:.1} s ({rate}/s)", self.files, units::bytes(self.bytes));
         if self.resume {
-            line += &format!("; {} files and {} were there already", self.skipped, units::bytes(self.went_on));
+            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.went_on));
         }
         println!("{line}");
     }
@@ -139,7 +141,7 @@ impl Get<'_> {
             match std::fs::create_dir(&target) {
                 Ok(()) => {}
                 Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists && target.is_dir() => {}
-                Err(e) => return Err(e).with_context(|| format!("make folder `{}`", target.display())),
+                Err(e) => return Err(e).with_context(|| format!("failed to create directory `{}`", target.display())),
             }
             let entries = path::list(self.link, attr.ino)?;
             for e in entries {
@@ -157,8 +159,8 @@ impl Get<'_> {
         }
         self.drain(0)?;
         for (ino, to) in std::mem::take(&mut self.links) {
-            let first = self.linked.get(&ino).context("a further name has a first one")?;
-            hard_link(first, &to).with_context(|| format!("link `{}`", to.display()))?;
+            let first = self.linked.get(&ino).context("internal error: a hard link has no first copy")?;
+            hard_link(first, &to).with_context(|| format!("failed to create link `{}`", to.display()))?;
             self.files += 1;
         }
         for (attr, target) in dirs.iter().rev() {
@@ -166,7 +168,7 @@ impl Get<'_> {
         }
         Ok(())
     }
-    /// Attributes of a file as they are when nobody writes it; only worth a question where they decide.
+    /// Returns up-to-date attributes for an entry, but pays for the extra query only where resuming depends on them.
     fn certain(&mut self, e: DirEntry) -> Result<Attr> {
         if self.resume || e.attr.size >= RECORDED { path::certain(self.link, &e) } else { Ok(e.attr) }
     }
@@ -183,7 +185,7 @@ impl Get<'_> {
             FileKind::Symlink => self.symlink(&attr, &to),
             FileKind::File => self.file(attr, to),
             other => {
-                eprintln!("pstorage: `{}` is a {other:?}; left out", to.display());
+                eprintln!("pstorage: skipping `{}`: unsupported file type {other:?}", to.display());
                 self.linked.remove(&attr.ino);
                 Ok(())
             }
@@ -192,10 +194,11 @@ impl Get<'_> {
     fn symlink(&mut self, attr: &Attr, to: &Path) -> Result<()> {
         let body = match self.link.meta(MetaOp::ReadBody { ino: attr.ino })?? {
             MetaOutcome::Body(b) => b,
-            other => bail!("`{}`: the cluster answered {other:?}", to.display()),
+            other => bail!("`{}`: unexpected reply from the cluster: {other:?}", to.display()),
         };
         let _ = std::fs::remove_file(to);
-        std::os::unix::fs::symlink(OsStr::from_bytes(&body), to).with_context(|| format!("link `{}`", to.display()))?;
+        std::os::unix::fs::symlink(OsStr::from_bytes(&body), to)
+            .with_context(|| format!("failed to create symlink `{}`", to.display()))?;
         self.finish_attr(attr, to)?;
         self.files += 1;
         Ok(())
@@ -208,7 +211,7 @@ impl Get<'_> {
             return self.finish_attr(&attr, &to);
         }
         if to.is_dir() {
-            bail!("`{}` is a folder here and a file in the cluster", to.display());
+            bail!("cannot overwrite local directory `{}` with a file", to.display());
         }
         let recorded = (attr.size >= RECORDED).then(|| Version::of(self.link.cluster, &attr));
         let (part, from) = Part::open(&to, attr.size, recorded, self.resume)?;
@@ -223,7 +226,7 @@ impl Get<'_> {
         }
         self.finish(job)
     }
-    /// Asks for the next pieces; false = the file is complete.
+    /// Submits the next reads. Returns false if the file is complete.
     fn more(&mut self, id: u64, job: &mut Job) -> bool {
         while job.under_way.len() < PIECES && job.next < job.attr.size {
             let length = (job.attr.size - job.next).min(u64::from(PIECE)) as u32;
@@ -241,7 +244,10 @@ impl Get<'_> {
             let ino = job.attr.ino;
             let now = path::attr(self.link.meta(MetaOp::Getattr { ino })?.with_context(|| format!("`{show}`"))?)?.0;
             if Version::of(self.link.cluster, &now) != Version::of(self.link.cluster, &job.attr) {
-                bail!("`{show}` changed while it was got; run the same command again, which then begins it anew");
+                bail!(
+                    "`{show}` changed during the download; run the same command again to restart it from the \
+                     beginning"
+                );
             }
         }
         self.finish_attr(&job.attr, job.part.path())?;
@@ -257,13 +263,13 @@ impl Get<'_> {
                 let Some(mut job) = self.jobs.remove(&id) else { continue };
                 let at = job.under_way.remove(&t).unwrap_or(0);
                 let show = job.path.display().to_string();
-                match a.with_context(|| format!("read of `{show}`"))? {
+                match a.with_context(|| format!("failed to read `{show}`"))? {
                     ClientAnswer::Data(data) => {
-                        sparse(&job.part.file, at, &data).with_context(|| format!("write `{show}`"))?;
+                        sparse(&job.part.file, at, &data).with_context(|| format!("failed to write `{show}`"))?;
                         self.bytes += data.len() as u64;
                         self.bar.inc(data.len() as u64);
                     }
-                    other => bail!("read of `{show}`: the cluster answered {other:?}"),
+                    other => bail!("failed to read `{show}`: unexpected reply {other:?}"),
                 }
                 job.part.reached(job.low())?;
                 if self.more(id, &mut job) {
@@ -276,7 +282,7 @@ impl Get<'_> {
         Ok(())
     }
     fn finish_attr(&self, attr: &Attr, path: &Path) -> Result<()> {
-        let show = || format!("attributes of `{}`", path.display());
+        let show = || format!("failed to set the attributes of `{}`", path.display());
         if self.root {
             std::os::unix::fs::lchown(path, Some(attr.uid), Some(attr.gid)).with_context(show)?;
         }
@@ -291,12 +297,13 @@ impl Get<'_> {
     }
 }
 
-/// Is exactly this file here already? It gets its name only when it is whole, with its time.
+/// Whether the file has already been downloaded. A file gets its final name only once it is complete and has its
+/// modification time.
 fn is_there(to: &Path, attr: &Attr) -> bool {
     let same = |m: std::fs::Metadata| m.is_file() && m.len() == attr.size && mtime(&m) == attr.mtime;
     std::fs::symlink_metadata(to).is_ok_and(same)
 }
-/// Another name for the file `first`, whatever had that name.
+/// Links `to` to the file `first`, replacing any existing entry.
 fn hard_link(first: &Path, to: &Path) -> std::io::Result<()> {
     let id = |p: &Path| std::fs::symlink_metadata(p).map(|m| (m.dev(), m.ino())).ok();
     if id(first).is_some() && id(first) == id(to) {
@@ -306,7 +313,7 @@ fn hard_link(first: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::hard_link(first, to)
 }
 
-/// Writes what is not zero; the file has its length already.
+/// Writes only the non-zero blocks of `data`. The file must already have its final length.
 fn sparse(f: &File, at: u64, data: &[u8]) -> std::io::Result<()> {
     const BLOCK: usize = 4096;
     let mut from = 0;
@@ -330,20 +337,20 @@ fn sparse(f: &File, at: u64, data: &[u8]) -> std::io::Result<()> {
 pub fn cat(link: &mut Link, source: &str) -> Result<()> {
     let (attr, _) = path::must(link, source)?;
     if attr.kind != FileKind::File {
-        bail!("`{source}` is not a file");
+        bail!("`{source}` is not a regular file");
     }
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let mut next = 0;
     while !crate::output::is_closed() {
-        while under_way.len() < PIECES && next < attr.size {
+        while in_flight.len() < PIECES && next < attr.size {
             let length = (attr.size - next).min(u64::from(PIECE)) as u32;
-            under_way.push_back(link.submit(ClientOp::Read { ino: attr.ino, offset: next, length }));
+            in_flight.push_back(link.submit(ClientOp::Read { ino: attr.ino, offset: next, length }));
             next += u64::from(length);
         }
-        let Some(t) = under_way.pop_front() else { break };
+        let Some(t) = in_flight.pop_front() else { break };
         match link.wait(t)?? {
             ClientAnswer::Data(d) => crate::output::write_raw(&d),
-            other => bail!("read of `{source}`: the cluster answered {other:?}"),
+            other => bail!("failed to read `{source}`: unexpected reply {other:?}"),
         }
     }
     Ok(())

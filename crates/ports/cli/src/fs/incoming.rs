@@ -1,5 +1,7 @@
-//! Files on their way into the cluster, from this host or from another place in it. Many are under way at once; each is a
-//! small state machine that moves on with each answer. A name comes when what it names is whole and flushed.
+//! Writes files into the cluster, from this host or from elsewhere in the cluster.
+//!
+//! Many files are in flight at once, each as a small state machine driven by replies. A file gets its final name only
+//! after it is complete and flushed.
 
 use super::partial::{self, Record};
 use super::path;
@@ -15,44 +17,46 @@ use types::{InodeId, Layout};
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime, XattrMode};
 
-/// Files under way at once.
+/// Maximum number of files in flight.
 const FILES: usize = 48;
-/// Bytes of one write.
+/// Size of one write, in bytes.
 const PIECE: u64 = 1 << 20;
-/// Pieces of one file under way at once, and of all: as much as a chunk server takes in of one client.
+/// Maximum number of writes in flight per file and in total. The total matches what a chunk server accepts from one
+/// client.
 const PIECES: usize = 8;
 const PIECES_ALL: usize = 32;
-/// So many files that are whole, or bytes in them, are flushed together and get their names.
+/// Complete files are flushed and named in batches of this many files or bytes.
 const BATCH: usize = 64;
 const BATCH_BYTES: u64 = 8 << 20;
-/// Whole files that wait for their names; beyond it no other begins.
+/// Maximum number of complete files waiting for their names. No new file starts beyond this limit.
 const WAITING: usize = 512;
-/// What is moved of a recorded file beyond its record: so much may have to move again.
+/// How far a resumable transfer may run ahead of its progress record, which bounds the data that a resume must send
+/// again.
 const AHEAD: u64 = 16 << 20;
-/// How long an interrupted command tries to record how far it is.
+/// Time limit for each step of saving progress after an interrupt.
 const SAVE: Duration = Duration::from_secs(5);
 
-/// A file to be made.
+/// A file to create.
 pub struct Wanted {
-    /// What errors call it.
+    /// The path to show in error messages.
     pub show: String,
-    /// Folder and name it gets.
+    /// The directory that will contain `name`.
     pub parent: InodeId,
     pub name: Vec<u8>,
     pub new: NewInode,
-    /// Time of the last access to be set.
+    /// Access time to set, if any.
     pub atime: Option<i64>,
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// Other than inherited.
+    /// Layout to use instead of the inherited one.
     pub layout: Option<Layout>,
     pub what: What,
 }
-/// What it is.
+/// The type and content of a new file.
 pub enum What {
-    /// A file whose content stands in the inode.
+    /// A file whose data is stored inline in the inode.
     Body(Vec<u8>),
     Symlink(Vec<u8>),
-    /// Device, pipe or socket.
+    /// A device, FIFO or socket.
     Special(FileKind, u64),
     /// A file with `size` bytes.
     Data {
@@ -61,14 +65,14 @@ pub enum What {
         record: Option<Record>,
     },
 }
-/// A leftover to go on with: its temporary name (this process's already), its inode, and its record.
+/// A partial upload to resume: its temporary name, already claimed by this process, its inode, and its progress record.
 pub struct Leftover {
     pub name: Vec<u8>,
     pub ino: InodeId,
     pub record: Record,
 }
 
-/// What a ticket stands for.
+/// The purpose of a request in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Asked {
     Step,
@@ -86,7 +90,7 @@ enum Step {
     Attributes,
     Finishing,
     Flushing,
-    /// Waits for the next flush of everything.
+    /// Waiting for the next batch flush.
     Ready,
     Linking,
     LinkingAside,
@@ -98,13 +102,14 @@ struct Job {
     w: Wanted,
     ino: InodeId,
     step: Step,
-    /// A name that it has until it is whole.
+    /// The temporary name that the file has until it is complete.
     aside: Option<Vec<u8>>,
-    /// (offset, end) of data still to be read; None = not known yet.
+    /// The (offset, end) ranges still to be read, or `None` until they are known.
     extents: Option<VecDeque<(u64, u64)>>,
-    /// Offsets of pieces on their way.
+    /// Offsets of the writes in flight.
     pieces: BTreeSet<u64>,
-    /// Flushes were begun for all below, have ended for all below, and that is recorded; a record is on its way.
+    /// Progress offsets: a flush has been requested up to `flushing`, has completed up to `flushed`, and is stored in
+    /// the progress record up to `recorded`. `recording` is set while an update of the record is in flight.
     flushing: u64,
     flushed: u64,
     marked: u64,
@@ -128,14 +133,14 @@ impl Job {
             _ => 0,
         }
     }
-    /// Everything below is acknowledged.
+    /// Returns the offset below which all writes have been acknowledged.
     fn low(&self) -> u64 {
         let waits = self.extents.as_ref().map_or(Some(0), |e| e.front().map(|x| x.0));
         self.pieces.first().copied().into_iter().chain(waits).min().unwrap_or(self.size())
     }
 }
 
-/// All of them.
+/// Drives all files that are being written into the cluster.
 pub struct Incoming<'a> {
     pub link: &'a mut Link,
     pub bar: ProgressBar,
@@ -143,14 +148,14 @@ pub struct Incoming<'a> {
     tickets: BTreeMap<u64, (u64, Asked)>,
     next: u64,
     pieces: usize,
-    /// Files that wait for others to need fewer pieces.
+    /// Files waiting for the total number of writes in flight to drop.
     starved: BTreeSet<u64>,
-    /// Whole files that wait for the next flush, and those whose flush is under way, by its ticket.
+    /// Complete files waiting for the next flush. `batches` holds those whose flush is in flight, by ticket.
     ready: Vec<u64>,
     ready_bytes: u64,
     batches: BTreeMap<u64, Vec<u64>>,
     waiting: usize,
-    /// Files that have their names, and bytes that were moved.
+    /// Totals of files completed and bytes transferred.
     pub files: u64,
     pub bytes: u64,
 }
@@ -174,7 +179,7 @@ impl Incoming<'_> {
         }
     }
 
-    /// Begins a file, when there is room for it.
+    /// Starts a file, first waiting until the concurrency limits allow it.
     pub fn begin(&mut self, w: Wanted) -> Result<()> {
         self.make_room()?;
         let mut job = Self::job(w);
@@ -187,7 +192,7 @@ impl Incoming<'_> {
         self.jobs.insert(id, job);
         Ok(())
     }
-    /// Goes on with a file that was begun by another process.
+    /// Resumes a file that another process started.
     pub fn go_on(&mut self, w: Wanted, left: Leftover) -> Result<()> {
         self.make_room()?;
         let mut job = Self::job(w);
@@ -230,7 +235,7 @@ impl Incoming<'_> {
         self.ask(id, what, ClientOp::Meta { op, want: LeaseKind::None });
     }
     fn aside(&self, job: &Job) -> Result<Vec<u8>> {
-        Ok(partial::temporary(&job.w.name, host::random::nonzero_u64().context("random numbers")?))
+        Ok(partial::temporary(&job.w.name, host::random::nonzero_u64().context("failed to get random bytes")?))
     }
     fn make_room(&mut self) -> Result<()> {
         if self.waiting >= WAITING {
@@ -241,12 +246,12 @@ impl Incoming<'_> {
         }
         Ok(())
     }
-    /// Files that are not whole yet.
+    /// Returns the number of files that are not complete yet.
     fn moving(&self) -> usize {
         self.jobs.len() - self.waiting
     }
 
-    /// Takes what has come.
+    /// Runs one event loop iteration and handles the replies.
     fn turn(&mut self) -> Result<()> {
         if self.link.stopped() {
             return self.save();
@@ -254,7 +259,7 @@ impl Incoming<'_> {
         self.link.turn(Duration::from_millis(100))?;
         for (t, a) in self.link.take() {
             if let Some(batch) = self.batches.remove(&t) {
-                a.context("flush")?;
+                a.context("flush failed")?;
                 self.name(batch);
                 continue;
             }
@@ -270,7 +275,7 @@ impl Incoming<'_> {
         }
         self.feed()
     }
-    /// Lets files go on that waited for room.
+    /// Resumes files that were waiting for write capacity.
     fn feed(&mut self) -> Result<()> {
         while self.pieces < PIECES_ALL {
             let Some(id) = self.starved.pop_first() else { break };
@@ -282,7 +287,7 @@ impl Incoming<'_> {
         }
         Ok(())
     }
-    /// Begins to flush files that are whole.
+    /// Starts a flush for the complete files.
     fn flush_ready(&mut self) {
         self.ready_bytes = 0;
         let batch = std::mem::take(&mut self.ready);
@@ -291,7 +296,7 @@ impl Incoming<'_> {
             self.batches.insert(t, batch);
         }
     }
-    /// Gives names to files that are flushed.
+    /// Links a batch of flushed files to their final names.
     fn name(&mut self, batch: Vec<u64>) {
         self.waiting -= batch.len();
         for id in batch {
@@ -301,7 +306,7 @@ impl Incoming<'_> {
             self.ask_group(id, Asked::Step, op);
         }
     }
-    /// Waits until everything is whole, flushed, and has its name.
+    /// Waits until every file is complete, flushed and named.
     pub fn flush(&mut self) -> Result<()> {
         while self.moving() > 0 {
             self.turn()?;
@@ -314,7 +319,8 @@ impl Incoming<'_> {
         self.link.take();
         Ok(())
     }
-    /// The command is interrupted: what is there is flushed and recorded, so that nothing of it has to move again.
+    /// Flushes and records the progress after an interrupt, so that a resume need not send that data again. Always
+    /// returns an error.
     fn save(&mut self) -> Result<()> {
         let far = |j: &Job| j.record().map(|r| (j.ino, Record { upto: j.low(), ..r.clone() }));
         let moving = |j: &&Job| j.step == Step::Moving && j.low() > j.marked;
@@ -326,22 +332,25 @@ impl Incoming<'_> {
         }
         bail!("interrupted")
     }
-    /// Needed no more.
     fn close(&mut self, ino: InodeId) {
         self.link.submit(ClientOp::Close { ino });
     }
 
-    /// Takes one answer of a file; false = the file is done.
+    /// Handles one reply for a file. Returns false once the file is done.
     fn answer(&mut self, id: u64, job: &mut Job, what: Asked, a: Answer) -> Result<bool> {
         match what {
             Asked::Step => return self.step(id, job, a),
             Asked::Holes => {
-                let ClientAnswer::Extents(runs) = a? else { bail!("the cluster answered something else than extents") };
+                let ClientAnswer::Extents(runs) = a? else {
+                    bail!("unexpected reply from the cluster: expected extents")
+                };
                 let data = runs.iter().filter(|e| e.data).map(|e| (e.offset, e.offset + e.length));
                 job.extents = Some(data.collect());
             }
             Asked::Read(at) => {
-                let ClientAnswer::Data(data) = a? else { bail!("the cluster answered something else than data") };
+                let ClientAnswer::Data(data) = a? else {
+                    bail!("unexpected reply from the cluster: expected file data")
+                };
                 self.write(id, job, at, data);
             }
             Asked::Write(at) => {
@@ -373,10 +382,12 @@ impl Incoming<'_> {
     fn begin_moving(&mut self, id: u64, job: &mut Job) -> Result<bool> {
         job.step = Step::Moving;
         let (marked, ino) = (job.marked, job.ino);
-        let What::Data { source, size, record } = &job.w.what else { bail!("only data moves") };
+        let What::Data { source, size, record } = &job.w.what else {
+            bail!("internal error: the file has no data to transfer")
+        };
         match source {
             Source::Local(f) => {
-                job.extents = Some(source::extents(f, marked, *size).context("look for holes")?);
+                job.extents = Some(source::extents(f, marked, *size).context("failed to find holes in the file")?);
                 if let (Some(r), 0) = (record, marked) {
                     let op = path::mark(ino, r);
                     job.marking = true;
@@ -390,7 +401,7 @@ impl Incoming<'_> {
         }
         self.advance(id, job)
     }
-    /// Does what is possible now; false = the file is done.
+    /// Advances a file as far as possible. Returns false once it is done.
     fn advance(&mut self, id: u64, job: &mut Job) -> Result<bool> {
         match job.step {
             Step::Moving => {
@@ -410,7 +421,7 @@ impl Incoming<'_> {
         while job.pieces.len() < PIECES {
             let Some(&(at, end)) = job.extents.as_ref().and_then(|e| e.front()) else { break };
             if job.record().is_some() && at >= job.marked + AHEAD {
-                break; // goes on with the next record
+                break; // Continues once the progress record has been updated.
             }
             if self.pieces >= PIECES_ALL {
                 self.starved.insert(id);
@@ -439,7 +450,7 @@ impl Incoming<'_> {
         }
         Ok(())
     }
-    /// Makes durable how far it is, and records it, beside the writes that go on.
+    /// Flushes the data written so far and updates the progress record, concurrently with further writes.
     fn mark_more(&mut self, id: u64, job: &mut Job) {
         let Some(record) = job.record().cloned() else { return };
         let low = job.low();
@@ -460,7 +471,10 @@ impl Incoming<'_> {
             let now =
                 partial::Identity { source: r.of.source.clone(), ..partial::Identity::of("".as_ref(), &f.metadata()?) };
             if now != r.of {
-                bail!("it changed while it was put; run the same command again, which then begins it anew");
+                bail!(
+                    "the file changed during the upload; run the same command again to restart it from the \
+                     beginning"
+                );
             }
         }
         if let What::Data { source: Source::Cluster(from), .. } = &job.w.what {
@@ -491,7 +505,7 @@ impl Incoming<'_> {
         Ok(true)
     }
 
-    /// The step that the file is in has ended.
+    /// Handles the reply that completes the file's current step.
     fn step(&mut self, id: u64, job: &mut Job, a: Answer) -> Result<bool> {
         match (job.step, a) {
             (Step::Creating, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => {
@@ -503,9 +517,9 @@ impl Incoming<'_> {
                 self.bytes += job.size();
                 self.set_attributes(id, job)
             }
-            (Step::Creating, Ok(o)) => bail!("the cluster answered {o:?} to a creation"),
+            (Step::Creating, Ok(o)) => bail!("unexpected reply from the cluster to a create request: {o:?}"),
             (Step::Creating, Err(ClientError::Meta(MetaError::Exists))) if job.aside.is_none() => {
-                // The old file stays until the new one is whole; then it is replaced in one step.
+                // Keep the old file until the new one is complete, then replace it atomically.
                 job.aside = Some(self.aside(job)?);
                 let op = create(job);
                 self.ask_group(id, Asked::Step, op);
@@ -523,14 +537,16 @@ impl Incoming<'_> {
             (Step::Flushing | Step::LinkingAside, Ok(_)) => self.named(id, job),
             (Step::Linking | Step::Unmarking, Ok(_)) => self.done(job),
             (Step::Renaming, Ok(_)) if job.record().is_some() => {
-                // Only now: had the name been refused, the record would still tell what is there.
+                // Remove the record only after the rename, so that the upload stays resumable if the rename fails.
                 job.step = Step::Unmarking;
                 let op = MetaOp::Removexattr { ino: job.ino, name: partial::ATTRIBUTE.to_vec() };
                 self.ask_group(id, Asked::Step, op);
                 Ok(true)
             }
             (Step::Renaming, Ok(_)) => self.done(job),
-            (Step::Moving | Step::Attributes | Step::Ready, Ok(_)) => bail!("an answer that nothing asked for"),
+            (Step::Moving | Step::Attributes | Step::Ready, Ok(_)) => {
+                bail!("internal error: received a reply with no request in flight")
+            }
         }
     }
     fn finished(&mut self, id: u64, job: &mut Job) -> Result<bool> {
@@ -546,13 +562,13 @@ impl Incoming<'_> {
         self.ready.push(id);
         self.waiting += 1;
         self.ready_bytes += job.size();
-        // Nothing is read any more: as many files as a batch has would be too many open ones.
+        // Close the source now. Keeping a whole batch open would use too many file descriptors.
         if let What::Data { source, .. } = &mut job.w.what {
             *source = Source::Cluster(InodeId::NONE);
         }
         Ok(true)
     }
-    /// Gives it its name, if it has another one so far.
+    /// Renames the file to its final name if it has a temporary one.
     fn named(&mut self, id: u64, job: &mut Job) -> Result<bool> {
         let Some(name) = job.aside.clone() else { return self.done(job) };
         job.step = Step::Renaming;
@@ -570,7 +586,8 @@ impl Incoming<'_> {
     }
 }
 
-/// What makes the inode: without a name while it is not whole, unless somebody is to find it again.
+/// Returns the operation that creates the inode. A file with data stays unnamed until it is complete, unless it is
+/// resumable and a later run must be able to find it.
 fn create(job: &Job) -> MetaOp {
     let w = &job.w;
     let (parent, new, layout) = (w.parent, w.new.clone(), w.layout);

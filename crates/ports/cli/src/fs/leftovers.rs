@@ -1,4 +1,4 @@
-//! `fs leftovers`: what puts and copies that were broken off have left in the cluster.
+//! `fs leftovers`: lists or removes the partial files that interrupted uploads and copies left in the cluster.
 
 use super::partial::{PREFIX, Record};
 use super::path;
@@ -9,23 +9,24 @@ use serde_json::json;
 use std::collections::VecDeque;
 use wire::names::{DirEntry, FileKind};
 
-/// What puts that were broken off have left below a folder, and who may go on with it.
+/// List or remove the partial files left by interrupted uploads.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c dev fs leftovers /                   names, how far they came, from where
+  pstorage -c dev fs leftovers /                   list partial uploads with their progress and source
   pstorage -c dev fs leftovers --remove /share     remove them
 
-A folder whose put is not complete is listed too; --remove lets it stay as it is, and forgets that something is missing.
-The same put with --resume goes on with them. Do not remove those of a put that still runs: it would fail at its end.
-`fs get` leaves `.pstorage-get-*` in the local folder, which the same get with --resume goes on with, and you may remove.")]
+Directories whose upload is incomplete are listed too. --remove keeps such a directory and only clears its incomplete mark.
+To continue an upload, repeat the `fs put` command with --resume. Do not remove the partial files of a running upload, or it
+will fail at the end. An interrupted `fs get` leaves `.pstorage-get-*` files in the local directory; resume it with --resume
+or delete them.")]
 pub struct Leftovers {
-    /// Remove them.
+    /// Remove the partial files.
     #[arg(long)]
     remove: bool,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Folder of the cluster; everything below it is looked at.
+    /// Directory in the cluster to search recursively.
     #[arg(default_value = "/")]
     path: String,
 }
@@ -38,7 +39,7 @@ pub fn leftovers(link: &mut Link, a: &Leftovers) -> Result<()> {
         if let Some(r) = path::record(link, dir)? {
             let path = if at.is_empty() { "/" } else { &at };
             if !a.json {
-                println!("{path}: the put of {} is not complete", r.of.source);
+                println!("{path}: the upload of {} is incomplete", r.of.source);
             }
             found.push(json!({ "path": path, "source": r.of.source, "folder": true }));
             if a.remove {
@@ -69,14 +70,14 @@ pub fn leftovers(link: &mut Link, a: &Leftovers) -> Result<()> {
     if a.json {
         println!("{}", serde_json::Value::from(found));
     } else if found.is_empty() {
-        println!("nothing was left below {}", a.path);
+        println!("no partial uploads below {}", a.path);
     }
     Ok(())
 }
 fn line(path: &str, e: &DirEntry, record: Option<&Record>, removed: bool) -> String {
     let what = match record {
-        Some(r) => format!("{} of {} of {}", units::bytes(r.upto), units::bytes(r.of.size), r.of.source),
-        None => format!("{}, nobody can go on with it", units::bytes(e.attr.size)),
+        Some(r) => format!("{} of {} uploaded from {}", units::bytes(r.upto), units::bytes(r.of.size), r.of.source),
+        None => format!("{}, not resumable", units::bytes(e.attr.size)),
     };
     format!("{path}: {what}{}", if removed { "; removed" } else { "" })
 }

@@ -1,4 +1,4 @@
-//! `fs`: files of the cluster without a mount.
+//! `fs`: file operations on a cluster without mounting it.
 
 mod copy;
 mod get;
@@ -23,7 +23,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use wire::names::Attr;
 
-/// Files of the cluster.
+/// Work with files in the cluster without mounting it.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c dev fs put -r /usr/share /share
@@ -32,9 +32,9 @@ use wire::names::Attr;
   pstorage -c dev fs cp -r /share /copy
   pstorage -c dev fs du -sh /share
 
-A put or get that was broken off (killed, network gone, Ctrl-C) goes on with the same command and --resume: files that are
-there with the same size and time are not moved again, and of a large file only what is missing. Nothing has its final
-name before it is whole. What was left is listed by `fs leftovers`.")]
+To continue an interrupted put or get (killed, network failure, Ctrl-C), repeat the command with --resume. Files that already
+exist with the same size and modification time are skipped, and large files continue where they stopped. A file gets its final
+name only once it is complete. `fs leftovers` lists partial uploads.")]
 pub struct Fs {
     #[command(subcommand)]
     command: FsCommand,
@@ -42,52 +42,52 @@ pub struct Fs {
 
 #[derive(Subcommand)]
 enum FsCommand {
-    /// Copy local files and folders into the cluster; ends with a flush.
+    /// Upload local files and directories to the cluster, and flush them.
     #[command(after_help = "Example:\n  pstorage -c mycl fs put -r /usr/share/doc /doc")]
     Put {
-        /// Folders with everything below them.
+        /// Upload directories recursively.
         #[arg(short, long)]
         recursive: bool,
-        /// What an answered write promises for new files: `flush` or `sync`; inherited unless given.
+        /// Durability of acknowledged writes to the new files: `flush` or `sync`. Inherited by default.
         #[arg(long, value_name = "flush|sync")]
         durability: Option<String>,
-        /// The target is the new name itself, also if it is a folder that exists.
+        /// Treat the target as the new name, even if it is an existing directory.
         #[arg(short = 'T', long)]
         no_target_directory: bool,
-        /// Go on with the same put that was broken off; what is there and unchanged stays.
+        /// Resume an interrupted upload, keeping unchanged data that was already transferred.
         #[arg(long)]
         resume: bool,
-        /// Local file or folder.
+        /// Local file or directory.
         source: PathBuf,
-        /// Path in the cluster; an existing folder receives the source under its own name.
+        /// Path in the cluster. If it is an existing directory, the source is placed inside it.
         target: String,
-        /// No progress bar.
+        /// Do not show a progress bar.
         #[arg(short, long)]
         quiet: bool,
-        /// What was done, as JSON.
+        /// Print a summary as JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Copy files and folders of the cluster to this host.
+    /// Download files and directories from the cluster.
     #[command(after_help = "Example:\n  pstorage -c mycl fs get -r /doc /tmp/doc")]
     Get {
-        /// Folders with everything below them.
+        /// Download directories recursively.
         #[arg(short, long)]
         recursive: bool,
-        /// The target is the new name itself, also if it is a folder that exists.
+        /// Treat the target as the new name, even if it is an existing directory.
         #[arg(short = 'T', long)]
         no_target_directory: bool,
-        /// Go on with the same get that was broken off; what is there and unchanged stays.
+        /// Resume an interrupted download, keeping unchanged data that was already transferred.
         #[arg(long)]
         resume: bool,
         /// Path in the cluster.
         source: String,
-        /// Local path; an existing folder receives the source under its own name.
+        /// Local path. If it is an existing directory, the source is placed inside it.
         target: PathBuf,
-        /// No progress bar.
+        /// Do not show a progress bar.
         #[arg(short, long)]
         quiet: bool,
-        /// What was done, as JSON.
+        /// Print a summary as JSON.
         #[arg(long)]
         json: bool,
     },
@@ -95,13 +95,13 @@ enum FsCommand {
     Mv(rename::Mv),
     Du(usage::Du),
     Leftovers(leftovers::Leftovers),
-    /// List a folder.
+    /// List a directory.
     #[command(after_help = "Example:\n  pstorage -c mycl fs ls -l /doc")]
     Ls {
-        /// Mode, owner, size and time too.
+        /// Also show mode, owner, size and modification time.
         #[arg(short, long)]
         long: bool,
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
         /// Path in the cluster.
@@ -114,29 +114,29 @@ enum FsCommand {
         /// Path in the cluster.
         path: String,
     },
-    /// Remove files, or folders with -r.
+    /// Remove files or directories.
     #[command(after_help = "Example:\n  pstorage -c mycl fs rm -r /doc")]
     Rm {
-        /// Folders with everything below them.
+        /// Remove directories and their contents.
         #[arg(short, long)]
         recursive: bool,
         /// Paths in the cluster.
         #[arg(required = true)]
         paths: Vec<String>,
     },
-    /// Make a folder.
+    /// Create a directory.
     #[command(after_help = "Example:\n  pstorage -c mycl fs mkdir -p /images/old")]
     Mkdir {
-        /// Parents too; an existing folder is fine.
+        /// Create missing parent directories, and succeed if the directory exists.
         #[arg(short, long)]
         parents: bool,
         /// Path in the cluster.
         path: String,
     },
-    /// Everything about one file: attributes, layout, chunks and where their copies are.
+    /// Show a file's attributes, layout, chunks and replica locations.
     #[command(after_help = "Example:\n  pstorage -c mycl fs info /images/vm.img")]
     Info {
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
         /// Path in the cluster.
@@ -145,16 +145,16 @@ enum FsCommand {
 }
 
 pub use path::Pages;
-/// Attributes of what a path names.
+/// Returns the attributes of the file at `path`, which must exist.
 pub fn attributes(link: &mut Link, path: &str) -> Result<Attr> {
     Ok(path::must(link, path)?.0)
 }
-/// A bar that grows with what is found.
+/// Creates a progress bar whose length grows as work is discovered.
 pub fn progress_bar(quiet: bool, what: &'static str) -> indicatif::ProgressBar {
     progress::bar(quiet, 0, what)
 }
 
-/// A cluster that does not answer within this is reported.
+/// Time after which an unresponsive cluster is reported.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 pub fn fs(at: &At, a: Fs) -> Result<()> {
@@ -163,7 +163,7 @@ pub fn fs(at: &At, a: Fs) -> Result<()> {
         link.stop_on_signals()?;
     }
     let hint = match &a.command {
-        FsCommand::Put { .. } | FsCommand::Get { .. } => "; the same command with --resume goes on from here",
+        FsCommand::Put { .. } | FsCommand::Get { .. } => "; run the same command with --resume to continue",
         _ => "",
     };
     let done = command(&mut link, a.command);
@@ -172,11 +172,11 @@ pub fn fs(at: &At, a: Fs) -> Result<()> {
         Err(e) if broken_off(&e) => Err(anyhow!("{e:#}{hint}")),
         done => done,
     };
-    // The session ends in order even when the command failed; its own error is the one to tell.
+    // Close the session even if the command failed, but report the command's error first.
     let closed = link.close();
     done.and(closed)
 }
-/// Is it an error that says nothing against the command itself?
+/// Whether the error is a lost lease, session or write, after which the same command can succeed.
 fn broken_off(e: &anyhow::Error) -> bool {
     use client::ClientError::{LeaseLost, SessionLost, WritesLost};
     e.chain().any(|c| matches!(c.downcast_ref(), Some(LeaseLost | SessionLost | WritesLost)))

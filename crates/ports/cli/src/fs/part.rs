@@ -1,5 +1,5 @@
-//! A file on its way to this host: it grows under a hidden name beside its own, with a small state that says what of it
-//! can be trusted by whoever goes on.
+//! Partial downloads. A file is written under a hidden name next to its target, with a small state file that records
+//! how much of it a resumed download can trust.
 
 use super::partial::hash;
 use anyhow::{Context, Result, bail};
@@ -13,10 +13,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use wire::names::Attr;
 
-/// What is written is made durable after so many bytes: it is worth more than this boot of the host then.
+/// Bytes written between syncs. Synced data can be resumed even after a reboot.
 const SYNC: u64 = 64 << 20;
 
-/// Which version of which file of which cluster.
+/// Identifies one version of a file in a cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Version {
     cluster: String,
@@ -28,7 +28,7 @@ pub struct Version {
     truncations: u32,
 }
 impl Version {
-    /// Of the file with these attributes.
+    /// Returns the version described by these attributes.
     pub fn of(cluster: types::ClusterId, a: &Attr) -> Version {
         Version {
             cluster: format!("{:032x}", cluster.0),
@@ -46,55 +46,57 @@ impl Version {
 struct State {
     version: u32,
     of: Version,
-    /// Which boot of this host wrote it.
+    /// Boot id of this host when the state was written.
     boot: String,
-    /// Everything below is written, as long as the host has not been off since.
+    /// All data below this offset has been written. This holds only until the host reboots.
     upto: u64,
-    /// Everything below is on the disk.
+    /// All data below this offset is on disk.
     synced: u64,
 }
 impl State {
-    /// How much of `now` is there, as seen in the boot `boot`. None = it is another version.
+    /// Returns the offset from which the version `now` can be resumed during the boot `boot`, or `None` if the state
+    /// belongs to another version.
     fn worth(&self, now: &Version, boot: &str) -> Option<u64> {
         let good = if self.boot == boot && !boot.is_empty() { self.upto } else { self.synced };
         (self.version == 1 && self.of == *now).then_some(good.min(now.size))
     }
     fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("numbers and texts are always JSON")
+        serde_json::to_vec(self).expect("numbers and strings always serialize to JSON")
     }
-    /// None for anything that is no state.
+    /// Returns `None` if the file is missing or invalid.
     fn read(path: &Path) -> Option<State> {
         serde_json::from_slice(&std::fs::read(path).ok()?).ok()
     }
 }
 
-/// A file on its way.
+/// A file that is being downloaded.
 pub struct Part {
     pub file: File,
     path: PathBuf,
     target: PathBuf,
-    /// None = it is too small to be worth it.
+    /// `None` if the file is too small to be worth resuming.
     state: Option<State>,
     named: bool,
 }
 
-/// Where the file `target` grows, and its state.
+/// Returns the paths of the partial file and the state file for `target`.
 fn places(target: &Path) -> Result<(PathBuf, PathBuf)> {
-    let name = target.file_name().with_context(|| format!("`{}` is no name of a file", target.display()))?;
+    let name = target.file_name().with_context(|| format!("invalid file name `{}`", target.display()))?;
     let part = format!(".pstorage-get-{:016x}", hash(name.as_bytes()));
     Ok((target.with_file_name(&part), target.with_file_name(format!("{part}.state"))))
 }
 
 impl Part {
-    /// Begins `target`, or goes on with it if `resume` and what is there is of the same version; and from where.
+    /// Opens the partial file for `target` and returns it with the offset to start from. The offset is nonzero only if
+    /// `resume` is set and the existing data is of the same version.
     pub fn open(target: &Path, size: u64, recorded: Option<Version>, resume: bool) -> Result<(Part, u64)> {
         let (path, state_path) = places(target)?;
-        let show = || format!("create `{}`", path.display());
+        let show = || format!("failed to create `{}`", path.display());
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(&path).with_context(show)?;
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-            bail!("another command is getting `{}` at this moment", target.display());
+            bail!("another command is already downloading `{}`", target.display());
         }
         let here = file.metadata().with_context(show)?.len();
         let boot = match &recorded {
@@ -106,12 +108,15 @@ impl Part {
             match State::read(&state_path).map(|s| s.worth(now, &boot)) {
                 Some(Some(upto)) => from = upto.min(here),
                 Some(None) => {
-                    eprintln!("pstorage: `{}` changed since it was got in part; it begins anew", target.display());
+                    eprintln!(
+                        "pstorage: `{}` has changed since the partial download; restarting from the beginning",
+                        target.display()
+                    );
                 }
                 None => {}
             }
         }
-        // What stands behind is written again; between, there must be zeros.
+        // Discard data past the resume offset. Blocks of zeros are not written, so that range must read as zeros.
         if here > from {
             file.set_len(from).with_context(show)?;
         }
@@ -121,14 +126,14 @@ impl Part {
         part.write_state()?;
         Ok((part, from))
     }
-    /// Everything below `low` is written now.
+    /// Records that all data below `low` has been written.
     pub fn reached(&mut self, low: u64) -> Result<()> {
         let Some(s) = &mut self.state else { return Ok(()) };
         if low < s.upto + super::partial::STEP {
             return Ok(());
         }
         if low >= s.synced + SYNC {
-            self.file.sync_data().with_context(|| format!("`{}`", self.path.display()))?;
+            self.file.sync_data().with_context(|| format!("failed to sync `{}`", self.path.display()))?;
             s.synced = low;
         }
         s.upto = low;
@@ -140,13 +145,13 @@ impl Part {
         let new = path.with_extension("state.new");
         std::fs::write(&new, s.encode())
             .and_then(|()| std::fs::rename(&new, &path))
-            .with_context(|| format!("write `{}`", path.display()))
+            .with_context(|| format!("failed to write `{}`", path.display()))
     }
-    /// Where it grows.
+    /// Returns the path of the partial file.
     pub fn path(&self) -> &Path {
         &self.path
     }
-    /// It is whole: it gets its name, and replaces what had it.
+    /// Renames the complete file to its target, replacing any existing file.
     pub fn finish(mut self) -> Result<()> {
         let show = || format!("`{}`", self.target.display());
         if self.state.is_some() {
@@ -160,38 +165,39 @@ impl Part {
         let (_, state) = places(&self.target)?;
         match std::fs::remove_file(&state) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
-                Err(e).with_context(|| format!("remove `{}`", state.display()))
+                Err(e).with_context(|| format!("failed to remove `{}`", state.display()))
             }
             _ => Ok(()),
         }
     }
 }
-/// A folder that a get makes: beside it stands from which folder, until it is complete.
+/// A directory that is being downloaded. Until it is complete, a marker file next to it identifies the source
+/// directory.
 pub struct Tree(PathBuf);
 impl Tree {
-    /// Begins the folder `target`, which does not exist.
+    /// Writes the marker for the directory `target`, which must not exist yet.
     pub fn begin(target: &Path, of: Version) -> Result<Tree> {
         let (_, path) = places(target)?;
         let state = State { version: 1, of, boot: String::new(), upto: 0, synced: 0 };
-        std::fs::write(&path, state.encode()).with_context(|| format!("write `{}`", path.display()))?;
+        std::fs::write(&path, state.encode()).with_context(|| format!("failed to write `{}`", path.display()))?;
         Ok(Tree(path))
     }
-    /// The folder `target` if a get of the same folder began it and did not end.
+    /// Returns the marker if `target` is an incomplete download of the same source directory.
     pub fn find(target: &Path, of: &Version) -> Result<Option<Tree>> {
         let (_, path) = places(target)?;
         let same = |s: State| (&s.of.cluster, s.of.inode) == (&of.cluster, of.inode);
         Ok(State::read(&path).is_some_and(same).then_some(Tree(path)))
     }
-    /// It is complete.
+    /// Removes the marker once the download is complete.
     pub fn end(self) -> Result<()> {
-        std::fs::remove_file(&self.0).with_context(|| format!("remove `{}`", self.0.display()))
+        std::fs::remove_file(&self.0).with_context(|| format!("failed to remove `{}`", self.0.display()))
     }
 }
 
 impl Drop for Part {
     fn drop(&mut self) {
         if !self.named && self.state.is_none() {
-            // Nobody goes on with it; if it cannot be removed the next get uses it.
+            // The file is not resumable. If removing it fails, the next download reuses it.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -206,12 +212,12 @@ mod tests {
     }
 
     #[test]
-    fn a_state_is_worth_what_its_boot_saw_and_nothing_for_another_version() {
+    fn resume_offset_depends_on_boot_and_version() {
         let s = State { version: 1, of: version(), boot: "a".into(), upto: 90, synced: 60 };
         assert_eq!(s.worth(&version(), "a"), Some(90));
-        assert_eq!(s.worth(&version(), "b"), Some(60), "the host was off: only what is on the disk");
+        assert_eq!(s.worth(&version(), "b"), Some(60), "after a reboot only synced data counts");
         let nameless = State { boot: String::new(), ..s.clone() };
-        assert_eq!(nameless.worth(&version(), ""), Some(60), "two boots that nobody knows are not the same");
+        assert_eq!(nameless.worth(&version(), ""), Some(60), "two unknown boot ids are not equal");
         let changes: [fn(&mut Version); 7] = [
             |v| v.cluster = "8".into(),
             |v| v.inode += 1,
@@ -229,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_goes_on_where_it_stopped_and_gets_its_name_at_the_end() {
+    fn download_resumes_and_is_renamed_when_complete() {
         use std::os::unix::fs::FileExt;
         let dir = std::env::temp_dir().join(format!("part-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
@@ -238,24 +244,24 @@ mod tests {
         let open = |v: Version, resume| Part::open(&target, v.size, Some(v), resume).unwrap();
         let (mut p, from) = open(version(), true);
         assert_eq!(from, 0);
-        assert!(Part::open(&target, 9, None, true).is_err(), "somebody else is at it");
+        assert!(Part::open(&target, 9, None, true).is_err(), "another download holds the lock");
         p.file.write_all_at(&[7; 100], 0).unwrap();
         p.file.write_all_at(&[7; 100], 90 << 20).unwrap();
         p.reached(70 << 20).unwrap();
         p.reached(70 << 20 | 1).unwrap();
-        assert_eq!(std::fs::read(&target).unwrap(), b"old", "the old one stays until the new one is whole");
+        assert_eq!(std::fs::read(&target).unwrap(), b"old", "the old file stays until the new one is complete");
         drop(p);
         let (p, from) = open(version(), true);
         assert_eq!(from, 70 << 20);
         let mut b = [1; 100];
         p.file.read_exact_at(&mut b, 90 << 20).unwrap();
-        assert_eq!(b, [0; 100], "what is not known to be there is a hole");
+        assert_eq!(b, [0; 100], "unrecorded data is discarded");
         p.file.read_exact_at(&mut b, 0).unwrap();
         assert_eq!(b, [7; 100]);
         drop(p);
         assert_eq!(open(Version { ctime: 9, ..version() }, true).1, 0);
         let (p, from) = open(version(), false);
-        assert_eq!(from, 0, "only when asked to");
+        assert_eq!(from, 0, "a download resumes only on request");
         p.finish().unwrap();
         assert_eq!(std::fs::metadata(&target).unwrap().len(), 100 << 20);
         assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);

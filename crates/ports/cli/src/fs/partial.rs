@@ -1,62 +1,62 @@
-//! What a put or copy leaves behind when it is broken off: names that nobody else uses, and a record of what they hold.
+//! Partial uploads: the temporary names and progress records that an interrupted `fs put` or `fs cp` leaves behind.
 
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Hidden names of files that are not whole yet begin with this.
+/// Prefix of the hidden names of incomplete files.
 pub const PREFIX: &[u8] = b".pstorage-put-";
-/// The extended attribute that holds the record, as a mount shows it.
+/// The extended attribute that holds the progress record, as named on a mount.
 pub const ATTRIBUTE: &[u8] = b"user.pstorage.partial";
-/// Files of so many bytes are recorded while they are on their way; smaller ones begin anew.
+/// Files of at least this size get a progress record. Smaller ones restart from the beginning.
 pub const RECORDED: u64 = 8 << 20;
-/// Between records.
+/// Bytes transferred between updates of a progress record.
 pub const STEP: u64 = 2 << 20;
 
-/// Which version of which local file.
+/// Identifies one version of a local file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Identity {
-    /// Host and path, as people read them.
+    /// The source as `host:path`.
     pub source: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Time of the last change of its content, nanoseconds since 1970.
+    /// Modification time, in nanoseconds since the Unix epoch.
     pub mtime: i64,
-    /// The same of its inode.
+    /// Inode change time, in nanoseconds since the Unix epoch.
     pub ctime: i64,
-    /// Device and inode.
+    /// Device and inode numbers.
     pub dev: u64,
     pub ino: u64,
 }
 
-/// How far a file has come.
+/// The progress of an upload.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
-    /// Of this form; 1.
+    /// Format version, currently 1.
     pub version: u32,
-    /// Of what.
+    /// The source file.
     pub of: Identity,
-    /// Everything below this offset was flushed.
+    /// All data below this offset has been flushed.
     pub upto: u64,
 }
 
-/// What a leftover is to a put that goes on.
+/// Whether a partial upload can be resumed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Use {
-    /// The same version of the same file: all below this offset need not move again.
+    /// The source is unchanged, so the upload can resume from this offset.
     From(u64),
-    /// Of the same file before it changed.
+    /// The source has changed since the partial upload.
     Changed,
-    /// Of another source, or not to be read: none of our business.
+    /// The partial upload has a different source and must be left alone.
     Foreign,
 }
 
 impl Identity {
-    /// This host and an absolute path on it.
+    /// Formats an absolute path on this host as `host:path`.
     pub fn source(path: &Path) -> String {
         format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), path.display())
     }
-    /// Of the file at `path`, which is absolute.
+    /// Returns the identity of the file at the absolute `path`.
     pub fn of(path: &Path, m: &std::fs::Metadata) -> Identity {
         Identity {
             source: Identity::source(path),
@@ -73,16 +73,16 @@ impl Record {
     pub fn new(of: Identity) -> Record {
         Record { version: 1, of, upto: 0 }
     }
-    /// As an extended attribute.
+    /// Encodes the record as an extended attribute value.
     pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("numbers and a text are always JSON")
+        serde_json::to_vec(self).expect("numbers and strings always serialize to JSON")
     }
-    /// None for anything that is no record of a known form.
+    /// Returns `None` if the bytes are not a valid record of a known version.
     pub fn decode(bytes: &[u8]) -> Option<Record> {
         let r: Record = serde_json::from_slice(bytes).ok()?;
         (r.version == 1 && r.upto <= r.of.size).then_some(r)
     }
-    /// What it is worth to whoever puts `now`.
+    /// Decides whether an upload of `now` can resume from this record.
     pub fn worth(&self, now: &Identity) -> Use {
         if self.of == *now {
             Use::From(self.upto)
@@ -94,7 +94,7 @@ impl Record {
     }
 }
 
-/// Time of the last change of its content, nanoseconds since 1970.
+/// Returns the modification time in nanoseconds since the Unix epoch.
 pub fn mtime(m: &std::fs::Metadata) -> i64 {
     nanoseconds(m.mtime(), m.mtime_nsec())
 }
@@ -102,15 +102,15 @@ fn nanoseconds(s: i64, ns: i64) -> i64 {
     s.saturating_mul(1_000_000_000).saturating_add(ns)
 }
 
-/// What all temporary names of the file `name` begin with.
+/// Returns the prefix shared by all temporary names of the file `name`.
 pub fn prefix(name: &[u8]) -> Vec<u8> {
     [PREFIX, format!("{:016x}-", hash(name)).as_bytes()].concat()
 }
-/// A temporary name of the file `name`; `random` makes it nobody else's.
+/// Returns a temporary name for the file `name`, made unique by `random`.
 pub fn temporary(name: &[u8], random: u64) -> Vec<u8> {
     [prefix(name).as_slice(), format!("{random:016x}").as_bytes()].concat()
 }
-/// FNV-1a, 64 bit: names only have to differ mostly, the record decides.
+/// 64-bit FNV-1a. Collisions are harmless because the progress record identifies the source.
 pub fn hash(name: &[u8]) -> u64 {
     name.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_same_version_is_gone_on_with() {
+    fn only_the_same_version_is_resumed() {
         let now = identity();
         let r = Record { upto: 40, ..Record::new(now.clone()) };
         assert_eq!(r.worth(&now), Use::From(40));
@@ -138,7 +138,7 @@ mod tests {
         assert_eq!(r.worth(&Identity { source: "h:/b".into(), ..now }), Use::Foreign);
     }
     #[test]
-    fn records_are_read_back_and_nothing_else_is_one() {
+    fn records_round_trip_and_invalid_ones_are_rejected() {
         let r = Record { upto: 100, ..Record::new(identity()) };
         assert_eq!(Record::decode(&r.encode()), Some(r.clone()));
         assert_eq!(Record::decode(&Record { upto: 101, ..r.clone() }.encode()), None, "beyond the end");
@@ -149,7 +149,7 @@ mod tests {
         }
     }
     #[test]
-    fn temporary_names_are_valid_and_tell_whose_they_are() {
+    fn temporary_names_are_valid_and_identify_their_file() {
         let long = [b'x'; 255];
         let t = temporary(&long, 3);
         assert!(t.len() <= 255 && t.starts_with(&prefix(&long)) && t.starts_with(PREFIX));

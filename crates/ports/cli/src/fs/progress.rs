@@ -1,9 +1,9 @@
-//! A bar on a terminal with rate and time to go; nothing in a pipe.
+//! A progress bar with rate and remaining time. It is hidden unless standard error is a terminal.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 
-/// A bar for `bytes`; 0 = not known yet.
+/// Creates a bar for a total of `bytes`. Pass 0 if the total is not known yet.
 pub fn bar(quiet: bool, bytes: u64, what: &'static str) -> ProgressBar {
     if quiet || !std::io::stderr().is_terminal() {
         return ProgressBar::with_draw_target(Some(bytes), ProgressDrawTarget::hidden());
@@ -12,7 +12,7 @@ pub fn bar(quiet: bool, bytes: u64, what: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template(
         "{msg} {wide_bar} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {eta} left",
     );
-    b.set_style(style.expect("the template is right"));
+    b.set_style(style.expect("the progress bar template is valid"));
     b.set_message(what);
     b
 }

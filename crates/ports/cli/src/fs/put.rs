@@ -1,4 +1,4 @@
-//! `fs put`: local files into the cluster.
+//! `fs put`: uploads local files to the cluster.
 
 use super::incoming::{Incoming, Leftover, Wanted, What};
 use super::partial::{self, Identity, Record, Use, mtime};
@@ -20,13 +20,13 @@ use types::{Durability, INLINE_MAX, InodeId, Layout};
 use wire::LeaseKind;
 use wire::names::{DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime};
 
-/// How to put.
+/// Options of `fs put`.
 pub struct How {
     pub recursive: bool,
     pub durability: Option<Durability>,
-    /// The target is the new name itself, also if it is a folder that exists.
+    /// Treat the target as the new name, even if it is an existing directory.
     pub exact: bool,
-    /// Go on with what another put of the same began.
+    /// Resume an interrupted upload of the same source.
     pub resume: bool,
     pub quiet: bool,
     pub json: bool,
@@ -44,33 +44,35 @@ struct Put<'a> {
     layout: Option<Layout>,
     resume: bool,
     inos: BTreeMap<PathBuf, InodeId>,
-    /// The local tree, and where that is from the root of this host.
+    /// The local source as given on the command line. `absolute` is its absolute path.
     root: PathBuf,
     absolute: PathBuf,
-    /// Folders that exist already, to be looked up.
+    /// Directories that already exist in the cluster and still have to be looked up.
     existing: Vec<(InodeId, PathBuf)>,
-    /// What stood in the folder that is being filled.
+    /// Cached listing of the files that already exist in the current target directory.
     there: Option<(InodeId, BTreeMap<Vec<u8>, DirEntry>)>,
     skipped: u64,
     went_on: u64,
 }
 
 pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()> {
-    let meta = std::fs::symlink_metadata(source).with_context(|| format!("`{}`", source.display()))?;
+    let meta = std::fs::symlink_metadata(source).with_context(|| format!("failed to stat `{}`", source.display()))?;
     if meta.is_dir() && !how.recursive {
-        bail!("`{}` is a folder: use -r", source.display());
+        bail!("`{}` is a directory; use -r", source.display());
     }
-    let begun = Instant::now();
-    // An existing folder takes the source under its own name.
+    let started = Instant::now();
+    // If the target is an existing directory, the source is placed inside it.
     let absolute = absolute(source)?;
     let own = absolute.file_name().map(|n| n.to_string_lossy().into_owned());
     let target = match path::find(link, target)? {
         Some((a, _)) if a.kind == FileKind::Dir && !how.exact && !(how.resume && begun_by(link, a.ino, &absolute)?) => {
-            let own = own.with_context(|| format!("`{}` has no name of its own", source.display()))?;
+            let own = own.with_context(|| {
+                format!("`{}` has no file name; specify the full target path with -T", source.display())
+            })?;
             format!("{}/{own}", target.trim_end_matches('/'))
         }
         Some((a, _)) if a.kind == FileKind::Dir && !meta.is_dir() => {
-            bail!("`{target}` is a folder and cannot be replaced by `{}`", source.display())
+            bail!("cannot overwrite directory `{target}` with non-directory `{}`", source.display())
         }
         _ => target.to_string(),
     };
@@ -79,7 +81,7 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()
     let layout = match how.durability {
         Some(d) => {
             let MetaOutcome::Attr { layout, .. } = link.meta(MetaOp::Getattr { ino: parent })?? else {
-                bail!("the cluster gives no layout for `{target}`")
+                bail!("unexpected reply from the cluster: expected the layout of `{target}`")
             };
             Some(Layout { durability: d, ..layout })
         }
@@ -106,7 +108,7 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()
         p.to.flush()?;
     }
     p.to.bar.finish_and_clear();
-    let secs = begun.elapsed().as_secs_f64();
+    let secs = started.elapsed().as_secs_f64();
     if how.json {
         let (files, bytes) = (p.to.files, p.to.bytes);
         let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": p.skipped, "kept_bytes": p.went_on });
@@ -116,12 +118,12 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()
     }
     Ok(())
 }
-/// Is the folder one that a put of the folder `source` made, and has not ended?
+/// Whether `dir` was created by an incomplete upload of the directory `source`.
 fn begun_by(link: &mut Link, dir: InodeId, source: &Path) -> Result<bool> {
     let mark = path::record(link, dir)?;
     Ok(mark.is_some_and(|r| r.of.source == Identity::source(source)))
 }
-/// Where `source` is from the root of this host; a link stays one.
+/// Returns the absolute path of `source`. A symlink in the last component is not resolved.
 fn absolute(source: &Path) -> Result<PathBuf> {
     let show = || format!("`{}`", source.display());
     match (source.parent(), source.file_name()) {
@@ -133,15 +135,15 @@ fn absolute(source: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Walks the local tree: folders parents first, hard links after the first name of their file.
+/// Walks the local tree. Directories are listed parents first, and hard links after the first name of their file.
 fn plan(root: &Path) -> Result<Plan> {
     let mut plan = Plan { dirs: vec![], files: VecDeque::new(), links: vec![], bytes: 0 };
     let mut seen: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     let mut todo = vec![PathBuf::new()];
     while let Some(rel) = todo.pop() {
         let dir = root.join(&rel);
-        for e in std::fs::read_dir(&dir).with_context(|| format!("read `{}`", dir.display()))? {
-            let e = e.with_context(|| format!("read `{}`", dir.display()))?;
+        for e in std::fs::read_dir(&dir).with_context(|| format!("failed to read `{}`", dir.display()))? {
+            let e = e.with_context(|| format!("failed to read `{}`", dir.display()))?;
             let path = rel.join(e.file_name());
             let meta = e.metadata().with_context(|| format!("`{}`", e.path().display()))?;
             if meta.is_dir() {
@@ -170,9 +172,9 @@ impl Put<'_> {
         let bytes = self.to.bytes;
         let rate = units::bytes((bytes as f64 / secs.max(0.001)) as u64);
         let mut line =
-            format!("put {} files, {} in {secs:.1} s ({rate}/s), flushed", self.to.files, units::bytes(bytes));
+            format!("uploaded {} files, {} in {secs:.1} s ({rate}/s), flushed", self.to.files, units::bytes(bytes));
         if self.resume {
-            line += &format!("; {} files and {} were there already", self.skipped, units::bytes(self.went_on));
+            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.went_on));
         }
         println!("{line}");
     }
@@ -181,7 +183,7 @@ impl Put<'_> {
         let root = self.make_root(parent, name, meta)?;
         self.inos.insert(PathBuf::new(), root);
         let base = self.root.clone();
-        // Folders of one depth at a time: their parents exist by then.
+        // Create directories one depth at a time, so that their parents already exist.
         let mut dirs = plan.dirs;
         dirs.sort_by_key(|(p, _)| p.components().count());
         self.make_dirs(&dirs, &base)?;
@@ -197,7 +199,7 @@ impl Put<'_> {
         }
         path::unmark(self.to.link, root)?;
         dirs.push((PathBuf::new(), PathBuf::new()));
-        // Times of folders last: every entry made in them changed them.
+        // Set directory times last, because creating entries changes them.
         let times = dirs.iter().rev().map(|(path, _)| {
             let mtime = Some(SetTime::At(mtime(&std::fs::symlink_metadata(base.join(path))?)));
             Ok((self.inos[path], SetAttr { mtime, ..SetAttr::default() }))
@@ -208,20 +210,20 @@ impl Put<'_> {
         let mut i = 0;
         while i < dirs.len() {
             let depth = dirs[i].0.components().count();
-            let mut under_way = BTreeMap::new();
+            let mut in_flight = BTreeMap::new();
             while i < dirs.len() && dirs[i].0.components().count() == depth {
                 let (path, above) = &dirs[i];
                 let m = std::fs::symlink_metadata(base.join(path))
                     .with_context(|| format!("`{}`", base.join(path).display()))?;
                 let op = MetaOp::Mkdir { parent: self.inos[above], name: last(path), new: new_inode(&m) };
                 let t = self.to.link.submit(ClientOp::Meta { op, want: LeaseKind::None });
-                under_way.insert(t, path.clone());
+                in_flight.insert(t, path.clone());
                 i += 1;
                 if self.to.link.outstanding() >= 512 {
-                    self.dirs_made(&mut under_way, 256, base)?;
+                    self.dirs_made(&mut in_flight, 256, base)?;
                 }
             }
-            self.dirs_made(&mut under_way, 0, base)?;
+            self.dirs_made(&mut in_flight, 0, base)?;
         }
         Ok(())
     }
@@ -231,8 +233,8 @@ impl Put<'_> {
         self.to.files += u64::from(made);
         Ok(())
     }
-    /// Makes or finds the folder that is to hold the tree. One that is made says from its first moment on whose it is: the
-    /// same command finds it there when it goes on, and must not take it for a folder to put into.
+    /// Creates or looks up the top target directory. A new one carries its progress record from the moment it appears,
+    /// so that a resumed upload recognizes it instead of nesting the source below it.
     fn make_root(&mut self, parent: InodeId, name: &[u8], meta: &Metadata) -> Result<InodeId> {
         let show = String::from_utf8_lossy(name).into_owned();
         let link = &mut *self.to.link;
@@ -240,28 +242,29 @@ impl Put<'_> {
             Ok(o) => {
                 let (a, _) = path::attr(o)?;
                 if a.kind != FileKind::Dir {
-                    bail!("`{show}` exists and is no folder");
+                    bail!("`{show}` exists and is not a directory");
                 }
                 return Ok(a.ino);
             }
             Err(MetaError::NotFound) => {}
-            Err(e) => bail!("make folder `{show}`: {e}"),
+            Err(e) => bail!("failed to create directory `{show}`: {e}"),
         }
-        let aside = partial::temporary(name, host::random::nonzero_u64().context("random numbers")?);
-        let op = MetaOp::Mkdir { parent, name: aside.clone(), new: new_inode(meta) };
-        let made = path::attr(link.meta(op)?.with_context(|| format!("make folder `{show}`"))?)?.0.ino;
+        let temp_name = partial::temporary(name, host::random::nonzero_u64().context("failed to get random bytes")?);
+        let op = MetaOp::Mkdir { parent, name: temp_name.clone(), new: new_inode(meta) };
+        let made = path::attr(link.meta(op)?.with_context(|| format!("failed to create directory `{show}`"))?)?.0.ino;
         let mark = Record::new(Identity { size: 0, ..Identity::of(&self.absolute, meta) });
-        link.meta(path::mark(made, &mark))?.with_context(|| format!("mark folder `{show}`"))?;
+        link.meta(path::mark(made, &mark))?
+            .with_context(|| format!("failed to store the progress record on directory `{show}`"))?;
         let (to_name, mode) = (name.to_vec(), RenameMode::NoReplace);
-        link.meta(MetaOp::Rename { parent, name: aside, to_parent: parent, to_name, mode, keep: false })?
-            .with_context(|| format!("make folder `{show}`"))?;
+        link.meta(MetaOp::Rename { parent, name: temp_name, to_parent: parent, to_name, mode, keep: false })?
+            .with_context(|| format!("failed to create directory `{show}`"))?;
         Ok(made)
     }
-    fn dirs_made(&mut self, under_way: &mut BTreeMap<u64, PathBuf>, leave: usize, base: &Path) -> Result<()> {
-        while under_way.len() > leave {
+    fn dirs_made(&mut self, in_flight: &mut BTreeMap<u64, PathBuf>, leave: usize, base: &Path) -> Result<()> {
+        while in_flight.len() > leave {
             self.to.link.turn(Duration::from_millis(100))?;
             for (t, a) in self.to.link.take() {
-                let Some(path) = under_way.remove(&t) else { continue };
+                let Some(path) = in_flight.remove(&t) else { continue };
                 let show = base.join(&path);
                 match a {
                     Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) => {
@@ -271,17 +274,17 @@ impl Put<'_> {
                         let parent = self.inos[path.parent().unwrap_or(Path::new(""))];
                         self.existing.push((parent, path));
                     }
-                    Ok(o) => bail!("make folder for `{}`: the cluster answered {o:?}", show.display()),
-                    Err(e) => return Err(anyhow!("make folder for `{}`: {e}", show.display())),
+                    Ok(o) => bail!("failed to create the directory for `{}`: unexpected reply {o:?}", show.display()),
+                    Err(e) => return Err(anyhow!("failed to create the directory for `{}`: {e}", show.display())),
                 }
             }
         }
-        // Those that exist are looked up when no other answer can get lost.
+        // Look up existing directories only when nothing else is in flight, so that no other reply is lost.
         if leave == 0 {
             for (parent, path) in std::mem::take(&mut self.existing) {
                 let (a, _) = path::attr(self.to.link.meta(MetaOp::Lookup { parent, name: last(&path) })??)?;
                 if a.kind != FileKind::Dir {
-                    bail!("`{}` exists in the cluster and is no folder", path.display());
+                    bail!("`{}` exists in the cluster and is not a directory", path.display());
                 }
                 self.inos.insert(path, a.ino);
             }
@@ -289,7 +292,7 @@ impl Put<'_> {
         Ok(())
     }
 
-    /// Begins a file or symlink; special files are left out, and said so.
+    /// Starts uploading a file or symlink. Special files are skipped with a warning.
     fn begin(
         &mut self,
         source: PathBuf,
@@ -311,11 +314,11 @@ impl Put<'_> {
                 self.to.bar.inc(meta.len());
                 return Ok(());
             }
-            let f = File::open(&source).with_context(|| format!("open `{show}`"))?;
+            let f = File::open(&source).with_context(|| format!("failed to open `{show}`"))?;
             let size = meta.len();
             if size <= INLINE_MAX as u64 {
                 let mut b = vec![0; size as usize];
-                f.read_exact_at(&mut b, 0).with_context(|| format!("read `{show}`"))?;
+                f.read_exact_at(&mut b, 0).with_context(|| format!("failed to read `{show}`"))?;
                 What::Body(b)
             } else {
                 let record = (size >= partial::RECORDED).then(|| Record::new(Identity::of(&absolute, &meta)));
@@ -325,10 +328,10 @@ impl Put<'_> {
                 What::Data { source: Source::Local(f), size, record }
             }
         } else if kind.is_fifo() || kind.is_socket() || kind.is_block_device() || kind.is_char_device() {
-            eprintln!("pstorage: `{show}` is a special file; left out");
+            eprintln!("pstorage: skipping special file `{show}`");
             return Ok(());
         } else {
-            bail!("`{show}` is of a kind that cannot be copied");
+            bail!("cannot copy `{show}`: unsupported file type");
         };
         let new = new_inode(&meta);
         let w = Wanted { show, parent, name, new, atime: None, xattrs: vec![], layout: self.layout, what };
@@ -340,7 +343,8 @@ impl Put<'_> {
             None => self.to.begin(w),
         }
     }
-    /// Is exactly this file in the cluster already? It gets its name only when it is whole, and its time with that.
+    /// Whether the file has already been uploaded. A file gets its final name only once it is complete and has its
+    /// modification time.
     fn is_there(&mut self, parent: InodeId, name: &[u8], m: &Metadata) -> Result<bool> {
         if self.there.as_ref().is_none_or(|t| t.0 != parent) {
             let all = path::list(self.to.link, parent)?;
@@ -358,14 +362,14 @@ impl Put<'_> {
             self.to.link.meta(MetaOp::Setattr { ino: a.ino, set })??;
         }
         if a.size >= partial::RECORDED {
-            // A put that ended between name and record.
+            // An earlier upload may have stopped between the rename and the removal of the record.
             path::unmark(self.to.link, a.ino)?;
         }
         Ok(true)
     }
 
-    /// What a put of the same file left, taken over by another name: whoever still writes under the old one gets it no
-    /// more. What is left of the file before it changed goes.
+    /// Claims a partial upload of the same file by renaming it, so that a process still using the old name cannot
+    /// complete it. Partial uploads of older versions of the file are removed.
     fn leftover(&mut self, parent: InodeId, name: &[u8], of: &Identity) -> Result<Option<Leftover>> {
         let mut best: Option<Leftover> = None;
         let prefix = partial::prefix(name);
@@ -375,7 +379,10 @@ impl Put<'_> {
             match r.worth(of) {
                 Use::Foreign => {}
                 Use::Changed => {
-                    eprintln!("pstorage: `{}` changed since it was put in part; it begins anew", of.source);
+                    eprintln!(
+                        "pstorage: `{}` has changed since the partial upload; restarting from the beginning",
+                        of.source
+                    );
                     path::unlink(link, parent, e.name)?;
                 }
                 Use::From(upto) if best.as_ref().is_none_or(|b| b.record.upto < upto) => {
@@ -385,12 +392,12 @@ impl Put<'_> {
             }
         }
         let Some(mut left) = best else { return Ok(None) };
-        let to_name = partial::temporary(name, host::random::nonzero_u64().context("random numbers")?);
+        let to_name = partial::temporary(name, host::random::nonzero_u64().context("failed to get random bytes")?);
         let from = std::mem::replace(&mut left.name, to_name.clone());
         let mode = RenameMode::NoReplace;
         match link.meta(MetaOp::Rename { parent, name: from, to_parent: parent, to_name, mode, keep: false })? {
             Ok(_) => Ok(Some(left)),
-            // Another one was faster.
+            // Another process claimed it first.
             Err(MetaError::NotFound) => Ok(None),
             Err(e) => Err(e.into()),
         }

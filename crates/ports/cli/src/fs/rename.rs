@@ -1,4 +1,4 @@
-//! `fs mv`: other names for files and folders of the cluster; nothing is copied.
+//! `fs mv`: renames files and directories in the cluster without copying data.
 
 use super::path;
 use super::target::{Origin, Place, origin, place};
@@ -7,29 +7,29 @@ use anyhow::{Result, bail};
 use serde_json::json;
 use wire::names::{FileKind, MetaError, MetaOp, RenameMode};
 
-/// Move files and folders of the cluster, or give them other names.
+/// Move or rename files and directories in the cluster.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage -c dev fs mv /a.txt /b.txt        another name; a file that has it is replaced in one step
-  pstorage -c dev fs mv /a.txt /c /folder    into an existing folder
-  pstorage -c dev fs mv -n /a.txt /b.txt     only if /b.txt does not exist")]
+  pstorage -c dev fs mv /a.txt /b.txt        rename; an existing target is replaced atomically
+  pstorage -c dev fs mv /a.txt /c /dir       move into an existing directory
+  pstorage -c dev fs mv -n /a.txt /b.txt     rename only if /b.txt does not exist")]
 pub struct Mv {
-    /// Fail if the new name exists, instead of replacing what has it.
+    /// Fail if the target exists, instead of replacing it.
     #[arg(short, long)]
     no_replace: bool,
-    /// The target is the new name itself, also if it is a folder that exists (which must be empty then).
+    /// Treat the target as the new name, even if it is an existing directory (which must then be empty).
     #[arg(short = 'T', long)]
     no_target_directory: bool,
-    /// What was moved, as JSON.
+    /// Print the moved paths as JSON.
     #[arg(long)]
     json: bool,
-    /// Paths in the cluster; the last one is the target.
+    /// Paths in the cluster. The last one is the target.
     #[arg(required = true, num_args = 2.., value_names = ["SRC", "DST"])]
     paths: Vec<String>,
 }
 
 pub fn mv(link: &mut Link, a: &Mv) -> Result<()> {
-    let Some((target, sources)) = a.paths.split_last() else { bail!("name a source and a target") };
+    let Some((target, sources)) = a.paths.split_last() else { bail!("specify a source and a target") };
     let mut moved = vec![];
     for source in sources {
         let from = origin(link, source)?;
@@ -49,14 +49,14 @@ fn one(link: &mut Link, from: &Origin, to: &Place, no_replace: bool) -> Result<(
     }
     let dir = from.attr.kind == FileKind::Dir;
     match &to.old {
-        Some(_) if no_replace => bail!("`{}` exists already: `{}` stays where it is", to.show, from.show),
-        // A rename between two names of one file does nothing; whoever moves wants one name to go.
+        Some(_) if no_replace => bail!("`{}` already exists; `{}` was not moved", to.show, from.show),
+        // A rename between two links to the same file does nothing, but a move must remove the source name.
         Some(old) if old.ino == from.attr.ino => return path::unlink(link, from.parent, from.name.clone()),
         Some(old) if dir && old.kind != FileKind::Dir => {
-            bail!("`{}` is no folder and cannot be replaced by the folder `{}`", to.show, from.show)
+            bail!("cannot overwrite non-directory `{}` with directory `{}`", to.show, from.show)
         }
         Some(old) if !dir && old.kind == FileKind::Dir => {
-            bail!("`{}` is a folder and cannot be replaced by `{}`", to.show, from.show)
+            bail!("cannot overwrite directory `{}` with non-directory `{}`", to.show, from.show)
         }
         _ => {}
     }
@@ -70,9 +70,9 @@ fn one(link: &mut Link, from: &Origin, to: &Place, no_replace: bool) -> Result<(
     };
     match link.meta(op)? {
         Ok(_) => Ok(()),
-        Err(MetaError::Invalid) if dir => bail!("`{}` cannot be moved into itself, to `{}`", from.show, to.show),
-        Err(MetaError::NotEmpty) => bail!("`{}` is a folder that is not empty: it is not replaced", to.show),
-        Err(MetaError::Exists) => bail!("`{}` exists already: `{}` stays where it is", to.show, from.show),
-        Err(e) => bail!("move `{}` to `{}`: {e}", from.show, to.show),
+        Err(MetaError::Invalid) if dir => bail!("cannot move `{}` into itself, `{}`", from.show, to.show),
+        Err(MetaError::NotEmpty) => bail!("cannot overwrite `{}`: directory not empty", to.show),
+        Err(MetaError::Exists) => bail!("`{}` already exists; `{}` was not moved", to.show, from.show),
+        Err(e) => bail!("failed to move `{}` to `{}`: {e}", from.show, to.show),
     }
 }

@@ -1,4 +1,4 @@
-//! `fs ls`, `rm`, `mkdir`, `info`.
+//! `fs ls`, `fs rm`, `fs mkdir` and `fs info`.
 
 use super::path;
 use crate::escape;
@@ -77,7 +77,7 @@ pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
     if !parents {
         return match make(link, at)? {
             None => Ok(()),
-            Some(e) => bail!("make folder `{at}`: {e}"),
+            Some(e) => bail!("failed to create directory `{at}`: {e}"),
         };
     }
     let names = path::names(at)?;
@@ -87,7 +87,7 @@ pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
         match make(link, &so_far)? {
             None => {}
             Some(MetaError::Exists) if path::must(link, &so_far)?.0.kind == FileKind::Dir => {}
-            Some(e) => bail!("make folder `{so_far}`: {e}"),
+            Some(e) => bail!("failed to create directory `{so_far}`: {e}"),
         }
     }
     Ok(())
@@ -97,20 +97,21 @@ pub fn rm(link: &mut Link, paths: &[String], recursive: bool) -> Result<()> {
     for p in paths {
         let (attr, _) = path::must(link, p)?;
         if attr.kind == FileKind::Dir && !recursive {
-            bail!("`{p}` is a folder: use -r");
+            bail!("`{p}` is a directory; use -r");
         }
         let (parent, name) = path::parent(link, p)?;
         let name = name.to_vec();
         if attr.kind == FileKind::Dir {
             empty(link, attr)?;
-            link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("remove `{p}`"))?;
+            link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove `{p}`"))?;
         } else {
-            link.meta(MetaOp::Unlink { parent, name, keep: false })?.with_context(|| format!("remove `{p}`"))?;
+            link.meta(MetaOp::Unlink { parent, name, keep: false })?
+                .with_context(|| format!("failed to remove `{p}`"))?;
         }
     }
     Ok(())
 }
-/// Removes everything below a folder, many names at once.
+/// Removes everything below a directory, with many requests in flight.
 fn empty(link: &mut Link, dir: Attr) -> Result<()> {
     let mut order = vec![];
     let mut todo = vec![dir];
@@ -131,14 +132,14 @@ fn empty(link: &mut Link, dir: Attr) -> Result<()> {
     link.settle(0)?;
     for (parent, name) in order.into_iter().rev() {
         let show = String::from_utf8_lossy(&name).into_owned();
-        link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("remove folder `{show}`"))?;
+        link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove directory `{show}`"))?;
     }
     Ok(())
 }
 pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
     let (found, _) = path::must(link, at)?;
     let MetaOutcome::Info { attr, layout, inline, chunks } = link.meta(MetaOp::Info { ino: found.ino })?? else {
-        bail!("the cluster gives no information about `{at}`")
+        bail!("unexpected reply from the cluster: expected information about `{at}`")
     };
     let servers = link.status()?.cs;
     let addr = |cs: types::CsId| servers.iter().find(|s| s.id == cs).map_or("?", |s| s.addr.as_str());
@@ -146,9 +147,9 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
         let chunks: Vec<_> = chunks
             .iter()
             .map(|(i, c, v)| {
-                let copies: Vec<_> =
+                let replicas: Vec<_> =
                     v.members.iter().map(|m| json!({"cs": m.cs.0, "copy": m.copy.0, "address": addr(m.cs)})).collect();
-                json!({"index": i, "chunk": c.0, "version": v.ver.0, "copies": copies, "joining": v.joiner.map(|j| j.cs.0)})
+                json!({"index": i, "chunk": c.0, "version": v.ver.0, "copies": replicas, "joining": v.joiner.map(|j| j.cs.0)})
             })
             .collect();
         let v = json!({
@@ -168,12 +169,12 @@ pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
         layout.durability
     );
     if inline {
-        println!("content stands in the inode record, on every metadata server");
+        println!("the data is stored inline in the inode, on every metadata server");
     }
     for (i, c, v) in &chunks {
-        let copies: Vec<String> = v.members.iter().map(|m| format!("{} at {}", m.cs, addr(m.cs))).collect();
+        let replicas: Vec<String> = v.members.iter().map(|m| format!("{} at {}", m.cs, addr(m.cs))).collect();
         let joiner = v.joiner.map(|j| format!("; joining: {}", j.cs)).unwrap_or_default();
-        println!("  chunk {i}: id {c}, version {}, copies {}{joiner}", v.ver, copies.join(", "));
+        println!("  chunk {i}: id {c}, version {}, replicas {}{joiner}", v.ver, replicas.join(", "));
     }
     Ok(())
 }

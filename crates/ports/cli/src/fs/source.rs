@@ -1,4 +1,4 @@
-//! Where the content of a file comes from: this host or the cluster.
+//! Data sources for an upload: a local file or a file in the cluster.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -8,13 +8,13 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use types::InodeId;
 
-/// Where content comes from.
+/// The file from which an upload reads.
 pub enum Source {
     Local(File),
     Cluster(InodeId),
 }
 
-/// (offset, end) of where a local file has data between `from` and `len`; holes are left out.
+/// Returns the (offset, end) ranges that hold data between `from` and `len`, skipping holes.
 pub fn extents(f: &File, from: u64, len: u64) -> std::io::Result<VecDeque<(u64, u64)>> {
     use rustix::fs::{SeekFrom, seek};
     let mut out = VecDeque::new();
@@ -24,7 +24,7 @@ pub fn extents(f: &File, from: u64, len: u64) -> std::io::Result<VecDeque<(u64, 
             Ok(d) => d,
             Err(rustix::io::Errno::NXIO) => break,
             Err(_) => {
-                out.push_back((at, len)); // a file system that does not tell
+                out.push_back((at, len)); // The file system does not support SEEK_DATA.
                 break;
             }
         };
@@ -37,9 +37,9 @@ pub fn extents(f: &File, from: u64, len: u64) -> std::io::Result<VecDeque<(u64, 
     }
     Ok(out)
 }
-/// Reads into an aligned buffer, which goes to the sockets as it is.
+/// Reads into an aligned buffer, which can be sent without another copy.
 pub fn read_piece(f: &File, at: u64, n: usize) -> Result<Bytes> {
     let mut b = AlignedBuf::zeroed(n);
-    f.read_exact_at(&mut b, at).context("the file became shorter while it was read")?;
+    f.read_exact_at(&mut b, at).context("failed to read the file; it may have been truncated during the upload")?;
     Ok(b.freeze())
 }

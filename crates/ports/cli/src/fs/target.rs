@@ -1,4 +1,4 @@
-//! Where copies and moves go: the meaning of their last argument, as cp and mv take it.
+//! Resolves the sources and the target of `fs cp` and `fs mv`, following the rules of cp(1) and mv(1).
 
 use super::path;
 use crate::link::Link;
@@ -6,18 +6,18 @@ use anyhow::{Context, Result, bail};
 use types::InodeId;
 use wire::names::{Attr, FileKind, MetaOp};
 
-/// A place for one source.
+/// The destination of one source.
 pub struct Place {
-    /// The folder and the name in it.
+    /// The directory that will contain `name`.
     pub parent: InodeId,
     pub name: Vec<u8>,
-    /// What has that name.
+    /// The existing entry with that name, if any.
     pub old: Option<Attr>,
-    /// Its path.
+    /// The path to show in messages.
     pub show: String,
 }
 
-/// Something to be copied or moved.
+/// A file or directory to copy or move.
 pub struct Origin {
     pub attr: Attr,
     pub parent: InodeId,
@@ -25,19 +25,19 @@ pub struct Origin {
     pub show: String,
 }
 
-/// What the path names; not the root.
+/// Resolves a source path, which must not be the root.
 pub fn origin(link: &mut Link, source: &str) -> Result<Origin> {
     let (parent, name) = path::parent(link, source)?;
     let name = name.to_vec();
     let (attr, _) = path::must(link, source)?;
     if source.ends_with('/') && attr.kind != FileKind::Dir {
-        bail!("`{source}` is not a folder: leave the `/` at its end away");
+        bail!("`{source}` is not a directory; remove the trailing `/`");
     }
     Ok(Origin { attr, parent, name, show: source.to_owned() })
 }
 
-/// Where a source with the name `own` goes. `exact` = the target is the new name even if it is a folder that exists;
-/// `many` = it must be a folder.
+/// Resolves the destination of a source named `own`. With `exact`, the target is the new name even if it is an existing
+/// directory. With `many`, the target must be a directory.
 pub fn place(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Place> {
     let found = path::find(link, target)?;
     let dir = found.as_ref().filter(|f| f.0.kind == FileKind::Dir).map(|f| f.0.ino);
@@ -51,23 +51,25 @@ pub fn place(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool)
         return Ok(Place { parent, name: own.to_vec(), old, show });
     }
     if many {
-        bail!("`{target}` is not a folder: several sources need one");
+        bail!("`{target}` is not a directory; with several sources the target must be one");
     }
     if target.ends_with('/') && dir.is_none() {
-        bail!("`{target}` is not a folder: make it first, or leave the `/` at its end away");
+        bail!("`{target}` is not a directory; create it first, or remove the trailing `/`");
     }
     let (parent, name) = path::parent(link, target)?;
     Ok(Place { parent, name: name.to_vec(), old: found.map(|f| f.0), show: target.to_owned() })
 }
 
-/// Does the folder `dir` stand at or below `top`?
+/// Whether the directory `dir` is `top` or one of its descendants.
 pub fn is_within(link: &mut Link, dir: InodeId, top: InodeId) -> Result<bool> {
     let mut at = dir;
     loop {
         if at == top {
             return Ok(true);
         }
-        let up = link.meta(MetaOp::Parent { ino: at })?.with_context(|| format!("folder above {at}"))?;
+        let up = link
+            .meta(MetaOp::Parent { ino: at })?
+            .with_context(|| format!("failed to look up the parent of inode {at}"))?;
         let up = path::attr(up)?.0.ino;
         if up == at {
             return Ok(false);

@@ -1,4 +1,4 @@
-//! `fs du`: how much is below folders. Folder by folder, a page of names at a time.
+//! `fs du`: sums the sizes below directories, reading one page of entries at a time.
 
 use super::path;
 use crate::link::Link;
@@ -12,36 +12,37 @@ use types::{ChunkId, InodeId, View};
 use wire::LeaseKind;
 use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
 
-/// Questions about files under way at once.
+/// Maximum number of files queried concurrently.
 const ASKED: usize = 64;
 
-/// How much is below paths of the cluster. Files with several names count once.
+/// Show the space used below paths in the cluster. Hard-linked files are counted once.
 #[derive(clap::Args)]
 #[command(
     disable_help_flag = true,
     after_help = "Examples:
-  pstorage -c dev fs du -h /share            each folder: bytes, files
-  pstorage -c dev fs du -sh /share /home     a line for each
-  pstorage -c dev fs du -s -a /images        also what chunk servers keep of it, all copies
+  pstorage -c dev fs du -h /share            show the size and file count of each directory
+  pstorage -c dev fs du -sh /share /home     show one total per path
+  pstorage -c dev fs du -s -a /images        also show the space that all replicas use
   pstorage -c dev fs du -d 1 --json /
 
-SIZE is what files are long, holes included. ALLOCATED (-a) is what chunk servers hold of them, each copy counted; content
-of up to 2 KiB may stand with the metadata and takes nothing there. It asks chunk servers about every file."
+The columns are SIZE, ALLOCATED (with -a), the number of files, and the path. SIZE is the apparent size, including holes.
+ALLOCATED is the space used on chunk servers by all replicas. Files of up to 2 KiB may be stored inline with the metadata and
+then use none. With -a, the command queries the chunk servers for every file."
 )]
 pub struct Du {
-    /// One line for each path.
+    /// Print only a total for each path.
     #[arg(short, long, conflicts_with = "depth")]
     summarise: bool,
-    /// Lines for folders so many levels below a path.
+    /// Print directories at most N levels below each path.
     #[arg(short, long, value_name = "N")]
     depth: Option<usize>,
-    /// Sizes as 1.5 GiB instead of bytes.
+    /// Print sizes in human-readable units, such as 1.5 GiB.
     #[arg(short = 'h', long)]
     human: bool,
-    /// What chunk servers hold, too.
+    /// Also show the space allocated on chunk servers.
     #[arg(short, long)]
     allocated: bool,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
     /// Print help.
@@ -52,7 +53,7 @@ pub struct Du {
     paths: Vec<String>,
 }
 
-/// What was counted.
+/// Totals for a file or directory tree.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 struct Sum {
     bytes: u64,
@@ -69,17 +70,17 @@ impl Sum {
     }
 }
 
-/// A folder being counted.
+/// A directory that is being counted.
 struct Open {
     path: Vec<u8>,
-    /// Subfolders that are still to be counted.
+    /// Subdirectories that have yet to be counted.
     todo: Vec<(InodeId, Vec<u8>)>,
     sum: Sum,
 }
 
 struct Counting<'a> {
     link: &'a mut Link,
-    /// Files with several names that were counted.
+    /// Hard-linked files that have already been counted.
     seen: BTreeSet<InodeId>,
     allocated: bool,
     lines: usize,
@@ -104,7 +105,7 @@ pub fn du(link: &mut Link, a: &Du) -> Result<()> {
 }
 
 impl Counting<'_> {
-    /// Counts a folder and everything below it, deepest first, without recursion.
+    /// Counts a directory tree depth first, without recursion.
     fn tree(&mut self, ino: InodeId, path: Vec<u8>) -> Result<()> {
         let mut open = vec![self.open(ino, path)?];
         while let Some(top) = open.last_mut() {
@@ -127,7 +128,7 @@ impl Counting<'_> {
         }
         Ok(())
     }
-    /// Counts what stands in a folder itself.
+    /// Counts the files directly inside a directory and collects its subdirectories.
     fn open(&mut self, ino: InodeId, path: Vec<u8>) -> Result<Open> {
         let mut o = Open { path, todo: vec![], sum: Sum { folders: 1, ..Sum::default() } };
         let mut pages = path::Pages::of(ino);
@@ -137,10 +138,10 @@ impl Counting<'_> {
                 match (e.attr.kind, e.certain) {
                     (FileKind::Dir, _) => o.todo.push((e.attr.ino, e.name)),
                     (_, true) => files.push(e.attr),
-                    // Somebody may be writing it.
+                    // A client may be writing the file, so the listed size may be stale.
                     (_, false) => match self.link.meta(MetaOp::Getattr { ino: e.attr.ino })? {
                         Ok(o) => files.push(path::attr(o)?.0),
-                        Err(_) => continue, // removed meanwhile
+                        Err(_) => continue, // Removed since it was listed.
                     },
                 }
             }
@@ -165,20 +166,20 @@ impl Counting<'_> {
         sum.allocated = self.ask(ask)?;
         Ok(sum)
     }
-    /// What chunk servers hold of these files.
+    /// Returns the bytes allocated on chunk servers for these files.
     fn ask(&mut self, mut files: VecDeque<Attr>) -> Result<u64> {
-        let mut asked = VecDeque::new();
+        let mut requests = VecDeque::new();
         let mut sum = 0;
         loop {
-            while let (true, Some(a)) = (asked.len() < ASKED, files.front()) {
+            while let (true, Some(a)) = (requests.len() < ASKED, files.front()) {
                 let ino = a.ino;
                 let info = ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None };
                 let info = self.link.submit(info);
                 let runs = self.link.submit(ClientOp::Extents { ino, offset: 0, length: a.size });
-                asked.push_back((ino, info, runs));
+                requests.push_back((ino, info, runs));
                 files.pop_front();
             }
-            let Some((ino, info, runs)) = asked.pop_front() else { break };
+            let Some((ino, info, runs)) = requests.pop_front() else { break };
             let (info, runs) = (self.link.wait(info)?, self.link.wait(runs)?);
             self.link.submit(ClientOp::Close { ino });
             match (info, runs) {
@@ -189,8 +190,8 @@ impl Counting<'_> {
                     sum += copies(layout.chunk_bytes(), &chunks, &r);
                 }
                 (Ok(_), Ok(_)) => {}
-                (Err(client::ClientError::Meta(wire::names::MetaError::NotFound)), _) => {} // removed meanwhile
-                (Err(e), _) | (_, Err(e)) => return Err(e).context(format!("file {ino}")),
+                (Err(client::ClientError::Meta(wire::names::MetaError::NotFound)), _) => {} // Removed since it was listed.
+                (Err(e), _) | (_, Err(e)) => return Err(e).context(format!("failed to query inode {ino}")),
             }
         }
         while self.link.outstanding() > ASKED {
@@ -201,7 +202,7 @@ impl Counting<'_> {
     }
 }
 
-/// Bytes of all copies: each run of data as often as its chunk has members.
+/// Returns the bytes used by all replicas: each data extent counts once per member of its chunk.
 fn copies(chunk: u64, chunks: &[(u32, ChunkId, View)], runs: &[Extent]) -> u64 {
     let many: BTreeMap<u64, u64> = chunks.iter().map(|c| (u64::from(c.0), c.2.members.len() as u64)).collect();
     let members = |index: u64| many.get(&index).copied().unwrap_or(0);
@@ -254,7 +255,7 @@ mod tests {
     use types::{CopyId, CsId, Member};
 
     #[test]
-    fn each_copy_counts_and_holes_do_not() {
+    fn each_replica_counts_and_holes_do_not() {
         let view = |n: u32| View {
             members: (1..=n).map(|i| Member { cs: CsId(i), copy: CopyId(i) }).collect(),
             ..View::default()

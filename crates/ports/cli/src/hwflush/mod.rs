@@ -1,5 +1,7 @@
-//! `hwflush-check`: does a disk keep what it has reported as flushed? A [`writer`] flushes numbered [`blocks`] and tells a [`witness`]
-//! on another host of each, in the words of [`talk`]. After a power cut the disk must have all that the witness has heard of.
+//! `hwflush-check`: tests whether a disk keeps data that it has reported as flushed.
+//!
+//! A [`writer`] flushes numbered [`blocks`] and reports each one to a [`witness`] on another host, using [`protocol`].
+//! After a power cut, the disk must hold every block that the witness has recorded.
 
 mod blocks;
 mod talk;
@@ -11,53 +13,55 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// Find out whether a disk keeps flushed data when its power is cut. It needs two hosts and no cluster.
+/// Test whether a disk keeps flushed data across a power cut. Needs two hosts but no cluster.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
-  pstorage-hwflush-check -l                            on a host that stays on
-  pstorage-hwflush-check -s 10.0.0.1 -d /disk1/check   on the host with the disk; pull its plug while this runs
-  pstorage-hwflush-check -s 10.0.0.1 -d /disk1/check   when it is up again: the verdict
+  pstorage-hwflush-check -l                            run on a host that stays powered
+  pstorage-hwflush-check -s 10.0.0.1 -d /disk1/check   run on the host with the disk, and cut its power meanwhile
+  pstorage-hwflush-check -s 10.0.0.1 -d /disk1/check   run again after it has booted, to get the result
 
-A reset is not enough, for the disk keeps its power and its cache. A disk may be lucky: repeat the check a few times. If one
-fails, switch its volatile cache off (`hdparm -W0 /dev/sdX`), look at the battery of its controller, or take another one.
+A reset is not enough, because the disk keeps its power and its cache. A faulty disk can pass by chance, so repeat the check
+several times. If a disk fails, disable its volatile write cache (`hdparm -W0 /dev/sdX`), check its controller's battery, or
+replace it.
 
-The second call ends with 0 if all is there, with 3 if flushed blocks are lost, and with 1 if nothing is proved because the power
-did not go while blocks were written. It removes the files of the check.
+The second run exits with 0 if all flushed blocks are intact, 3 if some were lost, and 1 if the result is inconclusive because
+the power was not cut during writing. It removes the test files.
 
-The server keeps what it hears in memory and believes everybody who reaches its port: run it for the check only.")]
+The server keeps its records in memory and does not authenticate clients, so run it only for the duration of the check.")]
 pub struct HwflushCheck {
-    /// Be the server, which remembers what was flushed; until Ctrl-C.
+    /// Run the server, which records flushed blocks, until interrupted.
     #[arg(short, long, conflicts_with_all = ["server", "dir"])]
     listen: bool,
-    /// The address at which the server listens.
+    /// Address on which the server listens.
     #[arg(short, long, value_name = "ADDR", default_value = "0.0.0.0", conflicts_with = "server")]
     address: IpAddr,
-    /// The server's port.
+    /// TCP port of the server.
     #[arg(short, long, default_value_t = 2519)]
     port: u16,
-    /// Name or address of the host with the server.
+    /// Host name or address of the server.
     #[arg(short, long, value_name = "HOST", required_unless_present = "listen")]
     server: Option<String>,
-    /// A folder on the disk.
+    /// Directory on the disk to test.
     #[arg(short, long, value_name = "DIR", required_unless_present = "listen")]
     dir: Option<PathBuf>,
-    /// Bytes of a block, a multiple of 4096; also -b.
+    /// Block size in bytes, a multiple of 4096. Also accepted as -b.
     #[arg(short = 'B', long, value_name = "BYTES", default_value_t = 16_384)]
     block_size: u32,
-    /// Blocks in each file; they are overwritten in a circle.
+    /// Number of blocks per file. They are overwritten cyclically.
     #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 1024)]
     blocks: u32,
-    /// Writers at once, each with a file of its own.
+    /// Number of writer threads, each with its own file.
     #[arg(short, long, value_name = "COUNT", default_value_t = 8)]
     threads: u16,
 }
 
-/// `short_b` is what was given with `-b`, which all commands have: for the others it names metadata servers.
+/// `short_b` holds the values of the global `-b` option, which here means the block size instead of bootstrap
+/// addresses.
 pub fn check(a: &HwflushCheck, short_b: &[String]) -> Result<ExitCode> {
     let Some((server, dir)) = a.server.as_deref().zip(a.dir.as_deref()) else {
         return witness::listen(SocketAddr::new(a.address, a.port)).map(|()| ExitCode::SUCCESS);
     };
-    // What is no number is refused with the sizes that do not fit.
+    // A value that is not a number becomes 0 and is rejected as an invalid size.
     let block_size = short_b.last().map_or(a.block_size, |b| b.parse().unwrap_or(0));
     let run = blocks::Run { id: host::random::nonzero_u64()?, block_size, blocks: a.blocks, threads: a.threads };
     writer::run((server, a.port), dir, run.checked()?)

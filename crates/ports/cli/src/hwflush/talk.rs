@@ -1,4 +1,4 @@
-//! What writer and witness say to each other: a line of JSON for each question, and one for its answer.
+//! The protocol between writer and witness: one line of JSON per request and one per reply.
 
 use super::blocks::Run;
 use anyhow::{Result, ensure};
@@ -9,44 +9,44 @@ use std::net::TcpStream;
 
 const LINE_MAX: u64 = 8192;
 
-/// Writer to witness. A `disk` is the name of a host and a folder.
+/// A request from the writer to the witness. A `disk` is a host name and a directory.
 #[derive(Serialize, Deserialize)]
 pub enum Question {
-    /// What is known of this disk? Answer: a [`Record`], or null. All others are answered by null.
+    /// Looks up the check for this disk. The reply is a [`Record`] or null. All other requests get null.
     Recall { disk: String },
-    /// A check begins.
+    /// Starts a check.
     Begin { disk: String, run: Run, boot: String },
     /// The disk has reported this block as flushed.
     Flushed { run: u64, thread: u16, number: u64 },
-    /// The check is over.
+    /// Ends a check and reports its result.
     Verdict { run: u64, text: String },
 }
 
-/// What the witness knows of a check.
+/// The witness's record of a check.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Record {
     pub disk: String,
     pub run: Run,
     /// Boot id of the writer's host.
     pub boot: String,
-    /// The newest block of each thread.
+    /// The last flushed block of each thread.
     pub flushed: Vec<u64>,
-    /// The writer ended while its host had power.
+    /// Whether the writer exited while its host still had power.
     pub left: bool,
 }
 
-/// One connection.
+/// A connection between writer and witness.
 pub struct Talk(BufReader<TcpStream>);
 impl Talk {
     pub fn new(stream: TcpStream) -> Result<Talk> {
         stream.set_nodelay(true)?;
         Ok(Talk(BufReader::new(stream)))
     }
-    /// Sends a line.
+    /// Sends one message.
     pub fn say(&mut self, what: &impl Serialize) -> Result<()> {
         Ok(self.0.get_mut().write_all((serde_json::to_string(what)? + "\n").as_bytes())?)
     }
-    /// Waits for one.
+    /// Waits for one message.
     pub fn hear<T: DeserializeOwned>(&mut self) -> Result<T> {
         let mut line = String::new();
         ensure!(self.0.by_ref().take(LINE_MAX).read_line(&mut line)? > 0, "the connection was closed");

@@ -1,4 +1,5 @@
-//! The server of a check: it remembers what disks have reported as flushed, on a host that keeps its power.
+//! The server side of a flush check. It runs on a host that keeps its power and records the blocks that disks have
+//! reported as flushed.
 
 use super::talk::{Question, Record, Talk};
 use anyhow::{Context, Result, ensure};
@@ -7,24 +8,26 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Connections at once, and checks.
+/// Maximum number of concurrent connections, and of checks.
 const MOST: usize = 900;
-/// A host without power closes nothing: its connections are given up after this.
+/// A host that loses power does not close its connections, so they are dropped after this idle time.
 const SILENT: Duration = Duration::from_secs(120);
-/// A connection that ends so soon after its last word was closed by a kernel that ran: no host boots in this time.
+/// A connection that closes within this time of its last message was closed by a running kernel, because no host
+/// reboots that fast.
 const CLOSED: Duration = Duration::from_secs(2);
 
-/// Checks by their ids.
+/// Checks by run id.
 type Records = BTreeMap<u64, Record>;
 
-/// Serves until the process is ended.
+/// Serves writers until the process is killed.
 pub fn listen(at: SocketAddr) -> Result<()> {
-    let listener = TcpListener::bind(at).with_context(|| format!("listen at {at}; name a free port with -p"))?;
-    println!("The server listens at {}. Leave it running until the verdict.", listener.local_addr()?);
+    let listener =
+        TcpListener::bind(at).with_context(|| format!("failed to listen on {at}; choose a free port with -p"))?;
+    println!("Listening on {}. Leave this server running until the check reports its result.", listener.local_addr()?);
     let records = Arc::new(Mutex::new(Records::new()));
     for stream in listener.incoming().flatten().filter(|_| Arc::strong_count(&records) <= MOST) {
         let records = records.clone();
-        // Without a thread the connection is closed, and its writer says so.
+        // If the thread cannot be started, the connection closes and the writer reports the error.
         let _ = std::thread::Builder::new().spawn(move || attend(stream, &records));
     }
     Ok(())
@@ -34,13 +37,13 @@ fn attend(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
     let records = || records.lock().unwrap_or_else(PoisonError::into_inner);
     stream.set_read_timeout(Some(SILENT))?;
     stream.set_write_timeout(Some(SILENT))?;
-    let (mut talk, mut last) = (Talk::new(stream)?, None);
-    while let Ok(question) = talk.hear() {
-        if let Question::Flushed { run, .. } = question {
+    let (mut connection, mut last) = (Talk::new(stream)?, None);
+    while let Ok(request) = connection.hear() {
+        if let Question::Flushed { run, .. } = request {
             last = Some((run, Instant::now()));
         }
-        let answer = answer(&mut records(), question)?;
-        if talk.say(&answer).is_err() {
+        let answer = answer(&mut records(), request)?;
+        if connection.say(&answer).is_err() {
             break;
         }
     }
@@ -50,13 +53,13 @@ fn attend(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
     Ok(())
 }
 
-fn answer(records: &mut Records, question: Question) -> Result<Option<Record>> {
-    match question {
+fn answer(records: &mut Records, request: Question) -> Result<Option<Record>> {
+    match request {
         Question::Recall { disk } => return Ok(records.values().find(|r| r.disk == disk).cloned()),
         Question::Begin { disk, run, boot } => {
             ensure!(records.len() < MOST, "too many checks");
             let flushed = vec![0; run.checked()?.threads.into()];
-            println!("{}: blocks are being written", disk.escape_debug());
+            println!("{}: writing blocks", disk.escape_debug());
             records.insert(run.id, Record { disk, run, boot, flushed, left: false });
         }
         Question::Flushed { run, thread, number } => {

@@ -1,4 +1,4 @@
-//! The side of a check that has the disk: it writes until the power goes, and judges what is left when it is called again.
+//! The disk side of a flush check. It writes until the power is cut, and verifies the disk when it is run again.
 
 use super::blocks::{Run, path};
 use super::talk::{Question, Record, Talk};
@@ -13,29 +13,31 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Each thread has flushed so many blocks before the power may go.
+/// Number of blocks that each thread must flush before the power may be cut.
 const ENOUGH: u64 = 32;
 
 struct Witness(Talk);
 impl Witness {
     fn call((host, port): (&str, u16)) -> Result<Witness> {
-        let stream = TcpStream::connect((host, port))
-            .map_err(|e| anyhow!("server {host}, port {port}: {e}; run `pstorage-hwflush-check -l` there first"))?;
+        let stream = TcpStream::connect((host, port)).map_err(|e| {
+            anyhow!("failed to connect to {host} port {port}: {e}; run `pstorage-hwflush-check -l` on that host first")
+        })?;
         stream.set_read_timeout(Some(PATIENCE))?;
         Talk::new(stream).map(Witness)
     }
     fn ask(&mut self, question: &Question) -> Result<Option<Record>> {
         let answer = self.0.say(question).and_then(|()| self.0.hear());
-        answer.map_err(|e| anyhow!("the server does not answer: {e}; start it again, and then this check"))
+        answer.map_err(|e| anyhow!("no reply from the server: {e}; restart the server, then restart this check"))
     }
 }
 
-/// Judges the check that the server knows of this folder, or begins `new`.
+/// Verifies the check that the server has recorded for this directory. If there is none, starts `new`.
 pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
-    let folder = |e| anyhow!("`{}`: {e}; name a folder that exists on the disk", dir.display());
-    let (dir, open) = (dir.canonicalize().map_err(folder)?, File::open(dir).map_err(folder)?);
-    // Judged while it is being written, a good disk would seem to have lost blocks.
-    open.try_lock().map_err(|e| anyhow!("`{}`: {e}; end the check that runs there", dir.display()))?;
+    let dir_error = |e| anyhow!("failed to open `{}`: {e}; specify an existing directory on the disk", dir.display());
+    let (dir, open) = (dir.canonicalize().map_err(dir_error)?, File::open(dir).map_err(dir_error)?);
+    // A good disk would appear to have lost blocks if it were verified during writing.
+    open.try_lock()
+        .map_err(|e| anyhow!("failed to lock `{}`: {e}; stop the check that is running there", dir.display()))?;
     let disk = format!("{}:{}", crate::make::host_name(), dir.display());
     let boot = BootId::read()?.as_str().to_owned();
     let mut witness = Witness::call(server)?;
@@ -44,36 +46,40 @@ pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
     }
     ensure!(
         !path(&dir, 0).exists(),
-        "`{}` has files of a check that the server does not know (was it restarted?): remove `hwflush-*` there, and begin again",
+        "`{}` contains files from a check that the server does not know (it may have been restarted); remove \
+         `hwflush-*` there and start again",
         dir.display()
     );
     let create = |thread| File::create_new(path(&dir, thread)).and_then(|f| f.sync_all().map(|()| f));
     let files = (0..new.threads).map(create).collect::<Result<Vec<_>, _>>().and_then(|f| open.sync_all().map(|()| f));
-    let files = files.map_err(|e| anyhow!("`{}`: {e}; name an empty folder that you may write to", dir.display()))?;
+    let files = files.map_err(|e| {
+        anyhow!("failed to create files in `{}`: {e}; specify an empty, writable directory", dir.display())
+    })?;
     witness.ask(&Question::Begin { disk, run: new, boot })?;
 
-    let (tell, told) = channel();
+    let (sender, receiver) = channel();
     for (thread, file) in (0..).zip(files) {
-        let (witness, tell) = (Witness::call(server)?, tell.clone());
-        std::thread::Builder::new().spawn(move || tell.send(write(new, thread, &file, witness, &tell)))?;
+        let (witness, sender) = (Witness::call(server)?, sender.clone());
+        std::thread::Builder::new().spawn(move || sender.send(write(new, thread, &file, witness, &sender)))?;
     }
-    drop(tell);
-    for (ready, news) in (1..).zip(told) {
-        news.with_context(|| format!("the check in `{}`", dir.display()))?;
+    drop(sender);
+    for (ready, news) in (1..).zip(receiver) {
+        news.with_context(|| format!("the check in `{}` failed", dir.display()))?;
         if ready == new.threads {
-            println!("Blocks are being flushed. Cut the power of this host now; then run the same command again.");
+            println!("Writing and flushing blocks. Cut the power to this host now, then run the same command again.");
         }
     }
-    bail!("the writers have ended: begin again")
+    bail!("the writer threads exited; start the check again")
 }
 
-/// Writes until something fails; says once that it has done enough.
-fn write(run: Run, thread: u16, file: &File, mut witness: Witness, tell: &Sender<Result<()>>) -> Result<()> {
+/// Writes blocks until an error occurs. Notifies `sender` once, when enough blocks have been flushed.
+fn write(run: Run, thread: u16, file: &File, mut witness: Witness, sender: &Sender<Result<()>>) -> Result<()> {
     for number in 1..u64::MAX {
-        run.write(file, thread, number).map_err(|e| anyhow!("{e}; look at the disk, or give fewer blocks with -n"))?;
+        run.write(file, thread, number)
+            .map_err(|e| anyhow!("write failed: {e}; check the disk, or use fewer blocks with -n"))?;
         witness.ask(&Question::Flushed { run: run.id, thread, number })?;
         if number == ENOUGH {
-            tell.send(Ok(()))?;
+            sender.send(Ok(()))?;
         }
     }
     Ok(())
@@ -81,42 +87,43 @@ fn write(run: Run, thread: u16, file: &File, mut witness: Witness, tell: &Sender
 
 fn judge(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result<ExitCode> {
     let run = record.run.checked()?;
-    let (mut owed, mut lost) = (0u64, 0u64);
+    let (mut required, mut lost) = (0u64, 0u64);
     for (thread, flushed) in (0..run.threads).zip(&record.flushed) {
         let path = path(dir, thread);
         let file = File::open(&path).map_err(|e| {
             anyhow!(
-                "`{}`: {e}; mount the disk and try again. If it is mounted, it has lost a flushed file: restart the server for another check",
+                "failed to open `{}`: {e}; mount the disk and try again. If it is mounted, it has lost a \
+                 flushed file; restart the server before running another check",
                 path.display()
             )
         })?;
         for number in run.owed(*flushed) {
-            owed += 1;
+            required += 1;
             lost += u64::from(!run.has(&file, thread, number));
         }
     }
-    let unproved =
-        |why| (ExitCode::FAILURE, format!("nothing is proved: {why}. Begin again, and cut the power when told"));
+    let inconclusive =
+        |why| (ExitCode::FAILURE, format!("inconclusive: {why}. Start again and cut the power when prompted"));
     let (code, text) = if lost > 0 {
-        let next = "Switch the volatile cache of this disk off, or keep no data on it";
-        (ExitCode::from(DISK_LOSES), format!("FAILED: {lost} of the last {owed} flushed blocks are lost. {next}"))
+        let next = "Disable the volatile write cache of this disk, or do not store data on it";
+        (ExitCode::from(DISK_LOSES), format!("FAILED: {lost} of the last {required} flushed blocks were lost. {next}"))
     } else if record.boot == boot {
-        unproved("the host has not been off")
+        inconclusive("the host was not powered off")
     } else if record.left {
-        unproved("the writer was ended before the power went")
+        inconclusive("the writer was stopped before the power was cut")
     } else if record.flushed.iter().any(|n| *n < ENOUGH) {
-        unproved("the power went too early")
+        inconclusive("the power was cut too early")
     } else {
-        (ExitCode::SUCCESS, format!("passed: the last {owed} flushed blocks are all there"))
+        (ExitCode::SUCCESS, format!("passed: the last {required} flushed blocks are all intact"))
     };
     match code == ExitCode::FAILURE {
         true => eprintln!("pstorage: `{}`: {text}", dir.display()),
         false => println!("{}: {text}.", dir.display()),
     }
-    // Anew: reading may have taken longer than the server keeps a silent connection.
+    // Reconnect, because verification may have taken longer than the server's idle timeout.
     Witness::call(server)?.ask(&Question::Verdict { run: run.id, text })?;
     for path in (0..run.threads).map(|thread| path(dir, thread)) {
-        std::fs::remove_file(&path).with_context(|| format!("remove `{}`", path.display()))?;
+        std::fs::remove_file(&path).with_context(|| format!("failed to remove `{}`", path.display()))?;
     }
     Ok(code)
 }

@@ -1,5 +1,5 @@
-//! Who waits for the process that serves a mount. When that one is killed, the cluster is told at once that it is dead, by
-//! somebody who has seen it: what it held is free for other hosts without the wait for a client that may still be there.
+//! The guard process, which waits for the process that serves a mount. If that process is killed, the guard reports its
+//! death to the cluster at once, so other hosts can take over its leases and locks without waiting for a timeout.
 
 use super::{SERVER, background, detach};
 use crate::cluster::At;
@@ -9,20 +9,21 @@ use client::ClientOp;
 use std::time::Duration;
 use types::{Incarnation, NodeId};
 
-/// How long to look for a cluster to tell; later it has found out by itself.
+/// Time limit for reaching the cluster. After it, the cluster will have detected the death by itself.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Starts the process that serves, says that the mount stands, and waits for its end. Errors: it could not be started.
+/// Starts the server process, reports that the mount is ready, and waits for the server to exit. Fails if it cannot be
+/// started.
 pub(super) fn guard(at: &At, log: &mut dyn FnMut(&str)) -> Result<()> {
     let (mut server, me) = background(SERVER)?;
-    let me = Incarnation(me.parse().context("the mount did not say who it is")?);
+    let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
     detach(super::READY);
     let status = server.wait()?;
     if !status.success() {
-        log(&format!("the mount ended with {status}"));
+        log(&format!("the mount process exited with {status}"));
         match attest(at, me) {
-            Ok(()) => log("the cluster knows that it is dead; unmount and mount again"),
-            Err(e) => log(&format!("the cluster could not be told: {e:#}; unmount and mount again")),
+            Ok(()) => log("reported the failure to the cluster; unmount and mount again"),
+            Err(e) => log(&format!("failed to report the failure to the cluster: {e:#}; unmount and mount again")),
         }
     }
     Ok(())
@@ -31,6 +32,6 @@ pub(super) fn guard(at: &At, log: &mut dyn FnMut(&str)) -> Result<()> {
 fn attest(at: &At, node: Incarnation) -> Result<()> {
     let mut link = Link::open(at, PATIENCE)?;
     link.submit(ClientOp::Death { node: NodeId::Client(node), incarnation: node });
-    // The session ends behind it on the same connection.
+    // The session is closed on the same connection, so the report is delivered first.
     link.close()
 }

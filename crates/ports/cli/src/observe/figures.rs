@@ -1,4 +1,4 @@
-//! The metrics of one process. Their number is fixed: no label names a file, a chunk or a peer.
+//! The metrics of one process. The number of series is fixed: no label names a file, a chunk or a peer.
 
 use crate::prometheus::Metrics;
 use chunk::ChunkServer;
@@ -10,48 +10,57 @@ use types::NodeId;
 use wire::load::Load;
 use wire::settings::{CLIENT_LOG, CS_LOG, MDS_LOG};
 
-/// A node that people look at.
+/// A node that exposes metrics and has a cluster-controlled log level.
 pub trait Observed: Node + Sized {
-    /// What the cluster has set for its kind; 0 = nothing.
+    /// Returns the log level that the cluster sets for this kind of node, or 0 if it sets none.
     fn log_level(&self) -> u64;
-    /// What only its kind has.
+    /// Adds the metrics specific to this kind of node.
     fn metrics(&self, m: &mut Metrics);
-    /// What it has read and written lately.
-    fn load(looped: &mut Loop<Self>) -> Load {
-        looped.disk_load()
+    /// Returns the node's recent I/O load.
+    fn load(event_loop: &mut Loop<Self>) -> Load {
+        event_loop.disk_load()
     }
 }
 
-/// All of them. Their names begin with `process_`, so that sums do not count twice what `web` tells of the same servers.
-pub fn page<N: Observed>(looped: &mut Loop<N>, cluster: &str, level: u8) -> String {
-    let who = match looped.node().id() {
+/// Renders all metrics. Their names start with `process_`, so that sums do not double-count what `web` exports for the
+/// same servers.
+pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> String {
+    let labels = match event_loop.node().id() {
         NodeId::Mds(m) => format!(",role=\"mds\",id=\"{}\"", m.0),
         NodeId::Cs(c) => format!(",role=\"cs\",id=\"{}\"", c.0),
-        // Its id is another one at every start.
+        // A client's id changes at every start, so it is not used as a label.
         NodeId::Client(_) => ",role=\"mount\"".into(),
     };
-    let (mut m, s, l) = (Metrics::new(cluster, &who), looped.stats(), N::load(looped));
-    m.counter("process_cpu_seconds", "Processor time.", host::clock::process_cpu().0 as f64 / 1e9);
+    let (mut m, s, l) = (Metrics::new(cluster, &labels), event_loop.stats(), N::load(event_loop));
+    m.counter("process_cpu_seconds", "CPU time used, in seconds.", host::clock::process_cpu().0 as f64 / 1e9);
     m.one("process_memory_bytes", "Resident memory.", crate::vitals::memory() as f64);
-    m.one("process_log_level", "The level of its log.", level.into());
-    m.one("process_connections", "Open connections.", looped.connections() as f64);
+    m.one("process_log_level", "Current log level.", level.into());
+    m.one("process_connections", "Open connections.", event_loop.connections() as f64);
     m.counter("process_received_messages", "Messages received.", s.frames_in as f64);
     m.counter("process_sent_messages", "Messages sent.", s.frames_out as f64);
     m.counter("process_received_bytes", "Bytes received.", s.bytes_in as f64);
     m.counter("process_sent_bytes", "Bytes sent.", s.bytes_out as f64);
-    m.counter("process_broken_connections", "Connections that broke.", s.resets as f64);
-    m.counter("process_refused_connections", "Connections closed for what came over them.", s.refused as f64);
+    m.counter("process_broken_connections", "Connections that were reset.", s.resets as f64);
+    m.counter(
+        "process_refused_connections",
+        "Connections closed because of the data received on them.",
+        s.refused as f64,
+    );
     let rate = |(op, sum): (&str, u64)| (format!(",op=\"{op}\""), l.rate(sum));
     let ops = [("read", l.reads), ("write", l.writes), ("flush", l.flushes)].map(rate);
-    m.gauge("process_io_per_second", "Requests to a server's disk, or of a mount's programs, over 20 seconds.", ops);
+    m.gauge(
+        "process_io_per_second",
+        "Disk requests of a server, or application requests of a mount, per second over the last 20 seconds.",
+        ops,
+    );
     m.gauge(
         "process_io_bytes_per_second",
-        "Their bytes.",
+        "Bytes read and written per second over the last 20 seconds.",
         [("read", l.read_bytes), ("write", l.write_bytes)].map(rate),
     );
-    m.one("process_io_latency_seconds", "What one of them took on average.", l.average() as f64 / 1e6);
-    m.one("process_io_slowest_seconds", "What the slowest one took.", l.slowest as f64 / 1e6);
-    looped.node().metrics(&mut m);
+    m.one("process_io_latency_seconds", "Average I/O request latency.", l.average() as f64 / 1e6);
+    m.one("process_io_slowest_seconds", "Maximum I/O request latency.", l.slowest as f64 / 1e6);
+    event_loop.node().metrics(&mut m);
     m.text()
 }
 
@@ -60,10 +69,14 @@ impl Observed for MetaServer {
         MDS_LOG.of(&self.state().settings().collect::<Vec<_>>())
     }
     fn metrics(&self, m: &mut Metrics) {
-        m.one("process_leads", "1 if it leads.", self.leads().into());
-        m.one("process_knows_leader", "1 if it knows who leads.", self.leader_hint().is_some().into());
-        m.one("process_applied_index", "The newest entry of the log that it has applied.", self.applied() as f64);
-        m.one("process_repairs", "Takeovers and joins under way.", self.busy() as f64);
+        m.one("process_leads", "1 if this metadata server is the leader.", self.leads().into());
+        m.one(
+            "process_knows_leader",
+            "1 if this metadata server knows the leader.",
+            self.leader_hint().is_some().into(),
+        );
+        m.one("process_applied_index", "Index of the last applied Raft log entry.", self.applied() as f64);
+        m.one("process_repairs", "Takeovers and replica joins in progress.", self.busy() as f64);
     }
 }
 
@@ -73,14 +86,18 @@ impl Observed for ChunkServer {
     }
     fn metrics(&self, m: &mut Metrics) {
         let (space, found) = (self.space(), self.integrity());
-        m.one("process_capacity_bytes", "What data may take.", space.capacity as f64);
-        m.one("process_allocated_bytes", "What data takes.", space.allocated as f64);
-        m.one("process_copies", "Copies of chunks.", space.copies as f64);
-        m.one("process_unclean_copies", "Copies that have yet to be compared.", space.unclean as f64);
+        m.one("process_capacity_bytes", "Capacity available for data.", space.capacity as f64);
+        m.one("process_allocated_bytes", "Space allocated to data.", space.allocated as f64);
+        m.one("process_copies", "Chunk replicas stored.", space.copies as f64);
+        m.one(
+            "process_unclean_copies",
+            "Unclean replicas that have yet to be verified against other replicas.",
+            space.unclean as f64,
+        );
         m.counter("process_fetched_bytes", "Bytes fetched from other chunk servers.", space.fetched as f64);
-        m.counter("process_checked_blocks", "Blocks looked at for damage.", found.checked as f64);
-        m.counter("process_damaged_blocks", "Blocks found damaged.", found.found as f64);
-        m.one("process_lost_blocks", "Blocks that no server has any more.", found.lost as f64);
+        m.counter("process_checked_blocks", "Blocks checked for corruption.", found.checked as f64);
+        m.counter("process_damaged_blocks", "Corrupt blocks found.", found.found as f64);
+        m.one("process_lost_blocks", "Unrecoverable blocks, which are corrupt in every replica.", found.lost as f64);
     }
 }
 
@@ -90,15 +107,15 @@ impl Observed for Client {
     }
     fn metrics(&self, m: &mut Metrics) {
         let s = self.stats();
-        m.one("process_attached", "1 if a leader knows its session.", self.attached().into());
-        m.one("process_leases", "Files that it holds.", self.leases() as f64);
-        m.one("process_operations", "Operations under way.", self.outstanding() as f64);
-        m.one("process_buffered_bytes", "Written bytes that are in its memory only.", self.buffered() as f64);
-        m.counter("process_lost_leases", "Leases that were taken by force.", s.gone as f64);
-        m.counter("process_bad_checksums", "Answers whose checksums did not match.", s.bad_crc as f64);
+        m.one("process_attached", "1 if the mount has a session with the leader.", self.attached().into());
+        m.one("process_leases", "Files on which the mount holds a lease.", self.leases() as f64);
+        m.one("process_operations", "Operations in flight.", self.outstanding() as f64);
+        m.one("process_buffered_bytes", "Written bytes that exist only in the mount's memory.", self.buffered() as f64);
+        m.counter("process_lost_leases", "Leases that were revoked.", s.gone as f64);
+        m.counter("process_bad_checksums", "Replies with a checksum mismatch.", s.bad_crc as f64);
     }
-    fn load(looped: &mut Loop<Client>) -> Load {
-        let now = looped.now();
-        looped.node_mut().load(now)
+    fn load(event_loop: &mut Loop<Client>) -> Load {
+        let now = event_loop.now();
+        event_loop.node_mut().load(now)
     }
 }

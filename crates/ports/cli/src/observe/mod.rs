@@ -1,5 +1,4 @@
-//! What a process that runs for long shows of itself, be it a server or a mount: a log whose level follows the settings of the
-//! cluster, and metrics.
+//! Observability for servers and mounts: a log level that follows the cluster's settings, and a metrics endpoint.
 
 mod endpoint;
 mod figures;
@@ -13,29 +12,29 @@ use net::Loop;
 use std::sync::atomic::{AtomicU8, Ordering};
 use types::Nanos;
 
-/// The level at which a log has what happens. Below it there are only starts and failures.
+/// The default log level, which covers normal operation. Below it, only startup and failures are logged.
 pub const USUAL: u8 = 2;
-/// It has the load too.
+/// The log level that adds load statistics.
 const LOAD: u8 = 3;
-/// And every message: the highest level.
+/// The highest log level, which adds every network message.
 pub const MESSAGES: u8 = 4;
 
-/// Between looks at the settings, and between lines about the load.
+/// Intervals between checks of the log level setting, and between load statistics lines.
 const LOOK: Nanos = Nanos::from_secs(1);
 const LOAD_EVERY: Nanos = Nanos::from_secs(10);
 
-/// One for the process: its threads share a log.
+/// The process-wide log level. All threads share one log.
 static LEVEL: AtomicU8 = AtomicU8::new(USUAL);
 
-/// Does the log take what nodes and connections say?
+/// Whether log lines from nodes and connections are enabled.
 pub fn logs() -> bool {
     LEVEL.load(Ordering::Relaxed) >= USUAL
 }
 
-/// Looks at a loop after each of its turns.
+/// Serves metrics and updates the log level after each event loop iteration.
 pub struct Observer {
     cluster: String,
-    /// The level that counts while the cluster sets none.
+    /// The log level to use unless the cluster sets one.
     pub own_level: u8,
     endpoint: Option<Endpoint>,
     next_look: Nanos,
@@ -43,44 +42,45 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Metrics are served at the first free one of `ports`. If there is none, the log says so: storage goes on without metrics.
-    pub fn new<N: Observed>(looped: &mut Loop<N>, cluster: &str, own_level: u8, ports: Option<&Ports>) -> Observer {
+    /// Serves metrics on the first free port of `ports`. If none is free, logs the error and continues without metrics.
+    pub fn new<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, own_level: u8, ports: Option<&Ports>) -> Observer {
         let endpoint = ports.and_then(|ports| {
-            let opened = Endpoint::open(ports, looped.stop_handle());
-            looped.log(&match &opened {
-                Ok(e) => format!("metrics are at http://{}/metrics", e.address),
-                Err(e) => format!("no metrics: {e:#}"),
+            let opened = Endpoint::open(ports, event_loop.stop_handle());
+            event_loop.log(&match &opened {
+                Ok(e) => format!("serving metrics at http://{}/metrics", e.address),
+                Err(e) => format!("metrics are disabled: {e:#}"),
             });
             opened.ok()
         });
         Observer { cluster: cluster.into(), own_level, endpoint, next_look: Nanos::ZERO, next_load: Nanos::ZERO }
     }
 
-    /// To be called after each turn.
-    pub fn turned<N: Observed>(&mut self, looped: &mut Loop<N>) {
+    /// Must be called after each event loop iteration.
+    pub fn turned<N: Observed>(&mut self, event_loop: &mut Loop<N>) {
         let level = LEVEL.load(Ordering::Relaxed);
         if let Some(endpoint) = &self.endpoint {
-            endpoint.answer(|| figures::page(looped, &self.cluster, level));
+            endpoint.answer(|| figures::page(event_loop, &self.cluster, level));
         }
         let now = host::clock::now();
         if now < self.next_look {
             return;
         }
         self.next_look = now + LOOK;
-        let wanted = u8::try_from(looped.node().log_level()).ok().filter(|l| *l > 0).unwrap_or(self.own_level);
+        let wanted = u8::try_from(event_loop.node().log_level()).ok().filter(|l| *l > 0).unwrap_or(self.own_level);
         if wanted != level {
-            // This line is written whichever way it changes.
+            // Log the change whether the level goes up or down.
             LEVEL.store(USUAL, Ordering::Relaxed);
-            looped.log(&format!("log level is {wanted} now"));
+            event_loop.log(&format!("log level changed to {wanted}"));
             LEVEL.store(wanted, Ordering::Relaxed);
-            looped.set_trace(wanted >= MESSAGES);
+            event_loop.set_trace(wanted >= MESSAGES);
         }
         if wanted >= LOAD && now >= self.next_load {
             self.next_load = now + LOAD_EVERY;
-            let (l, connections) = (N::load(looped), looped.connections());
+            let (l, connections) = (N::load(event_loop), event_loop.connections());
             let [read, written] = [l.read_bytes, l.write_bytes].map(|b| units::bytes(l.rate(b) as u64));
-            looped.log(&format!(
-                "load: read {read}/s, write {written}/s, {:.0} flushes/s, {} us on average, {} us at most; {connections} connections",
+            event_loop.log(&format!(
+                "load: read {read}/s, write {written}/s, {:.0} flushes/s, latency avg {} us, max {} us; \
+                 {connections} connections",
                 l.rate(l.flushes),
                 l.average(),
                 l.slowest

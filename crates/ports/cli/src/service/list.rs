@@ -1,25 +1,25 @@
-//! `list-services`: which servers are set up on this host.
+//! `list-services`: lists the servers configured on this host.
 
 use super::by_hand;
 use crate::register::{self, Entry, Kind};
 use crate::table::{Cell, Table};
 use anyhow::Result;
 
-/// Servers that are set up on this host, of all clusters.
+/// List the servers of all clusters that are configured on this host.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage list-services
-  pstorage list-services -C --json    chunk servers, for a script
+  pstorage list-services -C --json    list chunk servers for a script
 
-They are started, stopped and forgotten with `pstorage service`.")]
+Use `pstorage service` to start, stop and unregister servers.")]
 pub struct ListServices {
-    /// Only chunk servers.
+    /// List only chunk servers.
     #[arg(short = 'C')]
     cs: bool,
-    /// Only metadata servers.
+    /// List only metadata servers.
     #[arg(short = 'M', conflicts_with = "cs")]
     mds: bool,
-    /// As JSON.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }

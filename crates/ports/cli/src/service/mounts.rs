@@ -1,4 +1,4 @@
-//! The mounts of this host, together: they end before its servers do, and begin after them.
+//! Starts and stops all mounts of this host together. They must stop before the host's servers and start after them.
 
 use crate::exit::NOT_RUNNING;
 use anyhow::{Context, Result, bail};
@@ -6,54 +6,57 @@ use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-/// Type of our mounts, here and in fstab.
+/// The file system type of pstorage mounts, in the mount table and in fstab.
 pub const KIND: &str = "fuse.pstorage";
-/// Programs may need so long to let go of their files, and the last writes to reach the servers.
+/// Time allowed for applications to close their files and for buffered writes to reach the servers.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
 
 fn mounted() -> Result<Vec<PathBuf>> {
-    fuse::mountinfo::points(KIND).context("the mounts of this host")
+    fuse::mountinfo::points(KIND).context("failed to read the mount table")
 }
 
-/// Mounts all clusters that fstab names, but those with `noauto`.
+/// Mounts all clusters listed in fstab, except those with `noauto`.
 pub fn start() -> Result<ExitCode> {
-    let status = Command::new("mount").args(["-a", "-t", KIND]).status().context("mount")?;
+    let status = Command::new("mount").args(["-a", "-t", KIND]).status().context("failed to run `mount`")?;
     if !status.success() {
-        bail!("not everything of /etc/fstab is mounted; mount(8) has said why");
+        bail!("some pstorage entries in /etc/fstab failed to mount; see the errors from mount(8) above");
     }
     status_of(&mounted()?);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Unmounts all, and waits until what was in memory has reached the servers.
+/// Unmounts all clusters and waits until buffered writes have reached the servers.
 pub fn stop() -> Result<ExitCode> {
-    let begun = Instant::now();
-    let mut told = false;
+    let started = Instant::now();
+    let mut notified = false;
     loop {
         let all = mounted()?;
         if all.is_empty() && !crate::mount::serves() {
             println!("No cluster is mounted.");
             return Ok(ExitCode::SUCCESS);
         }
-        let late = begun.elapsed() > PATIENCE;
+        let late = started.elapsed() > PATIENCE;
         for point in all.iter().rev() {
-            let said = Command::new("umount").arg(point).output().context("umount")?;
-            if said.status.success() {
+            let output = Command::new("umount").arg(point).output().context("failed to run `umount`")?;
+            if output.status.success() {
                 continue;
             }
-            if !told {
+            if !notified {
                 let (point, most) = (point.display(), PATIENCE.as_secs());
-                eprintln!("pstorage: `{point}` is in use; waiting up to {most} s for its end");
-                told = true;
+                eprintln!("pstorage: `{point}` is busy; waiting up to {most} s for it to be released");
+                notified = true;
             }
             if late {
-                let why = String::from_utf8_lossy(&said.stderr).trim().to_owned();
-                bail!("{why}: `fuser -vm {}` shows who uses it", point.display());
+                let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+                bail!("{why}; run `fuser -vm {}` to see which processes are using it", point.display());
             }
         }
         if late {
-            bail!("what is in memory does not reach the servers: see `pstorage status`; the process goes on trying");
+            bail!(
+                "timed out waiting for buffered writes to reach the servers; the mount process keeps \
+                 retrying, see `pstorage status`"
+            );
         }
         std::thread::sleep(LOOK);
     }

@@ -1,4 +1,4 @@
-//! Servers under systemd: one unit for each repository, made by a generator from what is set up on this host.
+//! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
 
 use super::mounts::KIND;
 use crate::cluster::own_folder;
@@ -10,7 +10,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-/// Where packages and people put units.
+/// Directories in which packages and administrators install units.
 const UNITS: [&str; 3] = ["/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 const FSTAB: &str = "/etc/fstab";
 
@@ -19,17 +19,17 @@ fn template(kind: Kind) -> Option<PathBuf> {
     UNITS.iter().map(|d| Path::new(d).join(&name)).find(|p| p.exists())
 }
 
-/// Does systemd run the servers of that kind?
+/// Whether systemd manages this kind of server.
 pub fn runs(kind: Kind) -> bool {
     own_folder().is_none() && Path::new("/run/systemd/system").is_dir() && template(kind).is_some()
 }
 
-/// The unit of a repository.
+/// Returns the unit name for a repository.
 fn unit(e: &Entry) -> String {
     format!("{}@{}.service", e.kind.service(), escape(&e.repository))
 }
 
-/// A path as part of a unit's name, as `systemd-escape --path` writes it.
+/// Escapes a path for use in a unit name, like `systemd-escape --path`.
 fn escape(path: &Path) -> String {
     let parts: Vec<&[u8]> = path.as_os_str().as_bytes().split(|b| *b == b'/').filter(|p| !p.is_empty()).collect();
     if parts.is_empty() {
@@ -48,65 +48,69 @@ fn escape(path: &Path) -> String {
     out
 }
 
-/// Lets systemd do something to these, and to the service of all of them if they are all.
+/// Runs `systemctl VERB` on these servers. With `whole`, it also includes the umbrella service for their kind.
 pub fn act(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<ExitCode> {
     let mut units: Vec<String> = chosen.iter().map(|e| unit(e)).collect();
     if whole {
         units.push(format!("{}.service", kind.service()));
     }
-    let status = Command::new("systemctl").arg(verb).args(&units).status().context("systemctl")?;
+    let status = Command::new("systemctl").arg(verb).args(&units).status().context("failed to run `systemctl`")?;
     if !status.success() {
-        bail!("systemctl {verb}: {status}; `journalctl -e -u '{}@*'` says why", kind.service());
+        bail!("systemctl {verb} failed ({status}); see `journalctl -e -u '{}@*'`", kind.service());
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// What is set up has changed.
+/// Makes systemd rerun the generator after the registry has changed.
 pub fn look_again() {
     if !runs(Kind::Mds) && !runs(Kind::Cs) {
         return;
     }
     let done = Command::new("systemctl").arg("daemon-reload").status();
     if !done.is_ok_and(|s| s.success()) {
-        eprintln!("pstorage: systemd does not know of the change yet: run `systemctl daemon-reload`");
+        eprintln!("pstorage: failed to reload systemd; run `systemctl daemon-reload`");
     }
 }
 
-/// systemd asks at every start, and whenever it looks at its units again, which there are: into the folder `normal`.
+/// Writes units into the generator directory `normal`. systemd calls this at boot and on every daemon-reload.
 pub fn generate(normal: &Path) -> Result<()> {
     for e in register::read()? {
         let Some(template) = template(e.kind) else { continue };
         let wants = normal.join(format!("{}.service.wants", e.kind.service()));
-        std::fs::create_dir_all(&wants).with_context(|| format!("make `{}`", wants.display()))?;
+        std::fs::create_dir_all(&wants).with_context(|| format!("failed to create `{}`", wants.display()))?;
         if !e.journals.is_empty() {
-            let folder = normal.join(format!("{}.d", unit(&e)));
-            std::fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
+            let dir = normal.join(format!("{}.d", unit(&e)));
+            std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
             let text: String = e.journals.iter().map(|home| with_journal(home)).collect();
-            std::fs::write(folder.join("50-journal.conf"), text).context("journal of a chunk server")?;
+            std::fs::write(dir.join("50-journal.conf"), text)
+                .context("failed to write the journal drop-in for a chunk server")?;
         }
         let link = wants.join(unit(&e));
         if !link.exists() {
-            symlink(template, &link).with_context(|| format!("make `{}`", link.display()))?;
+            symlink(template, &link).with_context(|| format!("failed to create `{}`", link.display()))?;
         }
     }
     let fstab = std::fs::read_to_string(FSTAB).unwrap_or_default();
     for point in mounts(&fstab) {
-        let folder = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
-        std::fs::create_dir_all(&folder).with_context(|| format!("make `{}`", folder.display()))?;
+        let dir = normal.join(format!("{}.mount.d", escape(Path::new(&point))));
+        std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let order = "[Unit]\nAfter=pstorage-mdsd.service pstorage-csd.service\n";
-        std::fs::write(folder.join("50-pstorage.conf"), order).context("order of a mount")?;
+        std::fs::write(dir.join("50-pstorage.conf"), order)
+            .context("failed to write the ordering drop-in for a mount")?;
     }
     Ok(())
 }
 
-/// Lets a unit wait for the device of a journal and write there. Where the folder is missing the server says what to do; and a
-/// start that empties a large journal onto a slow disk would begin anew each time it is cut short.
+/// Returns a drop-in that makes a unit wait for its journal device and allows it to write there. A missing directory is
+/// tolerated, so that the server can report the remedy. The start timeout is disabled, because replaying a large
+/// journal onto a slow disk would restart from the beginning after every timeout.
 fn with_journal(home: &Path) -> String {
     let path = home.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
     format!("[Unit]\nRequiresMountsFor=\"{path}\"\n[Service]\nReadWritePaths=\"-{path}\"\nTimeoutStartSec=infinity\n")
 }
 
-/// Where fstab mounts clusters, once there is a network: those have to wait for the servers of this host, and to end before them.
+/// Returns the pstorage mount points in fstab that have `_netdev`. They must start after this host's servers and stop
+/// before them.
 fn mounts(fstab: &str) -> Vec<String> {
     let mut out = vec![];
     for line in fstab.lines().filter(|l| !l.trim_start().starts_with('#')) {
@@ -114,9 +118,10 @@ fn mounts(fstab: &str) -> Vec<String> {
         if let [_, point, KIND, options, ..] = fields[..] {
             match options.split(',').any(|o| o == "_netdev") {
                 true => out.push(String::from_utf8_lossy(&unescape(point.as_bytes())).into_owned()),
-                // Ordered before everything that needs a network, it could never wait for servers.
+                // Without `_netdev` the mount is ordered before the network, so it cannot wait for the servers.
                 false => eprintln!(
-                    "pstorage: {FSTAB}: `{point}` needs the option _netdev: it is mounted before there is a network"
+                    "pstorage: {FSTAB}: `{point}` needs the option _netdev, or it will be mounted before the \
+                     network is up"
                 ),
             }
         }

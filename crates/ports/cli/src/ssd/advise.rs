@@ -1,4 +1,4 @@
-//! `advise-configuration`: divides fast devices between journals and a read cache, and prints the commands for that.
+//! `advise-configuration`: divides SSDs between journals and a read cache, and prints the commands that set this up.
 
 use super::journal::{self, LEAST_MIB};
 use crate::cluster::At;
@@ -6,31 +6,32 @@ use anyhow::{Context, Result, bail};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Largest journal advised, MiB: a stop, and a start after a crash, write what it holds to the slow disk.
+/// Largest recommended journal, in MiB. A shutdown, or a start after a crash, has to write its contents to the slow
+/// disk.
 const JOURNAL_MIB: u64 = 1024;
-/// Largest cache advised, MiB: its index takes about a gigabyte of memory.
+/// Largest recommended cache, in MiB. Its index takes about a gigabyte of memory.
 const CACHE_MIB: u64 = 256 << 10;
-/// One part in so many stays free: for wear levelling, and for a new journal beside the one that it replaces.
+/// One part in this many stays free, for wear levelling and for creating a new journal before the old one is removed.
 const SPARE: u64 = 5;
-/// Name of the cache's file.
+/// File name prefix of the read cache.
 const CACHE: &str = "read-cache";
 
-/// Say how to divide SSDs between journals and a read cache, as commands to run. Changes nothing.
+/// Print commands that divide SSDs between journals and a read cache. Changes nothing.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl advise-configuration --cs /disk1/cs /disk2/cs --ssd /ssd -m /mnt/mycl
   pstorage -c mycl advise-configuration --cs /disk*/cs --ssd /ssd1 /ssd2     journals only
 
-A fifth of the free space stays free. Journals get up to 1 GiB each, and at most half of the rest where there is a cache; the cache
-gets what is left. The output is a shell script.")]
+One fifth of the free space is left unused. Each journal gets up to 1 GiB. With a read cache, the journals take at most half of
+the usable space and the cache gets the rest. The output is a shell script.")]
 pub struct Advise {
-    /// Repositories of chunk servers, made already or not.
+    /// Chunk server repositories, existing or planned.
     #[arg(long, value_name = "DIR", num_args = 1.., required_unless_present = "mount")]
     cs: Vec<PathBuf>,
-    /// A folder on each fast device.
+    /// One directory on each SSD.
     #[arg(long, value_name = "DIR", num_args = 1.., required = true)]
     ssd: Vec<PathBuf>,
-    /// Where this host mounts the cluster: that mount gets a read cache.
+    /// Mount point of the cluster on this host. That mount gets a read cache.
     #[arg(short, long, value_name = "DIR")]
     mount: Option<PathBuf>,
     /// Plan write journals; implied by --cs.
@@ -38,15 +39,15 @@ pub struct Advise {
     write_journals: bool,
 }
 
-/// What one device is used for, MiB.
+/// The allocation of one device, in MiB.
 #[derive(PartialEq, Debug)]
 struct Split {
-    /// Each journal.
+    /// Size of each journal.
     journal: u64,
     cache: u64,
 }
 
-/// Divides `free` MiB; None = they are too few.
+/// Divides `free` MiB between the journals and the cache. Returns `None` if there is not enough space.
 fn split(free: u64, journals: u64, cache: bool) -> Option<Split> {
     let usable = free - free / SPARE;
     let share = if cache { usable / 2 } else { usable };
@@ -55,40 +56,46 @@ fn split(free: u64, journals: u64, cache: bool) -> Option<Split> {
     Some(Split { journal, cache: if cache { rest.min(CACHE_MIB) } else { 0 } })
 }
 
-/// A path as one word of a shell.
+/// Quotes a path for the shell.
 fn word(path: &Path) -> Result<String> {
     let path = std::path::absolute(path)?;
-    let text = path.to_str().with_context(|| format!("`{}` is not UTF-8: choose another name", path.display()))?;
+    let text =
+        path.to_str().with_context(|| format!("`{}` is not valid UTF-8; choose another path", path.display()))?;
     Ok(shlex::try_quote(text)?.into_owned())
 }
 
-/// The file system on which a folder lies, or would once it is made.
+/// Returns the device of the file system that holds `path`, or would hold it once created.
 fn file_system(path: &Path) -> Option<u64> {
     std::path::absolute(path).ok()?.ancestors().find_map(|p| p.metadata().ok()).map(|m| m.dev())
 }
 
-/// Runs the command.
 pub fn advise(at: &At, a: &Advise) -> Result<()> {
     let name = at.name()?;
     let mut devices: Vec<(u64, PathBuf)> = vec![];
     for path in &a.ssd {
         let path = journal::device(path)?;
         if let Some((_, twin)) = devices.iter().find(|d| file_system(&d.1) == file_system(&path)) {
-            bail!("`{}` and `{}` lie on one file system: name one of them", twin.display(), path.display());
+            bail!(
+                "`{}` and `{}` are on the same file system; specify only one of them",
+                twin.display(),
+                path.display()
+            );
         }
-        let s = rustix::fs::statvfs(&path).with_context(|| format!("free space of `{}`", path.display()))?;
+        let s = rustix::fs::statvfs(&path)
+            .with_context(|| format!("failed to get the free space of `{}`", path.display()))?;
         devices.push((s.f_bavail.saturating_mul(s.f_frsize) >> 20, path));
     }
     devices.sort();
     let mut lines = vec![];
     for (i, (free, device)) in devices.iter().enumerate() {
-        // In turns, so that the loss of one device takes as few servers along as can be. The roomiest comes last and has the cache.
+        // Assign servers round-robin, so that losing one device affects as few as possible. The device with the most
+        // free space comes last and gets the cache.
         let servers: Vec<&PathBuf> = a.cs.iter().skip(i).step_by(devices.len()).collect();
         let point = a.mount.as_ref().filter(|_| i + 1 == devices.len());
         let Some(Split { journal, cache }) = split(*free, servers.len() as u64, point.is_some()) else {
             bail!(
-                "`{}` has {free} MiB free, too little for {} journals of at least {LEAST_MIB} MiB and a reserve: free space \
-                 there, or name a further --ssd",
+                "`{}` has {free} MiB free, too little for {} journals of at least {LEAST_MIB} MiB plus a \
+                 reserve; free up space or add another --ssd",
                 device.display(),
                 servers.len()
             );
@@ -100,7 +107,9 @@ pub fn advise(at: &At, a: &Advise) -> Result<()> {
         let ssd = word(device)?;
         for dir in servers {
             if file_system(dir) == file_system(device) {
-                lines.push(format!("# Warning: {dir:?} lies on that file system too, and gains nothing."));
+                lines.push(format!(
+                    "# Warning: {dir:?} is on the same file system, so moving its journal gains nothing."
+                ));
             }
             let cs = word(dir)?;
             if dir.join("cs.json").exists() {

@@ -10,31 +10,31 @@ use types::CsId;
 /// Attach, move, resize or drop the journal of a stopped chunk server.
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("change").required(true).multiple(true), after_help = "Examples:
-  pstorage service csd stop /disk1/cs                   first; the journal is emptied
-  pstorage configure-cs -r /disk1/cs -a /ssd -s 1024    a journal of 1 GiB on the device mounted at /ssd
-  pstorage configure-cs -r /disk1/cs -m /ssd2           the same size on another device
-  pstorage configure-cs -r /disk1/cs -s 512             another size in the same place
-  pstorage configure-cs -r /disk1/cs -d                 beside the data again
+  pstorage service csd stop /disk1/cs                   stop the server first, which drains its journal
+  pstorage configure-cs -r /disk1/cs -a /ssd -s 1024    put a 1 GiB journal on the device mounted at /ssd
+  pstorage configure-cs -r /disk1/cs -m /ssd2           move the journal to another device
+  pstorage configure-cs -r /disk1/cs -s 512             resize the journal in place
+  pstorage configure-cs -r /disk1/cs -d                 move the journal back to the data disk
   pstorage service csd start /disk1/cs
 
-Change one server at a time. The new journal is made before the old one is removed, so it needs room of its own. If this command is
-interrupted the server has one or the other, and starts; run it again to finish. `ls -l DIR/store/journal*` shows where it is.")]
+Change one server at a time. The new journal is created before the old one is removed, so there must be space for both. If the
+command is interrupted, the server can still start with one of the two; run the command again to finish.
+`ls -l DIR/store/journal*` shows the journal's location.")]
 pub struct ConfigureCs {
-    /// Its repository.
+    /// Repository directory of the chunk server.
     #[arg(short = 'r', long = "repository", value_name = "DIR")]
     repository: PathBuf,
-    /// Put the journal below this folder of another device; several servers may name the same one.
+    /// Put the journal below this directory on another device. Several servers can share the directory.
     #[arg(short, long, visible_short_alias = 'm', visible_alias = "move", value_name = "PATH", group = "change")]
     attach: Option<PathBuf>,
-    /// Put the journal beside the data again.
+    /// Move the journal back to the data disk.
     #[arg(short, long, conflicts_with = "attach", group = "change")]
     drop: bool,
-    /// Size of the journal, MiB; the present one unless given.
+    /// Journal size, in MiB. Defaults to the current size.
     #[arg(short = 's', long = "journal", value_name = "MIB", group = "change")]
     size: Option<u64>,
 }
 
-/// Runs the command.
 pub fn configure_cs(a: &ConfigureCs) -> Result<()> {
     let bytes = a.size.map(journal::size).transpose()?;
     let desc: CsRepo = repo::read(&a.repository, "cs.json", "make-cs")?;
@@ -42,11 +42,11 @@ pub fn configure_cs(a: &ConfigureCs) -> Result<()> {
     let who = format!("chunk server {} in `{}`", desc.id, dir.display());
     let _lock = repo::lock_stopped(dir, &desc)?;
     let old = journal::in_force(dir).context(who.clone())?;
-    // Recovery is left to the server: what it finds has to reach the cluster with its registration.
+    // Leave recovery to the server, because it must report what it finds to the cluster when it registers.
     if !old.drained {
         bail!(
-            "{who} did not stop in order, and its journal `{}` may hold writes: start it and stop it again. If the journal is \
-             lost for good, {}",
+            "{who} was not shut down cleanly, and its journal `{}` may still hold writes; start the server \
+             and stop it again. If the journal is permanently lost, {}",
             journal::path(dir, &old).display(),
             journal::give_up(&desc)
         );
@@ -55,7 +55,8 @@ pub fn configure_cs(a: &ConfigureCs) -> Result<()> {
     let present = journal::home_of(dir, &old).filter(|_| !a.drop);
     let device = a.attach.as_deref().or(present.as_deref().and_then(|home| home.parent()));
     let home = device.map(journal::device).transpose()?.map(|d| journal::home(&d, cluster, CsId(desc.id)));
-    // In between, the server's unit may reach both places: a crash can leave either in force.
+    // During the switch the server's unit gets access to both locations, because a crash can leave either journal
+    // active.
     let replaced =
         journal::replace(dir, home.as_deref(), bytes.unwrap_or(old.bytes), || service::journals_changed(dir));
     replaced.and(service::journals_changed(dir)).context(who)?;

@@ -1,6 +1,7 @@
-//! Where the journal of a chunk server lies: in its store, or on another device behind a symbolic link of that name.
+//! The location of a chunk server's journal: in its store, or on another device behind a symlink of the same name.
 //!
-//! The link is made before its file and removed after it, so whatever a crash leaves on the other device can be found.
+//! The symlink is created before its target and removed after it, so any file that a crash leaves on the other device
+//! can be found.
 
 use crate::repo;
 use anyhow::{Context, Result, anyhow, bail};
@@ -13,43 +14,44 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use types::{ClusterId, CsId};
 
-/// Smallest journal, MiB: the largest record has to fit four times.
+/// Minimum journal size, in MiB. It must hold four records of the maximum size.
 pub const LEAST_MIB: u64 = 72;
-/// Largest one, MiB: a start reads all of it.
+/// Maximum journal size, in MiB. The whole journal is read at startup.
 const MOST_MIB: u64 = 64 << 10;
 
-/// Bytes of a journal of `mib`, if there may be one of that size.
+/// Validates a journal size in MiB and converts it to bytes.
 pub fn size(mib: u64) -> Result<u64> {
     if !(LEAST_MIB..=MOST_MIB).contains(&mib) {
-        bail!("--journal {mib} (-s): at least {LEAST_MIB} MiB and at most {MOST_MIB}");
+        bail!("invalid journal size {mib} MiB (--journal, -s): expected {LEAST_MIB} to {MOST_MIB}");
     }
     Ok(mib << 20)
 }
 
-/// A folder that people named for journals, resolved. It is not made: that would hide a device that is not mounted.
+/// Resolves a directory that the user specified for journals. It is never created, because that would hide an unmounted
+/// device.
 pub fn device(path: &Path) -> Result<PathBuf> {
     let found = path.canonicalize().ok().filter(|p| p.is_dir());
     found.with_context(|| {
-        format!("`{}` is no folder: mount the journal's device, and name a folder on it", path.display())
+        format!("`{}` is not a directory; mount the journal device and specify a directory on it", path.display())
     })
 }
 
-/// One server's own folder on a [`device`] that several may share.
+/// Returns one server's journal directory on a [`device`] that several servers may share.
 pub fn home(device: &Path, cluster: ClusterId, cs: CsId) -> PathBuf {
     device.join(format!("cs-{cs}-{:08x}", cluster.0 >> 96))
 }
 
-/// The file of a journal of the repository `dir`.
+/// Returns the path of a journal file of the repository `dir`, following its symlink.
 pub fn path(dir: &Path, journal: &JournalFile) -> PathBuf {
     let name = repo::store_folder(dir).join(journal.name());
     name.read_link().unwrap_or(name)
 }
 
-/// The folder outside of the repository in which a journal lies, if any.
+/// Returns the directory that holds a journal, if it is outside the repository.
 pub fn home_of(dir: &Path, journal: &JournalFile) -> Option<PathBuf> {
     outside(&repo::store_folder(dir).join(journal.name()))
 }
-/// The same for all its journals, in force or not.
+/// Returns the external directories of all the repository's journals, active or not.
 pub fn homes(dir: &Path) -> Vec<PathBuf> {
     entries(dir).iter().filter_map(|e| outside(e)).collect()
 }
@@ -64,88 +66,95 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
 fn store(dir: &Path) -> Result<RealFolder> {
     Ok(RealFolder::open(&repo::store_folder(dir), true, 0)?)
 }
-/// The journal in force. The caller holds the repository's lock.
+/// Returns the active journal. The caller must hold the repository lock.
 pub fn in_force(dir: &Path) -> Result<JournalFile> {
     Ok(JournalFile::read(&mut store(dir)?)?)
 }
 
-/// Gives a drained store a new journal of `bytes`, in `home` or beside its data. `prepared` is called when the file is there
-/// and not yet in force. The caller holds the repository's lock.
+/// Gives a drained store a new journal of `bytes`, in `home` or next to its data. `prepared` is called once the file
+/// exists but before it becomes active. The caller must hold the repository lock.
 pub fn replace(dir: &Path, home: Option<&Path>, bytes: u64, prepared: impl FnOnce() -> Result<()>) -> Result<()> {
     sweep(dir)?;
     let new = in_force(dir)?.successor(bytes);
     let switched = create(dir, home, &new)
-        .context("the new journal cannot be made; it needs room of its own, and a folder where this user may write")
+        .context(
+            "failed to create the new journal; it needs free space in addition to the old one, and a \
+             directory that this user can write to",
+        )
         .and_then(|()| prepared())
         .and_then(|()| Ok(chunk_store::switch_journal(&mut store(dir)?, bytes)?));
-    // The superblock says which of the two is left over.
+    // The superblock determines which of the two journals is obsolete.
     switched.and(sweep(dir))
 }
 
 fn create(dir: &Path, home: Option<&Path>, new: &JournalFile) -> Result<()> {
     let (store, name) = (repo::store_folder(dir), new.name());
-    // Root may do this for a server that runs as somebody else.
+    // Root may run this for a server that runs as another user.
     let owner = store.metadata()?;
-    let give =
-        |path: &Path| chown(path, Some(owner.uid()), None).with_context(|| format!("chown `{}`", path.display()));
+    let give = |path: &Path| {
+        chown(path, Some(owner.uid()), None)
+            .with_context(|| format!("failed to change the owner of `{}`", path.display()))
+    };
     if let Some(home) = home {
-        symlink(home.join(&name), store.join(&name)).with_context(|| format!("link in `{}`", store.display()))?;
+        symlink(home.join(&name), store.join(&name))
+            .with_context(|| format!("failed to create a symlink in `{}`", store.display()))?;
         File::open(&store)?.sync_all()?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(home);
-        made.with_context(|| format!("make `{}`", home.display()))?;
+        made.with_context(|| format!("failed to create `{}`", home.display()))?;
         give(home)?;
         File::open(home.join(".."))?.sync_all()?;
     }
-    let folder = home.unwrap_or(&store);
-    RealFolder::open(folder, true, 0)?.create(&name, new.file_bytes())?;
-    give(&folder.join(&name))?;
-    Ok(File::open(folder.join(&name))?.sync_all()?)
+    let journal_dir = home.unwrap_or(&store);
+    RealFolder::open(journal_dir, true, 0)?.create(&name, new.file_bytes())?;
+    give(&journal_dir.join(&name))?;
+    Ok(File::open(journal_dir.join(&name))?.sync_all()?)
 }
 
-/// Removes the journals that are not in force.
+/// Removes all journals except the active one.
 fn sweep(dir: &Path) -> Result<()> {
     let keep = in_force(dir)?.name();
     entries(dir).iter().filter(|e| !e.ends_with(&keep)).try_for_each(|e| remove(e))
 }
-/// Removes all journals of a repository that could not be completed.
+/// Removes all journals of a repository whose creation failed.
 pub fn discard(dir: &Path) -> Result<()> {
     entries(dir).iter().try_for_each(|e| remove(e))
 }
 fn remove(entry: &Path) -> Result<()> {
     if let (Ok(file), Some(home)) = (entry.read_link(), outside(entry)) {
-        // A dead device must not stand in the way of leaving it.
+        // A failed device must not prevent moving the journal off it.
         if let Err(e) = std::fs::remove_file(&file)
             && e.kind() != ErrorKind::NotFound
         {
-            eprintln!("pstorage: `{}` is not needed any more and stays ({e}): remove it by hand", file.display());
+            eprintln!("pstorage: failed to remove the obsolete journal `{}` ({e}); remove it manually", file.display());
         }
-        // Opening removes a file that was half made. The folder stays if the journal in force is in it.
+        // Opening the directory removes any half-created file. The directory stays if it holds the active journal.
         if RealFolder::open(&home, false, 0).is_ok() {
             let _ = std::fs::remove_dir(&home);
         }
     }
-    std::fs::remove_file(entry).with_context(|| format!("remove `{}`", entry.display()))
+    std::fs::remove_file(entry).with_context(|| format!("failed to remove `{}`", entry.display()))
 }
 
-/// What to do about a server whose journal is gone together with writes.
+/// Returns the remedy for a server that has lost a journal with writes in it.
 pub fn give_up(desc: &repo::CsRepo) -> String {
     format!(
-        "remove the server with `pstorage -c {} rm-cs -f {}`, make a new one with `make-cs`, and the cluster refills it from \
-         the other copies",
+        "remove the server with `pstorage -c {} rm-cs -f {}` and create a new one with `make-cs`; the \
+         cluster will rebuild its data from the other replicas",
         desc.cluster, desc.id
     )
 }
 
-/// Why the store of a chunk server does not open, and what to do.
+/// Converts an error from opening a chunk store into a message with a remedy.
 pub fn explain(dir: &Path, desc: &repo::CsRepo, e: &StoreError) -> anyhow::Error {
     let who = format!("chunk server {} in `{}`", desc.id, dir.display());
     let StoreError::Journal { journal, why } = e else { return anyhow!("{who}: {e}") };
     let otherwise = match journal.drained {
-        true => format!("it held nothing: go on without it by `pstorage configure-cs -r {} -d`", dir.display()),
-        false => format!("the newest writes to this disk went with it: {}", give_up(desc)),
+        true => format!("it held no writes, so you can drop it with `pstorage configure-cs -r {} -d`", dir.display()),
+        false => format!("the latest writes to this disk are lost with it: {}", give_up(desc)),
     };
     anyhow!(
-        "{who}: its journal `{}` {why}. Mount the right device and start again. If the journal is lost for good, {otherwise}",
+        "{who}: its journal `{}` {why}. Mount the correct device and start the server again. If the \
+         journal is permanently lost, {otherwise}",
         path(dir, journal).display()
     )
 }

@@ -1,4 +1,4 @@
-//! `stat`: what the cluster does, in tables; once, for people and for scripts. [`top`] shows the same all the time.
+//! `stat`: prints cluster statistics once, as tables, XML or JSON. [`top`] shows the same data continuously.
 
 pub mod top;
 pub mod view;
@@ -14,52 +14,55 @@ use std::time::Duration;
 use view::{CLIENTS, CS, MDS, Scarce};
 use wire::status::ClusterReport;
 
-/// A table that is wider than the usual terminal moves its columns together.
+/// Tables wider than this are printed with narrower column gaps.
 const COLUMNS: usize = 80;
 
-/// How tables are to look.
+/// Table display options.
 #[derive(clap::Args, Clone)]
 pub struct Looks {
-    /// Addresses instead of names of hosts.
+    /// Show addresses instead of host names.
     #[arg(short = 'n', long)]
     numeric: bool,
-    /// Sort metadata servers by these columns: `COLUMN[=inv],…`, `inv` from the highest to the lowest.
+    /// Sort metadata servers by `COLUMN[=inv],…`, where `inv` means descending.
     #[arg(short = 's', value_name = "COLUMNS")]
     sort_mds: Option<String>,
-    /// Sort chunk servers.
+    /// Sort chunk servers by these columns.
     #[arg(short = 'S', value_name = "COLUMNS")]
     sort_cs: Option<String>,
-    /// Sort clients.
+    /// Sort clients by these columns.
     #[arg(short = 'O', value_name = "COLUMNS")]
     sort_clients: Option<String>,
 }
 
-/// The cluster in numbers: servers, clients, and what they did in the last 20 seconds.
+/// Show statistics for servers and clients over the last 20 seconds.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl stat
-  pstorage -c mycl stat -S iolat=inv,free     slowest chunk servers first
+  pstorage -c mycl stat -S iolat=inv,free     list the slowest chunk servers first
   pstorage -c mycl stat --json | jq .load
 
-Rates and times are about the last 20 seconds. IOLAT: average and longest time of a request in milliseconds; for chunk servers on
-their disks, for clients as their programs see it. %CTIME and IOWAIT: share of the time in which a request to the disk was under
-way. FLAGS: H disk or folder broken, h damaged blocks wait to be mended, l blocks are lost, u copies have yet to be compared.
-`pstorage.conf` may say how it looks by default: see pstorage-config-files(7).")]
+Rates and latencies cover the last 20 seconds. IOLAT is the average and maximum request latency in milliseconds: of the disk for
+a chunk server, and as seen by applications for a client. %CTIME and IOWAIT are the share of time during which the disk was busy.
+
+FLAGS: H failed disk or directory, h corrupt blocks awaiting repair, l unrecoverable blocks, u unclean replicas awaiting
+verification.
+
+Display defaults can be set in `pstorage.conf`; see pstorage-config-files(7).")]
 pub struct Stat {
     #[command(flatten)]
-    looks: Looks,
-    /// More about chunks and files.
+    display: Looks,
+    /// Also show chunk and file counts.
     #[arg(short = 'V', long)]
     verbose: bool,
-    /// As XML.
+    /// Print XML.
     #[arg(short = 'X', long, conflicts_with = "json")]
     xml: bool,
-    /// As JSON: the whole report, unsorted.
+    /// Print the full, unsorted report as JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// The looks, with what the file says where the command line is silent.
+/// The effective display options: the command line, with defaults from `pstorage.conf`.
 struct Shape {
     numeric: bool,
     orders: [Order; 3],
@@ -69,13 +72,15 @@ impl Looks {
     fn shape(&self) -> Result<Shape> {
         let order = |given: &Option<String>, name: &str, columns: &[&str]| {
             let text = given.as_deref().or_else(|| defaults::shown(name)).unwrap_or_default();
-            order(columns, text).map_err(|e| anyhow!("sorting: {e}"))
+            order(columns, text).map_err(|e| anyhow!("invalid sort order: {e}"))
         };
-        let number = |name: &str, usual: u64| match defaults::shown(name) {
-            Some(text) => text.parse().with_context(|| format!("`pstorage.conf`: {name} = {text} is no number")),
-            None => Ok(usual),
+        let number = |name: &str, default: u64| match defaults::shown(name) {
+            Some(text) => {
+                text.parse().with_context(|| format!("invalid {name} in `pstorage.conf`: `{text}` is not a number"))
+            }
+            None => Ok(default),
         };
-        let usual = Scarce::default();
+        let default = Scarce::default();
         Ok(Shape {
             numeric: self.numeric || matches!(defaults::shown("numeric.addrs"), Some("1" | "yes" | "true")),
             orders: [
@@ -84,14 +89,14 @@ impl Looks {
                 order(&self.sort_clients, "clnt.sort", CLIENTS)?,
             ],
             scarce: Scarce {
-                bytes: number("freespace.threshold.mb", usual.bytes >> 20)? << 20,
-                percent: number("freespace.threshold.percent", usual.percent)?,
+                bytes: number("freespace.threshold.mb", default.bytes >> 20)? << 20,
+                percent: number("freespace.threshold.percent", default.percent)?,
             },
         })
     }
 }
 impl Shape {
-    /// Metadata servers, chunk servers, clients.
+    /// Returns the sorted tables of metadata servers, chunk servers and clients.
     fn tables(&self, r: &ClusterReport) -> [Table; 3] {
         let mut all = [view::mds(r, self.numeric), view::cs(r, self.numeric), view::clients(r)];
         all.iter_mut().zip(&self.orders).for_each(|(t, o)| t.sort(o));
@@ -100,7 +105,7 @@ impl Shape {
 }
 
 pub fn stat(at: &At, a: &Stat) -> Result<()> {
-    let shape = a.looks.shape()?;
+    let shape = a.display.shape()?;
     let snapshot = Monitor::open(at, Duration::from_secs(5))?.poll_with_space()?;
     let r = &*snapshot.report;
     let name = at.name()?;
@@ -129,7 +134,7 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
     Ok(())
 }
 
-/// Elements with the titles of columns as attributes, in small letters.
+/// Renders each table row as an element whose attributes are the lowercase column titles.
 fn xml(name: &str, head: &[String], tables: &[Table; 3]) -> String {
     let mut out = format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<cluster name=\"{}\">\n", markup(name));
     for line in head {
@@ -165,8 +170,8 @@ mod tests {
             vitals: Default::default(),
         };
         let r = ClusterReport { mds: vec![m], ..ClusterReport::default() };
-        let looks = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
-        let out = xml("a&b", &["x".into()], &looks.shape().unwrap().tables(&r));
+        let args = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
+        let out = xml("a&b", &["x".into()], &args.shape().unwrap().tables(&r));
         assert!(out.contains("<cluster name=\"a&amp;b\">") && out.contains("<line>x</line>"), "{out}");
         assert!(
             out.contains("<mds mdsid=\"M 2\" status=\"avail\" ctime=\"0%\"") && out.contains("host=\"h&lt;1&gt;\"/>")

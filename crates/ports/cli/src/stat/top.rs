@@ -1,4 +1,5 @@
-//! `top`: the cluster on one screen, again and again. What is shown is decided by [`Screen`], which knows neither terminal nor cluster.
+//! `top`: a full-screen, periodically refreshed view of the cluster. [`Screen`] holds the display logic and depends on
+//! neither a terminal nor a cluster.
 
 use super::{Looks, Shape, view};
 use crate::cluster::At;
@@ -18,24 +19,23 @@ use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// The cluster in numbers, shown all the time.
+/// Show cluster statistics in a continuously updated display.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:
   pstorage -c mycl top
-  pstorage -c mycl top -T 5000 -S iolat=inv   every 5 seconds, slowest chunk servers first
+  pstorage -c mycl top -T 5000 -S iolat=inv   refresh every 5 seconds, slowest chunk servers first
 
-Keys: a all tables, m metadata servers, c chunk servers, t clients, e events; s sorts by the next column, r turns the order round,
-/ shows only rows with a text, up and down scroll, V more lines at the top, h help, q quits. Columns are explained in
-pstorage-stat(1).")]
+Keys: a all tables, m metadata servers, c chunk servers, t clients, e events, s sort by the next column, r reverse the order,
+/ filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in pstorage-stat(1).")]
 pub struct Top {
     #[command(flatten)]
-    looks: Looks,
-    /// Milliseconds between looks.
+    display: Looks,
+    /// Refresh interval, in milliseconds.
     #[arg(short = 'T', long, value_name = "MS", value_parser = clap::value_parser!(u64).range(200..=600_000))]
     refresh: Option<u64>,
 }
 
-/// What the lower part shows.
+/// The content of the lower pane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Part {
     All,
@@ -47,25 +47,25 @@ enum Part {
 }
 
 const HELP: &str = "a  all tables            s  sort by the next column
-m  metadata servers      r  turn the order round
-c  chunk servers         /  only rows with a text; Enter ends it, Esc forgets it
-t  clients               V  more or fewer lines at the top
+m  metadata servers      r  reverse the sort order
+c  chunk servers         /  filter rows; Enter confirms, Esc clears
+t  clients               V  toggle the verbose summary
 e  events                up, down, page up, page down: scroll
 h  this help             q  quit";
 
-/// Points of the two histories.
+/// Number of samples kept for the read and write graphs.
 const HISTORY: usize = 300;
 
-/// What is shown, and how.
+/// The display state.
 struct Screen {
     name: String,
     shape: Shape,
     part: Part,
     verbose: bool,
-    /// Lines that are scrolled away.
+    /// Number of lines scrolled off the top.
     above: usize,
     filter: String,
-    /// It is being typed.
+    /// Whether the user is editing the filter.
     typing: bool,
     reads: VecDeque<u64>,
     writes: VecDeque<u64>,
@@ -100,7 +100,7 @@ impl Screen {
         self.seen = Some(snapshot);
         self.trouble = None;
     }
-    /// False = it is over.
+    /// Handles a key press. Returns false to quit.
     fn key(&mut self, k: KeyEvent) -> bool {
         if k.code == KeyCode::Char('c') && k.modifiers.contains(KeyModifiers::CONTROL) {
             return false;
@@ -142,7 +142,7 @@ impl Screen {
         }
         true
     }
-    /// Changes the order of the table that is shown; with all of them, of the chunk servers.
+    /// Changes the sort order of the visible table, or of the chunk server table if all are visible.
     fn sort(&mut self, to: impl Fn(Key, usize) -> Key) {
         let (i, columns) = match self.part {
             Part::Mds => (0, view::MDS.len()),
@@ -155,7 +155,7 @@ impl Screen {
 
     fn head(&self) -> Vec<String> {
         let Some(snapshot) = &self.seen else {
-            let state = if self.trouble.is_some() { "unknown: no metadata server answers" } else { "asking" };
+            let state = if self.trouble.is_some() { "unknown: no metadata server is responding" } else { "connecting" };
             return vec![format!("Cluster '{}': {state}", self.name)];
         };
         let mut lines = view::head(&self.name, snapshot, self.shape.scarce);
@@ -164,7 +164,7 @@ impl Screen {
         }
         lines
     }
-    /// The lower part; titles of tables are marked.
+    /// Returns the lines of the lower pane. The flag is set for table headers.
     fn body(&self) -> Vec<(bool, String)> {
         let Some(Snapshot { report: r, .. }) = &self.seen else { return vec![] };
         let plain = |lines: Vec<String>| lines.into_iter().map(|l| (false, l)).collect::<Vec<_>>();
@@ -193,9 +193,9 @@ impl Screen {
     fn foot(&self) -> String {
         match (&self.trouble, self.typing, self.filter.is_empty()) {
             (Some(why), ..) => escape::text(why).into_owned(),
-            (_, true, _) => format!("only rows with: {}_", self.filter),
-            (_, false, false) => format!("only rows with `{}` (/ changes it)   h help   q quit", self.filter),
-            _ => "a all  m mds  c cs  t clients  e events  s sort  r turn  / filter  h help  q".into(),
+            (_, true, _) => format!("filter: {}_", self.filter),
+            (_, false, false) => format!("filter: `{}` (/ to change)   h help   q quit", self.filter),
+            _ => "a all  m mds  c cs  t clients  e events  s sort  r reverse  / filter  h help  q".into(),
         }
     }
     fn draw(&mut self, f: &mut Frame<'_>) {
@@ -218,7 +218,7 @@ impl Screen {
             let newest = history.iter().skip(history.len().saturating_sub(area.width.into())).copied();
             f.render_widget(Sparkline::default().data(newest.collect::<Vec<_>>()).style(Style::new().fg(colour)), area);
         }
-        // What an event says stands at its end, so it takes several rows; rows of tables are cut.
+        // Events wrap because their message comes last. Table rows are truncated.
         let wraps = self.part == Part::Events;
         self.above = self.above.min(body.len().saturating_sub(if wraps { 1 } else { rest.height.into() }));
         let title = Style::new().add_modifier(Modifier::REVERSED);
@@ -230,35 +230,37 @@ impl Screen {
     }
 }
 
-/// Between looks at the keyboard.
+/// Interval between keyboard polls.
 const STEP: Duration = Duration::from_millis(50);
 
 pub fn top(at: &At, a: &Top) -> Result<()> {
     if !std::io::stdout().is_terminal() {
-        bail!("`top` needs a terminal; `pstorage stat` prints the same once");
+        bail!("`top` needs a terminal; use `pstorage stat` to print the same data once");
     }
-    let usual = || -> Result<u64> {
+    let default = || -> Result<u64> {
         let Some(text) = defaults::shown("refresh.time") else { return Ok(1000) };
-        text.parse().with_context(|| format!("`pstorage.conf`: refresh.time = {text} is no number of milliseconds"))
+        text.parse().with_context(|| {
+            format!("invalid refresh.time in `pstorage.conf`: `{text}` is not a number of milliseconds")
+        })
     };
-    let every = Duration::from_millis(a.refresh.map_or_else(usual, Ok)?.max(200));
-    let mut screen = Screen::new(at.name()?, a.looks.shape()?);
+    let every = Duration::from_millis(a.refresh.map_or_else(default, Ok)?.max(200));
+    let mut screen = Screen::new(at.name()?, a.display.shape()?);
     let mut monitor = Monitor::open(at, Duration::from_secs(5))?;
-    let mut terminal = ratatui::try_init().context("the terminal")?;
+    let mut terminal = ratatui::try_init().context("failed to initialize the terminal")?;
     let ended = show(&mut monitor, &mut terminal, &mut screen, every);
     ratatui::restore();
     ended
 }
 
 fn show(monitor: &mut Monitor, terminal: &mut DefaultTerminal, screen: &mut Screen, every: Duration) -> Result<()> {
-    let mut asked: Option<Instant> = None;
+    let mut last_poll: Option<Instant> = None;
     loop {
-        if asked.is_none_or(|t| t.elapsed() >= every) {
+        if last_poll.is_none_or(|t| t.elapsed() >= every) {
             match monitor.poll_with_space() {
                 Ok(snapshot) => screen.take(snapshot),
                 Err(e) => (screen.seen, screen.trouble) = (None, Some(format!("{e:#}"))),
             }
-            asked = Some(Instant::now());
+            last_poll = Some(Instant::now());
         }
         terminal.draw(|f| screen.draw(f))?;
         std::thread::sleep(STEP);
@@ -282,8 +284,8 @@ mod tests {
     use wire::status::{ClusterReport, CsReport};
 
     fn screen() -> Screen {
-        let looks = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
-        let mut s = Screen::new("mycl", looks.shape().unwrap());
+        let args = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
+        let mut s = Screen::new("mycl", args.shape().unwrap());
         let cs = |id: u32| CsReport { id: CsId(id), addr: format!("host{id}:1"), ..CsReport::default() };
         let r = ClusterReport { current: true, cs: (1025..1065).map(cs).collect(), ..ClusterReport::default() };
         s.take(Snapshot { report: Box::new(r), ..Snapshot::default() });
@@ -307,11 +309,11 @@ mod tests {
         assert!(all.iter().any(|l| l.starts_with("MDSID")) && all.iter().any(|l| l.contains("1025")));
         assert!(press(&mut s, "c"));
         s.key(KeyEvent::from(KeyCode::PageDown));
-        assert!(!shown(&mut s).iter().any(|l| l.contains("1025")), "it is scrolled away");
+        assert!(!shown(&mut s).iter().any(|l| l.contains("1025")), "the first row has scrolled off");
         for _ in 0..9 {
             s.key(KeyEvent::from(KeyCode::PageDown));
         }
-        assert!(shown(&mut s)[22].contains("1064"), "and the end is the end");
+        assert!(shown(&mut s)[22].contains("1064"), "scrolling stops at the last row");
         assert!(press(&mut s, "cr"));
         assert!(shown(&mut s)[8].contains("1064"), "{:#?}", shown(&mut s));
         assert!(press(&mut s, "/host1030\n"));

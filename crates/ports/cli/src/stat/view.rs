@@ -1,4 +1,4 @@
-//! The cluster in a few lines, and tables of its servers and clients.
+//! The summary lines and tables shared by `stat`, `top` and `web`.
 
 use crate::monitor::Snapshot;
 use crate::status::{NoQuorum, judge};
@@ -15,7 +15,7 @@ pub const CS: &[&str] =
     &["CSID", "STATUS", "SPACE", "FREE", "REPLICAS", "IOWAIT", "IOLAT(ms)", "QDEPTH", "HOST", "FLAGS"];
 pub const CLIENTS: &[&str] = &["CLID", "LEASES", "READ", "WRITE", "RD_OPS", "WR_OPS", "FSYNCS", "IOLAT(ms)", "HOST"];
 
-/// From so little on space is a warning.
+/// The free space thresholds below which the summary shows a warning.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Scarce {
     pub bytes: u64,
@@ -27,14 +27,14 @@ impl Default for Scarce {
     }
 }
 
-/// Is the cluster well? In one word, and why not.
+/// Returns the cluster's health as one word, followed by the reason if it is not healthy.
 fn health(name: &str, Snapshot { report: r, health }: &Snapshot) -> String {
     let verdict = judge(name, r, health);
     match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
         _ if verdict.healthy => "healthy".into(),
-        (1.., ..) => format!("failure: writes to {} chunks wait", r.blocked),
-        (0, away @ 1.., _) => format!("degraded: {away} chunk servers do not answer"),
-        (0, 0, n @ 1..) => format!("degraded: {n} chunks lack copies"),
+        (1.., ..) => format!("failure: writes to {} chunks are blocked", r.blocked),
+        (0, away @ 1.., _) => format!("degraded: {away} chunk servers are not responding"),
+        (0, 0, n @ 1..) => format!("degraded: {n} chunks are missing replicas"),
         (0, 0, 0) => format!("degraded: see `pstorage -c {name} status`"),
     }
 }
@@ -44,8 +44,8 @@ pub fn healthy_chunks(r: &ClusterReport) -> u64 {
     r.healthy.min(r.chunks.saturating_sub(r.standby + r.degraded + r.blocked))
 }
 
-/// The head of both commands.
-pub fn head(name: &str, snapshot: &Snapshot, scarce: Scarce) -> Vec<String> {
+/// Returns the summary lines shown above the tables.
+pub fn head(name: &str, snapshot: &Snapshot, low_space: Scarce) -> Vec<String> {
     let r = &*snapshot.report;
     if !r.current {
         let outage = NoQuorum::from_report(name, r);
@@ -58,7 +58,7 @@ pub fn head(name: &str, snapshot: &Snapshot, scarce: Scarce) -> Vec<String> {
     let b = units::bytes;
     let sum = |f: fn(&wire::status::CsReport) -> u64| r.cs.iter().map(f).sum::<u64>();
     let (used, capacity) = (sum(|c| c.allocated), sum(|c| c.capacity));
-    let low = free < scarce.bytes || free.saturating_mul(100) < total.saturating_mul(scarce.percent);
+    let low = free < low_space.bytes || free.saturating_mul(100) < total.saturating_mul(low_space.percent);
     let cs = |s: CsState| r.cs.iter().filter(|c| c.state == s).count();
     let rare = [CsState::Slow, CsState::Failed, CsState::Releasing].map(|s| match cs(s) {
         0 => String::new(),
@@ -99,12 +99,13 @@ pub fn head(name: &str, snapshot: &Snapshot, scarce: Scarce) -> Vec<String> {
         ),
     ]
 }
-/// More of it, for who asks.
+/// Returns the additional summary lines of the verbose view.
 pub fn more(r: &ClusterReport) -> Vec<String> {
     let percent = |n: u64| format!("{n} ({:.0} %)", 100.0 * n as f64 / r.chunks.max(1) as f64);
     let chunks = match r.current {
         true => format!(
-            "Chunks: {} in all, {} healthy, {} standby, {} degraded, {} blocked; {} replicating, {} with a single copy",
+            "Chunks: {} total, {} healthy, {} standby, {} degraded, {} blocked; {} replicating, {} with a \
+             single replica",
             r.chunks,
             percent(healthy_chunks(r)),
             percent(r.standby),
@@ -113,15 +114,18 @@ pub fn more(r: &ClusterReport) -> Vec<String> {
             r.joining,
             r.single
         ),
-        false => format!("Chunks: {} in all, their states are unknown without a leader", r.chunks),
+        false => format!("Chunks: {} total, states unknown without a leader", r.chunks),
     };
-    vec![chunks, format!("FS: {} in {} files and folders; {} sessions", units::bytes(r.bytes), r.inodes, r.sessions)]
+    vec![
+        chunks,
+        format!("FS: {} in {} files and directories; {} sessions", units::bytes(r.bytes), r.inodes, r.sessions),
+    ]
 }
 
 fn milliseconds(us: u64) -> String {
     if us < 9_950 { format!("{:.1}", us as f64 / 1000.0) } else { (us / 1000).to_string() }
 }
-/// Average and longest.
+/// Formats the average and maximum latency.
 fn latency(l: &Load) -> Cell {
     Cell::number(format!("{}/{}", milliseconds(l.average()), milliseconds(l.slowest)), l.average() as f64)
 }
@@ -133,7 +137,7 @@ fn share(part: u64, all: u64) -> Cell {
     Cell::number(format!("{percent:.0}%"), percent)
 }
 
-/// Names of hosts by their addresses, as chunk servers tell them.
+/// Maps IP addresses to the host names that chunk servers report.
 struct Hosts(BTreeMap<String, String>);
 impl Hosts {
     fn new(r: &ClusterReport, numeric: bool) -> Hosts {
@@ -148,7 +152,7 @@ fn ip(addr: &str) -> Option<String> {
     Some(addr.parse::<SocketAddr>().ok()?.ip().to_string())
 }
 
-/// Metadata servers.
+/// Builds the table of metadata servers.
 pub fn mds(r: &ClusterReport, numeric: bool) -> Table {
     let hosts = Hosts::new(r, numeric);
     let status = |m: &MdsReport| match (m.alive, m.leaving, m.voter) {
@@ -174,8 +178,8 @@ pub fn mds(r: &ClusterReport, numeric: bool) -> Table {
     Table { columns: MDS, rows: r.mds.iter().map(row).collect() }
 }
 
-/// Chunk servers. Flags: `H` its disk or folder is broken, `h` damaged blocks wait to be mended, `l` some are lost, `u` copies are not to be
-/// trusted until they were compared. Only a leader knows them.
+/// Builds the table of chunk servers, which is empty without a leader. Flags: `H` failed disk or directory, `h` corrupt
+/// blocks awaiting repair, `l` unrecoverable blocks, `u` unclean replicas awaiting verification.
 pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
     let hosts = Hosts::new(r, numeric);
     let row = |c: &wire::status::CsReport| {
@@ -203,7 +207,7 @@ pub fn cs(r: &ClusterReport, numeric: bool) -> Table {
     Table { columns: CS, rows: r.cs.iter().filter(|_| r.current).map(row).collect() }
 }
 
-/// How it stands with a chunk server, in a word.
+/// Returns the display name of a chunk server state.
 pub fn state(s: CsState) -> &'static str {
     match s {
         CsState::Active => "active",
@@ -216,7 +220,7 @@ pub fn state(s: CsState) -> &'static str {
     }
 }
 
-/// Clients.
+/// Builds the table of clients.
 pub fn clients(r: &ClusterReport) -> Table {
     let row = |c: &wire::status::ClientReport| {
         let l = c.load;
@@ -244,7 +248,7 @@ mod tests {
     use wire::status::ClientReport;
 
     #[test]
-    fn the_head_says_how_it_stands() {
+    fn summary_shows_health_and_space() {
         let cs = wire::status::CsReport { alive: true, free: 1, ..Default::default() };
         let mut r = ClusterReport { current: true, norm: 3, min: 2, cs: vec![cs; 3], ..ClusterReport::default() };
         let lines = |r: &ClusterReport, allocatable_free, allocatable_total| {
@@ -254,9 +258,9 @@ mod tests {
         let first = |r: &ClusterReport| lines(r, 0, 0)[0].clone();
         assert_eq!(first(&r), "Cluster 'x': healthy");
         r.degraded = 4;
-        assert_eq!(first(&r), "Cluster 'x': degraded: 4 chunks lack copies");
+        assert_eq!(first(&r), "Cluster 'x': degraded: 4 chunks are missing replicas");
         r.blocked = 2;
-        assert_eq!(first(&r), "Cluster 'x': failure: writes to 2 chunks wait");
+        assert_eq!(first(&r), "Cluster 'x': failure: writes to 2 chunks are blocked");
         r.current = false;
         assert!(first(&r).contains("unknown"));
         r.current = true;
@@ -266,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_shown_by_what_they_do_each_second() {
+    fn client_rows_show_rates_per_second() {
         let load = Load {
             seconds: 20,
             writes: 2000,

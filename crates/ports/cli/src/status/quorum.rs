@@ -9,7 +9,7 @@ use wire::status::ClusterReport;
 /// A metadata server, as seen from this host.
 #[derive(Debug, Serialize)]
 pub struct Member {
-    /// Unknown if no server answers.
+    /// `None` if no server responds.
     pub id: Option<MdsId>,
     pub addr: String,
     pub alive: bool,
@@ -26,14 +26,15 @@ impl fmt::Display for Member {
 }
 
 /// The cluster cannot serve requests because it has no working leader.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("cluster `{cluster}` has no leader ({}); {}", self.cause(), self.remedies().join("; "))]
 pub struct NoQuorum {
     cluster: String,
     pub members: Vec<Member>,
 }
 
 impl NoQuorum {
-    /// From a [snapshot](crate::monitor::Snapshot).
+    /// Builds the error from the report in a [snapshot](crate::monitor::Snapshot).
     pub fn from_report(cluster: &str, report: &ClusterReport) -> NoQuorum {
         let members = report.mds.iter();
         let members =
@@ -41,13 +42,13 @@ impl NoQuorum {
         NoQuorum { cluster: cluster.into(), members: members.collect() }
     }
 
-    /// No server answers at any of these lower ports.
+    /// Builds the error for a cluster in which none of these peer addresses responds.
     pub fn all_down(cluster: &str, addresses: &[SocketAddr]) -> NoQuorum {
         let member = |a: &SocketAddr| Member { id: None, addr: a.to_string(), alive: false, voter: None };
         NoQuorum { cluster: cluster.into(), members: addresses.iter().map(member).collect() }
     }
 
-    /// Voters that answer, and how many a quorum needs.
+    /// Returns the number of responding voters and the number that a quorum needs.
     fn votes(&self) -> (usize, usize) {
         let voters = || self.members.iter().filter(|m| m.voter == Some(true));
         (voters().filter(|m| m.alive).count(), voters().count() / 2 + 1)
@@ -56,11 +57,11 @@ impl NoQuorum {
     pub fn cause(&self) -> String {
         let (up, needed) = self.votes();
         if !self.members.iter().any(|m| m.alive) {
-            "no metadata server answers".into()
+            "no metadata server is responding".into()
         } else if up < needed {
-            format!("no quorum: a majority of {needed} voting metadata servers must run, and only {up} can be reached")
+            format!("no quorum: {needed} voting metadata servers are required, but only {up} can be reached")
         } else {
-            "a majority of the metadata servers answers this host, but no leader accepts requests".into()
+            "a majority of the metadata servers is reachable from this host, but no leader accepts requests".into()
         }
     }
 
@@ -80,7 +81,8 @@ impl NoQuorum {
         }
         if !down.is_empty() {
             steps.push(format!(
-                "[{}] metadata servers {} do not answer: run `service pstorage-mdsd start` on their hosts, or check the network to them",
+                "[{}] metadata servers {} are not responding: run `service pstorage-mdsd start` on their \
+                 hosts, or check the network to them",
                 if up < needed { "no-quorum" } else { "mds-away" },
                 down.join(", ")
             ));
@@ -90,10 +92,3 @@ impl NoQuorum {
         steps
     }
 }
-
-impl fmt::Display for NoQuorum {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster `{}` has no leader ({}); {}", self.cluster, self.cause(), self.remedies().join("; "))
-    }
-}
-impl std::error::Error for NoQuorum {}

@@ -1,10 +1,10 @@
-//! Judges a leader's report: is the data safe, is it available, and what should the operator do next.
+//! Evaluates a leader's report: whether data is safe and available, and what the operator should do next.
 
 use wire::health::{Health, Task};
 use wire::jobs::Job;
 use wire::status::{ClusterReport, CsState};
 
-/// The verdict, in three sentences.
+/// The `safe`, `available` and `next` lines of `status`, and the overall result.
 pub struct Verdict {
     pub safe: String,
     pub available: String,
@@ -12,17 +12,16 @@ pub struct Verdict {
     pub healthy: bool,
 }
 
-/// From so many percent on people hear how full the servers are.
+/// Space usage, in percent, at which `status` starts to warn.
 const FILL_WARNED: u64 = 80;
 
-/// How full the servers that run are, percent, and how many of them take new chunks.
+/// Returns the space usage of the running chunk servers in percent, and how many of them can accept new chunks.
 fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
     let run = || r.cs.iter().filter(|c| c.alive);
     let (taken, all) = run().fold((0, 0), |(t, a), c| (t + c.allocated, a + c.allocated + c.free));
     Some(((taken * 100).checked_div(all)?, run().filter(|c| c.free > 0).count()))
 }
 
-/// Judges a report.
 pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(|c| format!("{} ({})", c.id, c.addr)).collect();
     let dead_mds: Vec<String> =
@@ -32,7 +31,8 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let mut healthy = r.blocked + r.degraded + r.standby == 0 && dead_cs.is_empty() && health.failing.is_empty();
     if r.norm == 1 {
         next.push(format!(
-            "[one-copy] data has one copy: with three chunk servers, `pstorage -c {name} set-attr -p -R / replicas=3:2` makes it three"
+            "[one-copy] data has only one replica: once you have three chunk servers, run `pstorage -c \
+             {name} set-attr -p -R / replicas=3:2`"
         ));
     }
     let safe = safety(r, health);
@@ -40,38 +40,46 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let safe = if lost > 0 {
         healthy = false;
         next.push(
-            "[lost] `pstorage get-event` names the chunks; restore these files from a backup, or bring back a server that has them"
+            "[lost] `pstorage get-event` lists the affected chunks; restore those files from a backup, or \
+             bring back a server that has them"
                 .into(),
         );
-        format!("no: {lost} blocks are damaged in every copy; the rest: {safe}")
+        format!("no: {lost} blocks are corrupt in every replica; other data: {safe}")
     } else {
         safe
     };
     let mut limits = vec![];
     if r.offline > 0 {
-        limits.push(format!("writes to {} chunks wait, and reads of {} of them", r.blocked, r.offline));
+        limits.push(format!("writes to {} chunks are blocked, as are reads of {} of them", r.blocked, r.offline));
     } else if r.blocked > 0 {
-        limits.push(format!("writes to {} chunks wait", r.blocked));
+        limits.push(format!("writes to {} chunks are blocked", r.blocked));
     }
     if health.failing.iter().any(|f| f.task == Task::Takeover) {
-        limits.push("some files cannot be used because a takeover does not finish".into());
+        limits.push("some files are unavailable because a takeover keeps failing".into());
     }
     let too_few = alive < usize::from(r.min);
     if too_few {
-        next.push(format!("[too-few-cs] start chunk servers: {alive} run, a new chunk needs {}, {} missing: `service pstorage-csd start` on their hosts", r.min, usize::from(r.min) - alive));
+        next.push(format!(
+            "[too-few-cs] start chunk servers: {alive} running, {} required for a new chunk, {} missing; run \
+             `service pstorage-csd start` on their hosts",
+            r.min,
+            usize::from(r.min) - alive
+        ));
     } else if let Some(limit) = lack_of_space(r, health) {
         limits.push(limit);
         next.push(format!(
-            "[full] no room is left for new data: remove files, or add a server with `pstorage -c {name} make-cs -r DIR`"
+            "[full] no space is left for new data: delete files, or add a server with `pstorage -c {name} \
+             make-cs -r DIR`"
         ));
     } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= FILL_WARNED) {
         next.push(format!(
-            "[filling] {percent} % of the room is taken: remove files soon, or add a server with `pstorage -c {name} make-cs -r DIR`"
+            "[filling] {percent} % of the space is used: delete files soon, or add a server with `pstorage \
+             -c {name} make-cs -r DIR`"
         ));
     }
     healthy &= !too_few && limits.is_empty();
     let available = match limits[..] {
-        _ if too_few => format!("no: {alive} chunk servers run, a write needs {}", r.min),
+        _ if too_few => format!("no: {alive} chunk servers are running, but a write needs {}", r.min),
         [] => "yes".into(),
         _ => format!("partly: {}", limits.join("; ")),
     };
@@ -83,7 +91,8 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     }
     if !dead_cs.is_empty() {
         next.push(format!(
-            "[cs-away] start or replace chunk servers {}: `service pstorage-csd start` there, or `pstorage -c {name} rm-cs ID`",
+            "[cs-away] chunk servers {} are not responding: run `service pstorage-csd start` on their hosts, \
+             or remove them with `pstorage -c {name} rm-cs ID`",
             dead_cs.join(", ")
         ));
     }
@@ -94,13 +103,18 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
         let run = r.mds.iter().filter(|m| m.voter && m.alive).count();
         let spare = run.saturating_sub(voters / 2 + 1);
         next.push(format!(
-            "[mds-away] start metadata servers {}, or have others made with `make-mds` and these removed with `rm-mds`; {}",
+            "[mds-away] metadata servers {} are not responding: start them, or replace them using `make-mds` \
+             and `rm-mds`; {}",
             dead_mds.join(", "),
-            if spare == 0 { "one more failure stops the cluster" } else { "the others hold the majority" }
+            if spare == 0 { "one more failure stops the cluster" } else { "the others still form a quorum" }
         ));
     }
     for c in r.cs.iter().filter(|c| c.state == CsState::Slow) {
-        next.push(format!("[cs-slow] look at the disk of chunk server {} ({}): it is slow, and is spared; `pstorage -c {name} rm-cs {0}` empties it", c.id, c.addr));
+        next.push(format!(
+            "[cs-slow] chunk server {} ({}) is slow and is being avoided: check its disk, or drain it with \
+             `pstorage -c {name} rm-cs {0}`",
+            c.id, c.addr
+        ));
     }
     for c in r.cs.iter().filter(|c| !c.trouble.is_empty()) {
         healthy = false;
@@ -109,10 +123,13 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     for c in &r.cleanups {
         let servers: Vec<String> = c.servers.iter().map(|s| s.to_string()).collect();
         let waits = match (servers.is_empty(), c.chunks) {
-            (false, _) => format!("chunk servers {} have yet to refuse it", servers.join(", ")),
-            (true, n) => format!("{n} chunks that it wrote last are being looked at"),
+            (false, _) => format!("chunk servers {} have yet to fence it", servers.join(", ")),
+            (true, n) => format!("{n} chunks that it wrote last are being recovered"),
         };
-        next.push(format!("[cleanup] nothing: a mount is gone (session {}), its locks are free; {waits}", c.session.0));
+        next.push(format!(
+            "[cleanup] no action needed: a mount has gone away (session {}) and its locks were released; {waits}",
+            c.session.0
+        ));
     }
     Verdict { safe, available, next, healthy }
 }
@@ -127,21 +144,21 @@ fn safety(r: &ClusterReport, health: &Health) -> String {
         format!("unknown: {} of {all} chunks have no reachable replica{single}", r.offline)
     } else if r.blocked > 0 {
         format!(
-            "yes as far as known; {} of {all} chunks have fewer reachable replicas than a write needs{single}",
+            "yes as far as is known; {} of {all} chunks have fewer reachable replicas than a write needs{single}",
             r.blocked
         )
     } else if r.degraded > 0 {
         format!("yes; {} of {all} chunks lack replicas{}{single}", r.degraded, repair_state(r, health))
     } else if r.standby > 0 {
-        format!("yes; {} of {all} chunks have a replica on a server that does not answer{single}", r.standby)
+        format!("yes; {} of {all} chunks have a replica on a server that is not responding{single}", r.standby)
     } else if r.norm == 1 && r.single == all {
-        "yes, but only while no disk fails: every chunk has one copy".into()
+        "yes, but only while no disk fails: every chunk has only one replica".into()
     } else {
         format!("yes; all {all} chunks have all their replicas{single}")
     }
 }
 
-/// Completes "N chunks lack replicas".
+/// Returns the clause that completes the sentence "N chunks lack replicas".
 fn repair_state(r: &ClusterReport, health: &Health) -> String {
     match r.jobs.iter().find(|j| j.job == Job::Replicate) {
         Some(job) if job.paused => ", and repair is paused".into(),
@@ -150,19 +167,19 @@ fn repair_state(r: &ClusterReport, health: &Health) -> String {
         Some(job) if job.stuck > 0 => format!(", and no chunk server can take {} of these replicas", job.stuck),
         _ if r.joining > 0 => " and are being repaired".into(),
         _ if r.braked.is_some() => ", and repair is suspended because many hosts are offline".into(),
-        _ => " and wait for repair".into(),
+        _ => " and are waiting for repair".into(),
     }
 }
 
-/// Why writes get ENOSPC, if they do.
+/// Explains why writes fail with ENOSPC, if they do.
 fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
     let nothing_new = |found: usize, needed| {
-        format!("nothing new can be written: {found} chunk servers have room, and {needed} are needed")
+        format!("no new data can be written: {found} chunk servers have free space, and {needed} are needed")
     };
     match (health.shortage, fill(r)) {
         (Some(s), _) if s.default_layout => Some(nothing_new(s.found.into(), s.needed)),
         // A leader of an older release reports no shortage.
-        (_, Some((_, with_room))) if with_room < usize::from(r.min) => Some(nothing_new(with_room, r.min)),
+        (_, Some((_, with_space))) if with_space < usize::from(r.min) => Some(nothing_new(with_space, r.min)),
         (Some(s), _) => Some(format!(
             "files that need {} replicas on tier {} cannot grow: {} chunk servers can take one",
             s.needed, s.tier, s.found
@@ -175,31 +192,36 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
     }
 }
 
-/// What keeps the cluster from repairing itself.
+/// Returns a warning for each condition that keeps the cluster from repairing itself.
 fn held_up(name: &str, r: &ClusterReport) -> Vec<String> {
     let mut next = vec![];
     if let Some(hosts) = r.braked {
         next.push(format!(
-            "[braked] {hosts} hosts are offline, so their copies are not made anew: look at the network; if they are gone for good, \
-             `pstorage -c {name} set-config mds.wd.max_offline_cs_hosts={hosts}`"
+            "[braked] recovery is suspended because {hosts} hosts are offline: check the network; if they \
+             are permanently gone, run `pstorage -c {name} set-config mds.wd.max_offline_cs_hosts={hosts}`"
         ));
     }
     let kept: Vec<String> = r.cs.iter().filter(|c| c.state == CsState::Maintenance).map(|c| c.id.to_string()).collect();
     if !kept.is_empty() {
         let ids = kept.join(" ");
         next.push(format!(
-            "[maintenance] chunk servers are waited for until `pstorage -c {name} maintenance --end {ids}`"
+            "[maintenance] chunk servers are in maintenance and their data is not re-replicated; end it with \
+             `pstorage -c {name} maintenance --end {ids}`"
         ));
     }
     let paused: Vec<&str> = r.jobs.iter().filter(|j| j.paused).map(|j| j.job.name()).collect();
     if !paused.is_empty() {
-        next.push(format!("[paused] jobs rest until `pstorage -c {name} jobs resume {}`", paused.join(" ")));
+        next.push(format!(
+            "[paused] background jobs are paused; resume them with `pstorage -c {name} jobs resume {}`",
+            paused.join(" ")
+        ));
     }
     let stuck: u64 = r.jobs.iter().map(|j| j.stuck).sum();
     if stuck > 0 {
         let start = if r.cs.iter().all(|c| c.alive) { "" } else { "start those that are down, or " };
         next.push(format!(
-            "[no-place] no chunk server can take {stuck} copies: {start}add one with `pstorage -c {name} make-cs -r DIR`"
+            "[no-place] no chunk server can take {stuck} replicas: {start}add one with `pstorage -c {name} \
+             make-cs -r DIR`"
         ));
     }
     next
@@ -237,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_and_what_to_do() {
+    fn verdict_names_the_problem_and_the_remedy() {
         let mut r = ClusterReport { norm: 3, min: 2, chunks: 5, ..ClusterReport::default() };
         r.cs = vec![cs(1025, true), cs(1026, true), cs(1027, true)];
         assert!(judge("x", &r).healthy);
@@ -248,13 +270,17 @@ mod tests {
         fill(&mut r, 3, 80);
         let v = judge("x", &r);
         assert!(
-            v.healthy && v.available == "yes" && v.next[0].starts_with("[filling] 84 % of the room"),
+            v.healthy && v.available == "yes" && v.next[0].starts_with("[filling] 84 % of the space"),
             "{:?}",
             v.next
         );
         fill(&mut r, 2, 95);
         let v = judge("x", &r);
-        assert!(!v.healthy && v.available.contains("1 chunk servers have room, and 2 are needed"), "{}", v.available);
+        assert!(
+            !v.healthy && v.available.contains("1 chunk servers have free space, and 2 are needed"),
+            "{}",
+            v.available
+        );
         fill(&mut r, 3, 1);
         r.cs[1].alive = false;
         let v = judge("x", &r);

@@ -1,4 +1,4 @@
-//! The page.
+//! Renders the HTML status page.
 
 use crate::escape::markup;
 use crate::monitor::Snapshot;
@@ -11,7 +11,7 @@ const STYLE: &str = "body{font:15px/1.4 system-ui,sans-serif;margin:2em auto;max
 table{border-collapse:collapse;margin:.5em 0 1.5em}td,th{padding:.15em .8em;text-align:left;border-bottom:1px solid #8884}\
 th{font-size:.8em}.n{text-align:right;font-variant-numeric:tabular-nums}.err{color:#c22}.warn{color:#b70}h2{font-size:1.1em}";
 
-/// All of it, renewed every five seconds.
+/// Renders the whole page, which reloads itself every five seconds.
 pub fn html(name: &str, snapshot: &Snapshot) -> String {
     let r = &*snapshot.report;
     let mut out = format!(
