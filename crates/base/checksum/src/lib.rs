@@ -1,30 +1,32 @@
-//! CRC32C (RFC 3720, appendix B.4): of a block, and of a record in which the checksum itself stands.
+//! CRC32C (RFC 3720, appendix B.4) of blocks, and of records that contain their own checksum.
 //!
-//! The one place that says who computes it: every byte of a user passes here once per copy.
+//! This is the only crate that selects the implementation. It is performance-critical, because all user data passes
+//! through it once per replica.
 #![forbid(unsafe_code)]
 
 use crc_fast::{CrcAlgorithm, Digest};
 
-/// Bytes that a checksum takes in a record.
+/// The size of a checksum field in bytes.
 pub const LEN: usize = 4;
-/// Records up to so many bytes are copied rather than taken in parts.
+/// Records of up to this many bytes are copied instead of being checksummed in parts.
 const SHORT: usize = 256;
 
-/// Of `data`.
+/// Returns the CRC32C of `data`.
 pub fn crc32c(data: &[u8]) -> u32 {
     crc_fast::crc32_iscsi(data)
 }
 
-/// Of `parts`, one after the other.
+/// Returns the CRC32C of the concatenation of `parts`.
 pub fn of_parts(parts: &[&[u8]]) -> u32 {
     let mut d = Digest::new(CrcAlgorithm::Crc32Iscsi);
     parts.iter().for_each(|p| d.update(p));
     d.finalize() as u32
 }
 
-/// Of a record whose own checksum stands at `at`: its [`LEN`] bytes count as zero. At least so many follow `at`.
+/// Returns the CRC32C of a record, treating its own [`LEN`]-byte checksum field at offset `at` as zero. The field must
+/// lie within the record.
 pub fn around(record: &[u8], at: usize) -> u32 {
-    // Every frame has such a header, and setting up a digest takes longer than the checksum of a short copy.
+    // Every frame header takes this path. Copying a short record is faster than setting up a digest.
     if let Some(copy) = [0; SHORT].get_mut(..record.len()) {
         copy.copy_from_slice(record);
         copy[at..at + LEN].fill(0);
@@ -37,7 +39,7 @@ pub fn around(record: &[u8], at: usize) -> u32 {
 mod tests {
     use super::*;
 
-    /// One bit after the other, as the standard defines it.
+    /// The bit-by-bit reference implementation.
     fn plain(data: &[u8]) -> u32 {
         !data.iter().fold(!0u32, |crc, byte| {
             (0..8).fold(crc ^ u32::from(*byte), |c, _| if c & 1 == 1 { (c >> 1) ^ 0x82f6_3b78 } else { c >> 1 })
@@ -45,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn examples_of_the_standard() {
+    fn matches_the_standard_test_vectors() {
         let rising: Vec<u8> = (0..32).collect();
         for (data, crc) in [
             (&b"123456789"[..], 0xe306_9283),
@@ -59,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn every_length_and_every_beginning_is_computed_as_defined() {
+    fn matches_the_reference_at_any_length_and_alignment() {
         let data: Vec<u8> = (0..9000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
         for len in (0..1100).chain([2047, 2048, 2049, 4095, 4096, 4097, 8191, 8192, 8193]) {
             for start in [0, 1, 7, 8, 15, 33, 64] {
@@ -70,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_count_as_one_piece_and_the_own_field_as_zero() {
+    fn parts_are_concatenated_and_the_checksum_field_is_zeroed() {
         let mut data: Vec<u8> = (0..300u32).map(|i| (i * 31) as u8).collect();
         for cut in 0..data.len() {
             assert_eq!(of_parts(&[&data[..cut], &data[cut..]]), crc32c(&data), "{cut}");

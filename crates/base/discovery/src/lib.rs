@@ -1,8 +1,9 @@
-//! Where clusters of a name may be. Three ways to find out, each a pure part that reads bytes and a thin one that has sockets:
-//! [`list`] (a file), [`dns`] (SRV and TXT records, zone transfer), [`zeroconf`] (DNS-SD over multicast).
+//! Finds the metadata servers of a cluster by its name. There are three methods, each with a pure parser and a thin I/O
+//! layer: [`list`] (a bootstrap file), [`dns`] (SRV and TXT records, zone transfers) and [`zeroconf`] (DNS-SD over
+//! multicast).
 //!
-//! Nothing here is to be believed: a [`Clue`] says where somebody may be asked, and only the answer there says which cluster it
-//! is. Whatever comes from the network is bounded in size, and every call ends at a given time.
+//! The results are untrusted. A [`Candidate`] only gives addresses to try, and the server there must confirm which
+//! cluster it belongs to. All network input is bounded in size, and every call has a deadline.
 #![forbid(unsafe_code)]
 
 pub mod dns;
@@ -11,29 +12,30 @@ pub mod zeroconf;
 
 use std::net::SocketAddr;
 
-/// Lower port of a metadata server, where no other is named; clients and chunk servers use the next one.
+/// The default base port of a metadata server. Clients and chunk servers connect to the next higher port.
 pub const MDS_PORT: u16 = 2510;
-/// Metadata servers of one name that are looked at, by each way; more are left out.
+/// The maximum number of metadata servers per cluster name that each method returns.
 pub const SERVERS_MAX: usize = 64;
-/// Clusters of one network that are looked at, by each way; more are left out.
+/// The maximum number of clusters that each method returns.
 pub const CLUSTERS_MAX: usize = 256;
 
-/// Somebody says that metadata servers of a cluster are there.
+/// Unverified addresses of a cluster's metadata servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clue {
-    /// The cluster's name as it was told.
+    /// The cluster name as it was advertised.
     pub name: String,
-    /// Lower ports.
+    /// The addresses, with their base ports.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// May a cluster be called so? 1 to 63 of `a-z A-Z 0-9 _ -`: what a file name, a DNS label and a shell can carry.
+/// Whether `name` consists of 1 to 63 characters from `a-z A-Z 0-9 _ -`, which is safe in file names, DNS labels and
+/// shells.
 pub fn is_name(name: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     (1..=63).contains(&name.len()) && name.chars().all(good)
 }
 
-/// Keeps the first of each, in order, at most `most`.
+/// Removes duplicates, preserving order, and returns at most `most` items.
 fn distinct<T: PartialEq>(all: impl IntoIterator<Item = T>, most: usize) -> Vec<T> {
     let mut out = Vec::new();
     for one in all {

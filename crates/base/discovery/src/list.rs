@@ -1,20 +1,20 @@
-//! Bootstrap lists: `clusters/NAME/bs.list`, and what `-b` takes.
+//! Parses bootstrap lists, which come from `clusters/NAME/bs.list` or the `-b` option.
 
 use crate::{MDS_PORT, SERVERS_MAX, distinct};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-/// Entries that are complained about; a file that is no list has thousands.
+/// The maximum number of invalid entries reported. A file that is not a list at all would have thousands.
 const BAD_MAX: usize = 8;
 
-/// An entry that is no address.
+/// An entry that is not a valid address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bad {
-    /// Where it stands, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What stands there, cut when it is long.
+    /// The text of the entry, truncated if it is long.
     pub text: String,
-    /// It is an address, and its port is missing.
+    /// The entry is an IP address without a port.
     pub no_port: bool,
 }
 impl fmt::Display for Bad {
@@ -27,22 +27,23 @@ impl fmt::Display for Bad {
         }
         write!(
             f,
-            "line {line}: `{text}` is no address; write MDS_IP:MDS_PORT, as 192.168.1.1:{MDS_PORT} or [fd00::1]:{MDS_PORT}"
+            "line {line}: invalid address `{text}`; write MDS_IP:MDS_PORT, such as 192.168.1.1:{MDS_PORT} or \
+             [fd00::1]:{MDS_PORT}"
         )
     }
 }
 
-/// What a list says.
+/// A parsed bootstrap list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct List {
-    /// Its addresses in order, each once, at most [`SERVERS_MAX`].
+    /// The distinct addresses in order, at most [`SERVERS_MAX`].
     pub addresses: Vec<SocketAddr>,
-    /// What could not be used; the rest of the list can.
+    /// Invalid entries. They do not affect the rest of the list.
     pub bad: Vec<Bad>,
 }
 
-/// Reads a list: `MDS_IP:MDS_PORT` separated by commas, blanks, tabs, semicolons and ends of lines; IPv6 in brackets; lines that
-/// begin with `#` say nothing.
+/// Parses a list of `MDS_IP:MDS_PORT` entries separated by commas, spaces, tabs, semicolons or newlines. IPv6 addresses
+/// are in brackets. Lines that start with `#` are comments.
 pub fn parse(text: &str) -> List {
     let mut bad = Vec::new();
     let mut good = Vec::new();
@@ -64,12 +65,12 @@ pub fn parse(text: &str) -> List {
     List { addresses: distinct(good, SERVERS_MAX), bad }
 }
 
-/// The entries of a line.
+/// Splits a line into its entries.
 pub fn words(line: &str) -> impl Iterator<Item = &str> {
     line.split([',', ' ', '\t', ';', '\r']).filter(|w| !w.is_empty())
 }
 
-/// An address without a port, IPv6 with or without brackets.
+/// Parses an IP address without a port. IPv6 may be written with or without brackets.
 pub fn bare(word: &str) -> Option<IpAddr> {
     let inner = word.strip_prefix('[').and_then(|w| w.strip_suffix(']'));
     match inner {
@@ -89,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_as_the_manual_prints_them() {
+    fn parses_the_example_lists() {
         let printed = "# comment\n192.168.1.1:2510, 192.168.1.2:2510\n192.168.1.3:2510\n";
         assert_eq!(good(printed), ["192.168.1.1:2510", "192.168.1.2:2510", "192.168.1.3:2510"]);
         let all = "10.0.0.1:1,10.0.0.2:2 10.0.0.3:3\t10.0.0.4:4;[fd00::5]:5 ,; 10.0.0.1:1\r\n  # 10.0.0.9:9";
@@ -97,14 +98,17 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_entry_is_named_and_the_others_are_used() {
+    fn invalid_entries_are_reported_and_valid_ones_are_used() {
         let list = parse("10.0.0.1:1\n\n10.0.0.2 10.0.0.3:3 300.1.1.1:4\n1.2.3.4:99999 1.2.3.4:0 [fd00::1]\n");
         let text: Vec<String> = list.addresses.iter().map(SocketAddr::to_string).collect();
         assert_eq!(text, ["10.0.0.1:1", "10.0.0.3:3"]);
         let said: Vec<String> = list.bad.iter().map(Bad::to_string).collect();
         assert_eq!(said[0], "line 3: `10.0.0.2` has no port; write `10.0.0.2:2510`");
-        assert!(said[1].starts_with("line 3: `300.1.1.1:4` is no address"), "{}", said[1]);
-        assert!(said[2].starts_with("line 4: `1.2.3.4:99999`") && said[3].starts_with("line 4: `1.2.3.4:0`"));
+        assert!(said[1].starts_with("line 3: invalid address `300.1.1.1:4`"), "{}", said[1]);
+        assert!(
+            said[2].starts_with("line 4: invalid address `1.2.3.4:99999`")
+                && said[3].starts_with("line 4: invalid address `1.2.3.4:0`")
+        );
         assert_eq!(said[4], "line 4: `[fd00::1]` has no port; write `[fd00::1]:2510`");
         let noise = "x ".repeat(100_000);
         assert_eq!(parse(&noise).bad.len(), BAD_MAX);

@@ -1,4 +1,5 @@
-//! DNS servers of all kinds, on loopback and in this process: what the resolver makes of them, and that it ends in time.
+//! Tests the resolver against in-process DNS servers on loopback, including misbehaving ones, and checks that it meets
+//! its deadline.
 
 use discovery::dns::message::{Data, Kind};
 use discovery::dns::resolver::Resolver;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const ZONE: &str = "pstorage.test";
-/// No test waits so long; it only has to end.
+/// A timeout that no test should reach.
 const LONG: Duration = Duration::from_secs(30);
 
 fn name(text: &str) -> Name<Vec<u8>> {
@@ -24,24 +25,24 @@ fn name(text: &str) -> Name<Vec<u8>> {
 /// How a server behaves.
 #[derive(Clone, Copy, PartialEq)]
 enum Manner {
-    /// It has the zone of the manual.
+    /// Serves the example zone from the manual.
     Good,
-    /// The same, but answers fit into no packet.
+    /// Like `Good`, but truncates every UDP response.
     Cut,
-    /// It answers everything with this.
+    /// Responds to every query with this error code.
     Says(Rcode),
-    /// It knows nothing, and nobody who does.
+    /// Is not authoritative and offers no recursion.
     Lame,
     Silent,
-    /// First it sends answers to other questions.
+    /// Sends responses to other queries before the real one.
     Lying,
-    /// Its transfer has no end.
+    /// Never finishes a zone transfer.
     Endless,
 }
 
 type Records = Vec<(&'static str, Rtype, Box<dyn Fn(&mut AnswerBuilder<Vec<u8>>, &Name<Vec<u8>>) + Send + Sync>)>;
 
-/// The zone that the manual prints.
+/// The example zone from the manual.
 fn zone() -> Records {
     let mut all: Records = vec![];
     for (cluster, servers) in [("my-cluster", &["s3", "s4", "s1"][..]), ("my-second-cluster", &["s4", "s2"])] {
@@ -77,16 +78,16 @@ fn soa(b: &mut AnswerBuilder<Vec<u8>>) {
     b.push((name(ZONE), 300, Soa::new(name(ZONE), name(ZONE), Serial(1), t, t, t, t))).unwrap();
 }
 
-fn answer(manner: Manner, zone: &Records, asked: &[u8], tcp: bool) -> Vec<u8> {
-    let m = Message::from_slice(asked).unwrap();
+fn answer(behavior: Manner, zone: &Records, query: &[u8], tcp: bool) -> Vec<u8> {
+    let m = Message::from_slice(query).unwrap();
     let q = m.sole_question().unwrap();
-    let code = if let Manner::Says(c) = manner { c } else { Rcode::NOERROR };
+    let code = if let Manner::Says(c) = behavior { c } else { Rcode::NOERROR };
     let mut b = MessageBuilder::new_vec().start_answer(m, code).unwrap();
-    b.header_mut().set_ra(manner != Manner::Lame);
-    if matches!(manner, Manner::Says(_) | Manner::Lame) {
+    b.header_mut().set_ra(behavior != Manner::Lame);
+    if matches!(behavior, Manner::Says(_) | Manner::Lame) {
         return b.finish();
     }
-    if manner == Manner::Cut && !tcp {
+    if behavior == Manner::Cut && !tcp {
         b.header_mut().set_tc(true);
         return b.finish();
     }
@@ -101,7 +102,7 @@ fn answer(manner: Manner, zone: &Records, asked: &[u8], tcp: bool) -> Vec<u8> {
             push(&mut b, &name(owner));
         }
     }
-    if whole && manner != Manner::Endless {
+    if whole && behavior != Manner::Endless {
         soa(&mut b);
     }
     if !found {
@@ -110,26 +111,26 @@ fn answer(manner: Manner, zone: &Records, asked: &[u8], tcp: bool) -> Vec<u8> {
     b.finish()
 }
 
-/// Starts one; it ends with this process.
-fn server(manner: Manner) -> SocketAddr {
+/// Starts a server that runs until the process exits.
+fn server(behavior: Manner) -> SocketAddr {
     let zone = Arc::new(zone());
-    // The same port for both, which somebody else may have for one of them.
+    // UDP and TCP need the same port, and the UDP one may already be in use.
     let (udp, tcp) = (0..100)
         .find_map(|_| {
             let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
             Some((UdpSocket::bind(tcp.local_addr().unwrap()).ok()?, tcp))
         })
-        .expect("a port that is free for UDP and TCP");
+        .expect("failed to find a port that is free for both UDP and TCP");
     let at = tcp.local_addr().unwrap();
     let records = zone.clone();
     std::thread::spawn(move || {
         let mut buffer = [0; 1500];
         while let Ok((n, from)) = udp.recv_from(&mut buffer) {
-            if manner == Manner::Silent {
+            if behavior == Manner::Silent {
                 continue;
             }
-            let good = answer(manner, &records, &buffer[..n], false);
-            if manner == Manner::Lying {
+            let good = answer(behavior, &records, &buffer[..n], false);
+            if behavior == Manner::Lying {
                 let mut other = good.clone();
                 other[0] ^= 0x55;
                 let mut b = MessageBuilder::new_vec().question();
@@ -147,20 +148,20 @@ fn server(manner: Manner) -> SocketAddr {
         for mut s in tcp.incoming().flatten() {
             let mut len = [0; 2];
             s.read_exact(&mut len).unwrap();
-            let mut asked = vec![0; usize::from(u16::from_be_bytes(len))];
-            s.read_exact(&mut asked).unwrap();
-            if manner == Manner::Silent {
+            let mut query = vec![0; usize::from(u16::from_be_bytes(len))];
+            s.read_exact(&mut query).unwrap();
+            if behavior == Manner::Silent {
                 std::thread::sleep(LONG);
             }
-            let mut all = answer(manner, &zone, &asked, true);
+            let mut all = answer(behavior, &zone, &query, true);
             loop {
                 let len = (all.len() as u16).to_be_bytes();
                 let sent = s.write_all(&[&len[..], &all].concat());
-                if manner != Manner::Endless || sent.is_err() {
+                if behavior != Manner::Endless || sent.is_err() {
                     break;
                 }
-                // From now on without a first record of the zone, which would end it.
-                all = answer(Manner::Good, &zone, &asked, true);
+                // Later messages omit the SOA record, which would end the transfer.
+                all = answer(Manner::Good, &zone, &query, true);
                 let head = Message::from_slice(&all).unwrap().header().id();
                 let mut b = MessageBuilder::new_vec().answer();
                 b.header_mut().set_id(head);
@@ -189,9 +190,9 @@ fn texts(all: &[SocketAddr]) -> Vec<String> {
 }
 
 #[test]
-fn both_printed_clusters_resolve() {
-    for manner in [Manner::Good, Manner::Cut] {
-        let conf = conf(&[manner]);
+fn example_clusters_resolve() {
+    for behavior in [Manner::Good, Manner::Cut] {
+        let conf = conf(&[behavior]);
         let r = Resolver::new(&conf, Instant::now() + LONG);
         let first = search::find(&r, "my-cluster");
         let all = ["192.168.100.1:2510", "192.168.100.3:2510", "192.168.100.4:2510"];
@@ -203,7 +204,7 @@ fn both_printed_clusters_resolve() {
 }
 
 #[test]
-fn lists_and_transfers_name_all() {
+fn txt_lists_and_zone_transfers_find_all_clusters() {
     let conf = conf(&[Manner::Good]);
     let r = Resolver::new(&conf, Instant::now() + LONG);
     let all = found(&search::list(&r));
@@ -214,7 +215,7 @@ fn lists_and_transfers_name_all() {
 }
 
 #[test]
-fn a_server_that_fails_is_passed_over_and_named() {
+fn failing_server_is_skipped_and_named_in_the_error() {
     let name = format!("_pstorage._tcp.my-cluster.{ZONE}");
     let wrong = [
         (Manner::Says(Rcode::SERVFAIL), Fault::Failed),
@@ -222,12 +223,12 @@ fn a_server_that_fails_is_passed_over_and_named() {
         (Manner::Lame, Fault::Lame),
         (Manner::Silent, Fault::Silent),
     ];
-    for (manner, fault) in wrong {
-        let alone = conf(&[manner]);
+    for (behavior, fault) in wrong {
+        let alone = conf(&[behavior]);
         let e = Resolver::new(&alone, Instant::now() + LONG).ask(&name, Kind::Srv).unwrap_err();
         assert_eq!((e.fault.clone(), e.server), (fault, Some(alone.servers[0])));
         assert!(e.to_string().starts_with("DNS server 127.0.0.1, SRV `_pstorage._tcp.my-cluster"), "{e}");
-        let two = conf(&[manner, Manner::Good]);
+        let two = conf(&[behavior, Manner::Good]);
         let found = Resolver::new(&two, Instant::now() + LONG).ask(&name, Kind::Srv).unwrap();
         assert_eq!(found.len(), 3);
     }
@@ -237,7 +238,7 @@ fn a_server_that_fails_is_passed_over_and_named() {
 }
 
 #[test]
-fn a_transfer_that_does_not_end_is_left_and_its_clusters_count() {
+fn endless_transfer_is_aborted_and_keeps_partial_results() {
     let conf = conf(&[Manner::Endless]);
     let r = Resolver::new(&conf, Instant::now() + Duration::from_millis(500));
     let (zone, trouble) = r.transfer(conf.servers[0], ZONE);

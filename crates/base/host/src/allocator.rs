@@ -1,72 +1,76 @@
-//! Tells the allocator of a daemon to keep what was freed, for buffers of one turn are needed again in the next, and to
-//! give back what a burst has left behind.
+//! Tunes the allocator of a daemon. Freed memory is retained, because each event loop iteration reuses the buffers of
+//! the previous one, but memory left over from a burst is returned to the system.
 
 use std::io;
 #[cfg(target_env = "gnu")]
 use std::time::Duration;
 
-/// Freed memory below this is kept, in bytes.
+/// Up to this many bytes of freed memory are retained.
 const KEEP: i32 = 16 << 20;
-/// Allocations below this come from the heap, not from a mapping of their own, in bytes.
+/// Allocations smaller than this many bytes come from the heap rather than from their own mapping.
 const HEAP_MAX: i32 = 4 << 20;
-/// Taken at once when the heap must grow, in bytes.
+/// The heap grows in steps of this many bytes.
 const GROW: i32 = 1 << 20;
 
-/// For the whole process, once at the start of a daemon or benchmark; a library must leave this to its program. Without
-/// it glibc gives the heap's end back to the kernel whenever 128 KiB of it are free, and every turn with more than a few
-/// payloads pays for page faults: 4.4 instead of 1.7 µs of CPU for a 4 KiB echo, 64 at once.
+/// Configures glibc to retain freed memory. This affects the whole process, so call it once at the start of a daemon or
+/// benchmark, and never from a library.
+///
+/// By default, glibc returns the top of the heap to the kernel whenever 128 KiB of it are free. Every iteration with
+/// more than a few payloads then incurs page faults: a 4 KiB echo at queue depth 64 takes 4.4 µs of CPU instead of 1.7
+/// µs.
 pub fn keep_freed_memory() {
     #[cfg(target_env = "gnu")]
     for (what, value) in [(libc::M_TRIM_THRESHOLD, KEEP), (libc::M_MMAP_THRESHOLD, HEAP_MAX), (libc::M_TOP_PAD, GROW)] {
-        // SAFETY: sets a number under the allocator's own lock. A refusal leaves the default, which is only slower.
+        // SAFETY: `mallopt` sets a parameter under the allocator's own lock. On failure the slower default stays.
         unsafe { libc::mallopt(what, value) };
     }
 }
 
-/// Time between two looks at how much memory the process has. Whether it needs it is asked only if that has grown, or so many
-/// looks later, because the allocator walks all that is free to say so: in an idle server that was half of all it did.
+/// The interval at which the resident size is polled. The allocator is queried only if that size has grown, or after
+/// [`POLLS_PER_TRIM`] polls, because the query walks all free lists and would be half of an idle server's CPU usage.
 #[cfg(target_env = "gnu")]
 const LOOK: Duration = Duration::from_secs(1);
 #[cfg(target_env = "gnu")]
 const LOOKS: u32 = 30;
-/// A process that has used less of a processor between two looks has nothing to do, and keeps no freed memory.
+/// A process that uses less CPU time than this between two polls is idle and retains no freed memory.
 #[cfg(target_env = "gnu")]
 const IDLE: types::Nanos = types::Nanos::from_millis(20);
 
-/// Starts a thread that gives freed memory back to the system whenever the process has more of it than is kept. The
-/// allocator by itself gives back only the end of its heap: after a burst of large payloads, of which one small block
-/// stays at the end, a server kept 155 MiB of which 2 were in use. Errors: no thread can be started.
+/// Starts a thread that returns excess freed memory to the system. Fails if the thread cannot be spawned.
+///
+/// On its own, the allocator only returns the top of its heap. If one small block remains there after a burst of large
+/// payloads, a server can hold 155 MiB while using 2 MiB.
 pub fn give_back_freed_memory() -> io::Result<()> {
     #[cfg(target_env = "gnu")]
     std::thread::Builder::new().name("memory".into()).spawn(|| {
-        let (mut floor, mut looks) = (0, 0);
+        let (mut baseline, mut polls) = (0, 0);
         loop {
             let used = crate::clock::process_cpu();
             std::thread::sleep(LOOK);
             let now = resident();
-            floor = floor.min(now);
-            looks += 1;
-            if now >= floor + KEEP as usize || looks >= LOOKS {
-                if looks >= LOOKS && crate::clock::process_cpu().since(used) < IDLE {
+            baseline = baseline.min(now);
+            polls += 1;
+            if now >= baseline + KEEP as usize || polls >= LOOKS {
+                if polls >= LOOKS && crate::clock::process_cpu().since(used) < IDLE {
                     give_back_all()
                 } else {
                     give_back()
                 }
-                (floor, looks) = (resident(), 0);
+                (baseline, polls) = (resident(), 0);
             }
         }
     })?;
     Ok(())
 }
 
-/// Bytes of this process in memory (proc(5), `statm`); 0 where nothing tells.
+/// The resident size of this process in bytes (`statm` in proc(5)), or 0 if it is unavailable.
 #[cfg(target_env = "gnu")]
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: usize = text.split(' ').nth(1).and_then(|n| n.parse().ok()).unwrap_or(0);
     pages * crate::pages::PAGE
 }
-/// Bytes that the allocator holds and nobody uses.
+/// Free bytes held by the allocator.
 #[cfg(target_env = "gnu")]
 fn unused() -> usize {
     // SAFETY: reads counters under the allocator's own locks.
@@ -78,7 +82,7 @@ fn give_back() {
         crate::large::release();
     }
     if unused() > 2 * KEEP as usize {
-        // SAFETY: gives free pages back under the allocator's own locks; nobody has a pointer to them.
+        // SAFETY: `malloc_trim` releases only free pages, under the allocator's own locks.
         unsafe { libc::malloc_trim(KEEP as usize) };
     }
 }
@@ -87,7 +91,7 @@ fn give_back() {
 fn give_back_all() {
     crate::pages::release();
     crate::large::release();
-    // SAFETY: as in `give_back`.
+    // SAFETY: as in `trim`.
     unsafe { libc::malloc_trim(0) };
 }
 
@@ -96,15 +100,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_burst_left_behind_small_blocks_goes_back() {
+    fn memory_below_a_small_live_block_is_released() {
         keep_freed_memory();
         let burst: Vec<Vec<u8>> = (0..96).map(|_| vec![1; 1 << 20]).collect();
-        // At the end of the heap: without it the heap would shrink by itself.
+        // This block pins the top of the heap, which would otherwise shrink by itself.
         let last = vec![1u8; 5000];
         let full = resident();
         drop(burst);
         give_back();
-        assert!(full > 64 << 20 && resident() + (64 << 20) < full, "{} of {full} bytes are still there", resident());
+        assert!(full > 64 << 20 && resident() + (64 << 20) < full, "{} of {full} bytes are still resident", resident());
         assert_eq!(last[4999], 1);
     }
 }

@@ -1,36 +1,38 @@
-//! Which boot of the host this is: memory outlives a process exactly as long as this does not change.
+//! The kernel's boot id. Shared memory survives a process restart only while the boot id stays the same.
 
 use std::path::Path;
 use std::{fmt, fs, io};
 
-/// Where the kernel tells it. Read through the path, so that a mount namespace can put another file there.
+/// The file that holds the boot id. It is read by path so that a mount namespace can substitute another file.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 const LONGEST: usize = 64;
 
-/// The kernel's boot id as it prints it: letters, digits and dashes, at most 64.
+/// A boot id in the kernel's text form: at most 64 letters, digits and dashes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BootId(String);
 
 impl BootId {
-    /// The running kernel's. Errors when the file cannot be read or holds something else.
+    /// Reads the boot id of the running kernel. Fails if the file is unreadable or malformed.
     pub fn read() -> io::Result<BootId> {
         Self::read_from(Path::new(BOOT_ID_PATH))
     }
-    /// As [`Self::read`] from another file of the same form.
+    /// Like [`Self::read`], but from another file in the same format.
     pub fn read_from(path: &Path) -> io::Result<BootId> {
         let text = fs::read_to_string(path).map_err(|e| {
-            io::Error::new(e.kind(), format!("read boot id from `{}`: {e}; mount /proc here", path.display()))
+            io::Error::new(e.kind(), format!("failed to read the boot id from `{}`: {e}; mount /proc", path.display()))
         })?;
         let id = text.trim_end_matches('\n');
         if id.is_empty() || id.len() > LONGEST || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                format!("`{}` holds no boot id (letters, digits and dashes, at most {LONGEST})", path.display()),
+                format!(
+                    "invalid boot id in `{}` (expected at most {LONGEST} letters, digits and dashes)",
+                    path.display()
+                ),
             ));
         }
         Ok(BootId(id.into()))
     }
-    /// Its text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_the_kernels_and_refuses_other_things() {
+    fn reads_the_kernel_boot_id_and_rejects_malformed_ones() {
         let id = BootId::read().unwrap();
         assert_eq!(id, BootId::read().unwrap());
         assert_eq!(id.as_str().len(), 36);
@@ -54,7 +56,7 @@ mod tests {
         for bad in ["", "\n", "a/b\n", "../x", "two words\n", &"a".repeat(65)] {
             fs::write(&path, bad).unwrap();
             let e = BootId::read_from(&path).unwrap_err().to_string();
-            assert!(e.contains("holds no boot id"), "{e}");
+            assert!(e.contains("invalid boot id"), "{e}");
         }
         fs::write(&path, "0b-1\n").unwrap();
         assert_eq!(BootId::read_from(&path).unwrap().as_str(), "0b-1");

@@ -1,4 +1,4 @@
-//! Buffers aligned for direct I/O, handed around without copying.
+//! Buffers that are aligned for direct I/O and can be shared without copying.
 
 use crate::large;
 use crate::pages::{self, PAGE};
@@ -6,16 +6,17 @@ use bytes::Bytes;
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 
-/// Alignment that O_DIRECT asks for on every disk we know.
+/// An alignment that satisfies O_DIRECT on all known disks.
 pub const ALIGN: usize = 4096;
 
-/// Are these all zeros? Compared as memory, which is many times faster than byte by byte: logs are mostly padding.
+/// Whether all bytes are zero. Uses memcmp, which is many times faster than a byte loop; this matters because logs are
+/// mostly padding.
 pub fn is_blank(bytes: &[u8]) -> bool {
     static ZEROS: [u8; ALIGN] = [0; ALIGN];
     bytes.chunks(ALIGN).all(|piece| *piece == ZEROS[..piece.len()])
 }
 
-/// Bytes starting at a multiple of [`ALIGN`]. Freeze it into [`Bytes`] to share it.
+/// A buffer whose address is a multiple of [`ALIGN`]. Freeze it into [`Bytes`] to share it.
 pub struct AlignedBuf {
     ptr: *mut u8,
     len: usize,
@@ -27,13 +28,14 @@ unsafe impl Sync for AlignedBuf {}
 
 impl AlignedBuf {
     fn layout(len: usize) -> Layout {
-        Layout::from_size_align(len.max(1), ALIGN).expect("length of a buffer fits isize")
+        Layout::from_size_align(len.max(1), ALIGN).expect("the buffer length must fit in isize")
     }
-    /// Is a buffer of this length a page of its own? Shorter ones share pages with others.
+    /// Whether a buffer of this length comes from the page pool. Shorter ones come from the general allocator.
     fn is_page(len: usize) -> bool {
         len > PAGE / 2 && len <= PAGE
     }
-    /// `len` bytes to be overwritten: zeros, or what an earlier buffer held. For what fills all of it before anybody reads.
+    /// Allocates `len` bytes that are either zero or left over from an earlier buffer. The caller must overwrite all of
+    /// them before they are read.
     pub fn unwritten(len: usize) -> AlignedBuf {
         if large::is_large(len) {
             AlignedBuf { ptr: large::take(len), len }
@@ -43,7 +45,7 @@ impl AlignedBuf {
             Self::zeroed(len)
         }
     }
-    /// `len` zero bytes.
+    /// Allocates `len` zero bytes.
     pub fn zeroed(len: usize) -> AlignedBuf {
         if large::is_large(len) || Self::is_page(len) {
             let mut b = Self::unwritten(len);
@@ -58,13 +60,13 @@ impl AlignedBuf {
         }
         AlignedBuf { ptr, len }
     }
-    /// A copy of `data`.
+    /// Allocates a copy of `data`.
     pub fn from_slice(data: &[u8]) -> AlignedBuf {
         let mut b = Self::unwritten(data.len());
         b.copy_from_slice(data);
         b
     }
-    /// Shares it from now on.
+    /// Converts the buffer into shared, immutable bytes without copying.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -90,14 +92,14 @@ impl DerefMut for AlignedBuf {
 impl Drop for AlignedBuf {
     fn drop(&mut self) {
         if Self::is_page(self.len) {
-            // SAFETY: taken in `unwritten`, as the same length says, and nobody sees it after this.
+            // SAFETY: a buffer of this length came from the page pool in `unwritten`, and is not used again.
             return unsafe { pages::give(self.ptr) };
         }
         if large::is_large(self.len) {
-            // SAFETY: taken in `unwritten`, as the same length says, and nobody sees it after this.
+            // SAFETY: a buffer of this length came from a slab in `unwritten`, and is not used again.
             return unsafe { large::give(self.ptr, self.len) };
         }
-        // SAFETY: allocated in `zeroed` with this very layout.
+        // SAFETY: allocated in `zeroed` with the same layout.
         unsafe { dealloc(self.ptr, Self::layout(self.len)) }
     }
 }

@@ -1,10 +1,10 @@
-//! The only clock of a process: boot time, which goes on while the host is suspended.
+//! The process clock. All timing uses CLOCK_BOOTTIME, which keeps running while the host is suspended.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::{SystemTime, UNIX_EPOCH};
 use types::Nanos;
 
-/// Now, in nanoseconds since the host booted. Never goes back; comparable only on this host and in this boot.
+/// Nanoseconds since the host booted. Monotonic, and comparable only within one boot of one host.
 pub fn now() -> Nanos {
     let t = clock_gettime(ClockId::Boottime);
     Nanos(t.tv_sec as u64 * 1_000_000_000 + t.tv_nsec as u64)
@@ -18,7 +18,7 @@ pub fn wall_base() -> i64 {
         let after = now();
         (after.since(before), wall.saturating_sub_unsigned(after.0))
     };
-    // The thread may be preempted between two readings, so the fastest sample counts.
+    // The thread may be preempted between two readings, so use the fastest of three samples.
     sample().min(sample()).min(sample()).1
 }
 
@@ -37,7 +37,7 @@ pub fn process_cpu() -> Nanos {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn rises_with_real_time() {
+    fn advances_with_real_time() {
         let a = super::now();
         std::thread::sleep(std::time::Duration::from_millis(5));
         let b = super::now();

@@ -10,14 +10,14 @@ const BTRFS: u32 = 0x9123_683e;
 const ZFS: u32 = 0x2fc1_2fc1;
 const BCACHEFS: u32 = 0xca45_1a4e;
 
-/// What an overwrite of a file does.
+/// How a file system handles an overwrite of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Overwrite {
-    /// It needs no free space.
+    /// In place, so it needs no free space.
     InPlace,
-    /// The same, unless a snapshot shares the block: a copy-on-write file system with the NOCOW attribute set.
+    /// In place unless a snapshot shares the block: a copy-on-write file system with the NOCOW attribute set.
     InPlaceUnlessShared,
-    /// It needs free space.
+    /// By copy-on-write, so it needs free space.
     Copies,
 }
 
@@ -25,14 +25,15 @@ fn is_cow_file_system(fd: impl AsFd) -> bool {
     fstatfs(fd).is_ok_and(|s| [BTRFS, ZFS, BCACHEFS].contains(&(s.f_type as u32)))
 }
 
-/// Sets the NOCOW attribute on an empty file, where the file system has it. [`overwrite_of`] reports a failure.
+/// Sets the NOCOW attribute on an empty file, if the file system supports it. Errors are ignored; [`overwrite_of`]
+/// shows whether it worked.
 pub(crate) fn disable(fd: impl AsFd) {
     if is_cow_file_system(&fd) {
         let _ = ioctl_getflags(&fd).and_then(|flags| ioctl_setflags(&fd, flags | IFlags::NOCOW));
     }
 }
 
-/// What an overwrite of the file at `path` does.
+/// Returns how the file system handles an overwrite of the file at `path`.
 pub fn overwrite_of(path: &Path) -> std::io::Result<Overwrite> {
     let file = std::fs::File::open(path)?;
     Ok(if !is_cow_file_system(&file) {

@@ -1,85 +1,67 @@
-//! A folder of files on one disk: blocking while a store opens, by completions afterwards.
+//! The disk interface: a directory of files, accessed with blocking calls while a store opens and through completions
+//! afterwards.
 //!
-//! Rules that every implementation keeps and every store may build on:
-//! * Operations may complete in any order. A store never submits overlapping writes, or a read over a write, at once.
-//! * A completed write is visible to later reads. It is durable only after a [`DiskOp::Flush`] of that file that was
-//!   submitted after the write's completion has itself completed.
-//! * After a power cut each 4 KiB block of a write that was not flushed holds its old or its new content, independently;
-//!   a block may also be torn at 512-byte sectors.
-//! * A created file, its size and its zeros are durable when its creation completes; a removal when it completes.
-//! * An error on write or flush is final for the disk: the store stops and reports, it never retries a flush.
+//! Every implementation guarantees the following, and every store may rely on it:
+//! * Operations may complete in any order. A store never has overlapping writes, or a read that overlaps a write, in
+//!   flight.
+//! * A completed write is visible to later reads. It is durable only once a [`DiskOp::Flush`] of the file, submitted
+//!   after the write completed, has itself completed.
+//! * After a power cut, each 4 KiB block of an unflushed write independently holds its old or its new content. A block
+//!   may also be torn at 512-byte sector boundaries.
+//! * When a creation completes, the file, its size and its zeros are durable. When a removal completes, it is durable.
+//! * A write or flush error is fatal for the disk: the store stops and reports it, and never retries a flush.
 
 use bytes::Bytes;
-use std::fmt;
 
-/// An open file of a [`Folder`].
+/// An open file in a [`Directory`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileId(pub u32);
 
-/// Names an operation in flight; chosen by the store, unique among those in flight.
+/// Identifies an operation. The store chooses it, and it must be unique among the operations in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Tag(pub u64);
 
-/// What a store asks of the disk. Offsets and lengths are multiples of 4096.
+/// A disk operation. Offsets and lengths are multiples of 4096.
 #[derive(Clone, Debug)]
 pub enum DiskOp {
-    /// Read `len` bytes at `offset`. Result: [`DiskDone::Data`].
-    Read {
-        /// Where from.
-        file: FileId,
-        /// Byte offset.
-        offset: u64,
-        /// Bytes.
-        len: u32,
-    },
-    /// Write `data`, one piece after the other, at `offset`. Each piece is a multiple of 4096 bytes; pieces that start
-    /// at an aligned address are written without a copy. Result: [`DiskDone::Ok`].
-    Write {
-        /// Where to.
-        file: FileId,
-        /// Byte offset.
-        offset: u64,
-        /// Contents.
-        data: Vec<Bytes>,
-    },
-    /// Make all writes of `file` that have completed durable. Result: [`DiskDone::Ok`].
-    Flush {
-        /// Which file.
-        file: FileId,
-    },
-    /// Create a file of `size` zero bytes, allocated on the disk and durable. Result: [`DiskDone::Created`].
+    /// Reads `len` bytes at `offset`. Completes with [`DiskDone::Data`].
+    Read { file: FileId, offset: u64, len: u32 },
+    /// Writes the buffers of `data` consecutively at `offset`. Each buffer is a multiple of 4096 bytes long, and those
+    /// at aligned addresses are written without copying. Completes with [`DiskDone::Ok`].
+    Write { file: FileId, offset: u64, data: Vec<Bytes> },
+    /// Makes all completed writes to `file` durable. Completes with [`DiskDone::Ok`].
+    Flush { file: FileId },
+    /// Durably creates a file of `size` zero bytes and allocates its space. Completes with [`DiskDone::Created`].
     Create {
-        /// Name within the folder.
+        /// The name within the directory.
         name: String,
-        /// Bytes.
         size: u64,
     },
-    /// Remove a file durably; it must not be used any more. Result: [`DiskDone::Ok`].
+    /// Durably removes a file, which must not be used afterwards. Completes with [`DiskDone::Ok`].
     Remove {
-        /// Name within the folder.
+        /// The name within the directory.
         name: String,
     },
 }
 
-/// How an operation ended.
+/// The result of a [`DiskOp`].
 #[derive(Clone, Debug)]
 pub enum DiskDone {
-    /// Done.
     Ok,
-    /// Done, and this is what was read (starting at an aligned address).
+    /// The data that was read, at an aligned address.
     Data(Bytes),
-    /// Done; the new file.
+    /// The id of the new file.
     Created(FileId),
-    /// Not done.
     Failed(DiskError),
 }
 
 /// Why an operation failed.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{detail}")]
 pub struct DiskError {
-    /// What kind, as far as a store can act on it.
+    /// The category of the failure, for the store to act on.
     pub kind: DiskErrorKind,
-    /// What was tried on what, and what the system said.
+    /// The message: the operation, the file and the system error.
     pub detail: String,
 }
 /// Kinds of failure that a store treats differently.
@@ -91,17 +73,11 @@ pub enum DiskErrorKind {
     Missing,
     /// Not permitted, or read-only.
     Denied,
-    /// Anything else: the disk is not to be trusted any more.
+    /// Any other error. The disk can no longer be trusted.
     Io,
 }
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.detail)
-    }
-}
-impl std::error::Error for DiskError {}
 
-/// Blocking access to the same folder, only while a store is formatted or opened.
+/// Blocking access to a store's directory, used only while the store is formatted or opened.
 pub trait Folder {
     /// Names and sizes of all files, sorted by name.
     fn list(&mut self) -> Result<Vec<(String, u64)>, DiskError>;
@@ -109,7 +85,7 @@ pub trait Folder {
     fn create(&mut self, name: &str, size: u64) -> Result<FileId, DiskError>;
     /// Opens an existing file. Opening the same name twice gives the same id.
     fn open(&mut self, name: &str) -> Result<FileId, DiskError>;
-    /// Bytes of an open file.
+    /// The size of an open file in bytes.
     fn size(&mut self, file: FileId) -> Result<u64, DiskError>;
     /// Reads exactly `len` bytes.
     fn read(&mut self, file: FileId, offset: u64, len: usize) -> Result<Bytes, DiskError>;
@@ -121,12 +97,12 @@ pub trait Folder {
     fn remove(&mut self, name: &str) -> Result<(), DiskError>;
 }
 
-/// Memory that outlives the process but not the host's power: /dev/shm in production.
+/// Memory that survives a process crash but not a power loss. In production it is a file in /dev/shm.
 pub trait Ring: Send {
-    /// Its size in bytes, a multiple of 4096.
+    /// The size in bytes, a multiple of 4096.
     fn size(&self) -> usize;
-    /// Reads `len` bytes at `offset` (no wrap).
+    /// Reads `len` bytes at `offset`, without wrapping around.
     fn read(&self, offset: usize, len: usize) -> Vec<u8>;
-    /// Copies `data` to `offset` (no wrap). When it returns, the bytes survive the death of this process.
+    /// Copies `data` to `offset`, without wrapping around. Once this returns, the bytes survive a crash of the process.
     fn write(&mut self, offset: usize, data: &[u8]);
 }

@@ -1,24 +1,23 @@
-//! What a node asks of its disk, and how long that takes.
+//! Measures the I/O load and latency of a node's disk.
 
 use crate::disk::{DiskOp, Tag};
 use std::collections::HashMap;
 use types::Nanos;
 use wire::load::{Load, Meter, Work};
 
-/// Measures it. What makes and removes files counts as time only.
+/// Tracks disk operations. File creation and removal count only towards the busy time.
 pub struct DiskLoad {
     meter: Meter,
     open: HashMap<Tag, (Nanos, Option<(Work, u64)>)>,
-    /// Something has been under way since then, as far as it is not noted yet.
+    /// The start of the busy time that has not been recorded yet.
     busy: Nanos,
 }
 
 impl DiskLoad {
-    /// Nothing is under way.
     pub fn new(now: Nanos) -> DiskLoad {
         DiskLoad { meter: Meter::new(now), open: HashMap::new(), busy: now }
     }
-    /// A request goes to the disk.
+    /// Records that an operation was submitted.
     pub fn begins(&mut self, now: Nanos, tag: Tag, op: &DiskOp) {
         if self.open.is_empty() {
             self.busy = now;
@@ -31,7 +30,7 @@ impl DiskLoad {
         };
         self.open.insert(tag, (now, work));
     }
-    /// It is answered.
+    /// Records that an operation completed.
     pub fn ends(&mut self, now: Nanos, tag: Tag) {
         let Some((since, work)) = self.open.remove(&tag) else { return };
         if let Some((work, bytes)) = work {
@@ -41,7 +40,7 @@ impl DiskLoad {
             self.meter.was_busy(now, now.since(self.busy));
         }
     }
-    /// The sums.
+    /// Returns the totals, including the busy time of operations still in flight.
     pub fn load(&mut self, now: Nanos) -> Load {
         if !self.open.is_empty() {
             self.meter.was_busy(now, now.since(self.busy));
@@ -57,7 +56,7 @@ mod tests {
     use crate::disk::FileId;
 
     #[test]
-    fn time_with_something_under_way_counts_once() {
+    fn overlapping_operations_count_once_as_busy_time() {
         let at = Nanos::from_millis;
         let (mut d, file) = (DiskLoad::new(at(0)), FileId(1));
         d.begins(at(100), Tag(1), &DiskOp::Read { file, offset: 0, len: 4096 });
@@ -65,7 +64,7 @@ mod tests {
         d.ends(at(300), Tag(1));
         d.ends(at(400), Tag(2));
         d.begins(at(800), Tag(3), &DiskOp::Remove { name: "x".into() });
-        d.load(at(900)); // what is under way is noted whenever somebody asks
+        d.load(at(900)); // a query records the busy time of in-flight operations
         let l = d.load(at(1000));
         assert_eq!(
             (l.reads, l.read_bytes, l.flushes, l.busy, l.slowest, l.waited),

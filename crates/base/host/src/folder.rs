@@ -1,8 +1,7 @@
-//! A folder of real files: opened and read with blocking calls, and the table of open files that [`crate::real::RealDisk`]
-//! shares.
+//! A directory of real files: blocking access, and the table of open files shared with [`crate::real::RealDisk`].
 //!
-//! A file under creation is called `NAME.creating` until its zeros are durable, so that a crash in between leaves either
-//! the whole file or none.
+//! A new file is named `NAME.creating` until its zeros are durable, so that a crash leaves either a complete file or
+//! none.
 
 use crate::buffer::{ALIGN, AlignedBuf};
 use crate::disk::{DiskError, DiskErrorKind, FileId, Folder};
@@ -19,19 +18,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 const CREATING: &str = ".creating";
-/// Bytes written at once where data is copied or zeros are written.
+/// The size of each write when copying data or writing zeros.
 const STEP: usize = 1 << 20;
 
-/// How the zeros of a new file come about.
+/// How a new file is filled with zeros.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Zeros {
-    /// They are written, so that no later flush has to wait for the file system's own journal: for logs.
+    /// The zeros are written, so that later flushes need not wait for the file system's journal. Used for logs.
     Written,
-    /// Its blocks are only set aside, where the file system can do that: for bulk data, which would else be written twice.
+    /// The blocks are only allocated, if the file system supports that. Used for bulk data, which would otherwise be
+    /// written twice.
     Allocated,
 }
 
-/// A file as the disk sees it. Its size never changes while it is open.
+/// An open file. Its size never changes while it is open.
 pub(crate) struct OpenFile {
     path: PathBuf,
     fd: OwnedFd,
@@ -39,16 +39,16 @@ pub(crate) struct OpenFile {
     size: u64,
 }
 
-/// A folder. Clones share its open files.
+/// An open directory. Clones share its table of open files.
 #[derive(Clone)]
 pub struct RealFolder(Arc<Shared>);
 
 struct Shared {
     path: PathBuf,
     fd: OwnedFd,
-    /// Try O_DIRECT.
+    /// Whether to try O_DIRECT.
     direct: bool,
-    /// Bytes that new files leave free.
+    /// File creation must leave this many bytes free on the file system.
     reserve: u64,
     table: Mutex<Table>,
 }
@@ -60,33 +60,38 @@ struct Table {
 }
 
 impl OpenFile {
-    /// Is `len` bytes at `offset` a range of whole blocks within the file?
+    /// Checks that `len` bytes at `offset` are block-aligned and within the file.
     pub(crate) fn check(&self, what: &str, offset: u64, len: u64) -> Result<(), DiskError> {
         let aligned = offset.is_multiple_of(ALIGN as u64) && len.is_multiple_of(ALIGN as u64);
         if !aligned {
-            let why = format!("{len} bytes at {offset} are not whole blocks of {ALIGN}");
+            let why = format!("{len} bytes at offset {offset} are not whole blocks of {ALIGN} bytes");
             return Err(wrong(DiskErrorKind::Io, what, &self.path, &why));
         }
         self.within(what, offset, len)
     }
     fn within(&self, what: &str, offset: u64, len: u64) -> Result<(), DiskError> {
         if offset.checked_add(len).is_none_or(|end| end > self.size) {
-            let why = format!("{len} bytes at {offset} reach past its end at {}", self.size);
+            let why = format!("{len} bytes at offset {offset} extend past the end of the file at {}", self.size);
             return Err(wrong(DiskErrorKind::Io, what, &self.path, &why));
         }
         Ok(())
     }
-    /// Error `e` of `what` at `offset`.
+    /// Returns the error for operation `what` at `offset` having failed with `e`.
     pub(crate) fn failed(&self, what: &str, offset: u64, e: Errno) -> DiskError {
         let mut error = failed(what, &self.path, e);
         error.detail.push_str(&format!(" (at byte {offset})"));
         error
     }
-    /// The file ended before `offset`, although it was longer when it was opened.
+    /// Returns the error for a file that ends at `offset` although it was longer when it was opened.
     pub(crate) fn ended(&self, what: &str, offset: u64) -> DiskError {
-        wrong(DiskErrorKind::Io, what, &self.path, &format!("ends at byte {offset}, opened with {} bytes", self.size))
+        wrong(
+            DiskErrorKind::Io,
+            what,
+            &self.path,
+            &format!("unexpected end of file at byte {offset} (it had {} bytes when opened)", self.size),
+        )
     }
-    /// Pieces as this file takes them.
+    /// Aligns the buffers if the file uses direct I/O.
     pub(crate) fn fit(&self, data: Vec<Bytes>) -> Vec<Bytes> {
         if self.direct { pieces::align(data) } else { data }
     }
@@ -112,7 +117,7 @@ impl OpenFile {
         Ok(AlignedBuf::from_slice(&buf[before..before + len]).freeze())
     }
 
-    /// Writes whole blocks, one piece after the other.
+    /// Writes the buffers consecutively. The range must be block-aligned.
     pub(crate) fn write_at(&self, offset: u64, data: Vec<Bytes>) -> Result<(), DiskError> {
         let total: usize = data.iter().map(Bytes::len).sum();
         self.check("write", offset, total as u64)?;
@@ -150,8 +155,8 @@ fn retry<T>(mut call: impl FnMut() -> Result<T, Errno>) -> Result<T, Errno> {
     }
 }
 
-/// Does direct I/O on this file work with buffers and offsets of [`ALIGN`]? Kernels before 6.1 do not say; there
-/// opening with O_DIRECT is answer enough.
+/// Whether direct I/O on this file works with buffers and offsets aligned to [`ALIGN`]. Kernels before 6.1 do not
+/// report this; there, a successful open with O_DIRECT is taken as sufficient.
 fn direct_fits(fd: &OwnedFd) -> bool {
     match fs::statx(fd, "", AtFlags::EMPTY_PATH, fs::StatxFlags::DIOALIGN) {
         Ok(s) if s.stx_mask & fs::StatxFlags::DIOALIGN.bits() != 0 => {
@@ -163,13 +168,15 @@ fn direct_fits(fd: &OwnedFd) -> bool {
 }
 
 impl RealFolder {
-    /// Opens the folder, which must exist, and removes what an interrupted creation left. `direct`: use O_DIRECT where
-    /// the file system takes it. `reserve`: bytes that new files leave free on the disk. The caller holds the folder's
-    /// [`crate::lock::FolderLock`].
+    /// Opens an existing directory and removes files left by interrupted creations. The caller must hold its
+    /// [`crate::lock::DirectoryLock`].
+    ///
+    /// If `direct` is set, files use O_DIRECT where the file system supports it. File creation leaves `reserve` bytes
+    /// free.
     pub fn open(path: &Path, direct: bool, reserve: u64) -> Result<RealFolder, DiskError> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let fd =
-            retry(|| fs::openat(fs::CWD, path, flags, Mode::empty())).map_err(|e| failed("open folder", path, e))?;
+            retry(|| fs::openat(fs::CWD, path, flags, Mode::empty())).map_err(|e| failed("open directory", path, e))?;
         let me = RealFolder(Arc::new(Shared {
             path: path.into(),
             fd,
@@ -184,18 +191,18 @@ impl RealFolder {
         }
         Ok(me)
     }
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.0.path
     }
-    /// Does `file` go past the page cache? False for an unknown file.
+    /// Whether `file` bypasses the page cache. False for an unknown file.
     pub fn is_direct(&self, file: FileId) -> bool {
         self.get(file).is_ok_and(|f| f.direct)
     }
 
-    /// Checks that each open file is still what its path names, with its size. Open descriptors keep working after the
-    /// files were deleted, replaced or lazily unmounted, but what is written to them is gone at the next start. A file
-    /// that is being removed by this process fails the check for a moment.
+    /// Checks that the path of each open file still refers to that file, and that its size is unchanged.
+    ///
+    /// Descriptors keep working after a file is deleted, replaced or lazily unmounted, but anything written to them is
+    /// lost at the next start. A file that this process is removing fails the check briefly.
     pub fn check_files(&self) -> Result<(), DiskError> {
         let files: Vec<Arc<OpenFile>> = self.table().files.iter().flatten().cloned().collect();
         for file in files {
@@ -215,12 +222,17 @@ impl RealFolder {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.table.lock().expect("no thread panics while it holds the table of open files")
+        self.0.table.lock().expect("the open file table lock is poisoned")
     }
-    /// The open file called `file`.
+    /// Looks up an open file.
     pub(crate) fn get(&self, file: FileId) -> Result<Arc<OpenFile>, DiskError> {
         self.table().files.get(file.0 as usize).cloned().flatten().ok_or_else(|| {
-            wrong(DiskErrorKind::Missing, "use", &self.0.path, &format!("file {} is not open in this folder", file.0))
+            wrong(
+                DiskErrorKind::Missing,
+                "use",
+                &self.0.path,
+                &format!("file {} is not open in this directory", file.0),
+            )
         })
     }
     fn insert(&self, name: &str, file: OpenFile) -> FileId {
@@ -228,8 +240,7 @@ impl RealFolder {
         if let Some(id) = t.names.get(name) {
             return *id;
         }
-        let id =
-            FileId(u32::try_from(t.files.len()).expect("fewer than 2^32 files are opened in the life of a process"));
+        let id = FileId(u32::try_from(t.files.len()).expect("a process opens fewer than 2^32 files"));
         t.files.push(Some(Arc::new(file)));
         t.names.insert(name.into(), id);
         id
@@ -237,7 +248,7 @@ impl RealFolder {
 
     fn entries(&self) -> Result<Vec<(String, u64)>, DiskError> {
         let error = |e: std::io::Error| {
-            failed("list folder", &self.0.path, e.raw_os_error().map_or(Errno::IO, Errno::from_raw_os_error))
+            failed("list directory", &self.0.path, e.raw_os_error().map_or(Errno::IO, Errno::from_raw_os_error))
         };
         let mut v = Vec::new();
         for entry in std::fs::read_dir(&self.0.path).map_err(error)? {
@@ -245,7 +256,7 @@ impl RealFolder {
             let Ok(name) = entry.file_name().into_string() else { continue };
             let meta = match entry.metadata() {
                 Ok(meta) => meta,
-                // Removed by a helper thread since the folder was read.
+                // A disk thread removed the file after the directory was read.
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
                 Err(e) => return Err(error(e)),
             };
@@ -260,7 +271,7 @@ impl RealFolder {
     fn name_ok(&self, what: &str, name: &str) -> Result<PathBuf, DiskError> {
         let reserved = name == LOCK_NAME || name.ends_with(CREATING) || name == "." || name == "..";
         if name.is_empty() || name.contains(['/', '\0']) || reserved {
-            let why = format!("`{name}` cannot be the name of a store's file");
+            let why = format!("invalid store file name `{name}`");
             return Err(wrong(DiskErrorKind::Denied, what, &self.0.path, &why));
         }
         Ok(self.0.path.join(name))
@@ -280,8 +291,8 @@ impl RealFolder {
     }
 
     fn sync_folder(&self) -> Result<(), DiskError> {
-        step("fsync folder");
-        retry(|| fs::fsync(&self.0.fd)).map_err(|e| failed("flush folder", &self.0.path, e))
+        step("fsync directory");
+        retry(|| fs::fsync(&self.0.fd)).map_err(|e| failed("flush directory", &self.0.path, e))
     }
     fn unlink(&self, name: &str) -> Result<(), DiskError> {
         step("unlink");
@@ -289,69 +300,71 @@ impl RealFolder {
             .map_err(|e| failed("remove", &self.0.path.join(name), e))
     }
 
-    /// Creates `name` durably with `size` zeros, blocking. Used by [`Folder::create`] and by the helper thread.
+    /// Durably creates `name` with `size` zero bytes, blocking. Used by [`Directory::create`] and by the disk threads.
     pub(crate) fn create_file(&self, name: &str, size: u64, zeros: Zeros) -> Result<FileId, DiskError> {
         let path = self.name_ok("create", name)?;
-        let exists = || wrong(DiskErrorKind::Denied, "create", &path, "exists");
+        let exists = || wrong(DiskErrorKind::Denied, "create", &path, "file exists");
         if fs::statat(&self.0.fd, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
             return Err(exists());
         }
         self.leave_some(&path, size)?;
-        let young = format!("{name}{CREATING}");
+        let temp_name = format!("{name}{CREATING}");
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let plain = retry(|| fs::openat(&self.0.fd, young.as_str(), flags, Mode::RUSR | Mode::WUSR))
+        let plain = retry(|| fs::openat(&self.0.fd, temp_name.as_str(), flags, Mode::RUSR | Mode::WUSR))
             .map_err(|e| failed("create", &path, e))?;
         crate::cow::disable(&plain);
-        let made = self.fill(&plain, &young, &path, size, zeros).and_then(|()| {
-            // Before the rename: a file that cannot be opened must not stay under its final name.
-            let opened = self.open_fd(&young, &path)?;
+        let made = self.fill(&plain, &temp_name, &path, size, zeros).and_then(|()| {
+            // Open before renaming, so that a file that cannot be opened never gets its final name.
+            let opened = self.open_fd(&temp_name, &path)?;
             step("rename");
-            match fs::renameat_with(&self.0.fd, young.as_str(), &self.0.fd, name, RenameFlags::NOREPLACE) {
+            match fs::renameat_with(&self.0.fd, temp_name.as_str(), &self.0.fd, name, RenameFlags::NOREPLACE) {
                 Ok(()) => Ok(()),
-                // File systems without the flag: the existence check above and the folder's lock stand in for it.
-                Err(Errno::INVAL | Errno::NOSYS) => {
-                    fs::renameat(&self.0.fd, young.as_str(), &self.0.fd, name).map_err(|e| failed("create", &path, e))
-                }
+                // If the file system lacks the flag, rely on the existence check above and on the directory lock.
+                Err(Errno::INVAL | Errno::NOSYS) => fs::renameat(&self.0.fd, temp_name.as_str(), &self.0.fd, name)
+                    .map_err(|e| failed("create", &path, e)),
                 Err(Errno::EXIST) => Err(exists()),
                 Err(e) => Err(failed("create", &path, e)),
             }
             .map(|()| opened)
         });
         let (fd, direct) = made.inspect_err(|_| {
-            // Best effort: what stays is removed when the folder is opened next time.
-            let _ = self.unlink(&young);
+            // Best effort: a leftover is removed the next time the directory is opened.
+            let _ = self.unlink(&temp_name);
         })?;
         self.sync_folder()?;
         Ok(self.insert(name, OpenFile { path, fd, direct, size }))
     }
 
-    /// Others may need what is left of the disk more: a log beside this store that cannot grow stops everybody.
+    /// Fails if a file of `size` bytes would use the reserved space. A Raft log on the same disk may need that space,
+    /// and the whole cluster stops if the log cannot grow.
     fn leave_some(&self, path: &Path, size: u64) -> Result<(), DiskError> {
         let reserve = self.0.reserve;
         if reserve == 0 || size == 0 {
             return Ok(());
         }
-        let disk = retry(|| fs::fstatvfs(&self.0.fd)).map_err(|e| failed("look at the disk of", path, e))?;
+        let disk = retry(|| fs::fstatvfs(&self.0.fd)).map_err(|e| failed("query the free space for", path, e))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         if free < size.saturating_add(reserve) {
-            let why = format!("{free} bytes are free there, and {reserve} are left for others; free space there");
+            let why = format!(
+                "{free} bytes are free and {reserve} are reserved for other uses; free space on that file system"
+            );
             return Err(wrong(DiskErrorKind::Full, "create", path, &why));
         }
         Ok(())
     }
 
-    fn fill(&self, plain: &OwnedFd, young: &str, path: &Path, size: u64, zeros: Zeros) -> Result<(), DiskError> {
+    fn fill(&self, plain: &OwnedFd, temp_name: &str, path: &Path, size: u64, zeros: Zeros) -> Result<(), DiskError> {
         let error = |e| failed("create", path, e);
         if size > 0 {
             step("fallocate");
             match retry(|| fs::fallocate(plain, FallocateFlags::empty(), 0, size)) {
                 Ok(()) if zeros == Zeros::Allocated => return retry(|| fs::fsync(plain)).map_err(error),
                 Ok(()) => {}
-                // The zeros below allocate as well, only less contiguously.
+                // Writing the zeros below also allocates the blocks, though less contiguously.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => fs::ftruncate(plain, size).map_err(error)?,
                 Err(e) => return Err(error(e)),
             }
-            let (fd, _) = self.open_fd(young, path)?;
+            let (fd, _) = self.open_fd(temp_name, path)?;
             let zeros = AlignedBuf::zeroed(STEP);
             let whole = size - size % ALIGN as u64;
             step("zeros");
@@ -374,7 +387,7 @@ impl RealFolder {
             let mut t = self.table();
             t.names.remove(name).and_then(|id| t.files[id.0 as usize].take())
         };
-        // The last close frees the blocks and may take long, so it happens outside of the table's lock.
+        // The last close frees the blocks and can be slow, so it happens outside the table lock.
         drop(open);
         self.sync_folder()
     }
@@ -409,7 +422,8 @@ impl Folder for RealFolder {
         let file = self.get(file)?;
         file.check("write", offset, data.len() as u64)?;
         for (i, part) in data.chunks(STEP).enumerate() {
-            // The bytes are borrowed, a write owns its pieces: this copy is the price, and opening a store is not hot.
+            // A write must own its buffers, so this copies. That is acceptable because opening a store is not a hot
+            // path.
             file.write_at(offset + (i * STEP) as u64, vec![AlignedBuf::from_slice(part).freeze()])?;
         }
         Ok(())
@@ -422,7 +436,7 @@ impl Folder for RealFolder {
     }
 }
 
-/// Tests see here in which order durability was asked for.
+/// Records the order of file system calls, so that tests can check the durability sequence.
 #[cfg(test)]
 pub(crate) mod steps {
     std::thread_local!(pub(crate) static TAKEN: std::cell::RefCell<Vec<&'static str>> = const { std::cell::RefCell::new(Vec::new()) });
@@ -444,31 +458,31 @@ mod tests {
     }
 
     #[test]
-    fn creation_and_removal_ask_for_durability_in_the_right_order() {
-        // Beside the test binary: a real file system, which the system's folder for temporary files often is not.
+    fn creation_and_removal_sync_in_the_right_order() {
+        // Use the test binary's directory, because the temporary directory is often not on a real disk.
         let exe = std::env::current_exe().unwrap();
-        let path = exe.parent().unwrap().join(format!("folder-{}", std::process::id()));
+        let path = exe.parent().unwrap().join(format!("directory-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();
         for direct in [true, false] {
             let mut f = RealFolder::open(&path, direct, 0).unwrap();
             taken();
-            // A size that is no whole number of blocks: the tail cannot be written directly.
+            // The size is not block-aligned, so the tail cannot be written with direct I/O.
             let size = (3 << 20) + 4096 + 100;
             let id = f.create("a", size).unwrap();
-            assert_eq!(taken(), ["fallocate", "zeros", "fsync file", "rename", "fsync folder"]);
+            assert_eq!(taken(), ["fallocate", "zeros", "fsync file", "rename", "fsync directory"]);
             assert_eq!(f.is_direct(id), direct);
             let meta = std::fs::metadata(path.join("a")).unwrap();
             assert_eq!(meta.len(), size);
-            assert!(meta.blocks() * 512 >= size, "blocks are allocated");
+            assert!(meta.blocks() * 512 >= size, "the blocks must be allocated");
             assert!(f.read(id, 0, size as usize).unwrap().iter().all(|b| *b == 0));
             f.remove("a").unwrap();
-            assert_eq!(taken(), ["unlink", "fsync folder"]);
+            assert_eq!(taken(), ["unlink", "fsync directory"]);
         }
         std::fs::remove_dir_all(&path).unwrap();
     }
 
     #[test]
-    fn unaligned_memory_is_written_too() {
+    fn unaligned_buffers_can_be_written() {
         let exe = std::env::current_exe().unwrap();
         let path = exe.parent().unwrap().join(format!("unaligned-{}", std::process::id()));
         std::fs::create_dir_all(&path).unwrap();

@@ -1,6 +1,8 @@
-//! Large buffers, cut from huge pages. Such a buffer is one piece of physical memory: a disk gets one segment for it instead of one
-//! for each 4 KiB, and direct I/O pins it in one step. They go around, for what a network or disk read fills completely need not
-//! be made zero before. Only lengths that are powers of two, as those of bulk transfers are: none takes more memory than it holds.
+//! A pool of large buffers, carved from huge pages.
+//!
+//! Each buffer is physically contiguous, so the disk gets one segment instead of one per 4 KiB, and direct I/O pins it
+//! in one step. Buffers are reused without zeroing, because network and disk reads overwrite them completely. Only
+//! power-of-two lengths are pooled, as used by bulk transfers, so no memory is lost to rounding.
 
 use crate::buffer::ALIGN;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
@@ -9,30 +11,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::c_void;
 use std::sync::{Mutex, MutexGuard};
 
-/// Shortest and longest of them, bytes: a unit, and the largest piece of a transfer.
+/// The smallest pooled length (one page map unit). The largest is that of the biggest transfer.
 const LEAST: usize = 64 << 10;
 const MOST: usize = 1 << 20;
 const LENGTHS: usize = (MOST / LEAST).trailing_zeros() as usize + 1;
-/// Bytes of a slab: a huge page where pages have 4 KiB.
+/// The size of a slab: one huge page on systems with 4 KiB pages.
 const SLAB: usize = 2 << 20;
-/// Slabs that are kept though nobody uses anything of them.
+/// The number of completely unused slabs that are retained.
 const KEEP: usize = 8;
 
-/// A bit for each [`LEAST`] bytes of a slab.
+/// A bitmap with one bit for each [`MIN_LEN`] bytes of a slab.
 type Units = u32;
 const _: () = assert!(SLAB / LEAST == Units::BITS as usize);
 
 struct Slab {
     used: Units,
-    /// The memory of what is not used was given back. It is no huge page any more, so nothing more is cut from it.
+    /// The unused parts were returned to the system. The slab is no longer a huge page, so nothing more is allocated
+    /// from it.
     retired: bool,
 }
 impl Slab {
-    /// Where `len` bytes are free, at a multiple of `len`: short buffers then leave room for long ones.
+    /// Finds `len` free bytes at a multiple of `len`. The alignment keeps short buffers from fragmenting the space for
+    /// long ones.
     fn room(&self, len: usize) -> Option<usize> {
         (0..SLAB).step_by(len).find(|at| !self.retired && self.used & units(*at, len) == 0)
     }
-    /// Bytes that can still be cut from it.
+    /// The number of bytes that can still be allocated.
     fn free(&self) -> usize {
         if self.retired { 0 } else { self.used.count_zeros() as usize * LEAST }
     }
@@ -42,13 +46,13 @@ fn units(at: usize, len: usize) -> Units {
 }
 
 struct Slabs {
-    /// By address.
+    /// All slabs, by base address.
     all: BTreeMap<usize, Slab>,
-    /// Those that have room, by length: powers of two from [`LEAST`] to [`MOST`].
+    /// For each size class from [`MIN_LEN`] to [`MAX_LEN`], the slabs with space for such a buffer.
     roomy: [BTreeSet<usize>; LENGTHS],
-    /// How many of them are not used at all.
+    /// The number of completely unused slabs.
     empty: usize,
-    /// Bytes that can still be cut from them.
+    /// The number of bytes that can still be allocated from all slabs.
     free: usize,
 }
 
@@ -56,14 +60,14 @@ impl Slabs {
     const fn new() -> Slabs {
         Slabs { all: BTreeMap::new(), roomy: [const { BTreeSet::new() }; LENGTHS], empty: 0, free: 0 }
     }
-    /// The lowest address first, so that slabs beyond it run empty.
+    /// Allocates from the lowest address first, so that higher slabs become empty.
     fn take(&mut self, len: usize) -> usize {
         let base = self.roomy[(len / LEAST).trailing_zeros() as usize].first().copied();
         let (base, mut slab) = match base {
             Some(base) => (base, self.remove(base)),
             None => (map(), Slab { used: 0, retired: false }),
         };
-        let at = slab.room(len).expect("the slab is new, or listed for this length");
+        let at = slab.room(len).expect("a new or listed slab has space for this length");
         slab.used |= units(at, len);
         self.insert(base, slab);
         base + at
@@ -88,10 +92,10 @@ impl Slabs {
                 continue;
             }
             let mut free = (0..SLAB).step_by(LEAST).filter(|at| slab.used & units(*at, LEAST) == 0);
-            // Locked memory stays, and so may as well be used.
+            // Locked memory cannot be released, so such a slab stays in use.
             slab.retired = free.all(|at| discard(base + at, LEAST));
             if slab.retired {
-                // Or the kernel fills the holes again, to have its huge page.
+                // Otherwise the kernel would refill the holes to rebuild the huge page.
                 advise(base, Advice::LinuxNoHugepage);
             }
             self.insert(base, slab);
@@ -99,8 +103,8 @@ impl Slabs {
     }
 
     fn insert(&mut self, base: usize, slab: Slab) {
-        for (n, roomy) in self.roomy.iter_mut().enumerate() {
-            roomy.extend(slab.room(LEAST << n).map(|_| base));
+        for (n, available) in self.roomy.iter_mut().enumerate() {
+            available.extend(slab.room(LEAST << n).map(|_| base));
         }
         self.empty += usize::from(slab.used == 0);
         self.free += slab.free();
@@ -108,7 +112,7 @@ impl Slabs {
     }
     fn remove(&mut self, base: usize) -> Slab {
         let slab = self.all.remove(&base).expect("a slab is listed until it is unmapped");
-        self.roomy.iter_mut().for_each(|roomy| _ = roomy.remove(&base));
+        self.roomy.iter_mut().for_each(|available| _ = available.remove(&base));
         self.empty -= usize::from(slab.used == 0);
         self.free -= slab.free();
         slab
@@ -118,12 +122,12 @@ impl Slabs {
 fn pointer(address: usize) -> *mut c_void {
     std::ptr::with_exposed_provenance_mut(address)
 }
-/// A slab of zeros at a multiple of its size. Where the kernel has no huge page for it, it is of small ones.
+/// Maps a zeroed slab aligned to its size. It uses small pages if the kernel has no huge page available.
 fn map() -> usize {
     let rights = ProtFlags::READ | ProtFlags::WRITE;
-    // SAFETY: new memory at a place of the kernel's choice.
+    // SAFETY: this creates a new mapping at an address that the kernel chooses.
     let Ok(twice) = (unsafe { mmap_anonymous(std::ptr::null_mut(), 2 * SLAB, rights, MapFlags::PRIVATE) }) else {
-        handle_alloc_error(Layout::from_size_align(SLAB, ALIGN).expect("a slab has a proper size"))
+        handle_alloc_error(Layout::from_size_align(SLAB, ALIGN).expect("the slab layout is valid"))
     };
     let start = twice.expose_provenance();
     let base = start.next_multiple_of(SLAB);
@@ -135,51 +139,50 @@ fn map() -> usize {
     base
 }
 fn unmap(address: usize, len: usize) {
-    // SAFETY: mapped in `map`, and no buffer lies there. A refusal leaves it mapped, which is only more than has to be kept.
+    // SAFETY: the range was mapped in `map` and holds no buffer. On failure it stays mapped, which only wastes memory.
     let _ = unsafe { munmap(pointer(address), len) };
 }
-/// Gives the memory of a free part of a slab back to the system; false: it is refused.
+/// Returns the memory of a free part of a slab to the system. Returns false if the kernel refuses.
 fn discard(address: usize, len: usize) -> bool {
-    // SAFETY: no buffer lies there, and it is whole pages: none are longer than `LEAST`.
+    // SAFETY: the range holds no buffer, and consists of whole pages because no page is larger than `MIN_LEN`.
     unsafe { madvise(pointer(address), len, Advice::LinuxDontNeed) }.is_ok()
 }
-/// Says whether a slab should be a huge page. A kernel without them refuses, which changes nothing.
+/// Advises the kernel whether a slab should be a huge page. Kernels without huge pages reject this, which is harmless.
 fn advise(base: usize, advice: Advice) {
-    // SAFETY: a slab of ours, whose content neither advice changes.
+    // SAFETY: the slab belongs to this module, and neither advice changes its content.
     let _ = unsafe { madvise(pointer(base), SLAB, advice) };
 }
 
 static SLABS: Mutex<Slabs> = Mutex::new(Slabs::new());
 
 fn slabs() -> MutexGuard<'static, Slabs> {
-    SLABS.lock().expect("nothing panics while it holds the slabs")
+    SLABS.lock().expect("the slab lock is poisoned")
 }
 
-/// Does a buffer of this length go around?
+/// Whether buffers of this length come from this pool.
 pub(crate) fn is_large(len: usize) -> bool {
     len.is_power_of_two() && (LEAST..=MOST).contains(&len)
 }
 
-/// `len` bytes with anything in them, zeros or what an earlier buffer held; the caller's until they are given back. One of
-/// the lengths of [`is_large`].
+/// Allocates `len` bytes that are zero or left over from an earlier buffer. `len` must satisfy [`is_large`].
 pub(crate) fn take(len: usize) -> *mut u8 {
     pointer(slabs().take(len)).cast()
 }
 
-/// Takes them back.
+/// Returns a buffer to the pool.
 ///
 /// # Safety
-/// They are from [`take`] for the same length, and nobody uses them any more.
+/// `ptr` must come from [`allocate`] with the same `len`, and must not be used afterwards.
 pub(crate) unsafe fn give(ptr: *mut u8, len: usize) {
     slabs().give(ptr.addr(), len);
 }
 
-/// Bytes that have memory and that nobody uses.
+/// The number of bytes that are resident but unused.
 pub(crate) fn unused() -> usize {
     slabs().free
 }
 
-/// Their memory goes back to the system.
+/// Returns all unused memory to the system.
 pub(crate) fn release() {
     slabs().release();
 }
@@ -191,10 +194,10 @@ mod tests {
     use crate::pages::PAGE;
 
     fn bytes<'a>(address: usize, len: usize) -> &'a mut [u8] {
-        // SAFETY: the tests name only buffers that they have taken, and one at a time.
+        // SAFETY: the tests pass only buffers that they have allocated, one at a time.
         unsafe { std::slice::from_raw_parts_mut(pointer(address).cast(), len) }
     }
-    /// Bytes of a slab that have memory (mincore(2)).
+    /// The number of resident bytes of a slab, according to mincore(2).
     fn resident(base: usize) -> usize {
         let mut pages = [0u8; SLAB / PAGE];
         // SAFETY: there is a byte for each page of the range.
@@ -203,14 +206,14 @@ mod tests {
     }
 
     #[test]
-    fn the_lengths_that_go_around() {
+    fn only_powers_of_two_in_range_are_pooled() {
         let all: Vec<usize> = (0..=2 * MOST).filter(|n| is_large(*n)).collect();
         assert_eq!(all, (0..LENGTHS).map(|n| LEAST << n).collect::<Vec<_>>());
         assert_eq!(all, [64 << 10, 128 << 10, 256 << 10, 512 << 10, 1 << 20]);
     }
 
     #[test]
-    fn what_is_wanted_zero_is_zero() {
+    fn zeroed_buffers_are_zero_after_reuse() {
         for _ in 0..3 {
             let mut all: Vec<AlignedBuf> = (0..20).map(|i| AlignedBuf::zeroed(MOST >> (i % LENGTHS))).collect();
             assert!(all.iter().all(|b| b.as_ptr().addr().is_multiple_of(ALIGN) && b.iter().all(|x| *x == 0)));
@@ -219,12 +222,12 @@ mod tests {
     }
 
     #[test]
-    fn buffers_keep_their_bytes_whatever_happens_beside_them() {
-        let (mut slabs, mut held, mut chance) = (Slabs::new(), Vec::new(), 1u64);
+    fn buffers_are_unaffected_by_their_neighbors() {
+        let (mut slabs, mut held, mut rng) = (Slabs::new(), Vec::new(), 1u64);
         for step in 0..4000usize {
             // Knuth's generator (volume 2, 3.3.4).
-            chance = chance.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
-            let draw = (chance >> 33) as usize;
+            rng = rng.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
+            let draw = (rng >> 33) as usize;
             if draw % 200 >= held.len() {
                 let len = LEAST << (draw / 200 % LENGTHS);
                 let address = slabs.take(len);
@@ -247,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_stays_does_not_keep_the_memory_of_its_slab() {
+    fn one_live_buffer_does_not_pin_its_whole_slab() {
         let mut slabs = Slabs::new();
         let all: Vec<usize> = (0..Units::BITS).map(|_| slabs.take(LEAST)).collect();
         assert_eq!(slabs.all.len(), 1);
@@ -260,7 +263,7 @@ mod tests {
         assert_eq!(resident(all[0]), LEAST);
         assert!(bytes(all[1], LEAST).iter().all(|b| *b == 7));
         let next = slabs.take(LEAST);
-        assert!(!all.contains(&next), "it would be of small pages");
+        assert!(!all.contains(&next), "a retired slab must not be reused");
         slabs.give(all[1], LEAST);
         assert_eq!(slabs.all.keys().collect::<Vec<_>>(), [&next]);
     }

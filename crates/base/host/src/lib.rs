@@ -1,8 +1,10 @@
-//! What a core may ask of the machine it runs on. Stores are completion-driven: they return [`disk::DiskOp`]s and are told
-//! their results; they never wait. Only opening a store (recovery) reads synchronously, through [`disk::Folder`].
+//! The interface between the state machines and the machine they run on.
 //!
-//! Two machines: `memory` has a disk that forgets what was not flushed (tests and the simulator run on it); `real`,
-//! `folder`, `shm`, `lock`, `clock`, `boot` and `random` are Linux.
+//! Stores are completion-driven: they emit [`disk::DiskOp`]s, receive the results later, and never block. Only opening
+//! a store (recovery) reads synchronously, through [`disk::Directory`].
+//!
+//! There are two implementations. `memory` is a simulated disk that loses unflushed writes, used by tests and the
+//! simulator. `real`, `directory`, `shm`, `lock`, `clock`, `boot` and `random` use Linux.
 pub mod allocator;
 pub mod boot;
 pub mod buffer;

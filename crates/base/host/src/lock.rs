@@ -1,76 +1,61 @@
-//! One process per folder: a lock that the kernel drops when its holder dies.
+//! Ensures that only one process uses a directory, with a lock that the kernel releases when the process exits.
 
 use rustix::fs::{FlockOperation, Mode, OFlags, flock, ftruncate, openat};
 use rustix::io::{Errno, pread, pwrite};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
-/// Name of the lock's file within a folder.
+/// The name of the lock file within the directory.
 pub const LOCK_NAME: &str = "lock";
 
-/// The folder is ours until this is dropped or the process ends.
+/// Exclusive use of a directory, until this is dropped or the process exits.
 #[derive(Debug)]
 pub struct FolderLock {
     _fd: OwnedFd,
 }
 
-/// Why a folder was not locked.
-#[derive(Debug)]
+/// Why a directory could not be locked.
+#[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process has it.
+    /// Another process holds the lock.
+    #[error("directory `{}` is in use by {}, or choose another directory", directory.display(), describe_holder(directory, *pid))]
     Held {
-        /// Which folder.
-        folder: PathBuf,
-        /// The holder's process id; None while it is just starting.
+        directory: PathBuf,
+        /// The holder's process id, or `None` if it has not written it yet.
         pid: Option<u32>,
     },
-    /// The lock file could not be opened or locked at all.
+    /// The lock file could not be opened or locked.
+    #[error("failed to lock `{}`: {cause}; the directory must exist, be writable and be on a file system that supports flock", path.display())]
     Failed {
         /// The lock file.
         path: PathBuf,
-        /// What the system said.
         cause: io::Error,
     },
 }
-impl fmt::Display for LockError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LockError::Held { folder, pid: Some(pid) } => write!(
-                f,
-                "folder `{}` is in use by process {pid}: stop that process first, or name another folder",
-                folder.display()
-            ),
-            LockError::Held { folder, pid: None } => write!(
-                f,
-                "folder `{}` is in use by a process that is just starting: find it with `fuser {}/{LOCK_NAME}`, or name another folder",
-                folder.display(),
-                folder.display()
-            ),
-            LockError::Failed { path, cause } => write!(
-                f,
-                "lock `{}`: {cause}; the folder must exist, be writable and lie on a file system with flock",
-                path.display()
-            ),
-        }
+
+/// Names the process that holds the lock, and how to stop or find it.
+fn describe_holder(directory: &Path, pid: Option<u32>) -> String {
+    match pid {
+        Some(pid) => format!("process {pid}; stop that process first"),
+        None => format!("a process that is starting; find it with `fuser {}/{LOCK_NAME}`", directory.display()),
     }
 }
-impl std::error::Error for LockError {}
 
 impl FolderLock {
-    /// Takes the lock of `folder` without waiting and writes this process's id into it.
-    pub fn take(folder: &Path) -> Result<FolderLock, LockError> {
-        let path = folder.join(LOCK_NAME);
+    /// Locks `directory` without blocking, and writes the process id to the lock file.
+    pub fn take(directory: &Path) -> Result<FolderLock, LockError> {
+        let path = directory.join(LOCK_NAME);
         let failed = |e: Errno| LockError::Failed { path: path.clone(), cause: e.into() };
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let fd = openat(rustix::fs::CWD, &path, flags, Mode::RUSR | Mode::WUSR).map_err(failed)?;
         match flock(&fd, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(LockError::Held { folder: folder.into(), pid: holder(&fd) }),
+            Err(Errno::WOULDBLOCK) => return Err(LockError::Held { directory: directory.into(), pid: holder(&fd) }),
             Err(e) => return Err(failed(e)),
         }
         match ftruncate(&fd, 0).and_then(|()| pwrite(&fd, format!("{}\n", std::process::id()).as_bytes(), 0)) {
-            // The process id only improves a message; a full disk must not prevent a start.
+            // The process id is only used in an error message, so a full disk must not prevent a start.
             Ok(_) | Err(Errno::NOSPC | Errno::DQUOT) => {}
             Err(e) => return Err(failed(e)),
         }
@@ -89,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_one_is_told_who_holds_it() {
+    fn second_locker_learns_the_holder_pid() {
         let dir = std::env::temp_dir().join(format!("pstorage-lock-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let first = FolderLock::take(&dir).unwrap();
@@ -104,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_holder_holds_nothing() {
+    fn lock_is_released_when_its_holder_dies() {
         let dir = std::env::temp_dir().join(format!("pstorage-lock-dead-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let lock = dir.join(LOCK_NAME);
@@ -114,7 +99,7 @@ mod tests {
             .args(["sleep", "60"])
             .process_group(0)
             .spawn()
-            .expect("util-linux is installed");
+            .expect("failed to run `flock`; install util-linux");
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
         while FolderLock::take(&dir).is_ok() {
             assert!(std::time::Instant::now() < deadline, "the child never took the lock");

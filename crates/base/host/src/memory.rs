@@ -1,22 +1,22 @@
-//! A disk in memory that forgets: what was not flushed may be lost or torn at a power cut. Deterministic: all choices come
-//! from the caller. The simulator, crash-image exploration and unit tests run on it.
+//! An in-memory disk on which unflushed writes may be lost or torn at a power cut. It is deterministic, because the
+//! caller makes all random choices. Used by the simulator, crash image tests and unit tests.
 
 use crate::buffer::AlignedBuf;
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Folder, Ring};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Bytes that the model may tear apart at a power cut.
+/// The granularity in bytes at which a power cut can tear a write.
 pub const SECTOR: usize = 512;
 
 #[derive(Clone, Default)]
 struct File {
     name: String,
-    /// What the platter is known to hold.
+    /// The content that is guaranteed to survive a power cut.
     durable: Vec<u8>,
     /// Completed writes since the last flush, oldest first.
     pending: Vec<(u64, Bytes)>,
-    /// Writes that have left `pending` so far.
+    /// The number of writes that have been removed from `pending`.
     settled: u64,
     removed: bool,
 }
@@ -37,7 +37,7 @@ impl File {
         out
     }
 }
-/// Puts what `data`, written at `at`, covers of `out`, read at `offset`, in its place.
+/// Copies the overlapping part of a write (`data` at `at`) into a read buffer (`out` at `offset`).
 pub(crate) fn overlay(out: &mut [u8], offset: u64, at: u64, data: &[u8]) {
     let (a0, a1) = (offset, offset + out.len() as u64);
     let (b0, b1) = (at, at + data.len() as u64);
@@ -47,14 +47,11 @@ pub(crate) fn overlay(out: &mut [u8], offset: u64, at: u64, data: &[u8]) {
     }
 }
 
-/// Counters and recorded history of a [`MemoryDisk`].
+/// Operation counters of a [`MemoryDisk`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskStats {
-    /// Operations carried out.
     pub reads: u64,
-    /// Writes.
     pub writes: u64,
-    /// Flushes.
     pub flushes: u64,
     /// Bytes written.
     pub written: u64,
@@ -67,46 +64,45 @@ struct Inner {
     capacity: Option<u64>,
 }
 
-/// A folder in memory. Clones share the same contents; [`MemoryDisk::fork`] copies them.
+/// An in-memory directory. Clones share the same contents; [`MemoryDisk::fork`] copies them.
 #[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<Inner>>);
 
 fn missing(name: &str) -> DiskError {
-    DiskError { kind: DiskErrorKind::Missing, detail: format!("open `{name}`: no such file") }
+    DiskError { kind: DiskErrorKind::Missing, detail: format!("failed to open `{name}`: no such file") }
 }
 
 impl MemoryDisk {
-    /// An empty folder.
+    /// Creates an empty directory.
     pub fn new() -> MemoryDisk {
         MemoryDisk::default()
     }
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("no thread panics while it holds a memory disk")
+        self.0.lock().expect("the memory disk lock is poisoned")
     }
     /// An independent copy with the same durable and pending contents.
     pub fn fork(&self) -> MemoryDisk {
         MemoryDisk(Arc::new(Mutex::new(self.lock().clone())))
     }
-    /// What was done so far.
     pub fn stats(&self) -> DiskStats {
         self.lock().stats.clone()
     }
-    /// Bytes that all files together may have; creation beyond it fails with [`DiskErrorKind::Full`].
+    /// Limits the total size of all files. A creation that would exceed it fails with [`DiskErrorKind::Full`].
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
-    /// Number of completed but unflushed writes of all files, oldest first within a file.
+    /// The number of completed but unflushed writes, over all files.
     pub fn pending(&self) -> usize {
         self.lock().files.iter().map(|f| f.pending.len()).sum()
     }
 
-    /// How many writes of `file` have completed: what a flush submitted now promises to make durable.
+    /// The number of completed writes to `file`. A flush submitted now must make these durable.
     pub fn completed(&self, file: FileId) -> u64 {
         let inner = self.lock();
         let f = &inner.files[file.0 as usize];
         f.settled + f.pending.len() as u64
     }
-    /// Makes the first `completed` writes of `file` durable and no later one: the least that a flush may do which was
+    /// Makes exactly the first `completed` writes to `file` durable. This is the minimum required of a flush that was
     /// submitted when [`Self::completed`] returned that number.
     pub fn flush_completed(&self, file: FileId, completed: u64) {
         let mut inner = self.lock();
@@ -115,7 +111,7 @@ impl MemoryDisk {
         let n = completed.saturating_sub(f.settled).min(f.pending.len() as u64);
         f.settle(n as usize);
     }
-    /// Carries out one operation at once.
+    /// Executes an operation immediately.
     pub fn run(&self, op: DiskOp) -> DiskDone {
         let mut me = self.clone();
         let r = match op {
@@ -139,9 +135,9 @@ impl MemoryDisk {
         r.unwrap_or_else(DiskDone::Failed)
     }
 
-    /// The power goes: of every unflushed write each 512-byte sector reaches the platter or not, as `keep` says (called
-    /// once per sector, oldest write first). Reordering is included, because a later write may be kept and an earlier
-    /// one not.
+    /// Simulates a power cut. `keep` is called once for each 512-byte sector of each unflushed write, oldest write
+    /// first, and decides whether the sector survives. This also models reordering, because a later write can survive
+    /// while an earlier one is lost.
     pub fn power_cut(&self, mut keep: impl FnMut() -> bool) {
         let mut inner = self.lock();
         for f in &mut inner.files {
@@ -156,8 +152,8 @@ impl MemoryDisk {
             }
         }
     }
-    /// As [`Self::power_cut`], deciding once per write instead of per sector: `keep` gets the write's index (oldest
-    /// first over all files in order of creation) and its length in bytes and returns how many leading bytes survive.
+    /// Like [`Self::power_cut`], but decides per write. `keep` receives the write's index (by file in creation order,
+    /// then oldest first) and its length, and returns how many leading bytes survive.
     pub fn power_cut_writes(&self, mut keep: impl FnMut(usize, usize) -> usize) {
         let mut inner = self.lock();
         let mut n = 0;
@@ -170,10 +166,10 @@ impl MemoryDisk {
             }
         }
     }
-    /// Damages the durable content of `name`: XORs `mask` into the byte at `offset`.
+    /// Corrupts the durable content of `name` by XORing `mask` into the byte at `offset`.
     pub fn flip(&self, name: &str, offset: u64, mask: u8) {
         let mut inner = self.lock();
-        let f = inner.files.iter_mut().find(|f| f.name == name && !f.removed).expect("file to damage exists");
+        let f = inner.files.iter_mut().find(|f| f.name == name && !f.removed).expect("the file to corrupt must exist");
         f.durable[offset as usize] ^= mask;
     }
 
@@ -203,11 +199,17 @@ impl Folder for MemoryDisk {
     fn create(&mut self, name: &str, size: u64) -> Result<FileId, DiskError> {
         let mut inner = self.lock();
         if inner.files.iter().any(|f| f.name == name && !f.removed) {
-            return Err(DiskError { kind: DiskErrorKind::Denied, detail: format!("create `{name}`: exists") });
+            return Err(DiskError {
+                kind: DiskErrorKind::Denied,
+                detail: format!("failed to create `{name}`: file exists"),
+            });
         }
         let used: u64 = inner.files.iter().filter(|f| !f.removed).map(|f| f.durable.len() as u64).sum();
         if inner.capacity.is_some_and(|c| used + size > c) {
-            return Err(DiskError { kind: DiskErrorKind::Full, detail: format!("create `{name}`: no space left") });
+            return Err(DiskError {
+                kind: DiskErrorKind::Full,
+                detail: format!("failed to create `{name}`: no space left"),
+            });
         }
         inner.files.push(File { name: name.into(), durable: vec![0; size as usize], ..File::default() });
         Ok(FileId(inner.files.len() as u32 - 1))
@@ -249,16 +251,16 @@ impl Folder for MemoryDisk {
     }
 }
 
-/// A ring in memory. Clones share it: keep one outside the process that is to be killed.
+/// An in-memory ring. Clones share the contents, so a clone held outside a simulated process survives its crash.
 #[derive(Clone)]
 pub struct MemoryRing(Arc<Mutex<Vec<u8>>>);
 impl MemoryRing {
-    /// A zeroed ring.
+    /// Creates a zeroed ring.
     pub fn new(size: usize) -> MemoryRing {
         MemoryRing(Arc::new(Mutex::new(vec![0; size])))
     }
     fn lock(&self) -> MutexGuard<'_, Vec<u8>> {
-        self.0.lock().expect("no thread panics while it holds a memory ring")
+        self.0.lock().expect("the memory ring lock is poisoned")
     }
     /// An independent copy.
     pub fn fork(&self) -> MemoryRing {

@@ -1,53 +1,55 @@
-//! A process as a pure state machine: what comes in, what goes out. Metadata servers, chunk servers and clients are nodes;
-//! the event loop of `net` runs them for real, the simulator runs the same ones on one thread.
+//! The interface of a process as a pure state machine, with inputs and effects.
+//!
+//! Metadata servers, chunk servers and clients are all nodes. In production, the event loop in `net` drives them. The
+//! simulator drives the same code on a single thread.
 
 use crate::disk::{DiskDone, DiskOp, Tag};
 use types::{Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Features;
 
-/// What may happen to a node.
+/// An event delivered to a node.
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant)] // an input is moved once; a box would cost an allocation for every message
 pub enum Input {
-    /// A message arrived. Messages between two nodes may be lost, doubled and reordered as far as a node is concerned;
-    /// over one healthy connection they are not.
+    /// A message arrived. A node must tolerate lost, duplicated and reordered messages, although none of this happens
+    /// on a single healthy connection.
     Message(NodeId, Msg),
-    /// The connection to that node broke or was refused; messages sent before may or may not have arrived.
+    /// The connection to that node broke or was refused. Messages sent earlier may or may not have arrived.
     Reset(NodeId),
-    /// A disk operation ended.
+    /// A disk operation completed.
     Disk(Tag, DiskDone),
-    /// The deadline named by [`Node::deadline`] has come, or time has passed for another reason.
+    /// Time has passed, usually because [`Node::deadline`] was reached.
     Time,
 }
 
-/// What a node wants done, in order.
+/// The actions that a node requests, in order.
 #[derive(Debug, Default)]
 pub struct Effects {
     /// Messages to send; best effort.
     pub send: Vec<(NodeId, Msg)>,
     /// Disk operations to start.
     pub disk: Vec<(Tag, DiskOp)>,
-    /// Where a node can be reached ("host:port").
+    /// Newly learned addresses of nodes, as `host:port`.
     pub address: Vec<(NodeId, String)>,
-    /// Lines for the log.
+    /// Lines to log.
     pub log: Vec<String>,
-    /// The process must end, for this reason; nothing else is carried out.
+    /// If set, the process must exit for this reason, and no other effect is executed.
     pub fatal: Option<String>,
 }
 
-/// A process.
+/// The state machine of a process.
 pub trait Node {
-    /// Who it is.
     fn id(&self) -> NodeId;
     /// Reports the features of `peer` when a connection is established, before its first message.
     fn connected(&mut self, _peer: NodeId, _features: Features) {}
-    /// Takes one input. `now` never goes back.
+    /// Handles one input. `now` never decreases.
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects);
-    /// Called once after a batch of inputs: here the node batches what it can (log writes, acknowledgements).
+    /// Called once after each batch of inputs, so that the node can coalesce work such as log writes and
+    /// acknowledgements.
     fn settle(&mut self, now: Nanos, fx: &mut Effects);
     /// Reports the wall clock minus the boot clock, in nanoseconds: before the first input, and after the wall clock was set.
     fn set_wall_base(&mut self, _wall_base: i64) {}
-    /// When it wants to be called with [`Input::Time`] at the latest.
+    /// The latest time at which the node needs an [`Input::Time`].
     fn deadline(&self) -> Nanos;
 }

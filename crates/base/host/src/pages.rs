@@ -1,25 +1,28 @@
-//! Single pages for buffers, cut from larger pieces. A general allocator puts its own note before each allocation, so
-//! that the next aligned page begins two pages further: a store full of single blocks would take twice its memory.
+//! A pool of single-page buffers, carved from larger allocations.
+//!
+//! A general allocator puts a header before each allocation, so page-aligned pages end up two pages apart. A store full
+//! of single blocks would then use twice the memory.
 
 use crate::buffer::ALIGN;
 use rustix::mm::{Advice, madvise};
 use std::alloc::{Layout, alloc_zeroed, handle_alloc_error};
 use std::sync::{Mutex, MutexGuard};
 
-/// Bytes of a page.
+/// The page size in bytes.
 pub(crate) const PAGE: usize = ALIGN;
-/// Pages taken from the allocator at once.
+/// The number of pages requested from the allocator at a time.
 const PIECE: usize = 64;
-/// Free pages that keep their memory; what is freed beyond gives it back to the system, and keeps its addresses.
+/// The number of free pages that stay resident. Further free pages return their memory to the system but retain their
+/// addresses.
 const KEEP: usize = (32 << 20) / PAGE;
 
-/// A page that nobody uses.
+/// An unused page.
 struct Free(*mut u8);
 // SAFETY: it is the only pointer to its page.
 unsafe impl Send for Free {}
 
-/// Pages that nobody uses, the one freed last on top: those that have their memory, and those that gave it back. What goes
-/// around is warm, however much a burst has left behind.
+/// Two stacks of free pages: `warm` pages are resident, and `cold` pages are not. Reusing the most recently freed page
+/// first keeps the working set warm, however many pages a burst has left behind.
 struct Pages {
     warm: Vec<Free>,
     cold: Vec<Free>,
@@ -32,13 +35,13 @@ impl Pages {
         if let Some(page) = self.warm.pop().or_else(|| self.cold.pop()) {
             return page.0;
         }
-        let layout = Layout::from_size_align(PIECE * PAGE, ALIGN).expect("a piece has a proper size");
+        let layout = Layout::from_size_align(PIECE * PAGE, ALIGN).expect("the batch layout is valid");
         // SAFETY: the layout has a non-zero size.
         let piece = unsafe { alloc_zeroed(layout) };
         if piece.is_null() {
             handle_alloc_error(layout);
         }
-        // SAFETY: every page lies within the piece, which is never freed.
+        // SAFETY: every page lies within the allocation, which is never freed.
         self.cold.extend((1..PIECE).map(|i| Free(unsafe { piece.add(i * PAGE) })));
         piece
     }
@@ -49,9 +52,10 @@ impl Pages {
         self.chill(page);
     }
     fn chill(&mut self, page: Free) {
-        // SAFETY: asks for a number. Where the system's pages are longer, it would take this one's neighbours along.
+        // SAFETY: `sysconf` only returns a number. With larger system pages, `madvise` would also discard neighboring
+        // buffers.
         if unsafe { libc::sysconf(libc::_SC_PAGESIZE) } == PAGE as libc::c_long {
-            // SAFETY: a whole page of ours that nobody uses. Locked memory stays, which is only more than has to be kept.
+            // SAFETY: this is a whole, unused page of the pool. Locked memory stays resident, which only wastes memory.
             let _ = unsafe { madvise(page.0.cast(), PAGE, Advice::LinuxDontNeed) };
         }
         self.cold.push(page);
@@ -59,24 +63,25 @@ impl Pages {
 }
 
 fn free() -> MutexGuard<'static, Pages> {
-    FREE.lock().expect("nothing panics while it holds the free pages")
+    FREE.lock().expect("the page pool lock is poisoned")
 }
 
-/// A page with zeros or what an earlier buffer held, aligned, the caller's until it is given back.
+/// Allocates an aligned page that is zero or holds the content of an earlier buffer.
 pub(crate) fn take() -> *mut u8 {
     free().take()
 }
 
-/// The memory of all free pages goes back to the system; one by one, so that nobody waits long for a page.
+/// Returns the memory of all free pages to the system. The lock is taken per page, so that allocations do not wait
+/// long.
 pub(crate) fn release() {
     let warm = std::mem::take(&mut free().warm);
     warm.into_iter().for_each(|page| free().chill(page));
 }
 
-/// Takes a page back.
+/// Returns a page to the pool.
 ///
 /// # Safety
-/// The page is from [`take`], and nobody uses it any more.
+/// The page must come from [`allocate`], and must not be used afterwards.
 pub(crate) unsafe fn give(page: *mut u8) {
     free().give(Free(page));
 }
@@ -87,7 +92,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn pages_are_apart_aligned_and_zero() {
+    fn pages_are_distinct_aligned_and_zeroed() {
         let rounds = 3;
         for round in 0..rounds {
             let mut all: Vec<AlignedBuf> = (0..1000).map(|_| AlignedBuf::zeroed(super::PAGE)).collect();
@@ -100,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_is_cut_without_gaps() {
+    fn batch_is_split_without_gaps() {
         let mut pages = super::Pages { warm: Vec::new(), cold: Vec::new() };
         let at: BTreeSet<usize> = (0..super::PIECE).map(|_| pages.take() as usize).collect();
         let (first, last) = (at.first().unwrap(), at.last().unwrap());
@@ -111,15 +116,15 @@ mod tests {
     }
 
     #[test]
-    fn a_page_freed_last_serves_first() {
+    fn last_freed_page_is_reused_first() {
         let mut pages = super::Pages { warm: Vec::new(), cold: Vec::new() };
         let all: Vec<*mut u8> = (0..super::KEEP + 3).map(|_| pages.take()).collect();
         all.iter().for_each(|p| pages.give(super::Free(*p)));
-        assert_eq!(pages.take(), all[super::KEEP - 1], "one that has its memory");
+        assert_eq!(pages.take(), all[super::KEEP - 1], "a resident page must be preferred");
     }
 
     #[test]
-    fn many_freed_pages_give_memory_back_and_serve_again() {
+    fn discarded_pages_can_be_reused() {
         for _ in 0..2 {
             let all: Vec<AlignedBuf> =
                 (0..super::KEEP + 500).map(|i| AlignedBuf::from_slice(&[i as u8; 4096])).collect();

@@ -1,13 +1,13 @@
-//! The pieces of one write: made fit for direct I/O, and what is left of them after a short write.
+//! Helpers for the buffers of a vectored write: aligning them for direct I/O, and resuming after a short write.
 
 use crate::buffer::{ALIGN, AlignedBuf};
 use bytes::Bytes;
 
-/// Pieces one system call takes (the kernel's limit).
+/// The kernel's limit on the number of buffers in one system call.
 const PIECES_PER_CALL: usize = 1024;
 
-/// The same bytes, each piece starting at an aligned address. Pieces that do already are not copied; neighbours that do
-/// not are copied together.
+/// Returns the same data with every buffer at an aligned address. Aligned buffers are not copied, and adjacent
+/// unaligned buffers are copied into one.
 pub(crate) fn align(pieces: Vec<Bytes>) -> Vec<Bytes> {
     if pieces.iter().all(fits) {
         return pieces;
@@ -37,7 +37,7 @@ fn fits(p: &Bytes) -> bool {
     p.as_ptr().addr().is_multiple_of(ALIGN)
 }
 
-/// What remains of `pieces` after their first `done` bytes, as far as one system call takes it.
+/// Returns the data of `pieces` after the first `done` bytes, limited to what one system call accepts.
 pub(crate) fn rest(pieces: &[Bytes], mut done: usize) -> impl Iterator<Item = &[u8]> {
     pieces
         .iter()
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_only_what_does_not_fit() {
+    fn only_unaligned_buffers_are_copied() {
         let good = bytes_at(0, 8192, 1);
         let out = align(vec![good.clone(), bytes_at(1, 4096, 2), bytes_at(8, 4096, 3), good.clone()]);
         assert_eq!(out.len(), 3);
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_continues_anywhere() {
+    fn remaining_resumes_at_any_offset() {
         let pieces = vec![Bytes::from_static(b"abc"), Bytes::new(), Bytes::from_static(b"defg")];
         for done in 0..=7 {
             let got: Vec<u8> = rest(&pieces, done).flatten().copied().collect();

@@ -1,5 +1,5 @@
-//! Threads that carry out disk operations with blocking calls: creation and removal always, everything where io_uring is
-//! refused.
+//! A thread pool that executes disk operations with blocking calls. It always handles file creation and removal, and
+//! handles everything else if io_uring is unavailable.
 
 use crate::disk::{DiskDone, DiskError, Tag};
 use crate::folder::{OpenFile, RealFolder, Zeros};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-/// An operation whose file is known and whose range was checked.
+/// An operation whose file has been resolved and whose range has been validated.
 pub(crate) enum Work {
     Read { file: Arc<OpenFile>, offset: u64, len: usize },
     Write { file: Arc<OpenFile>, offset: u64, data: Vec<Bytes> },
@@ -30,7 +30,7 @@ struct Shared {
     queue: Mutex<Queue>,
     more: Condvar,
     done: Mutex<Vec<(Tag, DiskDone)>>,
-    /// Length of `done`, so that looking costs no lock.
+    /// The length of `done`, so that polling needs no lock.
     waiting: AtomicUsize,
     bell: Waker,
 }
@@ -42,10 +42,10 @@ struct Queue {
 }
 
 impl Pool {
-    /// `threads` threads on the files of `folder`.
-    pub(crate) fn new(folder: RealFolder, threads: usize) -> io::Result<Pool> {
+    /// Starts `threads` threads for the files of `directory`.
+    pub(crate) fn new(directory: RealFolder, threads: usize) -> io::Result<Pool> {
         let shared = Arc::new(Shared {
-            folder,
+            folder: directory,
             queue: Mutex::new(Queue::default()),
             more: Condvar::new(),
             done: Mutex::new(Vec::new()),
@@ -60,7 +60,7 @@ impl Pool {
         }
         Ok(pool)
     }
-    /// Rings when something is done.
+    /// The waker that signals completions.
     pub(crate) fn bell(&self) -> &Waker {
         &self.shared.bell
     }
@@ -68,24 +68,24 @@ impl Pool {
         self.shared.queue().jobs.push_back((tag, work));
         self.shared.more.notify_one();
     }
-    /// Has something been done that [`Self::reap`] would give?
+    /// Whether [`Self::reap`] would return a completion.
     pub(crate) fn ready(&self) -> bool {
         self.shared.waiting.load(Ordering::Acquire) > 0
     }
-    /// Moves what is done to `out`.
+    /// Moves all completions to `out`.
     pub(crate) fn reap(&self, out: &mut Vec<(Tag, DiskDone)>) {
         if !self.ready() {
             return;
         }
         let mut done = self.shared.done();
-        // Rung and silenced under the lock: the bell rings exactly while something is done.
+        // The waker is set and cleared under the lock, so it is readable exactly while completions are pending.
         self.shared.bell.drain();
         self.shared.waiting.store(0, Ordering::Release);
         out.append(&mut done);
     }
 }
 impl Drop for Pool {
-    /// Waits for the operations that run; those that have not begun are dropped.
+    /// Waits for running operations and discards those that have not started.
     fn drop(&mut self) {
         let mut q = self.shared.queue();
         q.stop = true;
@@ -93,7 +93,7 @@ impl Drop for Pool {
         drop(q);
         self.shared.more.notify_all();
         for t in self.threads.drain(..) {
-            // A panicked helper has nothing left to wait for.
+            // A thread that panicked has no operation left to wait for.
             let _ = t.join();
         }
     }
@@ -101,10 +101,10 @@ impl Drop for Pool {
 
 impl Shared {
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("no thread panics while it holds the queue of the disk's threads")
+        self.queue.lock().expect("the disk queue lock is poisoned")
     }
     fn done(&self) -> MutexGuard<'_, Vec<(Tag, DiskDone)>> {
-        self.done.lock().expect("no thread panics while it holds the results of the disk's threads")
+        self.done.lock().expect("the disk completion lock is poisoned")
     }
     fn work(&self) {
         loop {
@@ -115,7 +115,7 @@ impl Shared {
                 }
                 match q.jobs.pop_front() {
                     Some(job) => break job,
-                    None => q = self.more.wait(q).expect("no thread panics while it holds the queue"),
+                    None => q = self.more.wait(q).expect("the disk queue lock is poisoned"),
                 }
             };
             drop(q);

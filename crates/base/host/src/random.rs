@@ -1,23 +1,25 @@
-//! Random bits from the kernel: incarnations, cluster ids, jitter.
+//! Random numbers from the kernel, for incarnations, cluster ids and jitter.
 
 use rustix::io::Errno;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::io;
 
-/// Fills `out` with random bytes. Waits, only early in a boot, until the kernel has collected enough.
+/// Fills `out` with random bytes. Early during boot, this blocks until the kernel has gathered enough entropy.
 pub fn fill(out: &mut [u8]) -> io::Result<()> {
     let mut done = 0;
     while done < out.len() {
         match getrandom(&mut out[done..], GetRandomFlags::empty()) {
             Ok(n) => done += n,
             Err(Errno::INTR) => {}
-            Err(e) => return Err(io::Error::other(format!("getrandom: {e}; this kernel gives no random numbers"))),
+            Err(e) => {
+                return Err(io::Error::other(format!("failed to get random bytes from the kernel (getrandom): {e}")));
+            }
         }
     }
     Ok(())
 }
 
-/// 64 random bits, never 0, because 0 names nothing in every id.
+/// Returns a random value other than 0, which is the null value of every id type.
 pub fn nonzero_u64() -> io::Result<u64> {
     loop {
         let mut b = [0; 8];
@@ -29,7 +31,7 @@ pub fn nonzero_u64() -> io::Result<u64> {
     }
 }
 
-/// 128 random bits, never 0.
+/// Returns a random value other than 0.
 pub fn nonzero_u128() -> io::Result<u128> {
     Ok(u128::from(nonzero_u64()?) << 64 | u128::from(nonzero_u64()?))
 }
@@ -37,7 +39,7 @@ pub fn nonzero_u128() -> io::Result<u128> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn differs_and_fills_everything() {
+    fn values_differ_and_fill_the_whole_buffer() {
         assert_ne!(super::nonzero_u64().unwrap(), super::nonzero_u64().unwrap());
         let mut big = vec![0u8; 5000];
         super::fill(&mut big).unwrap();

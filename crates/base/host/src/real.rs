@@ -1,4 +1,4 @@
-//! The disk of a real machine: io_uring where the kernel allows it, threads where not, with the same behaviour.
+//! The real disk. It uses io_uring where the kernel allows it and a thread pool otherwise, with the same behavior.
 
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, Tag};
 use crate::folder::{RealFolder, Zeros};
@@ -12,33 +12,33 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::time::Duration;
 
-/// Environment variable that overrides [`Options::uring`]: `pool` = threads. Anything else is refused.
+/// The environment variable that overrides [`Options::uring`]. The only valid value is `pool`, which selects the thread
+/// pool.
 pub const DISK_ENV: &str = "PSTORAGE_DISK";
-/// Threads that stand in for io_uring. More than a few only helps disks with deep queues.
+/// The number of threads used without io_uring. More would only help disks with deep queues.
 const POOL_THREADS: usize = 8;
 
-/// May a feature of the machine be used?
+/// Whether an optional kernel feature may be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Use {
-    /// Where it works.
+    /// Use it if it is available.
     #[default]
     Auto,
-    /// Never.
     Never,
 }
 
 /// How to open a [`RealDisk`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// O_DIRECT: past the page cache.
+    /// Whether to bypass the page cache with O_DIRECT.
     pub direct: Use,
-    /// io_uring rather than threads.
+    /// Whether to use io_uring rather than threads.
     pub uring: Use,
-    /// Operations the kernel gets at once; more wait their turn.
+    /// The io_uring queue depth. Further operations wait in user space.
     pub queue: u32,
-    /// Bytes that new files leave free on the disk, for others who use it too.
+    /// File creation leaves this many bytes free for other users of the disk.
     pub reserve: u64,
-    /// Of files that [`DiskOp::Create`] makes.
+    /// How [`DiskOp::Create`] fills new files.
     pub zeros: Zeros,
 }
 impl Default for Options {
@@ -47,14 +47,16 @@ impl Default for Options {
     }
 }
 
-/// A folder on a real disk, driven by completions. [`Self::submit`] collects, [`Self::commit`] starts, [`Self::reap`]
-/// tells what ended. Belongs to one thread at a time: operations of a thread that ends are cancelled by the kernel.
-/// Dropping it waits for what the kernel has begun.
+/// A directory on a real disk, with asynchronous I/O. [`Self::submit`] queues operations, [`Self::commit`] starts them,
+/// and [`Self::reap`] collects completions.
+///
+/// It must be used by one thread at a time, and the kernel cancels the operations of a thread that exits. Dropping it
+/// waits for operations that the kernel has started.
 pub struct RealDisk {
     folder: RealFolder,
     ring: Option<Uring>,
     pool: Pool,
-    /// Ended without asking anybody.
+    /// Operations that completed immediately, without any I/O.
     ended: Vec<(Tag, DiskDone)>,
     in_flight: usize,
     how: String,
@@ -62,8 +64,8 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens the folder at `path`, which exists and whose [`crate::lock::FolderLock`] the caller holds. The environment
-    /// variable [`DISK_ENV`] may forbid io_uring.
+    /// Opens the existing directory at `path`. The caller must hold its [`crate::lock::DirectoryLock`]. The environment
+    /// variable [`DISK_ENV`] can disable io_uring.
     pub fn open(path: &Path, options: Options) -> Result<RealDisk, DiskError> {
         let mut refused = None;
         let mut wanted = options.uring == Use::Auto;
@@ -74,33 +76,33 @@ impl RealDisk {
                 refused = Some(format!("{DISK_ENV}=pool"));
             }
             Some(v) => {
-                let detail = format!("{DISK_ENV}={}: unknown; set it to `pool` or not at all", v.display());
+                let detail = format!("invalid value {DISK_ENV}={}: set it to `pool` or unset it", v.display());
                 return Err(DiskError { kind: DiskErrorKind::Denied, detail });
             }
         }
-        let folder = RealFolder::open(path, options.direct == Use::Auto, options.reserve)?;
+        let directory = RealFolder::open(path, options.direct == Use::Auto, options.reserve)?;
         let ring = if !wanted {
             None
         } else {
-            Uring::new(options.queue).map_err(|e| refused = Some(format!("io_uring refused: {e}"))).ok()
+            Uring::new(options.queue).map_err(|e| refused = Some(format!("io_uring unavailable: {e}"))).ok()
         };
         let threads = if ring.is_some() { 1 } else { POOL_THREADS };
-        let pool = Pool::new(folder.clone(), threads).map_err(|e| DiskError {
+        let pool = Pool::new(directory.clone(), threads).map_err(|e| DiskError {
             kind: DiskErrorKind::Io,
-            detail: format!("start {threads} disk threads for `{}`: {e}", path.display()),
+            detail: format!("failed to start {threads} disk threads for `{}`: {e}", path.display()),
         })?;
         let how = match (&ring, refused) {
             (Some(_), _) => "io_uring".into(),
             (None, Some(why)) => format!("{threads} threads ({why})"),
             (None, None) => format!("{threads} threads"),
         };
-        Ok(RealDisk { folder, ring, pool, ended: Vec::new(), in_flight: 0, how, zeros: options.zeros })
+        Ok(RealDisk { folder: directory, ring, pool, ended: Vec::new(), in_flight: 0, how, zeros: options.zeros })
     }
     /// Blocking access to the same files, under the same ids.
     pub fn folder(&self) -> RealFolder {
         self.folder.clone()
     }
-    /// How operations are carried out, for the log.
+    /// Describes the I/O backend, for the log.
     pub fn describe(&self) -> &str {
         &self.how
     }
@@ -109,8 +111,8 @@ impl RealDisk {
         self.in_flight
     }
 
-    /// Takes an operation. It starts at the latest with [`Self::commit`]; its end, errors included, comes out of
-    /// [`Self::reap`].
+    /// Queues an operation, which starts no later than the next [`Self::commit`]. Its result, including any error, is
+    /// returned by [`Self::reap`].
     pub fn submit(&mut self, tag: Tag, op: DiskOp) {
         self.in_flight += 1;
         if let Err(e) = self.start(tag, op) {
@@ -145,15 +147,15 @@ impl RealDisk {
         }
         Ok(())
     }
-    /// Starts what was submitted: one system call for all of it. An error means that the disk cannot be used any more.
+    /// Starts all submitted operations with one system call. After an error, the disk is unusable.
     pub fn commit(&mut self) -> Result<(), DiskError> {
         self.ring.as_mut().map_or(Ok(()), Uring::commit)
     }
-    /// Would [`Self::reap`] give something, or [`Self::commit`] do something? No system call.
+    /// Whether [`Self::reap`] or [`Self::commit`] has work to do. Makes no system call.
     pub fn ready(&mut self) -> bool {
         !self.ended.is_empty() || self.pool.ready() || self.ring.as_mut().is_some_and(Uring::ready)
     }
-    /// Appends what ended since the last call to `out`.
+    /// Appends the completions since the last call to `out`.
     pub fn reap(&mut self, out: &mut Vec<(Tag, DiskDone)>) {
         let before = out.len();
         out.append(&mut self.ended);
@@ -163,17 +165,17 @@ impl RealDisk {
         }
         self.in_flight -= out.len() - before;
     }
-    /// Descriptors of which one is readable when something ended: for an event loop, level-triggered.
+    /// Descriptors for a level-triggered event loop. At least one is readable while completions are pending.
     pub fn poll_fds(&self) -> Vec<BorrowedFd<'_>> {
         let ring = self.ring.as_ref().map(AsFd::as_fd);
         ring.into_iter().chain([self.pool.bell().as_fd()]).collect()
     }
-    /// For callers without an event loop: starts what was submitted and waits until something ended or `limit` is over.
+    /// Starts submitted operations and waits up to `limit` for a completion. For callers without an event loop.
     pub fn wait(&mut self, out: &mut Vec<(Tag, DiskDone)>, limit: Duration) -> Result<(), DiskError> {
         self.commit()?;
         let start = out.len();
         self.reap(out);
-        // What went back into the ring after a short transfer.
+        // Start the operations that were requeued after a short transfer.
         self.commit()?;
         if out.len() == start && self.in_flight > 0 {
             let fds = self.poll_fds();
@@ -182,7 +184,7 @@ impl RealDisk {
             match poll(&mut fds, Some(&limit)) {
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(e) => {
-                    let detail = format!("wait for the disk: {}", io::Error::from(e));
+                    let detail = format!("failed to wait for disk completions: {}", io::Error::from(e));
                     return Err(DiskError { kind: DiskErrorKind::Io, detail });
                 }
             }

@@ -1,20 +1,18 @@
-//! Memory that outlives the process: one file per chunk server and boot in /dev/shm, mapped.
+//! The shared-memory ring, which survives a process crash: one mapped file in /dev/shm per chunk server and boot.
 //!
-//! Its name carries the boot id, so that a ring of an earlier boot (whose bytes say nothing about now) is never taken
-//! for a living one.
+//! The file name includes the boot id, so that a stale ring from an earlier boot is never mistaken for the current one.
 
 use crate::boot::BootId;
 use crate::disk::Ring;
 use rustix::fs::{self, AtFlags, FallocateFlags, Mode, OFlags, RenameFlags};
 use rustix::io::Errno;
 use rustix::mm::{MapFlags, ProtFlags, mmap, munmap};
-use std::fmt;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::ptr::NonNull;
 use types::{ClusterId, CsId};
 
-/// Where rings live.
+/// The directory that holds the rings.
 pub const SHM_FOLDER: &str = "/dev/shm/pstorage";
 const PAGE: usize = 4096;
 const CREATING: &str = ".creating";
@@ -29,22 +27,17 @@ pub struct ShmRing {
 // SAFETY: the mapping belongs to this value alone and is reachable from any thread.
 unsafe impl Send for ShmRing {}
 
-/// Why a ring could not be had.
-#[derive(Debug)]
+/// An error in opening, creating or removing a ring.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to {what} `{}`: {cause}", path.display())]
 pub struct ShmError {
-    /// The ring's file, or the folder.
+    /// The ring's file or its directory.
     pub path: PathBuf,
-    /// What was tried.
+    /// The operation that failed.
     pub what: &'static str,
-    /// What went wrong and what to do.
+    /// The cause, and a remedy if there is one.
     pub cause: String,
 }
-impl fmt::Display for ShmError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} `{}`: {}", self.what, self.path.display(), self.cause)
-    }
-}
-impl std::error::Error for ShmError {}
 
 fn failed(what: &'static str, path: &Path, e: Errno) -> ShmError {
     let hint = match e {
@@ -61,19 +54,27 @@ fn prefix(cluster: ClusterId, cs: CsId) -> String {
 }
 
 impl ShmRing {
-    /// Opens the ring of chunk server `cs` in this boot under `folder` ([`SHM_FOLDER`]), or creates one of `size` zero
-    /// bytes, a multiple of 4096. An existing ring keeps its own size, whatever `size` says, because it may hold the only
-    /// copy of answered records. Rings of other boots of the same server are removed.
-    pub fn open(folder: &Path, cluster: ClusterId, cs: CsId, boot: &BootId, size: usize) -> Result<ShmRing, ShmError> {
+    /// Opens the ring of chunk server `cs` for this boot in `directory` (normally [`SHM_DIR`]), or creates one with
+    /// `size` zero bytes. `size` must be a multiple of 4096.
+    ///
+    /// An existing ring keeps its size regardless of `size`, because it may hold the only copy of acknowledged records.
+    /// The server's rings from other boots are removed.
+    pub fn open(
+        directory: &Path,
+        cluster: ClusterId,
+        cs: CsId,
+        boot: &BootId,
+        size: usize,
+    ) -> Result<ShmRing, ShmError> {
         if size == 0 || !size.is_multiple_of(PAGE) {
-            let cause = format!("{size} bytes: must be a positive multiple of {PAGE}");
-            return Err(ShmError { path: folder.into(), what: "create ring in", cause });
+            let cause = format!("invalid size of {size} bytes: must be a positive multiple of {PAGE}");
+            return Err(ShmError { path: directory.into(), what: "create ring in", cause });
         }
-        let dir = open_folder(folder)?;
+        let dir = open_folder(directory)?;
         let prefix = prefix(cluster, cs);
         let name = format!("{prefix}{boot}");
-        let path = folder.join(&name);
-        remove_others(&dir, folder, &prefix, Some(&name))?;
+        let path = directory.join(&name);
+        remove_others(&dir, directory, &prefix, Some(&name))?;
         let open = || fs::openat(&dir, name.as_str(), OFlags::RDWR | OFlags::CLOEXEC | OFlags::NOFOLLOW, Mode::empty());
         let (fd, fresh) = match open() {
             Ok(fd) => (fd, false),
@@ -85,86 +86,86 @@ impl ShmRing {
         };
         let stat = fs::fstat(&fd).map_err(|e| failed("open ring", &path, e))?;
         if stat.st_uid != rustix::process::geteuid().as_raw() {
-            let cause = format!("belongs to user {}: run as that user or let it be removed", stat.st_uid);
+            let cause = format!("it belongs to user {}; run as that user or have the file removed", stat.st_uid);
             return Err(ShmError { path, what: "open ring", cause });
         }
         let size = usize::try_from(stat.st_size).unwrap_or(0);
         if size == 0 || !size.is_multiple_of(PAGE) {
-            let cause = format!("has {size} bytes, which no ring has: something else changed it");
+            let cause = format!("invalid ring size of {size} bytes; another program has modified the file");
             return Err(ShmError { path, what: "open ring", cause });
         }
         let flags = MapFlags::SHARED | MapFlags::POPULATE;
         // SAFETY: a new mapping at an address of the kernel's choice; it overlaps nothing.
         let start = unsafe { mmap(std::ptr::null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, flags, &fd, 0) }
             .map_err(|e| failed("map ring", &path, e))?;
-        let start = NonNull::new(start.cast()).expect("the kernel maps nothing at address zero unless asked to");
+        let start = NonNull::new(start.cast()).expect("mmap does not return a null address without MAP_FIXED");
         Ok(ShmRing { start, size, path, fresh })
     }
-    /// It was created just now and holds zeros: whatever an earlier one held is gone.
+    /// Whether the ring was just created. If so, the content of any earlier ring is lost.
     pub fn is_fresh(&self) -> bool {
         self.fresh
     }
-    /// Its file.
     pub fn path(&self) -> &Path {
         &self.path
     }
-    /// Removes all rings of that server, of this boot and others: it is being retired.
-    pub fn remove(folder: &Path, cluster: ClusterId, cs: CsId) -> Result<(), ShmError> {
-        remove_others(&open_folder(folder)?, folder, &prefix(cluster, cs), None)
+    /// Removes all rings of a server, from all boots. Used when the server is retired.
+    pub fn remove(directory: &Path, cluster: ClusterId, cs: CsId) -> Result<(), ShmError> {
+        remove_others(&open_folder(directory)?, directory, &prefix(cluster, cs), None)
     }
     fn check(&self, offset: usize, len: usize) {
         assert!(
             offset.checked_add(len).is_some_and(|end| end <= self.size),
-            "{len} bytes at {offset} are outside of a ring of {} bytes",
+            "{len} bytes at offset {offset} are outside of a ring of {} bytes",
             self.size
         );
     }
 }
 
-/// The folder is shared by all users of the host, as /tmp is: everybody may create, only owners may remove.
-fn open_folder(folder: &Path) -> Result<OwnedFd, ShmError> {
-    let error = |e| failed("open folder of rings", folder, e);
-    let made = match fs::mkdirat(fs::CWD, folder, Mode::RWXU) {
+/// Opens or creates the ring directory. Like /tmp, it is shared by all users: any user can create files, and only the
+/// owner can remove them.
+fn open_folder(directory: &Path) -> Result<OwnedFd, ShmError> {
+    let error = |e| failed("open ring directory", directory, e);
+    let made = match fs::mkdirat(fs::CWD, directory, Mode::RWXU) {
         Ok(()) => true,
         Err(Errno::EXIST) => false,
-        Err(e) => return Err(failed("create folder of rings", folder, e)),
+        Err(e) => return Err(failed("create ring directory", directory, e)),
     };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let fd = fs::openat(fs::CWD, folder, flags, Mode::empty()).map_err(error)?;
+    let fd = fs::openat(fs::CWD, directory, flags, Mode::empty()).map_err(error)?;
     if made {
-        // Not by mkdir's argument, which the umask cuts.
+        // Set the mode explicitly, because the umask restricts the mode passed to mkdir.
         fs::fchmod(&fd, Mode::RWXU | Mode::RWXG | Mode::RWXO | Mode::SVTX).map_err(error)?;
     }
     Ok(fd)
 }
 
-fn remove_others(dir: &OwnedFd, folder: &Path, prefix: &str, keep: Option<&str>) -> Result<(), ShmError> {
-    let entries = fs::Dir::read_from(dir).map_err(|e| failed("list rings in", folder, e))?;
+fn remove_others(dir: &OwnedFd, directory: &Path, prefix: &str, keep: Option<&str>) -> Result<(), ShmError> {
+    let entries = fs::Dir::read_from(dir).map_err(|e| failed("list rings in", directory, e))?;
     for entry in entries {
-        let entry = entry.map_err(|e| failed("list rings in", folder, e))?;
+        let entry = entry.map_err(|e| failed("list rings in", directory, e))?;
         let Ok(name) = entry.file_name().to_str() else { continue };
         if name.starts_with(prefix) && keep != Some(name) {
             match fs::unlinkat(dir, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
-                Err(e) => return Err(failed("remove ring of an earlier boot", &folder.join(name), e)),
+                Err(e) => return Err(failed("remove ring of an earlier boot", &directory.join(name), e)),
             }
         }
     }
     Ok(())
 }
 
-/// Creates a ring of zeros under a temporary name, so that nobody ever opens half a ring.
+/// Creates a zeroed ring under a temporary name and renames it, so that a partial ring is never opened.
 fn create(dir: &OwnedFd, name: &str, path: &Path, size: usize) -> Result<(), ShmError> {
-    let young = format!("{name}{CREATING}");
+    let temp_name = format!("{name}{CREATING}");
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let fd =
-        fs::openat(dir, young.as_str(), flags, Mode::RUSR | Mode::WUSR).map_err(|e| failed("create ring", path, e))?;
-    // Allocated now: a page that is missing later would be a SIGBUS in the middle of a write.
+    let fd = fs::openat(dir, temp_name.as_str(), flags, Mode::RUSR | Mode::WUSR)
+        .map_err(|e| failed("create ring", path, e))?;
+    // Allocate all pages now. A failed allocation later would raise SIGBUS in the middle of a write.
     let made = fs::fallocate(&fd, FallocateFlags::empty(), 0, size as u64)
-        .and_then(|()| fs::renameat_with(dir, young.as_str(), dir, name, RenameFlags::NOREPLACE));
+        .and_then(|()| fs::renameat_with(dir, temp_name.as_str(), dir, name, RenameFlags::NOREPLACE));
     made.map_err(|e| {
         // Best effort; the next start removes it as well.
-        let _ = fs::unlinkat(dir, young.as_str(), AtFlags::empty());
+        let _ = fs::unlinkat(dir, temp_name.as_str(), AtFlags::empty());
         failed("create ring", path, e)
     })
 }
@@ -175,19 +176,20 @@ impl Ring for ShmRing {
     }
     fn read(&self, offset: usize, len: usize) -> Vec<u8> {
         self.check(offset, len);
-        // SAFETY: within the mapping by the check; writes need `&mut self`, and no other process maps this ring,
-        // because the folder lock of the chunk server admits one.
+        // SAFETY: the range was checked to be within the mapping. Writes need `&mut self`, and the chunk server's
+        // directory lock ensures that no other process maps this ring.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr().add(offset), len) }.to_vec()
     }
     fn write(&mut self, offset: usize, data: &[u8]) {
         self.check(offset, data.len());
-        // SAFETY: within the mapping by the check; `data` is borrowed and so cannot overlap what `&mut self` owns.
+        // SAFETY: the range was checked to be within the mapping, and `data` cannot overlap memory owned by `&mut
+        // self`.
         unsafe { std::ptr::copy_nonoverlapping(data.as_ptr(), self.start.as_ptr().add(offset), data.len()) }
     }
 }
 impl Drop for ShmRing {
     fn drop(&mut self) {
-        // SAFETY: mapped in `open` with this size, and nothing borrows from it. A refusal would leave it mapped.
+        // SAFETY: mapped in `open` with this size, and nothing borrows from it. On failure it only stays mapped.
         let _ = unsafe { munmap(self.start.as_ptr().cast(), self.size) };
     }
 }

@@ -1,21 +1,20 @@
-//! A folder that is only looked at. Opening a store writes to it; here that stays in memory, so a tool can read one without
-//! taking from its server what it would find at its next start.
+//! An in-memory overlay over a directory. Opening a store writes to it; with the overlay, a tool can inspect a store
+//! without changing what its server will find at the next start.
 
 use crate::buffer::AlignedBuf;
 use crate::disk::{DiskError, DiskErrorKind, FileId, Folder};
 use crate::memory::overlay;
 use bytes::Bytes;
 
-/// A folder, and what was written to it without reaching it. No file can be made.
+/// A directory whose writes are held in memory and never reach the disk. Creating files fails.
 pub struct Unchanged<F> {
     folder: F,
     written: Vec<(FileId, u64, Vec<u8>)>,
 }
 
 impl<F> Unchanged<F> {
-    /// Nothing is written yet.
-    pub fn new(folder: F) -> Unchanged<F> {
-        Unchanged { folder, written: Vec::new() }
+    pub fn new(inner: F) -> Unchanged<F> {
+        Unchanged { folder: inner, written: Vec::new() }
     }
 }
 
@@ -24,7 +23,10 @@ impl<F: Folder> Folder for Unchanged<F> {
         self.folder.list()
     }
     fn create(&mut self, name: &str, _size: u64) -> Result<FileId, DiskError> {
-        Err(DiskError { kind: DiskErrorKind::Full, detail: format!("create `{name}`: the folder is only looked at") })
+        Err(DiskError {
+            kind: DiskErrorKind::Full,
+            detail: format!("failed to create `{name}`: the directory is opened read-only"),
+        })
     }
     fn open(&mut self, name: &str) -> Result<FileId, DiskError> {
         self.folder.open(name)

@@ -1,4 +1,5 @@
-//! io_uring for reads, writes and flushes: the kernel works on buffers that this module owns until it says it is done.
+//! The io_uring backend for reads, writes and flushes. This module owns each buffer until the kernel has completed its
+//! request.
 
 use crate::buffer::AlignedBuf;
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, Tag};
@@ -12,20 +13,20 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
 
-/// Longest piece of a read or write that one request carries; the kernel's own limit is a page below 2 GiB.
+/// The maximum number of bytes in one request. The kernel's own limit is one page less than 2 GiB.
 const REQUEST_MAX: usize = 1 << 30;
 
 pub(crate) struct Uring {
     ring: IoUring,
-    /// By the request's user data. A slot is emptied only by the completion of its request: the kernel may touch its
-    /// buffers until then.
+    /// Indexed by the request's user data. A slot is emptied only when its request completes, because the kernel may
+    /// access its buffers until then.
     slots: Vec<Option<Slot>>,
     free: Vec<usize>,
-    /// Slots that wait for room in the ring.
+    /// Slots waiting for space in the ring.
     queue: VecDeque<usize>,
-    /// Requests in the ring or the kernel.
+    /// The number of requests in the submission queue or in the kernel.
     in_ring: usize,
-    /// As many fit the completion queue.
+    /// The capacity of the completion queue.
     most: usize,
     results: Vec<(u64, i32)>,
 }
@@ -44,11 +45,11 @@ enum Work {
 unsafe impl Send for Slot {}
 
 impl Uring {
-    /// A ring of `entries` requests, or why the kernel refuses one.
+    /// Creates a ring with about `entries` entries. Fails if the kernel does not allow or support it.
     pub(crate) fn new(entries: u32) -> io::Result<Uring> {
         let entries = entries.clamp(8, 4096).next_power_of_two();
-        // The first is cheaper: finished work waits for the next system call instead of interrupting us. Kernels
-        // before 5.19 do not know it.
+        // COOP_TASKRUN is cheaper, because completions wait for the next system call instead of interrupting the
+        // thread. Kernels before 5.19 do not support it.
         let ring = IoUring::builder()
             .dontfork()
             .setup_coop_taskrun()
@@ -58,7 +59,10 @@ impl Uring {
         ring.submitter().register_probe(&mut probe)?;
         let needed = [opcode::Read::CODE, opcode::Write::CODE, opcode::Writev::CODE, opcode::Fsync::CODE];
         if !needed.iter().all(|op| probe.is_supported(*op)) {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "this kernel's io_uring lacks reads and writes"));
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "this kernel's io_uring does not support reads and writes",
+            ));
         }
         let most = ring.params().cq_entries() as usize;
         Ok(Uring {
@@ -75,7 +79,7 @@ impl Uring {
     pub(crate) fn read(&mut self, tag: Tag, file: Arc<OpenFile>, offset: u64, len: usize) {
         self.add(Slot { tag, file, work: Work::Read { buf: AlignedBuf::unwritten(len), offset, done: 0 } });
     }
-    /// `data` is not empty.
+    /// `data` must not be empty.
     pub(crate) fn write(&mut self, tag: Tag, file: Arc<OpenFile>, offset: u64, data: Vec<Bytes>) {
         let pieces = file.fit(data);
         let total = pieces.iter().map(Bytes::len).sum();
@@ -95,7 +99,7 @@ impl Uring {
         self.push();
     }
 
-    /// Moves waiting slots into the submission queue while there is room.
+    /// Moves waiting slots into the submission queue while it has space.
     fn push(&mut self) {
         while self.in_ring < self.most {
             let Some(&i) = self.queue.front() else { return };
@@ -111,7 +115,8 @@ impl Uring {
         }
     }
 
-    /// Hands everything to the kernel that it takes now; one system call unless more waits than the ring holds.
+    /// Submits as many requests as the kernel accepts. This takes one system call unless more are waiting than fit in
+    /// the ring.
     pub(crate) fn commit(&mut self) -> Result<(), DiskError> {
         loop {
             if self.ring.submission().is_empty() {
@@ -121,17 +126,17 @@ impl Uring {
                 Ok(0) => return Ok(()),
                 Ok(_) => self.push(),
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                // Out of memory or completion space for the moment: the next commit tries again.
+                // Memory or completion queue space is temporarily exhausted. The next commit retries.
                 Err(e) if matches!(e.raw_os_error(), Some(libc::EAGAIN | libc::EBUSY)) => return Ok(()),
                 Err(e) => return Err(broken(&e)),
             }
         }
     }
-    /// Is there something for [`Self::reap`] or, after a refusal, for [`Self::commit`]?
+    /// Whether there are completions for [`Self::reap`], or requests that [`Self::commit`] still has to submit.
     pub(crate) fn ready(&mut self) -> bool {
         !self.ring.completion().is_empty() || !self.ring.submission().is_empty()
     }
-    /// Moves what is done to `out`.
+    /// Moves all completions to `out`.
     pub(crate) fn reap(&mut self, out: &mut Vec<(Tag, DiskDone)>) {
         let mut results = std::mem::take(&mut self.results);
         results.extend(self.ring.completion().map(|c| (c.user_data(), c.result())));
@@ -140,7 +145,7 @@ impl Uring {
             let i = i as usize;
             let slot = self.slots[i].as_mut().expect("a request in the kernel keeps its slot");
             if let Some(done) = slot.advance(result) {
-                let slot = self.slots[i].take().expect("looked at above");
+                let slot = self.slots[i].take().expect("the slot was just accessed");
                 self.free.push(i);
                 out.push((slot.tag, done.map_or_else(DiskDone::Failed, |()| slot.finish())));
             } else {
@@ -155,12 +160,12 @@ impl Uring {
 fn broken(e: &io::Error) -> DiskError {
     DiskError {
         kind: DiskErrorKind::Io,
-        detail: format!("io_uring: {e}; start with PSTORAGE_DISK=pool to do without it"),
+        detail: format!("io_uring failed: {e}; set PSTORAGE_DISK=pool to use threads instead"),
     }
 }
 
 impl Slot {
-    /// The next request of this operation.
+    /// Builds the next request for this operation.
     fn entry(&mut self) -> squeue::Entry {
         let fd = Fd(self.file.as_fd().as_raw_fd());
         match &mut self.work {
@@ -172,13 +177,13 @@ impl Slot {
             Work::Write { pieces, offset, done, iov, .. } => {
                 let at = *offset + *done as u64;
                 iov.clear();
-                let mut room = REQUEST_MAX;
+                let mut remaining = REQUEST_MAX;
                 for p in pieces::rest(pieces, *done) {
-                    let n = p.len().min(room);
+                    let n = p.len().min(remaining);
                     if n == 0 {
                         break;
                     }
-                    room -= n;
+                    remaining -= n;
                     iov.push(libc::iovec { iov_base: p.as_ptr().cast_mut().cast(), iov_len: n });
                 }
                 match &iov[..] {
@@ -191,7 +196,7 @@ impl Slot {
             Work::Flush => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
         }
     }
-    /// Takes a request's result. None: the operation needs another request.
+    /// Processes the result of a request. Returns `None` if the operation needs another request.
     fn advance(&mut self, result: i32) -> Option<Result<(), DiskError>> {
         let (what, at, done, total) = match &mut self.work {
             Work::Read { buf, offset, done } => ("read", *offset + *done as u64, done, buf.len()),
@@ -220,7 +225,7 @@ impl Slot {
 }
 
 impl AsFd for Uring {
-    /// Readable while completions wait.
+    /// Readable while completions are pending.
     fn as_fd(&self) -> BorrowedFd<'_> {
         // SAFETY: the descriptor is open as long as the ring, from which the result borrows.
         unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
@@ -228,7 +233,7 @@ impl AsFd for Uring {
 }
 
 impl Drop for Uring {
-    /// Waits until the kernel has let go of every buffer.
+    /// Waits until the kernel has released every buffer.
     fn drop(&mut self) {
         self.queue.clear();
         while self.in_ring > 0 {

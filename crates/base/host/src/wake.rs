@@ -1,29 +1,29 @@
-//! A bell that any thread, or a signal handler, may ring and an event loop waits for.
+//! A waker with which any thread or signal handler can wake an event loop.
 
 use rustix::event::{EventfdFlags, eventfd};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-/// An eventfd: readable once rung, until drained. Clones ring the same bell.
+/// An eventfd that is readable from [`Self::wake`] until [`Self::drain`]. Clones share it.
 #[derive(Clone, Debug)]
 pub struct Waker(Arc<OwnedFd>);
 
 impl Waker {
-    /// A bell that has not been rung.
     pub fn new() -> io::Result<Waker> {
-        let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)
-            .map_err(|e| io::Error::other(format!("eventfd: {e}; raise the limit of open files (ulimit -n)")))?;
+        let fd = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(|e| {
+            io::Error::other(format!("failed to create an eventfd: {e}; raise the limit of open files (ulimit -n)"))
+        })?;
         Ok(Waker(Arc::new(fd)))
     }
-    /// Rings it. One system call, no allocation and no lock: allowed in a signal handler.
+    /// Wakes the event loop. Async-signal-safe: it makes one system call, with no allocation or lock.
     pub fn wake(&self) {
-        // The only refusal is a counter at its limit, and then the bell is ringing anyway.
+        // This fails only if the counter is at its maximum, in which case the eventfd is already readable.
         let _ = rustix::io::write(&*self.0, &1u64.to_ne_bytes());
     }
-    /// Silences it until the next [`Self::wake`].
+    /// Clears the waker until the next [`Self::wake`].
     pub fn drain(&self) {
-        // Nothing to read means that it was silent.
+        // The read fails if the waker was already clear.
         let _ = rustix::io::read(&*self.0, &mut [0u8; 8]);
     }
 }

@@ -1,4 +1,5 @@
-//! The real disk keeps the rules of `host::disk`, with io_uring and with threads, direct and buffered.
+//! Tests that the real disk meets the guarantees of `host::disk`, with io_uring and with threads, and with direct and
+//! buffered I/O.
 
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
@@ -10,7 +11,7 @@ use std::time::{Duration, Instant};
 
 const BLOCK: usize = 4096;
 
-/// A folder of its own on the disk that holds the build: a real file system, unlike many /tmp.
+/// Creates a fresh directory in the build directory, which unlike /tmp is usually on a real disk.
 fn folder(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&path);
@@ -40,13 +41,13 @@ impl Dice {
     }
 }
 
-/// Waits for everything in flight.
+/// Waits for all operations in flight.
 fn drain(disk: &mut RealDisk) -> BTreeMap<Tag, DiskDone> {
     let mut out = Vec::new();
     let end = Instant::now() + Duration::from_secs(20);
     while disk.in_flight() > 0 {
         disk.wait(&mut out, Duration::from_secs(1)).unwrap();
-        assert!(Instant::now() < end, "{} operations never ended", disk.in_flight());
+        assert!(Instant::now() < end, "timed out waiting for {} operations", disk.in_flight());
     }
     out.into_iter().collect()
 }
@@ -67,17 +68,17 @@ fn failed(done: DiskDone) -> (DiskErrorKind, String) {
     }
 }
 
-/// `blocks` blocks of random bytes in pieces that start at all kinds of addresses.
-fn pieces(dice: &mut Dice, blocks: usize) -> (Vec<Bytes>, Vec<u8>) {
+/// Returns `blocks` blocks of random data, both as buffers with varying alignment and as one vector.
+fn pieces(rng: &mut Dice, blocks: usize) -> (Vec<Bytes>, Vec<u8>) {
     let mut data = vec![0u8; blocks * BLOCK];
     for word in data.chunks_mut(8) {
-        word.copy_from_slice(&dice.below(u64::MAX).to_le_bytes());
+        word.copy_from_slice(&rng.below(u64::MAX).to_le_bytes());
     }
     let mut out = Vec::new();
     let mut at = 0;
     while at < data.len() {
-        let len = BLOCK * (1 + dice.below(((data.len() - at) / BLOCK) as u64) as usize);
-        let shift = if dice.below(2) == 0 { 0 } else { 1 + dice.below(4000) as usize };
+        let len = BLOCK * (1 + rng.below(((data.len() - at) / BLOCK) as u64) as usize);
+        let shift = if rng.below(2) == 0 { 0 } else { 1 + rng.below(4000) as usize };
         let mut buf = AlignedBuf::zeroed(len + shift);
         buf[shift..].copy_from_slice(&data[at..at + len]);
         out.push(buf.freeze().slice(shift..));
@@ -91,7 +92,7 @@ fn random_operations_agree_with_a_model() {
     for (name, options) in kinds() {
         let path = folder(name);
         let mut disk = RealDisk::open(&path, options).unwrap();
-        let mut dice = Dice(0x1234_5678_9abc_def1);
+        let mut rng = Dice(0x1234_5678_9abc_def1);
         const BLOCKS: usize = 256;
         let mut model: BTreeMap<String, Vec<u8>> = BTreeMap::new();
         let mut ids: BTreeMap<String, FileId> = BTreeMap::new();
@@ -103,24 +104,24 @@ fn random_operations_agree_with_a_model() {
             ids.insert(n, id);
         }
         for _ in 0..60 {
-            // A batch of operations on ranges that do not touch each other, all in flight at once.
+            // Submit a batch of concurrent operations on disjoint ranges.
             let mut expected: BTreeMap<Tag, Option<Vec<u8>>> = BTreeMap::new();
             let mut tag = 0;
             for (n, content) in &mut model {
                 let file = ids[n];
-                let mut at = dice.below(8) as usize;
+                let mut at = rng.below(8) as usize;
                 while at < BLOCKS {
-                    let blocks = (1 + dice.below(20) as usize).min(BLOCKS - at);
+                    let blocks = (1 + rng.below(20) as usize).min(BLOCKS - at);
                     let range = at * BLOCK..(at + blocks) * BLOCK;
                     let offset = range.start as u64;
                     tag += 1;
-                    let op = match dice.below(3) {
+                    let op = match rng.below(3) {
                         0 => {
                             expected.insert(Tag(tag), Some(content[range].to_vec()));
                             DiskOp::Read { file, offset, len: (blocks * BLOCK) as u32 }
                         }
                         1 => {
-                            let (data, flat) = pieces(&mut dice, blocks);
+                            let (data, flat) = pieces(&mut rng, blocks);
                             content[range].copy_from_slice(&flat);
                             expected.insert(Tag(tag), None);
                             DiskOp::Write { file, offset, data }
@@ -131,7 +132,7 @@ fn random_operations_agree_with_a_model() {
                         }
                     };
                     disk.submit(Tag(tag), op);
-                    at += blocks + dice.below(30) as usize;
+                    at += blocks + rng.below(30) as usize;
                 }
             }
             let done = drain(&mut disk);
@@ -165,7 +166,7 @@ fn random_operations_agree_with_a_model() {
 }
 
 #[test]
-fn more_pieces_than_one_call_takes() {
+fn write_with_more_buffers_than_iov_max() {
     for (name, options) in kinds() {
         let path = folder(&format!("many-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
@@ -186,7 +187,7 @@ fn more_pieces_than_one_call_takes() {
 }
 
 #[test]
-fn what_cannot_be_done_fails_with_a_reason_and_nothing_else_changes() {
+fn invalid_operations_fail_with_a_reason_and_no_side_effects() {
     for (name, options) in kinds() {
         let path = folder(&format!("wrong-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
@@ -195,19 +196,19 @@ fn what_cannot_be_done_fails_with_a_reason_and_nothing_else_changes() {
 
         let (kind, why) = failed(one(&mut disk, DiskOp::Read { file, offset: 4096, len: 8192 }));
         assert_eq!(kind, DiskErrorKind::Io);
-        assert!(why.contains("/a`: 8192 bytes at 4096 reach past its end at 8192"), "{why}");
+        assert!(why.contains("/a`: 8192 bytes at offset 4096 extend past the end of the file at 8192"), "{why}");
         let far = DiskOp::Write { file, offset: u64::MAX - 4095, data: vec![page.clone()] };
-        assert!(failed(one(&mut disk, far)).1.contains("past its end"));
-        let crooked = DiskOp::Write { file, offset: 512, data: vec![page.clone()] };
-        assert!(failed(one(&mut disk, crooked)).1.contains("whole blocks"));
+        assert!(failed(one(&mut disk, far)).1.contains("past the end"));
+        let unaligned = DiskOp::Write { file, offset: 512, data: vec![page.clone()] };
+        assert!(failed(one(&mut disk, unaligned)).1.contains("whole blocks"));
         let (kind, why) = failed(one(&mut disk, DiskOp::Flush { file: FileId(77) }));
         assert_eq!(kind, DiskErrorKind::Missing);
         assert!(why.contains("file 77 is not open"), "{why}");
         let (kind, why) = failed(one(&mut disk, DiskOp::Create { name: "a".into(), size: 4096 }));
-        assert_eq!((kind, why.ends_with("/a`: exists")), (DiskErrorKind::Denied, true), "{why}");
+        assert_eq!((kind, why.ends_with("/a`: file exists")), (DiskErrorKind::Denied, true), "{why}");
         let (kind, why) = failed(one(&mut disk, DiskOp::Remove { name: "b".into() }));
         assert_eq!(kind, DiskErrorKind::Missing);
-        assert!(why.starts_with("remove `") && why.contains("/b`: No such file"), "{why}");
+        assert!(why.starts_with("failed to remove `") && why.contains("/b`: No such file"), "{why}");
         for bad in ["", "..", "lock", "x/y", "x.creating"] {
             let (kind, why) = failed(one(&mut disk, DiskOp::Create { name: bad.into(), size: 4096 }));
             assert_eq!(kind, DiskErrorKind::Denied, "{why}");
@@ -215,7 +216,7 @@ fn what_cannot_be_done_fails_with_a_reason_and_nothing_else_changes() {
         assert!(matches!(one(&mut disk, DiskOp::Read { file, offset: 0, len: 0 }), DiskDone::Data(d) if d.is_empty()));
         assert!(matches!(one(&mut disk, DiskOp::Write { file, offset: 0, data: vec![] }), DiskDone::Ok));
 
-        // A removed file is gone, its name is free again, and its id is not used a second time.
+        // After a removal, the name can be reused but the file id is not.
         assert!(matches!(one(&mut disk, DiskOp::Remove { name: "a".into() }), DiskDone::Ok));
         assert_eq!(failed(one(&mut disk, DiskOp::Read { file, offset: 0, len: 4096 })).0, DiskErrorKind::Missing);
         let again = created(one(&mut disk, DiskOp::Create { name: "a".into(), size: 4096 }));
@@ -226,7 +227,7 @@ fn what_cannot_be_done_fails_with_a_reason_and_nothing_else_changes() {
 }
 
 #[test]
-fn a_file_that_shrank_underneath_is_an_error_not_zeros() {
+fn reading_an_externally_truncated_file_fails() {
     for (name, options) in kinds() {
         let path = folder(&format!("shrunk-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
@@ -234,13 +235,13 @@ fn a_file_that_shrank_underneath_is_an_error_not_zeros() {
         std::fs::OpenOptions::new().write(true).open(path.join("a")).unwrap().set_len(8192).unwrap();
         let (kind, why) = failed(one(&mut disk, DiskOp::Read { file, offset: 4096, len: 8192 }));
         assert_eq!(kind, DiskErrorKind::Io);
-        assert!(why.contains("ends at byte 8192, opened with 16384 bytes"), "{name}: {why}");
+        assert!(why.contains("end of file at byte 8192 (it had 16384 bytes when opened)"), "{name}: {why}");
         std::fs::remove_dir_all(&path).unwrap();
     }
 }
 
 #[test]
-fn a_full_file_system_says_so_and_keeps_no_half_file() {
+fn full_file_system_is_reported_and_leaves_no_partial_file() {
     let path = PathBuf::from(format!("/dev/shm/pstorage-full-{}", std::process::id()));
     std::fs::create_dir_all(&path).unwrap();
     let mut disk = RealDisk::open(&path, Options::default()).unwrap();
@@ -248,12 +249,12 @@ fn a_full_file_system_says_so_and_keeps_no_half_file() {
     assert_eq!(kind, DiskErrorKind::Full, "{why}");
     assert!(why.contains("/huge`: No space left on device") && why.contains("free space"), "{why}");
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
-    // What others are to have is not taken either.
+    // The reserved space is not used either.
     let mut modest = RealDisk::open(&path, Options { reserve: 1 << 50, ..Options::default() }).unwrap();
     let (kind, why) = failed(one(&mut modest, DiskOp::Create { name: "small".into(), size: 4096 }));
-    assert!(kind == DiskErrorKind::Full && why.contains("left for others"), "{why}");
+    assert!(kind == DiskErrorKind::Full && why.contains("reserved for other uses"), "{why}");
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
-    // Memory has no direct I/O on many kernels: the same calls work all the same.
+    // Many kernels have no direct I/O on tmpfs. The same calls must still work.
     let file = created(one(&mut disk, DiskOp::Create { name: "small".into(), size: 8192 }));
     let data = vec![AlignedBuf::from_slice(&[7; 4096]).freeze()];
     assert!(matches!(one(&mut disk, DiskOp::Write { file, offset: 4096, data }), DiskDone::Ok));
@@ -266,7 +267,7 @@ fn an_interrupted_creation_leaves_nothing() {
     let path = folder("interrupted");
     std::fs::write(path.join("segment7.creating"), [0; 100]).unwrap();
     std::fs::write(path.join("lock"), "1\n").unwrap();
-    std::fs::create_dir(path.join("subfolder")).unwrap();
+    std::fs::create_dir(path.join("subdirectory")).unwrap();
     let disk = RealDisk::open(&path, Options::default()).unwrap();
     assert_eq!(disk.folder().list().unwrap(), []);
     assert!(!path.join("segment7.creating").exists());
@@ -305,7 +306,7 @@ fn the_environment_can_forbid_io_uring() {
         String::from_utf8_lossy(&out.stdout).into_owned()
     };
     assert!(run("pool").contains("how: 8 threads (PSTORAGE_DISK=pool)"));
-    assert!(run("uringg").contains("how: PSTORAGE_DISK=uringg: unknown; set it to `pool` or not at all"));
+    assert!(run("uringg").contains("how: invalid value PSTORAGE_DISK=uringg: set it to `pool` or unset it"));
 }
 
 #[test]

@@ -1,5 +1,7 @@
-//! What lets tests look into the product without changing it: marks at rare branches, and switches for rules. In what ships
-//! a mark is no code, so the pure cores stay pure; with the feature `count` each thread counts for itself.
+//! Test instrumentation for product code: coverage marks at rare branches, and switches that disable protocol rules.
+//!
+//! In release builds a mark compiles to nothing, so the state machines stay pure. With the `count` feature, each thread
+//! counts the marks it hits.
 #![cfg_attr(not(feature = "count"), no_std)]
 #![forbid(unsafe_code)]
 
@@ -8,8 +10,8 @@ mod switches;
 
 pub use names::NAMES;
 
-/// Marks a branch: `mark!("member.refuse.diverged")`. The name stands in the list of this crate, once, and at one place of
-/// the sources; one that is not listed does not compile.
+/// Marks a branch for coverage, as in `mark!("member.refuse.diverged")`. Each name must be used in exactly one place,
+/// and must be listed in [`NAMES`] or the code does not compile.
 #[macro_export]
 macro_rules! mark {
     ($name:literal) => {{
@@ -18,7 +20,7 @@ macro_rules! mark {
     }};
 }
 
-/// Place of a name in [`NAMES`]; evaluated by the compiler, for which an unknown name is an error.
+/// Returns the index of a name in [`NAMES`]. It is evaluated at compile time, so an unknown name is a compile error.
 pub const fn index(name: &str) -> usize {
     let mut i = 0;
     while i < NAMES.len() {
@@ -27,7 +29,7 @@ pub const fn index(name: &str) -> usize {
         }
         i += 1;
     }
-    panic!("a mark of this name is not listed in the crate `marks`")
+    panic!("unknown coverage mark: add it to `NAMES` in the `marks` crate")
 }
 
 const fn equal(a: &[u8], b: &[u8]) -> bool {
@@ -44,7 +46,7 @@ const fn equal(a: &[u8], b: &[u8]) -> bool {
     true
 }
 
-/// The branch of this mark was taken.
+/// Records that a mark was hit. Does nothing without the `count` feature.
 #[cfg(not(feature = "count"))]
 #[inline(always)]
 pub fn pass(_mark: usize) {}
@@ -58,11 +60,11 @@ mod count {
         static PASSED: [Cell<u64>; NAMES.len()] = const { [const { Cell::new(0) }; NAMES.len()] };
     }
 
-    /// The branch of this mark was taken.
+    /// Records that a mark was hit.
     pub fn pass(mark: usize) {
         PASSED.with(|p| p[mark].set(p[mark].get() + 1));
     }
-    /// How often each mark was passed on this thread since the last call, in the order of the names.
+    /// Returns and resets this thread's hit counts, in the order of [`NAMES`].
     pub fn take() -> Vec<u64> {
         PASSED.with(|p| p.iter().map(|c| c.replace(0)).collect())
     }

@@ -1,6 +1,6 @@
-//! The list of all marks, in order.
+//! The sorted list of all coverage marks.
 
-/// Names of all marks.
+/// The names of all coverage marks.
 pub const NAMES: &[&str] = &[
     "client.answer-behind-own-writes",
     "client.body-without-lease",

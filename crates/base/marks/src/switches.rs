@@ -1,8 +1,9 @@
-//! Switches for rules, all on in what ships: a test turns one off and must notice.
+//! Switches for protocol rules. All are on in production; a mutation test turns one off and must detect the resulting
+//! failure.
 
-/// Makes a struct of switches in which each is written down once: field, value in the product, name and the way to it.
+/// Defines a struct of boolean switches from a single list of names.
 ///
-/// The struct has `ALL` (everything on, and its default), `NAMES`, and `without(name)`.
+/// The struct gets `ALL` (every switch on, which is also its default), `NAMES` and `without(name)`.
 #[macro_export]
 macro_rules! switches {
     ($(#[doc = $about:literal])+ $all:ident { $($(#[doc = $text:literal])+ $name:ident,)+ }) => {
@@ -13,12 +14,12 @@ macro_rules! switches {
         }
 
         impl $all {
-            /// Everything on.
+            /// Every switch on.
             pub const ALL: $all = $all { $($name: true,)+ };
-            /// Names of all switches, as [`Self::without`] takes them.
+            /// The names of all switches, as accepted by [`Self::without`].
             pub const NAMES: &[&str] = &[$(stringify!($name),)+];
 
-            /// All rules but one; None if there is no such rule.
+            /// Returns the rules with one switch off, or `None` if there is no switch with that name.
             pub fn without(name: &str) -> Option<$all> {
                 let switches: &[fn(&mut $all) -> &mut bool] = &[$(|r| &mut r.$name,)+];
                 let at = $all::NAMES.iter().position(|n| *n == name)?;

@@ -1,11 +1,12 @@
-//! Every mark is listed once, stands at exactly one place of the sources, and counts if it is asked to.
+//! Tests that every coverage mark is listed once, is used in exactly one place, and is counted when counting is
+//! enabled.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// How often each mark stands in the sources under `folder`.
-fn found(folder: &Path, out: &mut BTreeMap<String, u32>) {
-    for entry in std::fs::read_dir(folder).unwrap() {
+/// Counts the uses of each mark in the sources under `directory`.
+fn found(directory: &Path, out: &mut BTreeMap<String, u32>) {
+    for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found(&path, out);
@@ -19,21 +20,21 @@ fn found(folder: &Path, out: &mut BTreeMap<String, u32>) {
 }
 
 #[test]
-fn each_mark_stands_at_one_place() {
+fn each_mark_is_used_exactly_once() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap();
     let mut places = BTreeMap::new();
-    for floor in ["core", "data", "nodes"] {
-        found(&crates.join(floor), &mut places);
+    for layer in ["core", "data", "nodes"] {
+        found(&crates.join(layer), &mut places);
     }
     let listed: BTreeMap<String, u32> = marks::NAMES.iter().map(|n| (n.to_string(), 1)).collect();
     assert_eq!(listed.len(), marks::NAMES.len(), "a name is listed twice");
     assert_eq!(places, listed);
-    assert!(marks::NAMES.is_sorted(), "names are listed in order");
+    assert!(marks::NAMES.is_sorted(), "the names must be sorted");
 }
 
 #[cfg(feature = "count")]
 #[test]
-fn passed_marks_are_counted_once() {
+fn hits_are_counted_and_reset() {
     marks::take();
     marks::pass(3);
     marks::pass(3);

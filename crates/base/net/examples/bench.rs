@@ -1,7 +1,8 @@
-//! Prints the CPU time that a server spends per 4 KiB request: echo over loopback, and random reads of a real disk.
+//! Prints the CPU time that a server spends per 4 KiB request, for an echo over loopback and for random reads from a
+//! real disk.
 //!
-//! `cargo run --release -p net --example bench [FOLDER]`; FOLDER holds the file that is read, by default one beside the
-//! build.
+//! Run it with `cargo run --release -p net --example bench [DIR]`. DIR holds the file that is read, and defaults to a
+//! directory next to the executable.
 
 #[path = "../tests/loops/mod.rs"]
 mod loops;
@@ -18,7 +19,7 @@ use wire::{DataCtl, Msg};
 
 const BLOCKS: u64 = 64 << 10;
 
-/// Answers a Read by a read of the disk.
+/// Serves each `Read` request from the disk.
 struct Reader {
     file: FileId,
     waiting: BTreeMap<Tag, (NodeId, u64)>,
@@ -38,8 +39,8 @@ impl Node for Reader {
                 fx.disk.push((Tag(self.next), op));
             }
             Input::Disk(tag, DiskDone::Data(payload)) => {
-                let (to, id) = self.waiting.remove(&tag).expect("every read was asked for");
-                let Msg::Copy(m) = big(id, 0) else { unreachable!("big makes a Copy") };
+                let (to, id) = self.waiting.remove(&tag).expect("every completion belongs to a request");
+                let Msg::Copy(m) = big(id, 0) else { unreachable!("`big` returns replica data") };
                 let crcs = vec![0; payload.len() / 4096];
                 fx.send.push((to, Msg::Copy(wire::DataMsg { payload, crcs, ..m })));
             }
@@ -53,10 +54,10 @@ impl Node for Reader {
     }
 }
 
-/// Runs `window` requests at a time against `server` for a while and prints what each cost it.
+/// Runs `window` concurrent requests against `server` for two seconds and prints the cost per request.
 fn measure<N: Node + Send + 'static>(what: &str, server: Server<N>, window: u64, make: impl Fn(u64) -> Msg) {
     let (mut it, _) = client_of(1, cs(1025), server.addr);
-    // Everything but this thread is the server: its loop, its disk threads, the kernel's workers.
+    // All CPU time outside this thread belongs to the server: its loop, its disk threads and the kernel's workers.
     let cpu = || clock::process_cpu().since(clock::thread_cpu());
     let before = cpu();
     let start = Instant::now();
@@ -68,7 +69,7 @@ fn measure<N: Node + Send + 'static>(what: &str, server: Server<N>, window: u64,
             sent += 1;
         }
         it.apply(fx);
-        it.turn(Some(Duration::from_millis(100))).expect("the loop runs");
+        it.turn(Some(Duration::from_millis(100))).expect("the event loop failed");
         got += it.node_mut().got.drain(..).filter(|i| matches!(i, Input::Message(..))).count() as u64;
     }
     let took = start.elapsed().as_secs_f64();
@@ -76,7 +77,7 @@ fn measure<N: Node + Send + 'static>(what: &str, server: Server<N>, window: u64,
     drop(it);
     let (_, stats, _) = server.stop();
     println!(
-        "{what:<28} {window:>3} at once: {:>7.0} /s, server CPU {:>6.2} us each, {:>5.1} frames a turn",
+        "{what:<28} depth {window:>3}: {:>7.0} /s, server CPU {:>6.2} us each, {:>5.1} frames per iteration",
         got as f64 / took,
         cpu.0 as f64 / 1000.0 / got as f64,
         stats.frames_in as f64 / stats.turns as f64,
@@ -85,18 +86,18 @@ fn measure<N: Node + Send + 'static>(what: &str, server: Server<N>, window: u64,
 
 fn main() {
     host::allocator::keep_freed_memory();
-    let folder = std::env::args_os().nth(1).map_or_else(
-        || std::env::current_exe().expect("the system knows this program").with_extension("folder"),
+    let directory = std::env::args_os().nth(1).map_or_else(
+        || std::env::current_exe().expect("failed to locate the executable").with_extension("dir"),
         PathBuf::from,
     );
-    std::fs::create_dir_all(&folder).expect("the folder can be made");
+    std::fs::create_dir_all(&directory).expect("failed to create the directory");
     for window in [1, 16, 64] {
         let echo = Echo { id: cs(1025), aligned: false };
-        measure("4 KiB there and back", Server::start(echo, hello(cs(1025), 1), |_| {}), window, |n| big(n, 1));
+        measure("4 KiB echo", Server::start(echo, hello(cs(1025), 1), |_| {}), window, |n| big(n, 1));
     }
     for window in [1, 16, 64] {
         let echo = Echo { id: cs(1025), aligned: false };
-        measure("4 KiB answer from memory", Server::start(echo, hello(cs(1025), 1), |_| {}), window, |n| read(n, 1));
+        measure("4 KiB reply from memory", Server::start(echo, hello(cs(1025), 1), |_| {}), window, |n| read(n, 1));
     }
     for (what, direct, uring) in [
         ("4 KiB direct, io_uring", Use::Auto, Use::Auto),
@@ -104,13 +105,15 @@ fn main() {
         ("4 KiB page cache, io_uring", Use::Never, Use::Auto),
     ] {
         for window in [1, 16, 64] {
-            let disk = RealDisk::open(&folder, Options { direct, uring, ..Options::default() }).expect("disk");
+            let disk = RealDisk::open(&directory, Options { direct, uring, ..Options::default() })
+                .expect("failed to open the disk");
             let mut f = disk.folder();
-            let file = f.open("data").or_else(|_| f.create("data", BLOCKS * 4096)).expect("file");
+            let file =
+                f.open("data").or_else(|_| f.create("data", BLOCKS * 4096)).expect("failed to open the data file");
             let node = Reader { file, waiting: BTreeMap::new(), next: 0 };
             let server = Server::start(node, hello(cs(1025), 1), |c| c.disk = Some(disk));
             measure(what, server, window, |n| read(n, 1));
         }
     }
-    std::fs::remove_dir_all(&folder).expect("the folder can be removed");
+    std::fs::remove_dir_all(&directory).expect("failed to remove the directory");
 }

@@ -1,15 +1,15 @@
-//! Addresses as people write them, "host:port", and the sockets behind them. Names are looked up by a helper thread,
-//! because the system's resolver blocks.
+//! `host:port` addresses and their resolution to socket addresses. Names are resolved on a separate thread, because the
+//! system resolver blocks.
 
 use host::wake::Waker;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Mutex, MutexGuard};
 use types::NodeId;
 
-/// Where a node can be reached.
+/// The address of a node.
 #[derive(Default)]
 pub(crate) struct Address {
-    /// As it was given.
+    /// The address as it was configured.
     pub(crate) text: String,
     found: Vec<SocketAddr>,
     next: usize,
@@ -20,19 +20,19 @@ impl Address {
         let found = text.parse().into_iter().collect();
         Address { text, found, next: 0, tried: 0 }
     }
-    /// Is it a name that must be looked up before each dial?
+    /// Whether the address is a host name, which must be resolved before each connection attempt.
     pub(crate) fn is_name(&self) -> bool {
         self.text.parse::<SocketAddr>().is_err()
     }
-    /// A look-up's result.
+    /// Stores the result of a name resolution.
     pub(crate) fn set_found(&mut self, found: Vec<SocketAddr>) {
         self.found = found;
     }
-    /// A new round of dialling begins.
+    /// Starts a new round of connection attempts.
     pub(crate) fn begin(&mut self) {
         self.tried = 0;
     }
-    /// The next socket address of this round, beginning behind the one that failed last.
+    /// Returns the next socket address to try in this round. A round starts after the address that failed last.
     pub(crate) fn candidate(&mut self) -> Option<SocketAddr> {
         if self.tried >= self.found.len() {
             return None;
@@ -42,7 +42,7 @@ impl Address {
         self.next = (self.next + 1) % self.found.len();
         Some(a)
     }
-    /// The candidate given last worked: begin with it next time.
+    /// Records that the last candidate worked, so that the next round starts with it.
     pub(crate) fn worked(&mut self) {
         self.next = (self.next + self.found.len().saturating_sub(1)) % self.found.len().max(1);
     }
@@ -50,7 +50,7 @@ impl Address {
 
 type Found = (NodeId, String, Result<Vec<SocketAddr>, String>);
 
-/// Look-ups under way.
+/// Runs name resolutions in the background.
 #[derive(Clone)]
 pub(crate) struct Resolver {
     done: Arc<Mutex<Vec<Found>>>,
@@ -61,9 +61,9 @@ impl Resolver {
         Resolver { done: Arc::default(), waker }
     }
     fn done(&self) -> MutexGuard<'_, Vec<Found>> {
-        self.done.lock().expect("no thread panics while it holds the results of look-ups")
+        self.done.lock().expect("the resolver lock is poisoned")
     }
-    /// Looks `text` up for `node`; the waker rings when [`Self::take`] has the result.
+    /// Starts resolving `text` for `node`. The waker fires when [`Self::take`] has the result.
     pub(crate) fn start(&self, node: NodeId, text: String) {
         let me = self.clone();
         let name = text.clone();
@@ -77,7 +77,7 @@ impl Resolver {
             self.waker.wake();
         }
     }
-    /// Results since the last call.
+    /// Returns the results that arrived since the last call.
     pub(crate) fn take(&self) -> Vec<Found> {
         std::mem::take(&mut self.done())
     }
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn candidates_go_round() {
+    fn candidates_are_tried_round_robin() {
         let a = |n: u16| SocketAddr::from(([127, 0, 0, 1], n));
         let mut x = Address::new("name:1".into());
         assert!(x.is_name() && x.candidate().is_none());

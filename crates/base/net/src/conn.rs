@@ -1,4 +1,4 @@
-//! One TCP connection: its socket, what was received and not yet understood, what waits to be sent.
+//! A TCP connection: its socket, its undecoded input and its send queue.
 
 use crate::incoming::Incoming;
 use crate::send::SendQueue;
@@ -12,76 +12,77 @@ use types::{Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Hello;
 
-/// Bytes read from one connection in one turn, about: the others must get theirs.
+/// The approximate number of bytes read from one connection per iteration, so that others are not starved.
 const BUDGET: usize = 1 << 20;
 
-/// How far a connection has come.
+/// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Dialled, not yet connected.
+    /// The outgoing connection is not established yet.
     Connecting,
-    /// Who is there is not proved yet.
+    /// The TLS handshake is in progress, so the peer is not authenticated yet.
     Shaking,
-    /// Speaks without a handshake, where others need one: may ask who we are and prove the password.
+    /// The peer skipped the handshake in a cluster that requires one. It may only identify this server and log in with
+    /// the password.
     Stranger,
-    /// Our Hello is on its way, the peer's has not come.
+    /// This side has sent its `Hello` and is waiting for the peer's.
     Greeting,
-    /// Both have accepted each other.
+    /// Both sides have accepted each other.
     Live,
 }
 
-/// What a connection of a cluster with a password needs besides.
+/// The authentication state of a connection in a cluster with a password.
 #[derive(Default)]
 pub(crate) struct Guard {
     pub(crate) shake: Option<Handshake>,
-    /// The handshake has ended; whether this side was let in, the other one has not said yet.
+    /// The handshake has finished on this side, but the peer has not confirmed that it accepts this side.
     pub(crate) ended: bool,
-    /// What both sides have proved.
+    /// The identities that both sides have proved.
     pub(crate) proved: Option<Proved>,
-    /// Messages of a stranger so far.
+    /// The number of messages received from an unauthenticated peer.
     pub(crate) said: u8,
-    /// A stranger has asked to prove the password …
+    /// The unauthenticated peer has started a password login.
     pub(crate) asked: bool,
-    /// … has yet to do it, …
+    /// The state of that login while the peer's proof is outstanding.
     pub(crate) challenged: Option<Box<Challenged>>,
-    /// … and was given more time for it.
+    /// The peer was given extra time to complete the login.
     pub(crate) late: bool,
 }
 
-/// What has come.
+/// An item received from the socket.
 #[allow(clippy::large_enum_variant)] // moved once; a box would cost an allocation for every message
 pub(crate) enum Got<'a, 'b> {
     Msg(Msg),
-    /// Bytes of the handshake, to be taken off the front.
+    /// Handshake bytes, which the handler consumes from the front.
     Shake(&'a mut &'b [u8]),
 }
 
 pub(crate) struct Conn {
-    /// Its name within the links; given when it is added there.
+    /// Identifies the connection in `Links`, which assigns it on insertion.
     pub(crate) token: u64,
     pub(crate) fd: OwnedFd,
-    /// Whom we dialled; None for an accepted connection.
+    /// The node that this side dialled, or `None` for an accepted connection.
     pub(crate) dialled: Option<NodeId>,
     pub(crate) remote: Option<SocketAddr>,
     pub(crate) stage: Stage,
-    /// The peer's Hello, once live.
+    /// The peer's `Hello`, once the connection is live.
     pub(crate) hello: Option<Box<Hello>>,
     pub(crate) guard: Option<Box<Guard>>,
     pub(crate) receiver: Incoming,
     pub(crate) queue: SendQueue,
-    /// The queue has something that no system call has been tried for.
+    /// The queue holds data that no send has been attempted for.
     pub(crate) dirty: bool,
-    /// We wait for the socket to become writable.
+    /// The connection is waiting for the socket to become writable.
     pub(crate) wants_write: bool,
-    /// When it became live.
+    /// When the connection became live.
     pub(crate) since: Nanos,
 }
 
-/// Why a connection ends.
+/// Why a connection is closed.
 pub(crate) enum Broken {
-    /// The peer or the network ended it.
+    /// The peer or the network closed it.
     Gone(String),
-    /// We end it, because of what the peer sent or did.
+    /// This side closes it because of the peer's behavior.
     Refused(String),
 }
 
@@ -102,23 +103,23 @@ impl Conn {
             since: Nanos::ZERO,
         }
     }
-    /// The peer, once live.
+    /// The peer, once the connection is live.
     pub(crate) fn peer(&self) -> Option<NodeId> {
         self.hello.as_ref().map(|h| h.node)
     }
-    /// What the peer has proved to be; None where nobody has to.
+    /// The peer's authenticated identity, or `None` in a cluster without a password.
     pub(crate) fn facts(&self) -> Option<&Facts> {
         Some(&self.guard.as_ref()?.proved.as_ref()?.theirs)
     }
-    /// Its host may run clients and nothing else.
+    /// Whether the peer's key is valid only for clients.
     pub(crate) fn client_only(&self) -> bool {
         self.facts().is_some_and(|f| f.role == Role::Client)
     }
-    /// May its host say something of `node`?
+    /// Whether the peer's key allows it to act as, or report on, `node`.
     pub(crate) fn speaks_for(&self, node: NodeId) -> bool {
         self.facts().is_none_or(|f| trust::admission::may_be(f, node).is_ok())
     }
-    /// The other end, for the log.
+    /// Describes the peer, for the log.
     pub(crate) fn name(&self) -> String {
         let at = self.remote.map_or_else(|| "an unknown address".to_string(), |a| a.to_string());
         match self.peer().or(self.dialled) {
@@ -127,7 +128,8 @@ impl Conn {
         }
     }
 
-    /// Reads what has come, up to the budget, and hands each message on; `take` refuses by an error. Returns bytes read.
+    /// Reads available data up to the budget and passes each message to `take`, which can close the connection by
+    /// returning an error. Returns the number of bytes read.
     pub(crate) fn receive(
         &mut self,
         scratch: &mut [u8],
@@ -148,7 +150,7 @@ impl Conn {
                 Ok(n) => n,
                 Err(Errno::INTR) => continue,
                 Err(Errno::AGAIN) => break,
-                // A peer that closes with something of ours unread: the kernel tells us so instead of an end.
+                // If the peer closes with unread data, the kernel reports a reset instead of end of file.
                 Err(Errno::CONNRESET) => return Err(self.ended()),
                 Err(e) => return Err(Broken::Gone(e.to_string())),
             };
@@ -178,7 +180,7 @@ impl Conn {
         match self.stage {
             Stage::Live if self.receiver.midway() => Broken::Gone("closed in the middle of a frame".into()),
             Stage::Live => Broken::Gone("closed by the peer".into()),
-            _ => Broken::Gone("closed by the peer before its Hello; its log may say why".into()),
+            _ => Broken::Gone("closed by the peer before its Hello; check the peer's log for the reason".into()),
         }
     }
 }

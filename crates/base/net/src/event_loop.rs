@@ -1,4 +1,4 @@
-//! The event loop: one thread that runs one node.
+//! The event loop, which runs one node on one thread.
 
 use crate::links::{Event, Limits, Links, Report};
 use crate::quiet::Quiet;
@@ -11,41 +11,42 @@ use host::disk_load::DiskLoad;
 use host::node::{Effects, Input, Node};
 use host::real::RealDisk;
 use host::wake::Waker;
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 use trust::{Ground, Keeper, Key};
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Hello;
 use wire::load::Load;
 
-/// How a loop is set up.
+/// The configuration of a [`Loop`].
 pub struct LoopConfig {
-    /// What this process says of itself; `hello.node` is the node's own id.
+    /// The `Hello` that this process sends. `hello.node` is the node's own id.
     pub hello: Hello,
-    /// Where to listen; port 0 takes a free one ([`Loop::local_addrs`]).
+    /// The addresses to listen on. Port 0 picks a free port; see [`Loop::local_addrs`].
     pub listen: Vec<SocketAddr>,
-    /// The disk for the node's operations. A node without one must not ask for any.
+    /// The disk for the node's operations. Without one, any disk operation is a fatal error.
     pub disk: Option<RealDisk>,
-    /// Where nodes can be reached, "host:port"; the node adds to it by [`Effects::address`].
+    /// The initial `host:port` addresses of other nodes. The node adds more through [`Effects::address`].
     pub addresses: Vec<(NodeId, String)>,
-    /// May this process connect to others? Otherwise it only answers.
+    /// Whether this process may open connections. If not, it only accepts them.
     pub dial: bool,
-    /// Connections at once, of both kinds; more are refused.
+    /// The maximum number of connections, incoming and outgoing together. Further incoming ones are refused.
     pub max_connections: usize,
-    /// Bytes that may wait for one peer. Beyond them the connection is closed if the peer stops reading, and at eight times as many.
+    /// The send queue limit per peer, in bytes. Above it, the connection is closed if the peer stops reading. At eight
+    /// times the limit, it is closed in any case.
     pub max_queue: usize,
-    /// Takes lines for the log.
+    /// Receives log lines.
     pub log: Box<dyn FnMut(&str) + Send>,
-    /// The cluster has a password: every connection begins with a handshake and is sealed. None = nobody proves anything, and
-    /// whoever wants a handshake is refused.
+    /// Set if the cluster has a password: every connection then starts with a TLS handshake and is encrypted. If
+    /// `None`, peers are not authenticated, and a peer that starts a handshake is refused.
     pub trust: Option<Keeper>,
 }
 impl LoopConfig {
-    /// Dials, listens nowhere, has no disk, logs to standard error.
+    /// Returns a configuration that opens connections, does not listen, has no disk, and logs to standard error.
     pub fn new(hello: Hello) -> LoopConfig {
         LoopConfig {
             hello,
@@ -61,33 +62,26 @@ impl LoopConfig {
     }
 }
 
-/// Why a loop cannot go on. The process must end.
-#[derive(Debug)]
+/// A fatal error of the event loop. The process must exit.
+#[derive(Debug, thiserror::Error)]
 pub enum LoopError {
-    /// The node said so, for this reason.
+    /// The node requested termination, for this reason.
+    #[error("{0}")]
     Node(String),
-    /// The disk's ring failed as a whole.
+    /// The disk's io_uring instance failed.
+    #[error("{0}")]
     Disk(DiskError),
-    /// The system refused something that no loop can do without.
+    /// An essential system call failed.
+    #[error("{0}")]
     System(io::Error),
 }
-impl fmt::Display for LoopError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LoopError::Node(why) => f.write_str(why),
-            LoopError::Disk(e) => e.fmt(f),
-            LoopError::System(e) => e.fmt(f),
-        }
-    }
-}
-impl std::error::Error for LoopError {}
 impl From<io::Error> for LoopError {
     fn from(e: io::Error) -> Self {
         LoopError::System(e)
     }
 }
 
-/// One node with its sockets, disk and timers. Everything happens on the thread that calls [`Self::run`] or
+/// Runs one node with its sockets, disk and timers. All work happens on the thread that calls [`Self::run`] or
 /// [`Self::turn`].
 pub struct Loop<N: Node> {
     node: N,
@@ -98,21 +92,21 @@ pub struct Loop<N: Node> {
     now: Nanos,
     wall_clock: WallClock,
     fx: Effects,
-    /// The node had an input since it last settled.
+    /// The node has received an input since the last call to [`Node::settle`].
     touched: bool,
-    /// Messages of the node to itself.
+    /// Messages that the node sent to itself.
     own: Vec<Msg>,
     events: Vec<Event>,
     done: Vec<(Tag, DiskDone)>,
     fatal: Option<String>,
-    /// What the node wanted sent when it said that it must end.
+    /// Messages that the node emitted together with a fatal error.
     unsent: Vec<(NodeId, Msg)>,
-    /// Every message that arrives is logged.
+    /// Whether to log every incoming message.
     trace: bool,
 }
 
 impl<N: Node> Loop<N> {
-    /// Opens the listening sockets. Nothing else happens before the first turn.
+    /// Opens the listening sockets. No other I/O happens before the first iteration.
     pub fn new(node: N, config: LoopConfig) -> Result<Loop<N>, LoopError> {
         let waker = Waker::new()?;
         let stop = Stop { flag: Arc::default(), waker: waker.clone() };
@@ -146,74 +140,73 @@ impl<N: Node> Loop<N> {
         })
     }
 
-    /// The node.
     pub fn node(&self) -> &N {
         &self.node
     }
-    /// The node, for calls of its own interface; give the effects of such a call to [`Self::apply`].
+    /// Gives access to the node's own interface. Pass the effects of such a call to [`Self::apply`].
     pub fn node_mut(&mut self) -> &mut N {
         &mut self.node
     }
-    /// The time of the present turn. Reads the clock, for use between turns.
+    /// Reads the clock and returns the loop's current time. For use between iterations.
     pub fn now(&mut self) -> Nanos {
         self.now = self.now.max(clock::now());
         self.now
     }
-    /// Where this process listens.
+    /// The addresses that this process listens on.
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
         self.links.addresses()
     }
-    /// From now on this takes the lines for the log.
+    /// Replaces the log sink.
     pub fn set_log(&mut self, log: Box<dyn FnMut(&str) + Send>) {
         self.links.quiet = Quiet::new(log);
     }
-    /// Writes a line into the log.
+    /// Writes a line to the log.
     pub fn log(&mut self, line: &str) {
         self.links.quiet.always(line);
     }
-    /// Whether kind and sender of every message that arrives are logged.
+    /// Enables or disables logging of the type and sender of every incoming message.
     pub fn set_trace(&mut self, on: bool) {
         self.trace = on;
     }
-    /// Counters so far.
     pub fn stats(&self) -> Stats {
         self.links.stats
     }
-    /// What the node has asked of its disk lately.
+    /// The recent load on the node's disk.
     pub fn disk_load(&mut self) -> Load {
         let now = self.now();
         self.disk_load.load(now)
     }
-    /// Connections at the moment, greeted or not.
+    /// The number of open connections, including those that are not established yet.
     pub fn connections(&self) -> usize {
         self.links.connections()
     }
-    /// What `node` said of itself when it connected, and from where; None while there is no connection with it.
+    /// The `Hello` and remote address of `node`, or `None` if it is not connected.
     pub fn peer(&self, node: NodeId) -> Option<(&Hello, Option<SocketAddr>)> {
         self.links.peer(node)
     }
-    /// What this process says of itself from now on (a client that has learnt its cluster's id).
+    /// Replaces the `Hello` for future connections. A client does this after learning its cluster's id.
     pub fn set_hello(&mut self, hello: Hello) {
         self.links.set_hello(hello);
     }
-    /// This host's key as it is now; None in a cluster without a password.
+    /// This host's current key, or `None` in a cluster without a password.
     pub fn key(&self) -> Option<&Key> {
         self.links.key()
     }
-    /// What this process knows of trust; None in a cluster without a password.
+    /// This process's authentication state, or `None` in a cluster without a password.
     pub fn keeper(&self) -> Option<&Keeper> {
         self.links.keeper()
     }
-    /// Has everybody a key of the present password: this host, those of these metadata servers, and who else is connected?
+    /// Whether this host, the given metadata servers and all other connected peers have keys issued under the current
+    /// password.
     pub fn all_have_new_keys(&self, others: &[MdsId]) -> bool {
         self.links.all_have_new_keys(others)
     }
-    /// A key that another loop of this host has got: taken if it is newer.
+    /// Adopts a key that another loop on this host has obtained, if it is newer than the current one.
     pub fn offer_key(&mut self, key: Key) {
         self.links.offer_key(key);
     }
-    /// A metadata server's state says this of password, authority and hosts that were shut out: everybody connected hears of it,
-    /// and who is shut out is connected no more.
+    /// Installs the password, certificate authority and revocations from a metadata server's replicated state. All
+    /// connected peers are sent the new trust policy, and revoked hosts are disconnected.
     pub fn set_ground(&mut self, ground: Ground) {
         let now = self.now();
         let Loop { node, links, fx, touched, .. } = self;
@@ -222,35 +215,36 @@ impl<N: Node> Loop<N> {
             report.deliver(node, now, fx);
         });
     }
-    /// Who was refused or let in since the last call, for people: each once in a while.
+    /// Returns operator notices about refused and newly authenticated hosts since the last call. Repeats are
+    /// rate-limited.
     pub fn notices(&mut self) -> Vec<String> {
         self.links.notices.take()
     }
-    /// A handle by which other threads and signals wake or stop this loop.
+    /// Returns a handle with which other threads and signal handlers can wake or stop this loop.
     pub fn stop_handle(&self) -> Stop {
         self.stop.clone()
     }
-    /// The node back; connections are closed, begun disk operations are waited for.
+    /// Closes all connections, waits for started disk operations, and returns the node.
     pub fn into_node(self) -> N {
         self.node
     }
 
-    /// From now on a turn also ends when `fd` is readable. Whoever runs the loop looks after each turn.
+    /// Makes [`Self::turn`] also return when `fd` is readable. The caller must check `fd` after each iteration.
     pub fn watch(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         self.links.watch(fd, crate::links::OTHER)
     }
 
-    /// It does not any more.
+    /// Reverses [`Self::watch`].
     pub fn unwatch(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         self.links.unwatch(fd)
     }
 
-    /// Turns until a stop is asked for (Ok) or the loop cannot go on. After a stop the caller may go on turning, to let
-    /// the node finish what it has begun.
+    /// Runs the loop until a stop is requested (`Ok`) or a fatal error occurs. After a stop, the caller may run further
+    /// iterations to let the node finish its work.
     pub fn run(&mut self) -> Result<(), LoopError> {
         self.run_with(|_| {})
     }
-    /// The same, with something to look at after each turn.
+    /// Like [`Self::run`], but calls `after` after each iteration.
     pub fn run_with(&mut self, mut after: impl FnMut(&mut Loop<N>)) -> Result<(), LoopError> {
         while !self.stop.is_set() {
             self.turn(None)?;
@@ -259,16 +253,17 @@ impl<N: Node> Loop<N> {
         Ok(())
     }
 
-    /// Carries out effects of a call to the node that the caller made itself. They leave with the next turn, which does
-    /// not wait before.
+    /// Executes the effects of a direct call to the node. Their I/O starts in the next iteration, which does not block
+    /// first.
     pub fn apply(&mut self, fx: Effects) {
         self.now();
         self.touched = true;
         self.carry_out(fx);
     }
 
-    /// One round: waits until something happens or `limit` is over (None: without end), gives it to the node, lets it
-    /// settle, starts what it wants. An error repeats itself on every further call.
+    /// Runs one iteration: waits for events for up to `limit` (indefinitely if `None`), delivers them to the node,
+    /// calls [`Node::settle`], and starts the resulting I/O. After a fatal error, every further call returns that
+    /// error.
     pub fn turn(&mut self, limit: Option<Duration>) -> Result<(), LoopError> {
         if let Some(why) = &self.fatal {
             return Err(LoopError::Node(why.clone()));
@@ -311,11 +306,11 @@ impl<N: Node> Loop<N> {
         self.settle()
     }
 
-    /// The end of a turn: lets the node settle and starts what it wants. After [`Self::apply`] it saves a turn, and its look at
-    /// the sockets.
+    /// Runs the end of an iteration: calls [`Node::settle`] and starts the resulting I/O. Calling it after
+    /// [`Self::apply`] avoids a full iteration and its poll of the sockets.
     pub fn settle(&mut self) -> Result<(), LoopError> {
         if std::mem::take(&mut self.touched) {
-            // Later than all that came in this turn: the process may have been frozen since it began.
+            // Read the clock again, because the process may have been suspended since the iteration began.
             self.now();
             let Loop { node, fx, now, .. } = self;
             node.settle(*now, fx);
@@ -325,8 +320,9 @@ impl<N: Node> Loop<N> {
         self.start()
     }
 
-    /// Nothing is sent for a node that must end, for its answers may vouch for what has just failed. This sends those of its last
-    /// messages that are `harmless`, as far as connections take them at once.
+    /// After a fatal error, the node's messages are normally discarded, because they may acknowledge the work that has
+    /// just failed. This sends those for which `harmless` returns true, as far as the sockets accept them without
+    /// blocking.
     pub fn last_words(&mut self, harmless: impl Fn(&Msg) -> bool) {
         for (peer, msg) in self.unsent.drain(..).filter(|(_, m)| harmless(m)) {
             self.links.send(peer, &msg, self.now, &mut drop);
@@ -334,7 +330,7 @@ impl<N: Node> Loop<N> {
         self.links.flush(self.now, &mut drop);
     }
 
-    /// How long the next wait may be.
+    /// Returns how long the next wait may block.
     fn wait_time(&mut self, limit: Option<Duration>) -> Option<Nanos> {
         let ready = self.touched
             || !self.own.is_empty()
@@ -375,7 +371,10 @@ impl<N: Node> Loop<N> {
                     disk.submit(tag, op);
                 }
                 None => {
-                    *fatal = Some(format!("{} wants a disk, but this process was started without one", node.id()));
+                    *fatal = Some(format!(
+                        "{} requested a disk operation, but this process was started without a disk",
+                        node.id()
+                    ));
                     return;
                 }
             }
@@ -392,13 +391,13 @@ impl<N: Node> Loop<N> {
             });
         }
         if !*touched {
-            // Nothing was added meanwhile: the vectors keep their room for the next turn.
+            // No effects were added meanwhile, so reuse the vectors' capacity in the next iteration.
             *fx = effects;
         }
     }
 
-    /// Sends frames that the turn has collected and starts disk operations. In this order: whoever gets a frame begins to work
-    /// while this thread is busy with the disk.
+    /// Sends the queued frames, then starts disk operations. This order lets peers start working while this thread
+    /// submits to the disk.
     fn start(&mut self) -> Result<(), LoopError> {
         if let Some(why) = &self.fatal {
             return Err(LoopError::Node(why.clone()));

@@ -1,4 +1,4 @@
-//! What comes over one connection, plain or sealed, as messages.
+//! Decodes the plain or sealed byte stream of one connection into messages.
 
 use crate::receive::{HELLO_BODY_MAX, Receiver};
 use bytes::Bytes;
@@ -10,10 +10,10 @@ use trust::{Opener, Refusal};
 use wire::frame::{BODY_MAX, FRAME_HEADER_LEN, FrameHeader, PAYLOAD_MAX};
 use wire::{DecodeError, Msg};
 
-/// A buffer that grew beyond this is given back.
+/// The buffer is freed after use if it has grown beyond this many bytes.
 const FRONT_KEEP: usize = 1 << 20;
 
-/// Why nothing more can be read.
+/// An error after which the stream cannot be read any further.
 #[derive(Debug)]
 pub(crate) enum Bad {
     Frame(DecodeError),
@@ -22,7 +22,7 @@ pub(crate) enum Bad {
 impl fmt::Display for Bad {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Bad::Frame(e) => write!(f, "bad frame: {e}"),
+            Bad::Frame(e) => write!(f, "invalid frame: {e}"),
             Bad::Seal(e) => e.fmt(f),
         }
     }
@@ -52,35 +52,36 @@ impl Incoming {
     pub(crate) fn sealed(opener: Opener) -> Incoming {
         Incoming::Sealed(Box::new(Unsealer { opener, front: Vec::new(), prefix: None, frame: None, greeted: false }))
     }
-    /// Where the next bytes of the stream may be put directly; hand their number to [`Self::filled`].
+    /// A buffer into which the next bytes of the stream can be read directly. Report the count to [`Self::filled`].
     pub(crate) fn window(&mut self) -> Option<&mut [u8]> {
         match self {
             Incoming::Plain(r) => r.window(),
             Incoming::Sealed(r) => r.frame.as_mut().map(|f| &mut f.payload[f.have..]),
         }
     }
-    /// `n` bytes were put into [`Self::window`].
+    /// Records that `n` bytes were read into [`Self::window`].
     pub(crate) fn filled(&mut self, n: usize) {
         match self {
             Incoming::Plain(r) => r.filled(n),
             Incoming::Sealed(r) => r.frame.iter_mut().for_each(|f| f.have += n),
         }
     }
-    /// The peer's Hello was accepted: every message is allowed.
+    /// Records that the peer's `Hello` was accepted, which lifts the size limit for the first message.
     pub(crate) fn greet(&mut self) {
         match self {
             Incoming::Plain(r) => r.greeted = true,
             Incoming::Sealed(r) => r.greeted = true,
         }
     }
-    /// Is the stream in the middle of a frame?
+    /// Whether a frame has been partly received.
     pub(crate) fn midway(&self) -> bool {
         match self {
             Incoming::Plain(r) => r.midway(),
             Incoming::Sealed(r) => !r.front.is_empty(),
         }
     }
-    /// Takes bytes off the front of `bytes` up to the end of the first frame. None: all were taken, none is complete.
+    /// Consumes `bytes` up to the end of the first frame. Returns `None` if all bytes were consumed without completing
+    /// a frame.
     pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Msg>, Bad> {
         match self {
             Incoming::Plain(r) => Ok(r.next(bytes)?),
@@ -89,13 +90,13 @@ impl Incoming {
     }
 }
 
-/// Receives sealed frames. Payloads are opened in place, piece by piece as they come.
+/// Receives sealed frames. Payloads are decrypted in place, piece by piece, as they arrive.
 pub(crate) struct Unsealer {
     opener: Opener,
-    /// Everything before the payload, as far as it came; opened once it is complete.
+    /// The received part of everything that precedes the payload. It is decrypted once it is complete.
     front: Vec<u8>,
     prefix: Option<Prefix>,
-    /// The frame whose payload is coming.
+    /// The frame whose payload is being received.
     frame: Option<Frame>,
     greeted: bool,
 }
@@ -104,12 +105,12 @@ struct Frame {
     body: Range<usize>,
     payload: AlignedBuf,
     have: usize,
-    /// Pieces opened.
+    /// The number of payload pieces decrypted so far.
     opened: usize,
 }
 
 impl Unsealer {
-    /// Extends `front` to `len` bytes from `bytes`; false while bytes are missing.
+    /// Extends `front` to `len` bytes from `bytes`. Returns false if more input is needed.
     fn collect(&mut self, bytes: &mut &[u8], len: usize) -> bool {
         let n = len.saturating_sub(self.front.len()).min(bytes.len());
         self.front.extend_from_slice(&bytes[..n]);
@@ -139,7 +140,7 @@ impl Unsealer {
             if prefix.payload == 0 {
                 return self.decode(&header, body, Bytes::new()).map(Some);
             }
-            // The length is proved by now.
+            // The length is authenticated at this point, so it is safe to allocate.
             let payload = AlignedBuf::unwritten(prefix.payload as usize);
             self.frame = Some(Frame { header, body, payload, have: 0, opened: 0 });
         }
@@ -162,7 +163,7 @@ impl Unsealer {
         }
         self.decode(&f.header, f.body, f.payload.freeze()).map(Some)
     }
-    /// The lengths in front of a frame, within what may be reserved for them.
+    /// Decodes the length prefix of a frame and checks it against the allocation limits.
     fn take_prefix(&self) -> Result<Prefix, Bad> {
         let prefix = self.front.first_chunk().and_then(Prefix::decode).ok_or(DecodeError::Magic)?;
         let most = if self.greeted { (BODY_MAX, PAYLOAD_MAX) } else { (HELLO_BODY_MAX, 0) };
@@ -204,7 +205,7 @@ mod tests {
         let mut s = Sealer::new([1; 32]);
         msgs.iter().map(|m| seal(&mut s, &m.encode())).flat_map(|e| [e.head, e.payload].concat()).collect()
     }
-    /// As a connection does: through the window where there is one.
+    /// Feeds `bytes` as a connection would, using the direct window when there is one.
     fn feed(bytes: &[u8], portion: usize) -> Result<Vec<Msg>, Bad> {
         let (mut r, mut out) = (Incoming::sealed(Opener::new([1; 32])), vec![]);
         for mut part in bytes.chunks(portion) {
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_gives_the_same_messages() {
+    fn any_split_yields_the_same_messages() {
         let msgs = messages();
         let bytes = stream(&msgs);
         for portion in [1, 7, 16, 17, 100, 1000, 4096, 65_536, 100_000, usize::MAX] {
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_of_a_stranger_reserve_nothing() {
+    fn unauthenticated_lengths_allocate_nothing() {
         let msgs = messages();
         assert!(matches!(feed(&stream(&msgs[3..4]), 1000), Err(Bad::Frame(DecodeError::Field("length")))));
         let mut bytes = stream(&msgs);

@@ -1,7 +1,8 @@
-//! Links between processes: framing, reconnecting, one event loop for sockets, disk and timers.
+//! Networking between processes: framing, reconnection, and one event loop for sockets, disk and timers.
 //!
-//! One thread runs one [`host::node::Node`]: it waits for sockets, disk completions and deadlines, gives the node what
-//! came in, lets it settle once, and starts what it wants. Nothing is handed to another thread on the way.
+//! One thread runs one [`host::node::Node`]. In each iteration it waits for sockets, disk completions and deadlines,
+//! delivers the inputs to the node, calls its `settle` method once, and starts the I/O that it requests. No work is
+//! handed to another thread on this path.
 mod address;
 mod conn;
 mod event_loop;

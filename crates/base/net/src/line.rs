@@ -1,31 +1,23 @@
-//! One connection by blocking calls: for questions before there is a loop.
+//! A blocking connection, for requests that are made before an event loop exists.
 
 use crate::incoming::Incoming;
 use crate::send::seal;
-use std::fmt;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use trust::{Facts, Keeper, Opener, Refusal, Sealer, Step};
 use wire::{Msg, TrustMsg};
 
-/// Why a line ends.
-#[derive(Debug)]
+/// Why a [`BlockingConnection`] failed.
+#[derive(Debug, thiserror::Error)]
 pub enum LineError {
-    /// The system says so, or nobody answers in time.
+    /// An I/O error or a timeout.
+    #[error("{0}")]
     Io(io::Error),
-    /// One of the two sides refuses the other. Asking again changes nothing.
+    /// One side refused the other. Retrying will not help.
+    #[error("{0}")]
     Refused(String),
 }
-impl fmt::Display for LineError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LineError::Io(e) => e.fmt(f),
-            LineError::Refused(why) => f.write_str(why),
-        }
-    }
-}
-impl std::error::Error for LineError {}
 impl From<io::Error> for LineError {
     fn from(e: io::Error) -> Self {
         LineError::Io(e)
@@ -37,23 +29,24 @@ impl From<Refusal> for LineError {
     }
 }
 
-/// A connection.
+/// A connection with blocking send and receive.
 pub struct Line {
     stream: TcpStream,
     sealer: Option<Sealer>,
     incoming: Incoming,
-    /// Received and not yet understood.
+    /// Bytes received but not yet decoded.
     rest: Vec<u8>,
-    /// Who is there, where that was proved.
+    /// The peer's identity, if it was authenticated.
     pub peer: Option<Facts>,
 }
 
 impl Line {
-    /// Connects; with `trust` shakes hands and seals what follows. No single wait takes longer than `patience`.
-    pub fn open(at: SocketAddr, patience: Duration, trust: Option<&Keeper>) -> Result<Line, LineError> {
-        let stream = TcpStream::connect_timeout(&at, patience)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
+    /// Connects to `at`. With `trust`, it performs a TLS handshake and seals all later frames. `timeout` applies to
+    /// each blocking call.
+    pub fn open(at: SocketAddr, timeout: Duration, trust: Option<&Keeper>) -> Result<Line, LineError> {
+        let stream = TcpStream::connect_timeout(&at, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
         stream.set_nodelay(true)?;
         let mut me = Line { stream, sealer: None, incoming: Incoming::default(), rest: Vec::new(), peer: None };
         if let Some(trust) = trust {
@@ -61,9 +54,9 @@ impl Line {
         }
         Ok(me)
     }
-    /// Waits no longer than this from now on.
-    pub fn be_patient(&self, patience: Duration) -> io::Result<()> {
-        self.stream.set_read_timeout(Some(patience))
+    /// Changes the timeout for reads.
+    pub fn be_patient(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(timeout))
     }
     fn shake(&mut self, trust: &Keeper) -> Result<(), LineError> {
         let mut shake = trust.dial()?;
@@ -78,21 +71,21 @@ impl Line {
             let taken = shake.take(&mut bytes);
             self.rest = bytes.to_vec();
             step = taken.inspect_err(|_| {
-                // The other side's log says the reason too. Best effort.
+                // Best effort: send the TLS alert, so that the peer can log the reason too.
                 let _ = self.stream.write_all(&shake.output());
             })?;
         }
         let (facts, secret) = shake.finish()?;
         trust.admit(&facts)?;
         self.peer = Some(facts);
-        // It may still refuse this side's certificate, in the language of the handshake.
+        // The peer may still reject this side's certificate with a TLS alert.
         if self.rest.is_empty() {
             self.more()?;
         }
         if (20..24).contains(&self.rest[0]) {
             let mut bytes = &self.rest[..];
             shake.take(&mut bytes)?;
-            return Err(LineError::Refused("it says something else after the handshake than it should".into()));
+            return Err(LineError::Refused("unexpected TLS record after the handshake".into()));
         }
         (self.sealer, self.incoming) = (Some(Sealer::new(secret.send)), Incoming::sealed(Opener::new(secret.receive)));
         Ok(())
@@ -100,10 +93,11 @@ impl Line {
     fn more(&mut self) -> Result<(), LineError> {
         let mut buf = [0; 16 << 10];
         match self.stream.read(&mut buf)? {
-            0 => {
-                Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed by the other side; its log may say why")
-                    .into())
-            }
+            0 => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "connection closed by the peer; check its log for the reason",
+            )
+            .into()),
             n => {
                 self.rest.extend_from_slice(&buf[..n]);
                 Ok(())
@@ -120,7 +114,7 @@ impl Line {
         self.stream.write_all(&e.head)?;
         Ok(self.stream.write_all(&e.payload)?)
     }
-    /// The next message.
+    /// Blocks until the next message arrives.
     pub fn receive(&mut self) -> Result<Msg, LineError> {
         loop {
             let mut bytes = &self.rest[..];

@@ -1,4 +1,5 @@
-//! All connections of a process: accepts, dials, greets, sends, receives, and says when one breaks.
+//! Manages all connections of a process: accepting, dialling, the `Hello` exchange, sending, receiving, and reporting
+//! broken connections.
 
 mod guard;
 
@@ -23,34 +24,35 @@ use types::{Nanos, NodeId};
 use wire::hello::{Features, Hello};
 use wire::{Msg, ToMds};
 
-/// A connection must stand and be greeted within this.
+/// A connection must be established and have exchanged `Hello`s within this time.
 const GREETING_TIME: Nanos = Nanos::from_secs(5);
-/// After running out of descriptors, accepting pauses.
+/// How long accepting pauses after the process runs out of descriptors.
 const ACCEPT_PAUSE: Nanos = Nanos::from_millis(100);
-/// Connections accepted per event, so that a flood of them leaves time for the others.
+/// The maximum number of connections accepted per event, so that a flood does not starve existing connections.
 const ACCEPT_BATCH: usize = 64;
 const EVENTS: usize = 256;
 const SCRATCH: usize = 64 << 10;
 
-/// Tokens of everything that is no connection. A connection's token is its place below and its life, from 1, above.
+/// Epoll tokens for descriptors other than connections. A connection's token has its slot index in the low 32 bits and
+/// a non-zero generation in the high 32 bits.
 const WAKER: u64 = 0;
 /// Disk completions.
 pub(crate) const DISK: u64 = 1;
-/// Descriptors of whoever runs the loop.
+/// Descriptors that the loop's caller registered.
 pub(crate) const OTHER: u64 = 2;
 const LISTENER: u64 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
-    /// Of a connection; when that is live or gone by then, nothing happens.
+    /// The setup timeout of a connection. It has no effect if the connection is live or closed by then.
     Greeting(u64),
     Pause(NodeId),
     Accept,
-    /// Rules are told again, and certificates looked at.
+    /// Resends the trust policy and checks certificate expiry.
     Trust,
 }
 
-/// What [`Links::wait`] found.
+/// A readiness event from [`Links::wait`].
 #[derive(Clone, Copy)]
 pub(crate) struct Event {
     token: u64,
@@ -96,9 +98,10 @@ pub(crate) struct Links {
     timers: BTreeSet<(Nanos, Timer)>,
     scratch: Vec<u8>,
     trust: Option<Box<Keeper>>,
-    /// The newest connections that came; of those behind them none may be in the middle of a handshake.
+    /// The most recently accepted connections. A connection that drops out of this queue is closed if it is still
+    /// unauthenticated.
     newest: VecDeque<u64>,
-    /// Somebody may have been shut out who is still connected.
+    /// The trust policy has changed, so a connected host may have been revoked.
     rules_changed: bool,
     pub(crate) notices: Notices,
     pub(crate) quiet: Quiet,
@@ -150,11 +153,11 @@ impl Links {
         me.accept_again(true)?;
         Ok(me)
     }
-    /// Reports `fd` readable as `token`.
+    /// Registers `fd` so that it is reported as `token` when it is readable.
     pub(crate) fn watch(&self, fd: BorrowedFd<'_>, token: u64) -> io::Result<()> {
         Ok(epoll::add(&self.epoll, fd, epoll::EventData::new_u64(token), epoll::EventFlags::IN)?)
     }
-    /// No longer.
+    /// Reverses [`Self::watch`].
     pub(crate) fn unwatch(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         Ok(epoll::delete(&self.epoll, fd)?)
     }
@@ -170,44 +173,44 @@ impl Links {
         self.accepting = on;
         Ok(())
     }
-    /// Where we listen.
+    /// The listen addresses.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
         self.listeners.iter().map(|l| l.1).collect()
     }
-    /// Our own name.
+    /// The id of this process's node.
     pub(crate) fn own_id(&self) -> NodeId {
         self.hello.node
     }
-    /// What we say of ourselves on connections made from now on.
+    /// Replaces the `Hello` for future connections.
     pub(crate) fn set_hello(&mut self, hello: Hello) {
         self.hello = hello;
         self.protect_hello();
     }
-    /// What the newest live connection's peer said of itself, and its address.
+    /// The `Hello` and remote address of the newest live connection to `node`.
     pub(crate) fn peer(&self, node: NodeId) -> Option<(&Hello, Option<SocketAddr>)> {
         let conn = self.conn(*self.peers.get(node)?.live.last()?)?;
         Some((conn.hello.as_deref()?, conn.remote))
     }
-    /// Connections in any stage.
+    /// The number of connections in any stage.
     pub(crate) fn connections(&self) -> usize {
         self.conns.len() - self.free.len()
     }
 
-    /// When [`Self::expire`] has something to do.
+    /// The time at which [`Self::expire`] next has work to do.
     pub(crate) fn deadline(&self) -> Nanos {
         self.timers.first().map_or(Nanos::NEVER, |t| t.0)
     }
-    /// Waits for at most `limit` (None: without end) and appends what happened to `out`.
+    /// Waits for up to `limit` (indefinitely if `None`) and appends the events to `out`.
     pub(crate) fn wait(&mut self, limit: Option<Nanos>, out: &mut Vec<Event>) -> io::Result<()> {
-        // Whole milliseconds, rounded up: what older kernels can wait for, and never too short.
+        // Round up to whole milliseconds, which older kernels require, so that the wait is never too short.
         let limit = limit
             .map(|n| n.0.div_ceil(1_000_000).min(3_600_000))
             .map(|ms| Timespec { tv_sec: (ms / 1000) as i64, tv_nsec: (ms % 1000) as i64 * 1_000_000 });
-        let mut room = [MaybeUninit::<epoll::Event>::uninit(); EVENTS];
-        let events = match epoll::wait(&self.epoll, &mut room[..], limit.as_ref()) {
+        let mut buffer = [MaybeUninit::<epoll::Event>::uninit(); EVENTS];
+        let events = match epoll::wait(&self.epoll, &mut buffer[..], limit.as_ref()) {
             Ok((events, _)) => events,
             Err(Errno::INTR) => return Ok(()),
-            Err(e) => return Err(io::Error::new(e.kind(), format!("epoll_wait: {e}"))),
+            Err(e) => return Err(io::Error::new(e.kind(), format!("epoll_wait failed: {e}"))),
         };
         let gone = epoll::EventFlags::HUP | epoll::EventFlags::ERR | epoll::EventFlags::RDHUP;
         out.extend(events.iter().map(|e| {
@@ -229,7 +232,7 @@ impl Links {
         let c = self.conns.get_mut(index(token))?.as_deref_mut()?;
         (c.token == token).then_some(c)
     }
-    /// Takes a connection out to work on it; [`Self::put`] brings it back.
+    /// Removes a connection from its slot so that it can be borrowed alongside `self`. [`Self::put`] returns it.
     fn take(&mut self, token: u64) -> Option<Box<Conn>> {
         self.conn(token)?;
         self.conns[index(token)].take()
@@ -266,7 +269,7 @@ impl Links {
         Ok(token)
     }
 
-    /// Does what `event` asks for; inputs for the node go to `sink`.
+    /// Handles one event, passing inputs for the node to `sink`.
     pub(crate) fn handle(&mut self, event: Event, now: Nanos, sink: &mut impl FnMut(Report)) {
         match event.token {
             WAKER => {
@@ -294,19 +297,22 @@ impl Links {
                 Ok(x) => x,
                 Err(Errno::AGAIN) => return,
                 Err(e @ (Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS)) => {
-                    self.quiet.line(now, &format!("accept: {e}; raise the limit of open files (ulimit -n)"));
+                    self.quiet.line(
+                        now,
+                        &format!("failed to accept a connection: {e}; raise the limit of open files (ulimit -n)"),
+                    );
                     if self.accept_again(false).is_ok() {
                         self.timers.insert((now + ACCEPT_PAUSE, Timer::Accept));
                     }
                     return;
                 }
-                // The connection died while it waited; the next one is another matter.
+                // This connection failed while it was in the backlog. The next one may be fine.
                 Err(_) => continue,
             };
             if self.connections() >= self.limits.connections {
                 let from = remote.map_or_else(String::new, |a| format!(" from {a}"));
                 let most = self.limits.connections;
-                self.quiet.line(now, &format!("connection{from} refused: there are {most} already"));
+                self.quiet.line(now, &format!("connection{from} refused: the limit of {most} connections is reached"));
                 self.stats.refused += 1;
                 continue;
             }
@@ -314,7 +320,7 @@ impl Links {
             match self.add(Conn::new(fd, None, remote, stage), now) {
                 Ok(token) if self.trust.is_some() => self.half_open(token, now),
                 Ok(token) => self.greet(token),
-                Err(e) => self.quiet.line(now, &format!("accept: {e}")),
+                Err(e) => self.quiet.line(now, &format!("failed to accept a connection: {e}")),
             }
         }
     }
@@ -361,13 +367,13 @@ impl Links {
             (None, Got::Msg(m)) if conn.stage == Stage::Stranger => self.stranger(conn, m, now),
             (None, Got::Msg(Msg::Hello(h))) => self.hello_from(conn, h, now, sink),
             (from, Got::Msg(Msg::Trust(m))) => self.trust_message(conn, from, m),
-            (None, _) => Err(Broken::Refused("speaks before its Hello".into())),
-            (Some(_), Got::Msg(Msg::Hello(_))) => Err(Broken::Refused("a second Hello".into())),
+            (None, _) => Err(Broken::Refused("received a message before the peer's Hello".into())),
+            (Some(_), Got::Msg(Msg::Hello(_))) => Err(Broken::Refused("received a second Hello".into())),
             (Some(_), Got::Msg(m)) if conn.client_only() && m.is_for_operators() => {
-                Err(Broken::Refused("gives orders to the cluster, and its key is for clients only".into()))
+                Err(Broken::Refused("administrative request from a host whose key is for clients only".into()))
             }
             (Some(_), Got::Msg(Msg::ToMds(ToMds::Death { node, .. }))) if !conn.speaks_for(node) => {
-                Err(Broken::Refused(format!("says that {node} is dead, which is on another host")))
+                Err(Broken::Refused(format!("the peer reported the exit of {node}, which runs on another host")))
             }
             (Some(node), Got::Msg(msg)) => {
                 self.stats.frames_in += 1;
@@ -386,7 +392,7 @@ impl Links {
         }
     }
 
-    /// Judges the first message of `conn`, which is taken out.
+    /// Validates the peer's `Hello` and makes the connection live. `conn` has been removed from its slot.
     fn hello_from(
         &mut self,
         conn: &mut Conn,
@@ -400,19 +406,21 @@ impl Links {
             trust::admission::may_be(facts, node).map_err(|e| Broken::Refused(e.to_string()))?;
         }
         if node == self.hello.node {
-            return Err(Broken::Refused(format!("calls itself {node}, which is this process's own name")));
+            return Err(Broken::Refused(format!("the peer identifies as {node}, which is this process's own id")));
         }
         if let Some(dialled) = conn.dialled
             && dialled != node
         {
-            return Err(Broken::Refused(format!("there answers {node}, not {dialled}: its address is wrong")));
+            return Err(Broken::Refused(format!(
+                "expected {dialled} at this address but reached {node}; the address is wrong"
+            )));
         }
-        // An earlier life of the same node is over, even if its connection does not know yet. The node hears of it
-        // before the first message of the new life.
+        // Any earlier incarnation of this node has exited, even if its connection still looks open. The local node gets
+        // the reset before the first message of the new incarnation.
         let live = self.peers.get(node).map_or_else(Vec::new, |p| p.live.clone());
         for old in live {
             if self.conn(old).and_then(|c| c.hello.as_ref()).is_some_and(|h| h.incarnation != hello.incarnation) {
-                self.close(old, Broken::Gone("replaced by a newer life of the same node".into()), now, sink);
+                self.close(old, Broken::Gone("replaced by a new incarnation of the same node".into()), now, sink);
             }
         }
         conn.stage = Stage::Live;
@@ -444,12 +452,12 @@ impl Links {
         sink(Report::Input(Input::Reset(node)));
     }
 
-    /// Ends a connection and tells whom it concerns.
+    /// Closes a connection, logs the reason, and notifies the node if the connection was live.
     fn close(&mut self, token: u64, why: Broken, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         self.free.push(index(token));
         if !matches!(conn.stage, Stage::Live | Stage::Connecting) {
-            // Our Hello may still wait here: with it the other side's log says the reason too. Best effort.
+            // Best effort: send any queued `Hello`, so that the peer can log the reason too.
             let _ = conn.queue.flush(conn.fd.as_fd());
         }
         self.notice(&conn, &why, now);
@@ -468,7 +476,7 @@ impl Links {
             self.reset(node, sink);
             self.peers.tidy(node);
         } else if let Some(node) = conn.dialled {
-            // Dialling goes on with the next address of the name, if there is one.
+            // Continue with the host name's next address, if there is one.
             drop(conn);
             if self.peers.get(node).is_some_and(|p| p.dialling == Dialling::Conn(token)) {
                 self.try_next(node, &why, now, sink);
@@ -478,7 +486,8 @@ impl Links {
         }
     }
 
-    /// Sends `msg` to `node` over its newest connection, or dials; see the crate's rules for what is dropped.
+    /// Queues `msg` on the newest connection to `node`, dialling if there is none. The message is dropped if the node
+    /// has no known address, is in reconnect backoff, or lacks a feature that the message requires.
     pub(crate) fn send(&mut self, node: NodeId, msg: &Msg, now: Nanos, sink: &mut impl FnMut(Report)) {
         let most = self.limits.queue;
         let Some(peer) = self.peers.get_mut(node) else {
@@ -492,7 +501,8 @@ impl Links {
                 return;
             }
             if conn.queue.is_stuck(most, now) {
-                let why = format!("does not take what is sent: {} bytes wait", conn.queue.bytes());
+                let why =
+                    format!("send queue overflow: the peer is not reading and {} bytes are queued", conn.queue.bytes());
                 return self.close(token, Broken::Refused(why), now, sink);
             }
             conn.queue.push(msg.encode());
@@ -516,7 +526,7 @@ impl Links {
             return self.begin_dial(node, now, sink);
         }
         if peer.held.bytes() > most {
-            let why = format!("{node} is not reached: {} bytes wait for it", peer.held.bytes());
+            let why = format!("failed to reach {node}: {} bytes are queued for it", peer.held.bytes());
             return self.give_up(node, &why, now, sink);
         }
         peer.held.push(msg);
@@ -546,19 +556,24 @@ impl Links {
             return;
         }
         let Some(address) = peer.address.as_mut().filter(|a| a.text == text) else {
-            // It moved during the look-up.
+            // The address changed during the resolution.
             return self.begin_dial(node, now, sink);
         };
         match found {
             Ok(found) => {
                 address.set_found(found);
                 address.begin();
-                self.try_next(node, &format!("{node} at `{text}`: the name has no address"), now, sink);
+                self.try_next(
+                    node,
+                    &format!("failed to resolve `{text}` for {node}: the name has no address"),
+                    now,
+                    sink,
+                );
             }
-            Err(e) => self.give_up(node, &format!("{node} at `{text}`: {e}"), now, sink),
+            Err(e) => self.give_up(node, &format!("failed to resolve `{text}` for {node}: {e}"), now, sink),
         }
     }
-    /// Dials the next address of `node`; after the last one gives up because of `why`.
+    /// Dials the next address of `node`. If none is left, fails with the reason `why`.
     fn try_next(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
         let mut why = why.to_string();
         loop {
@@ -575,7 +590,8 @@ impl Links {
             }
         }
     }
-    /// `node` is not reached now: the frames for it are lost, the node hears of it, and a pause begins.
+    /// Abandons the attempt to reach `node`: drops its queued frames, sends the local node a reset, and starts the
+    /// backoff.
     fn give_up(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
         self.quiet.line(now, why);
         let peer = self.peers.entry(node);
@@ -590,7 +606,7 @@ impl Links {
         self.peers.tidy(node);
     }
 
-    /// `node` can be reached at `text` from now on. Connections that stand are kept.
+    /// Sets the address of `node`. Existing connections stay open.
     pub(crate) fn set_address(&mut self, node: NodeId, text: String) {
         let peer = self.peers.entry(node);
         if peer.address.as_ref().is_none_or(|a| a.text != text) {
@@ -598,7 +614,7 @@ impl Links {
         }
     }
 
-    /// Does what is due.
+    /// Fires all timers that are due.
     pub(crate) fn expire(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         while let Some((at, timer)) = self.timers.first().copied() {
             if at > now {
@@ -608,11 +624,11 @@ impl Links {
             match timer {
                 Timer::Greeting(token) => {
                     let late = match self.conn(token).map(|c| c.stage) {
-                        Some(Stage::Connecting) => Broken::Gone("no answer".into()),
-                        Some(Stage::Greeting) => Broken::Refused("sent no Hello in time".into()),
-                        Some(Stage::Shaking) => Broken::Refused("its handshake did not end in time".into()),
+                        Some(Stage::Connecting) => Broken::Gone("timed out while connecting".into()),
+                        Some(Stage::Greeting) => Broken::Refused("timed out waiting for the peer's Hello".into()),
+                        Some(Stage::Shaking) => Broken::Refused("the TLS handshake timed out".into()),
                         Some(Stage::Stranger) if self.may_go_on(token, now) => continue,
-                        Some(Stage::Stranger) => Broken::Gone("it had its time".into()),
+                        Some(Stage::Stranger) => Broken::Gone("timed out waiting for the peer to authenticate".into()),
                         Some(Stage::Live) | None => continue,
                     };
                     self.close(token, late, now, sink);
@@ -633,7 +649,7 @@ impl Links {
         }
     }
 
-    /// Sends what waits, one system call per connection where the socket takes it all.
+    /// Flushes all send queues, with one system call per connection if its socket accepts everything.
     pub(crate) fn flush(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         let mut dirty = std::mem::take(&mut self.dirty);
         for token in dirty.drain(..) {
@@ -649,11 +665,12 @@ impl Links {
                 Err(e) => self.close(token, Broken::Gone(e.to_string()), now, sink),
             }
         }
-        // Closing may have queued nothing: what is sent to a broken peer is dialled, and a dial is never dirty.
+        // Closing normally marks nothing dirty: a message to a disconnected peer starts a dial, and a dial is never
+        // dirty.
         dirty.append(&mut self.dirty);
         self.dirty = dirty;
     }
-    /// Is there something for [`Self::flush`]?
+    /// Whether [`Self::flush`] has work to do.
     pub(crate) fn has_dirty(&self) -> bool {
         !self.dirty.is_empty()
     }

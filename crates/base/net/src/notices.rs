@@ -1,17 +1,19 @@
-//! What people should know of strangers, for the event log of the cluster: each thing once in a while, however often it happens.
+//! Notices about refused and newly authenticated hosts, for the cluster's event log. Repeats are deduplicated.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use types::Nanos;
 
-/// The same from the same address is told again after this.
+/// The same notice about the same address is repeated only after this time.
 const AGAIN: Nanos = Nanos::from_secs(3600);
-/// Remembered at most. What is new beyond that is not told: who comes from so many addresses is seen by then.
+/// The maximum number of notices tracked. Further ones are dropped, because an attack from that many addresses is
+/// already evident.
 const KEPT: usize = 256;
-/// Of one address: what somebody sends may decide what is said of it, and must not push out what is said of others.
+/// The limit per address. A peer can influence the text of its notices, and must not be able to crowd out those about
+/// others.
 const EACH: usize = 16;
 
-/// Notes not yet taken.
+/// Collects notices until they are taken.
 #[derive(Default)]
 pub(crate) struct Notices {
     told: BTreeMap<(Option<IpAddr>, String), Nanos>,
@@ -45,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thousand_refusals_are_one_notice_an_hour() {
+    fn repeated_refusals_yield_one_notice_per_hour() {
         let mut n = Notices::default();
         let from = |a: u8, port| Some(SocketAddr::from(([10, 0, 0, a], port)));
         for i in 0..1000 {
@@ -59,7 +61,7 @@ mod tests {
             n.tell(Nanos::from_secs(14_000), from(3, 1), &format!("version {i}"));
         }
         n.tell(Nanos::from_secs(14_000), from(4, 1), "wrong password");
-        assert_eq!(n.take().len(), EACH + 1, "one address does not silence the others");
+        assert_eq!(n.take().len(), EACH + 1, "one address must not suppress notices about others");
         for i in 0..100_000u32 {
             n.tell(Nanos::from_secs(14_001), Some(SocketAddr::from((i.to_be_bytes(), 1))), "x");
         }

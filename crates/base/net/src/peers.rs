@@ -1,26 +1,25 @@
-//! What is known of each node: where it is, which connections lead to it, what waits for one, and when to try again.
+//! Per-peer state: the address, the live connections, frames waiting for a connection, and the reconnect backoff.
 
 use crate::address::Address;
 use crate::send::Held;
 use std::collections::BTreeMap;
 use types::{Nanos, NodeId};
 
-/// First pause after a failure.
+/// The backoff after the first failure.
 const PAUSE_MIN: Nanos = Nanos::from_millis(10);
-/// Longest pause.
 const PAUSE_MAX: Nanos = Nanos::from_millis(500);
-/// A connection that lived this long was good: what went wrong before is forgotten.
+/// A connection that lasts this long resets the backoff.
 const GOOD: Nanos = Nanos::from_secs(1);
 
-/// How far dialling has come.
+/// The state of an outgoing connection attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Dialling {
-    /// Nobody dials.
+    /// No attempt is in progress.
     #[default]
     No,
-    /// The name is being looked up.
+    /// The host name is being resolved.
     LookUp,
-    /// This connection is being made or waits for the peer's Hello.
+    /// This connection is being established or is waiting for the peer's `Hello`.
     Conn(u64),
 }
 
@@ -30,30 +29,30 @@ pub(crate) struct Peer {
     /// Tokens of live connections, the newest last.
     pub(crate) live: Vec<u64>,
     pub(crate) dialling: Dialling,
-    /// Frames for the connection that is being made.
+    /// Frames to send once the connection is live.
     pub(crate) held: Held,
     failures: u32,
-    /// No dialling before this.
+    /// The end of the current backoff.
     pub(crate) retry: Nanos,
-    /// A frame was dropped during the pause: the node hears of it when the pause is over.
+    /// A frame was dropped during the backoff, so the node gets a reset when the backoff ends.
     pub(crate) owed: bool,
 }
 
 impl Peer {
-    /// Dialling failed or a connection broke at `now`: the next pause begins.
+    /// Starts the next backoff after a failed dial or a broken connection.
     pub(crate) fn failed(&mut self, now: Nanos) {
         let pause = Nanos(PAUSE_MIN.0 << self.failures.min(16)).min(PAUSE_MAX);
         self.failures += 1;
         self.retry = now + pause;
     }
-    /// A connection that became live at `since` broke at `now`.
+    /// Records that a connection that became live at `since` broke at `now`.
     pub(crate) fn broke(&mut self, since: Nanos, now: Nanos) {
         if now.since(since) >= GOOD {
             self.failures = 0;
         }
         self.failed(now);
     }
-    /// A new address: what failed at the old one says nothing.
+    /// Sets a new address and resets the backoff, because failures at the old address are irrelevant.
     pub(crate) fn moved(&mut self, to: Address) {
         self.address = Some(to);
         self.failures = 0;
@@ -78,7 +77,8 @@ impl Peers {
     pub(crate) fn entry(&mut self, node: NodeId) -> &mut Peer {
         self.0.entry(node).or_default()
     }
-    /// Forgets `node` if there is nothing worth remembering: clients come and go under ever new names.
+    /// Removes `node` if it has no state worth retaining. Without this the map would grow forever, because every client
+    /// process has a new id.
     pub(crate) fn tidy(&mut self, node: NodeId) {
         if self.0.get(&node).is_some_and(Peer::is_idle) {
             self.0.remove(&node);
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_half_a_second() {
+    fn backoff_doubles_up_to_half_a_second() {
         let mut p = Peer::default();
         let now = Nanos::from_secs(5);
         let pauses: Vec<u64> = (0..8)
@@ -102,13 +102,13 @@ mod tests {
             .collect();
         assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 500, 500]);
         p.broke(Nanos::from_millis(4500), now);
-        assert_eq!(p.retry.since(now).as_millis(), 500, "a short life is no success");
+        assert_eq!(p.retry.since(now).as_millis(), 500, "a short-lived connection must not reset the backoff");
         p.broke(Nanos::from_secs(4), now);
         assert_eq!(p.retry.since(now).as_millis(), 10);
     }
 
     #[test]
-    fn only_idle_peers_are_forgotten() {
+    fn only_idle_peers_are_removed() {
         let mut all = Peers::default();
         let node = NodeId::Cs(types::CsId(1));
         all.entry(node).live.push(7);

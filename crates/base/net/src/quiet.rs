@@ -1,11 +1,11 @@
-//! Log lines about peers, as many as a person can read: a stranger who knocks all day must not fill the disk.
+//! Rate limiting of log lines about connections, so that a peer that reconnects constantly cannot fill the disk.
 
 use types::Nanos;
 
 const WINDOW: Nanos = Nanos::from_secs(10);
 const LINES: u32 = 50;
 
-/// Lines for the log, at most [`LINES`] per [`WINDOW`].
+/// A log that writes at most [`MAX_LINES`] connection messages per [`WINDOW`].
 pub(crate) struct Quiet {
     log: Box<dyn FnMut(&str) + Send>,
     start: Nanos,
@@ -16,11 +16,11 @@ impl Quiet {
     pub(crate) fn new(log: Box<dyn FnMut(&str) + Send>) -> Quiet {
         Quiet { log, start: Nanos::ZERO, written: 0, swallowed: 0 }
     }
-    /// A line about a peer.
+    /// Writes a line about a connection, subject to the rate limit.
     pub(crate) fn line(&mut self, now: Nanos, text: &str) {
         if now.since(self.start) >= WINDOW {
             if self.swallowed > 0 {
-                (self.log)(&format!("{} further lines about connections were left out", self.swallowed));
+                (self.log)(&format!("suppressed {} further log lines about connections", self.swallowed));
             }
             (self.start, self.written, self.swallowed) = (now, 0, 0);
         }
@@ -31,7 +31,7 @@ impl Quiet {
             self.swallowed += 1;
         }
     }
-    /// A line of the node itself: always written.
+    /// Writes a line without rate limiting. Used for the node's own messages.
     pub(crate) fn always(&mut self, text: &str) {
         (self.log)(text);
     }
@@ -43,7 +43,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     #[test]
-    fn a_flood_becomes_one_line() {
+    fn excess_lines_are_summarized() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let sink = seen.clone();
         let mut q = Quiet::new(Box::new(move |l| sink.lock().unwrap().push(l.to_string())));
@@ -55,7 +55,7 @@ mod tests {
         let seen = seen.lock().unwrap();
         assert_eq!(seen.len() as u32, LINES + 3);
         assert_eq!(seen[LINES as usize], "node");
-        assert_eq!(seen[LINES as usize + 1], "950 further lines about connections were left out");
+        assert_eq!(seen[LINES as usize + 1], "suppressed 950 further log lines about connections");
         assert_eq!(seen[LINES as usize + 2], "y");
     }
 }

@@ -1,26 +1,26 @@
-//! From bytes to messages, as they come. Payloads are collected in aligned buffers, so that the disk takes them as they
-//! are.
+//! Decodes a plain byte stream into messages incrementally. Payloads are collected in aligned buffers, so that they can
+//! be written to disk without copying.
 
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use wire::frame::{FRAME_HEADER_LEN, FrameHeader};
 use wire::{DecodeError, Msg};
 
-/// Longest body of a first message. A stranger must not make us reserve more.
+/// The maximum body size of the first message, so that an unknown peer cannot force a large allocation.
 pub(crate) const HELLO_BODY_MAX: u32 = 16 << 10;
-/// A buffer for heads that grew beyond this is given back.
+/// The head buffer is freed after use if it has grown beyond this many bytes.
 const HEAD_KEEP: usize = 1 << 20;
 
 /// Receives one stream of frames.
 #[derive(Default)]
 pub(crate) struct Receiver {
-    /// Frame header and body, as far as they came without being complete.
+    /// The received part of the frame header and body.
     head: Vec<u8>,
-    /// The frame whose header is known.
+    /// The header of the current frame, once it is complete.
     header: Option<FrameHeader>,
-    /// Its payload, once the body is complete.
+    /// The payload of the current frame, once its body is complete.
     payload: Option<Payload>,
-    /// The peer's Hello was accepted: every message is allowed.
+    /// The peer's `Hello` was accepted, so the size limit for the first message no longer applies.
     pub(crate) greeted: bool,
 }
 struct Payload {
@@ -29,22 +29,23 @@ struct Payload {
 }
 
 impl Receiver {
-    /// Where the next bytes of the stream may be put directly; hand their number to [`Self::filled`].
+    /// A buffer into which the next bytes of the stream can be read directly. Report the count to [`Self::filled`].
     pub(crate) fn window(&mut self) -> Option<&mut [u8]> {
         self.payload.as_mut().map(|p| &mut p.buf[p.have..])
     }
-    /// `n` bytes were put into [`Self::window`].
+    /// Records that `n` bytes were read into [`Self::window`].
     pub(crate) fn filled(&mut self, n: usize) {
         if let Some(p) = &mut self.payload {
             p.have += n;
         }
     }
-    /// Is the stream in the middle of a frame?
+    /// Whether a frame has been partly received.
     pub(crate) fn midway(&self) -> bool {
         self.header.is_some() || !self.head.is_empty()
     }
 
-    /// Takes bytes off the front of `bytes` up to the end of the first frame. None: all were taken, none is complete.
+    /// Consumes `bytes` up to the end of the first frame. Returns `None` if all bytes were consumed without completing
+    /// a frame.
     pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Msg>, DecodeError> {
         let header = match self.header {
             Some(h) => h,
@@ -62,7 +63,7 @@ impl Receiver {
         }
         let whole = FRAME_HEADER_LEN + header.body_len as usize;
         if self.head.is_empty() && header.payload_len == 0 && bytes.len() >= whole {
-            // The usual small message lies in one piece: decoded where it is.
+            // Fast path: a small message that arrived whole is decoded in place.
             let (frame, rest) = bytes.split_at(whole);
             *bytes = rest;
             self.header = None;
@@ -82,7 +83,7 @@ impl Receiver {
         self.finish(header)
     }
 
-    /// Extends `head` to `len` bytes from `bytes`; false while bytes are missing.
+    /// Extends `head` to `len` bytes from `bytes`. Returns false if more input is needed.
     fn collect(&mut self, bytes: &mut &[u8], len: usize) -> bool {
         let n = len.saturating_sub(self.head.len()).min(bytes.len());
         self.head.extend_from_slice(&bytes[..n]);
@@ -92,7 +93,7 @@ impl Receiver {
 
     fn take_header(&mut self, bytes: &mut &[u8]) -> Result<Option<FrameHeader>, DecodeError> {
         let header = if self.head.is_empty() && bytes.len() >= FRAME_HEADER_LEN {
-            // Not taken off: the body follows, and the head is copied or decoded as a whole.
+            // Leave the header in `bytes`, because it is later copied or decoded together with the body.
             FrameHeader::decode(bytes)?
         } else {
             if !self.collect(bytes, FRAME_HEADER_LEN) {
@@ -101,12 +102,12 @@ impl Receiver {
             FrameHeader::decode(&self.head)?
         };
         if !self.greeted && (header.body_len > HELLO_BODY_MAX || header.payload_len != 0) {
-            return Err(DecodeError::Field("length of a Hello"));
+            return Err(DecodeError::Field("Hello length"));
         }
         Ok(Some(header))
     }
 
-    /// The message, if its payload is complete.
+    /// Returns the message if its payload is complete.
     fn finish(&mut self, header: FrameHeader) -> Result<Option<Msg>, DecodeError> {
         match self.payload.take() {
             Some(p) if p.have == p.buf.len() => self.decode(header, p.buf.freeze()).map(Some),
@@ -127,7 +128,7 @@ impl Receiver {
     }
 }
 
-/// Moves the front of `part` into the window, where there is one, as a connection does. Returns bytes moved.
+/// Moves the start of `part` into the window, if there is one, as a connection does. Returns the number of bytes moved.
 #[cfg(test)]
 pub(crate) fn put_directly(window: Option<&mut [u8]>, part: &mut &[u8]) -> usize {
     let Some(w) = window else { return 0 };
@@ -167,7 +168,7 @@ mod tests {
     fn hello() -> Msg {
         Msg::Hello(Box::new(Hello::new(ClusterId(1), "c", NodeId::Cs(CsId(1)), Incarnation(1))))
     }
-    /// Feeds `bytes` in portions, through the window where there is one, as a connection does.
+    /// Feeds `bytes` in portions as a connection would, using the direct window when there is one.
     fn feed(r: &mut Receiver, bytes: &[u8], mut portion: impl FnMut() -> usize) -> Result<Vec<Msg>, DecodeError> {
         let mut out = Vec::new();
         let mut at = 0;
@@ -187,10 +188,10 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_gives_the_same_messages() {
+    fn any_split_yields_the_same_messages() {
         let small = Msg::Data(wire::DataCtl::Ack(match data(9, 0) {
             Msg::Read(m) => m.ans,
-            _ => unreachable!("data makes a Read"),
+            _ => unreachable!("`data` returns a Read"),
         }));
         let msgs = [hello(), data(1, 0), data(2, 1), small.clone(), small, data(3, 5), data(4, 0)];
         let bytes = stream(&msgs);
@@ -199,7 +200,7 @@ mod tests {
             assert!(feed(&mut r, &bytes, || size).unwrap() == msgs, "portions of {size}");
             assert!(!r.midway());
         }
-        // One cut anywhere in the small part.
+        // Split once at every position in the first two messages.
         let head = stream(&msgs[..2]);
         for cut in 1..head.len() {
             let mut r = Receiver::default();
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_hello_nothing_big_is_accepted() {
+    fn large_frames_are_rejected_before_the_hello() {
         let mut r = Receiver::default();
         assert!(feed(&mut r, &stream(&[data(1, 1)]), || 64).is_err());
         let huge = Msg::Hello(Box::new(Hello::new(
@@ -229,15 +230,15 @@ mod tests {
         )));
         assert_eq!(
             feed(&mut Receiver::default(), &stream(&[huge]), || 64).err(),
-            Some(DecodeError::Field("length of a Hello"))
+            Some(DecodeError::Field("Hello length"))
         );
     }
 
     #[test]
-    fn damage_is_noticed_and_never_panics() {
+    fn corruption_is_detected_without_panicking() {
         let msgs = [hello(), data(1, 0), data(2, 1)];
         let good = stream(&msgs);
-        // The payload's own checksums are somebody else's business.
+        // Payload checksums are verified by the consumer of the payload, not here.
         let mut noticed = 0;
         let checked = good.len() - 4096;
         for i in 0..checked {
@@ -246,7 +247,7 @@ mod tests {
             let mut r = Receiver::default();
             match feed(&mut r, &bad, || 777) {
                 Err(_) => noticed += 1,
-                Ok(got) => panic!("damage at {i} gave {} messages", got.len()),
+                Ok(got) => panic!("corruption at byte {i} went undetected and yielded {} messages", got.len()),
             }
         }
         assert_eq!(noticed, checked);

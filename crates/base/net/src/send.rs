@@ -1,4 +1,4 @@
-//! Frames that wait to be sent over one connection.
+//! The send queue of a connection.
 
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
@@ -12,14 +12,14 @@ use types::Nanos;
 use wire::hello::Features;
 use wire::{Encoded, Msg};
 
-/// Pieces handed over in one system call; the kernel takes up to 1024.
+/// The number of buffers passed to one system call. The kernel allows up to 1024.
 const PIECES: usize = 128;
-/// A peer that takes nothing from a congested queue for this long has stopped reading.
+/// A peer that reads nothing from a congested queue for this long is considered stalled.
 const STUCK: Nanos = Nanos::from_secs(5);
 /// A peer that keeps reading may fall behind by this multiple of the congestion limit.
 const BACKLOG_FACTOR: usize = 8;
 
-/// A frame as it crosses a link that is sealed. The payload is encrypted while it is copied: others may share the original.
+/// Seals a frame. The payload is encrypted into a copy, because the original may be shared.
 pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
     if frame.payload.is_empty() {
         return Encoded { head: sealer.seal(&frame.head, &[], &mut []).into(), payload: Bytes::new() };
@@ -29,14 +29,14 @@ pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
     Encoded { head: head.into(), payload: payload.freeze() }
 }
 
-/// Frames for a connection that does not stand yet.
+/// Frames for a connection that is not established yet.
 #[derive(Default)]
 pub(crate) struct Held {
     frames: Vec<(Encoded, Features)>,
     bytes: usize,
 }
 impl Held {
-    /// Bytes waiting.
+    /// The number of queued bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -51,26 +51,26 @@ impl Held {
     }
 }
 
-/// A queue of frames, head and payload as separate pieces, never copied together.
+/// A queue of frames. Heads and payloads remain separate buffers and are never concatenated.
 #[derive(Default)]
 pub(crate) struct SendQueue {
-    /// Seals each frame as it comes; None = they go as they are.
+    /// If set, each frame is sealed when it is queued.
     pub(crate) sealer: Option<Box<Sealer>>,
     pieces: VecDeque<Bytes>,
-    /// Bytes of the first piece that are gone.
+    /// The number of bytes of the first buffer that have been sent.
     done: usize,
     bytes: usize,
-    /// When the queue was first seen congested since the peer last took something.
+    /// When the queue was first seen congested since the peer last read from it.
     congested_since: Option<Nanos>,
 }
 impl SendQueue {
-    /// Whether the connection must be closed. Above `limit` bytes the queue is congested, which a peer that is only slow survives:
-    /// a closed connection counts as a failure, and makes the peer repeat its requests.
+    /// Whether the connection must be closed. Above `limit` bytes the queue is congested, but a peer that is merely
+    /// slow is tolerated, because closing the connection counts as a failure and makes the peer repeat its requests.
     pub(crate) fn is_stuck(&mut self, limit: usize, now: Nanos) -> bool {
         self.bytes > limit
             && (self.bytes / BACKLOG_FACTOR > limit || now.since(*self.congested_since.get_or_insert(now)) >= STUCK)
     }
-    /// Bytes waiting.
+    /// The number of queued bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -85,14 +85,15 @@ impl SendQueue {
         self.raw(frame.head);
         self.raw(frame.payload);
     }
-    /// Bytes that are no frame.
+    /// Queues bytes as they are, without sealing.
     pub(crate) fn raw(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.bytes += piece.len();
             self.pieces.push_back(piece);
         }
     }
-    /// Sends until the queue is empty or the socket is full; returns bytes sent. Errors end the connection.
+    /// Sends until the queue is empty or the socket is full, and returns the number of bytes sent. An error is fatal
+    /// for the connection.
     pub(crate) fn flush(&mut self, fd: BorrowedFd<'_>) -> Result<usize, Errno> {
         let before = self.bytes;
         while !self.pieces.is_empty() {
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_exactly_what_was_sent() {
+    fn advance_drops_exactly_the_sent_bytes() {
         let mut q = SendQueue::default();
         q.push(Encoded { head: Bytes::from_static(b"abc"), payload: Bytes::from_static(b"de") });
         q.push(Encoded { head: Bytes::from_static(b"f"), payload: Bytes::new() });

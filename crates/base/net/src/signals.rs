@@ -1,5 +1,5 @@
-//! SIGTERM and SIGINT end the event loop in good order; a second one ends the process at once. SIGHUP asks for another look at
-//! what a process was configured with.
+//! Signal handling. SIGTERM or SIGINT stops the event loop gracefully, and a second one exits immediately. SIGHUP
+//! requests a configuration reload.
 
 use crate::stop::Stop;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -7,8 +7,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// From now on SIGTERM and SIGINT set `stop`. The second of them ends the process with status 1: a clean stop that hangs
-/// must not need SIGKILL.
+/// Makes SIGTERM and SIGINT set `stop`. A second signal exits the process with status 1, so that a hung shutdown does
+/// not require SIGKILL.
 pub fn stop_on_signals(stop: &Stop) -> io::Result<()> {
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register_conditional_shutdown(signal, 1, stop.flag.clone())?;
@@ -24,7 +24,7 @@ pub fn stop_on_signals(stop: &Stop) -> io::Result<()> {
 pub struct SignalFlag(Arc<AtomicBool>);
 
 impl SignalFlag {
-    /// Watches both signals from now on; the second of them ends the process with status 1.
+    /// Installs handlers for both signals. A second signal exits the process with status 1.
     pub fn install() -> io::Result<SignalFlag> {
         let flag = Arc::new(AtomicBool::new(false));
         for signal in [SIGTERM, SIGINT] {
@@ -33,7 +33,7 @@ impl SignalFlag {
         }
         Ok(SignalFlag(flag))
     }
-    /// Has one come?
+    /// Whether a signal has been received.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
@@ -44,13 +44,13 @@ impl SignalFlag {
 pub struct HangupFlag(Arc<AtomicBool>);
 
 impl HangupFlag {
-    /// Watches the signal from now on: it does not end the process any more.
+    /// Installs the handler, after which SIGHUP no longer terminates the process.
     pub fn install() -> io::Result<HangupFlag> {
         let flag = Arc::new(AtomicBool::new(false));
         signal_hook::flag::register(SIGHUP, flag.clone())?;
         Ok(HangupFlag(flag))
     }
-    /// Has one come since the last question?
+    /// Whether a signal has been received since the last call.
     pub fn take(&self) -> bool {
         self.0.swap(false, Ordering::AcqRel)
     }

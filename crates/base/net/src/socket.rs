@@ -1,4 +1,4 @@
-//! TCP sockets as we want them: nonblocking, no delay, and broken soon after the peer's host is gone.
+//! TCP socket setup: nonblocking, with TCP_NODELAY, and with timeouts that quickly detect a dead peer host.
 
 use rustix::io::Errno;
 use rustix::net::{self, AddressFamily, SocketFlags, SocketType, sockopt};
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-/// Bytes sent and not acknowledged for this long end a connection.
+/// A connection fails if sent data stays unacknowledged for this long (TCP_USER_TIMEOUT).
 const USER_TIMEOUT_MS: u32 = 10_000;
 const KEEP_IDLE: Duration = Duration::from_secs(5);
 const KEEP_INTERVAL: Duration = Duration::from_secs(2);
@@ -21,13 +21,13 @@ fn new(addr: &SocketAddr) -> Result<OwnedFd, Errno> {
     net::socket_with(family, SocketType::STREAM, FLAGS, None)
 }
 
-/// A socket that listens at `addr`, and the address it got (its port, when `addr` names port 0).
+/// Returns a socket listening on `addr`, and its actual address, which differs if `addr` has port 0.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<(OwnedFd, SocketAddr)> {
     let run = || -> Result<(OwnedFd, SocketAddr), Errno> {
         let fd = new(&addr)?;
         sockopt::set_socket_reuseaddr(&fd, true)?;
         if addr.is_ipv6() {
-            // Otherwise [::] would also take the port of 0.0.0.0.
+            // Otherwise binding [::] would also occupy the port on 0.0.0.0.
             sockopt::set_ipv6_v6only(&fd, true)?;
         }
         net::bind(&fd, &addr)?;
@@ -37,23 +37,23 @@ pub(crate) fn listen(addr: SocketAddr) -> io::Result<(OwnedFd, SocketAddr)> {
     };
     run().map_err(|e| {
         let hint = match e {
-            Errno::ADDRINUSE => "; another process listens there: stop it or choose another port",
+            Errno::ADDRINUSE => "; another process is listening there: stop it or choose another port",
             Errno::ADDRNOTAVAIL => "; no interface of this host has that address",
             Errno::ACCESS | Errno::PERM => "; ports below 1024 need privileges",
             _ => "",
         };
-        io::Error::new(e.kind(), format!("listen at {addr}: {e}{hint}"))
+        io::Error::new(e.kind(), format!("failed to listen on {addr}: {e}{hint}"))
     })
 }
 
-/// The next connection that waits at `listener`.
+/// Accepts the next pending connection.
 pub(crate) fn accept(listener: impl AsFd) -> Result<(OwnedFd, Option<SocketAddr>), Errno> {
     let (fd, addr) = net::acceptfrom_with(listener, FLAGS)?;
     tune(&fd)?;
     Ok((fd, addr.and_then(|a| a.try_into().ok())))
 }
 
-/// A connection that is being made to `addr`: writable when it stands or has failed ([`connected`]).
+/// Starts connecting to `addr`. The socket becomes writable when the attempt has finished; see [`check_connected`].
 pub(crate) fn dial(addr: SocketAddr) -> Result<OwnedFd, Errno> {
     let fd = new(&addr)?;
     tune(&fd)?;
@@ -63,13 +63,13 @@ pub(crate) fn dial(addr: SocketAddr) -> Result<OwnedFd, Errno> {
     }
 }
 
-/// Did a dialled connection, now writable, succeed?
+/// Returns the result of a connection attempt, once its socket is writable.
 pub(crate) fn connected(fd: impl AsFd) -> Result<(), Errno> {
     sockopt::socket_error(fd)?
 }
 
-/// Buffer sizes are left to the kernel: it grows them with the path up to tcp_rmem and tcp_wmem, where a fixed size is
-/// both a waste and, by default, a lower limit.
+/// Sets the socket options. Buffer sizes are left to the kernel, which autotunes them up to tcp_rmem and tcp_wmem. A
+/// fixed size would waste memory and, with default sysctls, have a lower limit.
 fn tune(fd: &OwnedFd) -> Result<(), Errno> {
     sockopt::set_tcp_nodelay(fd, true)?;
     sockopt::set_socket_keepalive(fd, true)?;

@@ -1,23 +1,23 @@
-//! What an event loop has done so far.
+//! Event loop statistics.
 
-/// Counters since the loop was made.
+/// Counters since the loop was created.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Stats {
-    /// Rounds of waiting and working.
+    /// Iterations of the loop.
     pub turns: u64,
-    /// Frames received, without Hellos.
+    /// Frames received, excluding `Hello`s.
     pub frames_in: u64,
-    /// Frames queued for sending, without Hellos.
+    /// Frames queued for sending, excluding `Hello`s.
     pub frames_out: u64,
     /// Bytes received.
     pub bytes_in: u64,
     /// Bytes sent.
     pub bytes_out: u64,
-    /// Messages dropped: no connection and no address, or during a pause after a failure.
+    /// Messages dropped because the peer had no address, was in reconnect backoff, or lacked a required feature.
     pub dropped: u64,
-    /// Times the node was told that a connection broke.
+    /// Connection resets reported to the node.
     pub resets: u64,
-    /// Connections refused or closed because of what came over them.
+    /// Connections that this side refused or closed because of the peer's behavior or a limit.
     pub refused: u64,
     /// Disk operations started.
     pub disk_ops: u64,

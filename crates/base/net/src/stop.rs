@@ -1,26 +1,26 @@
-//! Asks an event loop, from another thread or a signal, to return.
+//! Stops or wakes an event loop from another thread or a signal handler.
 
 use host::wake::Waker;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Handle of an event loop. Clones belong to the same loop.
+/// A handle to an event loop. Clones refer to the same loop.
 #[derive(Clone, Debug)]
 pub struct Stop {
     pub(crate) flag: Arc<AtomicBool>,
     pub(crate) waker: Waker,
 }
 impl Stop {
-    /// Lets [`crate::Loop::run`] return soon. Allowed in a signal handler.
+    /// Makes [`crate::Loop::run`] return soon. Async-signal-safe.
     pub fn stop(&self) {
         self.flag.store(true, Ordering::Release);
         self.waker.wake();
     }
-    /// Was a stop asked for?
+    /// Whether a stop has been requested.
     pub fn is_set(&self) -> bool {
         self.flag.load(Ordering::Acquire)
     }
-    /// Ends the loop's present wait, nothing more: for work that another thread has put where the loop's caller looks.
+    /// Interrupts the loop's current wait without stopping it, so that its caller can pick up work from another thread.
     pub fn wake(&self) {
         self.waker.wake();
     }

@@ -1,9 +1,9 @@
-//! Messages as a log names them: by their kind alone, for what they carry may be a secret or somebody's data.
+//! Names messages in trace logs by their type only, because their fields may hold secrets or user data.
 
 use std::fmt::{self, Write};
 use wire::Msg;
 
-/// Takes the names of two variants, one within the other, and refuses whatever follows.
+/// A writer that captures the names of two nested variants from `Debug` output, then aborts formatting.
 struct Names(String);
 impl Write for Names {
     fn write_str(&mut self, text: &str) -> fmt::Result {
@@ -18,10 +18,10 @@ impl Write for Names {
     }
 }
 
-/// Such as `ToMds.Renew`.
+/// Returns the type of a message, such as `ToMds.Renew`.
 pub(crate) fn kind(msg: &Msg) -> String {
     let mut names = Names(String::new());
-    // The error is what keeps the rest from being formatted.
+    // The error is intentional: it stops the fields from being formatted.
     let _ = write!(names, "{msg:?}");
     names.0
 }
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_but_the_kind_is_told() {
+    fn only_the_message_type_is_logged() {
         assert_eq!(kind(&Msg::ToMds(wire::ToMds::Status { id: 7 })), "ToMds.Status");
     }
 }

@@ -1,11 +1,11 @@
-//! Notices when the wall clock is set. Nodes derive time stamps from the boot clock and an offset; NTP slews both clocks alike,
-//! so the offset changes only when the wall clock is stepped.
+//! Detects when the wall clock is set. Nodes derive timestamps from the boot clock plus an offset. NTP slews both
+//! clocks equally, so the offset changes only when the wall clock is stepped.
 
 use types::Nanos;
 
 /// Time between checks.
 const INTERVAL: Nanos = Nanos::from_millis(200);
-/// Smaller changes, in nanoseconds, are measurement noise. Passing them on would let time stamps go backwards.
+/// Smaller changes, in nanoseconds, are measurement noise. Reporting them could make timestamps go backwards.
 const STEP: u64 = 10_000_000;
 
 /// The offset that the node was last given.
@@ -16,7 +16,7 @@ pub(crate) struct WallClock {
 }
 
 impl WallClock {
-    /// The offset, on the first call and whenever it has changed.
+    /// Returns the offset on the first call and whenever it has changed.
     pub fn changed(&mut self, now: Nanos) -> Option<i64> {
         if now < self.next_check {
             return None;

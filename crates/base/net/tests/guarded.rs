@@ -1,4 +1,4 @@
-//! Links of a cluster with a password: who is let in, who is not, and what somebody in between can do.
+//! Tests connections in a cluster with a password: which peers are admitted, and what a man in the middle can do.
 
 mod loops;
 use loops::*;
@@ -23,24 +23,24 @@ fn wall() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs()
 }
 
-/// What the metadata group of a test has agreed on.
+/// The replicated trust state of a test cluster.
 #[derive(Clone)]
 struct State(Agreed);
 impl State {
     fn new() -> State {
-        // Made once, because it takes long as it should.
+        // Computed once, because password hashing is deliberately slow.
         static RECORD: OnceLock<Vec<u8>> = OnceLock::new();
         let password = RECORD.get_or_init(|| Record::of(b"secret").unwrap().encode()).clone();
         let authority = Authority::found(CLUSTER).unwrap().encode();
         State(Agreed { number: 1, since: 1, authority, password, ..Agreed::default() })
     }
-    /// The password is changed, and the change has not ended.
+    /// The state while a password change is in progress.
     fn changed(&self) -> State {
         let (now, number) = (&self.0, self.0.number + 1);
         let (before_since, before) = (now.since, Some(now.authority.clone()));
         State(Agreed { number, since: number, before_since, before, revoked: now.revoked.clone(), ..State::new().0 })
     }
-    /// It has.
+    /// The state after the password change has finished.
     fn renewed(&self) -> State {
         State(Agreed { number: self.0.number + 1, before: None, ..self.0.clone() })
     }
@@ -53,13 +53,13 @@ impl State {
     }
     fn key_until(&self, host: &str, role: Role, until: u64) -> Key {
         let facts = Facts { cluster: CLUSTER, host: host.into(), role, number: 0, until: 0 };
-        // The time given is when a certificate is signed; it counts for a year.
+        // `own_key` takes the signing time, and the certificate is valid for a year from then.
         self.ground().own_key(facts, until - trust::keeper::LIFE).unwrap()
     }
     fn key(&self, host: &str, role: Role) -> Key {
         self.key_until(host, role, wall() + trust::keeper::LIFE)
     }
-    /// Of a metadata server.
+    /// The authentication state of a metadata server.
     fn keeper(&self) -> Keeper {
         let mut k = keeper(self.key("mds-host", Role::Server));
         k.set_ground(self.ground(), wall()).unwrap();
@@ -70,7 +70,7 @@ fn keeper(key: Key) -> Keeper {
     Keeper::new(key, Box::new(|_: &Key| {})).unwrap()
 }
 
-/// A metadata server that the test turns itself.
+/// A metadata server whose loop the test drives.
 fn mds(state: &State) -> (Loop<Collector>, SocketAddr, Lines) {
     let (mut c, lines) = config(hello(MDS, 1));
     c.listen = vec!["127.0.0.1:0".parse().unwrap()];
@@ -93,24 +93,24 @@ fn until_both(
 ) {
     let end = Instant::now() + PATIENCE;
     while !done(a, b) {
-        assert!(Instant::now() < end, "still waiting: {what}");
+        assert!(Instant::now() < end, "timed out waiting for: {what}");
         a.turn(Some(Duration::from_millis(2))).unwrap();
         b.turn(Some(Duration::from_millis(2))).unwrap();
     }
 }
-/// Is refused, and both logs say why.
+/// Asserts that the peer is refused, with `there` in the server's log and `here` in the peer's.
 fn is_refused(state: &State, me: NodeId, key: Option<Key>, there: &str, here: &str) {
     let (mut server, at, lines) = mds(state);
     let (mut it, own) = guest(me, key.map(keeper), at);
     send(&mut it, MDS, small(1));
     until_both(&mut server, &mut it, there, |_, _| has_line(&lines, there) && has_line(&own, here));
-    assert_eq!(server.node().got.len(), 0, "nothing of it reached the node");
+    assert_eq!(server.node().got.len(), 0, "no message may reach the node");
     let notices = server.notices();
     assert!(notices.iter().any(|n| n.starts_with("127.0.0.1: refused: ")), "{notices:?}");
 }
 
 #[test]
-fn whoever_has_a_key_is_heard_and_nobody_else() {
+fn only_peers_with_a_valid_key_are_admitted() {
     let state = State::new();
     let server = Server::start(Echo { id: MDS, aligned: true }, hello(MDS, 1), |c| c.trust = Some(state.keeper()));
     let (mut it, _) = guest(cs(1025), Some(keeper(state.key("a", Role::Server))), server.addr);
@@ -127,23 +127,17 @@ fn whoever_has_a_key_is_heard_and_nobody_else() {
 
     let other = State::new();
     let theirs = other.key("a", Role::Server);
-    is_refused(&state, cs(1025), Some(theirs), "does not know the authority", "signed by another authority");
+    is_refused(&state, cs(1025), Some(theirs), "does not trust the authority", "signed by another authority");
     let late = state.key_until("a", Role::Server, wall() - 10);
     is_refused(&state, cs(1025), Some(late), "certificate has expired", "certificate has expired");
-    is_refused(
-        &state,
-        cs(1025),
-        Some(state.key("a", Role::Client)),
-        "its key is for clients only",
-        "closed by the peer",
-    );
-    is_refused(&state, cs(1025), None, "closed by the peer before its Hello", "security mode Sealed");
+    is_refused(&state, cs(1025), Some(state.key("a", Role::Client)), "key is for clients only", "closed by the peer");
+    is_refused(&state, cs(1025), None, "closed by the peer before its Hello", "uses Sealed");
     let key = state.key("a", Role::Server);
-    is_refused(&state.without("a"), cs(1025), Some(key), "host a was shut out", "was shut out");
+    is_refused(&state.without("a"), cs(1025), Some(key), "host a was revoked", "was revoked");
 }
 
 #[test]
-fn a_client_gives_no_orders_and_answers_as_no_server() {
+fn client_only_key_cannot_administer_or_act_as_a_server() {
     use types::SessionId;
     let state = State::new();
     let (mut server, at, lines) = mds(&state);
@@ -153,10 +147,10 @@ fn a_client_gives_no_orders_and_answers_as_no_server() {
     let ask =
         |op| Msg::ToMds(wire::ToMds::Meta { session, incarnation, slot: 0, seq: 1, op, want: wire::LeaseKind::None });
     send(&mut it, MDS, ask(wire::names::MetaOp::Statfs));
-    until_both(&mut server, &mut it, "a question", |s, _| s.node().messages() == 1);
+    until_both(&mut server, &mut it, "a request", |s, _| s.node().messages() == 1);
     send(&mut it, MDS, ask(wire::names::MetaOp::Revoke { host: "b".into() }));
     until_both(&mut server, &mut it, "end", |_, it| it.node().resets() == 1);
-    assert!(has_line(&lines, "gives orders to the cluster") && server.node().messages() == 1);
+    assert!(has_line(&lines, "administrative request") && server.node().messages() == 1);
 
     let (mut c, _) = config(hello(MDS, 1));
     c.listen = vec!["127.0.0.1:0".parse().unwrap()];
@@ -166,12 +160,12 @@ fn a_client_gives_no_orders_and_answers_as_no_server() {
     let (mut it, own) = guest(cs(1025), Some(keeper(state.key("b", Role::Server))), at);
     send(&mut it, MDS, small(1));
     until_both(&mut false_one, &mut it, "refusal", |_, _| {
-        has_line(&own, "for clients only, and it answers as a server")
+        has_line(&own, "acts as a server, but its key is for clients only")
     });
 }
 
 #[test]
-fn a_host_that_is_shut_out_is_connected_no_more_and_others_get_new_keys() {
+fn password_change_renews_keys_and_revocation_disconnects() {
     let state = State::new();
     let (mut server, at, lines) = mds(&state);
     let old = state.key("a", Role::Server);
@@ -182,12 +176,12 @@ fn a_host_that_is_shut_out_is_connected_no_more_and_others_get_new_keys() {
     send(&mut it, MDS, small(1));
     until_both(&mut server, &mut it, "message", |s, _| s.node().messages() == 1);
 
-    // The password is changed: another authority. The key that it sees off the old one counts until everybody has a new one.
+    // A password change creates a new authority. Old keys stay valid until every host has a new one.
     let next = state.changed();
     server.set_ground(next.ground());
     until_both(&mut server, &mut it, "new key", |_, it| it.key().is_some_and(|k| k.facts.number == 2));
     until_both(&mut server, &mut it, "all have new keys", |s, _| s.all_have_new_keys(&[]));
-    assert!(!server.all_have_new_keys(&[MdsId(2)]), "nobody has heard of that one");
+    assert!(!server.all_have_new_keys(&[MdsId(2)]), "metadata server 2 has not reported a key");
     let (mut away, _) = guest(cs(1028), Some(keeper(old.clone())), at);
     send(&mut away, MDS, small(9));
     until_both(&mut server, &mut away, "back in time", |s, it| {
@@ -210,10 +204,10 @@ fn a_host_that_is_shut_out_is_connected_no_more_and_others_get_new_keys() {
 
     server.set_ground(next.without("a").ground());
     until_both(&mut server, &mut it, "end", |_, it| it.node().resets() == 1);
-    assert!(has_line(&lines, "cs1025 at") && has_line(&lines, "host a was shut out"));
+    assert!(has_line(&lines, "cs1025 at") && has_line(&lines, "host a was revoked"));
 }
 
-/// Two metadata servers, of which the second dials the first.
+/// Whether the second metadata server can connect to the first.
 fn meet(first: Keeper, second: Keeper) -> bool {
     let other = NodeId::Mds(MdsId(2));
     let (mut c, _) = config(hello(MDS, 1));
@@ -223,14 +217,16 @@ fn meet(first: Keeper, second: Keeper) -> bool {
     let (mut two, own) = guest(other, Some(second), one.local_addrs()[0]);
     send(&mut two, MDS, small(1));
     let refused = "signed by another authority";
-    until_both(&mut one, &mut two, "they meet", |one, _| one.node().messages() == 1 || has_line(&own, refused));
+    until_both(&mut one, &mut two, "a message or a refusal", |one, _| {
+        one.node().messages() == 1 || has_line(&own, refused)
+    });
     one.node().messages() == 1
 }
 
-/// Wherever a leader dies in a change of the password, those that are left understand each other: whether one has applied the
-/// change and the other has not, and also when one has started again and knows no more of its log that it was committed.
+/// Wherever a leader fails during a password change, the remaining servers can still connect to each other. This holds
+/// if only one has applied the change, and if one has restarted and does not yet know that the change was committed.
 #[test]
-fn metadata_servers_meet_while_the_password_is_changed() {
+fn metadata_servers_connect_during_a_password_change() {
     let before = State::new();
     let changed = before.changed();
     let after = changed.renewed();
@@ -257,26 +253,28 @@ fn metadata_servers_meet_while_the_password_is_changed() {
     ] {
         assert!(meet(one, two), "{what}");
     }
-    // What has ended counts no more: such a server was away for long, and has to prove the password.
+    // Once the change has finished, old keys are invalid. A server that was offline that long must log in with the
+    // password.
     assert!(!meet(ended(), old()) && !meet(old(), ended()));
 }
 
 #[test]
-fn who_was_shut_out_and_forgotten_gets_no_new_key_from_a_server_that_was_cut_off() {
+fn key_older_than_two_password_changes_is_not_renewed() {
     let state = State::new();
     let (mut server, at, lines) = mds(&state);
     let (mut it, _) = guest(cs(1025), Some(keeper(state.key("a", Role::Server))), at);
     send(&mut it, MDS, small(1));
     until_both(&mut server, &mut it, "message", |s, _| s.node().messages() == 1);
-    // The server hears at once that host a was shut out, and that the password was changed twice: the name is not kept for so long.
+    // The server learns at once of the revocation of host a and of two password changes, after which the revocation
+    // list no longer names the host.
     let mut late = state.without("a").changed().renewed().changed();
     late.0.revoked.clear();
     server.set_ground(late.ground());
     until_both(&mut server, &mut it, "end", |_, it| it.node().resets() == 1);
-    assert!(has_line(&lines, "before the password was changed twice"));
+    assert!(has_line(&lines, "predates the last two password changes"));
     assert!(it.key().unwrap().facts.number == 1, "no new key");
 
-    // Whoever was there all the time gets one each time, over each of its connections.
+    // A host that stays connected gets a new key at each change, over each of its connections.
     let (mut server, at, _) = mds(&state);
     let (mut it, _) = guest(cs(1025), Some(keeper(state.key("a", Role::Server))), at);
     send(&mut it, MDS, small(1));
@@ -288,7 +286,7 @@ fn who_was_shut_out_and_forgotten_gets_no_new_key_from_a_server_that_was_cut_off
         until_both(&mut server, &mut it, "new key", |s, it| {
             it.key().is_some_and(|k| k.facts.number == number) && s.all_have_new_keys(&[])
         });
-        // As if another connection had brought it: this one is told too that there is a new one.
+        // Simulate a key that arrived over another connection. This connection must still learn of the new key.
         let known = now.key("a", Role::Server);
         it.offer_key(known);
         now = now.renewed();
@@ -298,7 +296,7 @@ fn who_was_shut_out_and_forgotten_gets_no_new_key_from_a_server_that_was_cut_off
 }
 
 #[test]
-fn a_client_only_host_takes_nobodys_place() {
+fn client_only_host_cannot_impersonate_other_hosts() {
     use wire::ToMds;
     let state = State::new();
     let (mut server, at, lines) = mds(&state);
@@ -308,20 +306,20 @@ fn a_client_only_host_takes_nobodys_place() {
     until_both(&mut server, &mut honest, "message", |s, _| s.node().messages() == 1);
     let (mut thief, _) = guest(of("a"), Some(keeper(state.key("b", Role::Client))), at);
     send(&mut thief, MDS, small(2));
-    until_both(&mut server, &mut thief, "refusal", |_, _| has_line(&lines, "host b speaks for"));
-    // Nor does it say that somebody else is dead.
+    until_both(&mut server, &mut thief, "refusal", |_, _| has_line(&lines, "host b cannot act as"));
+    // Nor can it report the exit of another host's client.
     let (mut thief, _) = guest(of("b"), Some(keeper(state.key("b", Role::Client))), at);
     let death = |node| Msg::ToMds(ToMds::Death { node, incarnation: Incarnation(7) });
     send(&mut thief, MDS, death(of("b")));
     until_both(&mut server, &mut thief, "its own", |s, _| s.node().messages() == 2);
     send(&mut thief, MDS, death(of("a")));
     until_both(&mut server, &mut thief, "end", |_, it| it.node().resets() == 1);
-    assert!(has_line(&lines, "is dead, which is on another host"));
+    assert!(has_line(&lines, "which runs on another host"));
     assert_eq!((server.node().messages(), honest.node().resets()), (2, 0));
 }
 
 #[test]
-fn a_stranger_learns_name_and_id_and_may_prove_the_password() {
+fn unauthenticated_peer_learns_name_and_id_and_can_log_in() {
     let state = State::new();
     let server = Server::start(Echo { id: MDS, aligned: true }, hello(MDS, 1), |c| c.trust = Some(state.keeper()));
     let ask = |password: &[u8]| -> Result<Key, Box<dyn std::error::Error>> {
@@ -329,7 +327,7 @@ fn a_stranger_learns_name_and_id_and_may_prove_the_password() {
         line.send(&Msg::Hello(Box::new(hello(client(9), 9))))?;
         let Msg::Hello(h) = line.receive()? else { panic!("no Hello") };
         assert_eq!((h.cluster, h.name.as_str(), h.security), (CLUSTER, NAME, Security::Sealed));
-        assert_eq!((h.node, h.location.as_str()), (client(0), ""), "and nothing else");
+        assert_eq!((h.node, h.location.as_str()), (client(0), ""), "nothing else may be disclosed");
         enrol(h.cluster, password, "new-host", Role::Client, |m| {
             line.send(&Msg::Trust(m))?;
             match line.receive()? {
@@ -357,7 +355,7 @@ fn a_stranger_learns_name_and_id_and_may_prove_the_password() {
         }
     }
     assert_eq!(guesses, 6);
-    // A message for the node, without any of that.
+    // A message for the node from an unauthenticated peer closes the connection.
     let mut line = Line::open(server.addr, PATIENCE, None).unwrap();
     line.send(&small(1)).unwrap();
     assert!(matches!(line.receive(), Err(LineError::Io(_))));
@@ -365,7 +363,7 @@ fn a_stranger_learns_name_and_id_and_may_prove_the_password() {
 }
 
 #[test]
-fn a_cluster_without_a_password_shakes_no_hands() {
+fn cluster_without_a_password_refuses_handshakes() {
     let state = State::new();
     let server = Server::start(Echo { id: MDS, aligned: false }, hello(MDS, 1), |_| {});
     assert!(Line::open(server.addr, PATIENCE, Some(&keeper(state.key("a", Role::Server)))).is_err());
@@ -373,18 +371,18 @@ fn a_cluster_without_a_password_shakes_no_hands() {
     line.send(&Msg::Hello(Box::new(hello(client(9), 9)))).unwrap();
     line.send(&Msg::Trust(TrustMsg::Ask(vec![]))).unwrap();
     assert!(matches!(line.receive(), Ok(Msg::Hello(_))) && line.receive().is_err());
-    assert!(has_line(&server.lines, "and this cluster has none"));
+    assert!(has_line(&server.lines, "this cluster has no password"));
     server.stop();
 }
 
 #[test]
-fn a_crowd_in_the_middle_of_its_handshake_keeps_nobody_out() {
+fn half_open_connections_do_not_lock_out_other_hosts() {
     let state = State::new();
     let server = Server::start(Echo { id: MDS, aligned: true }, hello(MDS, 1), |c| c.trust = Some(state.keeper()));
     let mut crowd = vec![];
     for n in 0..1000u32 {
         let mut s = TcpStream::connect(server.addr).unwrap();
-        // Nothing, the beginning of a record, noise.
+        // Send nothing, the start of a TLS record, or noise.
         let part = &[vec![], vec![22, 3, 1, 2, 0, 1], n.to_le_bytes().to_vec()][n as usize % 3];
         s.write_all(part).unwrap();
         crowd.push(s);
@@ -393,11 +391,12 @@ fn a_crowd_in_the_middle_of_its_handshake_keeps_nobody_out() {
     send(&mut it, MDS, small(1));
     until(&mut it, "answer", |it| it.node().messages() == 1);
     crowd[0].set_read_timeout(Some(PATIENCE)).unwrap();
-    assert!(!matches!(crowd[0].read(&mut [0; 9]), Ok(1..)), "the oldest had to go");
+    assert!(!matches!(crowd[0].read(&mut [0; 9]), Ok(1..)), "the oldest connection must be closed");
     server.stop();
 }
 
-/// Passes on what a client sends, but for one byte at `at`, and all that comes back. What it has seen.
+/// Starts a proxy to `to` that corrupts the client's byte at offset `at`. Returns its address and all the bytes it has
+/// seen.
 fn in_between(to: SocketAddr, at: usize) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, seen) = (listener.local_addr().unwrap(), Arc::new(Mutex::new(vec![])));
@@ -435,10 +434,10 @@ fn in_between(to: SocketAddr, at: usize) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
 }
 
 #[test]
-fn somebody_in_between_reads_and_changes_nothing() {
+fn man_in_the_middle_cannot_read_or_modify_traffic() {
     let state = State::new();
     let server = Server::start(Echo { id: MDS, aligned: true }, hello(MDS, 1), |c| c.trust = Some(state.keeper()));
-    // Nowhere; then in the handshake, in a Hello, in header, payload and tags of frames.
+    // First corrupt nothing, then the handshake, a `Hello`, and the header, payload and tags of frames.
     for at in [usize::MAX, 30, 60, 400, 1200, 1500, 2500, 9000, 20_000] {
         let (addr, seen) = in_between(server.addr, at);
         let (mut it, _) = guest(cs(1025), Some(keeper(state.key("a", Role::Server))), addr);
@@ -450,7 +449,10 @@ fn somebody_in_between_reads_and_changes_nothing() {
         }
         let seen = seen.lock().unwrap();
         let readable = |what: &[u8]| seen.windows(what.len()).any(|w| w == what);
-        assert!(!readable(&[31; 16]) && !readable(NAME.as_bytes()), "payload or name can be read");
+        assert!(
+            !readable(&[31; 16]) && !readable(NAME.as_bytes()),
+            "the payload or the cluster name was sent in plaintext"
+        );
     }
     server.stop();
 }

@@ -1,4 +1,4 @@
-//! Peers that send garbage, stop in the middle, do not read, or come in crowds: they harm nobody but themselves.
+//! Tests that peers that send garbage, stall, do not read, or open many connections do not affect other peers.
 
 mod loops;
 use loops::*;
@@ -18,7 +18,7 @@ fn bytes_of(msg: &Msg) -> Vec<u8> {
 fn greeting(node: NodeId) -> Vec<u8> {
     bytes_of(&Msg::Hello(Box::new(hello(node, 77))))
 }
-/// Reads until the other side closes; the number of bytes it sent.
+/// Reads until the other side closes the connection, and returns the number of bytes received.
 fn closed_after(s: &mut TcpStream) -> usize {
     s.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     let mut all = 0;
@@ -37,7 +37,7 @@ fn connect(addr: SocketAddr) -> TcpStream {
 }
 
 #[test]
-fn garbage_and_halves_do_not_disturb_others() {
+fn garbage_and_partial_frames_do_not_affect_other_peers() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     let (mut it, _) = client_of(1, cs(1025), server.addr);
     let mut asked = 0;
@@ -63,7 +63,7 @@ fn garbage_and_halves_do_not_disturb_others() {
         let sent = match round % 6 {
             // Noise from the first byte.
             0 => s.write_all(&junk),
-            // A damaged Hello.
+            // A corrupt Hello.
             1 => {
                 let i = (next() % hi.len() as u64) as usize;
                 hi[i] ^= 1 << (next() % 8);
@@ -71,7 +71,7 @@ fn garbage_and_halves_do_not_disturb_others() {
             }
             // A good Hello, then noise.
             2 => s.write_all(&[hi, junk].concat()),
-            // A good Hello, then a frame with one damaged bit in header or body.
+            // A valid Hello, then a frame with one flipped bit in its header or body.
             3 => {
                 let i = (next() % (frame.len() as u64 - 8192)) as usize;
                 frame[i] ^= 1 << (next() % 8);
@@ -113,13 +113,13 @@ fn each_refusal_names_peer_and_reason() {
     };
     let unknown = wire::frame::FrameHeader { opcode: 99, body_len: 0, payload_len: 0, body_crc: 0 }.encode();
     let cases = [
-        (vec![0; 64], "refused: bad frame: not a pstorage frame"),
-        (flipped(hi.clone(), 4), "refused: bad frame: version 0,"),
-        (flipped(hi.clone(), 20), "refused: bad frame: damaged header (CRC)"),
-        (flipped(hi.clone(), hi.len() - 1), "refused: bad frame: damaged body (CRC)"),
-        (bytes_of(&small(1)), "refused: speaks before its Hello"),
-        ([&hi[..], &flipped(bytes_of(&small(1)), 70)].concat(), "refused: bad frame: damaged body (CRC)"),
-        ([&hi[..], &unknown].concat(), "refused: bad frame: impossible value in field `opcode`"),
+        (vec![0; 64], "refused: invalid frame: wrong magic number"),
+        (flipped(hi.clone(), 4), "refused: invalid frame: unsupported version 0"),
+        (flipped(hi.clone(), 20), "refused: invalid frame: header checksum mismatch"),
+        (flipped(hi.clone(), hi.len() - 1), "refused: invalid frame: body checksum mismatch"),
+        (bytes_of(&small(1)), "refused: received a message before the peer's Hello"),
+        ([&hi[..], &flipped(bytes_of(&small(1)), 70)].concat(), "refused: invalid frame: body checksum mismatch"),
+        ([&hi[..], &unknown].concat(), "refused: invalid frame: invalid value in field `opcode`"),
     ];
     for (bytes, reason) in cases {
         let greeted = bytes.starts_with(&hi) && bytes.len() > hi.len();
@@ -147,11 +147,11 @@ fn frames_for_a_peer_that_never_greets_are_bounded() {
     assert_eq!(it.node().resets(), 0);
     send(&mut it, cs(9), big(3, 1));
     until(&mut it, "reset", |it| it.node().resets() == 1);
-    assert!(has_line(&lines, "cs9 is not reached: ") && it.connections() == 0, "{lines:?}");
+    assert!(has_line(&lines, "failed to reach cs9: ") && it.connections() == 0, "{lines:?}");
 }
 
 #[test]
-fn lengths_that_a_stranger_names_reserve_nothing() {
+fn lengths_from_an_unknown_peer_allocate_nothing() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     for (body, payload) in [(80 << 20, 0), (100, 17 << 20), (20 << 10, 0)] {
         let header = wire::frame::FrameHeader { opcode: 1, body_len: body, payload_len: payload, body_crc: 0 };
@@ -159,12 +159,12 @@ fn lengths_that_a_stranger_names_reserve_nothing() {
         s.write_all(&header.encode()).unwrap();
         closed_after(&mut s);
     }
-    assert!(has_line(&server.lines, "impossible value in field `length of a Hello`"), "{:?}", server.lines);
+    assert!(has_line(&server.lines, "invalid value in field `Hello length`"), "{:?}", server.lines);
     server.stop();
 }
 
 #[test]
-fn a_second_hello_is_refused_and_silence_ends_in_time() {
+fn second_hello_is_refused_and_silent_peer_times_out() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     let mut s = connect(server.addr);
     s.write_all(&greeting(client(5))).unwrap();
@@ -176,39 +176,39 @@ fn a_second_hello_is_refused_and_silence_ends_in_time() {
     closed_after(&mut silent);
     let took = start.elapsed();
     assert!(took > Duration::from_secs(4) && took < Duration::from_secs(30), "{took:?}");
-    assert!(has_line(&server.lines, "sent no Hello in time"));
+    assert!(has_line(&server.lines, "timed out waiting for the peer's Hello"));
     server.stop();
 }
 
 #[test]
-fn who_does_not_read_is_cut_off_before_he_costs_much() {
+fn peer_that_does_not_read_is_disconnected() {
     let most = 4 << 20;
     let server = Server::start(echo(1025), hello(cs(1025), 1), |c| c.max_queue = most);
     let (mut it, _) = client_of(1, cs(1025), server.addr);
     let mut slow = connect(server.addr);
     slow.write_all(&greeting(client(66))).unwrap();
-    // Asks for 1 MiB a hundred times and never reads.
+    // Request 1 MiB a hundred times and never read the replies.
     for n in 0..100 {
         if slow.write_all(&bytes_of(&read(n, 256))).is_err() {
             break;
         }
     }
     let end = Instant::now() + Duration::from_secs(5);
-    while !has_line(&server.lines, "does not take what is sent") {
+    while !has_line(&server.lines, "send queue overflow") {
         assert!(Instant::now() < end, "{:?}", server.lines);
         send(&mut it, cs(1025), small(1));
         let had = it.node().messages();
         until(&mut it, "answer while the other one is slow", |it| it.node().messages() > had);
     }
     assert_eq!(it.stats().resets, 0);
-    // It got what was in the socket, not what was queued.
+    // The peer received only what was already in the socket, not the queued data.
     assert!(closed_after(&mut slow) < 100 << 20);
     let (_, stats, _) = server.stop();
     assert_eq!(stats.resets, 1);
 }
 
 #[test]
-fn a_crowd_is_refused_at_the_limit() {
+fn connections_beyond_the_limit_are_refused() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |c| c.max_connections = 10);
     let (mut it, _) = client_of(1, cs(1025), server.addr);
     send(&mut it, cs(1025), small(1));
@@ -216,10 +216,10 @@ fn a_crowd_is_refused_at_the_limit() {
     let mut crowd: Vec<TcpStream> = (0..9).map(|_| connect(server.addr)).collect();
     let mut late = connect(server.addr);
     assert_eq!(closed_after(&mut late), 0);
-    assert!(has_line(&server.lines, "refused: there are 10 already"));
+    assert!(has_line(&server.lines, "refused: the limit of 10 connections is reached"));
     send(&mut it, cs(1025), small(2));
     until(&mut it, "answer", |it| it.node().messages() == 2);
-    // Room again.
+    // Closing connections makes the server accept new ones again.
     crowd.clear();
     let end = Instant::now() + Duration::from_secs(5);
     loop {

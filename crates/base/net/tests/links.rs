@@ -1,4 +1,5 @@
-//! Messages between event loops over loopback: whole, in order, and with a word when a connection breaks.
+//! Tests that messages between event loops over loopback arrive intact and in order, and that broken connections are
+//! reported.
 #![allow(clippy::too_many_lines)]
 
 mod loops;
@@ -17,7 +18,7 @@ fn echo(n: u32) -> Echo {
 }
 
 #[test]
-fn a_hundred_thousand_small_and_a_thousand_big_ones_arrive_whole_and_in_order() {
+fn many_small_and_large_messages_arrive_intact_and_in_order() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     let (mut it, _) = client_of(1, cs(1025), server.addr);
     let mut wanted = Vec::new();
@@ -50,7 +51,7 @@ fn a_hundred_thousand_small_and_a_thousand_big_ones_arrive_whole_and_in_order() 
     assert_eq!((stats.frames_out, stats.frames_in, stats.resets), (101_000, 101_000, 0));
     let (_, theirs, _) = server.stop();
     assert_eq!((theirs.frames_in, theirs.bytes_in), (101_000, stats.bytes_out));
-    assert!(theirs.turns < 60_000, "frames travel in batches: {} turns", theirs.turns);
+    assert!(theirs.turns < 60_000, "frames must be batched, but the server needed {} iterations", theirs.turns);
 }
 
 #[test]
@@ -59,8 +60,8 @@ fn payloads_go_to_the_disk_and_back() {
     std::fs::create_dir_all(&path).unwrap();
     for uring in [host::real::Use::Auto, host::real::Use::Never] {
         let disk = RealDisk::open(&path, Options { uring, ..Options::default() }).unwrap();
-        let mut folder = disk.folder();
-        let file = folder.create("data", 1 << 20).unwrap();
+        let mut directory = disk.folder();
+        let file = directory.create("data", 1 << 20).unwrap();
         let node = Store { id: cs(1025), file, waiting: Vec::new() };
         let server = Server::start(node, hello(cs(1025), 1), |c| c.disk = Some(disk));
         let (mut it, _) = client_of(1, cs(1025), server.addr);
@@ -75,7 +76,7 @@ fn payloads_go_to_the_disk_and_back() {
         let (_, stats, cpu) = server.stop();
         assert_eq!(stats.disk_ops, 512);
         assert!(cpu < Nanos::from_secs(2), "the loop spins while the disk works: {} ms", cpu.as_millis());
-        folder.remove("data").unwrap();
+        directory.remove("data").unwrap();
     }
     std::fs::remove_dir_all(&path).unwrap();
 }
@@ -103,7 +104,7 @@ fn an_idle_loop_sleeps() {
 }
 
 #[test]
-fn time_comes_when_it_is_due() {
+fn deadline_delivers_a_time_input() {
     let (c, _) = config(hello(client(1), 1));
     let mut it = Loop::new(Collector::new(client(1)), c).unwrap();
     let due = it.now() + Nanos::from_millis(30);
@@ -114,7 +115,7 @@ fn time_comes_when_it_is_due() {
 }
 
 #[test]
-fn a_death_is_told_at_once_and_the_next_life_is_found() {
+fn peer_exit_is_reported_and_its_restart_is_reconnected() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     let addr = server.addr;
     let (mut it, lines) = client_of(1, cs(1025), addr);
@@ -128,13 +129,13 @@ fn a_death_is_told_at_once_and_the_next_life_is_found() {
     assert!(has_line(&lines, "connection with cs1025 at 127.0.0.1") && has_line(&lines, "closed by the peer"));
     assert!(it.peer(cs(1025)).is_none());
 
-    // Within the pause a message is dropped, and the node hears of it once when the pause is over.
+    // Messages sent during the backoff are dropped, and the node gets a single reset when it ends.
     send(&mut it, cs(1025), small(2));
     send(&mut it, cs(1025), small(3));
     until(&mut it, "reset for the dropped ones", |it| it.node().resets() == 2);
     assert_eq!(it.stats().dropped, 2);
 
-    // Nobody listens: refused at once, then pauses of 10, 20, 40 ms and so on.
+    // With no listener, each attempt is refused immediately, followed by a backoff of 10, 20, 40 ms and so on.
     let start = Instant::now();
     for n in 3..10 {
         send(&mut it, cs(1025), small(n));
@@ -146,7 +147,7 @@ fn a_death_is_told_at_once_and_the_next_life_is_found() {
 
     let again = Server::start(echo(1025), hello(cs(1025), 2), |c| c.listen = vec![addr]);
     let start = Instant::now();
-    until(&mut it, "an answer of the next life", |it| {
+    until(&mut it, "a reply from the new incarnation", |it| {
         if it.node().resets() > 0 {
             it.node_mut().got.clear();
             send(it, cs(1025), small(99));
@@ -159,7 +160,7 @@ fn a_death_is_told_at_once_and_the_next_life_is_found() {
 }
 
 #[test]
-fn what_cannot_be_reached_is_dropped_and_what_is_own_stays_here() {
+fn unroutable_messages_are_dropped_and_own_messages_loop_back() {
     let (c, _) = config(hello(client(1), 1));
     let mut it = Loop::new(Collector::new(client(1)), c).unwrap();
     send(&mut it, cs(1), small(1));
@@ -168,7 +169,7 @@ fn what_cannot_be_reached_is_dropped_and_what_is_own_stays_here() {
     assert!(matches!(&it.node().got[0], Input::Message(from, m) if *from == client(1) && *m == small(2)));
     assert_eq!((it.stats().dropped, it.node().got.len()), (1, 1));
 
-    // Names are looked up aside; an impossible one is a reset with a reason.
+    // Names are resolved in the background. An invalid name causes a reset.
     let fx = Effects { address: vec![(cs(1), "no such host.invalid:1".into())], ..Effects::default() };
     it.apply(fx);
     send(&mut it, cs(1), small(3));
@@ -180,7 +181,7 @@ fn what_cannot_be_reached_is_dropped_and_what_is_own_stays_here() {
     send(&mut it, cs(1025), small(4));
     until(&mut it, "answer by name", |it| it.node().messages() == 2);
 
-    // A process that must not dial does not, even when it knows the address.
+    // A process with `dial` disabled does not connect, even if it knows the address.
     let (mut c, _) = config(hello(client(2), 2));
     c.dial = false;
     c.addresses = vec![(cs(1025), server.addr.to_string())];
@@ -192,7 +193,7 @@ fn what_cannot_be_reached_is_dropped_and_what_is_own_stays_here() {
 }
 
 #[test]
-fn strangers_are_refused_with_the_reason_on_both_sides() {
+fn incompatible_peers_are_refused_and_both_sides_log_the_reason() {
     let server = Server::start(echo(1025), hello(cs(1025), 1), |_| {});
     let mut name = hello(client(1), 1);
     name.name = "other".into();
@@ -208,14 +209,14 @@ fn strangers_are_refused_with_the_reason_on_both_sides() {
     let cases = [
         (name, "belongs to cluster `other`, not `test`", "belongs to cluster `test`, not `other`"),
         (id, "another cluster that is also called `test`", "another cluster that is also called `test`"),
-        (version, "client3 speaks protocol 7 to 9, this program 2 to 2: update the older one", "closed by the peer"),
-        (feature, "client4 needs features 0x10000000000", "closed by the peer"),
-        (security, "uses security mode Sealed, this side None", "uses security mode None, this side Sealed"),
-        (twin, "calls itself cs1025, which is this process's own name", "calls itself cs1025"),
+        (version, "client3 supports versions 7 to 9, this program supports 2 to 2", "closed by the peer"),
+        (feature, "client4 requires 0x10000000000", "closed by the peer"),
+        (security, "uses Sealed, this side uses None", "uses None, this side uses Sealed"),
+        (twin, "identifies as cs1025, which is this process's own id", "identifies as cs1025"),
     ];
     for (mine, theirs_says, ours_says) in cases {
         let (mut c, lines) = config(mine.clone());
-        // The one that has the server's own name cannot address it by that.
+        // A peer with the server's own id cannot address the server by that id.
         let server_id = if mine.node == cs(1025) { cs(1026) } else { cs(1025) };
         c.addresses = vec![(server_id, server.addr.to_string())];
         let mut it = Loop::new(Collector::new(mine.node), c).unwrap();
@@ -229,12 +230,12 @@ fn strangers_are_refused_with_the_reason_on_both_sides() {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
-    // Somebody else answers at the address.
+    // A different node is listening at the address.
     let (mut it, lines) = client_of(9, cs(4000), server.addr);
     send(&mut it, cs(4000), small(1));
     until(&mut it, "refusal", |it| it.node().resets() == 1);
-    assert!(has_line(&lines, "there answers cs1025, not cs4000: its address is wrong"), "{lines:?}");
-    // A client that does not know the cluster's id yet is welcome.
+    assert!(has_line(&lines, "expected cs4000 at this address but reached cs1025"), "{lines:?}");
+    // A client that does not know the cluster id yet is accepted.
     let mut unknown = hello(client(8), 8);
     unknown.cluster = ClusterId::NONE;
     let (mut c, _) = config(unknown);
@@ -246,33 +247,33 @@ fn strangers_are_refused_with_the_reason_on_both_sides() {
 }
 
 #[test]
-fn a_new_life_replaces_the_old_one_before_its_first_message() {
+fn new_incarnation_resets_the_old_one_before_its_first_message() {
     let (mut c, _) = config(hello(client(1), 1));
     c.listen = vec!["127.0.0.1:0".parse().unwrap()];
     let mut it = Loop::new(Collector::new(client(1)), c).unwrap();
     let addr = it.local_addrs()[0];
-    let dial = |life: u64| {
-        let (mut c, _) = config(hello(cs(5), life));
+    let dial = |incarnation: u64| {
+        let (mut c, _) = config(hello(cs(5), incarnation));
         c.addresses = vec![(client(1), addr.to_string())];
         let mut peer = Loop::new(Collector::new(cs(5)), c).unwrap();
-        send(&mut peer, client(1), small(life));
+        send(&mut peer, client(1), small(incarnation));
         peer
     };
     let mut old = dial(1);
-    until(&mut it, "old life", |it| {
+    until(&mut it, "old incarnation", |it| {
         old.turn(Some(Duration::from_millis(1))).unwrap();
         it.node().messages() == 1
     });
     let mut new = dial(2);
-    until(&mut it, "new life", |it| {
+    until(&mut it, "new incarnation", |it| {
         new.turn(Some(Duration::from_millis(1))).unwrap();
         it.node().messages() == 2
     });
     let kinds: Vec<bool> = it.node().got.iter().map(|i| matches!(i, Input::Reset(_))).collect();
     assert_eq!(kinds, [false, true, false]);
     assert_eq!(it.connections(), 1);
-    until(&mut old, "the old one is told", |old| old.node().resets() == 1);
-    // What is sent to the node goes to its new life.
+    until(&mut old, "a reset for the old incarnation", |old| old.node().resets() == 1);
+    // Messages for the node now go to its new incarnation.
     send(&mut it, cs(5), small(50));
     until(&mut new, "message", |new| {
         it.turn(Some(Duration::from_millis(1))).unwrap();

@@ -1,4 +1,4 @@
-//! SIGTERM ends a loop in good order. Alone in its file: signals belong to the process.
+//! Tests that SIGTERM stops a loop gracefully. This test has its own binary because signal handlers are process-wide.
 
 mod loops;
 use loops::*;

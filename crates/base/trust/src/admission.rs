@@ -1,70 +1,56 @@
-//! Who is let in: certificate, rules, and what it wants to be. Pure.
+//! Decides whether to admit a peer, based on its certificate, the trust policy and the node id it claims. Does no I/O.
 
 use crate::facts::{Facts, Role};
-use std::fmt;
 use types::{ClusterId, Incarnation, NodeId};
 use wire::trust::Rules;
 
 /// Why a peer is refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// Its certificate cannot be read, or says nothing that this program understands.
+    /// The certificate is malformed or carries no pstorage identity.
+    #[error("the peer's certificate is not a valid pstorage certificate")]
     Certificate,
-    /// It is of another cluster.
+    /// The certificate belongs to another cluster.
+    #[error("the peer's certificate belongs to another cluster")]
     Cluster,
-    /// Its host was shut out.
+    /// The host's key was revoked.
+    #[error("host {0} was revoked; run `auth-node` there with the cluster password to readmit it")]
     Revoked(String),
-    /// A host for clients only wants to be this.
+    /// A host with a client-only key claims to be this server.
+    #[error("host {0} identifies as {1}, but its key is for clients only")]
     ClientOnly(String, NodeId),
-    /// A host for clients only speaks for a client of another host.
+    /// A host with a client-only key claims to be a client of another host.
+    #[error("host {0} cannot act as {1}, which runs on another host")]
     OtherHost(String, NodeId),
-    /// Its certificate is older than the password before this one.
+    /// The certificate predates the previous password.
+    #[error(
+        "the key of host {0} predates the last two password changes and may have been revoked; \
+         run `auth-node` there to get a new one"
+    )]
     Old(String),
-    /// The handshake failed; what the library says of it, and what to do.
+    /// The TLS handshake failed. The text gives the cause and a remedy.
+    #[error("{0}")]
     Handshake(String),
-    /// It speaks without protection, and this host has a key.
+    /// The peer does not use TLS, although this host has a key.
+    #[error(
+        "the peer does not use encryption although this host has a key: it belongs to another cluster with the \
+         same name, or is impersonating this one"
+    )]
     Plain,
-    /// The other side says why.
+    /// The peer refused this side, for this reason.
+    #[error("{0}")]
     Told(wire::trust::Why),
-    /// A sealed frame that nobody who has the key has made, or not for this place.
+    /// A sealed frame failed authentication: it was forged, modified or out of order.
+    #[error("frame authentication failed: a frame was modified, replayed, dropped or reordered in transit")]
     Sealed,
 }
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refusal::Certificate => write!(f, "its certificate is none of a pstorage cluster"),
-            Refusal::Cluster => write!(f, "its certificate is of another cluster"),
-            Refusal::Revoked(host) => {
-                write!(f, "host {host} was shut out; only the password lets it in again, by `auth-node` there")
-            }
-            Refusal::ClientOnly(host, node) => {
-                write!(f, "host {host} calls itself {node}, and its key is for clients only")
-            }
-            Refusal::OtherHost(host, node) => write!(f, "host {host} speaks for {node}, which is on another host"),
-            Refusal::Old(host) => write!(
-                f,
-                "host {host} got its key before the password was changed twice, and it may have been shut out since; `auth-node` \
-                 there gives it a new one"
-            ),
-            Refusal::Handshake(why) => f.write_str(why),
-            Refusal::Plain => write!(
-                f,
-                "it speaks without protection, and this host has a key: another cluster of that name runs there, or somebody \
-                 pretends to be this one"
-            ),
-            Refusal::Told(why) => why.fmt(f),
-            Refusal::Sealed => write!(f, "a frame was changed, repeated, dropped or put in another place on its way"),
-        }
-    }
-}
-impl std::error::Error for Refusal {}
 
-/// Was its host shut out after the certificate was signed?
+/// Whether the host was revoked after its certificate was issued.
 pub fn is_revoked(facts: &Facts, rules: &Rules) -> bool {
     rules.revoked.iter().any(|(host, number)| *host == facts.host && facts.number < *number)
 }
 
-/// May the holder of a certificate that the authority has signed be connected at all?
+/// Checks whether the holder of a validly signed certificate may connect.
 pub fn admit(facts: &Facts, cluster: ClusterId, rules: &Rules) -> Result<(), Refusal> {
     if facts.cluster != cluster {
         return Err(Refusal::Cluster);
@@ -75,17 +61,18 @@ pub fn admit(facts: &Facts, cluster: ClusterId, rules: &Rules) -> Result<(), Ref
     Ok(())
 }
 
-/// Low bits of a client's id that are drawn; the others are a mark of its host.
+/// The number of random low bits in a client id. The remaining bits are a hash of the host name.
 const DRAWN: u32 = 40;
 
-/// The id of a client on `host`, from a number that was drawn for it: nobody who has a key of another host can take it.
-pub fn client_id(host: &str, drawn: Incarnation) -> Incarnation {
+/// Derives a client id from the host name and a random number, so that a host with a different client-only key cannot
+/// claim it.
+pub fn client_id(host: &str, random: Incarnation) -> Incarnation {
     let digest = crate::digest(host.as_bytes());
-    let mark = u64::from_be_bytes([0, 0, 0, 0, 0, digest[0], digest[1], digest[2]]);
-    Incarnation(mark << DRAWN | (drawn.0 & ((1 << DRAWN) - 1)).max(1))
+    let host_tag = u64::from_be_bytes([0, 0, 0, 0, 0, digest[0], digest[1], digest[2]]);
+    Incarnation(host_tag << DRAWN | (random.0 & ((1 << DRAWN) - 1)).max(1))
 }
 
-/// May it call itself `node`, or speak for it? Hosts with keys for servers may do everything anyway.
+/// Checks whether a host may act as, or report on, `node`. Hosts with server keys may act as any node.
 pub fn may_be(facts: &Facts, node: NodeId) -> Result<(), Refusal> {
     match (facts.role, node) {
         (Role::Server, _) => Ok(()),
@@ -105,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_was_shut_out_comes_back_by_a_newer_certificate_only() {
+    fn revoked_host_needs_a_newer_certificate() {
         let rules = Rules { number: 9, revoked: vec![("a".into(), 5), ("b".into(), 9)], ..Rules::default() };
         assert_eq!(admit(&facts(Role::Server, 4), ClusterId(1), &rules), Err(Refusal::Revoked("a".into())));
         assert_eq!(admit(&facts(Role::Server, 5), ClusterId(1), &rules), Ok(()));
@@ -113,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_no_server() {
+    fn client_only_host_can_act_only_as_its_own_clients() {
         let client = NodeId::Client(client_id("a", Incarnation(u64::MAX)));
         for node in [NodeId::Mds(MdsId(1)), NodeId::Cs(CsId(1025)), client] {
             assert!(may_be(&facts(Role::Server, 1), node).is_ok());

@@ -1,45 +1,45 @@
-//! What a certificate says of its holder. It stands there as a URI: `pstorage://CLUSTER/HOST/ROLE/NUMBER/UNTIL`.
+//! The identity in a host certificate, encoded as the URI `pstorage://CLUSTER/HOST/ROLE/NUMBER/UNTIL`.
 
 use crate::admission::Refusal;
 use types::ClusterId;
 
-/// What a host may be.
+/// The kinds of node that a host may run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// Metadata server, chunk server and client.
+    /// Metadata servers, chunk servers and clients.
     Server,
-    /// Client and nothing else.
+    /// Clients only.
     Client,
 }
 
-/// What a certificate says.
+/// The identity that a certificate asserts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
-    /// Of which cluster.
     pub cluster: ClusterId,
-    /// The host's name, see [`is_host`].
+    /// The host name; see [`is_valid_host_name`].
     pub host: String,
-    /// What it may be.
     pub role: Role,
-    /// The newest change of the cluster's trust when it was signed.
+    /// The trust policy version at the time the certificate was issued.
     pub number: u64,
-    /// It counts until then, seconds since 1970.
+    /// The expiry time, in seconds since the Unix epoch.
     pub until: u64,
 }
 
-/// 1 to 64 of letters, digits, `.`, `-` and `_`: what Linux calls hosts, and what a URI carries as it is.
+/// Whether `name` consists of 1 to 64 letters, digits, `.`, `-` and `_`. This covers Linux host names and needs no
+/// escaping in a URI.
 pub fn is_host(name: &str) -> bool {
     let good = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'-' | b'_');
     (1..=64).contains(&name.len()) && name.bytes().all(good)
 }
 
-/// The name by which servers of a cluster are verified (RFC 6125): the same for all, as any of them may answer anywhere.
+/// The name against which server certificates are verified (RFC 6125). All servers of a cluster share it, because any
+/// of them may be at any address.
 pub fn server_name(cluster: ClusterId) -> String {
     format!("{:032x}.pstorage", cluster.0)
 }
 
 impl Facts {
-    /// As it stands in the certificate.
+    /// The URI as it appears in the certificate.
     pub fn uri(&self) -> String {
         let role = match self.role {
             Role::Server => "server",
@@ -47,7 +47,7 @@ impl Facts {
         };
         format!("pstorage://{:032x}/{}/{role}/{}/{}", self.cluster.0, self.host, self.number, self.until)
     }
-    /// Reads [`Self::uri`].
+    /// Parses the output of [`Self::uri`].
     pub fn parse(uri: &str) -> Option<Facts> {
         let mut parts = uri.strip_prefix("pstorage://")?.split('/');
         let mut next = || parts.next();
@@ -62,10 +62,10 @@ impl Facts {
             number: next()?.parse().ok()?,
             until: next()?.parse().ok()?,
         };
-        // One way to write it.
+        // Accept only the canonical form.
         (facts.uri() == uri).then_some(facts)
     }
-    /// What a certificate (DER) says. Who signed it has to be verified elsewhere.
+    /// Extracts the identity from a DER certificate. This does not verify the signature.
     pub fn of(certificate: &[u8]) -> Result<Facts, Refusal> {
         let der = certificate.into();
         let cert = webpki::EndEntityCert::try_from(&der).map_err(|_| Refusal::Certificate)?;
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_uri_is_read_as_it_was_written() {
+    fn uri_round_trips_and_only_the_canonical_form_parses() {
         let f = Facts {
             cluster: ClusterId(0xab),
             host: "node-1.example_x".into(),

@@ -1,5 +1,5 @@
-//! The handshake at the beginning of a connection: TLS 1.3 (RFC 8446) with certificates on both sides, without sockets. What
-//! follows is not TLS: the handshake's exporter gives the secrets for sealed frames.
+//! The handshake that starts a connection: TLS 1.3 (RFC 8446) with mutual certificate authentication, without socket
+//! I/O. TLS is used only for the handshake; its exporter provides the secrets for the sealed frames that follow.
 
 use crate::admission::Refusal;
 use crate::authority::Authority;
@@ -11,26 +11,29 @@ use rustls::server::{ServerConfig, ServerConnection, WebPkiClientVerifier};
 use rustls::{AlertDescription, CertificateError, Connection, RootCertStore};
 use std::sync::Arc;
 
-/// First byte of a handshake (RFC 8446, section 5.1: type `handshake`).
+/// The first byte of a handshake (RFC 8446, section 5.1: content type `handshake`).
 pub const FIRST_BYTE: u8 = 22;
 /// Label of the exporter (RFC 8446, section 7.5).
 const LABEL: &[u8] = b"EXPORTER-pstorage-sealed-1";
-/// Longest record that TLS allows, header included.
+/// The maximum size of a TLS record, including its header.
 const RECORD_MAX: usize = 5 + (1 << 14) + 256;
-/// Bytes of one side's handshake; ours take about 2 KiB.
+/// The maximum number of handshake bytes accepted from a peer. A normal handshake takes about 2 KiB.
 const BYTES_MAX: usize = 32 << 10;
 
-/// Both ends of handshakes with one key.
+/// The TLS client and server configurations for one host key.
 pub struct Ends {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     name: ServerName<'static>,
 }
 impl Ends {
-    /// Neither tickets nor early data: nothing of a handshake can be used twice. `before` is an authority besides the key's own
-    /// whose certificates are taken too; and it vouches for this key towards those who know nothing else yet.
+    /// Builds the configurations. Session tickets and early data are disabled, so no part of a handshake can be
+    /// replayed.
+    ///
+    /// `before` is the previous authority during a password change. Its certificates are accepted too, and it
+    /// cross-signs the key's authority for peers that do not know the new one yet.
     pub fn of(key: &Key, before: Option<&Authority>) -> Result<Ends, KeyError> {
-        let bad = |_| KeyError::Damaged("TLS takes it for no key");
+        let bad = |_| KeyError::Damaged("rejected by the TLS library");
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(key.authority.clone())).map_err(bad)?;
         let mut shown = vec![CertificateDer::from(key.certificate.clone())];
@@ -42,7 +45,8 @@ impl Ends {
         let roots = Arc::new(roots);
         #[expect(
             deprecated,
-            reason = "it has no post-quantum key exchange; docs/internals/decisions/0020-trust.md says why it is taken"
+            reason = "this provider has no post-quantum key exchange; see docs/internals/decisions/0020-trust.md \
+                 for why it is used"
         )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.private().to_vec()));
@@ -64,41 +68,41 @@ impl Ends {
             .with_single_cert(shown, private())
             .map_err(bad)?;
         server.send_tls13_tickets = 0;
-        let name = server_name(key.facts.cluster).try_into().map_err(|_| KeyError::Damaged("name of the cluster"))?;
+        let name = server_name(key.facts.cluster).try_into().map_err(|_| KeyError::Damaged("cluster name"))?;
         Ok(Ends { client: Arc::new(client), server: Arc::new(server), name })
     }
-    /// Begins the handshake of a connection that this side has made.
+    /// Starts the handshake for an outgoing connection.
     pub fn dial(&self) -> Result<Handshake, Refusal> {
         let conn = ClientConnection::new(self.client.clone(), self.name.clone()).map_err(refusal)?;
         Ok(Handshake::new(conn.into()))
     }
-    /// Begins the handshake of a connection that came.
+    /// Starts the handshake for an incoming connection.
     pub fn accept(&self) -> Result<Handshake, Refusal> {
         Ok(Handshake::new(ServerConnection::new(self.server.clone()).map_err(refusal)?.into()))
     }
 }
 
-/// How far a handshake is.
+/// The progress of a handshake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// It waits for the other side.
+    /// More input from the peer is needed.
     More,
-    /// It has ended well. Sealed frames follow.
+    /// The handshake succeeded. Sealed frames follow.
     Done,
 }
 
 /// Secrets for [`crate::sealed`].
 pub struct Secret {
-    /// For what this side sends.
+    /// The secret for outgoing frames.
     pub send: [u8; 32],
-    /// For what it receives.
+    /// The secret for incoming frames.
     pub receive: [u8; 32],
 }
 
-/// A handshake under way.
+/// A handshake in progress.
 pub struct Handshake {
     conn: Connection,
-    /// The record that is not complete.
+    /// The partly received TLS record.
     record: Vec<u8>,
     taken: usize,
 }
@@ -106,27 +110,27 @@ impl Handshake {
     fn new(conn: Connection) -> Handshake {
         Handshake { conn, record: Vec::new(), taken: 0 }
     }
-    /// Takes bytes off the front of `bytes`: all, or up to the end of the handshake. Whatever comes of it, [`Self::output`] may
-    /// have something to send.
+    /// Consumes `bytes`, stopping at the end of the handshake. Afterwards [`Self::output`] may have data to send, even
+    /// if this fails.
     pub fn take(&mut self, bytes: &mut &[u8]) -> Result<Step, Refusal> {
         while !bytes.is_empty() {
             if self.taken == 0 && bytes[0] == crate::sealed::FIRST_BYTE {
-                return Err(Refusal::Plain); // a Hello begins as sealed frames do
+                return Err(Refusal::Plain); // a plain Hello starts with the same byte as a sealed frame
             }
-            // Record by record, because what follows the last one is not for TLS.
+            // Feed one record at a time, because the bytes after the last record are not TLS.
             let want = match self.record.get(3..5) {
                 Some(len) => 5 + usize::from(u16::from_be_bytes([len[0], len[1]])),
                 None => 5,
             };
             if want > RECORD_MAX {
-                return Err(Refusal::Handshake("what it sends is no TLS".into()));
+                return Err(Refusal::Handshake("the peer sent data that is not TLS".into()));
             }
             let n = (want - self.record.len()).min(bytes.len());
             self.record.extend_from_slice(&bytes[..n]);
             *bytes = &bytes[n..];
             self.taken += n;
             if self.taken > BYTES_MAX {
-                return Err(Refusal::Handshake("its handshake has no end".into()));
+                return Err(Refusal::Handshake("the peer's TLS handshake is too long".into()));
             }
             if self.record.len() < want || want == 5 && self.record[3..5] != [0, 0] {
                 continue;
@@ -135,7 +139,7 @@ impl Handshake {
             while !record.is_empty() {
                 match self.conn.read_tls(&mut record) {
                     Ok(n) if n > 0 => {}
-                    _ => return Err(Refusal::Handshake("its handshake has no end".into())),
+                    _ => return Err(Refusal::Handshake("the peer's TLS handshake is too long".into())),
                 }
                 self.conn.process_new_packets().map_err(refusal)?;
             }
@@ -145,7 +149,7 @@ impl Handshake {
         }
         Ok(if self.conn.is_handshaking() { Step::More } else { Step::Done })
     }
-    /// What is to be sent now.
+    /// Returns the bytes to send to the peer now.
     pub fn output(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         while self.conn.wants_write() {
@@ -155,8 +159,9 @@ impl Handshake {
         }
         out
     }
-    /// After [`Step::Done`]: who the other side is, and the secrets that only it knows too. A side that has dialled cannot know
-    /// yet whether it was let in: that says the first sealed frame.
+    /// Returns the peer's identity and the session secrets. Call it after [`Step::Done`].
+    ///
+    /// The dialling side does not know yet whether the peer has accepted it. The first sealed frame confirms that.
     pub fn finish(&self) -> Result<(Facts, Secret), Refusal> {
         let certificate = self.conn.peer_certificates().and_then(|c| c.first()).ok_or(Refusal::Certificate)?;
         let facts = Facts::of(certificate)?;
@@ -172,8 +177,8 @@ impl Handshake {
     }
 }
 
-const ANEW: &str = "the password was changed since one of the two hosts got its key, or these are two clusters of one name; \
-                    `auth-node` gives a host a new key";
+const ANEW: &str = "the password has changed since one of the two hosts got its key, or they belong to different clusters \
+     with the same name; run `auth-node` to get a new key";
 
 fn refusal(e: rustls::Error) -> Refusal {
     use AlertDescription as A;
@@ -181,23 +186,25 @@ fn refusal(e: rustls::Error) -> Refusal {
     use rustls::Error as E;
     Refusal::Handshake(match e {
         E::InvalidCertificate(C::UnknownIssuer | C::BadSignature) => {
-            format!("its certificate was signed by another authority: {ANEW}")
+            format!("the peer's certificate was signed by another authority: {ANEW}")
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
-            "its certificate has expired; `auth-node` gives that host a new one".into()
+            "the peer's certificate has expired; run `auth-node` on that host to get a new one".into()
         }
         E::InvalidCertificate(C::InvalidPurpose | C::InvalidPurposeContext { .. }) => {
-            "its key is for clients only, and it answers as a server".into()
+            "the peer acts as a server, but its key is for clients only".into()
         }
         E::AlertReceived(A::UnknownCA | A::DecryptError) => {
-            format!("it does not know the authority that signed this host's certificate: {ANEW}")
+            format!("the peer does not trust the authority that signed this host's certificate: {ANEW}")
         }
         E::AlertReceived(A::CertificateExpired) => {
-            "this host's certificate has expired; `auth-node` gives it a new one".into()
+            "this host's certificate has expired; run `auth-node` to get a new one".into()
         }
-        E::NoCertificatesPresented => "it shows no certificate".into(),
-        E::PeerIncompatible(_) | E::AlertReceived(A::ProtocolVersion) => "it does not speak TLS 1.3 as we do".into(),
-        E::InvalidMessage(_) => "what it sends is no TLS".into(),
-        e => format!("TLS: {e}"),
+        E::NoCertificatesPresented => "the peer presented no certificate".into(),
+        E::PeerIncompatible(_) | E::AlertReceived(A::ProtocolVersion) => {
+            "the peer does not support a compatible TLS 1.3 configuration".into()
+        }
+        E::InvalidMessage(_) => "the peer sent data that is not TLS".into(),
+        e => format!("TLS handshake failed: {e}"),
     })
 }

@@ -1,5 +1,5 @@
-//! What one process knows of trust: its host's key, the newest rules, and on a metadata server the authority itself. It answers
-//! messages about trust; sockets and clocks are its caller's.
+//! The authentication state of a process: its host's key, the latest trust policy and, on a metadata server, the
+//! certificate authority. It handles authentication messages; the caller provides sockets and clocks.
 
 use crate::admission::{self, Refusal};
 use crate::authority::Authority;
@@ -15,43 +15,43 @@ use types::{ClusterId, MdsId, Nanos, NodeId};
 use wire::TrustMsg;
 use wire::trust::{Rules, Why};
 
-/// Seconds that a certificate counts. Half of it before it ends, it is renewed.
+/// The lifetime of a certificate in seconds. It is renewed when half of this remains.
 pub const LIFE: u64 = 365 * 86_400;
 
-/// What the metadata group has agreed on.
+/// The trust data in the replicated metadata state.
 #[derive(Clone, Default)]
 pub struct Agreed {
-    /// Grows with each change.
+    /// The policy version, which increases with each change.
     pub number: u64,
-    /// The number that came with the present password.
+    /// The version at which the current password was set.
     pub since: u64,
-    /// The one that came with the password before; 0 = there was none.
+    /// The version at which the previous password was set, or 0 if there was none.
     pub before_since: u64,
-    /// The authority, see [`Authority::encode`].
+    /// The certificate authority; see [`Authority::encode`].
     pub authority: Vec<u8>,
-    /// The one before, as long as its certificates count.
+    /// The previous authority, while its certificates are still valid.
     pub before: Option<Vec<u8>>,
-    /// See [`Record::encode`].
+    /// The password record; see [`Record::encode`].
     pub password: Vec<u8>,
-    /// Hosts that were shut out, and the number that this came with.
+    /// Revoked hosts, each with the version at which it was revoked.
     pub revoked: Vec<(String, u64)>,
 }
 
-/// What only metadata servers have.
+/// The trust state that only metadata servers have: the authority, the password record and the policy.
 pub struct Ground {
     rules: Rules,
     authority: Authority,
     before: Option<Authority>,
-    /// Of certificates with lower numbers nobody knows any more whether their host was shut out.
+    /// Certificates with a lower version are not renewed, because revocations that old are no longer recorded.
     oldest: u64,
     password: Record,
 }
 impl Ground {
-    /// From the replicated state. Err names what cannot be read.
+    /// Decodes the replicated state. The error names the part that is malformed.
     pub fn new(a: Agreed) -> Result<Ground, Box<dyn std::error::Error + Send + Sync>> {
         let authority = Authority::decode(&a.authority)?;
         let before = a.before.map(|b| Authority::decode(&b)).transpose()?;
-        let rules = Rules {
+        let policy = Rules {
             number: a.number,
             authority: crate::digest(authority.certificate()),
             revoked: a.revoked,
@@ -59,24 +59,27 @@ impl Ground {
             changing: before.is_some(),
             saved: 0,
         };
-        Ok(Ground { rules, authority, before, oldest: a.before_since, password: Record::decode(&a.password)? })
+        Ok(Ground { rules: policy, authority, before, oldest: a.before_since, password: Record::decode(&a.password)? })
     }
-    /// A key for a host that runs a metadata server: it has the authority anyway.
+    /// Issues a key for a host that runs a metadata server. It needs no login, because it holds the authority.
     pub fn own_key(&self, facts: Facts, wall: u64) -> Result<Key, KeyError> {
         let new = NewKey::draw();
         let facts = Facts { number: self.rules.number, until: wall + LIFE, ..facts };
-        let cert = self.authority.sign(&facts, new.public()).map_err(|_| KeyError::Damaged("what is to be signed"))?;
+        let cert = self
+            .authority
+            .sign(&facts, new.public())
+            .map_err(|_| KeyError::Damaged("failed to sign the certificate"))?;
         new.with(cert, self.authority.certificate().to_vec())
     }
 }
 
-/// Where the host's key is kept.
+/// Persistent storage for the host's key.
 pub trait Store: Send {
-    /// Writes down a new key.
+    /// Stores a new key.
     fn save(&mut self, key: &Key);
-    /// The key that stands there now: somebody may have let the host in anew meanwhile.
+    /// Reads the stored key, which an operator may have replaced with `auth-node` in the meantime.
     fn load(&mut self) -> Option<Key>;
-    /// Number of the newest key that is safely written down; None = writing takes no time.
+    /// The version of the newest key that is durably stored, or `None` if saving is synchronous.
     fn saved(&self) -> Option<u64> {
         None
     }
@@ -90,55 +93,54 @@ impl<F: FnMut(&Key) + Send> Store for F {
     }
 }
 
-/// What the two ends of a connection know of each other.
+/// The authenticated state of one connection.
 pub struct Proved {
-    /// What the other one is.
+    /// The peer's identity.
     pub theirs: Facts,
-    /// Number of the newest certificate of this host that the other one has seen.
+    /// The version of this host's newest certificate that the peer has seen.
     pub mine: u64,
 }
 
-/// A process' part of trust.
+/// Holds a process's key and trust policy, and keeps them up to date.
 pub struct Keeper {
     key: Key,
     ends: Ends,
     rules: Rules,
     ground: Option<Ground>,
-    /// The authority in a metadata server's state that is older than its host's key. Others may know nothing newer either.
+    /// Set if a metadata server's replicated state has an older authority than its host's key. Other servers may also
+    /// know only that authority.
     behind: Option<Authority>,
-    /// Numbers of the keys that metadata servers have on their disks.
+    /// The version of the key that each metadata server has saved.
     saved: BTreeMap<MdsId, u64>,
-    /// A key for which a certificate was asked.
+    /// A key pair for which a certificate has been requested.
     wished: Option<NewKey>,
     throttle: Throttle,
     store: Box<dyn Store>,
 }
 
 impl Keeper {
-    /// With the key of this host. `store` gets each later one.
+    /// Starts with the host's current key. Renewed keys are saved to `store`.
     pub fn new(key: Key, store: Box<dyn Store>) -> Result<Keeper, KeyError> {
-        let rules = Rules { authority: crate::digest(&key.authority), ..Rules::default() };
+        let policy = Rules { authority: crate::digest(&key.authority), ..Rules::default() };
         let (ends, throttle) = (Ends::of(&key, None)?, Throttle::default());
         let saved = BTreeMap::new();
-        Ok(Keeper { ends, rules, key, ground: None, behind: None, saved, wished: None, throttle, store })
+        Ok(Keeper { ends, rules: policy, key, ground: None, behind: None, saved, wished: None, throttle, store })
     }
-    /// This host's key.
     pub fn key(&self) -> &Key {
         &self.key
     }
-    /// Which cluster.
     pub fn cluster(&self) -> ClusterId {
         self.key.facts.cluster
     }
-    /// Begins the handshake of a connection that this process has made.
+    /// Starts the handshake for an outgoing connection.
     pub fn dial(&self) -> Result<Handshake, Refusal> {
         self.ends.dial()
     }
-    /// Begins the handshake of a connection that came.
+    /// Starts the handshake for an incoming connection.
     pub fn accept(&self) -> Result<Handshake, Refusal> {
         self.ends.accept()
     }
-    /// May somebody with this certificate be connected?
+    /// Checks whether a peer with this identity may connect.
     pub fn admit(&self, facts: &Facts) -> Result<(), Refusal> {
         admission::admit(facts, self.cluster(), &self.rules)
     }
@@ -149,28 +151,29 @@ impl Keeper {
         self.wished = None;
         Ok(())
     }
-    /// With the key as it is now: who may know nothing newer than the authority before is understood too.
+    /// Rebuilds the TLS configuration for the current key, so that peers that know only the previous authority can
+    /// still connect.
     fn face_all(&mut self) -> Result<(), KeyError> {
         let before = self.ground.as_ref().and_then(|g| g.before.as_ref()).or(self.behind.as_ref());
         self.ends = Ends::of(&self.key, before)?;
         Ok(())
     }
-    /// This host was refused: has it got a newer key since this process has read it?
+    /// Reloads the key from storage after this host was refused, in case a newer one has been saved.
     pub fn look_again(&mut self) {
         if let Some(key) = self.store.load() {
             self.offer(key);
         }
     }
-    /// A key that another part of this host has: taken if it is newer.
+    /// Adopts a key from another component on this host, if it is newer than the current one.
     pub fn offer(&mut self, key: Key) {
-        // The ids of a client-only host's clients go with its name.
+        // The client ids of a client-only host are derived from its name, so the name must not change.
         let fits = key.facts.cluster == self.cluster()
             && (key.facts.role == Role::Server || key.facts.host == self.key.facts.host);
         if fits && key.is_newer_than(&self.key) && self.take_key(key).is_ok() {
             if let Some(old) = self.ground.take_if(|g| g.authority.certificate() != self.key.authority) {
                 self.behind = Some(old.authority);
             }
-            // Without it this server is understood by those who know the new authority.
+            // If this fails, only peers that know the new authority can connect.
             let _ = self.face_all();
         }
     }
@@ -178,58 +181,60 @@ impl Keeper {
         self.key.facts.until < wall + LIFE / 2
     }
 
-    /// The replicated state says this now, or it is time to look at certificates again. Err = why this host has no key that fits.
-    pub fn set_ground(&mut self, ground: Ground, wall: u64) -> Result<(), Refusal> {
-        let mine = ground.authority.certificate() == self.key.authority;
+    /// Installs the replicated trust state and renews this host's key if necessary. Also called periodically to check
+    /// expiry. The error says why the host has no valid key.
+    pub fn set_ground(&mut self, state: Ground, wall: u64) -> Result<(), Refusal> {
+        let mine = state.authority.certificate() == self.key.authority;
         (self.ground, self.behind) = (None, None);
-        if !mine && ground.rules.number <= self.key.facts.number {
-            // This host was let in anew, or it has started again, and its state is not there yet.
-            self.behind = Some(ground.authority);
+        if !mine && state.rules.number <= self.key.facts.number {
+            // The key is newer than the state: the host logged in again, or it restarted and its state has not caught
+            // up.
+            self.behind = Some(state.authority);
             return Ok(self.face_all()?);
         }
-        self.rules = ground.rules.clone();
+        self.rules = state.rules.clone();
         if admission::is_revoked(&self.key.facts, &self.rules) {
             return Err(Refusal::Revoked(self.key.facts.host.clone()));
         }
         if !mine || self.is_old(wall) {
-            let key = ground.own_key(self.key.facts.clone(), wall)?;
+            let key = state.own_key(self.key.facts.clone(), wall)?;
             self.take_key(key)?;
             self.store.save(&self.key);
         }
-        self.ground = Some(ground);
+        self.ground = Some(state);
         Ok(self.face_all()?)
     }
-    /// A metadata server's state is older than its host's key, and it gives no keys.
+    /// Whether this metadata server's state is older than its host's key. It then issues no keys.
     pub fn is_behind(&self) -> bool {
         self.behind.is_some()
     }
-    /// A change of the password has not ended yet: older keys count too.
+    /// Whether a password change is in progress, so that older keys are still valid.
     pub fn changing(&self) -> bool {
         self.rules.changing
     }
-    /// Was this certificate signed since the password was changed last?
+    /// Whether this certificate was issued after the last password change.
     pub fn is_new(&self, facts: &Facts) -> bool {
         facts.number >= self.rules.since
     }
-    /// Number of this host's newest key that is on its disk.
+    /// The version of this host's newest saved key.
     pub fn saved(&self) -> u64 {
         self.store.saved().unwrap_or(self.key.facts.number)
     }
-    /// Do this host and those of these metadata servers have keys of the present password on their disks?
+    /// Whether this host and the given metadata servers have saved keys issued under the current password.
     pub fn all_saved(&self, others: &[MdsId]) -> bool {
         let saved = others.iter().map(|m| self.saved.get(m).copied().unwrap_or(0));
         saved.chain([self.saved()]).all(|n| n >= self.rules.since)
     }
-    /// What [`Self::set_ground`] got last, to be given to it again.
+    /// Takes the state last passed to [`Self::set_authority_state`], so that it can be passed again.
     pub fn take_ground(&mut self) -> Option<Ground> {
         self.ground.take()
     }
-    /// What everybody connected is told, by a metadata server.
+    /// The trust policy message that a metadata server sends to its peers.
     pub fn news(&self) -> Option<TrustMsg> {
         self.ground.as_ref().map(|g| TrustMsg::Rules(Rules { saved: self.saved(), ..g.rules.clone() }))
     }
 
-    /// A message of `from` over a sealed connection. What is to be answered.
+    /// Handles a message from `from` on a sealed connection, and returns the reply, if any.
     pub fn message(
         &mut self,
         from: NodeId,
@@ -238,17 +243,18 @@ impl Keeper {
         wall: u64,
     ) -> Result<Option<TrustMsg>, Refusal> {
         let server = matches!(from, NodeId::Mds(_));
-        if let (NodeId::Mds(id), TrustMsg::Rules(rules)) = (from, &m) {
-            self.saved.insert(id, rules.saved);
+        if let (NodeId::Mds(id), TrustMsg::Rules(policy)) = (from, &m) {
+            self.saved.insert(id, policy.saved);
         }
         match m {
-            TrustMsg::Rules(rules) if server && self.ground.is_none() => {
-                if rules.number < self.rules.number || rules.number < self.key.facts.number {
-                    return Ok(None); // of a server that is behind
+            TrustMsg::Rules(policy) if server && self.ground.is_none() => {
+                if policy.number < self.rules.number || policy.number < self.key.facts.number {
+                    return Ok(None); // from a server that lags behind
                 }
-                self.rules = rules;
+                self.rules = policy;
                 let changed = self.rules.authority != crate::digest(&self.key.authority);
-                // Also where another connection has brought the new key: this one shall count as that of a host that has one.
+                // Renew even if another connection has already delivered the new key, so that this server sees the host
+                // as renewed.
                 if !changed && !self.is_old(wall) && proved.mine >= self.rules.since {
                     return Ok(None);
                 }
@@ -256,7 +262,8 @@ impl Keeper {
                 Ok(Some(TrustMsg::Renew { public: new.public().to_vec() }))
             }
             TrustMsg::Renewed { certificate, authority } if server => {
-                // One that has ended comes from a server whose clock is wrong. Others answer too, or this one later.
+                // An expired certificate comes from a server with a wrong clock. Another server, or this one later,
+                // will send a valid one.
                 let facts = Facts::of(&certificate)?;
                 if facts.until <= wall {
                     return Ok(None);
@@ -287,11 +294,12 @@ impl Keeper {
                 Ok(Some(TrustMsg::Renewed { certificate, authority: g.authority.certificate().to_vec() }))
             }
             TrustMsg::Refused(why) => Err(Refusal::Told(why)),
-            _ => Ok(None), // for another role
+            _ => Ok(None), // meant for another role
         }
     }
 
-    /// A message of somebody without a key, who may prove the password. `challenged` is what its connection remembers.
+    /// Handles a password login message from a peer without a key. `challenged` holds the login state of its
+    /// connection.
     pub fn stranger(
         &mut self,
         challenged: &mut Option<Box<Challenged>>,
@@ -310,14 +318,14 @@ impl Keeper {
                 *challenged = Some(Box::new(waits));
                 Ok(TrustMsg::Challenge(answer))
             }
-            TrustMsg::Prove { proof, wish } => {
+            TrustMsg::Prove { proof, wish: request } => {
                 let waits = challenged.take().ok_or(Why::Password)?;
-                let (session, facts, public) = enrol::judge(*waits, &proof, wish, cluster)?;
+                let (session, facts, public) = enrol::judge(*waits, &proof, request, cluster)?;
                 self.throttle.proved(from);
                 let facts = Facts { number: g.rules.number, until: wall + LIFE, ..facts };
                 let certificate = g.authority.sign(&facts, &public).map_err(|_| Why::HostName)?;
-                let gift = Gift { certificate, authority: g.authority.certificate().to_vec() };
-                Ok(TrustMsg::Given(session.seal("gift", &gift)))
+                let response = Gift { certificate, authority: g.authority.certificate().to_vec() };
+                Ok(TrustMsg::Given(session.seal("gift", &response)))
             }
             _ => Err(Why::Password),
         }

@@ -1,4 +1,5 @@
-//! A host's key: the private half, its certificate, the authority's certificate. Format page: `docs/internals/formats/key-file.md`.
+//! A host's key: its private key, its certificate and the authority's certificate. See
+//! `docs/internals/formats/key-file.md`.
 
 use crate::admission::Refusal;
 use crate::facts::{Facts, Role};
@@ -10,20 +11,20 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-/// First word and version of the file.
+/// The header line of a key file, which includes the format version.
 const TITLE: &str = "pstorage-key 1";
-/// Longest file that is read.
+/// The maximum number of bytes read from a key file.
 const FILE_MAX: u64 = 64 << 10;
 
-/// What a host has to show. Its private half is never printed.
+/// A host's credentials. `Debug` never prints the private key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
     private: Vec<u8>,
-    /// Its certificate, DER.
+    /// The host's certificate, DER-encoded.
     pub certificate: Vec<u8>,
-    /// The certificate of the authority that signed it, DER.
+    /// The certificate of the issuing authority, DER-encoded.
     pub authority: Vec<u8>,
-    /// What the certificate says.
+    /// The identity in the certificate.
     pub facts: Facts,
 }
 impl fmt::Debug for Key {
@@ -32,86 +33,74 @@ impl fmt::Debug for Key {
     }
 }
 
-/// Why there is no key. The sentence goes behind the name of the file.
-#[derive(Debug)]
+/// Why a key could not be loaded. Callers prefix the message with the file name.
+#[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The system says so.
+    #[error("{0}")]
     Io(io::Error),
-    /// Others than its owner may read it: its permission bits.
+    /// The file is accessible to users other than its owner. The value is its mode.
+    #[error(
+        "key file is readable by other users (mode {0:o}), who could impersonate this host; run `chmod 600` on it, \
+         and run `auth-node` again if it may have been exposed"
+    )]
     Open(u32),
-    /// Of a version that this program does not know.
+    /// The file has an unknown format version.
+    #[error("unsupported key file format; use the pstorage version that wrote it, or run `auth-node` again")]
     Version,
-    /// What does not fit.
+    /// The named part is invalid.
+    #[error("invalid key ({0}); run `auth-node` again")]
     Damaged(&'static str),
 }
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            KeyError::Io(e) => e.fmt(f),
-            KeyError::Open(mode) => {
-                write!(
-                    f,
-                    "others may read it (mode {mode:o}): who has it is this host. Take it away from them with `chmod 600`, and run `auth-node` anew if somebody may have seen it"
-                )
-            }
-            KeyError::Version => {
-                write!(f, "is no key that this program reads: use the program that wrote it, or run `auth-node` anew")
-            }
-            KeyError::Damaged(what) => write!(f, "is damaged ({what}): run `auth-node` anew"),
-        }
-    }
-}
-impl std::error::Error for KeyError {}
 impl From<io::Error> for KeyError {
     fn from(e: io::Error) -> Self {
         KeyError::Io(e)
     }
 }
 
-/// The half of a key that an authority has not signed yet.
+/// A key pair that has no certificate yet.
 pub struct NewKey(KeyPair);
 impl NewKey {
-    /// Drawn at random.
+    /// Generates a random key pair.
     pub fn draw() -> NewKey {
-        NewKey(KeyPair::generate_for(&PKCS_ED25519).expect("the system gives random numbers"))
+        NewKey(KeyPair::generate_for(&PKCS_ED25519).expect("failed to get random bytes from the system"))
     }
-    /// What is to be signed, 32 bytes.
+    /// The 32-byte public key.
     pub fn public(&self) -> &[u8] {
         self.0.public_key_raw()
     }
-    /// With the certificate for it.
+    /// Combines the key pair with its certificate and the authority's.
     pub fn with(self, certificate: Vec<u8>, authority: Vec<u8>) -> Result<Key, KeyError> {
         Key::new(self.0.serialize_der(), certificate, authority)
     }
 }
 
 impl Key {
-    /// Parts that fit together.
+    /// Checks that the private key, the certificate and the authority belong together.
     fn new(private: Vec<u8>, certificate: Vec<u8>, authority: Vec<u8>) -> Result<Key, KeyError> {
-        let damaged = KeyError::Damaged;
+        let corrupt = KeyError::Damaged;
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&private.as_slice().into(), &PKCS_ED25519);
-        let pair = pair.map_err(|_| damaged("private key"))?;
-        let facts = Facts::of(&certificate).map_err(|_| damaged("certificate"))?;
+        let pair = pair.map_err(|_| corrupt("private key"))?;
+        let facts = Facts::of(&certificate).map_err(|_| corrupt("certificate"))?;
         let der = CertificateDer::from(certificate.as_slice());
-        let end = webpki::EndEntityCert::try_from(&der).map_err(|_| damaged("certificate"))?;
+        let end = webpki::EndEntityCert::try_from(&der).map_err(|_| corrupt("certificate"))?;
         if end.subject_public_key_info().as_ref() != pair.subject_public_key_info() {
-            return Err(damaged("the certificate is of another key"));
+            return Err(corrupt("the certificate does not match the private key"));
         }
         let root = CertificateDer::from(authority.as_slice());
-        let root = webpki::anchor_from_trusted_cert(&root).map_err(|_| damaged("authority"))?;
-        // Whether it has expired is another question.
+        let root = webpki::anchor_from_trusted_cert(&root).map_err(|_| corrupt("authority"))?;
+        // Verify at a time within the validity period, because expiry is checked separately.
         let then = UnixTime::since_unix_epoch(Duration::from_secs(facts.until.saturating_sub(1)));
         let usage = webpki::KeyUsage::client_auth();
         end.verify_for_usage(&[webpki::ring::ED25519], &[root], &[], then, usage, None, None)
-            .map_err(|_| damaged("the certificate was signed by another authority"))?;
+            .map_err(|_| corrupt("the certificate was signed by another authority"))?;
         Ok(Key { private, certificate, authority, facts })
     }
-    /// The private half, PKCS #8.
+    /// The private key in PKCS #8 format.
     pub(crate) fn private(&self) -> &[u8] {
         &self.private
     }
 
-    /// The file as text. `cluster` is its name, for people.
+    /// Formats the key file. The cluster name appears only in a comment.
     pub fn text(&self, cluster: &str) -> String {
         let role = match self.facts.role {
             Role::Server => "servers and clients",
@@ -133,7 +122,7 @@ impl Key {
         }
         text
     }
-    /// Reads [`Self::text`]; total.
+    /// Parses the output of [`Self::to_text`]. Never panics.
     pub fn parse(text: &str) -> Result<Key, KeyError> {
         let mut lines = text.lines().filter(|l| !l.starts_with('#') && !l.trim().is_empty());
         if lines.next() != Some(TITLE) {
@@ -145,12 +134,12 @@ impl Key {
         };
         let (private, certificate, authority) = (part("private")?, part("certificate")?, part("authority")?);
         if lines.next().is_some() {
-            return Err(KeyError::Damaged("more lines than it should have"));
+            return Err(KeyError::Damaged("unexpected extra lines"));
         }
         Key::new(private, certificate, authority)
     }
 
-    /// Reads a file; None = there is none.
+    /// Reads a key file. Returns `None` if it does not exist.
     pub fn read(path: &Path) -> Result<Option<Key>, KeyError> {
         let file = match std::fs::File::open(path) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -164,33 +153,33 @@ impl Key {
         file.take(FILE_MAX).read_to_string(&mut text)?;
         Key::parse(&text).map(Some)
     }
-    /// Replaces a file as a whole, durably; nobody but its owner ever has access.
+    /// Replaces the key file atomically and durably. The file is never accessible to other users.
     pub fn write(&self, path: &Path, cluster: &str) -> io::Result<()> {
         write_secret(path, self.text(cluster).as_bytes())
     }
-    /// Is it worth more than `other`, which may stand in the file already?
+    /// Whether this key supersedes `other`, by policy version and then by expiry time.
     pub fn is_newer_than(&self, other: &Key) -> bool {
         (self.facts.number, self.facts.until) > (other.facts.number, other.facts.until)
     }
-    /// Has it expired at `wall`, seconds since 1970?
+    /// Whether the key has expired at `wall`, in seconds since the Unix epoch.
     pub fn has_expired(&self, wall: u64) -> bool {
         wall >= self.facts.until
     }
 }
 
-/// Writes a file that only its owner can read, replacing an older one as a whole.
+/// Atomically writes a file that only its owner can read.
 pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    std::fs::create_dir_all(folder)?;
-    // Several services of a host may do this at once.
+    let directory = path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    std::fs::create_dir_all(directory)?;
+    // Use a random temporary name, because several services on a host may do this concurrently.
     let name = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
-    let new = folder.join(format!(".{name}.{:016x}", u64::from_le_bytes(crate::random())));
+    let new = directory.join(format!(".{name}.{:016x}", u64::from_le_bytes(crate::random())));
     let save = || {
         let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&new)?;
         file.write_all(bytes)?;
         file.sync_all()?;
         std::fs::rename(&new, path)?;
-        std::fs::File::open(folder)?.sync_all()
+        std::fs::File::open(directory)?.sync_all()
     };
     save().inspect_err(|_| {
         let _ = std::fs::remove_file(&new);
@@ -205,7 +194,7 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
 
 impl From<KeyError> for Refusal {
     fn from(e: KeyError) -> Self {
-        Refusal::Handshake(format!("this host's own key {e}"))
+        Refusal::Handshake(format!("failed to use this host's key: {e}"))
     }
 }
 
@@ -223,24 +212,24 @@ mod tests {
     }
 
     #[test]
-    fn a_key_survives_its_file_which_nobody_else_may_read() {
+    fn key_file_round_trips_and_must_be_private() {
         let a = Authority::found(ClusterId(1)).unwrap();
-        let folder = std::env::temp_dir().join(format!("pstorage-key-{:x}", u64::from_le_bytes(crate::random())));
-        let path = folder.join("clusters/x/auth_digest.key");
+        let directory = std::env::temp_dir().join(format!("pstorage-key-{:x}", u64::from_le_bytes(crate::random())));
+        let path = directory.join("clusters/x/auth_digest.key");
         assert!(Key::read(&path).unwrap().is_none());
         let (old, new) = (key(&a, "a", 1), key(&a, "a", 2));
         old.write(&path, "x").unwrap();
         new.write(&path, "x").unwrap();
         assert_eq!(Key::read(&path).unwrap(), Some(new.clone()));
         assert!(new.is_newer_than(&old) && !old.is_newer_than(&new));
-        assert_eq!(std::fs::read_dir(path.parent().unwrap()).unwrap().count(), 1, "nothing is left beside it");
+        assert_eq!(std::fs::read_dir(path.parent().unwrap()).unwrap().count(), 1, "no temporary file may remain");
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o640)).unwrap();
         assert!(matches!(Key::read(&path), Err(KeyError::Open(0o640))));
-        std::fs::remove_dir_all(&folder).unwrap();
+        std::fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
-    fn what_does_not_fit_together_is_no_key() {
+    fn mismatched_parts_are_rejected() {
         let (a, b) = (Authority::found(ClusterId(1)).unwrap(), Authority::found(ClusterId(1)).unwrap());
         let (one, two) = (key(&a, "a", 1), key(&b, "a", 1));
         let mixes = [

@@ -1,8 +1,9 @@
-//! Who belongs to a cluster: password, certificates, admission, sealed frames.
+//! Cluster authentication: the password, certificates, admission and sealed (encrypted and authenticated) frames.
 //!
-//! A host proves the password once ([`password`]) and gets a [`key::Key`] with a certificate of the cluster's own
-//! [`authority`]. Connections begin with a TLS handshake ([`handshake`]) that gives both sides a name and a secret; what follows
-//! are frames sealed with it ([`sealed`]). [`keeper::Keeper`] is what a process knows of all this. No sockets and no clock here.
+//! A host logs in once with the cluster password ([`password`]) and receives a [`key::Key`] with a certificate from the
+//! cluster's own [`authority`]. Each connection starts with a TLS [`handshake`], which authenticates both sides and
+//! yields the secrets for the [`sealed`] frames that follow. [`keeper::Keeper`] holds a process's authentication state.
+//! This crate uses no sockets and no clock.
 #![forbid(unsafe_code)]
 
 pub mod admission;
@@ -25,11 +26,11 @@ pub use keeper::{Agreed, Ground, Keeper, Proved};
 pub use key::{Key, KeyError};
 pub use sealed::{Opener, Sealer};
 
-/// Fills `N` random bytes. Panics if the system has none: there is no going on without.
+/// Returns `N` random bytes. Panics if the system cannot provide any.
 fn random<const N: usize>() -> [u8; N] {
     use ring::rand::SecureRandom;
     let mut bytes = [0; N];
-    ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random numbers");
+    ring::rand::SystemRandom::new().fill(&mut bytes).expect("failed to get random bytes from the system");
     bytes
 }
 /// SHA-256.

@@ -1,5 +1,5 @@
-//! The password and its proof by OPAQUE (RFC 9807: ristretto255, SHA-512, 3DH, Argon2id): the server learns nothing of the
-//! password, and a stolen record has to be searched guess by guess.
+//! Password login with OPAQUE (RFC 9807: ristretto255, SHA-512, 3DH, Argon2id). The server learns nothing about the
+//! password, and a stolen record allows only a slow brute-force search.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use opaque_ke::rand::{CryptoRng, Error, RngCore};
@@ -10,14 +10,13 @@ use opaque_ke::{
 };
 use ring::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
-use std::fmt;
 use types::ClusterId;
 
 /// Longest password, in bytes.
 pub const PASSWORD_MAX: usize = 1024;
-/// First byte of a stored record.
+/// The format version, which is the first byte of an encoded record.
 const VERSION: u8 = 1;
-/// There is one password, so one name under which it is registered.
+/// A cluster has one password, which is registered under this fixed identifier.
 const WHO: &[u8] = b"cluster";
 
 struct Suite;
@@ -27,13 +26,14 @@ impl CipherSuite for Suite {
     type Ksf = Argon2<'static>;
 }
 
-/// 64 MiB, 3 passes: the second recommendation of RFC 9106, on one lane as the crate computes it.
+/// Argon2id with 64 MiB and 3 passes, the second recommendation of RFC 9106. It uses one lane, because the crate
+/// computes lanes sequentially.
 fn stretching() -> Argon2<'static> {
-    let params = Params::new(64 << 10, 3, 1, None).expect("constant parameters within their limits");
+    let params = Params::new(64 << 10, 3, 1, None).expect("the constant Argon2 parameters are valid");
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
-/// The system's random numbers.
+/// Adapts the system's random number generator to the `rand` traits.
 struct Chance(SystemRandom);
 impl Chance {
     fn new() -> Chance {
@@ -48,7 +48,7 @@ impl RngCore for Chance {
         u64::from_le_bytes(crate::random())
     }
     fn fill_bytes(&mut self, dest: &mut [u8]) {
-        self.0.fill(dest).expect("the system gives random numbers");
+        self.0.fill(dest).expect("failed to get random bytes from the system");
     }
     fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), Error> {
         self.fill_bytes(dest);
@@ -57,28 +57,21 @@ impl RngCore for Chance {
 }
 impl CryptoRng for Chance {}
 
-/// Why a password or its proof is not taken.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Why a password or a login was rejected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum PasswordError {
-    /// It has so many bytes: 1 to 1024 are allowed.
+    /// The password has this length, which is outside 1 to 1024 bytes.
+    #[error("invalid password length of {0} bytes (must be 1 to {PASSWORD_MAX})")]
     Length(usize),
-    /// A proof that does not hold: another password, another cluster, or somebody in between.
+    /// The proof is invalid because of a wrong password, a different cluster or a man in the middle.
+    #[error("wrong password")]
     Wrong,
-    /// A record that cannot be read.
+    /// The stored password record is malformed.
+    #[error("the stored password record is malformed")]
     Record,
 }
-impl fmt::Display for PasswordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PasswordError::Length(n) => write!(f, "a password has 1 to {PASSWORD_MAX} bytes, this one {n}"),
-            PasswordError::Wrong => write!(f, "wrong password"),
-            PasswordError::Record => write!(f, "the record of the password cannot be read"),
-        }
-    }
-}
-impl std::error::Error for PasswordError {}
 
-/// Is it one?
+/// Checks that the password has a valid length.
 pub fn check(password: &[u8]) -> Result<(), PasswordError> {
     match password.len() {
         1..=PASSWORD_MAX => Ok(()),
@@ -90,10 +83,10 @@ fn context(cluster: ClusterId) -> Vec<u8> {
     format!("pstorage enrolment 1 {:032x}", cluster.0).into_bytes()
 }
 
-/// What both sides know after a proof, and nobody else.
+/// The secret that both sides share after a successful login.
 pub struct Session(pub(crate) Vec<u8>);
 
-/// What the servers keep of the password.
+/// The server-side record against which logins are verified.
 pub struct Record {
     setup: ServerSetup<Suite>,
     entry: ServerRegistration<Suite>,
@@ -105,25 +98,25 @@ struct Stored {
 }
 
 impl Record {
-    /// Of a new password. Takes a while, as guessing should.
+    /// Registers a new password. Deliberately slow, to hinder guessing.
     pub fn of(password: &[u8]) -> Result<Record, PasswordError> {
         check(password)?;
         let wrong = |_| PasswordError::Wrong;
-        let mut chance = Chance::new();
-        let setup = ServerSetup::<Suite>::new(&mut chance);
-        let start = ClientRegistration::<Suite>::start(&mut chance, password).map_err(wrong)?;
+        let mut rng = Chance::new();
+        let setup = ServerSetup::<Suite>::new(&mut rng);
+        let start = ClientRegistration::<Suite>::start(&mut rng, password).map_err(wrong)?;
         let answer = ServerRegistration::<Suite>::start(&setup, start.message, WHO).map_err(wrong)?;
         let ksf = stretching();
         let params = ClientRegistrationFinishParameters::new(Identifiers::default(), Some(&ksf));
-        let done = start.state.finish(&mut chance, password, answer.message, params).map_err(wrong)?;
+        let done = start.state.finish(&mut rng, password, answer.message, params).map_err(wrong)?;
         Ok(Record { setup, entry: ServerRegistration::finish(done.message) })
     }
-    /// As it is stored: version, then postcard.
+    /// Encodes the record as a version byte followed by postcard.
     pub fn encode(&self) -> Vec<u8> {
         let stored = Stored { setup: self.setup.serialize().to_vec(), entry: self.entry.serialize().to_vec() };
-        postcard::to_extend(&stored, vec![VERSION]).expect("bytes can be encoded")
+        postcard::to_extend(&stored, vec![VERSION]).expect("bytes are serializable")
     }
-    /// Reads [`Self::encode`].
+    /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Record, PasswordError> {
         let bad = |_| PasswordError::Record;
         let Some((&VERSION, body)) = bytes.split_first() else { return Err(PasswordError::Record) };
@@ -133,7 +126,7 @@ impl Record {
             entry: ServerRegistration::deserialize(&s.entry).map_err(bad)?,
         })
     }
-    /// Answers the first message of a proof (KE1) with the second (KE2). Whoever gets that can try one password.
+    /// Replies to the first login message (KE1) with the second (KE2). Each reply lets its receiver test one password.
     pub fn challenge(&self, cluster: ClusterId, ask: &[u8]) -> Result<(Challenged, Vec<u8>), PasswordError> {
         let ask = CredentialRequest::deserialize(ask).map_err(|_| PasswordError::Wrong)?;
         let context = context(cluster);
@@ -145,13 +138,13 @@ impl Record {
     }
 }
 
-/// A server that waits for the end of a proof.
+/// The server's state while it waits for the final login message.
 pub struct Challenged {
     login: ServerLogin<Suite>,
     cluster: ClusterId,
 }
 impl Challenged {
-    /// Judges the last message (KE3).
+    /// Verifies the final message (KE3).
     pub fn judge(self, proof: &[u8]) -> Result<Session, PasswordError> {
         let proof = CredentialFinalization::deserialize(proof).map_err(|_| PasswordError::Wrong)?;
         let context = context(self.cluster);
@@ -161,19 +154,19 @@ impl Challenged {
     }
 }
 
-/// A host that proves that it knows the password.
+/// The client's state during a login.
 pub struct Prover {
     login: ClientLogin<Suite>,
     password: Vec<u8>,
 }
 impl Prover {
-    /// Begins; the first message (KE1).
+    /// Starts a login and returns the first message (KE1).
     pub fn begin(password: &[u8]) -> Result<(Prover, Vec<u8>), PasswordError> {
         check(password)?;
         let start = ClientLogin::<Suite>::start(&mut Chance::new(), password).map_err(|_| PasswordError::Wrong)?;
         Ok((Prover { login: start.state, password: password.to_vec() }, start.message.serialize().to_vec()))
     }
-    /// Answers the second message (KE2) with the last one (KE3). Takes a while, as guessing should.
+    /// Replies to the second message (KE2) with the final one (KE3). Deliberately slow, to hinder guessing.
     pub fn prove(self, cluster: ClusterId, challenge: &[u8]) -> Result<(Session, Vec<u8>), PasswordError> {
         let challenge = CredentialResponse::deserialize(challenge).map_err(|_| PasswordError::Wrong)?;
         let (context, ksf) = (context(cluster), stretching());
@@ -191,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_password_proves_itself() {
+    fn login_succeeds_only_with_the_right_password_and_cluster() {
         let record = Record::decode(&Record::of(b"right").unwrap().encode()).unwrap();
         let (here, there) = (ClusterId(1), ClusterId(2));
         let try_with = |password: &[u8], cluster| {

@@ -1,39 +1,39 @@
-//! Frames that nobody on the way can read, change, repeat, drop or reorder unnoticed. Format page with test vectors:
-//! `docs/internals/formats/sealed-frames.md`.
+//! Sealed frames, which an attacker on the path cannot read, and cannot modify, replay, drop or reorder without
+//! detection. See `docs/internals/formats/sealed-frames.md`, which includes test vectors.
 //!
-//! `prefix | tag of each piece of the payload | frame header and body | tag | payload`. AES-128-GCM (NIST SP 800-38D) with a key
-//! for each direction; each thing that is sealed has the next number as its nonce, so its place is part of what is proved.
+//! The layout is `prefix | tag of each piece of the payload | frame header and body | tag | payload`. The cipher is
+//! AES-128-GCM (NIST SP 800-38D) with one key per direction. Nonces come from a counter, so the position of each sealed
+//! part in the stream is authenticated too.
 
 use crate::admission::Refusal;
 use ring::aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, Tag, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, KeyType, Prk};
 
-/// Bytes of the part that is not encrypted.
+/// The size of the unencrypted prefix in bytes.
 pub const PREFIX_LEN: usize = 16;
-/// Bytes of a tag.
+/// The size of an authentication tag in bytes.
 pub const TAG_LEN: usize = 16;
-/// The payload is sealed in pieces of this many bytes: each is copied, encrypted, received and decrypted while the processor's
-/// cache has it.
+/// Payloads are sealed in pieces of this many bytes, so that each piece stays in the CPU cache while it is copied and
+/// encrypted, or received and decrypted.
 pub const PIECE: usize = 64 << 10;
-/// Version of what follows.
+/// The version of the sealed frame format.
 pub const SEALED_VERSION: u32 = 1;
 const MAGIC: u32 = 0x5053_4630 + SEALED_VERSION; // "PSF1"
-/// What a sealed frame begins with on the wire, and no record of TLS does.
+/// The first byte of a sealed frame on the wire. No TLS record starts with it.
 pub const FIRST_BYTE: u8 = MAGIC.to_le_bytes()[0];
-/// Blocks of 16 bytes under one key, about: 64 GiB. The bound on telling AES from chance is then below 2^-64 (SP 800-38D,
-/// section 8; RFC 8446, section 5.5).
+/// The approximate number of 16-byte blocks encrypted under one key (64 GiB). This keeps an attacker's advantage in
+/// distinguishing AES from random below 2^-64 (SP 800-38D, section 8; RFC 8446, section 5.5).
 const BLOCKS: u64 = 1 << 32;
 
-/// The lengths of a frame, as they stand in front of it.
+/// The unencrypted prefix of a frame, which holds its lengths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prefix {
-    /// Bytes of frame header and body.
+    /// The length of the frame header and body in bytes.
     pub head: u32,
-    /// Bytes of payload.
+    /// The length of the payload in bytes.
     pub payload: u32,
 }
 impl Prefix {
-    /// The 16 bytes.
     pub fn encode(&self) -> [u8; PREFIX_LEN] {
         let mut out = [0; PREFIX_LEN];
         out[..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -41,7 +41,7 @@ impl Prefix {
         out[8..12].copy_from_slice(&self.payload.to_le_bytes());
         out
     }
-    /// Reads them. Lengths have to be judged by whoever reserves memory for them.
+    /// Decodes a prefix. The lengths are not authenticated yet, so the caller must bound them before allocating.
     pub fn decode(bytes: &[u8; PREFIX_LEN]) -> Option<Prefix> {
         let at = |i: usize| u32::from_le_bytes([bytes[i], bytes[i + 1], bytes[i + 2], bytes[i + 3]]);
         (at(0) == MAGIC && at(12) == 0).then(|| Prefix { head: at(4), payload: at(8) })
@@ -49,7 +49,7 @@ impl Prefix {
     fn pieces(&self) -> usize {
         (self.payload as usize).div_ceil(PIECE)
     }
-    /// Bytes before the payload, these 16 included.
+    /// The number of bytes before the payload, including the prefix.
     pub fn front(&self) -> usize {
         self.tags_end() + self.head as usize + TAG_LEN
     }
@@ -58,7 +58,7 @@ impl Prefix {
     }
 }
 
-/// One direction: the key in use, and the secret that the next one comes from.
+/// The cipher state of one direction: the current key, and the secret from which the next one is derived.
 struct Chain {
     secret: [u8; 32],
     key: LessSafeKey,
@@ -77,16 +77,16 @@ fn derive<const N: usize>(secret: &[u8; 32], what: &str) -> [u8; N] {
     let mut out = [0; N];
     let prk = Prk::new_less_safe(HKDF_SHA256, secret);
     let info = [b"pstorage sealed ".as_slice(), what.as_bytes()];
-    prk.expand(&info, Bytes(N)).and_then(|okm| okm.fill(&mut out)).expect("far below 255 times 32 bytes");
+    prk.expand(&info, Bytes(N)).and_then(|okm| okm.fill(&mut out)).expect("the length is within the HKDF output limit");
     out
 }
 
 impl Chain {
     fn new(secret: [u8; 32], most: u64) -> Chain {
-        let key = UnboundKey::new(&AES_128_GCM, &derive::<16>(&secret, "key")).expect("16 bytes are a key of AES-128");
+        let key = UnboundKey::new(&AES_128_GCM, &derive::<16>(&secret, "key")).expect("an AES-128 key has 16 bytes");
         Chain { key: LessSafeKey::new(key), iv: derive(&secret, "iv"), secret, number: 0, blocks: 0, most }
     }
-    /// A frame begins: with the next key, if this one has done enough.
+    /// Switches to the next key if the current one has reached its limit. Called at the start of each frame.
     fn begin(&mut self) {
         if self.blocks >= self.most {
             *self = Chain::new(derive(&self.secret, "next"), self.most);
@@ -104,7 +104,9 @@ impl Chain {
     }
     fn seal(&mut self, with: &[u8], bytes: &mut [u8]) -> Tag {
         let nonce = self.nonce(bytes.len());
-        self.key.seal_in_place_separate_tag(nonce, Aad::from(with), bytes).expect("frames are far below 64 GiB")
+        self.key
+            .seal_in_place_separate_tag(nonce, Aad::from(with), bytes)
+            .expect("a frame is within the AES-GCM size limit")
     }
     fn open(&mut self, with: &[u8], tag: &[u8], bytes: &mut [u8]) -> Result<(), Refusal> {
         let nonce = self.nonce(bytes.len());
@@ -114,20 +116,21 @@ impl Chain {
     }
 }
 
-/// Seals what is sent.
+/// Seals outgoing frames.
 pub struct Sealer(Chain);
 impl Sealer {
-    /// From the secret of this direction.
+    /// Creates a sealer from the secret for the sending direction.
     pub fn new(secret: [u8; 32]) -> Sealer {
         Sealer(Chain::new(secret, BLOCKS))
     }
-    /// For tests: another key after so many blocks of 16 bytes.
+    /// For tests: switches keys after `blocks` 16-byte blocks.
     pub fn renewing_after(secret: [u8; 32], blocks: u64) -> Sealer {
         Sealer(Chain::new(secret, blocks))
     }
-    /// What is sent before the payload. `out`, as long as `payload`, is filled with the encrypted payload, to be sent behind it.
+    /// Seals a frame and returns the part that precedes the payload. The encrypted payload is written to `out`, which
+    /// must be as long as `payload` and is sent next.
     pub fn seal(&mut self, head: &[u8], payload: &[u8], out: &mut [u8]) -> Vec<u8> {
-        let len = |b: &[u8]| u32::try_from(b.len()).expect("frames are bounded far below 4 GiB");
+        let len = |b: &[u8]| u32::try_from(b.len()).expect("the frame size is limited to far less than 4 GiB");
         let prefix = Prefix { head: len(head), payload: len(payload) };
         self.0.begin();
         let mut front = Vec::with_capacity(prefix.front());
@@ -144,29 +147,29 @@ impl Sealer {
     }
 }
 
-/// Opens what was received. After an error nothing of the connection can be believed any more.
+/// Decrypts and verifies incoming frames. After an error, the connection must be closed.
 pub struct Opener {
     chain: Chain,
-    /// Number of the first piece of the frame whose payload is being opened.
+    /// The nonce counter of the first payload piece of the current frame.
     pieces: u64,
 }
 impl Opener {
-    /// From the secret of this direction.
+    /// Creates an opener from the secret for the receiving direction.
     pub fn new(secret: [u8; 32]) -> Opener {
         Opener { chain: Chain::new(secret, BLOCKS), pieces: 0 }
     }
-    /// For tests: another key after so many blocks of 16 bytes.
+    /// For tests: switches keys after `blocks` 16-byte blocks.
     pub fn renewing_after(secret: [u8; 32], blocks: u64) -> Opener {
         Opener { chain: Chain::new(secret, blocks), pieces: 0 }
     }
-    /// Opens what stands before the payload, [`Prefix::front`] bytes; where frame header and body are in it now. From here on
-    /// the lengths are true.
+    /// Decrypts the [`Prefix::front_len`] bytes before the payload in place, and returns the range of the frame header
+    /// and body within them. On success, the lengths in the prefix are authenticated.
     pub fn open_front(&mut self, prefix: &Prefix, front: &mut [u8]) -> Result<std::ops::Range<usize>, Refusal> {
         if front.len() != prefix.front() {
             return Err(Refusal::Sealed);
         }
         self.chain.begin();
-        // The pieces were sealed before, as their tags are part of what is proved here.
+        // The payload pieces use the earlier nonces, because their tags are authenticated as part of the head.
         self.pieces = self.chain.number;
         self.chain.number += prefix.pieces() as u64;
         let at = prefix.tags_end()..front.len() - TAG_LEN;
@@ -175,7 +178,7 @@ impl Opener {
         self.chain.open(with, tag, body)?;
         Ok(at)
     }
-    /// Opens piece `i` of the payload in place. `front` is what [`Self::open_front`] has opened.
+    /// Decrypts piece `i` of the payload in place. `front` is the buffer that [`Self::open_front`] decrypted.
     pub fn open_piece(&mut self, front: &[u8], i: usize, piece: &mut [u8]) -> Result<(), Refusal> {
         let at = PREFIX_LEN + TAG_LEN * i;
         let behind = std::mem::replace(&mut self.chain.number, self.pieces + i as u64);
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_back_under_ever_new_keys() {
+    fn frames_round_trip_across_rekeying() {
         let (mut s, mut o) = (Sealer::renewing_after(SECRET, 100), Opener::renewing_after(SECRET, 100));
         for n in 0..200usize {
             let (head, payload) = (vec![n as u8; 64 + n], vec![!n as u8; n * 977]);
@@ -222,28 +225,28 @@ mod tests {
     }
 
     #[test]
-    fn every_change_and_every_other_order_is_noticed() {
+    fn tampering_and_reordering_are_detected() {
         let mut s = Sealer::new(SECRET);
         let frames: Vec<Vec<u8>> =
             (0..3u8).map(|n| seal(&mut s, &[n; 70], &vec![n; PIECE + 100 * usize::from(n)])).collect();
-        // One bit anywhere in what is not payload, and here and there in that.
+        // Flip one bit in every byte before the payload, and in a sample of payload bytes.
         let short = frames[0].len() - PIECE;
         for at in (0..short).chain((short..frames[0].len()).step_by(4099)) {
             let mut bad = frames[0].clone();
             bad[at] ^= 1 << (at % 8);
             assert!(open(&mut Opener::new(SECRET), &bad).is_err(), "byte {at}");
         }
-        // Dropped, repeated, swapped.
+        // Drop, replay and swap frames.
         for order in [&[1][..], &[0, 0], &[0, 2], &[1, 0]] {
             let mut o = Opener::new(SECRET);
             assert!(order.iter().any(|i| open(&mut o, &frames[*i]).is_err()), "{order:?}");
         }
-        // Sent back to where it came from: the other direction has another secret.
+        // A frame reflected back to its sender fails, because the other direction has a different secret.
         assert!(open(&mut Opener::new([8; 32]), &frames[0]).is_err());
-        assert!(!frames[2].windows(16).any(|w| w == [2; 16]), "nothing can be read");
+        assert!(!frames[2].windows(16).any(|w| w == [2; 16]), "the plaintext must not appear on the wire");
     }
 
-    /// The vectors of `docs/internals/formats/sealed-frames.md`.
+    /// Checks the test vectors in `docs/internals/formats/sealed-frames.md`.
     #[test]
     fn vectors() {
         let hex = |b: &[u8]| b.iter().map(|b| format!("{b:02x}")).collect::<String>();
@@ -259,6 +262,6 @@ mod tests {
         vectors.push(("second", hex(&seal(&mut s, b"head", b""))));
         let rows = vectors.iter().map(|(name, value)| format!("| {name} | `{value}` |"));
         let missing: Vec<String> = rows.filter(|row| !page.contains(row)).collect();
-        assert!(missing.is_empty(), "not on the page:\n{}", missing.join("\n"));
+        assert!(missing.is_empty(), "test vectors missing from the format page:\n{}", missing.join("\n"));
     }
 }

@@ -1,18 +1,18 @@
-//! How often a password may be tried: per address, and in all. Pure, with bounded memory.
+//! Rate limiting of password attempts, per address and globally. It does no I/O and uses bounded memory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use types::Nanos;
 
-/// Guesses of one address before it has to wait.
+/// The number of attempts that an address may make before it has to wait.
 const FREE: u32 = 5;
-/// Longest wait of an address.
+/// The maximum delay for an address.
 const WAIT_MAX: Nanos = Nanos::from_secs(60);
-/// An address that was quiet for so long begins anew.
+/// An address's attempt count is reset after it has been idle for this long.
 const FORGET: Nanos = Nanos::from_secs(3600);
-/// Addresses remembered; beyond that the one that may ask soonest is forgotten.
+/// The maximum number of addresses tracked. When it is reached, the address whose delay ends first is evicted.
 const ADDRESSES: usize = 1024;
-/// Guesses of all addresses together at once, and one more each second.
+/// The burst size of the global limit, which then allows one attempt per second.
 const ALL: u64 = 200;
 
 #[derive(Clone, Copy, Default)]
@@ -22,16 +22,17 @@ struct Seen {
     until: Nanos,
 }
 
-/// Guesses so far.
+/// Tracks password attempts.
 #[derive(Default)]
 pub struct Throttle {
     seen: BTreeMap<IpAddr, Seen>,
-    /// Guesses of all that are not forgotten yet, by `at`.
+    /// Attempts that still counted against the global limit at `refilled_at`.
     all: u64,
     at: Nanos,
 }
 
-/// What one owner has: an IPv4 address, or the 64 bits of a net (RFC 4291) in IPv6.
+/// Returns the key under which an address is limited: the IPv4 address, or the /64 prefix of an IPv6 address (RFC
+/// 4291).
 fn owner(a: IpAddr) -> IpAddr {
     match a.to_canonical() {
         IpAddr::V6(a) => IpAddr::V6((a.to_bits() >> 64 << 64).into()),
@@ -40,7 +41,7 @@ fn owner(a: IpAddr) -> IpAddr {
 }
 
 impl Throttle {
-    /// `from` wants to try a password. Err = how long it has to wait.
+    /// Records a password attempt from `from`, or returns how long the address has to wait.
     pub fn guess(&mut self, now: Nanos, from: IpAddr) -> Result<(), Nanos> {
         let from = owner(from);
         let mut s = self.seen.get(&from).copied().unwrap_or_default();
@@ -72,7 +73,7 @@ impl Throttle {
         self.seen.insert(from, s);
         Ok(())
     }
-    /// It was the password.
+    /// Clears the address's attempts after a successful login.
     pub fn proved(&mut self, from: IpAddr) {
         self.seen.remove(&owner(from));
         self.all = self.all.saturating_sub(1);
@@ -88,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_guesses_slow_one_address_and_no_other() {
+    fn repeated_attempts_slow_only_their_own_address() {
         let mut t = Throttle::default();
         let (mut now, mut waits) = (Nanos::from_secs(10_000), vec![]);
         for _ in 0..1000 {
@@ -100,13 +101,13 @@ mod tests {
             t.proved(a(2));
         }
         assert_eq!(waits[..8], [1, 2, 4, 8, 16, 32, 60, 60]);
-        assert!(now > Nanos::from_secs(10_000 + 900 * 60), "15 hours");
+        assert!(now > Nanos::from_secs(10_000 + 900 * 60), "1000 attempts must take at least 15 hours");
         t.proved(a(1));
-        assert_eq!(t.guess(now, a(1)), Ok(()), "who has proved it begins anew");
+        assert_eq!(t.guess(now, a(1)), Ok(()), "a successful login must reset the delay");
     }
 
     #[test]
-    fn many_addresses_together_are_slowed_and_cost_little() {
+    fn global_limit_applies_and_memory_is_bounded() {
         let (mut t, now) = (Throttle::default(), Nanos::from_secs(50));
         let taken = (0..100_000).filter(|n| t.guess(now, a(*n)).is_ok()).count();
         assert!((200..=250).contains(&taken), "{taken}");
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_net_of_ipv6_is_one_address() {
+    fn ipv6_prefix_counts_as_one_address() {
         let mut t = Throttle::default();
         let v6 = |last: u16| IpAddr::V6([0x2001, 0xdb8, 0, 1, 0, 0, 0, last].into());
         let now = Nanos::from_secs(9);

@@ -1,4 +1,4 @@
-//! Identifiers and epochs, each its own type, so that two bare integers never meet in one signature.
+//! Identifiers and epochs. Each has its own type, so that they cannot be confused in a function signature.
 
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ macro_rules! id {
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
         pub struct $name(pub $int);
         impl $name {
-            /// The value that names nothing.
+            /// The null id, which refers to nothing.
             pub const NONE: $name = $name(0);
             /// True unless this is [`Self::NONE`].
             pub fn is_some(self) -> bool { self.0 != 0 }
@@ -23,71 +23,73 @@ macro_rules! id {
     };
 }
 
-id!(/// Inode: 12 bits shard, 52 bits counter; never reused. 1 is the root directory.
+id!(/// An inode number: a 12-bit shard and a 52-bit counter. Never reused. The root directory is 1.
     InodeId(u64), "ino");
-id!(/// Chunk: 12 bits shard, 52 bits counter; never reused and never derived from (file, index).
+id!(/// A chunk id: a 12-bit shard and a 52-bit counter. Never reused, and never derived from (file, index).
     ChunkId(u64), "chunk");
-id!(/// Session of a client: 12 bits shard, 52 bits counter; never reused.
+id!(/// A client session id: a 12-bit shard and a 52-bit counter. Never reused.
     SessionId(u64), "session");
-id!(/// Chunk server. The first one of a cluster is 1025.
+id!(/// A chunk server id. The first chunk server of a cluster gets 1025.
     CsId(u32), "cs");
-id!(/// Metadata server, 1 and up.
+id!(/// A metadata server id, starting at 1.
     MdsId(u32), "mds");
-id!(/// One copy of a chunk on one server: new at every join, replacement and re-creation. A server never goes back to a
-    /// lower one. 0 means "the initial copy, whatever its id", allowed only in a write of seq 1.
+id!(/// A replica id. Every join, replacement and re-creation assigns a new one, and a server never reverts to a
+    /// lower one. 0 means "the initial replica, whatever its id" and is allowed only in a write with seq 1.
     CopyId(u32), "copy");
-id!(/// Number of a record within a chunk: 1 is the first write. 0 = nothing written.
+id!(/// The sequence number of a record within a chunk. The first write is 1; 0 means that nothing was written.
     Seq(u64), "s");
-id!(/// Version of a chunk's view; counts its changes, from 1.
+id!(/// The version of a chunk's view. It starts at 1 and increases with each change.
     ViewVer(u32), "v");
-id!(/// One life of a process (client, CS or MDS): drawn at random at start; equal values mean the same life.
+id!(/// Identifies one run of a client, chunk server or metadata server. Chosen at random when it starts.
     Incarnation(u64), "inc");
-id!(/// What a host's memory survives by: a hash of the kernel's boot id and the shared-memory ring's id. Two answers
-    /// with the same verifier come from the same uninterrupted memory.
+id!(/// A hash of the kernel's boot id and the shared-memory ring's id. If two replies carry the same verifier,
+    /// the server's host has not lost its memory in between.
     BootVerifier(u64), "boot");
 id!(/// Raft term.
     Term(u64), "term");
-id!(/// Hidden id of a cluster, drawn at its creation.
+id!(/// The internal id of a cluster, chosen at random when the cluster is created.
     ClusterId(u128), "cluster");
 
 impl SessionId {
-    /// The metadata group itself, when it drives a chunk that nobody holds.
+    /// The session that the metadata leader uses when it operates on a chunk without a lease holder.
     pub const GROUP: SessionId = SessionId(u64::MAX);
 }
 
 impl Seq {
-    /// The following number.
+    /// Returns the next sequence number.
     pub fn next(self) -> Seq {
         Seq(self.0 + 1)
     }
 }
 impl ViewVer {
-    /// The following version.
+    /// Returns the next version.
     pub fn next(self) -> ViewVer {
         ViewVer(self.0 + 1)
     }
 }
 
-/// Lease or fence epoch: Raft term (24 bits) · counter (40 bits), so that a leader can mint rising, unique epochs without
-/// a commit.
+/// A lease or fence epoch: a 24-bit Raft term followed by a 40-bit counter. This lets a leader issue unique, increasing
+/// epochs without a commit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LeaseEpoch(pub u64);
 
 impl LeaseEpoch {
-    /// Below every epoch ever granted.
+    /// Lower than every epoch that is ever granted.
     pub const NONE: LeaseEpoch = LeaseEpoch(0);
     const COUNTER_BITS: u32 = 40;
-    /// The `counter`-th epoch of `term`. Panics when either does not fit its bits: terms rise by elections, so 2^24 of
-    /// them are out of reach, and a counter of 2^40 would take a million grants a second for twelve days in one term.
+    /// Returns the `counter`-th epoch of `term`.
+    ///
+    /// Panics if either value overflows its bits. Neither can in practice: terms increase only with elections, and a
+    /// counter of 2^40 would take a million grants per second for twelve days within one term.
     pub fn new(term: Term, counter: u64) -> LeaseEpoch {
         assert!(term.0 < 1 << 24 && counter < 1 << Self::COUNTER_BITS, "lease epoch out of range");
         LeaseEpoch(term.0 << Self::COUNTER_BITS | counter)
     }
-    /// The Raft term in which it was minted.
+    /// The Raft term in which the epoch was issued.
     pub fn term(self) -> Term {
         Term(self.0 >> Self::COUNTER_BITS)
     }
-    /// Its place within the term.
+    /// The position of the epoch within its term.
     pub fn counter(self) -> u64 {
         self.0 & ((1 << Self::COUNTER_BITS) - 1)
     }
@@ -107,15 +109,14 @@ impl fmt::Display for LeaseEpoch {
     }
 }
 
-/// Names one operation of a client so that a retry is recognised (NFSv4.1 slots, RFC 8881 section 2.10.6): at most one
-/// operation is outstanding per (session, slot), and its `seq` rises by one.
+/// Identifies a client operation so that retries can be detected, like NFSv4.1 slots (RFC 8881, section 2.10.6). At
+/// most one operation is outstanding per (session, slot), and `seq` increases by one with each.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct OpId {
-    /// Who asks.
     pub session: SessionId,
-    /// Slot of the session, 0..64.
+    /// The session slot, in 0..64.
     pub slot: u16,
-    /// Number within the slot, from 1.
+    /// The sequence number within the slot, starting at 1.
     pub seq: u32,
 }
 
@@ -126,7 +127,7 @@ pub enum NodeId {
     Mds(MdsId),
     /// Chunk server.
     Cs(CsId),
-    /// Client process, named by its incarnation.
+    /// A client process, identified by its incarnation.
     Client(Incarnation),
 }
 impl fmt::Debug for NodeId {

@@ -1,55 +1,54 @@
-//! How a file is cut and copied: the layout record, in every inode, inherited from its directory.
+//! File layouts, which define how a file is split into chunks and replicated. Every inode has one, inherited from its
+//! directory.
 
 use crate::geometry::CHUNK_LOG2_DEFAULT;
 use serde::{Deserialize, Serialize};
 
-/// Groups of disks that a file may ask for: tiers 0 to 3, by convention the higher the faster.
+/// The number of storage tiers. Tiers are numbered 0 to 3; by convention, higher tiers are faster.
 pub const TIERS: u8 = 4;
 
-/// How bytes become chunks.
+/// How a file's data is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum LayoutKind {
-    /// Body in the inode record.
+    /// Inline in the inode.
     Inline,
-    /// Whole copies.
+    /// In chunks with full replicas.
     #[default]
     Replicated,
-    /// Erasure coded; reserved, refused by this version.
+    /// Erasure coded. Reserved; this version rejects it.
     ErasureCoded,
 }
 
-/// What an answer to a write promises (protocol.md section 8).
+/// What the acknowledgement of a write guarantees. See "What survives" in `docs/internals/protocols/replication.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Durability {
-    /// Answered = in memory of all members that outlives the process; a flush makes it durable.
+    /// All members hold the write in memory that survives a process crash. A flush makes it durable.
     #[default]
     Flush,
-    /// Every answer is durable on all members.
+    /// The write is durable on all members.
     Sync,
 }
 
-/// Layout record, version 1. Occupies 32 bytes where a format gives it a fixed place.
+/// A file layout, version 1. It occupies 32 bytes in fixed-size formats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Layout {
-    /// How bytes become chunks.
     pub kind: LayoutKind,
-    /// Chunk size as a power of two.
+    /// Log2 of the chunk size.
     pub chunk_log2: u8,
-    /// Stripe unit as a power of two; equals `chunk_log2` while the width is 1.
+    /// Log2 of the stripe unit. Equal to `chunk_log2` if the stripe width is 1.
     pub stripe_log2: u8,
     /// Stripe width; 1 in this version.
     pub stripe_width: u8,
-    /// Copies wanted.
+    /// The target number of replicas.
     pub norm: u8,
-    /// Copies without which no write is acknowledged.
+    /// The minimum number of replicas required to acknowledge a write.
     pub min: u8,
-    /// Erasure code: data pieces, parity pieces, code id; 0 here.
+    /// Erasure coding parameters: data shards, parity shards and code id. Zero in this version.
     pub ec: [u8; 3],
-    /// Disk group, below [`TIERS`].
+    /// The storage tier, less than [`TIERS`].
     pub tier: u8,
     /// Failure domain: 0 disk, 1 host, 2 rack, 3 row, 4 room.
     pub domain: u8,
-    /// What an answer promises.
     pub durability: Durability,
     /// Reserved, zero.
     pub flags: u32,
@@ -73,21 +72,20 @@ impl Default for Layout {
     }
 }
 
-/// What changes of a layout; None = as it is.
+/// A change to a layout. Fields that are `None` stay unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct LayoutChange {
-    /// Copies wanted, and those without which no write is acknowledged.
+    /// The target and minimum number of replicas.
     pub replicas: Option<(u8, u8)>,
     /// Failure domain, as in [`Layout::domain`].
     pub domain: Option<u8>,
-    /// Chunk size as a power of two.
+    /// Log2 of the chunk size.
     pub chunk_log2: Option<u8>,
-    /// What an answer promises.
     pub durability: Option<Durability>,
 }
 
 impl LayoutChange {
-    /// The layout `before` with what changes.
+    /// Returns `before` with the change applied.
     pub fn of(&self, before: Layout) -> Layout {
         let (norm, min) = self.replicas.unwrap_or((before.norm, before.min));
         let chunk_log2 = self.chunk_log2.unwrap_or(before.chunk_log2);

@@ -1,5 +1,7 @@
-//! Ids, epochs, geometry and layouts: the words that every other crate uses and nothing more.
-//! No I/O, no clock, no behaviour beyond arithmetic. A star: the modules do not import each other except `ids`.
+//! Ids, epochs, sizes and layouts shared by all other crates.
+//!
+//! This crate has no I/O, no clock and no logic beyond arithmetic. Its modules are independent, except for `ids` and
+//! `geometry`, which the others use.
 #![no_std]
 #![forbid(unsafe_code)]
 extern crate alloc;

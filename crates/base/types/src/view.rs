@@ -1,16 +1,16 @@
-//! Who holds a chunk.
+//! Views: the set of replicas that store a chunk.
 
 use crate::ids::{CopyId, CsId, ViewVer};
 use alloc::vec::Vec;
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
-/// One copy that is a member of a view, or is about to join it.
+/// A replica that is a member of a view or is joining it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
-    /// Where it stands.
+    /// The chunk server that stores the replica.
     pub cs: CsId,
-    /// Which copy of that server.
+    /// The id of the replica on that server.
     pub copy: CopyId,
 }
 impl fmt::Debug for Member {
@@ -19,19 +19,21 @@ impl fmt::Debug for Member {
     }
 }
 
-/// The committed members of a chunk. Never smaller than the layout's `min`; changed only by a commit of the group.
+/// The committed members of a chunk. A view never has fewer members than the layout's `min`, and changes only through a
+/// Raft commit.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 pub struct View {
-    /// Counts the changes.
+    /// Increases with each change.
     pub ver: ViewVer,
-    /// Members in order; the first one sequences in mode S.
+    /// The members, in order. The write proxy of a shared file runs on the server of the first member of its first
+    /// chunk.
     pub members: Vec<Member>,
-    /// At most one copy that is joining.
+    /// The joining replica, if any.
     pub joiner: Option<Member>,
 }
 
 impl View {
-    /// Is this very copy a member?
+    /// Whether exactly this replica is a member.
     pub fn has(&self, m: Member) -> bool {
         self.members.contains(&m)
     }

@@ -1,338 +1,335 @@
-//! Messages about copies: between the holder of a lease (a client, or the group for idle chunks) and chunk servers, and
-//! between chunk servers.
+//! Messages about replicas, exchanged between a lease holder and chunk servers, and among chunk servers. The lease
+//! holder is a client or, for idle chunks, the metadata leader.
 
 use crate::WriteHeader;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{BootVerifier, ChunkId, CopyId, Incarnation, InodeId, LeaseEpoch, Member, OpId, Seq, SessionId, ViewVer};
 
-/// The range one record covered. Bytes within the chunk, whole blocks.
+/// The block-aligned byte range of a chunk that one record covers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct RangeRec {
-    /// Number of the record.
+    /// The record's sequence number.
     pub seq: Seq,
-    /// Byte offset.
+    /// Offset in bytes.
     pub offset: u32,
-    /// Bytes.
+    /// Length in bytes.
     pub length: u32,
 }
 
-/// Why a copy does not serve a request (`docs/internals/protocols/replication.md`, "Refusals").
+/// Why a replica rejects a request. See "Refusals" in `docs/internals/protocols/replication-server.md`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Refusal {
-    /// Another copy id stands here, or none.
+    /// The server has no replica of the chunk, or has one with a different id.
     NoCopy,
-    /// The session is blocked, or a higher epoch was promised.
+    /// The session is blocked, or the replica has accepted a higher epoch.
     Fenced,
-    /// The copy holds something else than the sender believes (L1).
+    /// The replica does not end at the record that the sender expects (rule L1).
     Diverged,
-    /// Lost memory or damaged (L4).
+    /// The replica is corrupt, or its host lost unflushed writes (rule L4).
     Unclean,
-    /// The sender's view is old; a hint.
+    /// The sender's view is out of date. This is only a hint.
     StaleView,
-    /// A checksum did not match on arrival.
+    /// The data did not match its checksum.
     BadCrc,
-    /// The copy is being filled and does not serve yet.
+    /// The replica is still being resynced and cannot serve requests yet.
     Joining,
-    /// No space; nothing was applied.
+    /// The server is out of space. Nothing was applied.
     NoSpace,
-    /// The server has just started and does not answer this yet.
+    /// The server has just started and cannot handle this request yet.
     Starting,
     /// The server's disk has failed.
     Failed,
 }
 
-/// What every request to a copy names.
+/// The header common to all requests to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CopyReq {
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// Which copy.
     pub copy: CopyId,
-    /// The sender takes the copy for a member.
+    /// The sender considers the replica a member of the view, as opposed to a joining replica.
     pub member: bool,
-    /// The sender's session.
     pub session: SessionId,
-    /// The lease it acts under.
+    /// The epoch of the sender's lease.
     pub epoch: LeaseEpoch,
-    /// The view version it knows.
+    /// The view version that the sender knows.
     pub ver: ViewVer,
-    /// That view has fewer members than copies are wanted.
+    /// That view is degraded: it has fewer members than the layout requires.
     pub short: bool,
-    /// Everything up to here is in the hands of all members.
+    /// All members have every record up to this one.
     pub stable: Seq,
-    /// Everything up to here is durable on all members.
+    /// Every record up to this one is durable on all members.
     pub flushed: Seq,
-    /// The sender's clock, echoed in the answer.
+    /// The sender's clock, echoed in the reply.
     pub stamp: u64,
 }
 
-/// What every answer of a copy names.
+/// The header common to all replies from a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CopyAns {
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// The copy the request was for.
+    /// The replica that the request addressed.
     pub copy: CopyId,
     /// The epoch of the request.
     pub epoch: LeaseEpoch,
-    /// This life of the server.
+    /// The incarnation of the chunk server.
     pub incarnation: Incarnation,
-    /// This memory of the server's host.
+    /// Changes when the server's host loses its memory.
     pub boot: BootVerifier,
-    /// Highest contiguous record in the server's hands (answered in the sense of the durability asked for).
+    /// The server holds every record up to this one, with the durability that was requested.
     pub last: Seq,
-    /// Highest record durable on this server.
+    /// The highest record that is durable on this server.
     pub flushed: Seq,
-    /// With a promise (L5): the highest fence stored against the session. None = no promise.
+    /// Set if the reply grants a chunk read lease (rule L5). The value is the highest fence epoch stored against the
+    /// session.
     pub promise: Option<LeaseEpoch>,
-    /// Not served.
+    /// Set if the request was rejected.
     pub refusal: Option<Refusal>,
     /// Bytes the session may still buffer for this server.
     pub credit: u64,
-    /// The request's stamp.
+    /// Echoed from the request.
     pub stamp: u64,
 }
 
-/// A write on its way; the header is also the journal record.
+/// A write request. Its header is also used as the journal record header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteMsg {
-    /// What and where.
     pub header: WriteHeader,
     /// One CRC32C per block of payload.
     pub crcs: Vec<u32>,
-    /// `header.length` bytes for data, nothing otherwise.
+    /// `header.length` bytes for a data write; empty otherwise.
     pub payload: Bytes,
 }
 
-/// A write that its first member hands on to the next one, so that it crosses each link once. Everybody answers the holder itself.
+/// A write that each member forwards to the next, so that it crosses each link only once. Every member replies directly
+/// to the lease holder.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RelayMsg {
-    /// As the receiver would have got it from the holder.
+    /// The write as the lease holder would have sent it to the receiver.
     pub write: WriteMsg,
-    /// The client that sent it. Counts only where a chunk server says so.
+    /// The client that issued the write. Trusted only if the message comes from a chunk server.
     pub holder: Incarnation,
-    /// Who is to get it after the receiver, in order; at most [`RelayMsg::ONWARD_MAX`].
+    /// The members that follow the receiver, in order; at most [`RelayMsg::MAX_HOPS`].
     pub onward: Vec<Member>,
 }
 impl RelayMsg {
-    /// Longer ways are refused: one message must not keep servers busy without end.
+    /// Longer relay chains are rejected, so that one message cannot keep servers busy indefinitely.
     pub const ONWARD_MAX: usize = 15;
 }
 
-/// Answers that carry bytes.
+/// A reply that carries data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DataMsg {
-    /// The usual.
     pub ans: CopyAns,
-    /// The request's id.
+    /// Echoed from the request.
     pub id: u64,
     /// Byte offset within the chunk.
     pub offset: u32,
     /// One CRC32C per block, as stored.
     pub crcs: Vec<u32>,
-    /// Bytes read; empty when refused.
+    /// The data read; empty if the request was rejected.
     #[serde(skip)]
     pub payload: Bytes,
 }
 
-/// An operation of a sharer, and the record that carried it.
+/// Maps a shared writer's operation to the record that carried it out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OpDone {
-    /// Which operation.
     pub op: OpId,
-    /// Which record.
     pub record: Seq,
-    /// Where its first byte stands in the chunk.
+    /// The offset of the operation's first byte in the chunk.
     pub at: u32,
 }
 
-/// State of a copy as reported to a holder or to the metadata group.
+/// The state of a replica, as reported to a lease holder or to the metadata leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// Which copy; NONE = none here.
+    /// `NONE` if the server has no replica of the chunk.
     pub copy: CopyId,
-    /// Lost memory, damaged, or absent where it should not be.
+    /// The replica lost unflushed writes, is corrupt, or is missing although it should exist.
     pub unclean: bool,
-    /// Of unclean ones: what it says of its records need not be what it holds.
+    /// Set on an unclean replica whose content may not match the records it reports.
     pub damaged: bool,
-    /// Being filled, and not everything is there yet.
+    /// The replica is being resynced and is not complete yet.
     pub joining: bool,
-    /// There is no copy at all (and `unclean` is set, because there should be one).
+    /// The replica does not exist. `unclean` is set too, because it should.
     pub absent: bool,
-    /// Its promised epoch.
+    /// The replica rejects requests with a lower epoch.
     pub promised: LeaseEpoch,
-    /// Epoch of its newest record.
+    /// The lease epoch of the newest record.
     pub written: LeaseEpoch,
-    /// Highest contiguous record.
+    /// The replica holds every record up to this one.
     pub last: Seq,
-    /// In the hands of all members.
+    /// All members have every record up to this one.
     pub stable: Seq,
-    /// Durable on all members.
+    /// Every record up to this one is durable on all members.
     pub flushed: Seq,
     /// Records in (`stable`, `last`].
     pub tail: Vec<RangeRec>,
-    /// Ranges of (`flushed`, `last`]; None = too many.
+    /// The ranges of the records in (`flushed`, `last`], or `None` if there are too many to track.
     pub recent: Option<Vec<RangeRec>>,
-    /// Session of the newest record.
+    /// The session that wrote the newest record.
     pub session: SessionId,
-    /// File of the newest record.
+    /// The file named in the newest record.
     pub file: InodeId,
-    /// File end as that record knew it.
+    /// The file size according to the newest record.
     pub file_end: u64,
-    /// Modification time as that record knew it.
+    /// The modification time according to the newest record.
     pub mtime: i64,
-    /// Truncation generation as that record knew it.
+    /// The truncation generation according to the newest record.
     pub truncate_gen: u32,
-    /// Newest operation of each slot of each sharer that its records carried.
+    /// The newest operation in each slot of each shared writer, among those that the replica's records carried.
     pub ops: Vec<OpDone>,
 }
 
-/// Requests to a chunk server that carry no bytes, and answers to them.
+/// Requests to a chunk server and replies from it that carry no payload.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DataCtl {
-    /// Holder → CS: read. Answer: [`DataMsg`] with opcode Read.
+    /// Lease holder → CS: reads a range. The reply is [`Msg::Read`](crate::Msg::Read).
     Read {
-        /// The usual.
         req: CopyReq,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
-        /// Byte offset, whole blocks.
+        /// Offset in bytes, block-aligned.
         offset: u32,
-        /// Bytes, whole blocks.
+        /// Length in bytes, block-aligned.
         length: u32,
     },
-    /// Holder → CS: which ranges hold data? Served like a read. Answer: Allocated.
+    /// Lease holder → CS: lists the ranges that hold data, under the same rules as a read. The reply is `Allocated`.
     Allocation {
-        /// The usual.
         req: CopyReq,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
-        /// Byte offset, whole blocks.
+        /// Offset in bytes, block-aligned.
         offset: u32,
-        /// Bytes, whole blocks.
+        /// Length in bytes, block-aligned.
         length: u32,
     },
-    /// CS → holder.
+    /// CS → lease holder: the reply to `Allocation`.
     Allocated {
-        /// The usual.
         ans: CopyAns,
-        /// The request's id.
+        /// Echoed from the request.
         id: u64,
-        /// (offset, length) in bytes within the range asked for that hold data, ascending; the rest reads as zeros.
+        /// The (offset, length) byte ranges within the requested range that hold data, in ascending order. The rest
+        /// reads as zeros.
         runs: Vec<(u32, u32)>,
     },
-    /// Holder → CS: a promise for reads from elsewhere (L5); also spreads `stable`. Answer: Ack.
+    /// Lease holder → CS: requests a chunk read lease for a read that another member serves (rule L5). It also
+    /// propagates `stable`. The reply is `Ack`.
     Promise(CopyReq),
-    /// Holder → CS: `stable` and `flushed` moved. Answer: Ack.
+    /// Lease holder → CS: `stable` and `flushed` have advanced. The reply is `Ack`.
     Stable(CopyReq),
-    /// CS → holder: answer to a write, a promise, a stable.
+    /// CS → lease holder: the reply to a write, `ReadLease` or `Stable`.
     Ack(CopyAns),
-    /// Holder → CS: make everything answered of these chunks durable. Answer: FlushAck for each.
+    /// Lease holder → CS: makes all acknowledged writes to these replicas durable. The reply is `FlushAck`.
     Flush {
-        /// Which copies.
         reqs: Vec<CopyReq>,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
     },
-    /// CS → holder: `ans.flushed` is durable.
+    /// CS → lease holder: each replica is durable up to the `flushed` of its entry.
     FlushAck {
-        /// One per request, in order.
+        /// One entry per request, in the same order.
         answers: Vec<CopyAns>,
-        /// The request's id.
+        /// Echoed from the request.
         id: u64,
     },
-    /// Holder → CS: where does this copy stand? Answer: State. Creates a legitimately absent initial copy.
+    /// Lease holder → CS: queries the state of a replica. An initial replica that has never been written is created
+    /// empty. The reply is `State`.
     ChunkState(CopyReq),
-    /// CS → holder.
+    /// CS → lease holder: the reply to `ChunkState`.
     State {
-        /// The usual.
         ans: CopyAns,
-        /// Details; absent when refused.
+        /// `None` if the request was rejected.
         report: Option<CopyReport>,
     },
-    /// Holder → CS: begin to join as copy `req.copy`; flushed before it is answered. Answer: JoinState.
+    /// Lease holder → CS: creates a joining replica, durably before the reply. The reply is `JoinState`.
     JoinStart {
-        /// `req.copy` is the joiner's new copy id.
+        /// `req.replica` is the new id of the joining replica.
         req: CopyReq,
-        /// Last record issued before the joiner gets them too.
+        /// The last record issued before the joining replica began to receive writes.
         base: Seq,
     },
-    /// Holder → joiner: everything up to base is stable; copy what you lack from these members. Answer: JoinState.
+    /// Lease holder → joining replica: every record up to `base` is stable, so the missing data can now be fetched. The
+    /// reply is `JoinState`.
     Pull {
-        /// `req.copy` is the joiner.
+        /// Addresses the joining replica.
         req: CopyReq,
-        /// Members to copy from.
+        /// The members to fetch from.
         sources: Vec<Member>,
     },
-    /// Joiner → holder.
+    /// Joining replica → lease holder: resync progress.
     JoinState {
-        /// The usual; `last` counts once it is contiguous.
+        /// `last` is meaningful only once the replica has no gaps.
         ans: CopyAns,
-        /// All blocks are there and flushed.
+        /// All blocks have been fetched and flushed.
         copied: bool,
         /// Blocks copied so far.
         done: u32,
-        /// Blocks to copy, as far as known.
+        /// The number of blocks to copy, as far as it is known.
         total: u32,
     },
-    /// Joiner, or a copy that merges → CS: which ranges hold data? Answer: Extents.
+    /// Joining or merging replica → CS: lists the ranges that hold data. The reply is `Extents`.
     CopyList {
-        /// `req.copy` is the source's copy id.
+        /// Addresses the source replica.
         req: CopyReq,
-        /// Copy id of the asker.
+        /// The id of the requesting replica.
         to: CopyId,
-        /// The asker has content of a copy that was a member under this version: what may have changed since?
+        /// Set if the requester still has the content of a replica that was a member in this view version. It requests
+        /// the ranges that may have changed since.
         since: Option<ViewVer>,
     },
-    /// CS → CS.
+    /// CS → CS: the reply to `ListExtents`.
     Extents {
-        /// The usual, for the source.
+        /// Describes the source replica.
         ans: CopyAns,
-        /// Copy id of the asker.
+        /// The id of the requesting replica.
         to: CopyId,
-        /// (offset, length) in bytes that hold data; the rest reads as zeros.
+        /// The (offset, length) byte ranges that hold data. The rest reads as zeros.
         extents: Vec<(u32, u32)>,
-        /// Ranges outside of which nothing changed since the version asked for; None: the source cannot tell.
+        /// Nothing outside these ranges has changed since the requested version. `None` if the source does not know.
         changed: Option<Vec<(u32, u32)>>,
     },
-    /// CS → CS: read for a join, a merge or a replacement. Answer: [`DataMsg`] with opcode Copy.
+    /// CS → CS: reads a range for a join, merge or replacement. The reply is
+    /// [`Msg::ReplicaData`](crate::Msg::ReplicaData).
     CopyRead {
-        /// `req.copy` is the source's copy id.
+        /// Addresses the source replica.
         req: CopyReq,
-        /// Copy id of the asker, echoed in the upper half of the answer's id.
+        /// The id of the requesting replica, echoed in the upper half of the reply's `id`.
         to: CopyId,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
-        /// Byte offset.
+        /// Offset in bytes.
         offset: u32,
-        /// Bytes.
+        /// Length in bytes.
         length: u32,
     },
-    /// Joiner → CS: what does this range hold, in short? Served like CopyRead. Answer: Digests.
+    /// Joining replica → CS: requests digests of a range, under the same rules as `ReplicaRead`. The reply is
+    /// `Digests`.
     CopyDigests {
-        /// `req.copy` is the source's copy id.
+        /// Addresses the source replica.
         req: CopyReq,
-        /// Copy id of the asker, echoed in the upper half of the answer's id.
+        /// The id of the requesting replica, echoed in the upper half of the reply's `id`.
         to: CopyId,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
-        /// Byte offset.
+        /// Offset in bytes.
         offset: u32,
-        /// Bytes.
+        /// Length in bytes.
         length: u32,
     },
-    /// CS → joiner.
+    /// CS → joining replica: the reply to `PageDigests`.
     Digests {
-        /// The usual, for the source.
+        /// Describes the source replica.
         ans: CopyAns,
-        /// As in the answer to CopyRead.
+        /// Composed as in the reply to `ReplicaRead`.
         id: u64,
-        /// SHA-256 of each 64 KiB from the offset on; the last one may be of less. Empty when refused.
+        /// The SHA-256 of each 64 KiB page from the offset on; the last page may be shorter. Empty if the request was
+        /// rejected.
         pages: Vec<[u8; 32]>,
     },
-    /// CS → holder: writes are queued and the disk is working on them, so replies are late. Repeated while that lasts.
+    /// CS → lease holder: writes are queued and the disk is making progress, so replies will be late. Repeated while
+    /// the backlog lasts.
     Backlogged,
 }

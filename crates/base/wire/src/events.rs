@@ -1,22 +1,24 @@
-//! What an operator should know. An event is a line: the name of its kind, what it is about, a tab, a sentence. So the log of the state
-//! and servers on their way to it carry text, and every version of the program can keep what a newer one says.
+//! Cluster events for operators.
+//!
+//! An event is stored as one line of text: its kind, its subject, a tab and a message. Because the event log and the
+//! reports that feed it carry plain text, any version can store events produced by a newer one.
 
 use std::fmt::{self, Display};
 
-/// How much it matters.
+/// The severity of an event.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Severity {
-    /// Good to know.
+    /// No action is needed.
     Info,
-    /// Somebody should look at it, soon.
+    /// An operator should investigate soon.
     Warn,
-    /// Something is lost or stands still.
+    /// Data is lost or the cluster cannot make progress.
     Err,
 }
 impl Severity {
-    /// All of them, lowest first.
+    /// All severities, lowest first.
     pub const ALL: [Severity; 3] = [Severity::Info, Severity::Warn, Severity::Err];
-    /// As it is printed.
+    /// The name shown to users.
     pub fn name(self) -> &'static str {
         match self {
             Severity::Info => "info",
@@ -26,22 +28,22 @@ impl Severity {
     }
 }
 
-/// Which part of the cluster it comes from.
+/// The component that an event comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
-    /// The metadata group: the cluster as a whole.
+    /// The metadata service, for events about the cluster as a whole.
     Mds,
-    /// The log that the metadata servers share.
+    /// The Raft log of the metadata servers.
     Jrn,
     /// A chunk server.
     Cs,
     /// A client.
     Clnt,
-    /// Password and keys.
+    /// Authentication: the cluster password and host keys.
     Auth,
 }
 impl Source {
-    /// As it is printed.
+    /// The name shown to users.
     pub fn name(self) -> &'static str {
         match self {
             Source::Mds => "MDS",
@@ -55,13 +57,12 @@ impl Source {
 
 macro_rules! kinds {
     ($(#[doc = $what:literal] $kind:ident = $name:literal, $source:ident, $severity:ident;)+) => {
-        /// What an event is about.
+        /// The kind of an event. The doc comment of each variant is also its user-facing description.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Kind {
             $(#[doc = $what] $kind,)+
         }
         impl Kind {
-            /// All of them.
             pub const ALL: &[Kind] = &[$(Kind::$kind,)+];
             fn facts(self) -> (&'static str, Source, Severity, &'static str) {
                 match self {
@@ -72,122 +73,120 @@ macro_rules! kinds {
     };
 }
 kinds! {
-    /// A metadata server has begun to lead.
+    /// A metadata server became the leader.
     Leader = "leader", Jrn, Info;
-    /// A metadata server does not answer.
+    /// A metadata server is not responding.
     MdsSilent = "mds-silent", Jrn, Warn;
-    /// It answers again.
+    /// A metadata server is responding again.
     MdsBack = "mds-back", Jrn, Info;
-    /// A metadata server runs and is far behind in the log.
+    /// A metadata server is running but lags far behind the Raft log.
     MdsBehind = "mds-behind", Jrn, Warn;
-    /// It has caught up.
+    /// A lagging metadata server has caught up.
     MdsCaughtUp = "mds-caught-up", Jrn, Info;
-    /// Metadata servers join or leave, and who decides.
+    /// A metadata server joined or left the cluster, or the set of voters changed.
     MdsGroup = "mds-group", Jrn, Info;
-    /// Files of the log of a metadata server are damaged.
+    /// Raft log files of a metadata server are corrupt.
     LogDamaged = "log-damaged", Jrn, Warn;
-    /// That log is whole again.
+    /// The corrupt Raft log of a metadata server was repaired.
     LogWhole = "log-whole", Jrn, Info;
-    /// Metadata servers hold different states.
+    /// The states of the metadata servers have diverged.
     MdsDiffer = "mds-differ", Jrn, Err;
-    /// An operator had a command skipped.
+    /// An operator skipped a command in the Raft log.
     Skipped = "skipped", Jrn, Err;
-    /// A chunk server has started.
+    /// A chunk server started.
     CsStarted = "cs-started", Cs, Info;
-    /// A chunk server does not answer.
+    /// A chunk server is not responding.
     CsSilent = "cs-silent", Cs, Warn;
-    /// It has not for so long that its copies are made anew.
+    /// A chunk server has been unreachable for so long that its chunks are being re-replicated.
     CsOffline = "cs-offline", Cs, Warn;
-    /// It answers again.
+    /// A chunk server is responding again.
     CsBack = "cs-back", Cs, Info;
-    /// A chunk server gives up its copies, stays after all, or was dropped.
+    /// A chunk server is being drained, was returned to service, or was removed.
     CsRelease = "cs-release", Cs, Info;
-    /// A disk has failed, and its chunk server with it.
+    /// A chunk server failed because its disk failed.
     CsFailed = "cs-failed", Cs, Err;
-    /// A chunk server was damaged while it was down.
+    /// The store of a chunk server was corrupted while the server was down.
     CsDamaged = "cs-damaged", Cs, Warn;
     /// A chunk server runs on an older copy of its store; its replicas are checked and repaired.
     CsRestored = "cs-restored", Cs, Warn;
     /// A second process with the id of a running chunk server was refused.
     CsDuplicate = "cs-duplicate", Cs, Err;
-    /// The disk of a chunk server takes much longer than others.
+    /// The disk of a chunk server is much slower than the others.
     CsSlow = "cs-slow", Cs, Warn;
-    /// It does not any more.
+    /// The disk of a chunk server is no longer slow.
     CsSwift = "cs-swift", Cs, Info;
-    /// A chunk server has no room for further copies.
+    /// A chunk server has no free space for new replicas.
     CsFull = "cs-full", Cs, Warn;
-    /// It has room again.
+    /// A full chunk server has free space again.
     CsRoom = "cs-room", Cs, Info;
-    /// Damaged blocks were found and mended.
+    /// Corrupt blocks were found and repaired.
     Mended = "mended", Cs, Warn;
-    /// A copy holds something wrong, and another one takes its place.
+    /// A replica has incorrect content and is being replaced.
     CopyGivenUp = "copy-given-up", Cs, Warn;
-    /// Copies differ, and none is known to be right.
+    /// The replicas of a chunk differ, and none is known to be correct.
     CopiesDiffer = "copies-differ", Cs, Err;
-    /// Data is lost, unless a server comes back that has it.
+    /// Data is lost, unless a server that holds it comes back.
     Lost = "lost", Cs, Err;
-    /// A look at everything that is stored begins or ends.
+    /// A full scrub started or finished.
     Scrub = "scrub", Cs, Info;
-    /// Chunks go on without some of their copies.
+    /// Replicas were dropped, and their chunks continue in a degraded state.
     CopiesDropped = "copies-dropped", Mds, Warn;
-    /// Chunks lack copies, which are made anew.
+    /// Degraded chunks are being re-replicated.
     Repair = "repair", Mds, Warn;
-    /// Chunks lack copies, and no chunk server can take them.
+    /// Chunks are degraded, and no chunk server can take new replicas of them.
     RepairStuck = "repair-stuck", Mds, Warn;
-    /// All chunks have their copies again.
+    /// All chunks are fully replicated again.
     Repaired = "repaired", Mds, Info;
-    /// So many hosts are away that nothing is made anew for it.
+    /// Recovery is suspended because too many hosts are offline.
     Failed = "failed", Mds, Err;
-    /// Enough of them are back.
+    /// Recovery resumed because enough hosts are back online.
     FailedOver = "failed-over", Mds, Info;
-    /// The cluster fills up.
+    /// The cluster is low on free space.
     SpaceLow = "space-low", Mds, Warn;
-    /// It has space again.
+    /// The cluster has enough free space again.
     SpaceBack = "space-back", Mds, Info;
-    /// A file could not grow: too few chunk servers have room.
+    /// A file could not grow because too few chunk servers have free space.
     NoRoom = "no-room", Mds, Err;
     /// A takeover or background job keeps failing.
     TaskFailing = "task-failing", Mds, Warn;
-    /// It no longer fails.
+    /// A failing takeover or background job has recovered.
     TaskRecovered = "task-recovered", Mds, Info;
-    /// A client said where a file ends before it may.
+    /// A file size reported by a client was ignored because a truncated range had not been zeroed yet.
     EndIgnored = "end-ignored", Clnt, Warn;
-    /// An operator has ended the session of a client.
+    /// An operator terminated the session of a client.
     Revoked = "revoked", Clnt, Warn;
-    /// The password was changed, or a change of it has ended.
+    /// A change of the cluster password started or finished.
     Password = "password", Auth, Info;
-    /// A host has got a key.
+    /// A key was issued to a host.
     KeyGiven = "key-given", Auth, Info;
-    /// A host was shut out by an operator.
+    /// An operator revoked the key of a host.
     HostOut = "host-out", Auth, Info;
-    /// Somebody was refused.
+    /// A connection or an authentication attempt was rejected.
     Refused = "refused", Auth, Warn;
-    /// A metadata server cannot give keys.
+    /// A metadata server cannot issue keys.
     NoKeys = "no-keys", Auth, Err;
     /// A setting was changed.
     Setting = "setting", Mds, Info;
-    /// Something else; told by another version of the program.
+    /// An event of a kind that this version does not know.
     Other = "other", Mds, Info;
 }
 
 impl Kind {
-    /// As it is stored and asked for.
+    /// The name used in the event log and in filters.
     pub fn name(self) -> &'static str {
         self.facts().0
     }
-    /// Where it comes from.
     pub fn source(self) -> Source {
         self.facts().1
     }
-    /// How much it matters.
     pub fn severity(self) -> Severity {
         self.facts().2
     }
-    /// What it says, in a sentence.
+    /// A one-sentence description for users.
     pub fn meaning(self) -> &'static str {
         self.facts().3.trim()
     }
-    /// The kind of that name.
+    /// Returns the kind with the given name, if any.
     pub fn named(name: &str) -> Option<Kind> {
         Kind::ALL.iter().copied().find(|k| k.name() == name)
     }
@@ -198,26 +197,26 @@ impl Display for Kind {
     }
 }
 
-/// An event as it is kept. `about` names a server or host; it holds no blank, or nothing at all.
+/// Formats an event for storage. `about` names a server or host; it may be empty and must not contain spaces.
 pub fn line(kind: Kind, about: impl Display, text: impl Display) -> String {
     let about = about.to_string();
     let blank = if about.is_empty() { "" } else { " " };
     format!("{kind}{blank}{about}\t{text}")
 }
 
-/// What a line says.
+/// The parts of a stored event line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Said<'a> {
-    /// Kind.
     pub kind: Kind,
-    /// Server or host that it is about; may be empty.
+    /// The server or host that the event concerns; may be empty.
     pub about: &'a str,
-    /// The sentence.
+    /// The human-readable message.
     pub text: &'a str,
 }
 
-/// Words of events that are sentences alone, and their kinds. The state writes some itself when it applies a command: all metadata
-/// servers must then write the same bytes, whatever their versions. Others are from before there were kinds.
+/// Phrases that identify the kind of an event stored without a kind prefix. The state machine writes some of these
+/// while applying a command, so their text cannot change: metadata servers of all versions must write the same bytes.
+/// The others were written by versions that had no kinds.
 const SENTENCES: &[(&str, Kind)] = &[
     ("LOST: ", Kind::Lost),
     ("writes after record", Kind::Lost),
@@ -235,7 +234,7 @@ const SENTENCES: &[(&str, Kind)] = &[
     (" was shut out", Kind::HostOut),
 ];
 
-/// Reads a line; total.
+/// Parses a stored event line. Never fails: an unrecognized line gets [`Kind::Other`].
 pub fn read(line: &str) -> Said<'_> {
     if let Some((head, text)) = line.split_once('\t') {
         let (name, about) = head.split_once(' ').unwrap_or((head, ""));
@@ -252,9 +251,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_lead_to_their_kinds_and_fit_into_a_line() {
+    fn every_kind_round_trips_through_a_line() {
         for kind in Kind::ALL.iter().copied() {
-            assert_eq!(Kind::named(kind.name()), Some(kind), "two kinds have one name");
+            assert_eq!(Kind::named(kind.name()), Some(kind), "two kinds have the same name");
             for about in ["", "1026"] {
                 let kept = line(kind, about, "it happened\tso");
                 assert_eq!(read(&kept), Said { kind, about, text: "it happened\tso" });
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_other_versions_say_is_read() {
+    fn events_of_other_versions_are_parsed() {
         let newer = read("disk-hot 1026\tthe disk is hot");
         assert_eq!((newer.kind, newer.about, newer.text), (Kind::Other, "1026", "the disk is hot"));
         let older = "chunk server 1027 holds nothing any more and was dropped";

@@ -1,4 +1,4 @@
-//! The frame: 64 bytes in front of every message on a stream. Format page: `docs/internals/formats/frame.md`.
+//! The 64-byte frame header that precedes every message on a stream. See `docs/internals/formats/frame.md`.
 //!
 //! `header | body (CRC in the header) | payload (one CRC32C per block, in the body)`.
 
@@ -7,24 +7,24 @@ use core::mem::offset_of;
 use zerocopy::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Bytes of a frame header.
+/// The size of a frame header in bytes.
 pub const FRAME_HEADER_LEN: usize = 64;
 /// Longest body accepted, in bytes.
 pub const BODY_MAX: u32 = 80 << 20;
 /// Longest payload accepted, in bytes.
 pub const PAYLOAD_MAX: u32 = 17 << 20;
 const MAGIC: u32 = 0x5057_4631; // "PWF1"
-/// Version this program speaks.
+/// The frame format version that this program uses.
 pub const FRAME_VERSION: u16 = 1;
 
 /// Decoded frame header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
-    /// Kind of the body.
+    /// Identifies the message type of the body.
     pub opcode: u16,
-    /// Bytes of body.
+    /// The body length in bytes.
     pub body_len: u32,
-    /// Bytes of payload.
+    /// The payload length in bytes.
     pub payload_len: u32,
     /// CRC32C of the body.
     pub body_crc: u32,
@@ -49,7 +49,7 @@ struct Raw {
 const _: () = assert!(size_of::<Raw>() == FRAME_HEADER_LEN);
 
 impl FrameHeader {
-    /// The 64 bytes.
+    /// Encodes the header, including its CRC.
     pub fn encode(&self) -> [u8; FRAME_HEADER_LEN] {
         let mut raw = Raw {
             magic: MAGIC.into(),
@@ -68,7 +68,7 @@ impl FrameHeader {
         raw.crc = checksum::crc32c(raw.as_bytes()).into();
         zerocopy::transmute!(raw)
     }
-    /// Reads a header; checks everything that does not need the body.
+    /// Decodes a header and validates everything that can be checked without the body.
     pub fn decode(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
         let raw = Raw::ref_from_prefix(bytes).map_err(|_| DecodeError::Short)?.0;
         if raw.magic.get() != MAGIC {

@@ -5,7 +5,7 @@ use crate::jobs::Job;
 use serde::{Deserialize, Serialize};
 use types::{CsId, Incarnation};
 
-/// A message about health.
+/// A health query, reply or report.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum HealthMsg {
     /// Client → MDS; needs no session.
@@ -33,16 +33,16 @@ pub struct DiskReport {
     pub owned: u64,
     /// Bytes of capacity that it could add if it were alone on the disk.
     pub growable: u64,
-    /// It has refused a write for lack of space and has not gained space since.
+    /// The server has rejected a write for lack of space and has not gained space since.
     pub out_of_space: bool,
 }
 
-/// What the leader knows about space and about work that keeps failing.
+/// The leader's view of free space and of tasks that keep failing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Health {
-    /// Bytes that files can still take, as `df` shows them.
+    /// Bytes still available to files, as shown by `df`.
     pub allocatable_free: u64,
-    /// Bytes that files could take in all.
+    /// Total bytes available to files, used or not.
     pub allocatable_total: u64,
     /// Set if new chunks cannot be placed.
     pub shortage: Option<Shortage>,
@@ -55,13 +55,13 @@ pub struct Health {
 /// Too few chunk servers can take a new chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Shortage {
-    /// It concerns the layout of the root directory, and not only files with a layout of their own.
+    /// The shortage affects the layout of the root directory, not only files with their own layout.
     pub default_layout: bool,
-    /// The tier that the layout asks for.
+    /// The tier that the layout requires.
     pub tier: u8,
-    /// Servers that a new chunk needs.
+    /// The number of servers that a new chunk needs.
     pub needed: u8,
-    /// Servers that can take one.
+    /// The number of servers that can take a new chunk.
     pub found: u8,
 }
 
@@ -69,7 +69,7 @@ pub struct Shortage {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Task {
-    /// Making the replicas of a chunk equal after a failure. Its file cannot be used meanwhile.
+    /// Reconciling the replicas of a chunk after a failure. The file is unavailable meanwhile.
     Takeover,
     /// A background job.
     Job(Job),
@@ -87,8 +87,7 @@ impl Task {
 /// A task that keeps failing.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Failing {
-    /// The kind of task.
     pub task: Task,
-    /// A sentence that names the oldest case and its cause.
+    /// Describes the oldest failing instance and its cause.
     pub detail: String,
 }

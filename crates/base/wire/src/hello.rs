@@ -1,4 +1,4 @@
-//! The first message of a connection, in both directions.
+//! The handshake message that each side sends first on a connection.
 
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, Incarnation, NodeId};
@@ -7,7 +7,7 @@ use types::{ClusterId, Incarnation, NodeId};
 pub const PROTOCOL_MIN: u16 = 2;
 /// Highest protocol version understood.
 pub const PROTOCOL_MAX: u16 = 2;
-/// Incompatible features this program knows; a peer that sets another bit is refused.
+/// The incompatible feature bits that this program knows. A peer that sets any other bit is rejected.
 pub const INCOMPAT_KNOWN: u64 = 0;
 
 /// Optional protocol features: the bits of [`Hello::compat`]. A peer closes the connection on a message that it cannot
@@ -18,7 +18,8 @@ pub struct Features(pub u64);
 impl Features {
     /// What the first release advertises.
     pub const NONE: Features = Features(0);
-    /// As leader, the sender commits a lease floor before it gives a revoked writer's file to another session.
+    /// As leader, the sender commits a lower bound on lease epochs before it gives a revoked writer's file to another
+    /// session.
     pub const LEASE_RECLAIM: Features = Features(1 << 7);
     /// Registration detects restored and cloned chunk servers.
     pub const STORE_LINEAGE: Features = Features(1 << 3);
@@ -26,15 +27,14 @@ impl Features {
     pub const HEALTH: Features = Features(1 << 4);
     /// [`crate::DataCtl::Backlogged`].
     pub const BACKLOG: Features = Features(1 << 6);
-    /// Every feature of this program.
+    /// All features that this program supports.
     pub const SUPPORTED: Features =
         Features::LEASE_RECLAIM.union(Features::STORE_LINEAGE).union(Features::HEALTH).union(Features::BACKLOG);
 
-    /// Both sets together.
     pub const fn union(self, other: Features) -> Features {
         Features(self.0 | other.0)
     }
-    /// Whether all of `other` are in this set.
+    /// Whether this set includes every feature of `other`.
     pub const fn contains(self, other: Features) -> bool {
         self.0 & other.0 == other.0
     }
@@ -43,41 +43,39 @@ impl Features {
 /// How a connection is protected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Security {
-    /// Not at all: loopback only.
+    /// No authentication or encryption; for loopback only.
     None,
     /// Unix socket with peer credentials.
     Local,
-    /// TLS 1.3 identity and sealed frames; not spoken by this version.
+    /// TLS 1.3 identity and sealed frames. This version does not use this value.
     Sealed,
 }
 
-/// Who speaks, what it understands, and to which cluster it belongs.
+/// Identifies the sender, its cluster, and the protocol versions and features it supports.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Hello {
     /// Lowest protocol version.
     pub min: u16,
     /// Highest protocol version.
     pub max: u16,
-    /// Features that may be ignored.
+    /// Optional features, which the peer may ignore.
     pub compat: u64,
-    /// Features that must be understood.
+    /// Features that the peer must support.
     pub incompat: u64,
-    /// The cluster, or 0 when the sender does not know it yet (a client finding it by name).
+    /// The cluster id, or 0 if the sender does not know it yet (a client that looks the cluster up by name).
     pub cluster: ClusterId,
     /// The cluster's name.
     pub name: String,
-    /// The sender.
     pub node: NodeId,
-    /// Its life.
     pub incarnation: Incarnation,
-    /// Protection the sender uses.
+    /// The protection that the sender uses.
     pub security: Security,
-    /// Where it stands: host, rack, row, room; empty = unknown.
+    /// The sender's location (host, rack, row, room); empty if unknown.
     pub location: String,
 }
 
 impl Hello {
-    /// A Hello with this program's versions and features.
+    /// Creates a `Hello` with this program's versions and features.
     pub fn new(cluster: ClusterId, name: &str, node: NodeId, incarnation: Incarnation) -> Hello {
         Hello {
             min: PROTOCOL_MIN,
@@ -96,17 +94,20 @@ impl Hello {
     pub fn features(&self) -> Features {
         Features(self.compat)
     }
-    /// May we speak with the sender of `self`? Otherwise a sentence that names both sides' versions.
+    /// Checks that the peer that sent `self` is compatible with `mine`. The error describes the mismatch from both
+    /// sides.
     pub fn accept(&self, mine: &Hello) -> Result<(), String> {
         if self.min > PROTOCOL_MAX || self.max < PROTOCOL_MIN {
             return Err(format!(
-                "{} speaks protocol {} to {}, this program {PROTOCOL_MIN} to {PROTOCOL_MAX}: update the older one",
+                "incompatible protocol version: {} supports versions {} to {}, this program supports \
+                 {PROTOCOL_MIN} to {PROTOCOL_MAX}; upgrade the older one",
                 self.node, self.min, self.max
             ));
         }
         if self.incompat & !INCOMPAT_KNOWN != 0 {
             return Err(format!(
-                "{} needs features {:#x} (protocol {}), this program knows {INCOMPAT_KNOWN:#x} (protocol {PROTOCOL_MAX}): update it",
+                "unsupported protocol features: {} requires {:#x} (protocol {}), this program supports \
+                 {INCOMPAT_KNOWN:#x} (protocol {PROTOCOL_MAX}); upgrade this program",
                 self.node, self.incompat, self.max
             ));
         }
@@ -120,7 +121,10 @@ impl Hello {
             ));
         }
         if self.security != mine.security {
-            return Err(format!("{} uses security mode {:?}, this side {:?}", self.node, self.security, mine.security));
+            return Err(format!(
+                "security mode mismatch: {} uses {:?}, this side uses {:?}",
+                self.node, self.security, mine.security
+            ));
         }
         Ok(())
     }

@@ -1,241 +1,218 @@
-//! Messages about damage: who else has a chunk, content by its checksum, digests of copies, and what a chunk server has
-//! found and mended.
+//! Messages for scrubbing and repair: locating the other replicas of a chunk, fetching blocks by checksum, comparing
+//! digests, and reporting corruption.
 
 use crate::load::Vitals;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, Member, Seq};
 
-/// What a chunk server has found since it started, and how far it has looked.
+/// A chunk server's scrub progress, and its corruption counters since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Integrity {
-    /// Blocks read and compared.
+    /// Blocks read and verified against their checksums.
     pub checked: u64,
-    /// Blocks of the data area and the journal that were not what they should be.
+    /// Corrupt blocks found in the data area and the journal.
     pub found: u64,
-    /// Of these, put right with content from another server.
+    /// Corrupt blocks that were repaired from another replica.
     pub mended: u64,
-    /// Of these, overwritten by clients or dropped with their copy before that.
+    /// Corrupt blocks that were overwritten by a client, or deleted with their replica, before they could be repaired.
     pub overtaken: u64,
-    /// Blocks that no server has any more, at the moment.
+    /// Blocks that are currently unrecoverable because no server has them intact.
     pub lost: u64,
-    /// Blocks that are being looked for, at the moment.
+    /// Blocks that are currently awaiting repair.
     pub pending: u64,
-    /// Blocks and structures (leaves, superblocks, headers, journal batches) written again from memory.
+    /// Blocks and structures (leaves, superblocks, headers, journal batches) that were rewritten from memory.
     pub rewritten: u64,
-    /// Blocks that were right when they were read once more.
+    /// Blocks that failed verification once but were correct when read again.
     pub transient: u64,
-    /// Copies that call themselves unclean because of what was found.
+    /// Replicas that marked themselves unclean because of corruption.
     pub given_up: u64,
-    /// Chunks whose copies were compared by digest.
+    /// Chunks whose replicas were compared by digest.
     pub compared: u64,
-    /// Of these, chunks whose copies differed.
+    /// Compared chunks whose replicas differed.
     pub differing: u64,
-    /// Complete looks at the whole disk since its folder was made.
+    /// Full scrubs completed since the store was created.
     pub passes: u64,
-    /// How much of the look under way is done, in thousandths.
+    /// Progress of the current scrub, in thousandths.
     pub done: u16,
-    /// The look under way was asked for by this number; 0 = it is a usual one.
+    /// The number of the manual scrub in progress, or 0 for a background scrub.
     pub asked: u64,
-    /// The last look that was asked for and is complete.
+    /// The number of the last completed manual scrub.
     pub run: u64,
 }
 
-/// Where a copy stands, as far as comparing content needs it.
+/// Identifies a replica and its newest record. Replicas at the same position must have the same content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Standing {
-    /// Which copy.
     pub copy: CopyId,
-    /// Epoch of its newest record.
+    /// The lease epoch of the newest record.
     pub written: LeaseEpoch,
-    /// Its newest record.
+    /// The sequence number of the newest record.
     pub last: Seq,
 }
 
-/// What a look at the copy of one chunk that a client asked for has come to.
+/// The progress and result of a client-requested scrub of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ChunkLook {
-    /// Life of the server. The next one begins the look anew.
+    /// The incarnation of the server. The scrub starts over if the server restarts.
     pub life: Incarnation,
-    /// Which copy stands here; NONE = none.
+    /// The replica on this server, or `NONE`.
     pub copy: CopyId,
-    /// The server looks at many already: ask again.
+    /// The server is busy with other scrubs. The client should retry.
     pub queued: bool,
-    /// Everything was read, and it is known what becomes of all that was found.
+    /// All blocks were read, and the outcome for each corrupt block is known.
     pub ended: bool,
-    /// The copy does not count (unclean, damaged, being filled), or is gone.
+    /// The replica is unclean, corrupt, still joining, or no longer exists.
     pub given_up: bool,
-    /// Blocks read and compared.
+    /// Blocks read and verified against their checksums.
     pub checked: u64,
-    /// Damaged blocks of the data area and the journal.
+    /// Corrupt blocks found in the data area and the journal.
     pub found: u64,
-    /// Of these, put right with content from another server.
+    /// Corrupt blocks that were repaired from another replica.
     pub mended: u64,
-    /// Of these, overwritten or dropped before that.
+    /// Corrupt blocks that were overwritten or deleted before they could be repaired.
     pub overtaken: u64,
-    /// Of these, had by nobody.
+    /// Corrupt blocks that no server has intact.
     pub lost: u64,
-    /// Of these, being looked for.
+    /// Corrupt blocks that are still awaiting repair.
     pub pending: u64,
-    /// Compared with the other members by digest.
+    /// The result of comparing digests with the other members.
     pub compared: Compared,
 }
-/// Whether copies of one chunk hold the same.
+/// The result of comparing the replicas of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Compared {
-    /// Not yet known.
+    /// The comparison has not finished.
     #[default]
     Open,
-    /// They do.
+    /// The replicas are identical.
     Same,
-    /// They do not; what follows is an event.
+    /// The replicas differ. The consequences are reported as an event.
     Differ,
-    /// Another member compares, or there is none.
+    /// Another member runs the comparison, or there is no other member.
     Elsewhere,
-    /// Somebody writes, or a member did not answer.
+    /// The replicas could not be compared because a client is writing or a member did not reply.
     NotNow,
 }
 
-/// About damage, without bytes.
+/// Integrity messages that carry no payload.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Care {
-    /// CS → MDS: what was found, and news for the event log. Answer: Heard.
+    /// CS → MDS: scrub counters and new events for the event log. The reply is `ReportAck`.
     Report {
-        /// Who.
         cs: CsId,
-        /// This life.
         incarnation: Incarnation,
-        /// Counts and progress.
         integrity: Integrity,
-        /// (number, text), ascending; sent again until they are heard.
+        /// (number, text) in ascending order. Each event is resent until it is acknowledged.
         news: Vec<(u64, String)>,
     },
-    /// MDS → CS.
+    /// MDS → CS: the reply to `Report`.
     Heard {
-        /// For this life.
+        /// The incarnation of the chunk server that this reply is for.
         incarnation: Incarnation,
-        /// News up to here stand in the event log.
+        /// Events up to this number are in the event log.
         news: u64,
-        /// The newest look at everything that somebody asked for; 0 = none.
+        /// The number of the most recently requested manual scrub, or 0 if there is none.
         run: u64,
     },
-    /// CS → MDS: who are the members of these chunks? Answer: Members.
-    Whereabouts {
-        /// Who.
-        cs: CsId,
-        /// This life.
-        incarnation: Incarnation,
-        /// Which.
-        chunks: Vec<ChunkId>,
-    },
-    /// MDS → CS: by committed views. Chunks that exist no more are left out.
+    /// CS → MDS: requests the members of these chunks. The reply is `Members`.
+    Whereabouts { cs: CsId, incarnation: Incarnation, chunks: Vec<ChunkId> },
+    /// MDS → CS: the members according to the committed views. Chunks that no longer exist are omitted.
     Members {
-        /// For this life.
+        /// The incarnation of the chunk server that this reply is for.
         incarnation: Incarnation,
-        /// (chunk, its members).
         chunks: Vec<(ChunkId, Vec<Member>)>,
     },
-    /// Client → CS: bytes of this range came with checksums that they do not match. A hint.
+    /// Client → CS: data read from this range did not match its checksums. The server verifies the range itself.
     Doubt {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Byte offset.
+        /// Offset in bytes.
         offset: u32,
-        /// Bytes.
+        /// Length in bytes.
         length: u32,
     },
-    /// CS → CS: content for blocks with these checksums. Answer: [`MendMsg`].
+    /// CS → CS: requests blocks with the given checksums, for a repair. The reply is [`RepairReply`].
     Mend {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
-        /// (block within the chunk, CRC32C of the content wanted), ascending.
+        /// (block index within the chunk, CRC32C of the wanted content), in ascending order.
         blocks: Vec<(u32, u32)>,
     },
-    /// CS → CS: what do you hold of this chunk? Answer: Digests.
+    /// CS → CS: requests the digest of the receiver's replica. The reply is `DigestReply`.
     Digest {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
     },
-    /// CS → CS.
+    /// CS → CS: the reply to `GetDigest`.
     Digests {
-        /// Which chunk.
         chunk: ChunkId,
-        /// The request's.
+        /// Echoed from the request.
         id: u64,
-        /// Where the copy stands; None = it is not plain at the moment (absent, unclean, being filled, a tail).
+        /// `None` if the replica cannot be compared now: it is absent, unclean, joining, or has a tail.
         stands: Option<Standing>,
-        /// Digest of the checksums of all its blocks.
+        /// A digest of the checksums of all its blocks.
         digest: u64,
     },
-    /// MDS → MDS, to the leader: after entry `index` the whole state has this digest.
+    /// Follower → leader: the digest of the whole metadata state after applying entry `index`.
     State {
-        /// Entry of the log.
+        /// The Raft log index.
         index: u64,
         /// Digest of all rows.
         digest: u64,
     },
-    /// Leader → MDS: a majority has another digest there than you.
+    /// Leader → follower: the receiver's state digest at this index differs from the majority's.
     Differs {
-        /// Entry of the log.
+        /// The Raft log index.
         index: u64,
-        /// The majority's.
+        /// The digest that the majority has.
         digest: u64,
     },
-    /// MDS → MDS, to the leader: news for the event log.
-    News {
-        /// What happened.
-        text: String,
-    },
-    /// CS → CS: your copy, as it stood with this digest, differs from the others, which agree.
+    /// Follower → leader: an event to add to the event log.
+    News { text: String },
+    /// CS → CS: the receiver's replica differs from the others, which agree with each other.
     Outvoted {
-        /// Which chunk.
         chunk: ChunkId,
-        /// As the copy stood.
+        /// The position of the replica when it was compared.
         stands: Standing,
-        /// Its digest then.
+        /// The digest of the replica when it was compared.
         digest: u64,
     },
-    /// Client → CS: look at the copy of this chunk now, mend what is damaged, compare it with the others. The same again
-    /// begins nothing; a look that nobody asks for any more ends after a while. Answer: Inspected.
+    /// Client → CS: scrubs the replica of this chunk now, repairs corrupt blocks and compares it with the other
+    /// replicas. Repeating the request polls the same scrub, and a scrub that is no longer polled is abandoned after a
+    /// timeout. The reply is `ScrubProgress`.
     Inspect {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Echoed; the client's own for each look.
+        /// Chosen by the client for each scrub and echoed in the reply.
         id: u64,
     },
-    /// CS → client: how far it is.
+    /// CS → client: the reply to `ScrubChunk`.
     Inspected {
-        /// Which chunk.
         chunk: ChunkId,
-        /// The request's.
+        /// Echoed from the request.
         id: u64,
-        /// What it has come to.
         look: ChunkLook,
     },
-    /// MDS → MDS: you are no member of the group any more.
+    /// MDS → MDS: the receiver has been removed from the metadata cluster.
     Left,
-    /// MDS → MDS that leads: how it stands with the sender.
+    /// Follower → leader: the sender's resource usage.
     Vitals(Vitals),
 }
 
-/// Answer to [`Care::Mend`].
+/// The reply to [`IntegrityMsg::FetchBlocks`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MendMsg {
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// The request's.
+    /// Echoed from the request.
     pub id: u64,
-    /// Where the copy stands here; None = absent, unclean or being filled.
+    /// The position of the sender's replica, or `None` if it is absent, unclean or joining.
     pub stands: Option<Standing>,
-    /// Blocks that are here with the checksum asked for, ascending, in the order of the payload.
+    /// The indexes of the blocks in the payload, in ascending order. Each matches the requested checksum.
     pub given: Vec<u32>,
-    /// Blocks whose stored checksum is the one asked for, but which are damaged here too.
+    /// Blocks whose stored checksum is the requested one, but whose content is corrupt on the sender too.
     pub damaged: Vec<u32>,
-    /// The blocks given.
+    /// The content of `blocks`.
     #[serde(skip)]
     pub payload: Bytes,
 }

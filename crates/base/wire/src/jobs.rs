@@ -1,4 +1,4 @@
-//! What a cluster does in the background, as people see it.
+//! Background jobs and their progress, as shown to operators.
 
 use crate::settings::{PAUSED, Setting};
 use serde::{Deserialize, Serialize};
@@ -7,57 +7,55 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Job {
-    /// Copies are made that chunks lack, or that stand on servers that are offline.
+    /// Rebuilds replicas that are missing or are on offline servers.
     Replicate,
-    /// Copies leave servers that are released.
+    /// Moves replicas off servers that are being drained.
     Release,
-    /// Copies go to their tier, or out of a failure domain that they share.
+    /// Moves replicas to their file's tier, or out of a failure domain that they share.
     Relocate,
-    /// Copies go from fuller servers to emptier ones.
+    /// Moves replicas from fuller servers to emptier ones.
     Balance,
-    /// Copies beyond those that are wanted go.
+    /// Deletes surplus replicas.
     Trim,
-    /// Everything that is stored is read and compared with its checksums.
+    /// Reads all stored data and verifies its checksums.
     Scrub,
 }
 
 impl Job {
-    /// All of them.
     pub const ALL: [Job; 6] = [Job::Replicate, Job::Release, Job::Relocate, Job::Balance, Job::Trim, Job::Scrub];
 
-    /// As people call it.
+    /// The name used in commands and output.
     pub fn name(self) -> &'static str {
         ["replicate", "release", "relocate", "balance", "trim", "scrub"][self as usize]
     }
-    /// The setting that makes it rest.
+    /// The setting that pauses this job.
     pub fn paused(self) -> &'static Setting {
         &PAUSED[self as usize]
     }
 }
 
-/// How far a job is.
+/// The progress of a job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct JobReport {
-    /// Which.
     pub job: Job,
-    /// People have paused it.
+    /// An operator has paused the job.
     pub paused: bool,
-    /// Copies that are left to do; 0 where they are not counted.
+    /// Replicas left to process; 0 for jobs that do not count replicas.
     pub copies: u64,
-    /// Bytes that are left to do. Holes of files count.
+    /// Bytes left to process, including holes in sparse files.
     pub bytes: u64,
-    /// Of the copies, those for which no server has a place, or of which no member runs.
+    /// Remaining replicas for which there is no target server or no running source.
     pub stuck: u64,
-    /// Thousandths that are done since it began, or since this leader knows of it.
+    /// Progress in thousandths, since the job started or since the current leader learned of it.
     pub done: u64,
-    /// Bytes a second, lately.
+    /// Recent throughput in bytes per second.
     pub rate: u64,
-    /// Seconds that the rest takes at this pace; None = too early to tell, or it does not move.
+    /// Estimated seconds to completion, or `None` if it is too early to estimate or the job is stalled.
     pub eta: Option<u64>,
 }
 
 impl JobReport {
-    /// Is there anything left to do?
+    /// Whether any work remains.
     pub fn is_open(&self) -> bool {
         self.copies > 0 || self.bytes > 0
     }

@@ -1,5 +1,6 @@
-//! What crosses a socket or enters a log: the write header, frames, messages. Encoding and checking only; what a message
-//! means is decided in `core`.
+//! The data that is sent over sockets or written to logs: the write header, frames and messages.
+//!
+//! This crate only encodes and validates. The protocol logic is in the crates under `crates/core` and `crates/nodes`.
 #![forbid(unsafe_code)]
 
 pub mod data;
@@ -29,32 +30,25 @@ pub use server::{CsToMds, MdsToCs};
 pub use trust::TrustMsg;
 pub use write_header::{WRITE_HEADER_LEN, WRITE_HEADER_VERSION, WriteHeader, WriteKind, flags};
 
-/// Why bytes were refused. Each names what is wrong; none of them is worth a retry of the same bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Why decoding failed. Retrying with the same bytes cannot succeed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Fewer bytes than the format needs.
+    /// The input is shorter than the format requires.
+    #[error("unexpected end of data")]
     Short,
-    /// Not this format at all.
+    /// The magic number is wrong.
+    #[error("wrong magic number (not a pstorage frame or record)")]
     Magic,
-    /// A version this program does not know.
+    /// This program does not support the format version.
+    #[error("unsupported version {0} (this program supports {WRITE_HEADER_VERSION})")]
     Version(u16),
     /// The header's own checksum does not match.
+    #[error("header checksum mismatch")]
     HeaderCrc,
     /// The body's checksum does not match.
+    #[error("body checksum mismatch")]
     BodyCrc,
     /// A field holds a value that this version does not allow.
+    #[error("invalid value in field `{0}`")]
     Field(&'static str),
 }
-impl core::fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            DecodeError::Short => write!(f, "truncated"),
-            DecodeError::Magic => write!(f, "not a pstorage frame or record (wrong magic)"),
-            DecodeError::Version(v) => write!(f, "version {v}, this program speaks {WRITE_HEADER_VERSION}"),
-            DecodeError::HeaderCrc => write!(f, "damaged header (CRC)"),
-            DecodeError::BodyCrc => write!(f, "damaged body (CRC)"),
-            DecodeError::Field(x) => write!(f, "impossible value in field `{x}`"),
-        }
-    }
-}
-impl core::error::Error for DecodeError {}

@@ -1,78 +1,74 @@
-//! What a process has done in the last seconds, and how long that took: sums that travel with messages that are sent anyway.
+//! I/O load and latency statistics over the last few seconds. They are piggybacked on messages that are sent anyway.
 
 use serde::{Deserialize, Serialize};
 use types::Nanos;
 
-/// Seconds that sums are about, once a process has run for so long.
+/// The number of seconds that the totals cover, once the process has run that long.
 pub const SPAN: u64 = 20;
-/// The newest of them, by which it is judged how it stands now.
+/// The number of most recent seconds used to measure current latency.
 pub const RECENT: u64 = 3;
 const SLOTS: usize = SPAN as usize + 1;
 const SECOND: u64 = 1_000_000_000;
-/// Fewer operations than this have no 99th percentile worth the name.
+/// The 99th percentile is not reported for fewer operations than this.
 const SAMPLES: u32 = 50;
-/// Classes of times: eight for each doubling, up to a minute.
+/// The number of latency histogram buckets: eight per power of two, up to about a minute.
 const CLASSES: usize = 192;
 
-/// The class of a time in microseconds.
+/// Returns the histogram bucket for a latency in microseconds.
 fn class(took: u64) -> usize {
     let shift = (took | 8).ilog2() - 3;
     (shift as usize * 8 + (took >> shift) as usize).min(CLASSES - 1)
 }
-/// The time just above a class.
+/// Returns the exclusive upper bound of a bucket, in microseconds.
 fn class_end(class: usize) -> u64 {
     let shift = (class / 8).saturating_sub(1);
     ((class - shift * 8) as u64 + 1) << shift
 }
 
-/// Kinds of work.
+/// The kind of an I/O operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Work {
-    /// Bytes were read.
     Read,
-    /// Bytes were written.
     Write,
-    /// What was written was made durable.
     Flush,
 }
 
-/// Sums over whole seconds that are over. Times are microseconds.
+/// I/O totals over a window of completed seconds. Times are in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Load {
-    /// So many seconds; 0 = nothing is known yet.
+    /// The length of the window in seconds; 0 if there is no data yet.
     pub seconds: u64,
-    /// Reads that ended.
+    /// Completed reads.
     pub reads: u64,
-    /// Their bytes.
     pub read_bytes: u64,
-    /// Writes that ended.
+    /// Completed writes.
     pub writes: u64,
-    /// Their bytes.
     pub write_bytes: u64,
-    /// Flushes that ended.
+    /// Completed flushes.
     pub flushes: u64,
-    /// What all of these took together.
+    /// The sum of the latencies of all operations.
     pub waited: u64,
-    /// What the slowest one took.
+    /// The highest latency.
     pub slowest: u64,
-    /// Time in which at least one was under way; 0 where nobody looks.
+    /// The time during which at least one operation was in flight; 0 where this is not measured.
     pub busy: u64,
-    /// What one took on average in the last [`RECENT`] seconds; 0 = there was none.
+    /// The mean latency over the last [`RECENT_SECS`] seconds; 0 if there were no operations.
     pub recent: u64,
-    /// 99th percentiles in these seconds, of reads and writes and of flushes, up to an eighth too high; 0 = there were too few.
+    /// The 99th percentile latency over the last [`RECENT_SECS`] seconds, for reads and writes (index 0) and for
+    /// flushes (index 1). It may be up to an eighth too high, and is 0 if there were too few samples.
     pub p99: [u64; 2],
 }
 
 impl Load {
-    /// So many a second.
+    /// Converts a total over this window to a rate per second.
     pub fn rate(&self, sum: u64) -> f64 {
         sum as f64 / self.seconds.max(1) as f64
     }
-    /// What one took on average, in microseconds.
+    /// The mean latency in microseconds.
     pub fn average(&self) -> u64 {
         self.waited / (self.reads + self.writes + self.flushes).max(1)
     }
-    /// Both together, over the longer time.
+    /// Combines two loads. The result covers the longer of the two windows.
     pub fn and(self, o: Load) -> Load {
         Load {
             seconds: self.seconds.max(o.seconds),
@@ -90,19 +86,19 @@ impl Load {
     }
 }
 
-/// Collects them, a second in each place.
+/// Collects I/O statistics in a ring of one-second slots.
 #[derive(Clone, Debug)]
 pub struct Meter {
     slots: [Load; SLOTS],
-    /// How many took how long in the newest seconds, as [`Load::p99`] tells them apart.
+    /// Latency histograms for the most recent seconds, split by operation kind as in [`Load::p99`].
     times: Box<[[[u32; CLASSES]; 2]; RECENT as usize + 1]>,
-    /// The present second, and the first one.
+    /// The current second. `first` is the second in which the meter was created.
     second: u64,
     first: u64,
 }
 
 impl Meter {
-    /// Nothing was done before `now`.
+    /// Creates a meter that starts measuring at `now`.
     pub fn new(now: Nanos) -> Meter {
         let second = now.0 / SECOND;
         Meter { slots: [Load::default(); SLOTS], times: Box::new([[[0; _]; _]; _]), second, first: second }
@@ -119,7 +115,7 @@ impl Meter {
         }
         &mut self.slots[self.second as usize % SLOTS]
     }
-    /// Something has ended that took so long.
+    /// Records a completed operation and its latency.
     pub fn note(&mut self, now: Nanos, what: Work, bytes: u64, took: Nanos) {
         let took = took.0 / 1000;
         let s = self.slot(now);
@@ -132,11 +128,11 @@ impl Meter {
         s.slowest = s.slowest.max(took);
         self.times[(self.second % (RECENT + 1)) as usize][usize::from(what == Work::Flush)][class(took)] += 1;
     }
-    /// For so long something was under way.
+    /// Records `time` during which at least one operation was in flight.
     pub fn was_busy(&mut self, now: Nanos, time: Nanos) {
         self.slot(now).busy += time.0 / 1000;
     }
-    /// The sums.
+    /// Returns the totals over the completed seconds of the window.
     pub fn load(&mut self, now: Nanos) -> Load {
         self.slot(now);
         let begun = self.first.max(self.second.saturating_sub(SPAN));
@@ -158,18 +154,18 @@ impl Meter {
     }
 }
 
-/// How it stands with a metadata server, by its own word.
+/// Resource usage reported by a metadata server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Vitals {
-    /// Seconds that it has run.
+    /// Uptime in seconds.
     pub up: u64,
-    /// Processor time that it takes, thousandths of one processor.
+    /// CPU usage in thousandths of one CPU.
     pub cpu: u64,
-    /// Bytes of memory.
+    /// Memory usage in bytes.
     pub memory: u64,
-    /// Entries of the log applied a second.
+    /// Log entries applied per second.
     pub commits: u64,
-    /// What it asks of its disk.
+    /// The load on the server's disk.
     pub disk: Load,
 }
 
@@ -180,26 +176,26 @@ mod tests {
     const MS: Nanos = Nanos::from_millis(1);
 
     #[test]
-    fn sums_are_about_the_last_whole_seconds() {
+    fn totals_cover_the_last_completed_seconds() {
         let at = |ms: u64| Nanos::from_millis(5_500 + ms);
         let mut m = Meter::new(at(0));
         assert_eq!(m.load(at(0)), Load::default());
         m.note(at(100), Work::Write, 4096, MS);
-        assert_eq!(m.load(at(400)).writes, 0, "the second is not over");
+        assert_eq!(m.load(at(400)).writes, 0, "the current second must not be counted");
         m.note(at(600), Work::Read, 10, Nanos::from_millis(3));
         m.note(at(700), Work::Flush, 0, MS);
         let l = m.load(at(2_000));
         assert_eq!((l.seconds, l.writes, l.write_bytes, l.reads, l.read_bytes, l.flushes), (2, 1, 4096, 1, 10, 1));
         assert_eq!((l.slowest, l.average(), l.recent, l.rate(l.write_bytes)), (3000, 5000 / 3, 5000 / 3, 2048.0));
-        assert_eq!(m.load(at(4_400)).recent, 2000, "of the read and the flush");
-        // 20 s after the first second it is forgotten, and after a long silence everything is.
+        assert_eq!(m.load(at(4_400)).recent, 2000, "the mean of the read and the flush");
+        // The first second leaves the window after 20 s, and after a long idle period the window is empty.
         assert_eq!((m.load(at(20_400)).writes, m.load(at(20_600)).writes), (1, 0));
         assert_eq!(m.load(at(21_400)).reads, 1);
         assert_eq!(m.load(at(90_000)), Load { seconds: SPAN, ..Load::default() });
     }
 
     #[test]
-    fn the_99th_percentile_is_that_of_the_recent_seconds() {
+    fn p99_covers_only_the_recent_seconds() {
         for took in [0, 7, 8, 15, 16, 17, 1000, 123_456, 50_000_000] {
             assert!((took + 1..=took + took / 8 + 1).contains(&class_end(class(took))), "{took}");
         }

@@ -1,69 +1,67 @@
-//! Locks that programs set on files: fcntl(2) on ranges of bytes, flock(2) on whole files.
+//! Advisory file locks of applications: fcntl(2) byte-range locks and flock(2) whole-file locks.
 
 use serde::{Deserialize, Serialize};
 use types::SessionId;
 
-/// Behind the last byte that any file can have: the end of a lock on all there will ever be.
+/// The `end` of a lock that extends to the end of the file, however large the file grows.
 pub const TO_END: u64 = u64::MAX;
 
-/// Two ways to lock a file that know nothing of each other.
+/// The two kinds of advisory lock. Locks of different families never conflict.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Family {
-    /// fcntl(2): of a process or an open file, on a range of bytes.
+    /// fcntl(2) locks on a byte range, owned by a process or an open file description.
     Bytes,
-    /// flock(2): of an open file, on the whole.
+    /// flock(2) locks on the whole file, owned by an open file description.
     Whole,
 }
 
-/// What a lock keeps others from.
+/// Whether a lock is shared or exclusive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum LockKind {
-    /// From locks for writing.
+    /// Shared: conflicts only with write locks.
     Read,
-    /// From all locks.
+    /// Exclusive: conflicts with all locks.
     Write,
 }
 
 impl LockKind {
-    /// Can two owners not hold these on the same byte?
+    /// Whether locks of these kinds conflict when different owners request the same byte.
     pub fn conflicts(self, other: LockKind) -> bool {
         self == LockKind::Write || other == LockKind::Write
     }
 }
 
-/// Who holds a lock.
+/// The owner of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct LockOwner {
     /// The mount's session.
     pub session: SessionId,
-    /// What its kernel calls the process or the open file.
+    /// The kernel's lock owner id for the process or open file description.
     pub key: u64,
 }
 
-/// A lock, held or asked for.
+/// A lock that is held or requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Lock {
-    /// Whose.
     pub owner: LockOwner,
-    /// What.
     pub kind: LockKind,
-    /// First byte.
+    /// The first byte of the range.
     pub start: u64,
-    /// The byte behind the last one, or [`TO_END`].
+    /// The exclusive end of the range, or [`TO_END`].
     pub end: u64,
-    /// The process, for people and F_GETLK.
+    /// The process id, for display and for `F_GETLK`.
     pub pid: u32,
 }
 
-/// What came of asking for a lock.
+/// The result of a lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum LockAnswer {
-    /// It is held; of a mere question: it could be had.
+    /// The lock was granted or, for a test, could be granted.
     Held,
-    /// This one of somebody else stands in its way.
+    /// This lock of another owner conflicts with the request.
     Busy(Lock),
-    /// It is waited for.
+    /// The request is queued.
     Waits,
-    /// Whoever stands in its way waits, in the end, for its owner.
+    /// Waiting would deadlock: the holder of the conflicting lock waits, directly or indirectly, for the requester.
     Circle,
 }

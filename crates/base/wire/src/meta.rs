@@ -1,4 +1,4 @@
-//! Messages between clients and metadata servers: sessions, leases, names, views.
+//! Messages between clients and metadata servers: sessions, leases, namespace operations and views.
 
 use crate::load::Load;
 use crate::names::{Attr, MetaError, MetaOp, MetaOutcome};
@@ -9,529 +9,446 @@ use types::{
     ViewVer,
 };
 
-/// So long a front end may show what its kernel keeps after the sending of the last question that a leader answered.
+/// How long a front end may serve data from its kernel's page cache, counted from when it sent the last request that a
+/// leader replied to.
 pub const CONTACT: Nanos = Nanos::from_millis(2_500);
 
-/// Kinds of lease on a file.
+/// The kind of a lease on a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum LeaseKind {
-    /// None.
     #[default]
     None,
-    /// Many holders, all reading.
+    /// Allows reading and caching. Any number of clients can hold one.
     Read,
-    /// One holder, writing and reading.
+    /// Allows reading and writing. Only one client can hold it.
     Write,
-    /// Only wanted, never held: to write, be it through somebody who writes for all.
+    /// Requested but never held: the client wants to write, and accepts doing so through a write proxy.
     Shared,
 }
 
-/// A lease a client says it holds.
+/// A lease that a client claims to hold.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HeldLease {
-    /// Which file.
     pub ino: InodeId,
-    /// What kind.
     pub kind: LeaseKind,
-    /// Under which epoch.
     pub epoch: LeaseEpoch,
 }
 
-/// Attributes that an answer tells may be kept, and given to programs without asking again: for
-/// [`KEPT`](crate::names::KEPT) from the first sending of the question, longer with every later answer that says so too,
-/// and until they are to be forgotten.
+/// Permission to cache the attributes in a reply and serve them to applications without contacting the leader.
+///
+/// It lasts for [`ATTR_CACHE_TTL`](crate::names::ATTR_CACHE_TTL) from when the request was first sent, and each later
+/// reply with this permission extends it. An invalidation ends it early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Kept {
-    /// Who says so: the leader of this term.
+    /// The term of the leader that gives the permission.
     pub term: Term,
-    /// Times that the session was told to forget before this answer. One that comes behind a later demand says nothing.
+    /// The number of invalidations sent to the session before this reply. The permission is void if the client has
+    /// already received a later one.
     pub forgets: u64,
 }
 
-/// What a holder knows of a file's end; the record of the group follows it.
+/// A file's size and modification time according to its lease holder. The leader updates the inode from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FileEnd {
-    /// Which file.
     pub ino: InodeId,
-    /// Under which lease.
+    /// The epoch of the holder's lease.
     pub epoch: LeaseEpoch,
-    /// Length in bytes.
+    /// The file size in bytes.
     pub size: u64,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     pub mtime: i64,
-    /// Truncations so far; an end of another generation than the file's does not count.
+    /// The truncation generation. The report is ignored unless it matches the file's.
     pub truncate_gen: u32,
-    /// Zeros stand in the file's pending zero range, durable everywhere. A length past the start of such a range counts
-    /// only together with this.
+    /// The file's pending zero range has been zeroed durably on all members. A size beyond the start of that range is
+    /// accepted only with this flag.
     pub zeroed: bool,
 }
 
-/// One chunk of a granted file.
+/// One chunk of a leased file.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChunkGrant {
-    /// Place in the file, counted in chunks.
+    /// The index of the chunk within the file.
     pub index: u32,
-    /// Its id.
     pub chunk: ChunkId,
-    /// Who holds it.
     pub view: View,
-    /// Newest record, known to be in the hands of all members; None = ask ChunkState of all members first.
+    /// The newest record, if all members are known to have it. If `None`, the holder must first send `ChunkState` to
+    /// all members.
     pub last: Option<Seq>,
 }
 
-/// Every host of a view lost power, and the chunk went on from what was left. Of what was written before, records up to
-/// (`written`, `last`) are there and later ones are not.
+/// Records that every host of a view lost power and the chunk continued from the surviving data. Earlier records up to
+/// (`written`, `last`) survived; later ones were lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChunkLoss {
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// Epoch of the takeover that found it; every record of a higher one was written afterwards.
+    /// The epoch of the takeover that detected the loss. Records with a higher epoch were written afterwards.
     pub epoch: LeaseEpoch,
-    /// Epoch of the newest record left.
+    /// The epoch of the newest surviving record.
     pub written: LeaseEpoch,
-    /// Its number.
+    /// The sequence number of the newest surviving record.
     pub last: Seq,
 }
 
 impl ChunkLoss {
-    /// Is a record of this epoch and number gone?
+    /// Whether the record with this epoch and sequence number was lost.
     pub fn took(&self, record: (LeaseEpoch, Seq)) -> bool {
         record.0 < self.epoch && record > (self.written, self.last)
     }
 }
 
-/// A right to a file.
+/// Grants a lease on a file to one incarnation of a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Grant {
-    /// For this session.
     pub session: SessionId,
-    /// And this life of it.
     pub incarnation: Incarnation,
-    /// Which file.
     pub ino: InodeId,
-    /// What kind.
     pub kind: LeaseKind,
-    /// Its epoch, above every fence and every grant before it.
+    /// The lease epoch, which is higher than that of every earlier fence and grant.
     pub epoch: LeaseEpoch,
-    /// The file's attributes, up to date.
+    /// The file's current attributes.
     pub attr: Attr,
-    /// How it is laid out.
     pub layout: Layout,
-    /// The first chunks; more by Map.
+    /// The first chunks of the file. The client fetches the rest with `Map`.
     pub chunks: Vec<ChunkGrant>,
-    /// What was left of chunks when every host of a view had lost power.
+    /// Chunks that lost writes because every host of their view lost power.
     pub losses: Vec<ChunkLoss>,
-    /// Nobody else has held the file since the lease of this epoch was granted to this very session; its own epoch, if
-    /// somebody may have. For who holds that one or a later one, writes that were under way up to a chunk's `last` have
-    /// happened, and the others never will.
+    /// No other session has held the file since this session was granted the lease with this epoch. Equal to `epoch` if
+    /// another session may have held it. If the client held that lease or a later one, its in-flight writes up to a
+    /// chunk's `last` were applied, and the others never will be.
     pub unbroken: LeaseEpoch,
-    /// A Read lease of this very session whose place it takes, without a moment between them; NONE = none.
+    /// A read lease of this session that the grant upgrades without a gap, or `NONE`.
     pub replaces: LeaseEpoch,
-    /// Pending zero range, (start, end) in bytes within one chunk: nothing is written past its start before zeros stand
-    /// there.
+    /// The pending zero range as (start, end) in bytes, within one chunk. It must be zeroed before anything is written
+    /// beyond its start.
     pub zero: Option<(u64, u64)>,
-    /// For a steward: whose operations it may carry out, those that name this; NONE for everybody else.
+    /// For a write proxy, the share epoch that operations must name to be executed. `NONE` for other clients.
     pub share: LeaseEpoch,
 }
 
-/// Why a holder wants a member out.
+/// Why a lease holder wants a member dropped from a view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum DropReason {
-    /// It does not answer.
+    /// The member is not responding.
     Silent,
-    /// Its connection was reset and does not come back.
+    /// The connection to the member was reset and could not be re-established.
     Reset,
-    /// It refused with this.
+    /// The member rejected a request.
     Refused(crate::Refusal),
-    /// It has long not made durable what others have: the group knows whether its disk is slow.
+    /// The member lags far behind the others in making writes durable. The leader decides whether its disk is slow.
     Late,
 }
 
-/// One wish about a view.
+/// A requested change to a view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ViewWish {
-    /// Take this member out.
+    /// Removes this member.
     Drop(Member, DropReason),
-    /// The joiner has everything up to the barrier: make it a member.
+    /// Promotes the joining replica to a member. It has every record up to the join barrier.
     Add(Member),
-    /// The joiner cannot go on: cancel it.
+    /// Cancels the join, because the joining replica cannot make progress.
     Cancel(Member),
 }
 
-/// Client → MDS.
+/// Messages from a client to a metadata server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ToMds {
-    /// Open or resume a session and re-declare its leases. Answer: AttachOk, NotLeader, SessionGone.
+    /// Opens or resumes a session and declares the leases it holds. The reply is `AttachOk`, `NotLeader` or
+    /// `SessionGone`.
     Attach {
-        /// This life of the client.
         incarnation: Incarnation,
-        /// NONE = a new one.
+        /// `NONE` opens a new session.
         session: SessionId,
-        /// What it holds.
         held: Vec<HeldLease>,
-        /// Where files end that it wrote, as far as the group has not confirmed it: of leases held and of leases taken away.
+        /// File sizes that the leader has not confirmed yet, for files written under held or revoked leases.
         ends: Vec<FileEnd>,
-        /// Its kernel may keep pages under a lease.
+        /// The client's kernel may cache pages under a lease.
         may_cache: bool,
-        /// Does it go through others, or do others go through it?
+        /// The client's role in shared writing.
         sharing: Sharing,
-        /// Host, and what it is for, as people are told.
+        /// The client's host and purpose, for display.
         about: String,
-        /// Echoed.
+        /// Echoed in the reply.
         stamp: u64,
     },
-    /// Keep the session. Answer: RenewOk, SessionGone.
+    /// Renews the session. The reply is `RenewOk` or `SessionGone`.
     Renew {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// Where files end by now.
+        /// The current sizes of files being written.
         ends: Vec<FileEnd>,
-        /// What its programs wait for.
+        /// The I/O load and latency seen by the client's applications.
         load: Load,
-        /// Echoed.
+        /// Echoed in the reply.
         stamp: u64,
     },
-    /// End the session; everything is returned.
-    Detach {
-        /// Whose.
-        session: SessionId,
-        /// Its life.
-        incarnation: Incarnation,
-    },
-    /// A namespace operation, exactly once per (session, slot, seq). Answer: MetaOk.
+    /// Closes the session and returns all its leases.
+    Detach { session: SessionId, incarnation: Incarnation },
+    /// A namespace operation, executed exactly once per (session, slot, seq). The reply is `MetaOk`.
     Meta {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// 0..64.
+        /// The session slot, in 0..64.
         slot: u16,
-        /// Rises by one per operation of the slot.
+        /// Increases by one with each operation in the slot.
         seq: u32,
-        /// What to do.
         op: MetaOp,
-        /// Lease wanted on the file that the operation names or makes.
+        /// The lease to acquire on the file that the operation refers to or creates.
         want: LeaseKind,
     },
-    /// Chunks of a held file. Answer: Mapped.
+    /// Requests a range of the chunk map of a leased file. The reply is `Mapped`.
     Map {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// Which file.
         ino: InodeId,
-        /// Under which lease.
         epoch: LeaseEpoch,
-        /// First chunk index.
+        /// The index of the first chunk.
         first: u32,
-        /// How many.
+        /// The number of chunks.
         count: u32,
-        /// Create those that do not exist.
+        /// Whether to create chunks that do not exist.
         allocate: bool,
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
     },
-    /// Give a lease back, with nothing outstanding (L2). Answer: ReturnOk.
+    /// Returns a lease that has no I/O outstanding (rule L2). The reply is `ReturnOk`.
     Return {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// Which file.
         ino: InodeId,
-        /// Which lease.
         epoch: LeaseEpoch,
-        /// What stays (Write → Read); None = nothing.
+        /// The lease to retain: `Read` to downgrade a write lease, or `None`.
         keep: LeaseKind,
-        /// Where the file ends.
         end: Option<FileEnd>,
-        /// Per chunk written or checked: (chunk, last).
+        /// The newest record of each chunk that was written or checked under the lease.
         lasts: Vec<(ChunkId, Seq)>,
     },
-    /// Change views of held chunks. Answer: Record for each.
+    /// Requests changes to the views of leased chunks. The reply is a `ViewUpdate` for each.
     ViewChange {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// Which file.
         ino: InodeId,
-        /// Under which lease.
         epoch: LeaseEpoch,
-        /// (chunk, view version it is about, wish).
+        /// (chunk, view version that the request is based on, requested change).
         changes: Vec<(ChunkId, ViewVer, ViewWish)>,
     },
-    /// ChunkState of all members did not agree, or one did not answer: take this chunk over. Answer: Gone, later a grant.
-    Unsettled {
-        /// Whose.
-        session: SessionId,
-        /// Its life.
-        incarnation: Incarnation,
-        /// Which file.
-        ino: InodeId,
-        /// Under which lease.
-        epoch: LeaseEpoch,
-        /// Which chunk.
-        chunk: ChunkId,
-    },
-    /// Nothing is read or written any more under a lease of epoch ≤ `epoch` of this file. Answer: ReturnOk, once `end` is
-    /// committed.
+    /// Requests a takeover of a chunk because its members disagreed in their replies to `ChunkState`, or one did not
+    /// reply. The reply is `Revoke`, followed later by a new grant.
+    Unsettled { session: SessionId, incarnation: Incarnation, ino: InodeId, epoch: LeaseEpoch, chunk: ChunkId },
+    /// Confirms that the client has stopped all I/O on this file under leases up to `epoch`. The reply is `ReturnOk`,
+    /// sent once `end` is committed.
     GoneOk {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// Which file.
         ino: InodeId,
-        /// Up to where.
         epoch: LeaseEpoch,
-        /// Where the file ends: other chunks than the one that is taken over may have moved it.
+        /// The file size, which writes to chunks other than the one being taken over may have changed.
         end: Option<FileEnd>,
     },
-    /// What does the cluster look like? Answer: Status (from any MDS, as far as it knows).
+    /// Requests the cluster status. Any metadata server replies with `Status`, based on what it knows.
     Status {
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
     },
-    /// Look at everything that is stored, now. Answer: Scrubbing.
+    /// Starts a manual scrub of all stored data. The reply is `ScrubStarted`.
     Scrub {
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
     },
-    /// Which process has just died on this host, as its parent saw by wait().
+    /// Reports that a process on the sender's host has exited, as observed by its parent through wait(2).
     Death {
-        /// The dead.
         node: types::NodeId,
-        /// Its life; NONE = whichever.
+        /// The incarnation that exited; `NONE` matches any.
         incarnation: Incarnation,
     },
-    /// A lease that was recalled is on its way back: so much is still to be done for it. Answers every Recall.
+    /// Reports progress in returning a recalled lease. Sent in reply to every `Recall`.
     Leaving {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// Which file.
         ino: InodeId,
-        /// Which lease.
         epoch: LeaseEpoch,
-        /// Grows less while the client writes out what its programs were told; no unit.
+        /// A unitless measure of the remaining work. It decreases as the client writes back buffered data.
         left: u64,
     },
-    /// Answer to Tell.
+    /// The reply to `QueryFileEnd`.
     Told {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// The question's.
+        /// Echoed from the request.
         number: u64,
-        /// Where the file ends.
         end: FileEnd,
     },
-    /// Neither this client nor its kernel has the attributes any more that a Forget named.
+    /// Confirms that the client and its kernel have dropped the attributes named in an `InvalidateAttrs`.
     Forgot {
-        /// Whose.
         session: SessionId,
-        /// Its life.
         incarnation: Incarnation,
-        /// The Forget's.
+        /// Echoed from the request.
         term: Term,
-        /// The Forget's.
+        /// Echoed from the request.
         number: u64,
     },
-    /// What has happened? Answer: Events (from any MDS, as far as it knows).
+    /// Requests entries of the event log. Any metadata server replies with `Events`, based on what it knows.
     Events {
-        /// Echoed.
+        /// Echoed in the reply.
         id: u64,
-        /// Only later ones than the event of this number.
+        /// Only events with a higher sequence number are returned.
         after: u64,
-        /// The newest so many.
+        /// At most this many events are returned, preferring the newest.
         most: u32,
     },
 }
 
-/// MDS → client.
+/// Messages from a metadata server to a client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FromMds {
     /// The session is open.
     AttachOk {
-        /// Its id.
         session: SessionId,
-        /// Answers of lower terms are void from now on.
+        /// The client must ignore replies of lower terms from now on.
         term: Term,
-        /// Fences up to here are settled with this session.
+        /// The session has acknowledged every revocation with a fence up to this epoch.
         settled: LeaseEpoch,
-        /// Leases that it does not hold (any more).
+        /// Declared leases that the session does not hold.
         gone: Vec<HeldLease>,
-        /// Where servers are, and all metadata servers.
+        /// Addresses of chunk servers and of all metadata servers.
         servers: Vec<(NodeId, String)>,
-        /// The request's.
+        /// Echoed from the request.
         stamp: u64,
     },
-    /// The session lives on.
+    /// The session was renewed.
     RenewOk {
-        /// Term of the leader.
+        /// The leader's Raft term.
         term: Term,
-        /// Fences up to here are settled with this session.
+        /// The session has acknowledged every revocation with a fence up to this epoch.
         settled: LeaseEpoch,
-        /// Where servers are, and all metadata servers.
+        /// Addresses of chunk servers and of all metadata servers.
         servers: Vec<(NodeId, String)>,
-        /// Settings for clients that are not as usual.
+        /// Client settings that differ from their defaults, as (name, value).
         settings: Vec<(String, String)>,
-        /// The request's.
+        /// Echoed from the request.
         stamp: u64,
     },
-    /// This session is over: fenced, expired or unknown.
+    /// The session is fenced, expired or unknown.
     SessionGone {
-        /// Which.
         session: SessionId,
-        /// Term of the leader that says so. One of an older term than the client knows may never have heard of the session.
+        /// The sender's term. A leader of an older term than the client has seen may simply not know the session yet.
         term: Term,
     },
-    /// Ask that one.
+    /// The sender is not the leader. The request should be retried at `leader`.
     NotLeader {
-        /// Who leads, as far as known.
+        /// The leader, if the sender knows it.
         leader: Option<MdsId>,
-        /// All metadata servers that it knows.
+        /// All metadata servers that the sender knows, with their addresses.
         mds: Vec<(MdsId, String)>,
     },
-    /// A namespace operation is done.
+    /// The result of a namespace operation.
     MetaOk {
-        /// Of this session.
         session: SessionId,
-        /// The request's.
+        /// Echoed from the request.
         slot: u16,
-        /// The request's.
+        /// Echoed from the request.
         seq: u32,
-        /// What came of it.
         outcome: Result<MetaOutcome, MetaError>,
-        /// The lease asked for.
+        /// The requested lease, if it was granted immediately.
         grant: Option<Grant>,
-        /// What it [tells](crate::names::told) may be kept.
+        /// Set if the client may cache the [returned attributes](crate::names::cacheable_inodes).
         kept: Option<Kept>,
     },
-    /// A lease asked for comes later than its operation.
+    /// Grants a lease that was not available when its operation completed.
     Grant(Grant),
-    /// Chunks.
+    /// The reply to `Map`.
     Mapped {
-        /// Which file.
         ino: InodeId,
-        /// Under which lease.
         epoch: LeaseEpoch,
-        /// The request's.
+        /// Echoed from the request.
         id: u64,
-        /// Those that exist; or why not.
+        /// The requested chunks that exist.
         chunks: Result<Vec<ChunkGrant>, MetaError>,
     },
-    /// Give it back, or down to `keep`.
+    /// Requests that the client return a lease, or downgrade it to `keep`.
     Recall {
-        /// Which file.
         ino: InodeId,
-        /// Which lease.
         epoch: LeaseEpoch,
-        /// The most that may stay.
+        /// The strongest lease that the client may retain.
         keep: LeaseKind,
     },
-    /// It is back.
-    ReturnOk {
-        /// Which file.
-        ino: InodeId,
-        /// Which lease.
-        epoch: LeaseEpoch,
-    },
-    /// The lease was taken away. Answer: GoneOk.
+    /// Confirms that a lease was returned.
+    ReturnOk { ino: InodeId, epoch: LeaseEpoch },
+    /// Revokes a lease. The reply is `RevokeAck`.
     Gone {
-        /// Which file.
         ino: InodeId,
-        /// Leases up to here.
+        /// All leases up to this epoch are revoked.
         epoch: LeaseEpoch,
     },
-    /// The view of a chunk, committed.
+    /// The committed view of a chunk.
     Record {
-        /// Which file.
         ino: InodeId,
-        /// For the holder under this lease.
+        /// The epoch of the lease whose holder this is for.
         epoch: LeaseEpoch,
-        /// Which chunk.
         chunk: ChunkId,
-        /// Its view now.
         view: View,
     },
     /// This chunk server is known to be dead.
-    Down {
-        /// Which.
-        cs: CsId,
-    },
-    /// This inode has lost its last name and is kept for the session, which forgets it when it has it open no more; at
-    /// once if it does not, unless an operation that may have made or kept it is still unanswered. Repeated with Renew.
-    Nameless {
-        /// Which.
-        ino: InodeId,
-    },
-    /// Answer to Scrub: every chunk server looks at all it has under this number.
+    Down { cs: CsId },
+    /// The inode has lost its last link and is retained as an orphan for the session. The client releases it with
+    /// [`MetaOp::Forget`] on the last close. If the inode is not open, the client releases it immediately, unless an
+    /// operation that may have created or retained it is still in flight. Repeated on each renewal.
+    Nameless { ino: InodeId },
+    /// The reply to `Scrub`: every chunk server will scrub all its data.
     Scrubbing {
-        /// The request's.
+        /// Echoed from the request.
         id: u64,
-        /// Number of the look.
+        /// The number assigned to the scrub.
         run: u64,
     },
-    /// Answer to Status.
+    /// The reply to `Status`.
     Status {
-        /// The request's.
+        /// Echoed from the request.
         id: u64,
-        /// The report.
         report: Box<crate::status::ClusterReport>,
     },
-    /// How far does the file go by now? To a steward, which keeps its lease. Answer: Told.
+    /// Requests the current file size from a write proxy, which retains its lease. The reply is `FileEndReply`.
     Tell {
-        /// Which file.
         ino: InodeId,
-        /// Which lease.
         epoch: LeaseEpoch,
-        /// Echoed.
+        /// Echoed in the reply.
         number: u64,
     },
-    /// This file is written by several: whoever wants to goes through this client. To a steward with `share` NONE: it is not,
-    /// or not through this one.
+    /// The file has several writers, and all writes must go through the given write proxy. When sent to a proxy with
+    /// `share` set to `NONE`, it means that the file is not shared, or not through that proxy.
     Shared {
-        /// Which file.
         ino: InodeId,
-        /// To be named with every operation; above every grant before it.
+        /// The share epoch, which every operation must name. It is higher than the epoch of every earlier grant.
         share: LeaseEpoch,
-        /// Who writes for all.
+        /// The write proxy.
         steward: Incarnation,
-        /// Where that one can be reached ("host:port").
+        /// The address of the write proxy, as `host:port`.
         addr: String,
-        /// The file's attributes; it is at least so long.
+        /// The file's attributes. The size is a lower bound.
         attr: Attr,
-        /// How it is laid out.
         layout: Layout,
-        /// Chunks of higher ids are made later.
+        /// Chunks with higher ids are created after this message.
         chunks: ChunkId,
     },
-    /// A lock that was waited for is held. The session asks again now and then (Waiting), so this need not arrive.
+    /// A queued lock request was granted. The message may be lost, because the client also polls with
+    /// [`MetaOp::Waiting`].
     Locked {
-        /// Number of the wait.
+        /// Identifies the lock wait within the session.
         number: u64,
     },
-    /// Attributes that this session may keep are about to change: it keeps them no more. Answer: Forgot.
+    /// Attributes that the session may have cached are about to change, so it must drop them. The reply is
+    /// `InvalidateAck`.
     Forget {
-        /// Term of the leader.
+        /// The leader's Raft term.
         term: Term,
-        /// Counts them, in this term and for this session.
+        /// Numbers the invalidations sent to this session in this term.
         number: u64,
-        /// Whose.
         inos: Vec<InodeId>,
     },
-    /// Answer to Events.
+    /// The reply to `Events`.
     Events {
-        /// The request's.
+        /// Echoed from the request.
         id: u64,
-        /// The answer is the leader's.
+        /// The reply comes from the leader.
         current: bool,
         /// Oldest first.
         events: Vec<crate::status::EventReport>,

@@ -1,4 +1,4 @@
-//! A message of any kind, and its frame.
+//! The top-level message type, and its encoding into frames.
 
 use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
@@ -14,20 +14,20 @@ use crate::{DecodeError, WRITE_HEADER_LEN, WriteHeader, WriteKind};
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
-/// Everything that crosses a link.
+/// Any message that is sent over a link.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Msg {
-    /// First on a connection.
+    /// The first message on a connection.
     Hello(Box<Hello>),
-    /// Holder → CS.
+    /// Lease holder → CS.
     Write(WriteMsg),
-    /// Holder → CS → CS.
+    /// Lease holder → CS → CS.
     Relay(Box<RelayMsg>),
-    /// CS → holder: bytes read.
+    /// CS → lease holder: the reply to a read.
     Read(DataMsg),
-    /// CS → CS: bytes copied.
+    /// CS → CS: data for a join, merge or replacement.
     Copy(DataMsg),
-    /// About copies, without bytes.
+    /// Replica requests and replies without a payload.
     Data(DataCtl),
     /// Client → MDS.
     ToMds(ToMds),
@@ -39,24 +39,24 @@ pub enum Msg {
     MdsToCs(MdsToCs),
     /// MDS → MDS.
     Raft(Box<RaftMessage>),
-    /// About damage.
+    /// Scrubbing and repair, without a payload.
     Care(Care),
-    /// CS → CS: content by its checksum.
+    /// CS → CS: blocks requested by checksum for a repair.
     Mend(MendMsg),
-    /// Between sharers of a file and whoever writes it for them.
+    /// Between the shared writers of a file and their write proxy.
     Share(ShareMsg),
-    /// About who belongs to the cluster. Connections deal with it themselves.
+    /// Authentication and key management. The link layer handles these itself.
     Trust(TrustMsg),
-    /// About space and failing tasks.
+    /// Free space and failing tasks.
     Health(HealthMsg),
 }
 
-/// A frame ready to be sent: head (frame header and body) and payload, without a copy of the payload.
+/// A frame ready to be sent. The payload is shared with the message rather than copied.
 #[derive(Clone, Debug)]
 pub struct Encoded {
-    /// Frame header and body.
+    /// The frame header and the body.
     pub head: Bytes,
-    /// Payload; may be empty.
+    /// May be empty.
     pub payload: Bytes,
 }
 
@@ -80,7 +80,7 @@ mod opcode {
 }
 
 impl Msg {
-    /// Frames the message.
+    /// Encodes the message as a frame.
     pub fn encode(&self) -> Encoded {
         match self {
             Msg::Hello(m) => plain(opcode::HELLO, m, Bytes::new()),
@@ -102,8 +102,9 @@ impl Msg {
         }
     }
 
-    /// Reads the message behind a frame header. `body` and `payload` have the lengths that `header` names. Checks the
-    /// body's CRC; checksums of payload blocks are checked by whoever stores or uses them.
+    /// Decodes the message that follows a frame header. `body` and `payload` must have the lengths given in `header`.
+    ///
+    /// This verifies the body's CRC. The checksums of payload blocks are verified by the code that stores or uses them.
     pub fn decode(header: &FrameHeader, body: &[u8], payload: Bytes) -> Result<Msg, DecodeError> {
         if body.len() != header.body_len as usize || payload.len() != header.payload_len as usize {
             return Err(DecodeError::Short);
@@ -143,8 +144,8 @@ impl Msg {
         })
     }
 
-    /// Is it about the cluster itself (its servers, its password) rather than about files? A host whose key is for clients only
-    /// may not send it.
+    /// Whether the message administers the cluster (its servers or its password) rather than accessing files. A host
+    /// with a client-only key may not send it.
     pub fn is_for_operators(&self) -> bool {
         match self {
             Msg::ToMds(ToMds::Meta { op, .. }) => op.is_for_operators(),
@@ -165,19 +166,19 @@ impl Msg {
         }
     }
 
-    /// Reads one whole frame from contiguous bytes; for tests, tools and the simulator.
+    /// Decodes a complete frame. Used by tests, tools and the simulator.
     pub fn decode_frame(frame: &Encoded) -> Result<Msg, DecodeError> {
         let header = FrameHeader::decode(&frame.head)?;
         Msg::decode(&header, &frame.head[FRAME_HEADER_LEN..], frame.payload.clone())
     }
 }
 
-/// Room for the frame header, and `m` behind it.
+/// Returns a buffer with space reserved for the frame header, followed by the encoding of `m`.
 fn head<T: Serialize>(m: &T) -> Vec<u8> {
-    // Enough for what is sent most often: the head of a short write, and everything smaller.
+    // The capacity covers the most frequent messages: the head of a small write, and anything shorter.
     let mut head = Vec::with_capacity(FRAME_HEADER_LEN + WRITE_HEADER_LEN + 16);
     head.resize(FRAME_HEADER_LEN, 0);
-    postcard::to_extend(m, head).expect("messages hold nothing that postcard cannot encode")
+    postcard::to_extend(m, head).expect("all message types are serializable with postcard")
 }
 
 fn plain<T: Serialize>(opcode: u16, m: &T, payload: Bytes) -> Encoded {
@@ -194,8 +195,8 @@ fn finish(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
     let body = &head[FRAME_HEADER_LEN..];
     let header = FrameHeader {
         opcode,
-        body_len: u32::try_from(body.len()).expect("bodies are bounded far below 4 GiB"),
-        payload_len: u32::try_from(payload.len()).expect("payloads are bounded far below 4 GiB"),
+        body_len: u32::try_from(body.len()).expect("the body size is limited to far less than 4 GiB"),
+        payload_len: u32::try_from(payload.len()).expect("the payload size is limited to far less than 4 GiB"),
         body_crc: checksum::crc32c(body),
     };
     head[..FRAME_HEADER_LEN].copy_from_slice(&header.encode());
@@ -231,7 +232,7 @@ fn decode_relay(body: &[u8], payload: Bytes) -> Result<RelayMsg, DecodeError> {
     let ((holder, onward), rest): ((_, Vec<_>), _) =
         postcard::take_from_bytes(body).map_err(|_| DecodeError::Field("body"))?;
     if onward.len() > RelayMsg::ONWARD_MAX {
-        return Err(DecodeError::Field("members to relay to"));
+        return Err(DecodeError::Field("relay chain"));
     }
     Ok(RelayMsg { write: decode_write(rest, payload)?, holder, onward })
 }

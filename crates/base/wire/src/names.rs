@@ -1,65 +1,54 @@
-//! Namespace operations and what comes of them. Every operation that changes something is committed through the log with
-//! its time stamped by the leader.
+//! Namespace operations and their results. Every modifying operation is committed through the Raft log, with a
+//! timestamp assigned by the leader.
 
 use crate::locks::{Family, Lock, LockAnswer, LockOwner};
 use crate::trust::Secret;
 use serde::{Deserialize, Serialize};
 use types::{InodeId, Layout, LayoutChange, LeaseEpoch, Nanos, SessionId};
 
-/// Kinds of inode.
+/// The type of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum FileKind {
-    /// Regular file.
     File,
-    /// Directory.
     Dir,
-    /// Symbolic link.
     Symlink,
-    /// Named pipe.
     Fifo,
-    /// Character device.
     CharDev,
-    /// Block device.
     BlockDev,
-    /// Socket.
     Socket,
 }
 
-/// Attributes of an inode. Times are nanoseconds since 1970.
+/// The attributes of an inode. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Attr {
-    /// Which inode.
     pub ino: InodeId,
-    /// What it is.
     pub kind: FileKind,
-    /// Permission bits, 0o7777.
+    /// Permission bits (mask 0o7777).
     pub mode: u16,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// Names it has.
+    /// The number of hard links.
     pub nlink: u32,
-    /// Length in bytes.
+    /// The size in bytes.
     pub size: u64,
-    /// Device number of device files.
+    /// The device number, for device files.
     pub rdev: u64,
-    /// Last access.
+    /// The time of the last access.
     pub atime: i64,
-    /// Last change of content.
+    /// The time of the last content change.
     pub mtime: i64,
-    /// Last change of the inode.
+    /// The time of the last inode change.
     pub ctime: i64,
-    /// Birth.
+    /// The creation time.
     pub btime: i64,
-    /// Truncations so far.
+    /// The number of times the file has been truncated.
     pub truncate_gen: u32,
-    /// Generation, for handles.
+    /// The inode generation, for file handles.
     pub generation: u32,
 }
 
 impl Attr {
-    /// Of something new: one name, nothing in it, no time set.
+    /// Returns the attributes of a new, empty inode with one link and all timestamps zero.
     pub fn new(ino: InodeId, kind: FileKind, mode: u16) -> Attr {
         Attr {
             ino,
@@ -80,74 +69,70 @@ impl Attr {
     }
 }
 
-/// A time to set.
+/// The new value of a timestamp.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SetTime {
-    /// The leader's clock when it takes the operation.
+    /// The leader's clock when it accepts the operation.
     Now,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     At(i64),
 }
 
-/// Attributes to change; None = leave. The time of the inode's last change moves in any case. A new owner or group takes
-/// set-user-ID, and set-group-ID where the group may execute, from a regular file unless a mode comes along.
+/// The attributes to change; `None` leaves a field unchanged. The ctime is always updated.
+///
+/// Unless `mode` is also set, changing the owner or group of a regular file clears its set-user-ID bit, and its
+/// set-group-ID bit if it is group-executable.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SetAttr {
     /// Permission bits.
     pub mode: Option<u16>,
-    /// Owner.
     pub uid: Option<u32>,
-    /// Group.
     pub gid: Option<u32>,
-    /// Access time.
     pub atime: Option<SetTime>,
-    /// Modification time.
     pub mtime: Option<SetTime>,
-    /// Somebody without privileges wrote: take set-user-ID, and set-group-ID where the group may execute, from a regular
-    /// file.
+    /// Set after a write by an unprivileged user. Clears the set-user-ID bit of a regular file, and its set-group-ID
+    /// bit if it is group-executable.
     pub clear_privileges: bool,
-    /// Length; only growth (a hole at the end) and files without chunks past the new end. See also
-    /// [`MetaOp::Truncate`].
+    /// The new size. This can only extend the file with a hole, or shrink a file that has no chunks beyond the new
+    /// size. See also [`MetaOp::Truncate`].
     pub size: Option<u64>,
 }
 
-/// What a new inode starts with.
+/// The initial attributes of a new inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NewInode {
     /// Permission bits.
     pub mode: u16,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// Modification time to set; None = now.
+    /// The modification time; `None` means the current time.
     pub mtime: Option<i64>,
-    /// Mode and group exactly as given. Otherwise a set-group-ID directory gives its group to everything made in it, and
-    /// the bit to directories.
+    /// Use the mode and group exactly as given. Otherwise, inodes created in a set-group-ID directory inherit its
+    /// group, and subdirectories also inherit the bit.
     pub exact: bool,
 }
 
 /// What a rename does when the new name exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum RenameMode {
-    /// What it named loses that name.
+    /// Replaces the existing entry.
     #[default]
     Replace,
-    /// Fail.
+    /// Fails with [`MetaError::Exists`].
     NoReplace,
-    /// The two names swap what they name; both must exist.
+    /// Atomically exchanges the two entries, which must both exist.
     Exchange,
 }
 
-/// What setting an extended attribute does when the name exists, or does not.
+/// Whether setting an extended attribute may create it, replace it, or both.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum XattrMode {
-    /// Make it or replace it.
+    /// Creates or replaces the attribute.
     #[default]
     Either,
-    /// Fail if it exists.
+    /// Fails if the attribute exists.
     Create,
-    /// Fail if it does not.
+    /// Fails if the attribute does not exist.
     Replace,
 }
 
@@ -155,371 +140,257 @@ pub enum XattrMode {
 pub const XATTR_NAME_MAX: usize = 255;
 /// Longest value of an extended attribute, in bytes.
 pub const XATTR_VALUE_MAX: usize = 64 << 10;
-/// Most bytes of all names and values of the extended attributes of one inode.
+/// The maximum total size in bytes of the names and values of one inode's extended attributes.
 pub const XATTR_ALL_MAX: usize = 256 << 10;
-/// Most bytes of all names of the extended attributes of one inode, one more for each: what a list may hold on Linux.
+/// The maximum total size in bytes of the names of one inode's extended attributes, counting a terminator for each.
+/// This is the limit of listxattr(2) on Linux.
 pub const XATTR_LIST_MAX: usize = 64 << 10;
 
-/// A namespace operation.
+/// An operation executed by the metadata service. Each variant names the [`MetaOutcome`] that it returns.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MetaOp {
-    /// Find a name. Outcome: Attr.
-    Lookup {
-        /// Directory.
-        parent: InodeId,
-        /// Name.
-        name: Vec<u8>,
-    },
-    /// Attributes. Outcome: Attr.
-    Getattr {
-        /// Inode.
-        ino: InodeId,
-    },
-    /// The directory that a directory stands in; of the root, itself. Outcome: Attr.
-    Parent {
-        /// Directory.
-        ino: InodeId,
-    },
-    /// Names after `after` in byte order, as many as fit into about 256 KiB. Outcome: Names.
+    /// Looks up a name in a directory. Returns `Attr`.
+    Lookup { parent: InodeId, name: Vec<u8> },
+    /// Reads the attributes of an inode. Returns `Attr`.
+    Getattr { ino: InodeId },
+    /// Looks up the parent of a directory. The root is its own parent. Returns `Attr`.
+    Parent { ino: InodeId },
+    /// Lists the entries after `after` in byte order, up to about 256 KiB. Returns `Names`.
     Readdir {
-        /// Directory.
         ino: InodeId,
-        /// Exclusive start; empty = from the beginning.
+        /// The name to resume after; empty to start at the beginning.
         after: Vec<u8>,
-        /// Most entries to return.
+        /// The maximum number of entries to return.
         limit: u32,
     },
-    /// Body of a file that is kept in the inode, or target of a symlink. Outcome: Body.
-    ReadBody {
-        /// Inode.
-        ino: InodeId,
-    },
-    /// Open for a lease. Outcome: Attr.
-    Open {
-        /// Inode.
-        ino: InodeId,
-    },
-    /// Create a regular file. Outcome: Attr. `body` ≤ 2 KiB stays in the inode.
+    /// Reads the inline data of a file or the target of a symbolic link. Returns `Body`.
+    ReadBody { ino: InodeId },
+    /// Opens a file in order to acquire a lease. Returns `Attr`.
+    Open { ino: InodeId },
+    /// Creates a regular file. Returns `Attr`.
     Create {
-        /// Directory.
         parent: InodeId,
-        /// Name.
         name: Vec<u8>,
-        /// Attributes.
         new: NewInode,
-        /// Content, when small.
+        /// Initial content of up to 2 KiB, stored inline in the inode.
         body: Option<Vec<u8>>,
-        /// Other than inherited.
+        /// Overrides the layout inherited from the directory.
         layout: Option<Layout>,
-        /// Fail if it exists (otherwise the existing file is returned).
+        /// Fail if the name exists. Otherwise the existing file is returned.
         exclusive: bool,
     },
-    /// Create a directory. Outcome: Attr.
-    Mkdir {
-        /// Directory.
-        parent: InodeId,
-        /// Name.
-        name: Vec<u8>,
-        /// Attributes.
-        new: NewInode,
-    },
-    /// Create a symlink. Outcome: Attr.
-    Symlink {
-        /// Directory.
-        parent: InodeId,
-        /// Name.
-        name: Vec<u8>,
-        /// Attributes.
-        new: NewInode,
-        /// Where it points.
-        target: Vec<u8>,
-    },
-    /// Create an inode of any kind but directory and symbolic link. Outcome: Attr.
+    /// Creates a directory. Returns `Attr`.
+    Mkdir { parent: InodeId, name: Vec<u8>, new: NewInode },
+    /// Creates a symbolic link. Returns `Attr`.
+    Symlink { parent: InodeId, name: Vec<u8>, new: NewInode, target: Vec<u8> },
+    /// Creates an inode of any type other than a directory or symbolic link. Returns `Attr`.
     Mknod {
-        /// Directory.
         parent: InodeId,
-        /// Name.
         name: Vec<u8>,
-        /// Attributes.
         new: NewInode,
-        /// What it is.
         kind: FileKind,
-        /// Device number; kept for device files only.
+        /// The device number, stored for device files only.
         rdev: u64,
     },
-    /// Create a regular file without a name, kept for the asking session until it forgets it or links it. Outcome: Attr.
+    /// Creates an unnamed regular file, which is retained until the calling session links or forgets it. Returns
+    /// `Attr`.
     Tmpfile {
-        /// Directory whose layout and group it inherits.
+        /// The directory from which the file inherits its layout and group.
         parent: InodeId,
-        /// Attributes.
         new: NewInode,
-        /// Other than inherited.
+        /// Overrides the layout inherited from the directory.
         layout: Option<Layout>,
     },
-    /// Another name for a file. One without any name can be given one by a session that it is kept for. Outcome: Attr.
-    Link {
-        /// File.
-        ino: InodeId,
-        /// Directory.
-        parent: InodeId,
-        /// Name.
-        name: Vec<u8>,
-    },
-    /// Remove a name of anything but a directory. Outcome: Removed.
+    /// Creates a hard link. An orphan can be linked only by a session that it is retained for. Returns `Attr`.
+    Link { ino: InodeId, parent: InodeId, name: Vec<u8> },
+    /// Removes a directory entry that is not itself a directory. Returns `Removed`.
     Unlink {
-        /// Directory.
         parent: InodeId,
-        /// Name.
         name: Vec<u8>,
-        /// The asking session may have it open: if that was the last name, the inode is kept for it until [`MetaOp::Forget`].
+        /// The calling session may have the file open. If this was the last link, the inode is retained as an orphan
+        /// until [`MetaOp::Forget`].
         keep: bool,
     },
-    /// The asking session has this inode, which has no name, open no more. The same again does nothing. Outcome: Done.
-    Forget {
-        /// Inode.
-        ino: InodeId,
-    },
-    /// Remove an empty directory. Outcome: Done.
-    Rmdir {
-        /// Directory.
-        parent: InodeId,
-        /// Name.
-        name: Vec<u8>,
-    },
-    /// Rename. Two names of one inode: nothing happens. Outcome: Removed.
+    /// Releases an orphan that the calling session no longer has open. Idempotent. Returns `Done`.
+    Forget { ino: InodeId },
+    /// Removes an empty directory. Returns `Done`.
+    Rmdir { parent: InodeId, name: Vec<u8> },
+    /// Renames an entry. Does nothing if both names refer to the same inode. Returns `Removed`.
     Rename {
-        /// From directory.
         parent: InodeId,
-        /// From name.
         name: Vec<u8>,
-        /// To directory.
         to_parent: InodeId,
-        /// To name.
         to_name: Vec<u8>,
-        /// What happens when the new name exists.
         mode: RenameMode,
-        /// The asking session may have the inode open that loses its last name: see Unlink.
+        /// The calling session may have the replaced inode open; see `Unlink`.
         keep: bool,
     },
-    /// Change attributes. Outcome: Attr.
-    Setattr {
-        /// Inode.
-        ino: InodeId,
-        /// What.
-        set: SetAttr,
-    },
-    /// Set where a file ends, down or up. Only for the holder of the W lease, with nothing outstanding past `size`. Chunks
-    /// wholly past a lower end leave the map; what the last chunk keeps past it becomes the file's pending zero range,
-    /// and nothing may be written past its start before zeros stand there. Outcome: Attr.
+    /// Changes attributes. Returns `Attr`.
+    Setattr { ino: InodeId, set: SetAttr },
+    /// Shrinks or extends a file. The caller must hold the write lease and have no I/O outstanding beyond `size`.
+    ///
+    /// Chunks entirely beyond the new size are removed. The data that the last chunk still holds beyond it becomes the
+    /// file's pending zero range, which must be zeroed before anything is written beyond its start. Returns `Attr`.
     Truncate {
-        /// File.
         ino: InodeId,
-        /// Length.
         size: u64,
-        /// Under which lease; otherwise NotHeld.
+        /// The epoch of the write lease. The operation fails with `NotHeld` if that lease is no longer held.
         epoch: LeaseEpoch,
-        /// Where the file ended before, as the holder knows it.
+        /// The previous file size according to the lease holder.
         end: u64,
-        /// The pending zero range, if there is one, has been zeroed, and that is durable everywhere.
+        /// The pending zero range, if any, has been zeroed durably on all members.
         zeroed: bool,
     },
-    /// The content of a file without chunks, at most 2 KiB, goes into the inode; its length is the file's. Only for the
-    /// holder of the W lease. Outcome: Attr.
+    /// Stores up to 2 KiB as the inline data of a file without chunks, and sets the file size to its length. The caller
+    /// must hold the write lease. Returns `Attr`.
     SetBody {
-        /// File.
         ino: InodeId,
-        /// Content.
         body: Vec<u8>,
-        /// Modification time by the holder's clock, never falling; None = the leader's.
+        /// The modification time by the lease holder's clock, which never moves backwards; `None` uses the leader's
+        /// clock.
         mtime: Option<i64>,
-        /// Under which lease; otherwise NotHeld.
+        /// The epoch of the write lease. The operation fails with `NotHeld` if that lease is no longer held.
         epoch: LeaseEpoch,
     },
-    /// The content that stood in the inode stands in chunks now, and was written there before this: the inode's copy goes,
-    /// its size stays. Only for the holder of the W lease. Outcome: Attr.
+    /// Discards the inline data of a file after it has been written to a chunk. The size is unchanged. The caller must
+    /// hold the write lease. Returns `Attr`.
     Unbody {
-        /// File.
         ino: InodeId,
-        /// Under which lease; otherwise NotHeld.
+        /// The epoch of the write lease. The operation fails with `NotHeld` if that lease is no longer held.
         epoch: LeaseEpoch,
     },
-    /// Set an extended attribute. Outcome: Done.
+    /// Sets an extended attribute. Returns `Done`.
     Setxattr {
-        /// Inode.
         ino: InodeId,
-        /// Name, 1 to 255 bytes without NUL.
+        /// 1 to 255 bytes, without NUL.
         name: Vec<u8>,
-        /// Value, at most 64 KiB.
+        /// At most 64 KiB.
         value: Vec<u8>,
-        /// What happens when the name exists, or does not.
         mode: XattrMode,
     },
-    /// Value of an extended attribute. Outcome: Body.
-    Getxattr {
-        /// Inode.
-        ino: InodeId,
-        /// Name.
-        name: Vec<u8>,
-    },
-    /// Names of all extended attributes. Outcome: List.
-    Listxattr {
-        /// Inode.
-        ino: InodeId,
-    },
-    /// Remove an extended attribute. Outcome: Done.
-    Removexattr {
-        /// Inode.
-        ino: InodeId,
-        /// Name.
-        name: Vec<u8>,
-    },
-    /// How much there is and how much is free. Outcome: Statfs.
+    /// Reads an extended attribute. Returns `Body`.
+    Getxattr { ino: InodeId, name: Vec<u8> },
+    /// Lists the names of all extended attributes. Returns `List`.
+    Listxattr { ino: InodeId },
+    /// Removes an extended attribute. Returns `Done`.
+    Removexattr { ino: InodeId, name: Vec<u8> },
+    /// Reads the total and free space. Returns `Statfs`.
     Statfs,
-    /// Change how a file is kept, or what is made in a directory from now on. Copies of a file come and go afterwards. The size
-    /// of its chunks stays once it has any. Outcome: Done.
+    /// Changes the layout of a file, or the layout that new inodes in a directory inherit. Replicas are added or
+    /// removed in the background. The chunk size of a file cannot change once it has chunks. Returns `Done`.
     SetLayout {
-        /// File or directory.
+        /// A file or directory.
         ino: InodeId,
-        /// What changes.
         change: LayoutChange,
     },
-    /// The whole record: attributes, layout, chunks and views. Outcome: Info.
-    Info {
-        /// Inode.
-        ino: InodeId,
-    },
-    /// A chunk server asks for an id, once, when its folder is made. Outcome: Cs.
+    /// Reads the attributes, layout, chunks and views of an inode. Returns `Info`.
+    Info { ino: InodeId },
+    /// Allocates an id for a chunk server, once, when its directory is created. Returns `Cs`.
     NewCs {
-        /// Drawn by the asker: the same nonce gets the same id.
+        /// A random number chosen by the caller. A retry with the same nonce gets the same id.
         nonce: u64,
     },
-    /// Set a lock, in the place of what its owner holds of these bytes. Outcome: Lock.
+    /// Acquires a lock, replacing any lock that its owner holds on the same bytes. Returns `Lock`.
     Lock {
-        /// File.
         ino: InodeId,
-        /// What sort of lock.
         family: Family,
-        /// It; of the session that asks.
+        /// The owner must belong to the calling session.
         lock: Lock,
-        /// It is waited for under this number, unless that cannot end. None = at once or not at all.
+        /// If set, a conflicting request is queued under this number, unless it would deadlock. If `None`, the request
+        /// does not block.
         wait: Option<u64>,
     },
-    /// Give up what an owner holds of these bytes. Outcome: Done.
+    /// Releases an owner's locks on a byte range. Returns `Done`.
     Unlock {
-        /// File.
         ino: InodeId,
-        /// What sort of lock.
         family: Family,
-        /// Whose; of the session that asks.
+        /// The owner must belong to the calling session.
         owner: LockOwner,
-        /// First byte.
+        /// The first byte of the range.
         start: u64,
-        /// The byte behind the last one.
+        /// The exclusive end of the range.
         end: u64,
     },
-    /// Wait no longer. Outcome: Lock: Waits, it was waited for and is not any more; Held, it is held by now.
+    /// Cancels a queued lock request. Returns `Lock`, with `Waits` if the request was cancelled or `Held` if it had
+    /// already been granted.
     Unwait {
-        /// File.
         ino: InodeId,
-        /// What sort of lock.
         family: Family,
-        /// Number of the wait.
+        /// Identifies the lock wait within the session.
         number: u64,
     },
-    /// Which lock is in the way of this one? Outcome: Lock: Busy or Held.
-    TestLock {
-        /// File.
-        ino: InodeId,
-        /// What sort of lock.
-        family: Family,
-        /// It.
-        lock: Lock,
-    },
-    /// Is it still waited for? Outcome: Lock: Waits or Held.
+    /// Tests for a conflicting lock. Returns `Lock`, with `Busy` or `Held`.
+    TestLock { ino: InodeId, family: Family, lock: Lock },
+    /// Polls a queued lock request. Returns `Lock`, with `Waits` or `Held`.
     Waiting {
-        /// File.
         ino: InodeId,
-        /// What sort of lock.
         family: Family,
-        /// Whose wait.
+        /// The session that queued the request.
         session: SessionId,
-        /// Number of the wait.
+        /// Identifies the lock wait within the session.
         number: u64,
     },
-    /// A metadata server asks for an id, once, when its folder is made; it is told everything as soon as it runs, and decides
-    /// when it has caught up. Outcome: Mds.
+    /// Allocates an id for a metadata server, once, when its directory is created. The server joins as a non-voting
+    /// member and can become a voter after it has caught up. Returns `Mds`.
     NewMds {
-        /// Drawn by the asker: the same nonce gets the same id.
+        /// A random number chosen by the caller. A retry with the same nonce gets the same id.
         nonce: u64,
-        /// Where its peers find it.
+        /// The address at which other metadata servers reach it.
         addr: String,
     },
-    /// A metadata server is to leave the group, for ever. Outcome: Done.
-    RmMds {
-        /// Which.
-        mds: types::MdsId,
-    },
-    /// A chunk server gives up all its copies to others and is dropped for ever when it has none left. Outcome: Done.
+    /// Permanently removes a metadata server from the cluster. Returns `Done`.
+    RmMds { mds: types::MdsId },
+    /// Drains a chunk server: its replicas move to other servers, and it is permanently removed once it is empty.
+    /// Returns `Done`.
     ReleaseCs {
-        /// Which.
         cs: types::CsId,
-        /// Also where the others could not take all its copies as things are.
+        /// Proceed even if the remaining servers cannot currently take all its replicas.
         force: bool,
     },
-    /// A chunk server that was to be released, or in maintenance, serves as any other. Outcome: Done.
-    KeepCs {
-        /// Which.
-        cs: types::CsId,
-    },
-    /// Another password and with it another authority: every certificate of the earlier one is worth nothing. Outcome: Done.
+    /// Returns a chunk server that is draining or in maintenance to normal service. Returns `Done`.
+    KeepCs { cs: types::CsId },
+    /// Replaces the cluster password and the certificate authority, which invalidates all certificates of the previous
+    /// authority. Returns `Done`.
     ChangePassword {
         /// The authority's key and certificate.
         authority: Secret,
-        /// What a proof of the password is compared with.
+        /// The record against which password proofs are verified.
         password: Secret,
     },
-    /// A host is shut out until it proves the password again. Outcome: Done.
+    /// Revokes a host's key. The host must authenticate with the password again. Returns `Done`.
     Revoke {
-        /// Its name, as in its certificate.
+        /// The host name, as it appears in the certificate.
         host: String,
     },
-    /// Settings that people have changed. Outcome: Settings.
+    /// Reads the settings that operators have changed. Returns `Settings`.
     Settings,
-    /// Change settings, all or none. Outcome: Settings.
+    /// Changes settings atomically. Returns `Settings`.
     Configure {
-        /// (name, value); an empty value = as usual.
+        /// (name, value) pairs. An empty value restores the default.
         changes: Vec<(String, String)>,
-        /// Only if nobody has changed any since this version; otherwise Changed.
+        /// If set, the operation fails with `Changed` unless the settings are still at this version.
         version: Option<u64>,
     },
-    /// A file, or what is made in a directory from now on, belongs on another group of disks. Copies follow in the background;
-    /// holders need not know. Outcome: Done.
+    /// Changes the storage tier of a file, or the tier that new inodes in a directory inherit. Replicas move in the
+    /// background, without involving lease holders. Returns `Done`.
     SetTier {
-        /// File or directory.
+        /// A file or directory.
         ino: InodeId,
-        /// Below [`types::TIERS`].
+        /// Less than [`types::TIERS`].
         tier: u8,
     },
-    /// A chunk server is expected to be away, and is waited for until KeepCs. Outcome: Done.
-    MaintainCs {
-        /// Which.
-        cs: types::CsId,
-    },
-    /// Whose programs hold locks on these files? Outcome: Lockers.
-    Lockers {
-        /// The files.
-        inos: Vec<InodeId>,
-    },
-    /// Another session ends as if it had expired, and its locks with it. The leader blocks it by a command of its own and
-    /// answers when that is committed; this operation never stands in the log. Outcome: Done.
-    EndSession {
-        /// Which.
-        session: SessionId,
-    },
+    /// Puts a chunk server into maintenance until `KeepCs`: the cluster waits for it to return when it is offline.
+    /// Returns `Done`.
+    MaintainCs { cs: types::CsId },
+    /// Lists the sessions that hold locks on these files. Returns `Lockers`.
+    Lockers { inos: Vec<InodeId> },
+    /// Terminates another session as if it had expired, releasing its locks. The leader blocks the session with a
+    /// separate command and replies when that is committed; this operation itself is never logged. Returns `Done`.
+    EndSession { session: SessionId },
 }
 
 impl MetaOp {
-    /// Does it change the state (and so go through the log)?
+    /// Whether the operation modifies the state and therefore goes through the Raft log.
     pub fn is_write(&self) -> bool {
         !matches!(
             self,
@@ -540,7 +411,7 @@ impl MetaOp {
                 | MetaOp::Settings
         )
     }
-    /// Is it about the cluster itself rather than about files?
+    /// Whether the operation administers the cluster rather than accessing files.
     pub fn is_for_operators(&self) -> bool {
         matches!(
             self,
@@ -559,7 +430,7 @@ impl MetaOp {
 }
 
 impl MetaOp {
-    /// Names the session that asks, where the operation says whose a lock is.
+    /// Sets the session of the lock owner in a lock operation to the calling session.
     pub fn asked_by(mut self, asker: SessionId) -> MetaOp {
         match &mut self {
             MetaOp::Lock { lock, .. } | MetaOp::TestLock { lock, .. } => lock.owner.session = asker,
@@ -571,213 +442,203 @@ impl MetaOp {
     }
 }
 
-/// How long attributes may be kept after the question was sent, by the asker's clock, unless a later answer makes it longer.
+/// How long a client may cache attributes, by its own clock, from when it sent the request. Later replies can extend
+/// this.
 pub const KEPT: Nanos = Nanos::from_secs(1);
 
-/// Inodes whose attributes an answer tells as they are now. Asker and asked must agree on it: what is kept here is what is
-/// asked back there.
+/// Returns the inodes whose current attributes a reply conveys. The client and the leader must agree on this set,
+/// because the leader invalidates exactly what it believes the client has cached.
 pub fn told(op: &MetaOp, outcome: &Result<MetaOutcome, MetaError>) -> Vec<InodeId> {
     match (op, outcome) {
-        // Whoever knows the names of a directory has to hear when there are others.
+        // A client that caches a listing must be notified when the directory changes.
         (MetaOp::Readdir { ino, .. }, Ok(MetaOutcome::Names { entries, .. })) => {
             entries.iter().filter(|e| e.certain).map(|e| e.attr.ino).chain([*ino]).collect()
         }
         (_, Ok(MetaOutcome::Attr { attr, .. })) => vec![attr.ino],
-        // What has become of the directory follows from what the asker knew of it.
+        // The client can derive the directory's new attributes from those it had cached.
         (MetaOp::Unlink { parent, .. }, Ok(_)) => vec![*parent],
         _ => vec![],
     }
 }
 
-/// One name of a directory.
+/// A directory entry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DirEntry {
-    /// Name.
     pub name: Vec<u8>,
-    /// What it names.
     pub attr: Attr,
-    /// Nobody but the asker writes it or may have written it unheard: size and times are those of now, or the asker's to say.
+    /// No other client is writing the file or may have written it without reporting. The size and times are therefore
+    /// current, except for the caller's own writes.
     pub certain: bool,
-    /// It has no extended attributes.
+    /// The inode has no extended attributes.
     pub bare: bool,
 }
 
-/// What came of an operation.
+/// The result of a successful [`MetaOp`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MetaOutcome {
-    /// Nothing to say.
+    /// The operation returns no data.
     Done,
-    /// Attributes after it, and whether the file's content is in the inode.
+    /// The state of the inode after the operation.
     Attr {
-        /// Attributes.
         attr: Attr,
-        /// How it is laid out (or what files below inherit).
+        /// The layout of a file, or the layout that a directory's new entries inherit.
         layout: Layout,
-        /// The content (or link target) stands in the inode.
+        /// The content or link target is stored inline in the inode.
         inline: bool,
-        /// Pending zero range of a file, (start, end) in bytes within one chunk: nothing is written past its start before
-        /// zeros stand there.
+        /// The file's pending zero range as (start, end) in bytes, within one chunk. It must be zeroed before anything
+        /// is written beyond its start.
         zero: Option<(u64, u64)>,
     },
-    /// A name is gone.
+    /// The result of an unlink or rename.
     Removed {
-        /// The inode that lost it, as it is afterwards; no names = it was the last one. None = nothing lost a name.
+        /// The new attributes of the inode that lost a link; `nlink` is 0 if it was the last one. `None` if no inode
+        /// lost a link.
         gone: Option<Attr>,
     },
-    /// Names.
+    /// One page of a directory listing.
     Names {
-        /// In byte order.
+        /// Sorted by name, in byte order.
         entries: Vec<DirEntry>,
-        /// There are no more.
+        /// This is the last page.
         end: bool,
     },
-    /// Content kept in the inode, or the value of an extended attribute.
+    /// Inline data, a link target, or the value of an extended attribute.
     Body(Vec<u8>),
     /// Names of extended attributes, in byte order.
     List(Vec<Vec<u8>>),
-    /// Space as files under the root's layout can use it, in bytes: what servers reported last, divided by its copies.
+    /// The space in bytes that is usable by files with the root directory's layout: the space last reported by the
+    /// chunk servers, divided by the replica count.
     Statfs {
-        /// Of the servers that are there.
+        /// The total space of the available servers.
         total: u64,
-        /// What can still be written.
+        /// The space that can still be written.
         free: u64,
-        /// Inodes.
+        /// The number of inodes.
         files: u64,
     },
-    /// Everything about a file.
+    /// The full description of a file.
     Info {
-        /// Attributes.
         attr: Attr,
-        /// Layout.
         layout: Layout,
-        /// The content stands in the inode.
+        /// The content is stored inline in the inode.
         inline: bool,
         /// (index, chunk, view).
         chunks: Vec<(u32, types::ChunkId, types::View)>,
     },
-    /// A chunk server's id and the cluster's.
+    /// The id of a new chunk server, and the cluster id.
     Cs(types::CsId, types::ClusterId),
-    /// What came of asking for a lock.
+    /// The result of a lock operation.
     Lock(LockAnswer),
-    /// What a new metadata server has to know.
+    /// The configuration that a new metadata server needs in order to join.
     Mds {
-        /// Its id.
+        /// The id of the new server.
         id: types::MdsId,
-        /// The cluster's.
         cluster: types::ClusterId,
-        /// The voters with which the group was born.
+        /// The initial voters of the Raft group.
         born: Vec<types::MdsId>,
-        /// All of the group, with the addresses that peers use.
+        /// All metadata servers, with their peer addresses.
         group: Vec<(types::MdsId, String)>,
     },
-    /// Settings that are not as usual.
+    /// The settings that differ from their defaults.
     Settings {
-        /// Changes so far.
+        /// The number of changes so far.
         version: u64,
-        /// (name, value), by name.
+        /// (name, value) pairs, sorted by name.
         set: Vec<(String, String)>,
     },
-    /// Sessions that hold locks, each once: with its host and mount point as far as the leader knows them, and one of the files.
+    /// One entry per session that holds locks: the session, its host and mount point if the leader knows them, and one
+    /// of the locked files.
     Lockers(Vec<(SessionId, String, InodeId)>),
 }
 
-/// Why an operation was refused.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// Why a [`MetaOp`] failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum MetaError {
     /// No such name or inode.
+    #[error("no such file or directory")]
     NotFound,
-    /// The name exists.
+    /// The name already exists.
+    #[error("file exists")]
     Exists,
-    /// Not a directory.
+    /// The inode is not a directory.
+    #[error("not a directory")]
     NotDir,
-    /// A directory.
+    /// The inode is a directory.
+    #[error("is a directory")]
     IsDir,
     /// The directory has entries.
+    #[error("directory not empty")]
     NotEmpty,
-    /// A name is empty, longer than 255 bytes, or holds `/` or NUL.
+    /// A name is empty, longer than 255 bytes, or contains `/` or NUL.
+    #[error("invalid name (must be 1 to 255 bytes, without `/` or NUL)")]
     BadName,
-    /// The new name lies below the old one, or an argument makes no sense.
+    /// An argument is invalid, or a rename would move a directory into itself.
+    #[error("invalid argument")]
     Invalid,
-    /// Too many names.
+    /// The inode has the maximum number of hard links.
+    #[error("too many links")]
     TooManyLinks,
-    /// Too few chunk servers with space for another chunk.
+    /// Too few chunk servers have free space for a new chunk.
+    #[error("too few chunk servers with free space")]
     NoSpace,
-    /// This version cannot do that.
+    /// This version does not support the operation.
+    #[error("not supported by this version")]
     Unsupported,
-    /// The lease does not cover it (any more).
+    /// The caller does not hold the required lease.
+    #[error("the lease on the file was lost")]
     NotHeld,
-    /// Bigger than a file may be.
+    /// The file would exceed the maximum size.
+    #[error("file too large")]
     TooLarge,
-    /// The session is over.
+    /// The session has ended.
+    #[error("the session has ended")]
     SessionGone,
     /// No such extended attribute.
+    #[error("no such extended attribute")]
     NoAttr,
     /// The value of an extended attribute is longer than 64 KiB.
+    #[error("extended attribute value too large (maximum 64 KiB)")]
     TooLong,
-    /// The name of an extended attribute is empty, longer than 255 bytes, or holds NUL.
+    /// The name of an extended attribute is empty, longer than 255 bytes, or contains NUL.
+    #[error("invalid extended attribute name (must be 1 to 255 bytes, without NUL)")]
     Range,
-    /// The extended attributes of the inode would be more than 256 KiB, or their names more than 64 KiB.
+    /// The inode's extended attributes would exceed 256 KiB in total, or their names 64 KiB.
+    #[error("no space for another extended attribute (limits per inode: 256 KiB in total, 64 KiB of names)")]
     AttrsFull,
-    /// The file has a pending zero range; zeros have to stand there before it grows past its start.
+    /// The file has a pending zero range, which must be zeroed before the file grows beyond its start.
+    #[error("the truncated range of the file must be zeroed before the file can grow")]
     Unzeroed,
-    /// There are 4,096 locks on the file.
+    /// The file already has 4,096 locks.
+    #[error("too many locks on one file (maximum 4,096)")]
     LocksFull,
     /// There is no such metadata server.
+    #[error("no such metadata server")]
     NoMds,
-    /// Too few of the metadata servers that would be left are running and up to date.
+    /// Too few of the remaining metadata servers are running and up to date to form a quorum.
+    #[error("quorum would be lost: too few of the remaining metadata servers are running and up to date")]
     Quorum,
-    /// There are seven metadata servers, with those that are leaving.
+    /// The cluster already has seven metadata servers, including those being removed.
+    #[error("too many metadata servers (maximum 7, including those being removed)")]
     MdsFull,
-    /// There is no such chunk server, or it was dropped.
+    /// The chunk server does not exist or was removed.
+    #[error("no such chunk server")]
     NoCs,
-    /// Too few chunk servers or hosts would be left for as many copies as files want.
+    /// Too few chunk servers or hosts would remain for the replica counts that files require.
+    #[error("too few chunk servers would remain for the required number of replicas")]
     TooFewCs,
-    /// The chunk servers that would be left have no room for what it holds.
+    /// The remaining chunk servers do not have enough free space for the server's replicas.
+    #[error("not enough free space on the remaining chunk servers for this server's replicas")]
     CsFull,
     /// The cluster has no password.
+    #[error("the cluster was created without a password")]
     NoPassword,
-    /// 1,024 hosts are shut out.
+    /// The limit of 1,024 revoked hosts has been reached.
+    #[error("too many revoked hosts (maximum 1,024); change the password twice to clear the list")]
     RevokedFull,
-    /// The password is being changed: not everybody has a new key yet.
+    /// A password change is in progress, and some hosts do not have a new key yet.
+    #[error("a password change is still in progress; try again in a minute")]
     Changing,
-    /// Somebody else has changed settings meanwhile.
+    /// The settings were changed concurrently.
+    #[error("the settings were changed concurrently; read them again and retry")]
     Changed,
-}
-impl core::error::Error for MetaError {}
-impl core::fmt::Display for MetaError {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        f.write_str(match self {
-            MetaError::NotFound => "no such file or directory",
-            MetaError::Exists => "exists already",
-            MetaError::NotDir => "not a directory",
-            MetaError::IsDir => "is a directory",
-            MetaError::NotEmpty => "directory not empty",
-            MetaError::BadName => "not a valid name (1 to 255 bytes without `/` and NUL)",
-            MetaError::Invalid => "invalid argument",
-            MetaError::TooManyLinks => "too many links",
-            MetaError::NoSpace => "too few chunk servers with free space",
-            MetaError::Unsupported => "not supported by this version",
-            MetaError::NotHeld => "the lease on the file was lost",
-            MetaError::TooLarge => "file too large",
-            MetaError::SessionGone => "the session is over",
-            MetaError::NoAttr => "no such extended attribute",
-            MetaError::TooLong => "the value of an extended attribute is at most 64 KiB",
-            MetaError::Range => "not a valid name of an extended attribute (1 to 255 bytes without NUL)",
-            MetaError::AttrsFull => {
-                "no space for another extended attribute (all of one inode: 256 KiB, their names: 64 KiB)"
-            }
-            MetaError::Unzeroed => "the file was cut and has to be zeroed past its end before it grows",
-            MetaError::LocksFull => "too many locks on one file (4,096)",
-            MetaError::NoMds => "no such metadata server",
-            MetaError::Quorum => "too few of the metadata servers that would be left are running and up to date",
-            MetaError::MdsFull => "a group has at most seven metadata servers, those that are leaving included",
-            MetaError::NoCs => "no such chunk server",
-            MetaError::TooFewCs => "too few chunk servers would be left for the copies that files want",
-            MetaError::CsFull => "the chunk servers that would be left have no room for what it holds",
-            MetaError::NoPassword => "the cluster was made without a password",
-            MetaError::Changing => "the last change has not ended yet; try again in a minute",
-            MetaError::Changed => "somebody has changed settings meanwhile",
-            MetaError::RevokedFull => "1,024 hosts are shut out already; two changes of the password forget them",
-        })
-    }
 }

@@ -1,97 +1,88 @@
-//! Messages between metadata servers, in our own words: every field a plain integer or bytes. The consensus library's types
-//! never reach the wire or the log.
+//! Raft messages between metadata servers. Every field is a plain integer or bytes, so that the consensus library's
+//! types never reach the wire or the log.
 
 use serde::{Deserialize, Serialize};
 
-/// Most bytes of a snapshot carried by one message.
+/// The maximum size in bytes of the snapshot in one message.
 pub const SNAPSHOT_MAX: usize = 64 << 20;
 
-/// One entry of the log.
+/// A Raft log entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RaftEntry {
-    /// 0 = command, 1 = change of the members (data is a serialised [`RaftConfChange`]).
+    /// 0 for a command, 1 for a membership change (`data` is a serialized [`RaftConfChange`]).
     pub kind: u8,
-    /// Term it was proposed in.
+    /// The term in which the entry was proposed.
     pub term: u64,
-    /// Its place.
     pub index: u64,
-    /// Content.
     pub data: Vec<u8>,
-    /// Context of the proposal.
+    /// Opaque data attached by the proposer.
     pub context: Vec<u8>,
 }
 
-/// Who votes and who only learns.
+/// The membership of the Raft group.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RaftConf {
-    /// Voters.
     pub voters: Vec<u64>,
-    /// Learners.
     pub learners: Vec<u64>,
-    /// Voters of the outgoing half while membership is joint.
+    /// The voters of the outgoing configuration during joint consensus.
     pub voters_outgoing: Vec<u64>,
-    /// Learners that become so when the joint phase ends.
+    /// Members that become learners when joint consensus ends.
     pub learners_next: Vec<u64>,
-    /// Leave the joint phase automatically.
+    /// Leave joint consensus automatically.
     pub auto_leave: bool,
 }
 
-/// A change of the members: (kind 0 add voter, 1 remove, 2 add learner; node).
+/// A membership change.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RaftConfChange {
     /// Transition: 0 auto, 1 implicit, 2 explicit.
     pub transition: u8,
-    /// Single changes.
+    /// (kind, node) pairs, where kind 0 adds a voter, 1 removes a node and 2 adds a learner.
     pub changes: Vec<(u8, u64)>,
-    /// Context.
     pub context: Vec<u8>,
 }
 
-/// A snapshot on its way.
+/// A snapshot sent to a follower.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RaftSnapshot {
-    /// Index it stands for.
+    /// The index of the last entry included.
     pub index: u64,
-    /// Term of that index.
+    /// The term of that entry.
     pub term: u64,
-    /// Members at that index.
+    /// The membership at that index.
     pub conf: RaftConf,
     /// The state, at most [`SNAPSHOT_MAX`] bytes.
     pub data: Vec<u8>,
 }
 
-/// A message; field names as in the Raft paper's implementation notes of the library used.
+/// A Raft message. The fields mirror those of the consensus library's message type.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RaftMessage {
-    /// Kind, numbered as the library numbers its kinds.
+    /// The message type, numbered as in the library.
     pub kind: u8,
-    /// Receiver.
     pub to: u64,
-    /// Sender.
     pub from: u64,
     /// Sender's term.
     pub term: u64,
     /// Term of the entry before `entries`.
     pub log_term: u64,
-    /// Index of the entry before `entries`.
+    /// The index of the entry before `entries`.
     pub index: u64,
-    /// Entries.
     pub entries: Vec<RaftEntry>,
     /// Sender's commit index.
     pub commit: u64,
-    /// Commit term.
+    /// The term of the entry at the commit index.
     pub commit_term: u64,
-    /// A snapshot.
     pub snapshot: Option<RaftSnapshot>,
-    /// Snapshot being asked for.
+    /// If not 0, the follower requests a snapshot that includes this index.
     pub request_snapshot: u64,
-    /// Refused.
+    /// The request was rejected.
     pub reject: bool,
-    /// Hint with a refusal.
+    /// With a rejected append, the index from which the leader should retry.
     pub reject_hint: u64,
-    /// Context (read index).
+    /// Opaque data, such as the id of a read index request.
     pub context: Vec<u8>,
-    /// Priority in elections, as the library's old field.
+    /// The election priority, in the library's deprecated field.
     pub deprecated_priority: u64,
     /// Priority in elections.
     pub priority: i64,

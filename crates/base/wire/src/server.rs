@@ -7,185 +7,160 @@ use types::{
     BootVerifier, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, MdsId, Member, Nanos, NodeId, Seq, SessionId, Term,
 };
 
-/// How full a chunk server is.
+/// The space usage of a chunk server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Space {
-    /// Bytes that data may take.
+    /// Bytes available for data, used or not.
     pub capacity: u64,
     /// Bytes allocated to data.
     pub allocated: u64,
-    /// Bytes of journals, maps and superblocks.
+    /// Bytes used by journals, page maps and superblocks.
     pub overhead: u64,
-    /// Copies held.
+    /// The number of replicas stored.
     pub copies: u64,
-    /// Of these, unclean.
+    /// The number of unclean replicas.
     pub unclean: u64,
-    /// Bytes fetched from other servers in this life, for copies that were filled or merged.
+    /// Bytes fetched from other servers for resyncs and merges since the server started.
     pub fetched: u64,
-    /// Bytes of removed chunks that are kept until their room is needed; they do not count as allocated.
+    /// Bytes of deleted chunks that are retained until their space is needed. They do not count as allocated.
     pub trash: u64,
 }
 
-/// What a copy costs beside its bytes, as bytes: three flushes on its server and two commits of the group.
+/// The fixed cost of creating a replica (three flushes on its server and two Raft commits), expressed as an equivalent
+/// number of bytes.
 pub const COPY_COST: u64 = 1 << 20;
 
-/// Where a chunk server stands, for placement.
+/// The location and tier of a chunk server, used for placement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Site {
-    /// Room, row and rack; empty where nobody has said.
+    /// Room, row and rack; each is empty if it is not configured.
     pub location: [String; 3],
-    /// What tells its host from others; empty = the host's name does.
+    /// Identifies the host as a failure domain. If empty, the host name is used.
     pub host_id: String,
-    /// Its group of disks, below [`types::TIERS`].
+    /// The storage tier, less than [`types::TIERS`].
     pub tier: u8,
 }
 
-/// CS → MDS.
+/// Messages from a chunk server to a metadata server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CsToMds {
-    /// A life begins. Sent to every MDS until the leader answers. Answer: RegisterOk.
+    /// Registers an incarnation of the server. Sent to every metadata server until the leader replies with
+    /// `RegisterOk`.
     Register {
-        /// Who.
         cs: CsId,
-        /// This life.
         incarnation: Incarnation,
-        /// This memory.
+        /// Changes when the host loses its memory.
         boot: BootVerifier,
-        /// Memory was lost without a clean stop: copies are marked unclean.
+        /// The host lost its memory without a clean shutdown, so all replicas are marked unclean.
         lost_memory: bool,
-        /// Where it listens.
+        /// The server's listen address.
         addr: String,
-        /// Name of the host it stands on.
+        /// The name of the server's host.
         host: String,
-        /// Where that is.
         site: Site,
-        /// How full.
         space: Space,
-        /// The client beside it that writes files for sharers, and where it listens; NONE = there is none.
+        /// The incarnation and listen address of the write proxy in the server's process. The incarnation is `NONE` if
+        /// there is no proxy.
         steward: (Incarnation, String),
     },
-    /// Part of what it holds; after the last part it serves. Answer: InventoryOk.
+    /// One part of the list of the server's replicas. The server is fully available after the last part. The reply is
+    /// `InventoryOk`.
     Inventory {
-        /// Who.
         cs: CsId,
-        /// This life.
         incarnation: Incarnation,
-        /// Number of this part, from 0.
+        /// The index of this part, from 0.
         part: u32,
         /// This is the last part.
         last: bool,
-        /// (chunk, copy).
         copies: Vec<(ChunkId, CopyId)>,
-        /// Of these, unclean or being filled: nobody may count on them.
+        /// The listed chunks whose replicas are unclean or still joining, and so cannot be relied on.
         doubtful: Vec<ChunkId>,
     },
-    /// Still here. Answer: HeartbeatOk.
+    /// Reports that the server is alive. The reply is `HeartbeatOk`.
     Heartbeat {
-        /// Who.
         cs: CsId,
-        /// This life.
         incarnation: Incarnation,
-        /// How full.
         space: Space,
-        /// What it asks of its disk.
+        /// The load on the server's disk.
         load: Load,
-        /// Something an operator should know; empty = well.
+        /// A problem to show to operators; empty if the server is healthy.
         trouble: String,
-        /// Chunks whose newest record has stood here for seconds without its writer's word that all members have it.
+        /// Chunks whose newest record is several seconds old and that the writer still has not declared stable.
         tails: Vec<ChunkId>,
-        /// Copies that it fills for a join, with the bytes that each has so far.
+        /// Joining replicas that are being resynced, with the bytes fetched so far.
         filling: Vec<(ChunkId, u64)>,
-        /// For how long at least its disk has left one request unanswered.
+        /// A lower bound on the age of the oldest outstanding disk request.
         stalled: Nanos,
     },
-    /// The session is blocked durably; these copies are not plain.
+    /// The reply to `FenceSession`: the session is durably blocked.
     SessionFenced {
-        /// Who.
         cs: CsId,
-        /// Which session.
         session: SessionId,
-        /// The fence's.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// Copies with a tail, unclean, joining, or whose newest record is of that session.
+        /// Replicas that have a tail, are unclean or joining, or whose newest record was written by that session.
         reports: Vec<CopyReport>,
     },
-    /// Answer to FenceChunk.
+    /// The reply to `FenceChunk`.
     Fenced {
-        /// Who.
         cs: CsId,
-        /// This life.
         incarnation: Incarnation,
-        /// The fence's.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// State of the copy.
         report: CopyReport,
     },
-    /// Answer to Clear.
+    /// The reply to `MarkClean`.
     Cleared {
-        /// Who.
         cs: CsId,
-        /// The fence's.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// The copy is clean now.
+        /// The replica is now clean.
         ok: bool,
-        /// State of the copy.
         report: CopyReport,
     },
-    /// The merge is in.
+    /// The reply to `Converge`.
     Converged {
-        /// Who.
         cs: CsId,
-        /// Which chunk.
         chunk: ChunkId,
-        /// Which copy.
         copy: CopyId,
-        /// The fence's.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// False: a pull failed; start again.
+        /// `true` if the merge is durable. `false` if fetching the data failed and the takeover must start over.
         ok: bool,
     },
-    /// The new copy is there and flushed.
+    /// The reply to `Replace`.
     Replaced {
-        /// Who.
         cs: CsId,
-        /// The fence's.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// False: the source did not give it.
+        /// `true` if the new replica is complete and durable, `false` if it could not be fetched from the source.
         ok: bool,
-        /// State of the new copy.
+        /// The state of the new replica.
         report: CopyReport,
     },
-    /// The copy is gone.
-    Deleted {
-        /// Who.
-        cs: CsId,
-        /// Which chunk.
-        chunk: ChunkId,
-        /// Which copy.
-        copy: CopyId,
-    },
-    /// Answer to Vouch.
+    /// The reply to `Delete`: the replica no longer exists.
+    Deleted { cs: CsId, chunk: ChunkId, copy: CopyId },
+    /// The reply to `Verify`.
     Vouched {
-        /// Who.
         cs: CsId,
-        /// This life.
         incarnation: Incarnation,
-        /// Of the question.
+        /// Echoed from the request.
         number: u64,
-        /// Those that are here, clean and whole, and of which all that was acknowledged before the question is durable.
+        /// The requested replicas that are present, clean and complete, and on which every write acknowledged before
+        /// the request is durable.
         copies: Vec<(ChunkId, CopyId)>,
     },
     /// Precedes every Register, so that the leader can tell whether the store is an older copy.
     Lineage {
         /// The sender's incarnation.
         incarnation: Incarnation,
-        /// The incarnations that have run on this store, the sender among them.
+        /// The incarnations that have run on this store, including the sender.
         lineage: Vec<Incarnation>,
         /// The number of the newest journal record.
         position: u64,
-        /// How many RolledBack verdicts this incarnation has acted on.
+        /// The number of `RolledBack` replies that this incarnation has acted on.
         round: u32,
-        /// After such a verdict: every replica is durably unclean.
+        /// Set after such a reply, once every replica is durably marked unclean.
         distrusted: bool,
     },
     /// Accompanies a heartbeat when the store has changed.
@@ -197,169 +172,157 @@ pub enum CsToMds {
     },
 }
 
-/// MDS → CS.
+/// Messages from a metadata server to a chunk server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MdsToCs {
-    /// Known and registered.
+    /// The server is registered.
     RegisterOk {
-        /// For this life.
+        /// The incarnation of the chunk server that this reply is for.
         incarnation: Incarnation,
-        /// Term of the leader.
+        /// The leader's Raft term.
         term: Term,
-        /// Who leads.
         leader: MdsId,
-        /// Sessions to refuse.
+        /// Sessions that the server must reject, with their fence epochs.
         blocked: Vec<(SessionId, LeaseEpoch)>,
-        /// Sessions below are refused.
+        /// The server must reject sessions with lower ids.
         low_water: SessionId,
-        /// Absent initial copies of chunks up to here are lost, not empty.
+        /// For chunks up to this id, a missing initial replica counts as lost rather than empty.
         absent_mark: ChunkId,
-        /// Where servers are, and all metadata servers.
+        /// Addresses of chunk servers and of all metadata servers.
         servers: Vec<(NodeId, String)>,
     },
-    /// Ask that one.
+    /// The sender is not the leader. The request should be retried at `leader`.
     NotLeader {
-        /// Who leads, as far as known.
+        /// The leader, if the sender knows it.
         leader: Option<MdsId>,
-        /// All metadata servers that it knows.
+        /// All metadata servers that the sender knows, with their addresses.
         mds: Vec<(MdsId, String)>,
     },
-    /// This part of the inventory is reconciled; copies to forget come as Delete.
+    /// This part of the inventory has been reconciled. Obsolete replicas are removed with separate `Delete` messages.
     InventoryOk {
-        /// For this life.
+        /// The incarnation of the chunk server that this reply is for.
         incarnation: Incarnation,
-        /// Which part.
+        /// Echoed from the request.
         part: u32,
     },
-    /// Heard.
+    /// The reply to `Heartbeat`.
     HeartbeatOk {
-        /// For this life.
+        /// The incarnation of the chunk server that this reply is for.
         incarnation: Incarnation,
-        /// Term of the leader.
+        /// The leader's Raft term.
         term: Term,
-        /// Sessions below are refused.
+        /// The server must reject sessions with lower ids.
         low_water: SessionId,
-        /// Where servers are, and all metadata servers.
+        /// Addresses of chunk servers and of all metadata servers.
         servers: Vec<(NodeId, String)>,
-        /// Settings for chunk servers that people have changed: (name, value).
+        /// Chunk server settings that differ from their defaults, as (name, value).
         settings: Vec<(String, String)>,
-        /// Bytes a second that it may fetch for joins; None = as many as it can.
+        /// The rate limit for resync traffic in bytes per second, or `None` for no limit.
         allowance: Option<u64>,
     },
-    /// This id was dropped or never given out: the server must not serve.
-    Unknown {
-        /// Which.
-        cs: CsId,
-    },
-    /// Block a session for ever and report what is not plain; durable before it is answered.
+    /// The server id was removed or never allocated. The server must not serve requests.
+    Unknown { cs: CsId },
+    /// Blocks a session permanently and durably. The reply is `SessionFenced`, which lists the replicas that may need a
+    /// takeover.
     FenceSession {
-        /// Which.
         session: SessionId,
-        /// Of the fence.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// Its process was seen to be dead: nobody is left to whom anything was promised.
+        /// The client process is known to have exited, so its read leases need not be waited out.
         dead: bool,
     },
-    /// Refuse lower epochs of this chunk, wait out promises, report. Answer: Fenced.
+    /// Makes the replica reject lower epochs. The server waits for read leases to expire and then replies with
+    /// `Fenced`.
     FenceChunk {
-        /// Which.
         chunk: ChunkId,
-        /// Of the fence.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// The copy the group believes to be here.
+        /// The replica that the leader expects on this server.
         copy: CopyId,
-        /// That copy is the initial one: if it is legitimately absent, create it empty.
+        /// The replica is the chunk's initial one. If it has never been written, the server creates it empty.
         initial: bool,
-        /// Whose promises must run out; NONE = everybody's.
+        /// The session whose read leases must expire first; `NONE` means all sessions.
         against: SessionId,
     },
-    /// The copy lost its memory and still ends where a clean one does: it is clean from now on, and fenced as with FenceChunk.
-    /// Answer: Cleared.
+    /// Marks an unclean replica as clean if it ends at the same record as a clean one, and fences it like `FenceChunk`.
+    /// The reply is `MarkedClean`.
     Clear {
-        /// Which.
         chunk: ChunkId,
-        /// Of the fence.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// Which copy.
         copy: CopyId,
-        /// Whose promises must run out; NONE = everybody's.
+        /// The session whose read leases must expire first; `NONE` means all sessions.
         against: SessionId,
-        /// Epoch of the clean copy's newest record.
+        /// The epoch of the clean replica's newest record.
         written: LeaseEpoch,
-        /// Number of that record.
+        /// The sequence number of that record.
         last: Seq,
     },
-    /// Take over the winner's content of these ranges and end at `last`. Answer: Converged.
+    /// Merges tails: the server copies these ranges from the winner and ends its replica at `last`. The reply is
+    /// `Converged`.
     Converge {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Of the fence.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// Which copy.
         copy: CopyId,
-        /// Whose content wins.
+        /// The replica whose content is authoritative.
         winner: Member,
-        /// Where all end.
+        /// The record at which all replicas end after the merge.
         last: Seq,
-        /// Union of all tails.
+        /// The union of the tails of all replicas.
         ranges: Vec<RangeRec>,
-        /// Operations of sharers that the winner remembers.
+        /// The shared writers' operations that the winner has recorded.
         ops: Vec<OpDone>,
     },
-    /// Make a new copy of `source`, flushed, in place of `supersedes`. Answer: Replaced.
+    /// Creates a durable new replica from `source`, replacing `supersedes`. The reply is `Replaced`.
     Replace {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Of the fence.
+        /// The epoch of the fence.
         epoch: LeaseEpoch,
-        /// Id of the new copy.
+        /// The id of the new replica.
         copy: CopyId,
-        /// The copy that may be destroyed; NONE = none is here.
+        /// The replica that may be destroyed, or `NONE` if the server has none.
         supersedes: CopyId,
-        /// Where to copy from. Equal to (this server, `supersedes`): the copy itself becomes the new one, clean.
+        /// The replica to copy. If it is `supersedes` on this server, that replica gets the new id and becomes clean.
         source: Member,
     },
-    /// Forget exactly this copy.
+    /// Deletes the replica with exactly this id. The reply is `Deleted`.
     Delete {
-        /// Which chunk.
         chunk: ChunkId,
-        /// Which copy.
         copy: CopyId,
-        /// Term of the leader that says so.
+        /// The sender's term. The server ignores the request if it has seen a higher one.
         term: Term,
-        /// The chunk itself was removed, so no other copy stays: this one goes to the trash.
+        /// The chunk itself was deleted, so no other replica will remain. This one is moved to the trash.
         trash: bool,
     },
-    /// The cluster has dropped this server for ever: nothing that it holds counts any more.
-    Dropped {
-        /// Which.
-        cs: CsId,
-    },
-    /// Other copies of these chunks are about to go: flush, and say which of these are good. Answer: Vouched.
+    /// The server was permanently removed from the cluster. All its replicas are obsolete.
+    Dropped { cs: CsId },
+    /// Other replicas of these chunks are about to be deleted. The server flushes and reports which of its own are
+    /// intact. The reply is `Verified`.
     Vouch {
-        /// Returned with the answer.
+        /// Echoed in the reply.
         number: u64,
-        /// Which.
         copies: Vec<(ChunkId, CopyId)>,
     },
-    /// A holder misses an answer: is this server there? Answer: Heartbeat.
+    /// Checks that the server is alive after a lease holder reported a timeout. The reply is `Heartbeat`.
     Probe,
-    /// Reply to Register: the store is an older copy. The server marks every replica unclean and registers again.
+    /// A reply to `Register`: the store was restored from an older copy. The server marks every replica unclean and
+    /// registers again.
     RolledBack {
-        /// The incarnation that is meant.
+        /// The incarnation that this reply is for.
         incarnation: Incarnation,
         /// Echoed from Lineage.
         round: u32,
-        /// If present, the verdict holds only for a store that has not reached this journal record.
+        /// If set, the reply applies only if the store has not reached this journal record.
         position: Option<u64>,
-        /// Absent initial replicas of chunks up to here are lost, not empty.
+        /// For chunks up to this id, a missing initial replica counts as lost rather than empty.
         absent_mark: ChunkId,
     },
     /// Reply to Register: another process runs under this id. The server exits.
     Duplicate {
-        /// The incarnation that is refused.
+        /// The incarnation that is rejected.
         incarnation: Incarnation,
-        /// Where the other process listens.
+        /// The listen address of the other process.
         addr: String,
         /// The other process's host.
         host: String,

@@ -1,84 +1,91 @@
-//! Settings of a cluster: numbers by name that people may change while it runs. The group keeps those that were set, and tells whoever has
-//! to know.
+//! Cluster settings: named integers that operators can change at run time. The metadata servers store the values that
+//! were set and distribute them to the nodes that use them.
 
-/// One of them.
+/// The definition of a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Setting {
-    /// Its name: who acts on it, a dot, and what it is about.
+    /// A dotted name whose first component is the kind of node that uses the setting.
     pub name: &'static str,
-    /// What counts as long as nobody has set it.
+    /// The value that applies until an operator sets one.
     pub usual: u64,
-    /// Least and most.
+    /// The minimum and maximum, inclusive.
     pub range: (u64, u64),
-    /// What it says, in a sentence.
+    /// The help text shown to users.
     pub what: &'static str,
 }
 
-/// How much metadata servers say.
+/// The log level of metadata servers.
 pub const MDS_LOG: Setting = Setting {
     name: "mds.log.level",
     usual: 0,
     range: (0, 4),
-    what: "What metadata servers log: 1 starts and failures, 2 what happens, 3 also their load, 4 also every message. 0 = as each was started.",
+    what: "Log level of metadata servers: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 \
+         adds every message. 0 uses the level that each server was started with.",
 };
-/// How much chunk servers say.
+/// The log level of chunk servers.
 pub const CS_LOG: Setting = Setting {
     name: "cs.log.level",
     usual: 0,
     range: (0, 4),
-    what: "What chunk servers log: 1 starts and failures, 2 what happens, 3 also their load, 4 also every message. 0 = as each was started.",
+    what: "Log level of chunk servers: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 \
+         adds every message. 0 uses the level that each server was started with.",
 };
-/// How much mounts say.
+/// The log level of mounts.
 pub const CLIENT_LOG: Setting = Setting {
     name: "client.log.level",
     usual: 0,
     range: (0, 4),
-    what: "What mounts log: 1 starts and failures, 2 what happens, 3 also their load, 4 also every message. 0 = level 2.",
+    what: "Log level of mounts: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 adds \
+         every message. 0 means level 2.",
 };
-/// Room that is kept, in percent.
+/// The space reserved on each chunk server, in percent.
 pub const FILL_MARGIN: Setting = Setting {
     name: "mds.alloc.fill_margin",
     usual: 5,
     range: (1, 50),
-    what: "Percent of each chunk server's space that new copies leave free.",
+    what: "Percentage of each chunk server's space that is not used for new replicas.",
 };
-/// The same in MiB.
+/// The space reserved on each chunk server, in MiB.
 pub const FREE_MARGIN: Setting = Setting {
     name: "mds.alloc.free_space_margin",
     usual: 0,
     range: (0, 1 << 30),
-    what: "MiB that they leave free, if that is more.",
+    what: "MiB of each chunk server's space that is not used for new replicas, if this is more than \
+         `mds.alloc.fill_margin`.",
 };
-/// Whether tiers spill.
+/// Whether replicas may spill over to other tiers.
 pub const STRICT_TIER: Setting = Setting {
     name: "mds.alloc.strict_tier",
     usual: 0,
     range: (0, 1),
-    what: "1 = copies go to their file's tier only. 0 = to other tiers while that one has no place, and back later.",
+    what: "1 places replicas only on their file's tier. 0 uses other tiers while that tier is full and moves \
+         the replicas back later.",
 };
-/// How fast copies are made.
+/// Limits the impact of recovery traffic on clients.
 pub const LATENCY_GROWTH: Setting = Setting {
     name: "mds.recovery.latency_growth",
     usual: 100,
     range: (0, 10_000),
-    what: "Percent by which the 99th percentile of clients' latency may grow while copies are made. 0 = no limit.",
+    what: "Percentage by which the 99th percentile of client latency may increase while replicas are being \
+         rebuilt or moved. 0 means no limit.",
 };
-/// How long removed chunks are kept.
+/// The retention time of deleted chunks.
 pub const TRASH_HOURS: Setting = Setting {
     name: "cs.trash.hours",
     usual: 168,
     range: (0, 87_600),
-    what: "Hours that a chunk server keeps chunks of removed files, unless it needs their room. 0 = not at all.",
+    what: "Hours for which a chunk server retains the chunks of deleted files, unless it needs the space. 0 \
+         deletes them immediately.",
 };
 const fn paused(name: &'static str) -> Setting {
     Setting {
         name,
         usual: 0,
         range: (0, 1),
-        what: "1 = this background job rests: `jobs pause` and `jobs resume` set it.",
+        what: "1 pauses this background job. Set by `jobs pause` and `jobs resume`.",
     }
 }
-/// Whether background jobs rest, in the order of [`Job::ALL`](crate::jobs::Job::ALL).
+/// The settings that pause background jobs, in the order of [`Job::ALL`](crate::jobs::Job::ALL).
 pub const PAUSED: [Setting; 6] = [
     paused("mds.pause.replicate"),
     paused("mds.pause.release"),
@@ -87,36 +94,41 @@ pub const PAUSED: [Setting; 6] = [
     paused("mds.pause.trim"),
     paused("cs.pause.scrub"),
 ];
-/// When a chunk server is offline.
+/// The time after which an unresponsive chunk server is considered offline.
 pub const OFFLINE: Setting = Setting {
     name: "mds.wd.offline_tout",
     usual: 300_000,
     range: (5_000, 7 * 86_400_000),
-    what: "Milliseconds without an answer after which the copies of a chunk server are made anew elsewhere.",
+    what: "Milliseconds without a response after which a chunk server is offline and its chunks are \
+         re-replicated on other servers.",
 };
-/// When a restart is no restart any more.
+/// The grace period for a chunk server to restart.
 pub const RESTART: Setting = Setting {
     name: "mds.wd.restart_tout",
     usual: 60_000,
     range: (0, 86_400_000),
-    what: "Milliseconds that a chunk server may be away before others get whole copies of what was written meanwhile. Last copies do not wait.",
+    what: "Milliseconds that a chunk server may be down before chunks written in the meantime are \
+         re-replicated on other servers. Chunks with a single remaining replica are re-replicated without \
+         delay.",
 };
-/// When people have to look first.
+/// The number of offline hosts above which recovery is suspended.
 pub const OFFLINE_HOSTS: Setting = Setting {
     name: "mds.wd.max_offline_cs_hosts",
     usual: 2,
     range: (0, 100_000),
-    what: "If chunk servers on more hosts than this are offline, nothing is made anew for it: it may be the network. 0 = any number.",
+    what: "Recovery is suspended if chunk servers on more than this many hosts are offline, because the cause \
+         may be a network failure. 0 means no limit.",
 };
-/// How often all data is looked at.
+/// The scrub interval.
 pub const SCRUB_DAYS: Setting = Setting {
     name: "cs.scrub.days",
     usual: 0,
     range: (0, 3650),
-    what: "Days in which a chunk server looks at everything it holds. 0 = as each server's own description says.",
+    what: "Days within which a chunk server scrubs all its data. 0 uses the value in each server's own \
+         configuration.",
 };
 
-/// All of them, by name.
+/// All settings, sorted by name.
 pub const ALL: [Setting; 18] = [
     CLIENT_LOG,
     CS_LOG,
@@ -139,17 +151,19 @@ pub const ALL: [Setting; 18] = [
 ];
 
 impl Setting {
-    /// The one of that name.
+    /// Returns the setting with the given name, if any.
     pub fn named(name: &str) -> Option<&'static Setting> {
         ALL.iter().find(|s| s.name == name)
     }
-    /// A value as people write it. Err says what it may be.
+    /// Parses and validates a value. The error states the allowed range.
     pub fn read(&self, text: &str) -> Result<u64, String> {
         let (least, most) = self.range;
         let value = text.trim().parse().ok().filter(|v| (least..=most).contains(v));
-        value.ok_or_else(|| format!("`{text}`: `{}` is a whole number from {least} to {most}", self.name))
+        value.ok_or_else(|| {
+            format!("invalid value `{text}` for `{}`: expected an integer from {least} to {most}", self.name)
+        })
     }
-    /// Of those that were set.
+    /// Returns this setting's value in a list of (name, value) pairs, or the default if it is missing or invalid.
     pub fn of<'a>(&self, set: impl IntoIterator<Item = &'a (String, String)>) -> u64 {
         let value = set.into_iter().find(|(name, _)| name == self.name);
         value.and_then(|(_, text)| self.read(text).ok()).unwrap_or(self.usual)
@@ -161,8 +175,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_what_they_say() {
-        assert!(ALL.windows(2).all(|w| w[0].name < w[1].name), "sorted, each once");
+    fn settings_are_sorted_and_validated() {
+        assert!(ALL.windows(2).all(|w| w[0].name < w[1].name), "settings must be sorted and unique");
         for s in &ALL {
             assert_eq!((Setting::named(s.name), s.read(&s.usual.to_string())), (Some(s), Ok(s.usual)));
             assert!(s.read(&(s.range.1 + 1).to_string()).is_err() && s.read("-1").is_err() && s.read("").is_err());

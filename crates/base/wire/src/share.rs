@@ -1,172 +1,173 @@
-//! Messages between sharers of a file and the client that writes it for all of them.
+//! Messages between the shared writers of a file and their write proxy, the client that holds the lease and writes on
+//! their behalf.
 
 use crate::DecodeError;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{BLOCK, ChunkId, InodeId, LeaseEpoch, OpId, Seq};
 
-/// What a session is to the files of others.
+/// A session's role in shared writing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Sharing {
-    /// It wants leases of its own only: its front end keeps pages, or it does not know better.
+    /// The session only uses its own leases, because its front end caches pages or does not support sharing.
     #[default]
     No,
-    /// It goes through a steward where one is named.
+    /// The session writes through a write proxy when the leader assigns one.
     Sharer,
-    /// It holds leases for sharers.
+    /// The session holds leases on behalf of shared writers.
     Steward,
 }
 
-/// A record that an operation became, or one that is to be durable.
+/// Identifies the record that carried out an operation, so that it can be flushed later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Placed {
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// Its place in the file.
+    /// The index of the chunk within the file.
     pub index: u32,
-    /// Epoch of the lease under which it was written, or a later one.
+    /// The epoch of the lease under which the record was written, or a later one.
     pub epoch: LeaseEpoch,
-    /// Its number.
+    /// The record's sequence number.
     pub record: Seq,
 }
 
-/// The file as it was when an operation was asked for the first time. What was cut off since took along what copies knew of
-/// operations.
+/// The state of the file when an operation was first attempted. A later truncation may have removed the chunks that
+/// recorded whether the operation was executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Begun {
-    /// Truncations so far.
+    /// The number of times the file has been truncated.
     pub truncate_gen: u32,
-    /// Chunks of higher ids were made later.
+    /// Chunks with higher ids were created later.
     pub chunks: ChunkId,
 }
 
-/// What a sharer asks for.
+/// An operation that a shared writer requests.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ShareOp {
-    /// Write the payload, within one chunk.
+    /// Writes the payload, within one chunk.
     Write {
-        /// Byte offset.
+        /// Offset in bytes.
         offset: u64,
     },
-    /// Write the payload at the end of the file, within one chunk.
+    /// Appends the payload to the file, within one chunk.
     Append {
-        /// The file was at least so long when this was asked for the first time: it cannot stand before.
+        /// The file had at least this size at the first attempt, so the data cannot have been written at a lower
+        /// offset.
         after: u64,
     },
-    /// Write the second half of the payload if the first half stands there, within one chunk; both are equally long.
+    /// Compare-and-write within one chunk: writes the second half of the payload if the range currently holds the first
+    /// half.
     CompareWrite {
-        /// Byte offset.
+        /// Offset in bytes.
         offset: u64,
     },
-    /// Read. Answer: Read.
+    /// Reads a range. The reply is `Read`.
     Read {
-        /// Byte offset.
+        /// Offset in bytes.
         offset: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u32,
     },
-    /// Make what was answered so far durable, these records among it.
+    /// Makes all acknowledged writes durable, including these records.
     Flush {
-        /// Records that the sharer was told of and that were not durable then.
+        /// Records that were not yet durable when they were acknowledged to the shared writer.
         records: Vec<Placed>,
     },
 }
 
-/// Why it did not work.
+/// Why an operation failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ShareError {
-    /// No space.
+    /// The cluster is out of space.
     NoSpace,
-    /// Past the largest file.
+    /// The file would exceed the maximum size.
     TooLarge,
-    /// No copy has the bytes any more.
+    /// No replica has the data intact.
     DataLost,
-    /// Records that were answered are lost.
+    /// Acknowledged writes were lost.
     WritesLost,
-    /// It is none that can be asked for.
+    /// The request is invalid.
     Invalid,
 }
 
-/// What came of it.
+/// The result of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ShareSaid {
-    /// It is written.
+    /// The data was written.
     Written {
-        /// Offset of its first byte.
+        /// The file offset of the first byte.
         at: u64,
-        /// The file is at least so long.
+        /// A lower bound on the file size.
         end: u64,
-        /// The record.
         placed: Placed,
     },
-    /// Something else stands there: nothing was written.
+    /// The comparison failed, and nothing was written.
     Differs {
-        /// So many bytes behind its beginning.
+        /// The offset of the first differing byte, relative to the start of the range.
         at: u64,
     },
-    /// The payload is what was read.
+    /// The payload holds the data that was read.
     Read,
-    /// Everything is durable.
+    /// The flush completed.
     Flushed,
-    /// It did not happen, and will not.
+    /// The operation was not executed and never will be.
     Failed(ShareError),
-    /// This client does not write the file for others, or no more: the group knows who does. Whether the operation has
-    /// happened whoever writes next finds out.
+    /// The sender is not, or is no longer, the file's write proxy; the leader knows the current one. The next lease
+    /// holder determines whether the operation was executed.
     Over,
-    /// It takes a lease of one's own. Whether it has happened is looked up under that.
+    /// The shared writer must acquire its own lease, and then determine whether the operation was executed.
     Alone,
-    /// As [`ShareSaid::Over`], but this steward has not carried it out, and will not carry out this attempt.
+    /// Like [`ShareReply::Ended`], but this proxy guarantees that it has not executed the operation and will not
+    /// execute this attempt.
     Refused,
 }
 
-/// What a message says.
+/// The request or reply in a [`ShareMsg`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ShareCtl {
-    /// Sharer → steward.
+    /// Shared writer → write proxy.
     Ask(ShareOp),
-    /// Steward → sharer.
+    /// Write proxy → shared writer.
     Answer(ShareSaid),
 }
 
-/// A message.
+/// A message between a shared writer and a write proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ShareMsg {
-    /// Which file.
     pub ino: InodeId,
-    /// As the group named it: an operation counts only while the steward holds the file under it.
+    /// The share epoch assigned by the leader. The proxy executes an operation only while it holds the file under this
+    /// share.
     pub share: LeaseEpoch,
-    /// Which operation; a retry has the id of the first attempt.
+    /// Identifies the operation. A retry has the same id as the first attempt.
     pub op: OpId,
-    /// Truncations of the file so far, as the group told with the share.
+    /// The file's truncation generation, as announced by the leader with the share.
     pub truncate_gen: u32,
-    /// When the operation was asked for first.
     pub begun: Begun,
-    /// Counts up when it is asked for anew, not when a message is repeated; an answer has that of its question.
+    /// Incremented for each new attempt, but not for a retransmission. A reply echoes the value of its request.
     pub attempt: u32,
-    /// What about it.
     pub ctl: ShareCtl,
-    /// One CRC32C for each 4 KiB of the payload, the last of which may be shorter.
+    /// One CRC32C for each 4 KiB of the payload. The last block may be shorter.
     pub crcs: Vec<u32>,
-    /// Bytes to write, or read.
+    /// The data to write, or the data that was read.
     #[serde(skip)]
     pub payload: Bytes,
 }
 
 impl ShareMsg {
-    /// A message without bytes.
+    /// Creates a message without a payload.
     pub fn bare(ino: InodeId, share: LeaseEpoch, op: OpId, truncate_gen: u32, ctl: ShareCtl) -> ShareMsg {
         let (begun, attempt) = (Begun::default(), 0);
         ShareMsg { ino, share, op, truncate_gen, begun, attempt, ctl, crcs: Vec::new(), payload: Bytes::new() }
     }
-    /// The same with these bytes.
+    /// Sets the payload and computes its checksums.
     pub fn with(self, payload: Bytes) -> ShareMsg {
         ShareMsg { crcs: crcs(&payload), payload, ..self }
     }
-    /// The bytes are what the sender sent.
+    /// Whether the payload matches its checksums.
     pub fn is_intact(&self) -> bool {
         crcs(&self.payload) == self.crcs
     }
-    /// Puts the payload of a frame to the message that came with it. Errors: there are not as many checksums as it takes.
+    /// Attaches a frame's payload to its decoded message. Fails if the number of checksums does not match the payload
+    /// length.
     pub(crate) fn carrying(self, payload: Bytes) -> Result<ShareMsg, DecodeError> {
         if payload.len().div_ceil(BLOCK as usize) != self.crcs.len() {
             return Err(DecodeError::Field("payload"));

@@ -1,4 +1,4 @@
-//! What `pstorage status` is made of.
+//! The cluster report behind `pstorage status`. The field names are also the keys of its JSON output.
 
 use crate::integrity::Integrity;
 use crate::jobs::JobReport;
@@ -8,225 +8,214 @@ use crate::server::Site;
 use serde::{Deserialize, Serialize};
 use types::{CsId, InodeId, MdsId, NodeId, SessionId};
 
-/// Locks told of at most.
+/// The maximum number of locks listed in a report.
 pub const LOCKS_TOLD: usize = 256;
-/// Clients told of at most.
+/// The maximum number of clients listed in a report.
 pub const CLIENTS_TOLD: usize = 4096;
 
-/// One metadata server as the answering one sees it.
+/// The status of a metadata server, as seen by the server that replied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MdsReport {
-    /// Who.
     pub id: MdsId,
-    /// Where its peers find it.
+    /// The address at which other metadata servers reach it.
     pub addr: String,
-    /// It leads.
+    /// The server is the Raft leader.
     pub leader: bool,
-    /// It was heard of lately.
+    /// The server has responded recently.
     pub alive: bool,
-    /// It decides with others; otherwise it follows, until it is needed.
+    /// The server is a voter. Otherwise it is a learner until another voter is needed.
     pub voter: bool,
-    /// It is to leave the group.
+    /// The server is being removed from the cluster.
     pub leaving: bool,
-    /// How it stands with it, as it has said last.
+    /// The resource usage that the server last reported.
     pub vitals: Vitals,
 }
-/// How it stands with a chunk server.
+/// The state of a chunk server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CsState {
-    /// It answers.
+    /// The server is responding.
     #[default]
     Active,
-    /// It has not answered for a moment; nothing is made anew for that.
+    /// The server stopped responding recently. Its chunks are not re-replicated yet.
     Inactive,
-    /// It has not answered for so long that its copies are made anew elsewhere.
+    /// The server has been unreachable for so long that its chunks are re-replicated on other servers.
     Offline,
-    /// It answers, and its disk or folder is broken.
+    /// The server is responding, but its disk or data directory has failed.
     Failed,
-    /// It gives up its copies to others and leaves.
+    /// The server is being drained and will then be removed.
     Releasing,
-    /// Its disk takes much longer than others: no new copies go there, and writes do without it where they can.
+    /// The server's disk is much slower than the others. It gets no new replicas, and writes bypass it where possible.
     Slow,
-    /// People have said that it will be away: it is waited for.
+    /// An operator has announced downtime, so the cluster waits for the server to return.
     Maintenance,
 }
-/// One chunk server.
+/// The status of a chunk server.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct CsReport {
-    /// Who.
     pub id: CsId,
-    /// Where it listens.
+    /// The server's listen address.
     pub addr: String,
-    /// Host it stands on.
+    /// The name of the server's host.
     pub host: String,
-    /// Where that is, and its tier.
     pub site: Site,
-    /// It was heard of lately.
+    /// The server has responded recently.
     pub alive: bool,
-    /// How it stands with it.
     pub state: CsState,
-    /// Bytes that data may take.
+    /// Bytes available for data, used or not.
     pub capacity: u64,
-    /// Bytes allocated.
+    /// Bytes allocated to data.
     pub allocated: u64,
-    /// Bytes that new copies may take.
+    /// Bytes available for new replicas.
     pub free: u64,
-    /// Bytes of journals, maps and superblocks.
+    /// Bytes used by journals, page maps and superblocks.
     pub overhead: u64,
-    /// Copies by the group's records.
+    /// The number of replicas according to the metadata.
     pub copies: u64,
-    /// Of those that stand there, copies that are not to be trusted.
+    /// The number of unclean replicas on the server.
     pub unclean: u64,
-    /// Bytes that it has fetched from other servers since it was started.
+    /// Bytes fetched from other servers since the server started.
     pub fetched: u64,
-    /// Bytes of removed chunks that it keeps until their room is needed.
+    /// Bytes of deleted chunks that are retained until their space is needed.
     pub trash: u64,
-    /// What it complains about.
+    /// The problem that the server reports; empty if it is healthy.
     pub trouble: String,
-    /// What it has found of damage, and mended.
+    /// Scrub progress and corruption counters.
     pub integrity: Integrity,
-    /// What it asks of its disk.
+    /// The load on the server's disk.
     pub load: Load,
 }
-/// One client that holds a session.
+/// The status of a client that has a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClientReport {
-    /// Which session.
     pub session: SessionId,
-    /// Host, and what it is for.
+    /// The client's host and purpose.
     pub about: String,
-    /// Files on which it holds a lease.
+    /// The number of files on which the client holds a lease.
     pub leases: u64,
-    /// What its programs wait for.
+    /// The I/O load and latency seen by the client's applications.
     pub load: Load,
 }
-/// One event of the cluster's log.
+/// An entry of the cluster's event log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EventReport {
-    /// Number.
+    /// The sequence number in the event log.
     pub seq: u64,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     pub time: i64,
-    /// Where it comes from, as [`Source`](crate::events::Source) names it.
+    /// The name of the event's [`Source`](crate::events::Source).
     pub source: String,
-    /// How much it matters, as [`Severity`](crate::events::Severity) names it.
+    /// The name of the event's [`Severity`](crate::events::Severity).
     pub severity: String,
-    /// What it is about, as [`Kind`](crate::events::Kind) names it.
+    /// The name of the event's [`Kind`](crate::events::Kind).
     pub kind: String,
-    /// Server or host that it is about; may be empty.
+    /// The server or host that the event concerns; may be empty.
     pub about: String,
-    /// What happened.
+    /// The human-readable message.
     pub text: String,
 }
 impl EventReport {
-    /// Of an event as it is [kept](crate::events::line).
+    /// Builds a report from a [stored event line](crate::events::format_line).
     pub fn new(seq: u64, time: i64, line: &str) -> EventReport {
-        let said = crate::events::read(line);
-        let (source, severity) = (said.kind.source().name().into(), said.kind.severity().name().into());
-        let (kind, about, text) = (said.kind.name().into(), said.about.into(), said.text.into());
+        let event = crate::events::read(line);
+        let (source, severity) = (event.kind.source().name().into(), event.kind.severity().name().into());
+        let (kind, about, text) = (event.kind.name().into(), event.about.into(), event.text.into());
         EventReport { seq, time, source, severity, kind, about, text }
     }
 }
-/// A lock of a program, held or waited for.
+/// An application's file lock, held or queued.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LockReport {
-    /// File.
     pub ino: InodeId,
-    /// What sort of lock.
     pub family: Family,
-    /// Whose, on which bytes.
     pub lock: Lock,
-    /// It is waited for.
+    /// The lock is queued rather than held.
     pub waits: bool,
 }
-/// A session that is over, and whose writes under way are being kept from the files it held.
+/// An ended session whose in-flight writes are still being fenced.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct CleanupReport {
-    /// Which.
     pub session: SessionId,
-    /// Chunk servers that have not answered yet.
+    /// Chunk servers that have not confirmed the fence yet.
     pub servers: Vec<CsId>,
-    /// Chunks that are to be made equal on their servers, or whose files' ends are to be found.
+    /// The number of chunks that still need a takeover, or whose file size is still to be determined.
     pub chunks: u64,
 }
-/// The whole.
+/// The status of the whole cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ClusterReport {
-    /// Name.
     pub name: String,
-    /// Hidden id, hexadecimal.
+    /// The cluster id in hexadecimal.
     pub id: String,
-    /// Who answered.
+    /// The id of the metadata server that replied.
     pub answered_by: u32,
-    /// The answer is the leader's and current.
+    /// The report comes from the leader and is up to date.
     pub current: bool,
-    /// Metadata servers.
     pub mds: Vec<MdsReport>,
-    /// Chunk servers.
     pub cs: Vec<CsReport>,
-    /// Copies wanted for new files.
+    /// The target replica count for new files.
     pub norm: u8,
-    /// Copies without which nothing is acknowledged.
+    /// The minimum replica count required to acknowledge a write.
     pub min: u8,
-    /// Answers are durable by default.
+    /// By default, writes are durable before they are acknowledged.
     pub sync: bool,
-    /// Chunks in all. In a leader's report this is the sum of `healthy`, `standby`, `degraded` and `blocked`.
+    /// The total number of chunks. In a leader's report this is the sum of `healthy`, `standby`, `degraded` and
+    /// `blocked`.
     pub chunks: u64,
-    /// Chunks with as many reachable replicas as they want.
+    /// Chunks whose reachable replicas meet the target count.
     pub healthy: u64,
     /// Chunks that need repair and are still writable.
     pub degraded: u64,
-    /// Chunks whose writes wait.
+    /// Chunks that cannot be written at present.
     pub blocked: u64,
-    /// Of these, chunks none of whose copies can be reached.
+    /// Blocked chunks with no reachable replica.
     pub offline: u64,
-    /// Of the degraded ones, chunks with just the copies that a write needs.
+    /// Degraded chunks that have only the minimum number of replicas.
     pub urgent: u64,
     /// Writable chunks that lack only replicas on servers that are expected back.
     pub standby: u64,
-    /// Chunks with more copies than wanted.
+    /// Chunks with more replicas than the target count.
     pub overcommitted: u64,
-    /// Hosts that are offline, if these are so many that nothing is made anew for it.
+    /// Set if recovery is suspended because too many hosts are offline. The value is the number of those hosts.
     pub braked: Option<u64>,
-    /// Background jobs that have something to do or are paused.
+    /// Background jobs that have work left or are paused.
     pub jobs: Vec<JobReport>,
-    /// Something has changed, and what there is to do has not been counted since.
+    /// The remaining work has not been recounted since the last change.
     pub counting: bool,
-    /// Bytes a second that all chunk servers together may fetch for them; None = no client is in the way.
+    /// The total rate limit for background jobs in bytes per second, or `None` if no client needs protecting.
     pub allowance: Option<u64>,
     /// Chunks in any state that have exactly one reachable replica.
     pub single: u64,
     /// Chunks that are being repaired.
     pub joining: u64,
-    /// Files, directories and links.
+    /// The number of files, directories and links.
     pub inodes: u64,
-    /// Bytes of files.
+    /// The total size of all files in bytes.
     pub bytes: u64,
-    /// Sessions.
+    /// The number of sessions.
     pub sessions: u64,
-    /// Log index applied.
+    /// The index of the last applied Raft log entry.
     pub applied: u64,
-    /// Term.
+    /// The Raft term.
     pub term: u64,
-    /// Seconds that its leader has led.
+    /// Seconds since the current leader was elected.
     pub led: u64,
-    /// Newest events, oldest first.
+    /// The most recent events, oldest first.
     pub events: Vec<EventReport>,
-    /// The newest look at everything that somebody asked for; 0 = none.
+    /// The number of the most recently requested manual scrub, or 0 if there is none.
     pub scrub: u64,
     /// Processes that are known to be dead.
     pub dead: Vec<NodeId>,
-    /// Locks of programs that are held.
+    /// The number of file locks held.
     pub locks_held: u64,
-    /// Locks of programs that are waited for.
+    /// The number of queued lock requests.
     pub locks_waited: u64,
-    /// The first so many of both.
+    /// The first [`MAX_REPORTED_LOCKS`] held and queued locks.
     pub locks: Vec<LockReport>,
-    /// Sessions that are being cleaned up after.
+    /// Ended sessions that are still being fenced.
     pub cleanups: Vec<CleanupReport>,
-    /// The first [`CLIENTS_TOLD`] clients, by session.
+    /// The first [`MAX_REPORTED_CLIENTS`] clients, ordered by session.
     pub clients: Vec<ClientReport>,
-    /// What programs wait for on all clients together.
+    /// The I/O load and latency seen by applications, over all clients.
     pub load: Load,
 }

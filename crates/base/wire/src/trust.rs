@@ -1,43 +1,44 @@
-//! Messages about who belongs to the cluster: how a host proves the password and gets its key, and how processes that are
-//! connected learn of changes. What the bytes in them mean is the business of crate `trust`.
+//! Authentication messages: how a host proves that it knows the cluster password and obtains its key, and how connected
+//! processes learn of policy changes. The `trust` crate interprets the opaque fields.
 
 use serde::{Deserialize, Serialize};
 
-/// About passwords, keys and who is shut out.
+/// A message about the password, host keys or revocations.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TrustMsg {
-    /// Host without a key → MDS: the first message of a proof that it knows the password (OPAQUE, KE1). Answer: Challenge.
+    /// Host without a key → MDS: starts a password login (OPAQUE message KE1). The reply is `Challenge`.
     Ask(Vec<u8>),
-    /// MDS → host: the second one (KE2).
+    /// MDS → host: the second login message (KE2).
     Challenge(Vec<u8>),
-    /// Host → MDS: the last one (KE3), and what key it wishes, sealed with the secret that both know now. Answer: Given.
+    /// Host → MDS: the final login message (KE3) and a key request. The reply is `Issued`.
     Prove {
         /// KE3.
         proof: Vec<u8>,
-        /// Sealed wish.
+        /// The key request, encrypted with the session secret of the login.
         wish: Vec<u8>,
     },
-    /// MDS → host: certificates, sealed.
+    /// MDS → host: the certificates, encrypted with the same secret.
     Given(Vec<u8>),
-    /// The connection ends, for this reason.
+    /// The sender is closing the connection for this reason.
     Refused(Why),
-    /// MDS → everybody connected, first of all and after each change.
+    /// MDS → every connected peer: the trust policy, sent first on a connection and after each change.
     Rules(Rules),
-    /// Everybody → MDS: a certificate for a new key, under the name that the connection has proved. Answer: Renewed.
+    /// Any peer → MDS: requests a certificate for a new key, under the name that the connection has authenticated. The
+    /// reply is `Renewed`.
     Renew {
-        /// Its public half, Ed25519.
+        /// The Ed25519 public key.
         public: Vec<u8>,
     },
-    /// MDS → asker.
+    /// MDS → peer: the reply to `Renew`.
     Renewed {
-        /// X.509, DER.
+        /// The host's X.509 certificate, DER-encoded.
         certificate: Vec<u8>,
-        /// Certificate of the cluster's authority.
+        /// The certificate of the cluster's certificate authority.
         authority: Vec<u8>,
     },
 }
 
-/// Bytes that no log may show.
+/// Secret bytes, which `Debug` redacts so that they never appear in logs.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret(pub Vec<u8>);
 impl core::fmt::Debug for Secret {
@@ -46,51 +47,44 @@ impl core::fmt::Debug for Secret {
     }
 }
 
-/// Who is let in, beyond having a certificate.
+/// The conditions, beyond a valid certificate, under which a peer is admitted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Rules {
-    /// Grows with each change of the password and each host that is shut out.
+    /// The policy version. It increases with each password change and each revocation.
     pub number: u64,
-    /// SHA-256 of the certificate of the cluster's authority. Another one: the password was changed.
+    /// The SHA-256 of the certificate authority's certificate. It changes with the password.
     pub authority: Vec<u8>,
-    /// Hosts that were shut out: certificates of that name with a lower number are refused.
+    /// Revoked hosts as (name, version). Certificates for that name with a lower version are rejected.
     pub revoked: Vec<(String, u64)>,
-    /// The change that brought the present password: a certificate with a lower number is of an authority before.
+    /// The version at which the current password was set. A certificate with a lower version was issued by an earlier
+    /// authority.
     pub since: u64,
-    /// Certificates of the authority before count too, until everybody has had the time for a new one.
+    /// A password change is in progress. Certificates of the previous authority remain valid until all hosts have had
+    /// time to renew.
     pub changing: bool,
-    /// The number of the sender's own key, once that is on its disk.
+    /// The version of the sender's own key, once that key is saved on its disk.
     pub saved: u64,
 }
 
-/// Why somebody is refused. Told only where it gives nothing away.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+/// Why a peer is rejected. The reason is sent only where it discloses nothing to an attacker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Why {
-    /// The proof does not hold: most likely another password.
+    /// The login proof is invalid, most likely because of a wrong password.
+    #[error("wrong password")]
     Password,
-    /// Too many guesses; ask again after so many seconds.
+    /// There were too many login attempts. The peer may retry after this many seconds.
+    #[error("too many wrong passwords; try again in {0} s")]
     Wait(u32),
-    /// Its host was shut out.
+    /// The peer's host key was revoked.
+    #[error("this host was revoked; run `auth-node` with the cluster password to readmit it")]
     Revoked,
-    /// It may only be a client.
+    /// The peer's key is valid only for clients.
+    #[error("this host's key is for clients only; run `auth-node` to get a key that is also valid for servers")]
     ClientOnly,
-    /// Only metadata servers give keys, and this one cannot at the moment.
+    /// The receiver is not a metadata server, or cannot issue keys at the moment.
+    #[error("this server cannot issue keys; use a metadata server that is running and up to date")]
     NotHere,
-    /// The name of the host is not 1 to 64 of letters, digits, `.`, `-` and `_`.
+    /// The host name is not 1 to 64 letters, digits, `.`, `-` and `_`.
+    #[error("invalid host name (must be 1 to 64 letters, digits, `.`, `-` and `_`)")]
     HostName,
 }
-impl core::fmt::Display for Why {
-    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        match self {
-            Why::Password => write!(f, "wrong password"),
-            Why::Wait(s) => write!(f, "too many wrong passwords; the next one is taken in {s} s"),
-            Why::Revoked => write!(f, "this host was shut out; only the password lets it in again, by `auth-node`"),
-            Why::ClientOnly => {
-                write!(f, "the key of this host is for clients only; `auth-node` gives one for servers too")
-            }
-            Why::NotHere => write!(f, "no keys are given here; ask a metadata server that runs and is up to date"),
-            Why::HostName => write!(f, "the name of a host is 1 to 64 of letters, digits, `.`, `-` and `_`"),
-        }
-    }
-}
-impl core::error::Error for Why {}

@@ -1,5 +1,5 @@
-//! The write header: 192 bytes, little-endian, the same on the wire and as the header of a journal record.
-//! Format page: `docs/internals/formats/write-header.md`.
+//! The write header: 192 little-endian bytes, used both on the wire and as the header of a journal record. See
+//! `docs/internals/formats/write-header.md`.
 
 use crate::DecodeError;
 use core::mem::offset_of;
@@ -7,86 +7,85 @@ use types::{BLOCK, ChunkId, CopyId, InodeId, LeaseEpoch, OpId, Seq, SessionId, V
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Bytes of an encoded header.
+/// The size of an encoded header in bytes.
 pub const WRITE_HEADER_LEN: usize = 192;
 const MAGIC: u32 = 0x5057_5231; // "PWR1"
-/// Version this program writes.
+/// The format version that this program writes.
 pub const WRITE_HEADER_VERSION: u16 = 1;
 
 /// What a record does to its range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum WriteKind {
-    /// Payload of `length` bytes follows, with one CRC32C per block.
+    /// A payload of `length` bytes follows, with one CRC32C per block.
     Data = 1,
-    /// The range reads as zeros afterwards; space may be kept.
+    /// Zeroes the range. Its space may stay allocated.
     Zero = 2,
-    /// The range reads as zeros afterwards and its space is given back.
+    /// Zeroes the range and frees its space.
     Discard = 3,
-    /// A change of the copy's state (fence, merge, join, creation …); only in journals. An extension record follows.
+    /// Changes the replica's state (fence, merge, join, creation and so on). Used only in journals, followed by an
+    /// extension record.
     State = 4,
-    /// A change of the server's own state (blocked sessions …); only in journals.
+    /// Changes the server's own state, such as its blocked sessions. Used only in journals.
     Server = 5,
 }
 
 /// Flag bits of a write.
 pub mod flags {
-    /// The answer must be durable (`sync`, FUA).
+    /// The write must be durable before it is acknowledged (`sync` durability, or FUA).
     pub const DURABLE: u8 = 1;
-    /// The sender takes the copy for a member of the view (not for the joiner).
+    /// The sender considers the replica a member of the view, as opposed to a joining replica.
     pub const MEMBER: u8 = 2;
-    /// Only in journals: the payload stands at the location named by the record's extension, not behind it.
+    /// Used only in journals: the payload is stored at the location given in the record's extension instead of
+    /// following the record.
     pub const REDIRECTED: u8 = 4;
-    /// The view has fewer members than copies are wanted: what is written now is missing elsewhere.
+    /// The view is degraded, so at least one replica will miss this write.
     pub const SHORT: u8 = 8;
-    /// All flags this version knows; others are refused.
+    /// All flags that this version knows. A header with any other flag is rejected.
     pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | SHORT;
 }
 
-/// A decoded write header. Offsets and lengths are whole blocks.
+/// A decoded write header. Offsets and lengths are block-aligned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WriteHeader {
-    /// What it does.
     pub kind: WriteKind,
     /// Bits of [`flags`].
     pub flags: u8,
-    /// Which chunk.
     pub chunk: ChunkId,
-    /// The file it belongs to (rescue, settling of sizes).
+    /// The file that the chunk belongs to, used for rescue and for recovering file sizes.
     pub file: InodeId,
-    /// Which copy of the receiver; NONE only with seq 1.
+    /// The receiver's replica. May be `NONE` only if `seq` is 1.
     pub copy: CopyId,
-    /// The view version the sender knows.
+    /// The view version that the sender knows.
     pub ver: ViewVer,
-    /// The sender's session.
     pub session: SessionId,
-    /// The lease it writes under.
+    /// The epoch of the sender's lease.
     pub epoch: LeaseEpoch,
-    /// Number of this record in the chunk.
+    /// The sequence number of this record within the chunk.
     pub seq: Seq,
-    /// Everything up to here is in the hands of all members.
+    /// All members have every record up to this one.
     pub stable: Seq,
-    /// Everything up to here is durable on all members.
+    /// Every record up to this one is durable on all members.
     pub flushed: Seq,
-    /// Snapshot generation, 0 until snapshots exist.
+    /// Reserved for a snapshot generation; always 0.
     pub snapshot: u32,
-    /// Reservation generation, 0 until reservations exist.
+    /// Reserved for a reservation generation; always 0.
     pub reservation: u32,
     /// Byte offset in the chunk.
     pub offset: u32,
     /// Length in bytes.
     pub length: u32,
-    /// Operation this record carries out (mode S; NONE otherwise).
+    /// The shared writer's operation that this record carries out. All zeros if there is none.
     pub op: OpId,
-    /// Where the operation's first byte stands in the chunk; 0 without one.
+    /// The offset of that operation's first byte in the chunk, or 0 if there is none.
     pub op_at: u32,
-    /// End of the file in bytes as the holder knows it.
+    /// The file size in bytes according to the lease holder.
     pub file_end: u64,
-    /// Modification time, nanoseconds since 1970, by the holder's clock.
+    /// The modification time by the lease holder's clock, in nanoseconds since the Unix epoch.
     pub mtime: i64,
-    /// Truncations of the file so far.
+    /// The number of times the file has been truncated.
     pub truncate_gen: u32,
-    /// The sender's clock, echoed in the answer; says nothing about ours.
+    /// The sender's clock, echoed in the reply. It is not comparable with the receiver's clock.
     pub stamp: u64,
 }
 
@@ -157,16 +156,16 @@ impl WriteHeader {
     pub fn blocks(&self) -> u32 {
         self.length / BLOCK
     }
-    /// First block, counted from the start of the chunk.
+    /// The index of the first block within the chunk.
     pub fn first_block(&self) -> u32 {
         self.offset / BLOCK
     }
-    /// Is bit `f` of [`flags`] set?
+    /// Whether bit `f` of [`flags`] is set.
     pub fn has(&self, f: u8) -> bool {
         self.flags & f != 0
     }
 
-    /// The 192 bytes, header CRC included.
+    /// Encodes the header, including its CRC.
     pub fn encode(&self) -> [u8; WRITE_HEADER_LEN] {
         let mut raw = Raw {
             magic: MAGIC.into(),
@@ -202,8 +201,10 @@ impl WriteHeader {
         zerocopy::transmute!(raw)
     }
 
-    /// Reads a header. Errors: too short, wrong magic, version, CRC, kind or flags, reserved bytes not zero, range not
-    /// of whole blocks or past 1 GiB.
+    /// Decodes a header.
+    ///
+    /// Fails if the input is too short; if the magic, version, CRC, kind or flags are invalid; if reserved bytes are
+    /// not zero; or if the range is not block-aligned or extends beyond 1 GiB.
     pub fn decode(bytes: &[u8]) -> Result<WriteHeader, DecodeError> {
         let raw = Raw::ref_from_prefix(bytes).map_err(|_| DecodeError::Short)?.0;
         if raw.magic.get() != MAGIC {

@@ -1,28 +1,30 @@
-//! Which DNS servers to ask, for which domains, and with which key: `/etc/resolv.conf`, and a key as `tsig-keygen` writes it.
+//! The DNS configuration: servers and search domains from `/etc/resolv.conf`, and an optional TSIG key in `tsig-keygen`
+//! format.
 
 use domain::base::Name;
 use domain::tsig::{Algorithm, Key};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 const PORT: u16 = 53;
-/// More name servers than these are not asked; the system's resolver takes no more either.
+/// The maximum number of name servers, the same as in the system resolver.
 const SERVERS: usize = 3;
-/// More domains than these are not searched.
+/// The maximum number of search domains.
 const DOMAINS: usize = 6;
 
-/// How to ask.
+/// The resolver configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Conf {
-    /// In the order in which they are asked.
+    /// The name servers, in query order.
     pub servers: Vec<SocketAddr>,
-    /// Domains that hold the names of clusters, without the last dot.
+    /// The domains to search for clusters, without a trailing dot.
     pub domains: Vec<String>,
-    /// Signs zone transfers.
+    /// The TSIG key that authenticates zone transfers.
     pub key: Option<Key>,
 }
 
 impl Conf {
-    /// Reads the text of `/etc/resolv.conf` (resolv.conf(5)) on a host of that name.
+    /// Parses the content of `/etc/resolv.conf` (see resolv.conf(5)). Without search domains, the domain part of the
+    /// host name `host` is used.
     pub fn parse(text: &str, host: &str) -> Conf {
         let mut c = Conf::default();
         for line in text.lines() {
@@ -31,7 +33,7 @@ impl Conf {
                 Some("nameserver") if c.servers.len() < SERVERS => {
                     c.servers.extend(words.next().and_then(server));
                 }
-                // The last of both counts.
+                // The last `search` or `domain` line wins.
                 Some("search" | "domain") => {
                     let plain = words.map(|w| w.trim_matches('.').to_owned()).filter(|w| !w.is_empty());
                     c.domains = plain.take(DOMAINS).collect();
@@ -49,7 +51,7 @@ impl Conf {
     }
 }
 
-/// An address, with an interface where it is local to a link.
+/// Parses a name server address, with a zone suffix if it is link-local.
 fn server(word: &str) -> Option<SocketAddr> {
     if let Some((ip, zone)) = word.split_once('%') {
         let scope = zone.parse().ok().or_else(|| rustix::net::netdevice::name_to_index(socket().ok()?, zone).ok())?;
@@ -61,8 +63,8 @@ fn socket() -> std::io::Result<std::net::UdpSocket> {
     std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
 }
 
-/// Reads a key as `tsig-keygen` writes it and `named.conf` has it: `key "NAME" { algorithm A; secret "S"; };`. None: it is
-/// none.
+/// Parses a key in the format of `tsig-keygen` and `named.conf`: `key "NAME" { algorithm A; secret "S"; };`. Returns
+/// `None` if it is invalid.
 pub fn parse_key(text: &str) -> Option<Key> {
     let apart = |c: char| c.is_whitespace() || matches!(c, '"' | '{' | '}' | ';');
     let words: Vec<&str> = text.split(apart).filter(|w| !w.is_empty()).take(64).collect();

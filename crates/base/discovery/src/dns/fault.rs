@@ -1,44 +1,44 @@
-//! What may go wrong with a DNS server, each as a sentence that says what to do.
+//! DNS errors. Each message suggests a remedy.
 
 use super::message::Kind;
 use std::fmt;
 use std::net::SocketAddr;
 
-/// Why a question has no answer.
+/// Why a DNS query failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// NXDOMAIN.
     NoName,
-    /// The name is there, with records of other types.
+    /// The name exists, but has no records of the requested type.
     NoRecords,
-    /// The name is an alias for this one.
+    /// The name is an alias (CNAME) of the given name.
     Alias(String),
     /// REFUSED.
     Refused,
     /// SERVFAIL.
     Failed,
-    /// The server does not hold the zone, and asks nobody who does.
+    /// The server is not authoritative for the zone and does not offer recursion.
     Lame,
-    /// Another error, by its number.
+    /// Any other response code.
     Code(u8),
-    /// No answer came in time.
+    /// No response arrived in time.
     Silent,
-    /// What came is no DNS message, or ends in the middle.
+    /// The response is incomplete or is not a DNS message.
     Garbled,
-    /// The answer is cut off, also over TCP.
+    /// The response is truncated even over TCP.
     Truncated,
-    /// A zone transfer went beyond this limit.
+    /// A zone transfer exceeded the given limit.
     Endless(&'static str),
-    /// A signature is missing or wrong.
+    /// A TSIG signature is missing or invalid.
     Signature(String),
-    /// A name that DNS cannot carry.
+    /// The name is not a valid domain name.
     BadName(String),
-    /// The system refused something.
+    /// A system call failed.
     System(String),
 }
 
 impl Fault {
-    /// Another server would say the same.
+    /// Whether another server would return the same error, so that retrying is pointless.
     pub fn is_final(&self) -> bool {
         matches!(self, Fault::NoName | Fault::NoRecords | Fault::Alias(_) | Fault::BadName(_))
     }
@@ -47,47 +47,55 @@ impl Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Fault::NoName => f.write_str("there is no such name (NXDOMAIN); add the records to the zone"),
+            Fault::NoName => f.write_str("no such name (NXDOMAIN); add the records to the zone"),
             Fault::NoRecords => f.write_str("the name has no records of this type; add them to the zone"),
             Fault::Alias(to) => {
-                write!(f, "the name is an alias (CNAME) of `{to}`; write that name into the record that led here")
+                write!(f, "the name is an alias (CNAME) of `{to}`; use that name in the record that refers to it")
             }
-            Fault::Refused => f.write_str("refused (REFUSED); let the server answer this host (allow-query, allow-transfer)"),
-            Fault::Failed => {
-                f.write_str("the server failed (SERVFAIL); its log says why, often a mistake in the zone's file")
+            Fault::Refused => {
+                f.write_str("query refused (REFUSED); allow this host in the server's allow-query and allow-transfer")
             }
-            Fault::Lame => f.write_str(
-                "the server does not hold the zone and asks nobody who does; name another one in /etc/resolv.conf, or let it \
-                 recurse",
+            Fault::Failed => f.write_str(
+                "server failure (SERVFAIL); check the server's log, since the cause is often an error in \
+                     the zone file",
             ),
-            Fault::Code(n) => write!(f, "the server answers with error {n}; its log says why"),
+            Fault::Lame => f.write_str(
+                "the server is not authoritative for the zone and does not recurse; list another server in \
+                 /etc/resolv.conf, or enable recursion",
+            ),
+            Fault::Code(n) => write!(f, "the server returned response code {n}; check its log"),
             Fault::Silent => {
-                f.write_str("no answer in time; is the server running, and does every firewall let port 53 pass?")
+                f.write_str("query timed out; check that the server is running and that no firewall blocks port 53")
             }
-            Fault::Garbled => f.write_str("the answer is no whole DNS message; is it a DNS server that listens there?"),
-            Fault::Truncated => f.write_str("the answer is cut off even over TCP; make the set of records smaller"),
+            Fault::Garbled => {
+                f.write_str("malformed or incomplete DNS response; check that a DNS server listens at this address")
+            }
+            Fault::Truncated => f.write_str("the response is truncated even over TCP; reduce the number of records"),
             Fault::Endless(limit) => {
-                write!(f, "the zone transfer was given up after {limit}; list the clusters in TXT records `pstorage_clusters`")
+                write!(
+                    f,
+                    "the zone transfer was aborted after {limit}; list the clusters in `pstorage_clusters` \
+                     TXT records instead"
+                )
             }
             Fault::Signature(why) => {
-                write!(f, "the signature does not hold ({why}); use the server's key, and compare the clocks")
+                write!(f, "TSIG verification failed ({why}); use the server's key and check that the clocks agree")
             }
-            Fault::BadName(name) => write!(f, "`{name}` is no domain name; see `search` in /etc/resolv.conf"),
-            Fault::System(why) => write!(f, "{why}; can this host reach the server, by TCP too?"),
+            Fault::BadName(name) => write!(f, "invalid domain name `{name}`; check `search` in /etc/resolv.conf"),
+            Fault::System(why) => write!(f, "{why}; check that this host can reach the server over both UDP and TCP"),
         }
     }
 }
 
-/// A fault with the server and the question.
+/// A DNS error, with the server and the query that caused it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// Who was asked.
+    /// The server that was queried, if any.
     pub server: Option<SocketAddr>,
-    /// For which name.
+    /// The queried name.
     pub name: String,
-    /// And which type.
+    /// The queried record type.
     pub kind: Kind,
-    /// What went wrong.
     pub fault: Fault,
 }
 impl fmt::Display for Trouble {

@@ -1,5 +1,5 @@
-//! Questions as bytes, and what answers say. An answer is believed only where it speaks of what was asked: number, question and
-//! owner of every record have to match, whatever else stands in it is left alone.
+//! Encodes DNS queries and parses responses. A response is used only if its id and question match the query, and
+//! records for other names are ignored.
 
 use super::Fault;
 use domain::base::iana::{Class, Rcode, Rtype};
@@ -9,26 +9,26 @@ use domain::rdata::{A, Aaaa, Cname, Ns, Srv, Txt};
 use std::fmt;
 use std::net::IpAddr;
 
-/// A name of its own.
+/// An owned domain name.
 pub type DnsName = Name<Vec<u8>>;
 
-/// Records of one answer that are looked at.
+/// The maximum number of records processed from one response.
 const RECORDS_MAX: usize = 4096;
 
-/// What is asked for.
+/// The record type of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Servers of a service.
+    /// The servers of a service.
     Srv,
-    /// Texts.
+    /// Text records.
     Txt,
     /// IPv4 addresses.
     A,
     /// IPv6 addresses.
     Aaaa,
-    /// Servers of a zone.
+    /// The name servers of a zone.
     Ns,
-    /// All of a zone.
+    /// A full zone transfer.
     Axfr,
 }
 impl Kind {
@@ -49,42 +49,43 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A metadata server as a zone names it (RFC 2782).
+/// A metadata server as described by an SRV record (RFC 2782).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Server {
-    /// Lower ones are asked first.
+    /// Servers with lower values are tried first.
     pub priority: u16,
-    /// Among equals, which is to get more of the load. All metadata servers lead to the same one, so it decides nothing.
+    /// The relative weight among equal priorities. It affects only the order of attempts, because all metadata servers
+    /// redirect to the same leader.
     pub weight: u16,
-    /// Its lower port.
+    /// The server's base port; see [`crate::MDS_PORT`].
     pub port: u16,
-    /// Its host, without the last dot.
+    /// The host name, without a trailing dot.
     pub target: String,
 }
 
-/// What a record says.
+/// The data of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Data {
-    /// Of a SRV record.
+    /// An SRV record.
     Server(Server),
     /// The strings of a TXT record.
     Text(Vec<Vec<u8>>),
-    /// Of an A or AAAA record.
+    /// An A or AAAA record.
     Address(IpAddr),
-    /// Of an NS record.
+    /// An NS record.
     Name(String),
 }
 
-/// What came of a question.
+/// A successful response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// At least one record.
     Records(Vec<Data>),
-    /// More than fits into the packet: to be asked again over TCP.
+    /// The response did not fit into a packet, so the query must be repeated over TCP.
     Cut,
 }
 
-/// A question.
+/// A DNS query.
 #[derive(Clone, Debug)]
 pub struct Question {
     id: u16,
@@ -92,26 +93,26 @@ pub struct Question {
     kind: Kind,
 }
 
-/// Reads a name as people write it, relative to the root.
+/// Parses a domain name, relative to the root.
 pub fn dns_name(text: &str) -> Result<DnsName, Fault> {
     Name::vec_from_str(text).map_err(|_| Fault::BadName(text.chars().take(300).collect()))
 }
 
 impl Question {
-    /// `id` should be hard to guess.
+    /// Creates a query. `id` should be unpredictable, to hinder spoofing.
     pub fn new(id: u16, name: &str, kind: Kind) -> Result<Question, Fault> {
         Ok(Question { id, name: dns_name(name)?, kind })
     }
-    /// What to send.
+    /// Returns the query in wire format.
     pub fn bytes(&self) -> Vec<u8> {
         let mut m = MessageBuilder::new_vec();
         m.header_mut().set_id(self.id);
         m.header_mut().set_rd(true);
         let mut q = m.question();
-        q.push((&self.name, self.kind.rtype())).expect("a vector has room for one question");
+        q.push((&self.name, self.kind.rtype())).expect("one question always fits in a vector");
         q.finish()
     }
-    /// Reads what came back. None: it does not answer this question.
+    /// Parses a response. Returns `None` if it is not a response to this query.
     pub fn answer(&self, bytes: &[u8]) -> Option<Result<Answer, Fault>> {
         let m = Message::from_slice(bytes).ok()?;
         let h = m.header();
@@ -121,7 +122,7 @@ impl Question {
         let asked = |q: &domain::base::Question<ParsedName<&[u8]>>| {
             q.qname().name_eq(&self.name) && q.qtype() == self.kind.rtype() && q.qclass() == Class::IN
         };
-        // A server that fails early may leave the question out.
+        // A server that fails early may omit the question section.
         if !m.sole_question().is_ok_and(|q| asked(&q))
             && (h.rcode() == Rcode::NOERROR || m.header_counts().qdcount() != 0)
         {
@@ -158,7 +159,7 @@ impl Question {
     }
 }
 
-/// The error of an answer's header, if it has one.
+/// Converts a response code into an error, unless it is NOERROR.
 pub(super) fn refusal(code: Rcode) -> Result<(), Fault> {
     match code {
         Rcode::NOERROR => Ok(()),
@@ -170,12 +171,12 @@ pub(super) fn refusal(code: Rcode) -> Result<(), Fault> {
     }
 }
 
-/// A name without the last dot.
+/// Formats a name without the trailing dot.
 pub(super) fn plain(name: &impl ToName) -> String {
     name.to_vec().to_string().trim_end_matches('.').to_owned()
 }
 
-/// What a record says; None: nothing that is asked for here.
+/// Returns the data of a record, or `None` for a record type that discovery does not use.
 pub(super) fn data(record: &ParsedRecord<'_, [u8]>) -> Result<Option<Data>, Fault> {
     let bad = |_| Fault::Garbled;
     Ok(match record.rtype() {
@@ -197,7 +198,7 @@ pub(super) fn data(record: &ParsedRecord<'_, [u8]>) -> Result<Option<Data>, Faul
     })
 }
 
-/// Names of clusters in the strings of TXT records: separated by commas, each once. What is no name is left out.
+/// Extracts the distinct cluster names from comma-separated TXT strings. Invalid names are skipped.
 pub fn cluster_names<'a>(strings: impl IntoIterator<Item = &'a [u8]>) -> std::collections::BTreeSet<String> {
     let texts = strings.into_iter().filter_map(|s| std::str::from_utf8(s).ok());
     let names = texts.flat_map(|t| t.split(',')).map(str::trim).filter(|n| crate::is_name(n));
@@ -226,11 +227,11 @@ mod tests {
     }
 
     #[test]
-    fn the_printed_servers() {
+    fn parses_the_example_srv_records() {
         let q = question();
         let all = reply(&q, Rcode::NOERROR, |b| {
             for s in ["s3", "s4", "s1"] {
-                // Case means nothing in DNS.
+                // DNS names are case-insensitive.
                 srv(b, "_PStorage._tcp.My-Cluster.pstorage.test", &format!("{s}.pstorage.test"));
             }
             srv(b, "_pstorage._tcp.other.pstorage.test", "evil.test");
@@ -242,20 +243,20 @@ mod tests {
     }
 
     #[test]
-    fn other_answers_are_none() {
+    fn responses_to_other_queries_are_ignored() {
         let q = question();
         let good = reply(&q, Rcode::NOERROR, |b| srv(b, NAME, "s1.test"));
         assert!(q.answer(&good).is_some());
         let mut number = good.clone();
         number[1] ^= 1;
         assert_eq!(q.answer(&number), None);
-        assert_eq!(q.answer(&q.bytes()), None, "a question is no answer");
+        assert_eq!(q.answer(&q.bytes()), None, "a query must not be taken for a response");
         let other = Question::new(7, "_pstorage._tcp.other.test", Kind::Srv).unwrap();
         assert_eq!(q.answer(&reply(&other, Rcode::NOERROR, |b| srv(b, NAME, "s1.test"))), None);
     }
 
     #[test]
-    fn each_failure_has_its_own_sentence() {
+    fn each_failure_maps_to_its_own_error() {
         let q = question();
         let said = |bytes: &[u8]| q.answer(bytes).unwrap().unwrap_err();
         assert_eq!(said(&reply(&q, Rcode::NXDOMAIN, |_| {})), Fault::NoName);
@@ -275,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_printed_names() {
+    fn parses_the_example_txt_records() {
         let printed: [&[u8]; 5] = [b"cluster1,cluster2", b"cluster3,cluster4", b"cluster5", b"cluster5", b"cluster6"];
         let names: Vec<String> = cluster_names(printed).into_iter().collect();
         assert_eq!(names, ["cluster1", "cluster2", "cluster3", "cluster4", "cluster5", "cluster6"]);

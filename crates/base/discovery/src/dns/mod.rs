@@ -1,8 +1,8 @@
-//! Discovery by DNS: SRV records `_pstorage._tcp.NAME` say where the metadata servers of a cluster are, TXT records
-//! `pstorage_clusters` and zone transfers which clusters there are.
+//! Discovery through DNS. The SRV records `_pstorage._tcp.NAME` locate the metadata servers of a cluster. The TXT
+//! records `pstorage_clusters` and zone transfers list the clusters.
 //!
-//! [`message`] reads answers and [`transfer`] streams of them, [`conf`] two files; [`resolver`] has the sockets, and [`search`]
-//! the questions.
+//! [`message`] parses responses, [`transfer`] parses zone transfers, and [`conf`] parses the configuration files.
+//! [`resolver`] does the socket I/O, and [`search`] decides which queries to send.
 
 pub mod conf;
 mod fault;

@@ -1,4 +1,5 @@
-//! Asks DNS servers: UDP, TCP where the answer does not fit, the next server where one fails. Every call ends at its time.
+//! Queries DNS servers over UDP. It falls back to TCP for truncated responses and to the next server on failure. Every
+//! call returns by the deadline.
 
 use super::message::{Answer, Data, Kind, Question};
 use super::transfer::{Transfer, Zone};
@@ -9,28 +10,28 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// One server gets no longer for one question.
+/// The timeout for one query to one server.
 const PATIENCE: Duration = Duration::from_millis(1000);
-/// A packet may be lost: the question is repeated after so long.
+/// The interval at which a UDP query is retransmitted.
 const AGAIN: Duration = Duration::from_millis(400);
 
-/// A conversation with the servers of a [`Conf`], until a certain time.
+/// Sends queries to the servers of a [`Conf`], with an overall deadline.
 pub struct Resolver<'a> {
     pub(super) conf: &'a Conf,
     until: Instant,
-    /// Servers that kept silent: they are asked last from then on, because each time costs [`PATIENCE`].
+    /// Servers that did not respond. They are tried last from then on, because each attempt costs [`QUERY_TIMEOUT`].
     silent: RefCell<BTreeSet<SocketAddr>>,
 }
 
 impl<'a> Resolver<'a> {
-    /// Asks the servers of `conf`; at `until` everything is over.
+    /// Creates a resolver whose queries all end by `until`.
     pub fn new(conf: &'a Conf, until: Instant) -> Resolver<'a> {
         Resolver { conf, until, silent: RefCell::default() }
     }
 
-    /// Asks one server after the other, until one answers.
+    /// Tries the servers in turn until one gives a definitive response.
     pub fn ask(&self, name: &str, kind: Kind) -> Result<Vec<Data>, Trouble> {
-        let trouble = |server, fault| Trouble { server, name: name.into(), kind, fault };
+        let query_error = |server, fault| Trouble { server, name: name.into(), kind, fault };
         let mut first = None;
         let mut servers = self.conf.servers.clone();
         servers.sort_by_key(|s| self.silent.borrow().contains(s));
@@ -40,14 +41,14 @@ impl<'a> Resolver<'a> {
                 Err(f) => f,
             };
             if fault.is_final() {
-                return Err(trouble(Some(*server), fault));
+                return Err(query_error(Some(*server), fault));
             }
             if matches!(fault, Fault::Silent | Fault::System(_)) {
                 self.silent.borrow_mut().insert(*server);
             }
-            first = first.or(Some(trouble(Some(*server), fault)));
+            first = first.or(Some(query_error(Some(*server), fault)));
         }
-        Err(first.unwrap_or_else(|| trouble(None, Fault::Silent)))
+        Err(first.unwrap_or_else(|| query_error(None, Fault::Silent)))
     }
 
     fn one(&self, server: SocketAddr, name: &str, kind: Kind) -> Result<Vec<Data>, Fault> {
@@ -66,13 +67,14 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    /// Transfers a zone from one server. What came before something went wrong counts too.
+    /// Transfers a zone from one server. An unsigned transfer that fails midway still returns the records received so
+    /// far.
     pub fn transfer(&self, server: SocketAddr, zone: &str) -> (Zone, Option<Trouble>) {
-        let trouble = |fault| Trouble { server: Some(server), name: zone.into(), kind: Kind::Axfr, fault };
+        let query_error = |fault| Trouble { server: Some(server), name: zone.into(), kind: Kind::Axfr, fault };
         let key = self.conf.key.as_ref();
         let (mut t, first) = match number().and_then(|id| Transfer::begin(id, zone, key, now())) {
             Ok(begun) => begun,
-            Err(f) => return (Zone::default(), Some(trouble(f))),
+            Err(f) => return (Zone::default(), Some(query_error(f))),
         };
         let mut all = || -> Result<(), Fault> {
             let mut stream = Stream::open(server, self.until)?;
@@ -81,30 +83,30 @@ impl<'a> Resolver<'a> {
             Ok(())
         };
         let ended = all().err();
-        // What is not signed to the end is not to be believed.
-        let spoiled = matches!(ended, Some(Fault::Signature(_))) || (key.is_some() && ended.is_some());
-        (if spoiled { Zone::default() } else { t.zone() }, ended.map(trouble))
+        // With a TSIG key, discard everything unless the transfer was verified to its end.
+        let untrusted = matches!(ended, Some(Fault::Signature(_))) || (key.is_some() && ended.is_some());
+        (if untrusted { Zone::default() } else { t.zone() }, ended.map(query_error))
     }
 }
 
 fn udp(server: SocketAddr, question: &Question, until: Instant) -> Result<Answer, Fault> {
     let any: SocketAddr = if server.is_ipv4() { ([0; 4], 0).into() } else { ([0u16; 8], 0).into() };
     let socket = UdpSocket::bind(any).map_err(system)?;
-    // From now on packets of others are not even seen.
+    // A connected socket does not receive packets from other addresses.
     socket.connect(server).map_err(system)?;
     let bytes = question.bytes();
     let mut buffer = [0; 4096];
-    let mut again = Instant::now();
+    let mut retry_at = Instant::now();
     loop {
         let now = Instant::now();
         if now >= until {
             return Err(Fault::Silent);
         }
-        if now >= again {
+        if now >= retry_at {
             socket.send(&bytes).map_err(system)?;
-            again = now + AGAIN;
+            retry_at = now + AGAIN;
         }
-        let wait = until.min(again).saturating_duration_since(now).max(Duration::from_millis(1));
+        let wait = until.min(retry_at).saturating_duration_since(now).max(Duration::from_millis(1));
         socket.set_read_timeout(Some(wait)).map_err(system)?;
         match socket.recv(&mut buffer) {
             Ok(n) => {
@@ -118,7 +120,7 @@ fn udp(server: SocketAddr, question: &Question, until: Instant) -> Result<Answer
     }
 }
 
-/// Messages with their length in front (RFC 1035, 4.2.2).
+/// A TCP stream of length-prefixed DNS messages (RFC 1035, section 4.2.2).
 struct Stream {
     tcp: TcpStream,
     until: Instant,
@@ -129,7 +131,7 @@ impl Stream {
         Ok(Stream { tcp, until })
     }
     fn send(&mut self, message: &[u8]) -> Result<(), Fault> {
-        let len = u16::try_from(message.len()).map_err(|_| Fault::BadName("a name too long".into()))?;
+        let len = u16::try_from(message.len()).map_err(|_| Fault::BadName("(name too long)".into()))?;
         let mut all = len.to_be_bytes().to_vec();
         all.extend_from_slice(message);
         self.tcp.set_write_timeout(Some(left(self.until)?)).map_err(system)?;
@@ -142,7 +144,8 @@ impl Stream {
         self.fill(&mut message)?;
         Ok(message)
     }
-    /// As `read_exact`, with one limit for all of it: a server that sends a byte now and then does not keep us.
+    /// Like `read_exact`, but with one deadline for the whole read, so that a server cannot stall it by trickling
+    /// bytes.
     fn fill(&mut self, mut to: &mut [u8]) -> Result<(), Fault> {
         while !to.is_empty() {
             self.tcp.set_read_timeout(Some(left(self.until)?)).map_err(system)?;

@@ -1,4 +1,4 @@
-//! What is asked of DNS to find one cluster, or all there are.
+//! The DNS queries that find one cluster or list all clusters.
 
 use super::message::{Data, Kind, Server, cluster_names};
 use super::resolver::Resolver;
@@ -8,20 +8,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// Clusters that were found, and what went wrong on the way.
+/// The clusters that a search found, and the errors that it encountered.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
-    /// By zone; a name may be in two of them.
+    /// One entry per cluster and zone. The same name can occur in two zones.
     pub clues: Vec<Clue>,
-    /// In the order in which it happened.
+    /// In the order in which they occurred.
     pub troubles: Vec<Trouble>,
 }
 
-/// Addresses of hosts that were looked up already.
+/// A cache of resolved host names.
 #[derive(Default)]
 struct Hosts(BTreeMap<String, Vec<IpAddr>>);
 
-/// Looks for one cluster. Of the domains the first one counts in which it has a metadata server with an address.
+/// Finds one cluster, in the first search domain where it has a metadata server with an address.
 pub fn find(r: &Resolver<'_>, cluster: &str) -> Found {
     let mut found = Found::default();
     let mut hosts = Hosts::default();
@@ -35,7 +35,7 @@ pub fn find(r: &Resolver<'_>, cluster: &str) -> Found {
     found
 }
 
-/// Looks for all clusters: those that TXT records list, and those with SRV records in zones that may be transferred.
+/// Lists all clusters: those named in TXT records, and those with SRV records in zones that allow a transfer.
 pub fn list(r: &Resolver<'_>) -> Found {
     let mut found = Found::default();
     let mut hosts = Hosts::default();
@@ -45,7 +45,7 @@ pub fn list(r: &Resolver<'_>) -> Found {
             let addresses = servers(r, name, domain, &mut hosts, &mut found.troubles);
             found.clues.push(Clue { name: name.clone(), addresses });
         }
-        // Last, because it may take all the time that is left.
+        // The transfer comes last, because it may use all the remaining time.
         let zone = transfer(r, domain, &mut found.troubles);
         for (name, set) in zone {
             if names.contains(&name) || found.clues.len() >= CLUSTERS_MAX {
@@ -58,14 +58,14 @@ pub fn list(r: &Resolver<'_>) -> Found {
     found
 }
 
-fn listed(r: &Resolver<'_>, domain: &str, troubles: &mut Vec<Trouble>) -> BTreeSet<String> {
+fn listed(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeSet<String> {
     match r.ask(&format!("pstorage_clusters.{domain}"), Kind::Txt) {
         Ok(found) => {
             let strings = found.iter().flat_map(|d| if let Data::Text(t) = d { t.as_slice() } else { &[] });
             cluster_names(strings.map(Vec::as_slice)).into_iter().take(CLUSTERS_MAX).collect()
         }
         Err(t) => {
-            troubles.push(t);
+            errors.push(t);
             BTreeSet::new()
         }
     }
@@ -76,22 +76,22 @@ fn servers(
     cluster: &str,
     domain: &str,
     hosts: &mut Hosts,
-    troubles: &mut Vec<Trouble>,
+    errors: &mut Vec<Trouble>,
 ) -> Vec<SocketAddr> {
     match r.ask(&format!("_pstorage._tcp.{cluster}.{domain}"), Kind::Srv) {
         Ok(found) => {
             let server = |d| if let Data::Server(s) = d { Some(s) } else { None };
-            hosts.resolve(r, found.into_iter().filter_map(server).collect(), troubles)
+            hosts.resolve(r, found.into_iter().filter_map(server).collect(), errors)
         }
         Err(t) => {
-            troubles.push(t);
+            errors.push(t);
             Vec::new()
         }
     }
 }
 
-/// Asks the usual servers for the whole zone, and then those that hold it.
-fn transfer(r: &Resolver<'_>, domain: &str, troubles: &mut Vec<Trouble>) -> BTreeMap<String, BTreeSet<Server>> {
+/// Requests a zone transfer from the configured servers, and then from the zone's authoritative servers.
+fn transfer(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeMap<String, BTreeSet<Server>> {
     let mut first = None;
     let mut try_all = |servers: &[SocketAddr]| {
         for s in servers {
@@ -113,28 +113,28 @@ fn transfer(r: &Resolver<'_>, domain: &str, troubles: &mut Vec<Trouble>) -> BTre
         holders.retain(|h| !r.conf.servers.contains(h));
         try_all(&holders)
     });
-    troubles.extend(first);
+    errors.extend(first);
     all.unwrap_or_default()
 }
 
 impl Hosts {
-    /// Addresses of a set of SRV records: the lowest priority first, then the highest weight.
-    fn resolve(&mut self, r: &Resolver<'_>, mut set: Vec<Server>, troubles: &mut Vec<Trouble>) -> Vec<SocketAddr> {
+    /// Resolves a set of SRV records, ordered by lowest priority and then highest weight.
+    fn resolve(&mut self, r: &Resolver<'_>, mut set: Vec<Server>, errors: &mut Vec<Trouble>) -> Vec<SocketAddr> {
         set.sort_by(|a, b| (a.priority, Reverse(a.weight), a).cmp(&(b.priority, Reverse(b.weight), b)));
         let mut out = Vec::new();
         for s in set.into_iter().take(SERVERS_MAX) {
-            // A single dot says that the service is not offered (RFC 2782).
+            // A target of "." means that the service is not available (RFC 2782).
             if s.target.is_empty() || s.port == 0 {
                 continue;
             }
-            let ips = self.0.entry(s.target.clone()).or_insert_with(|| addresses(r, &s.target, troubles));
+            let ips = self.0.entry(s.target.clone()).or_insert_with(|| addresses(r, &s.target, errors));
             out.extend(ips.iter().map(|ip| SocketAddr::new(*ip, s.port)));
         }
         distinct(out, SERVERS_MAX)
     }
 }
 
-fn addresses(r: &Resolver<'_>, host: &str, troubles: &mut Vec<Trouble>) -> Vec<IpAddr> {
+fn addresses(r: &Resolver<'_>, host: &str, errors: &mut Vec<Trouble>) -> Vec<IpAddr> {
     let mut out = Vec::new();
     let mut wrong = Vec::new();
     for kind in [Kind::A, Kind::Aaaa] {
@@ -148,9 +148,9 @@ fn addresses(r: &Resolver<'_>, host: &str, troubles: &mut Vec<Trouble>) -> Vec<I
             break;
         }
     }
-    // Most hosts have addresses of one kind only.
+    // Most hosts have only one address family, so report an error only if both queries found nothing.
     if out.is_empty() {
-        troubles.extend(wrong.into_iter().next());
+        errors.extend(wrong.into_iter().next());
     }
     distinct(out, 8)
 }

@@ -1,5 +1,5 @@
-//! A zone transfer (AXFR, RFC 5936) as its receiver sees it: messages one after the other, from the zone's SOA record to the
-//! same again. Only what speaks of clusters is kept, so the memory does not grow with the zone.
+//! The receiving side of a zone transfer (AXFR, RFC 5936), which is a sequence of messages that starts and ends with
+//! the zone's SOA record. Only records about clusters are stored, so memory use does not grow with the zone.
 
 use super::Fault;
 use super::message::{Data, DnsName, Server, cluster_names, data, dns_name, refusal};
@@ -11,12 +11,12 @@ use domain::rdata::tsig::Time48;
 use domain::tsig::{ClientSequence, Key};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Bytes of a transfer.
+/// The maximum size of a transfer in bytes.
 const BYTES_MAX: usize = 32 << 20;
-/// Messages of a transfer: empty ones would never come to that many bytes.
+/// The maximum number of messages in a transfer, because empty ones would take too long to reach the size limit.
 const MESSAGES_MAX: usize = 100_000;
 
-/// A transfer under way.
+/// A zone transfer in progress.
 pub struct Transfer {
     id: u16,
     zone: DnsName,
@@ -27,23 +27,24 @@ pub struct Transfer {
     found: Zone,
 }
 
-/// What a zone says of clusters.
+/// The cluster records of a zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Zone {
-    /// Metadata servers by the name of their cluster.
+    /// Metadata servers by cluster name.
     pub clusters: BTreeMap<String, BTreeSet<Server>>,
-    /// Names that its TXT records list.
+    /// The cluster names in the zone's TXT records.
     pub listed: BTreeSet<String>,
 }
 
 impl Transfer {
-    /// Begins one of `zone`; what to send. `now`, seconds since 1970, is compared with the server's clock if a key is used.
+    /// Starts a transfer of `zone` and returns the request to send. With a key, `now` (seconds since the Unix epoch)
+    /// must agree with the server's clock.
     pub fn begin(id: u16, zone: &str, key: Option<&Key>, now: u64) -> Result<(Transfer, Vec<u8>), Fault> {
         let zone = dns_name(zone)?;
         let mut m = MessageBuilder::new_vec();
         m.header_mut().set_id(id);
         let mut q = m.question();
-        q.push((&zone, Rtype::AXFR)).expect("a vector has room for one question");
+        q.push((&zone, Rtype::AXFR)).expect("one question always fits in a vector");
         let mut end = q.additional();
         let sign = |k: &Key| ClientSequence::request(k.clone(), &mut end, Time48::from_u64(now));
         let signed = key.map(sign).transpose().map_err(|e| Fault::Signature(e.to_string()))?;
@@ -52,7 +53,7 @@ impl Transfer {
         Ok((Transfer { id, zone, begun: false, bytes: 0, messages: 0, signed, found }, bytes))
     }
 
-    /// Takes the next message, without its length in front. True: the transfer is complete.
+    /// Processes the next message, without its length prefix. Returns true when the transfer is complete.
     pub fn message(&mut self, bytes: Vec<u8>, now: u64) -> Result<bool, Fault> {
         self.messages += 1;
         self.bytes += bytes.len();
@@ -66,9 +67,9 @@ impl Transfer {
         if !m.header().qr() || m.header().id() != self.id {
             return Err(Fault::Garbled);
         }
-        // A refusal is not signed when the key is unknown.
+        // Check the response code first, because a server that does not know the key cannot sign its refusal.
         refusal(m.header().rcode()).map_err(|f| match f {
-            Fault::Lame if self.signed.is_some() => Fault::Signature("the server does not take it (NOTAUTH)".into()),
+            Fault::Lame if self.signed.is_some() => Fault::Signature("the server rejected the key with NOTAUTH".into()),
             other => other,
         })?;
         if let Some(s) = &mut self.signed {
@@ -122,7 +123,7 @@ impl Transfer {
         Ok(false)
     }
 
-    /// What was found, also in a transfer that did not come to its end.
+    /// Returns the records received so far, even if the transfer is incomplete.
     pub fn zone(self) -> Zone {
         self.found
     }
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_and_nonsense_end_it() {
+    fn refusals_and_malformed_messages_abort_the_transfer() {
         let begin = || Transfer::begin(9, ZONE, None, 0).unwrap().0;
         assert_eq!(begin().message(message(9, Rcode::REFUSED, |_| {}), 0), Err(Fault::Refused));
         assert_eq!(begin().message(message(9, Rcode::NOTAUTH, |_| {}), 0), Err(Fault::Lame));
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_never_ends_is_left() {
+    fn endless_transfer_is_aborted() {
         let (mut t, _) = Transfer::begin(9, ZONE, None, 0).unwrap();
         t.message(message(9, Rcode::NOERROR, soa), 0).unwrap();
         let many = message(9, Rcode::NOERROR, |a| (0..1000).for_each(|i| srv(a, &format!("c{i}"), "s1.test")));
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_signature_nothing_is_believed_if_there_is_a_key() {
+    fn unsigned_response_is_rejected_when_a_key_is_set() {
         let key =
             super::super::conf::parse_key("key k { algorithm hmac-sha256; secret \"c2VjcmV0c2VjcmV0\"; };").unwrap();
         let (mut t, _) = Transfer::begin(9, ZONE, Some(&key), 1).unwrap();

@@ -1,4 +1,4 @@
-//! Collects what is announced on a link: which services, at which host and port, of which cluster.
+//! Collects the services announced on a link, with their hosts, ports and clusters.
 
 use super::service;
 use crate::dns::message::DnsName;
@@ -10,22 +10,22 @@ use domain::rdata::{A, Aaaa, Ptr, Srv, Txt};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
-/// Services and hosts that are remembered; a link that names more is not to be trusted.
+/// The maximum number of services, and of hosts, that are stored. A link that announces more is not trustworthy.
 const ENTRIES_MAX: usize = 1024;
-/// Records of one packet that are looked at.
+/// The maximum number of records processed from one packet.
 const RECORDS_MAX: usize = 512;
-/// Questions in one packet.
+/// The maximum number of questions in one query.
 const QUESTIONS_MAX: usize = 32;
 
 /// One announced metadata server.
 #[derive(Clone, Debug, Default)]
 struct Instance {
     place: Option<(DnsName, u16)>,
-    /// As the strings `cluster=` of its texts say; without them its first label.
+    /// The value of `cluster=` in the TXT record or, without one, the first label of the instance name.
     cluster: Option<String>,
 }
 
-/// What was heard so far.
+/// The announcements received so far.
 #[derive(Clone, Debug, Default)]
 pub struct Browser {
     instances: BTreeMap<DnsName, Instance>,
@@ -33,15 +33,15 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Takes a packet; one that cannot be read says nothing. `scope` is the interface it came in by, where that is known: addresses
-    /// that are local to a link mean nothing without.
+    /// Processes a packet, ignoring it if it is malformed. `scope` is the index of the receiving interface, if known;
+    /// link-local addresses are unusable without it.
     pub fn packet(&mut self, bytes: &[u8], scope: Option<u32>) {
         let Ok(m) = Message::from_slice(bytes) else { return };
         if !m.header().qr() {
             return;
         }
         let records = || m.iter().take(RECORDS_MAX).map_while(Result::ok).map(|(r, _)| r);
-        // First which services there are, then what belongs to them: packets have any order.
+        // Records can be in any order, so collect the services first and their details afterwards.
         records().for_each(|r| self.service(&r));
         records().for_each(|r| self.detail(&r, scope));
     }
@@ -91,7 +91,7 @@ impl Browser {
         }
     }
 
-    /// What to ask everybody: which services there are, and what is missing of those that were heard of.
+    /// Builds a multicast query for all services, and for the missing details of those already known.
     pub fn questions(&self) -> Vec<u8> {
         let mut q = MessageBuilder::new_vec().question();
         let mut all = vec![(service(), Rtype::PTR)];
@@ -112,7 +112,7 @@ impl Browser {
         }
         q.finish()
     }
-    /// Is something missing that could be asked for?
+    /// Whether a known service still lacks details that a query could supply.
     pub fn is_incomplete(&self) -> bool {
         let whole = |i: &Instance| {
             i.cluster.is_some() && i.place.as_ref().is_some_and(|(host, _)| self.hosts.contains_key(host))
@@ -120,7 +120,7 @@ impl Browser {
         !self.instances.values().all(whole)
     }
 
-    /// Clusters with the addresses that were announced for them. Names that differ in case are two.
+    /// Returns the clusters with their announced addresses. Cluster names are case-sensitive.
     pub fn clusters(&self) -> Vec<Clue> {
         let mut out: BTreeMap<&str, Vec<SocketAddr>> = BTreeMap::new();
         for i in self.instances.values() {
@@ -140,7 +140,7 @@ impl Browser {
     }
 }
 
-/// An address with the interface that leads there, if it needs one.
+/// Adds the interface scope to a link-local address. Returns `None` if the scope is needed but unknown.
 fn place(ip: IpAddr, scope: Option<u32>) -> Option<SocketAddr> {
     match ip {
         IpAddr::V6(v6) if is_link_local(v6) => Some(SocketAddrV6::new(v6, 0, 0, scope?).into()),
@@ -164,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_asked_for() {
-        // As Avahi publishes a service that somebody named by hand.
+    fn missing_details_are_queried() {
+        // A manually named service, as Avahi publishes it.
         let instance = labels(&[b"by-hand", b"_pstorage", b"_tcp", b"local"]);
         let host = labels(&[b"host2", b"local"]);
         let mut b = Browser::default();

@@ -1,7 +1,8 @@
-//! Discovery by multicast: DNS-SD (RFC 6763) over mDNS (RFC 6762). Metadata servers announce the service `_pstorage._tcp`
-//! with the cluster's name and id, and whoever looks for a cluster asks the link.
+//! Discovery through multicast: DNS-SD (RFC 6763) over mDNS (RFC 6762). Metadata servers announce the service
+//! `_pstorage._tcp` with their cluster's name and id, and clients query the local link for it.
 //!
-//! [`browser`] and [`responder`] read packets and write others; [`multicast`] has the sockets, and [`shell`] the time.
+//! [`browser`] and [`responder`] parse and build packets. [`multicast`] owns the sockets, and [`driver`] runs the
+//! timers.
 
 pub mod browser;
 pub mod multicast;
@@ -15,16 +16,16 @@ use domain::base::name::NameBuilder;
 
 /// The port of mDNS.
 pub const PORT: u16 = 5353;
-/// Marks a class: in a question, that the answer may go to the asker alone; in a record, that it replaces older ones.
+/// The top bit of the class field. In a question it requests a unicast response; in a record it is the cache-flush bit.
 const TOP: u16 = 0x8000;
 
-/// A name of these labels, which must fit: each up to 63 bytes, 255 together.
+/// Builds a name from labels. Each must be at most 63 bytes long, and the name at most 255.
 fn labels(all: &[&[u8]]) -> DnsName {
     let mut b = NameBuilder::new_vec();
     for label in all {
-        b.append_label(label).expect("labels of services are short");
+        b.append_label(label).expect("service labels are at most 63 bytes long");
     }
-    b.into_name().expect("a few short labels make a name")
+    b.into_name().expect("service names are at most 255 bytes long")
 }
 /// `_pstorage._tcp.local`.
 fn service() -> DnsName {

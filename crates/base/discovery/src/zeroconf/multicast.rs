@@ -1,4 +1,4 @@
-//! The sockets of mDNS: one for each family, members of its group on every interface that can multicast.
+//! The mDNS sockets, which join the IPv4 and IPv6 multicast groups on every multicast-capable interface.
 
 use super::PORT;
 use nix::ifaddrs::getifaddrs;
@@ -13,21 +13,19 @@ use std::time::{Duration, Instant};
 
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
-/// Packets are no longer (RFC 6762, 17).
+/// The maximum packet size (RFC 6762, section 17).
 const PACKET: usize = 9000;
 
-/// An interface that can multicast.
+/// A multicast-capable network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its number.
     pub index: u32,
-    /// Its name.
     pub name: String,
     v4: bool,
     v6: bool,
 }
 
-/// Interfaces that can multicast, the loopback left out; with an address, only those that have it.
+/// Lists the multicast-capable interfaces other than loopback. If `only` is set, lists only those with that address.
 pub fn links(only: Option<IpAddr>) -> io::Result<Vec<Link>> {
     let mut all: BTreeMap<String, (Link, bool)> = BTreeMap::new();
     for a in getifaddrs()? {
@@ -39,7 +37,7 @@ pub fn links(only: Option<IpAddr>) -> io::Result<Vec<Link>> {
             let v4 = s.as_sockaddr_in().map(|a| a.ip().into());
             v4.or_else(|| s.as_sockaddr_in6().map(|a| a.ip().into()))
         });
-        // One that goes meanwhile is none.
+        // Skip an interface that has disappeared in the meantime.
         let Some((ip, index)) = ip.and_then(|ip| Some((ip, if_nametoindex(a.interface_name.as_str()).ok()?))) else {
             continue;
         };
@@ -52,26 +50,24 @@ pub fn links(only: Option<IpAddr>) -> io::Result<Vec<Link>> {
     Ok(all.into_values().filter(|l| l.1).map(|l| l.0).collect())
 }
 
-/// A packet.
+/// A received packet.
 pub struct Heard {
-    /// What it says.
     pub bytes: Vec<u8>,
-    /// Who says it.
     pub from: SocketAddr,
-    /// The interface it came in by, where it is known.
+    /// The index of the receiving interface, if it is known.
     pub scope: Option<u32>,
 }
 
-/// The sockets.
+/// The mDNS sockets for a set of interfaces.
 pub struct Multicast {
     v4: Option<UdpSocket>,
-    /// One for each interface, by its number: the group's address means nothing without.
+    /// One socket per interface index, because the IPv6 group address is link-local.
     v6: Vec<(u32, UdpSocket)>,
     links: Vec<Link>,
 }
 
 impl Multicast {
-    /// Joins the groups on these interfaces. An error if that is possible on none.
+    /// Joins the multicast groups on these interfaces. Fails only if none can be joined.
     pub fn open(links: Vec<Link>) -> io::Result<Multicast> {
         let mut wrong = None;
         let v4 = socket(SocketAddr::new(GROUP_V4.into(), PORT), |s| {
@@ -94,14 +90,15 @@ impl Multicast {
             }
         }
         if v4.is_none() && v6.is_empty() {
-            let none =
-                links.is_empty().then(|| io::Error::new(ErrorKind::AddrNotAvailable, "no interface can multicast"));
+            let none = links
+                .is_empty()
+                .then(|| io::Error::new(ErrorKind::AddrNotAvailable, "no interface supports multicast"));
             return Err(none.or(wrong).unwrap_or_else(|| ErrorKind::AddrNotAvailable.into()));
         }
         Ok(Multicast { v4, v6, links })
     }
 
-    /// Sends to everybody on every link. An error if it left by none.
+    /// Multicasts a packet on every interface. Fails only if it could not be sent on any.
     pub fn send(&self, bytes: &[u8]) -> io::Result<()> {
         let v4 = self.v4.iter().flat_map(|s| self.links.iter().filter(|l| l.v4).map(move |l| (s, l.index)));
         let v4 = v4.map(|(s, index)| {
@@ -115,23 +112,23 @@ impl Multicast {
         }
         all.into_iter().next().unwrap_or(Err(ErrorKind::AddrNotAvailable.into())).map(drop)
     }
-    /// Answers one who asked.
+    /// Sends a unicast reply to the sender of a packet.
     pub fn reply(&self, bytes: &[u8], to: &Heard) -> io::Result<()> {
         let v6 = self.v6.iter().find(|(index, _)| Some(*index) == to.scope).map(|v| &v.1);
         let s = if to.from.is_ipv4() { self.v4.as_ref() } else { v6 };
         s.map_or(Ok(()), |s| s.send_to(bytes, to.from).map(drop))
     }
 
-    /// Waits for packets until then, or until `bell` is readable; takes at most one from each socket.
-    pub fn receive(&self, until: Instant, bell: Option<BorrowedFd<'_>>) -> io::Result<Vec<Heard>> {
-        // With IPv4 the interface is known only where there is no other.
+    /// Waits until packets arrive, `until` is reached or `waker` is readable. Returns at most one packet per socket.
+    pub fn receive(&self, until: Instant, waker: Option<BorrowedFd<'_>>) -> io::Result<Vec<Heard>> {
+        // For IPv4, the receiving interface is known only if there is just one.
         let only = if let [one] = &self.links[..] { Some(one.index) } else { None };
         let sockets: Vec<(Option<u32>, &UdpSocket)> =
             self.v4.iter().map(|s| (only, s)).chain(self.v6.iter().map(|(index, s)| (Some(*index), s))).collect();
         let readable = |fd| PollFd::from_borrowed_fd(fd, PollFlags::IN);
         let mut fds: Vec<PollFd<'_>> =
-            sockets.iter().map(|s| readable(s.1.as_fd())).chain(bell.map(readable)).collect();
-        // Rounded up, so that nobody turns on the spot through the last part of a millisecond.
+            sockets.iter().map(|s| readable(s.1.as_fd())).chain(waker.map(readable)).collect();
+        // Round up, to avoid spinning during the last fraction of a millisecond.
         let wait = until.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
         let wait = Timespec { tv_sec: wait.as_secs().cast_signed(), tv_nsec: i64::from(wait.subsec_nanos()) };
         match poll(&mut fds, Some(&wait)) {
@@ -141,7 +138,7 @@ impl Multicast {
         let mut out = Vec::new();
         for (scope, s) in sockets {
             let mut bytes = vec![0; PACKET];
-            // Nothing there, or an error that a packet of ours has caused on its way: neither is a packet.
+            // Ignore errors: either no packet is pending, or an earlier send caused an ICMP error.
             let Ok((n, from)) = s.recv_from(&mut bytes) else { continue };
             bytes.truncate(n);
             out.push(Heard { bytes, from, scope });
@@ -150,7 +147,7 @@ impl Multicast {
     }
 }
 
-/// A socket at the group's address, which others on this host have too.
+/// Opens a socket bound to the group address, which other processes on this host may share.
 fn socket(at: SocketAddr, join: impl FnOnce(&UdpSocket) -> rustix::io::Result<()>) -> io::Result<UdpSocket> {
     let family = if at.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;

@@ -1,5 +1,5 @@
-//! What a metadata server answers on its link. Its names hold the cluster's id and its own, so nobody else has them, and there
-//! is nothing to probe for (RFC 6762, 8.1).
+//! The mDNS responder of a metadata server. Its names include the cluster id and the server id, so they are unique and
+//! need no probing (RFC 6762, section 8.1).
 
 use super::{PORT, TOP, labels, service};
 use crate::dns::message::DnsName;
@@ -12,60 +12,58 @@ use domain::rdata::{A, Aaaa, AllRecordData, Ptr, Srv, Txt};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-/// Questions of one packet that are looked at.
+/// The maximum number of questions processed from one packet.
 const QUESTIONS_MAX: usize = 64;
-/// Records about a host live so long, others longer (RFC 6762, 10); seconds.
+/// The TTL in seconds of records about a host. Other records have a longer one (RFC 6762, section 10).
 const HOST_TTL: u32 = 120;
 const SERVICE_TTL: u32 = 4500;
-/// Whoever is no full mDNS host shall not keep what nobody renews there; seconds.
+/// The TTL in seconds for legacy resolvers, which do not receive mDNS updates and so must not cache for long.
 const LEGACY_TTL: u32 = 10;
-/// A record is not repeated to everybody sooner (RFC 6762, 6).
+/// The minimum interval between two multicasts of the same record (RFC 6762, section 6).
 const PAUSE: Duration = Duration::from_secs(1);
 
 type RecordText = AllRecordData<Vec<u8>, DnsName>;
 
-/// Who is announced.
+/// The metadata server to announce.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
-    /// Name of the cluster.
+    /// The cluster name.
     pub cluster: String,
-    /// Its hidden id.
+    /// The cluster id.
     pub id: u128,
-    /// Number of the metadata server.
+    /// The id of the metadata server.
     pub mds: u32,
-    /// Its lower port.
+    /// The server's address, with its base port.
     pub address: SocketAddr,
 }
 
 struct Own {
     name: DnsName,
     data: RecordText,
-    /// Nobody else has records of this name and type.
+    /// No other responder has records with this name and type.
     unique: bool,
     ttl: u32,
-    /// When all were told last.
+    /// When the record was last multicast.
     told: Option<Duration>,
 }
 
 /// A packet to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// As it goes out.
     pub bytes: Vec<u8>,
-    /// For the asker alone; otherwise for all.
+    /// Send the packet only to the querier instead of multicasting it.
     pub alone: bool,
 }
 
-/// Answers for one metadata server.
+/// Responds to queries on behalf of one metadata server.
 pub struct Responder {
     records: Vec<Own>,
 }
 
 impl Responder {
-    /// For this one.
     pub fn new(s: &Service) -> Responder {
         let id = format!("{:032x}", s.id);
-        // A label has 63 bytes, and a cluster's name may take all of them.
+        // A label is limited to 63 bytes, so truncate the cluster name to leave space for the suffix.
         let short: String = s.cluster.chars().take(38).collect();
         let label = format!("{short}-{}-mds{}", &id[..8], s.mds);
         let instance = labels(&[label.as_bytes(), b"_pstorage", b"_tcp", b"local"]);
@@ -78,7 +76,7 @@ impl Responder {
         };
         let own = |name: &DnsName, data, unique, ttl| Own { name: name.clone(), data, unique, ttl, told: None };
         let srv = Srv::new(0, 0, s.address.port(), host.clone());
-        let txt = Txt::from_octets(text).expect("each string has its length in front");
+        let txt = Txt::from_octets(text).expect("each TXT string has a length prefix");
         let kinds = labels(&[b"_services", b"_dns-sd", b"_udp", b"local"]);
         let records = vec![
             own(&service(), AllRecordData::Ptr(Ptr::new(instance.clone())), false, SERVICE_TTL),
@@ -90,22 +88,24 @@ impl Responder {
         Responder { records }
     }
 
-    /// Tells everybody that the server is there, or (`bye`) that it is no more.
+    /// Builds an announcement of the server or, if `bye` is set, a goodbye packet.
     pub fn announcement(&mut self, bye: bool, now: Duration) -> Vec<u8> {
-        // That there is such a service at all is told to those who ask, and others may offer it too.
+        // Omit the service type enumeration record. It is shared with other servers and is sent only in response to a
+        // query.
         let all: Vec<usize> = (0..self.records.len() - 1).collect();
         all.iter().for_each(|i| self.records[*i].told = Some(now));
         self.packet(MessageBuilder::new_vec().question(), &all, &[], bye.then_some(0), true)
     }
 
-    /// Answers a packet that came from this port at `now`, by any clock. None: it asks nothing of this server.
+    /// Builds the response to a packet from source port `port`. `now` can come from any monotonic clock. Returns `None`
+    /// if no response is needed.
     pub fn answer(&mut self, packet: &[u8], port: u16, now: Duration) -> Option<Reply> {
         let m = Message::from_slice(packet).ok()?;
         if m.header().qr() || m.header().opcode() != Opcode::QUERY {
             return None;
         }
         let mut wanted = vec![];
-        let mut all_alone = true;
+        let mut all_unicast = true;
         for q in m.question().take(QUESTIONS_MAX) {
             let q = q.ok()?;
             let class = q.qclass().to_int();
@@ -114,13 +114,13 @@ impl Responder {
             }
             let fits = |r: &Own| (q.qtype() == Rtype::ANY || q.qtype() == r.data.rtype()) && q.qname().name_eq(&r.name);
             for i in (0..self.records.len()).filter(|i| fits(&self.records[*i])) {
-                all_alone &= class & TOP != 0;
+                all_unicast &= class & TOP != 0;
                 if !wanted.contains(&i) {
                     wanted.push(i);
                 }
             }
         }
-        // Whoever asks may say what it knows already.
+        // Known-answer suppression: omit records that the querier says it already has.
         for known in m.answer().ok()?.take(QUESTIONS_MAX).flatten() {
             if let Ok(Some(p)) = known.to_record::<Ptr<ParsedName<_>>>() {
                 let same = |r: &Own| {
@@ -132,17 +132,17 @@ impl Responder {
             }
         }
         let legacy = port != PORT;
-        let alone = legacy || all_alone;
-        if !alone {
+        let unicast = legacy || all_unicast;
+        if !unicast {
             wanted.retain(|i| self.records[*i].told.is_none_or(|t| now.saturating_sub(t) >= PAUSE));
         }
         if wanted.is_empty() {
             return None;
         }
-        // Who asks for the service wants to know the rest in a moment.
+        // A querier that asks for the PTR record will need the others next, so send them as additional records.
         let more: Vec<usize> =
             if wanted.contains(&0) { (1..4).filter(|i| !wanted.contains(i)).collect() } else { vec![] };
-        if !alone {
+        if !unicast {
             wanted.iter().for_each(|i| self.records[*i].told = Some(now));
         }
         let mut b = MessageBuilder::new_vec().question();
@@ -153,7 +153,7 @@ impl Responder {
             }
         }
         let bytes = self.packet(b, &wanted, &more, legacy.then_some(LEGACY_TTL), !legacy);
-        Some(Reply { bytes, alone })
+        Some(Reply { bytes, alone: unicast })
     }
 
     fn packet(
@@ -161,7 +161,7 @@ impl Responder {
         mut b: QuestionBuilder<Vec<u8>>,
         answers: &[usize],
         more: &[usize],
-        most: Option<u32>,
+        max_ttl: Option<u32>,
         flush: bool,
     ) -> Vec<u8> {
         b.header_mut().set_qr(true);
@@ -169,13 +169,13 @@ impl Responder {
         let record = |i: &usize| {
             let r = &self.records[*i];
             let class = if r.unique && flush { Class::from_int(Class::IN.to_int() | TOP) } else { Class::IN };
-            (&r.name, class, Ttl::from_secs(most.map_or(r.ttl, |m| m.min(r.ttl))), &r.data)
+            (&r.name, class, Ttl::from_secs(max_ttl.map_or(r.ttl, |m| m.min(r.ttl))), &r.data)
         };
-        let room = "five short records fit into a message";
+        let fits = "five short records fit into a message";
         let mut a = b.answer();
-        answers.iter().for_each(|i| a.push(record(i)).expect(room));
+        answers.iter().for_each(|i| a.push(record(i)).expect(fits));
         let mut a = a.additional();
-        more.iter().for_each(|i| a.push(record(i)).expect(room));
+        more.iter().for_each(|i| a.push(record(i)).expect(fits));
         a.finish()
     }
 }
@@ -199,7 +199,7 @@ mod tests {
     const LATER: Duration = Duration::from_secs(100);
 
     #[test]
-    fn whoever_asks_learns_everything_at_once() {
+    fn one_response_carries_all_records() {
         let mut r = responder(&"x".repeat(63), 3);
         let reply = r.answer(&asks(1, Rtype::PTR), PORT, LATER).unwrap();
         assert!(!reply.alone);
@@ -207,12 +207,16 @@ mod tests {
         b.packet(&reply.bytes, None);
         let found = b.clusters();
         assert_eq!((found[0].name.len(), found[0].addresses[0].to_string().as_str()), (63, "192.168.0.3:2510"));
-        assert_eq!(r.answer(&asks(1, Rtype::PTR), PORT, LATER + PAUSE / 2), None, "all have just heard it");
+        assert_eq!(
+            r.answer(&asks(1, Rtype::PTR), PORT, LATER + PAUSE / 2),
+            None,
+            "a record must not be multicast again within a second"
+        );
         assert!(r.answer(&asks(1, Rtype::PTR), PORT, LATER + PAUSE).is_some());
     }
 
     #[test]
-    fn one_asker_is_answered_alone() {
+    fn unicast_and_legacy_queries_get_unicast_responses() {
         let mut r = responder("x", 3);
         assert!(r.answer(&asks(0x8001, Rtype::ANY), PORT, LATER).unwrap().alone);
         let old = r.answer(&asks(1, Rtype::PTR), 4000, LATER).unwrap();
@@ -223,12 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_or_meant_for_others_is_not_answered() {
+    fn known_answers_and_unrelated_queries_get_no_response() {
         let mut r = responder("x", 3);
         assert_eq!(r.answer(&asks(1, Rtype::A), PORT, LATER), None);
         assert_eq!(r.answer(&asks(3, Rtype::PTR), PORT, LATER), None);
         let reply = r.answer(&asks(1, Rtype::PTR), PORT, LATER).unwrap();
-        assert_eq!(r.answer(&reply.bytes, PORT, LATER * 2), None, "an answer is no question");
+        assert_eq!(r.answer(&reply.bytes, PORT, LATER * 2), None, "a response must not be taken for a query");
         let mut q = MessageBuilder::new_vec().question();
         q.push((service(), Rtype::PTR)).unwrap();
         let mut a = q.answer();
@@ -238,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goodbye_is_understood() {
+    fn goodbye_removes_the_service() {
         let mut r = responder("x", 3);
         let mut b = Browser::default();
         b.packet(&r.announcement(false, LATER), None);

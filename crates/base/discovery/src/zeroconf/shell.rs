@@ -1,4 +1,4 @@
-//! Asking a link for clusters, and announcing a metadata server there for as long as it runs.
+//! The I/O loops for browsing a link for clusters, and for announcing a metadata server while it runs.
 
 use super::browser::Browser;
 use super::multicast::{Link, Multicast, links};
@@ -12,34 +12,38 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Questions are repeated after so long: a packet may be lost, and who has just answered somebody else keeps silent for a
-/// second.
+/// The interval at which queries are repeated. A packet may be lost, and a responder does not multicast a record twice
+/// within a second.
 const AGAIN: Duration = Duration::from_millis(1050);
-/// What is missing of a service is asked for after so long; it may be on its way.
+/// The delay before querying the missing details of a service, which may already be on their way.
 const MORE: Duration = Duration::from_millis(150);
-/// Interfaces come and go: they are looked at so often.
+/// The interval at which the list of interfaces is checked for changes.
 const LOOK: Duration = Duration::from_secs(60);
-/// The second announcement follows the first after so long (RFC 6762, 8.3).
+/// The delay between the first and the second announcement (RFC 6762, section 8.3).
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Listens to what is announced until `until`, or until `enough` says so of the clusters heard so far. The error is a sentence.
+/// Browses for clusters until the deadline `until`, or until `enough` returns true for those found so far. The error is
+/// a message for the user.
 pub fn browse(until: Instant, mut enough: impl FnMut(&[Clue]) -> bool) -> Result<Vec<Clue>, String> {
     let why = |e: io::Error| {
-        format!("multicast: {e}; zeroconf needs a network with multicast, use DNS records or a bootstrap list instead")
+        format!(
+            "multicast discovery failed: {e}; zeroconf needs a network with multicast, so use DNS records or \
+             a bootstrap list instead"
+        )
     };
     let net = links(None).and_then(Multicast::open).map_err(why)?;
     let mut browser = Browser::default();
-    let (mut again, mut more) = (Instant::now(), None);
+    let (mut next_query, mut follow_up) = (Instant::now(), None);
     loop {
         let now = Instant::now();
-        if now >= again || more.is_some_and(|m| now >= m) {
+        if now >= next_query || follow_up.is_some_and(|m| now >= m) {
             net.send(&browser.questions()).map_err(why)?;
-            (again, more) = (now + AGAIN, None);
+            (next_query, follow_up) = (now + AGAIN, None);
         }
         if now >= until {
             return Ok(browser.clusters());
         }
-        let next = until.min(again).min(more.unwrap_or(until));
+        let next = until.min(next_query).min(follow_up.unwrap_or(until));
         let heard = net.receive(next, None).map_err(why)?;
         if heard.is_empty() {
             continue;
@@ -51,13 +55,13 @@ pub fn browse(until: Instant, mut enough: impl FnMut(&[Clue]) -> bool) -> Result
         if enough(&found) {
             return Ok(found);
         }
-        if browser.is_incomplete() && more.is_none() {
-            more = Some(Instant::now() + MORE);
+        if browser.is_incomplete() && follow_up.is_none() {
+            follow_up = Some(Instant::now() + MORE);
         }
     }
 }
 
-/// Announces a metadata server until it is dropped; then says goodbye.
+/// Announces a metadata server. Dropping it sends a goodbye packet.
 pub struct Announcement {
     stop: Arc<AtomicBool>,
     bell: Waker,
@@ -65,20 +69,20 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Begins, on a thread of its own that sleeps while nobody asks. `log` takes lines: where it is announced, and where that is
-    /// not possible.
+    /// Starts the announcement on its own thread, which sleeps between queries. `log` receives the interfaces in use,
+    /// or the reason why announcing is not possible.
     pub fn begin(service: Service, log: impl FnMut(&str) + Send + 'static) -> io::Result<Announcement> {
-        let (stop, bell) = (Arc::new(AtomicBool::new(false)), Waker::new()?);
+        let (stop, waker) = (Arc::new(AtomicBool::new(false)), Waker::new()?);
         let mut speaker = Speaker {
             stop: stop.clone(),
-            bell: bell.clone(),
+            bell: waker.clone(),
             service,
             log: Box::new(log),
             begun: Instant::now(),
             said: None,
         };
         let thread = std::thread::Builder::new().name("zeroconf".into()).spawn(move || speaker.run())?;
-        Ok(Announcement { stop, bell, thread: Some(thread) })
+        Ok(Announcement { stop, bell: waker, thread: Some(thread) })
     }
 }
 impl Drop for Announcement {
@@ -86,7 +90,7 @@ impl Drop for Announcement {
         self.stop.store(true, Ordering::Release);
         self.bell.wake();
         if let Some(t) = self.thread.take() {
-            // It panicked: then there is nobody to say goodbye.
+            // If the thread panicked, no goodbye is sent.
             let _ = t.join();
         }
     }
@@ -98,7 +102,7 @@ struct Speaker {
     service: Service,
     log: Box<dyn FnMut(&str) + Send>,
     begun: Instant,
-    /// The last line for the log; it is not repeated every minute.
+    /// The last line logged, so that it is not repeated every minute.
     said: Option<String>,
 }
 
@@ -113,7 +117,8 @@ impl Speaker {
             });
             if let Err(e) = ended {
                 self.say(format!(
-                    "not announced by multicast ({e}); clients find this server by DNS, a bootstrap list or -b"
+                    "failed to announce by multicast ({e}); clients must find this server through DNS, a \
+                     bootstrap list or -b"
                 ));
                 self.sleep(LOOK);
             }
@@ -136,18 +141,18 @@ impl Speaker {
             let _ = rustix::event::poll(&mut fds, Some(&most));
         }
     }
-    /// Answers until the server stops or its interfaces are others.
+    /// Responds to queries until the server stops or its interfaces change.
     fn speak(&mut self, links_then: &[Link], net: &Multicast) -> io::Result<()> {
         let ip = self.service.address.ip();
         let mut responder = Responder::new(&self.service);
         net.send(&responder.announcement(false, self.begun.elapsed()))?;
         let mut second = Some(Instant::now() + SECOND);
-        let mut look = Instant::now() + LOOK;
+        let mut next_scan = Instant::now() + LOOK;
         while !self.stopped() {
-            let heard = net.receive(second.unwrap_or(look), Some(self.bell.as_fd()))?;
+            let heard = net.receive(second.unwrap_or(next_scan), Some(self.bell.as_fd()))?;
             let now = Instant::now();
             for h in heard {
-                // Whoever cannot be reached asks again.
+                // Ignore send errors, because the querier will retry.
                 let _ = match responder.answer(&h.bytes, h.from.port(), self.begun.elapsed()) {
                     Some(r) if r.alone => net.reply(&r.bytes, &h),
                     Some(r) => net.send(&r.bytes),
@@ -158,8 +163,8 @@ impl Speaker {
                 second = None;
                 net.send(&responder.announcement(false, self.begun.elapsed()))?;
             }
-            if now >= look {
-                look = now + LOOK;
+            if now >= next_scan {
+                next_scan = now + LOOK;
                 if links(Some(ip))? != links_then {
                     return Ok(());
                 }

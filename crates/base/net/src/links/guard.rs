@@ -1,4 +1,5 @@
-//! Connections of a cluster with a password: handshakes, strangers who prove the password, rules and new certificates.
+//! Authentication of connections in a cluster with a password: TLS handshakes, password logins, trust policy updates
+//! and certificate renewal.
 
 use super::Report;
 use super::{Links, Timer};
@@ -12,17 +13,18 @@ use wire::hello::{Hello, Security};
 use wire::trust::Why;
 use wire::{Msg, TrustMsg};
 
-/// Connections that came and are in the middle of a handshake: the oldest beyond it makes room. A flood of them then needs to
-/// come faster than an honest host shakes hands.
+/// The maximum number of accepted connections that are still unauthenticated. Beyond it, the oldest is closed. To lock
+/// out a legitimate host, a flood must then open this many connections within one handshake.
 const HALF_OPEN: usize = 256;
-/// What a stranger gets who has begun to prove the password, which takes long on a slow host.
+/// The extra time given to a peer that has started a password login, which is slow on a weak host.
 const PROOF_TIME: Nanos = Nanos::from_secs(30);
-/// Messages of a stranger over one connection; a host that proves the password needs three.
+/// The maximum number of messages from an unauthenticated peer on one connection. A password login needs three.
 const QUESTIONS: u8 = 16;
-/// Between looks at certificates.
+/// The interval between checks of certificate expiry.
 const LOOK: Nanos = Nanos::from_secs(3600);
 
-/// Only for when certificates end. A host whose clock is wrong by months is refused, or renews too early.
+/// The wall clock, used only for certificate expiry. A host whose clock is wrong by months is refused or renews too
+/// early.
 fn wall() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
@@ -42,10 +44,11 @@ impl Links {
     pub(crate) fn keeper(&self) -> Option<&Keeper> {
         self.trust.as_deref()
     }
-    /// Has everybody a key of the present password: this host, those of these metadata servers, and who else is connected?
+    /// Whether this host, the given metadata servers and all other connected peers have keys issued under the current
+    /// password.
     pub(crate) fn all_have_new_keys(&self, others: &[MdsId]) -> bool {
         let Some(trust) = &self.trust else { return true };
-        // Metadata servers make theirs themselves.
+        // Metadata servers issue their own keys.
         let asks = |c: &Conn| c.stage == Stage::Live && !matches!(c.peer(), Some(NodeId::Mds(_)));
         let has = |c: &Conn| c.facts().is_none_or(|f| trust.is_new(f));
         trust.all_saved(others) && self.conns.iter().flatten().all(|c| !asks(c) || has(c))
@@ -56,7 +59,7 @@ impl Links {
         }
     }
 
-    /// A connection came that has to shake hands.
+    /// Tracks a newly accepted connection, and evicts the oldest unauthenticated one if there are too many.
     pub(super) fn half_open(&mut self, token: u64, now: Nanos) {
         self.newest.push_back(token);
         if self.newest.len() <= HALF_OPEN {
@@ -65,29 +68,34 @@ impl Links {
         if let Some(old) = self.newest.pop_front()
             && self.conn(old).is_some_and(|c| matches!(c.stage, Stage::Shaking | Stage::Stranger))
         {
-            // Nobody above knows of it.
-            self.close(old, Broken::Refused("others knock, and it does not go on".into()), now, &mut |_| {});
+            // The node never saw this connection, so there is nothing to report to it.
+            self.close(
+                old,
+                Broken::Refused("too many unauthenticated connections; closing the oldest".into()),
+                now,
+                &mut |_| {},
+            );
         }
     }
-    /// A connection that we have made stands.
+    /// Starts the TLS handshake on an outgoing connection that has just been established.
     pub(super) fn begin_handshake(&mut self, token: u64) {
         let Some(shake) = self.trust.as_ref().map(|t| t.dial()) else { return };
         let Some(c) = self.conn_mut(token) else { return };
         c.stage = Stage::Shaking;
-        // A key that makes no handshake was refused when the process started; were it otherwise, time ends this connection.
+        // An unusable key is rejected at startup. If this fails anyway, the setup timeout closes the connection.
         let Ok(mut shake) = shake else { return };
         c.queue.raw(shake.output().into());
         c.guard = Some(Box::new(Guard { shake: Some(shake), ..Guard::default() }));
         self.mark(token);
     }
 
-    /// Bytes of a handshake.
+    /// Processes bytes received during the handshake.
     pub(super) fn shake(&mut self, conn: &mut Conn, bytes: &mut &[u8]) -> Result<(), Broken> {
-        let trust = self.trust.as_ref().expect("only a process with a key has connections in this stage");
-        let came = conn.dialled.is_none();
+        let trust = self.trust.as_ref().expect("only a process with a key has connections in the handshake stage");
+        let accepted = conn.dialled.is_none();
         let guard = conn.guard.get_or_insert_default();
         if guard.ended && bytes.first() == Some(&sealed::FIRST_BYTE) {
-            // The other side has let us in: until now it could still refuse our certificate.
+            // A sealed frame means that the peer has accepted this side's certificate.
             (guard.shake, conn.stage) = (None, Stage::Greeting);
             return Ok(());
         }
@@ -124,7 +132,7 @@ impl Links {
         if !std::mem::replace(&mut conn.dirty, true) {
             self.dirty.push(conn.token);
         }
-        if came {
+        if accepted {
             (guard.shake, conn.stage) = (None, Stage::Greeting);
         } else {
             guard.ended = true;
@@ -132,18 +140,19 @@ impl Links {
         Ok(())
     }
 
-    /// A message without protection, where others have it. It learns name and id of the cluster, and may prove the password.
+    /// Handles a plaintext message from an unauthenticated peer, which may only learn the cluster's name and id and log
+    /// in with the password.
     pub(super) fn stranger(&mut self, conn: &mut Conn, m: Msg, now: Nanos) -> Result<(), Broken> {
         let Some(trust) = &mut self.trust else { return Ok(()) };
         let guard = conn.guard.get_or_insert_default();
         guard.said += 1;
         if guard.said > QUESTIONS {
-            return Err(Broken::Refused("asks on and on, and has no key of this cluster".into()));
+            return Err(Broken::Refused("too many messages from a peer without a key for this cluster".into()));
         }
         let answer = match m {
             Msg::Hello(_) => {
-                let nobody = NodeId::Client(Incarnation::NONE);
-                let hello = Hello::new(trust.cluster(), &self.hello.name, nobody, Incarnation::NONE);
+                let anonymous = NodeId::Client(Incarnation::NONE);
+                let hello = Hello::new(trust.cluster(), &self.hello.name, anonymous, Incarnation::NONE);
                 Msg::Hello(Box::new(Hello { security: Security::Sealed, ..hello }))
             }
             Msg::Trust(m) => {
@@ -153,14 +162,16 @@ impl Links {
                 let answer = trust.stranger(&mut guard.challenged, m, from, now, wall());
                 match &answer {
                     Err(why) => self.notices.tell(now, conn.remote, &why_not(*why)),
-                    Ok(TrustMsg::Given(_)) => {
-                        self.notices.tell(now, conn.remote, "a host there has proved the password and got a key")
-                    }
+                    Ok(TrustMsg::Given(_)) => self.notices.tell(
+                        now,
+                        conn.remote,
+                        "a host authenticated with the password and was issued a key",
+                    ),
                     Ok(_) => {}
                 }
                 Msg::Trust(answer.unwrap_or_else(TrustMsg::Refused))
             }
-            _ => return Err(Broken::Refused("speaks without a key of this cluster".into())),
+            _ => return Err(Broken::Refused("request from a peer without a key for this cluster".into())),
         };
         conn.queue.push(answer.encode());
         if !std::mem::replace(&mut conn.dirty, true) {
@@ -168,7 +179,8 @@ impl Links {
         }
         Ok(())
     }
-    /// The usual time is over for a stranger: has it begun to prove the password?
+    /// Called when the setup timeout of an unauthenticated peer expires. Extends it once if a password login has
+    /// started, and returns whether it did.
     pub(super) fn may_go_on(&mut self, token: u64, now: Nanos) -> bool {
         let guard = self.conn_mut(token).and_then(|c| c.guard.as_mut());
         let more = guard.is_some_and(|g| g.asked && !std::mem::replace(&mut g.late, true));
@@ -178,19 +190,22 @@ impl Links {
         more
     }
 
-    /// A message about trust over a connection; `from` is None before its Hello.
+    /// Handles an authentication message. `from` is `None` before the peer's `Hello`.
     pub(super) fn trust_message(&mut self, conn: &mut Conn, from: Option<NodeId>, m: TrustMsg) -> Result<(), Broken> {
         if matches!(m, TrustMsg::Renew { .. }) && conn.queue.bytes() > self.limits.queue {
-            return Err(Broken::Refused(format!("does not take what is sent: {} bytes wait", conn.queue.bytes())));
+            return Err(Broken::Refused(format!(
+                "send queue overflow: the peer is not reading and {} bytes are queued",
+                conn.queue.bytes()
+            )));
         }
         let proved = conn.guard.as_mut().and_then(|g| g.proved.as_mut());
         let (Some(trust), Some(proved)) = (&mut self.trust, proved) else {
-            return Err(Broken::Refused("wants a password or a key, and this cluster has none".into()));
+            return Err(Broken::Refused("the peer tried to authenticate, but this cluster has no password".into()));
         };
         let Some(from) = from else {
             return Err(match m {
                 TrustMsg::Refused(why) => refused(Refusal::Told(why)),
-                _ => Broken::Refused("speaks before its Hello".into()),
+                _ => Broken::Refused("received a message before the peer's Hello".into()),
             });
         };
         self.rules_changed |= matches!(m, TrustMsg::Rules(_));
@@ -203,10 +218,10 @@ impl Links {
         Ok(())
     }
 
-    pub(crate) fn set_ground(&mut self, ground: Ground, now: Nanos, sink: &mut impl FnMut(Report)) {
+    pub(crate) fn set_ground(&mut self, state: Ground, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(trust) = &mut self.trust else { return };
-        if let Err(e) = trust.set_ground(ground, wall()) {
-            self.quiet.always(&format!("this host's key is not renewed: {e}"));
+        if let Err(e) = trust.set_ground(state, wall()) {
+            self.quiet.always(&format!("failed to renew this host's key: {e}"));
         }
         if !self.timers.iter().any(|t| t.1 == Timer::Trust) {
             self.timers.insert((now + LOOK, Timer::Trust));
@@ -215,8 +230,8 @@ impl Links {
         self.part_with_revoked(now, sink);
     }
     pub(super) fn look_at_trust(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
-        if let Some(ground) = self.trust.as_mut().and_then(|t| t.take_ground()) {
-            self.set_ground(ground, now, sink);
+        if let Some(state) = self.trust.as_mut().and_then(|t| t.take_ground()) {
+            self.set_ground(state, now, sink);
         }
     }
     fn tell_rules(&mut self) {
@@ -230,7 +245,7 @@ impl Links {
             }
         }
     }
-    /// Closes connections with hosts that are shut out.
+    /// Closes the connections to revoked hosts.
     pub(super) fn part_with_revoked(&mut self, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(trust) = &self.trust else { return };
         let out = |c: &Conn| c.facts().and_then(|f| trust.admit(f).err()).map(|e| (c.token, e));
@@ -240,11 +255,11 @@ impl Links {
         }
     }
 
-    /// Notes for people that a connection was refused, where the cluster has a password.
+    /// Records an operator notice for a refused connection, if the cluster has a password.
     pub(super) fn notice(&mut self, conn: &Conn, why: &Broken, now: Nanos) {
         let Some(trust) = &mut self.trust else { return };
         if conn.dialled.is_some() {
-            // Who was shut out hears of it after the handshake, in place of a Hello.
+            // A revoked host is told so after the handshake, instead of receiving a `Hello`.
             if matches!((conn.stage, why), (Stage::Shaking | Stage::Greeting, Broken::Refused(_))) {
                 trust.look_again();
             }
@@ -254,10 +269,10 @@ impl Links {
         let why = match why {
             Broken::Refused(why) => why.as_str(),
             Broken::Gone(_) if conn.stage != Stage::Stranger => return,
-            // The challenge tells a host by itself that its password is wrong.
+            // A client can tell from the challenge that its password is wrong, and then just disconnects.
             Broken::Gone(_) if guard.is_some_and(|g| g.challenged.is_some()) => "wrong password",
             Broken::Gone(_) if guard.is_some_and(|g| g.asked) => return,
-            Broken::Gone(_) => "has no key of this cluster",
+            Broken::Gone(_) => "the peer has no key for this cluster",
         };
         let unnamed = |f: &&Facts| !why.contains(&f.host);
         let who = conn.facts().filter(unnamed).map(|f| {
@@ -268,10 +283,10 @@ impl Links {
     }
 }
 
-/// Without the seconds, which would make each refusal a new one.
+/// Formats a refusal without the retry delay, which would defeat the deduplication of notices.
 fn why_not(why: Why) -> String {
     match why {
-        Why::Wait(_) => "refused: too many wrong passwords; it has to wait between them".into(),
+        Why::Wait(_) => "refused: too many wrong passwords; further attempts are rate-limited".into(),
         why => format!("refused: {why}"),
     }
 }

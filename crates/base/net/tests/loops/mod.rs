@@ -1,4 +1,4 @@
-//! Nodes and loops that the tests of this crate run for real, over loopback.
+//! Test nodes and event loops that communicate over loopback.
 #![allow(dead_code)] // each test binary uses its part
 
 use host::buffer::AlignedBuf;
@@ -24,8 +24,8 @@ pub fn cs(n: u32) -> NodeId {
 pub fn client(n: u64) -> NodeId {
     NodeId::Client(Incarnation(n))
 }
-pub fn hello(node: NodeId, life: u64) -> Hello {
-    Hello::new(CLUSTER, NAME, node, Incarnation(life))
+pub fn hello(node: NodeId, incarnation: u64) -> Hello {
+    Hello::new(CLUSTER, NAME, node, Incarnation(incarnation))
 }
 
 pub fn req(stamp: u64) -> CopyReq {
@@ -61,7 +61,7 @@ fn ans(stamp: u64) -> CopyAns {
 pub fn small(n: u64) -> Msg {
     Msg::Data(DataCtl::Stable(req(n)))
 }
-/// A message with `blocks` blocks of payload that `n` determines.
+/// A message with `blocks` blocks of payload, derived from `n`.
 pub fn big(n: u64, blocks: usize) -> Msg {
     let mut payload = AlignedBuf::zeroed(blocks * 4096);
     for (i, block) in payload.chunks_mut(4096).enumerate() {
@@ -74,10 +74,10 @@ pub fn read(n: u64, blocks: u32) -> Msg {
     Msg::Data(DataCtl::Read { req: req(n), id: n, offset: 0, length: blocks * 4096 })
 }
 
-/// Sends everything back; answers a read with bytes; keeps no state.
+/// A stateless node that replies to reads with data and echoes all other messages.
 pub struct Echo {
     pub id: NodeId,
-    /// Panics on a payload that the disk could not take as it is.
+    /// Whether to assert that payloads are aligned for direct I/O.
     pub aligned: bool,
 }
 impl Node for Echo {
@@ -103,7 +103,7 @@ impl Node for Echo {
     }
 }
 
-/// Remembers what came.
+/// A node that records its inputs.
 pub struct Collector {
     pub id: NodeId,
     pub got: Vec<Input>,
@@ -137,7 +137,7 @@ impl Node for Collector {
     }
 }
 
-/// Stores the payload of each Copy at block `id` and answers with what a read of it gives.
+/// A node that writes each payload to block `id`, reads it back, and replies with the data.
 pub struct Store {
     pub id: NodeId,
     pub file: FileId,
@@ -174,7 +174,7 @@ impl Node for Store {
 
 pub type Lines = Arc<Mutex<Vec<String>>>;
 
-/// A configuration whose log can be looked at.
+/// Returns a configuration whose log lines are captured.
 pub fn config(hello: Hello) -> (LoopConfig, Lines) {
     let lines = Lines::default();
     let sink = lines.clone();
@@ -186,7 +186,7 @@ pub fn has_line(lines: &Lines, part: &str) -> bool {
     lines.lock().unwrap().iter().any(|l| l.contains(part))
 }
 
-/// A loop on a thread of its own.
+/// An event loop running on its own thread.
 pub struct Server<N> {
     pub addr: SocketAddr,
     pub lines: Lines,
@@ -207,14 +207,14 @@ impl<N: Node + Send + 'static> Server<N> {
         });
         Server { addr, lines, stop, thread }
     }
-    /// Stops it; its node, its counters, and the CPU time its thread has used.
+    /// Stops the loop and returns its node, its counters and the CPU time of its thread.
     pub fn stop(self) -> (N, Stats, Nanos) {
         self.stop.stop();
         self.thread.join().unwrap()
     }
 }
 
-/// A client loop that the test turns itself.
+/// A client loop that the test drives.
 pub fn client_of(n: u64, server: NodeId, addr: SocketAddr) -> (Loop<Collector>, Lines) {
     let (mut config, lines) = config(hello(client(n), n));
     config.addresses = vec![(server, addr.to_string())];
@@ -223,11 +223,11 @@ pub fn client_of(n: u64, server: NodeId, addr: SocketAddr) -> (Loop<Collector>, 
 pub fn send(it: &mut Loop<Collector>, to: NodeId, msg: Msg) {
     it.apply(Effects { send: vec![(to, msg)], ..Effects::default() });
 }
-/// Turns until `done`; panics after ten seconds.
+/// Runs the loop until `done` returns true. Panics after ten seconds.
 pub fn until(it: &mut Loop<Collector>, what: &str, mut done: impl FnMut(&mut Loop<Collector>) -> bool) {
     let end = Instant::now() + Duration::from_secs(10);
     while !done(it) {
-        assert!(Instant::now() < end, "still waiting: {what}; got {} inputs", it.node().got.len());
+        assert!(Instant::now() < end, "timed out waiting for: {what}; received {} inputs", it.node().got.len());
         it.turn(Some(Duration::from_millis(20))).unwrap();
     }
 }
