@@ -1,4 +1,4 @@
-//! Taking requests: space first, then memory, then the record.
+//! Request admission: reserve space, apply the change in memory, then queue its journal record.
 
 use crate::durable::Answer;
 use crate::error::StoreError;
@@ -13,20 +13,24 @@ use replica::copy::{CopyState, ServerState};
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, UNIT};
 use wire::{WriteHeader, WriteKind, flags};
 
-/// One change as a record will carry it.
+/// A change, in the form in which a journal record stores it.
 struct Change {
     header: WriteHeader,
     ext: Ext,
     crcs: Vec<u32>,
-    /// Bytes of each span, None for zeros.
+    /// The data of each span, or `None` for a span of zeros.
     bytes: Vec<Option<Bytes>>,
 }
 
 impl ChunkStore {
-    /// Accepts the write `h` (Data, Zero or Discard; seq = `last` + 1 of an existing copy) with one CRC32C per block of
-    /// `payload`. Applied and readable at once. Done: without `flags::DURABLE` when it survives the death of the process,
-    /// with it (or without a ring) when it survives loss of power; answers of one chunk keep that order. Errors (nothing
-    /// applied): Busy, NoSpace, TooLarge, NoCopy, BadRequest, Stopped, Failed.
+    /// Accepts the write `h` (`Data`, `Zero` or `Discard`) with one CRC32C per block of `payload`. The replica must
+    /// exist, and `h.seq` must be its `last` + 1. The write is applied and readable immediately.
+    ///
+    /// The request completes once the write survives a process crash. With `flags::DURABLE`, or if there is no shared
+    /// ring, it completes once the write survives a power loss. Completions for one chunk keep that order.
+    ///
+    /// Errors, after which nothing has been applied: `Busy`, `NoSpace`, `TooLarge`, `NoReplica`, `BadRequest`,
+    /// `Stopped`, `Failed`.
     pub fn write(
         &mut self,
         ticket: Ticket,
@@ -36,14 +40,16 @@ impl ChunkStore {
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.usable()?;
-        let copy = self.copies.get(&h.chunk).ok_or(StoreError::NoCopy(h.chunk))?;
-        if h.seq != copy.state.last.next() {
-            return Err(StoreError::BadRequest("seq is not the copy's next"));
+        let replica = self.copies.get(&h.chunk).ok_or(StoreError::NoCopy(h.chunk))?;
+        if h.seq != replica.state.last.next() {
+            return Err(StoreError::BadRequest("sequence number is not the next one for this replica"));
         }
         let data = match h.kind {
             WriteKind::Data => true,
             WriteKind::Zero | WriteKind::Discard => false,
-            WriteKind::State | WriteKind::Server => return Err(StoreError::BadRequest("kind of a write")),
+            WriteKind::State | WriteKind::Server => {
+                return Err(StoreError::BadRequest("write kind must be Data, Zero or Discard"));
+            }
         };
         let span = span_of(h);
         if !h.offset.is_multiple_of(BLOCK)
@@ -51,11 +57,11 @@ impl ChunkStore {
             || span.count == 0
             || !in_chunk(h.offset, h.length)
         {
-            return Err(StoreError::BadRequest("range is not of whole blocks in the chunk"));
+            return Err(StoreError::BadRequest("range is empty, not block-aligned or outside the chunk"));
         }
         let want = if data { (h.length as usize, span.count as usize) } else { (0, 0) };
         if (payload.len(), crcs.len()) != want {
-            return Err(StoreError::BadRequest("payload or checksums do not fit the range"));
+            return Err(StoreError::BadRequest("payload length or checksum count does not match the range"));
         }
         let header = WriteHeader { flags: h.flags & !flags::REDIRECTED, ..*h };
         let ext = Ext { spans: vec![span], ..Ext::default() };
@@ -63,9 +69,11 @@ impl ChunkStore {
         self.accept(ticket, Change { header, ext, crcs, bytes }, h.has(flags::DURABLE), fx)
     }
 
-    /// One atomic record: replaces the state of the copy of `chunk` (creating it when absent; None keeps it) and
-    /// overwrites `extents` (ascending, not overlapping). After a crash all of it is there or nothing. Done and errors as
-    /// [`Self::write`], `durable` standing for the flag.
+    /// Replaces the state of the replica of `chunk` and overwrites `extents`, atomically with respect to crashes. The
+    /// replica is created if it does not exist; a `state` of `None` keeps the current state. The extents must be
+    /// ascending and must not overlap.
+    ///
+    /// Completion and errors are as for [`Self::write`], with `durable` in place of the flag.
     pub fn patch(
         &mut self,
         ticket: Ticket,
@@ -80,17 +88,17 @@ impl ChunkStore {
             return Err(StoreError::NoCopy(chunk));
         }
         if !chunk.is_some() || state.as_ref().is_some_and(|s| s.chunk != chunk) {
-            return Err(StoreError::BadRequest("chunk of the state"));
+            return Err(StoreError::BadRequest("chunk id is zero or does not match the replica state"));
         }
         let (mut spans, mut crcs, mut bytes, mut end) = (Vec::new(), Vec::new(), Vec::new(), 0u32);
         for e in extents {
             if e.offset % BLOCK != 0 || e.length % BLOCK != 0 || e.length == 0 || !in_chunk(e.offset, e.length) {
-                return Err(StoreError::BadRequest("extent is not of whole blocks in the chunk"));
+                return Err(StoreError::BadRequest("extent is empty, not block-aligned or outside the chunk"));
             }
             let s = Span { first: e.offset / BLOCK, count: e.length / BLOCK, data: e.payload.is_some() };
             let want = e.payload.as_ref().map_or(0, |_| s.count as usize);
             if e.payload.as_ref().is_some_and(|p| p.len() != e.length as usize) || e.crcs.len() != want {
-                return Err(StoreError::BadRequest("payload or checksums do not fit the extent"));
+                return Err(StoreError::BadRequest("payload length or checksum count does not match the extent"));
             }
             if s.first < end {
                 return Err(StoreError::BadRequest("extents are not in ascending order"));
@@ -105,7 +113,7 @@ impl ChunkStore {
         self.accept(ticket, Change { header, ext, crcs, bytes }, durable, fx)
     }
 
-    /// Removes the copy of `chunk` and frees its space. Done and errors as [`Self::patch`].
+    /// Removes the replica of `chunk` and frees its space. Completion and errors are as for [`Self::patch`].
     pub fn remove(
         &mut self,
         ticket: Ticket,
@@ -122,7 +130,7 @@ impl ChunkStore {
         self.accept(ticket, Change { header, ext, crcs: Vec::new(), bytes: Vec::new() }, durable, fx)
     }
 
-    /// Replaces the server's own state. Done and errors as [`Self::patch`].
+    /// Replaces the server-wide state. Completion and errors are as for [`Self::patch`].
     pub fn set_server(
         &mut self,
         ticket: Ticket,
@@ -136,7 +144,7 @@ impl ChunkStore {
         self.accept(ticket, Change { header, ext, crcs: Vec::new(), bytes: Vec::new() }, durable, fx)
     }
 
-    /// Done when everything accepted before this call is durable, data included.
+    /// Completes when every request accepted before this call is durable, including its data.
     pub fn flush(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
         self.usable()?;
         self.answer_paced(ticket, ChunkId::NONE, self.next_idx - 1, Answer::Durable, fx);
@@ -144,7 +152,8 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Merges everything journal-resident and commits a checkpoint; done when it stands.
+    /// Merges all journal-resident blocks into the data area and commits a checkpoint. Completes when the checkpoint is
+    /// durable.
     pub fn checkpoint(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
         self.usable()?;
         self.checkpoint_tickets.push(ticket);
@@ -152,7 +161,8 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Stops in order: merge, checkpoint, clean flag. No request is taken any more; done when all of it is durable.
+    /// Shuts down cleanly: merges, commits a checkpoint and sets the clean flag. Later requests are rejected. Completes
+    /// when all of this is durable.
     pub fn stop(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
         self.usable()?;
         self.stopping = Some(ticket);
@@ -172,14 +182,15 @@ impl ChunkStore {
             return Err(StoreError::BadRequest("state too large to store"));
         }
         let data_blocks = c.ext.data_blocks();
-        // Most this record can cost: nothing redirected in the payload, everything redirected in the extension.
-        let ext_most = 64 + state + 16 * c.ext.spans.len() + 10 * (data_blocks / BLOCKS_PER_UNIT) as usize;
-        let head_most = journal::RECORD_FIXED_LEN + ext_most + 4 * c.crcs.len() + 8;
-        let most = head_bytes(head_most) as u64 + u64::from(data_blocks) * u64::from(BLOCK);
-        if most > self.geo.record_limit() {
-            return Err(StoreError::TooLarge { bytes: most, limit: self.geo.record_limit() });
+        // Upper bound on the record's journal space: the payload is sized as if no unit were redirected, and the
+        // extension as if all were.
+        let max_ext_len = 64 + state + 16 * c.ext.spans.len() + 10 * (data_blocks / BLOCKS_PER_UNIT) as usize;
+        let max_head_len = journal::RECORD_FIXED_LEN + max_ext_len + 4 * c.crcs.len() + 8;
+        let max_bytes = head_bytes(max_head_len) as u64 + u64::from(data_blocks) * u64::from(BLOCK);
+        if max_bytes > self.geo.record_limit() {
+            return Err(StoreError::TooLarge { bytes: max_bytes, limit: self.geo.record_limit() });
         }
-        if self.space.used() + self.promised + most > self.space.size {
+        if self.space.used() + self.promised + max_bytes > self.space.size {
             self.checkpoint_wanted = true;
             self.pump(fx);
             return Err(StoreError::Busy);
@@ -200,7 +211,7 @@ impl ChunkStore {
         self.next_idx += 1;
         self.apply_state(chunk, &c.header, &c.ext);
 
-        // The record: inline blocks are what is not redirected.
+        // Build the record. Its payload holds the blocks that were not redirected to the data area.
         let mut payload = Vec::new();
         let mut payload_len = 0;
         for (s, b) in c.ext.spans.iter().zip(&c.bytes) {
@@ -254,14 +265,15 @@ impl ChunkStore {
         StoreError::NoSpace { need, free: self.alloc.free(), coming }
     }
 
-    /// Sets space aside for `spans`: whole units to be redirected (returned) and reservations for later merges. On
-    /// failure everything is as before and the blocks missing are returned.
+    /// Reserves space for `spans`: a new location for each whole unit, which is redirected there, and space for the
+    /// later merge of each partial unit. Returns the redirects as (unit, location). On failure, undoes all reservations
+    /// and returns the number of blocks that could not be allocated.
     fn plan_space(&mut self, chunk: ChunkId, spans: &[Span]) -> Result<Vec<(u32, u32)>, u64> {
         let mut redirects: Vec<(u32, u32)> = Vec::new();
         let mut undo: Vec<(u32, Option<(u32, u32)>)> = Vec::new();
-        let mut short = None;
+        let mut shortfall = None;
         let mut empty = Copy::new(CopyState::new(chunk, types::CopyId::NONE));
-        let copy = self.copies.get_mut(&chunk).unwrap_or(&mut empty);
+        let replica = self.copies.get_mut(&chunk).unwrap_or(&mut empty);
         let mut at = 0;
         'spans: while at < spans.len() {
             let s = spans[at];
@@ -277,18 +289,18 @@ impl ChunkStore {
                     }
                     self.starved = true;
                 }
-                // All ranges that touch this unit count together; a unit seen twice is simply reserved again.
+                // All spans that touch this unit are counted together, so visiting a unit twice is harmless.
                 let touched = spans.iter().filter(|x| x.data).fold(0u16, |m, x| {
                     let (a, b) = x.within(u);
                     (a..b.max(a)).fold(m, |m, k| m | 1 << (k % BLOCKS_PER_UNIT))
                 });
-                let base = copy.base(u);
-                let want = copy.wanted(u) | touched;
+                let base = replica.base(u);
+                let want = replica.wanted(u) | touched;
                 if want == base {
                     continue;
                 }
                 let need = want.count_ones();
-                let old = copy.reserved.get(&u).copied();
+                let old = replica.reserved.get(&u).copied();
                 if old.is_some_and(|r| r.1 >= need) {
                     continue;
                 }
@@ -297,21 +309,25 @@ impl ChunkStore {
                 }
                 match if self.withheld { None } else { self.alloc.get(need) } {
                     Some(l) => {
-                        copy.reserved.insert(u, (l, need));
+                        replica.reserved.insert(u, (l, need));
                         undo.push((u, old));
                     }
                     None => {
                         if let Some((l, n)) = old {
-                            assert!(self.alloc.take(l, n), "just given back");
+                            assert!(
+                                self.alloc.take(l, n),
+                                "the previous reservation was just freed and must be available"
+                            );
                         }
-                        short = Some(u64::from(need));
+                        shortfall = Some(u64::from(need));
                         break 'spans;
                     }
                 }
             }
         }
-        let Some(need) = short else {
-            // An absent copy is created by the same record; its reservations wait in the copy made here.
+        let Some(need) = shortfall else {
+            // If the replica does not exist, this record creates it. Insert the placeholder now to keep its
+            // reservations.
             if !self.copies.contains_key(&chunk) && !empty.reserved.is_empty() {
                 self.copies.insert(chunk, empty);
             }
@@ -321,22 +337,22 @@ impl ChunkStore {
             }
             return Ok(redirects);
         };
-        // They may lie where a reservation lay that is made again below.
+        // Free the redirects first: they may occupy the space of a reservation that is restored below.
         for (_, l) in redirects {
             self.alloc.give(l, BLOCKS_PER_UNIT);
         }
         for (u, old) in undo.into_iter().rev() {
-            let (l, n) = copy.reserved.remove(&u).expect("reserved above");
+            let (l, n) = replica.reserved.remove(&u).expect("every unit in the undo list has a reservation");
             self.alloc.give(l, n);
             if let Some((l, n)) = old {
-                assert!(self.alloc.take(l, n), "undone in reverse order");
-                copy.reserved.insert(u, (l, n));
+                assert!(self.alloc.take(l, n), "undoing in reverse order frees the previous reservation's space");
+                replica.reserved.insert(u, (l, n));
             }
         }
         Err(need)
     }
 
-    /// The part of a record that concerns states; also used by replay.
+    /// Applies the replica or server state changes of a record. Also used by replay.
     pub(crate) fn apply_state(&mut self, chunk: ChunkId, h: &WriteHeader, ext: &Ext) {
         if let Some(s) = &ext.server {
             self.server = s.clone();
@@ -354,7 +370,7 @@ impl ChunkStore {
                 }
             }
         } else if h.kind != WriteKind::State {
-            let c = self.copies.get_mut(&chunk).expect("callers looked the copy up");
+            let c = self.copies.get_mut(&chunk).expect("the caller checked that the replica exists");
             c.state.apply_write(h);
         }
     }
@@ -373,10 +389,10 @@ impl ChunkStore {
         }
     }
 
-    /// The part of a record that concerns blocks; also used by replay. `mem` gives the inline blocks that are in memory.
+    /// Applies the block changes of a record. Also used by replay. `mem` holds the inline blocks that are in memory.
     pub(crate) fn apply_blocks(&mut self, chunk: ChunkId, idx: u64, ext: &Ext, crcs: &[u32], mem: &InlineBlocks) {
-        let mut copy = self.copies.remove(&chunk);
-        let Some(c) = copy.as_mut() else { return };
+        let mut replica = self.copies.remove(&chunk);
+        let Some(c) = replica.as_mut() else { return };
         let (mut crc_at, mut nth) = (0usize, 0u32);
         for s in &ext.spans {
             for u in s.units() {
@@ -408,19 +424,19 @@ impl ChunkStore {
                 }
             }
         }
-        // Only now: a later range of the same record may need what an earlier one seems to leave idle.
+        // Release reservations last, because a later span of this record may need one that an earlier span left unused.
         for s in ext.spans.iter().filter(|s| !s.data) {
             for u in s.units() {
                 self.release_idle(c, u);
             }
         }
-        if let Some(c) = copy {
+        if let Some(c) = replica {
             self.copies.insert(chunk, c);
         }
         self.trim_resident();
     }
 
-    /// A unit loses all it had: its place is put aside, its overlay dropped, its reservation given back.
+    /// Clears a unit: quarantines its extent, drops its overlay entries and frees its reservation.
     fn vacate(&mut self, c: &mut Copy, unit: u32) {
         self.over.drop_unit(c, unit);
         c.flying.remove(&unit);
@@ -434,7 +450,7 @@ impl ChunkStore {
         }
     }
 
-    /// Gives a reservation back that no block waits for any more.
+    /// Frees the reservation of `unit` if no overlay block needs it any more.
     pub(crate) fn release_idle(&mut self, c: &mut Copy, unit: u32) {
         if c.reserved.contains_key(&unit)
             && c.wanted(unit) == c.base(unit)
@@ -444,7 +460,8 @@ impl ChunkStore {
         }
     }
 
-    /// Starts the writes of redirected units; neighbours in chunk and place share one.
+    /// Submits the data-area writes for redirected units. Units that are adjacent both in the chunk and on disk share
+    /// one write.
     fn start_data(&mut self, chunk: ChunkId, idx: u64, c: &Change, fx: &mut Effects) {
         let mut left = 0;
         for (s, b) in c.ext.spans.iter().zip(&c.bytes) {
@@ -459,10 +476,10 @@ impl ChunkStore {
                 }
                 let from = ((u0 * BLOCKS_PER_UNIT - s.first) * BLOCK) as usize;
                 let data = b.slice(from..from + n * UNIT as usize);
-                let copy = self.copies.get_mut(&chunk).expect("the change created it");
+                let replica = self.copies.get_mut(&chunk).expect("applying the change created the replica");
                 for k in 0..n {
                     let bytes = data.slice(k * UNIT as usize..(k + 1) * UNIT as usize);
-                    copy.flying.insert(u0 + k as u32, (idx, bytes));
+                    replica.flying.insert(u0 + k as u32, (idx, bytes));
                 }
                 let (seg, offset) = self.geo.place(l0);
                 let units = (u0..u0 + n as u32).collect();
@@ -478,7 +495,8 @@ impl ChunkStore {
         }
     }
 
-    /// Ranges of `chunk` that hold data, ascending, adjacent ones joined: (offset, bytes).
+    /// Returns the ranges of `chunk` that hold data as (offset, length) in bytes, ascending, with adjacent ranges
+    /// coalesced.
     pub fn allocated(&self, chunk: ChunkId) -> Vec<(u32, u32)> {
         let Some(c) = self.copies.get(&chunk) else { return Vec::new() };
         let mut out: Vec<(u32, u32)> = Vec::new();
@@ -511,7 +529,7 @@ fn in_chunk(offset: u32, length: u32) -> bool {
     u64::from(offset) + u64::from(length) <= u64::from(BLOCKS_MAX) * u64::from(BLOCK)
 }
 
-/// Inline blocks of a record by number, as slices of its payload pieces.
+/// Indexed access to the inline blocks of a record, whose payload may be split over several buffers.
 pub(crate) struct InlineBlocks<'a> {
     pieces: &'a [Bytes],
 }
@@ -519,7 +537,7 @@ impl<'a> InlineBlocks<'a> {
     pub fn new(pieces: &'a [Bytes]) -> InlineBlocks<'a> {
         InlineBlocks { pieces }
     }
-    /// Block `nth`, if it is in memory.
+    /// Returns block `nth` if it is in memory.
     pub fn get(&self, nth: u32) -> Option<Bytes> {
         let mut at = nth as usize * BLOCK as usize;
         for p in self.pieces {

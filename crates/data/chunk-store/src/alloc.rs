@@ -1,11 +1,12 @@
-//! Free space of the data area, in blocks: extents by place and by length.
+//! Block allocator for the data area. Free extents are indexed by location and by length.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Longest run ever asked for.
+/// The longest allocation, in blocks.
 pub(crate) const RUN_MAX: u32 = 16;
 
-/// Free extents. Extents never cross segments, because block 0 of each holds its header and is never free.
+/// The free extents. An extent never crosses a segment boundary, because block 0 of each segment holds the file header
+/// and is never free.
 #[derive(Clone, Default)]
 pub(crate) struct Alloc {
     extents: BTreeMap<u32, u32>,
@@ -16,7 +17,7 @@ fn class(len: u32) -> usize {
     len.min(RUN_MAX) as usize
 }
 impl Alloc {
-    /// Free blocks.
+    /// Returns the number of free blocks.
     pub fn free(&self) -> u64 {
         self.free
     }
@@ -28,7 +29,7 @@ impl Alloc {
         self.extents.remove(&start);
         self.classes[class(len)].remove(&start);
     }
-    /// Gives [`start`, `start` + `len`) back.
+    /// Frees `len` blocks starting at `start`.
     pub fn give(&mut self, start: u32, len: u32) {
         let (mut s, mut n) = (start, len);
         if let Some((&p, &l)) = self.extents.range(..start).next_back() {
@@ -48,13 +49,13 @@ impl Alloc {
         self.insert(s, n);
         self.free += u64::from(len);
     }
-    /// A run of `len` blocks: the tightest class that has one, lowest place first.
+    /// Allocates `len` contiguous blocks from the smallest size class that fits, preferring the lowest location.
     pub fn get(&mut self, len: u32) -> Option<u32> {
         let start = (class(len)..=RUN_MAX as usize).find_map(|c| self.classes[c].first().copied())?;
-        assert!(self.take(start, len), "an extent of a class is at least as long as the class");
+        assert!(self.take(start, len), "an extent is at least as long as its size class");
         Some(start)
     }
-    /// Exactly this run, if it is free.
+    /// Allocates exactly this range. Returns false if any part of it is in use.
     pub fn take(&mut self, start: u32, len: u32) -> bool {
         let Some((&p, &l)) = self.extents.range(..=start).next_back() else { return false };
         let (end, want) = (p + l, start + len);
@@ -77,16 +78,16 @@ impl Alloc {
 mod tests {
     use super::*;
     #[test]
-    fn runs_merge_and_split() {
+    fn extents_coalesce_and_split() {
         let mut a = Alloc::default();
         a.give(1, 31);
-        let x = a.get(16).expect("room");
-        let y = a.get(15).expect("room");
+        let x = a.get(16).expect("enough free space");
+        let y = a.get(15).expect("enough free space");
         assert_eq!((x, y, a.free()), (1, 17, 0));
         assert_eq!(a.get(1), None);
         a.give(17, 15);
         assert!(a.take(20, 4) && !a.take(19, 2));
-        assert_eq!(a.get(8), Some(24), "the tight extent is taken before a longer one");
+        assert_eq!(a.get(8), Some(24), "the best-fitting extent is used before a longer one");
         a.give(20, 4);
         a.give(24, 8);
         a.give(1, 16);

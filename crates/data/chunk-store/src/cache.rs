@@ -1,7 +1,8 @@
-//! A bounded cache of runs of blocks of the data area, by location, with second chance.
+//! A bounded read cache for runs of data-area blocks, keyed by location, with CLOCK (second chance) eviction.
 //!
-//! A run is kept as it was read, without a copy, and only when it is read for the second time while it would still have been here:
-//! a stream, or a load that is spread over far more than the cache holds, costs nothing and pushes nothing out.
+//! A run is cached in the buffer it was read into, without copying. It is admitted only on its second read, and only if
+//! that read comes soon enough that the run would still have been cached. Sequential scans and working sets much larger
+//! than the cache therefore cost nothing and evict nothing.
 
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -9,22 +10,22 @@ use types::BLOCK;
 
 struct Run {
     data: Bytes,
-    /// It was asked for since the clock came by.
+    /// The run has been accessed since the clock hand last passed it.
     used: bool,
 }
 fn blocks(data: &[u8]) -> u32 {
     (data.len() / BLOCK as usize) as u32
 }
 
-/// Runs as they were read; none overlaps another. Whoever writes or frees a location makes the cache forget it first.
+/// Cached runs never overlap. Code that writes to or frees a location must invalidate it here first.
 pub(crate) struct Cache {
-    /// In blocks, as `held` and `offered`.
+    /// The capacity. This field, `cached` and `offered` are counted in blocks.
     limit: u64,
     held: u64,
     offered: u64,
     runs: BTreeMap<u32, Run>,
     clock: VecDeque<u32>,
-    /// Runs that were turned away, by a hash of their location: location, and `offered` at that time.
+    /// Runs that were not admitted, indexed by a hash of their location: (location, value of `offered` at that time).
     seen: Vec<(u32, u64)>,
 }
 impl Cache {
@@ -33,7 +34,7 @@ impl Cache {
         let seen = vec![(0, 0); 2 * limit];
         Cache { limit: limit as u64, held: 0, offered: 0, runs: BTreeMap::new(), clock: VecDeque::new(), seen }
     }
-    /// `count` blocks from `loc` on, if one run has them all.
+    /// Returns `count` blocks starting at `loc` if a single cached run contains them all.
     pub fn get(&mut self, loc: u32, count: u32) -> Option<Bytes> {
         let (first, run) = self.runs.range_mut(..=loc).next_back()?;
         let skip = loc - first;
@@ -42,7 +43,7 @@ impl Cache {
             run.data.slice((skip * BLOCK) as usize..((skip + count) * BLOCK) as usize)
         })
     }
-    /// `data`, the blocks from `loc` on, has been read.
+    /// Offers `data`, just read from the blocks starting at `loc`, for admission to the cache.
     pub fn offer(&mut self, loc: u32, data: &Bytes) {
         let count = blocks(data);
         if u64::from(count) * 4 > self.limit || !self.seen_lately(loc, count) {
@@ -60,7 +61,7 @@ impl Cache {
         }
         self.runs.insert(loc, Run { data: data.clone(), used: false });
         self.clock.push_back(loc);
-        // Forgotten runs leave their mark in the clock; too many of them and it is made anew.
+        // Invalidated runs leave stale entries in the clock. Rebuild it when there are too many.
         if self.clock.len() > 2 * self.runs.len() + 64 {
             self.clock = self.runs.keys().copied().collect();
         }
@@ -71,7 +72,7 @@ impl Cache {
         let slot = (u64::from(loc.wrapping_mul(0x9e37_79b9)) * self.seen.len() as u64) >> 32;
         let seen = &mut self.seen[slot as usize];
         let lately = seen.0 != 0 && self.offered - seen.1 <= self.limit;
-        // Of two that share a slot the first one stays, or each would push out the other for ever.
+        // On a hash collision the earlier run keeps the slot. Otherwise two runs could displace each other forever.
         if !lately {
             *seen = (loc, self.offered);
         } else if seen.0 == loc {
@@ -80,7 +81,7 @@ impl Cache {
         }
         false
     }
-    /// Forgets every run that has any of the `len` blocks from `loc` on.
+    /// Removes every run that overlaps the `len` blocks starting at `loc`.
     pub fn forget(&mut self, loc: u32, len: u32) {
         while let Some((&first, run)) = self.runs.range(..loc + len).next_back()
             && first + blocks(&run.data) > loc
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_serves_its_parts_and_goes_with_any_of_them() {
+    fn a_run_serves_subranges_and_is_invalidated_as_a_whole() {
         let mut c = Cache::new(16 * 4096);
         twice(&mut c, 10, 4);
         assert_eq!(c.get(12, 2).map(|b| (b[0], b[8191], b.len())), Some((2, 3, 8192)));
@@ -115,13 +116,13 @@ mod tests {
     }
 
     #[test]
-    fn it_is_bounded_and_what_is_used_stays() {
+    fn size_is_bounded_and_hot_runs_stay() {
         let mut c = Cache::new(16 * 4096);
         twice(&mut c, 10, 1);
         for i in 0..1000 {
             c.offer(100 + i % 100, &vec![0; 4096].into());
         }
-        assert_eq!(c.held, 1, "a stream passes by");
+        assert_eq!(c.held, 1, "a sequential scan is not cached");
         for i in 0..1000 {
             assert!(c.get(10, 1).is_some());
             twice(&mut c, 1000 + 2 * i, 2);

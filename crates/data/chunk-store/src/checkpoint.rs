@@ -1,8 +1,9 @@
-//! Checkpoints: settle, merge, capture, write leaves aside, swing the superblock.
+//! Checkpoints: wait for outstanding I/O, merge, capture the state, write leaves copy-on-write, then switch the
+//! superblock.
 //!
-//! The capture takes the state of memory at one moment: everything accepted up to record A. The superblock that makes it
-//! count is written only after all records up to A are durable. It names A (`covered`) and where replay begins: at the
-//! oldest record whose blocks still stand in the journal only.
+//! The capture is a snapshot of the in-memory state that includes every record up to some number A. The superblock that
+//! commits it is written only after all records up to A are durable. That superblock stores A (`covered`) and the
+//! replay start, which is the oldest record that still has blocks only in the journal.
 
 use crate::config::Geometry;
 use crate::error::StoreError;
@@ -23,12 +24,12 @@ use types::ChunkId;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Idle,
-    /// Records up to the target become durable, older reads end.
+    /// Waiting for records up to the target to become durable and for earlier reads to finish.
     Settle,
     Merge,
-    /// Leaves and bitmap are on their way, a flush round covers the data.
+    /// Leaves and the bitmap are being written, and a flush round is making the data durable.
     Leaves,
-    /// Maps and merged data are flushed, apart from the rounds that writers wait for.
+    /// Map files and merged data are being flushed, separately from the flush rounds that writers wait for.
     MapFlush,
     Super,
     SuperFlush,
@@ -39,15 +40,15 @@ pub(crate) struct Checkpoint {
     phase: Phase,
     target: u64,
     barrier: u64,
-    /// Where the journal ended when it began.
+    /// The journal's end position when the checkpoint began.
     pub begun_at: u64,
-    /// Units or leaves with which the present phase began.
+    /// The number of units or leaves to process at the start of the current phase.
     planned: usize,
     units: VecDeque<(ChunkId, u32)>,
     pub merging: usize,
     pub left: u32,
     covered: u64,
-    /// Oldest record that replay needs.
+    /// The oldest record that replay needs.
     oldest: u64,
     round: u64,
     old: Vec<u32>,
@@ -57,12 +58,12 @@ pub(crate) struct Checkpoint {
     stop: Option<Ticket>,
 }
 impl Checkpoint {
-    /// None is under way.
+    /// Returns true if no checkpoint is in progress.
     pub fn idle(&self) -> bool {
         self.phase == Phase::Idle
     }
-    /// How far it has come, of [`WHOLE`]; None = none is under way. The flushes at its end show no progress,
-    /// so the last quarter counts when they begin.
+    /// Returns the progress as a fraction of [`PROGRESS_COMPLETE`], or `None` if no checkpoint is in progress. The
+    /// final flushes report no progress, so the last quarter is credited when they begin.
     pub fn progress(&self) -> Option<u64> {
         let done = |left: usize| WHOLE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
         match self.phase {
@@ -73,7 +74,7 @@ impl Checkpoint {
             Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(WHOLE),
         }
     }
-    /// A unit is to be merged once more.
+    /// Queues a unit for another merge attempt.
     pub fn again(&mut self, unit: (ChunkId, u32)) {
         self.units.push_back(unit);
     }
@@ -99,11 +100,11 @@ impl Checkpoint {
     }
 }
 
-/// What the leaves keep of a copy besides its units.
+/// The per-replica data that leaves store in addition to the unit table.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StateItem {
     pub state: CopyState,
-    /// Parts of the unit table that exist; one that is missing at start is damage.
+    /// The parts of the unit table that exist. A part that is missing at startup indicates corruption.
     pub parts: Vec<u16>,
 }
 
@@ -119,14 +120,14 @@ pub(crate) fn parts_of(c: &Copy) -> Vec<u16> {
 }
 
 impl ChunkStore {
-    /// Moves the checkpoint as far as it goes.
+    /// Advances the checkpoint until it has to wait for I/O.
     pub(crate) fn step_checkpoint(&mut self, fx: &mut Effects) {
         loop {
             let before = self.checkpoint.phase;
             match before {
                 Phase::Idle => {
-                    let asked = !self.checkpoint_tickets.is_empty() || (self.stopping.is_some() && !self.stopped);
-                    if !self.checkpoint_wanted && !asked {
+                    let requested = !self.checkpoint_tickets.is_empty() || (self.stopping.is_some() && !self.stopped);
+                    if !self.checkpoint_wanted && !requested {
                         return;
                     }
                     self.checkpoint_wanted = false;
@@ -161,7 +162,7 @@ impl ChunkStore {
                         return;
                     }
                     if let Err(e) = self.capture(fx) {
-                        self.fail(format!("checkpoint: {e}"), fx);
+                        self.fail(format!("checkpoint failed: {e}"), fx);
                         return;
                     }
                     self.checkpoint.planned = self.checkpoint.left as usize;
@@ -191,7 +192,7 @@ impl ChunkStore {
                     if self.checkpoint.left > 0 {
                         return;
                     }
-                    let mut next = self.checkpoint.next.take().expect("made by the capture");
+                    let mut next = self.checkpoint.next.take().expect("the capture prepared the next superblock");
                     next.covered = self.checkpoint.covered;
                     next.replay = self.replay_start(self.checkpoint.oldest);
                     next.scrub = self.scrub;
@@ -230,22 +231,25 @@ impl ChunkStore {
     fn replay_start(&self, oldest: u64) -> journal::Start {
         let i = self.batches.partition_point(|b| b.first <= oldest);
         let found = i.checked_sub(1).map(|i| &self.batches[i]);
-        // Before this life's first batch stand, at most, blocks that a start could not merge.
-        let life = |pos: u64| if pos < self.born { self.superblock.replay.life } else { self.superblock.life };
+        // Batches from before this open remain only if recovery could not merge their blocks.
+        let open_count = |pos: u64| if pos < self.born { self.superblock.replay.life } else { self.superblock.life };
         match found.filter(|b| oldest < b.first + b.payloads.len() as u64) {
-            Some(b) => journal::Start { pos: b.pos, seq: b.seq, record: oldest, life: life(b.pos) },
-            None => {
-                journal::Start { pos: self.space.head, seq: self.next_seq, record: oldest, life: life(self.space.head) }
-            }
+            Some(b) => journal::Start { pos: b.pos, seq: b.seq, record: oldest, life: open_count(b.pos) },
+            None => journal::Start {
+                pos: self.space.head,
+                seq: self.next_seq,
+                record: oldest,
+                life: open_count(self.space.head),
+            },
         }
     }
 
-    /// Takes the state of memory and starts to write it aside.
+    /// Captures the in-memory state and starts writing it to free leaves.
     fn capture(&mut self, fx: &mut Effects) -> Result<(), StoreError> {
         self.checkpoint.covered = self.next_idx - 1;
         self.checkpoint.oldest = self.over.oldest().unwrap_or(self.next_idx);
         self.durable_wanted = self.durable_wanted.max(self.checkpoint.covered);
-        // Headers of new segments are covered by a round that starts from now on; merged data is flushed with the maps.
+        // The next flush round covers the headers of new segments. Merged data is flushed together with the map files.
         self.checkpoint.round = self.rounds_started + 1;
         self.round_forced = true;
         self.committing.append(&mut self.quarantine);
@@ -261,14 +265,14 @@ impl ChunkStore {
             dirty.extend((0..v.len() as u16).map(|i| (chunk, i)));
             encoded.insert(chunk, v);
         }
-        let (copies, server) = (&self.copies, (&self.server, &self.lineage));
+        let (replicas, server) = (&self.copies, (&self.server, &self.lineage));
         let turn = self.leaves.turn(dirty, self.options.rules.live_leaf_kept, |key: Key| {
             if key.1 < UNIT_PARTS {
-                let v = encoded.entry(key.0).or_insert_with(|| encode_state(copies, server, key.0));
+                let v = encoded.entry(key.0).or_insert_with(|| encode_state(replicas, server, key.0));
                 return v.get(usize::from(key.1)).cloned();
             }
             let s = u32::from(key.1 - UNIT_PARTS) * UNITS_PER_PART;
-            let c = copies.get(&key.0)?;
+            let c = replicas.get(&key.0)?;
             Some(leaf::encode_units(c.units.range(s..s + UNITS_PER_PART).map(|(n, u)| (*n, u))))
         })?;
         let generation = self.superblock.generation + 1;
@@ -312,7 +316,7 @@ impl ChunkStore {
     }
 
     fn committed(&mut self, fx: &mut Effects) {
-        self.superblock = self.checkpoint.next.take().expect("written before");
+        self.superblock = self.checkpoint.next.take().expect("`write_super` stored the next superblock");
         let old = std::mem::take(&mut self.checkpoint.old);
         self.leaves.settle(old);
         let runs = std::mem::take(&mut self.committing);
@@ -332,36 +336,36 @@ impl ChunkStore {
     }
 }
 
-/// Offset of the slot for `generation`.
+/// Returns the file offset of the superblock slot for `generation`.
 pub(crate) fn super_at(generation: u64) -> u64 {
     generation % 2 * SLOT as u64
 }
 
 pub(crate) fn encode_state(
-    copies: &BTreeMap<ChunkId, Copy>,
+    replicas: &BTreeMap<ChunkId, Copy>,
     (server, lineage): (&ServerState, &Lineage),
     chunk: ChunkId,
 ) -> Vec<Vec<u8>> {
-    const WHY: &str = "states hold only what postcard can write";
+    const WHY: &str = "postcard can serialize every state";
     if !chunk.is_some() {
-        // The first release ignores bytes behind the server's state.
+        // The first release ignores trailing bytes after the server state, so appending the lineage is compatible.
         let bytes =
             if lineage.is_empty() { postcard::to_allocvec(server) } else { postcard::to_allocvec(&(server, lineage)) };
         return leaf::fragments(&bytes.expect(WHY));
     }
-    let Some(c) = copies.get(&chunk) else { return Vec::new() };
+    let Some(c) = replicas.get(&chunk) else { return Vec::new() };
     let item = StateItem { state: c.state.clone(), parts: parts_of(c) };
     leaf::fragments(&with_ops(postcard::to_allocvec(&item).expect(WHY), &c.state))
 }
 
-/// What [`encode_state`] has written of a copy; None = it is damaged.
+/// Decodes a replica's state as written by [`encode_state`]. Returns `None` if it is corrupt.
 pub(crate) fn decode_state(bytes: &[u8]) -> Option<StateItem> {
     let (mut item, rest) = postcard::take_from_bytes::<StateItem>(bytes).ok()?;
     item.state.ops = take_ops(rest)?;
     Some(item)
 }
 
-/// Leaves of all map files together.
+/// Returns the total number of leaves in all map files.
 pub(crate) fn leaf_count(geo: &Geometry, segments: u32) -> u32 {
     geo.leaves() * segments
 }

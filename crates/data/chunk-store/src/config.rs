@@ -1,48 +1,49 @@
-//! What the owner chooses, and the sizes that follow from it.
+//! Store configuration and the on-disk geometry derived from it.
 
 use crate::error::StoreError;
 use crate::rules::StoreRules;
 use types::{BLOCK, BootVerifier, ClusterId, CsId, UNIT};
 
-/// Chosen once, at format.
+/// Parameters that are fixed when the store is formatted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreConfig {
-    /// The cluster.
+    /// The cluster that the store belongs to.
     pub cluster: ClusterId,
-    /// The server that owns the folder.
+    /// The chunk server that owns the directory.
     pub cs: CsId,
-    /// Bytes of the journal ring; a multiple of 4096, at least 256 KiB. A record may take a quarter of it.
+    /// Size of the journal in bytes: a multiple of 4096, at least 256 KiB. One record may use up to a quarter of it.
     pub journal_bytes: u64,
-    /// Bytes of a data segment; a multiple of 64 KiB, 256 KiB to 1 GiB.
+    /// Size of a data segment in bytes: a multiple of 64 KiB, from 256 KiB to 1 GiB.
     pub segment_bytes: u64,
-    /// Most segments; None = until the disk is full, at most 4096.
+    /// Maximum number of segments. With `None`, the store grows until the disk is full or it has 4096 segments.
     pub max_segments: Option<u32>,
 }
 
-/// Chosen at every start.
+/// Parameters that can change each time the store is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenOptions {
-    /// The process that opens the store. If it is tracked, it is durable in the store's lineage when opening ends.
+    /// The incarnation of the opening process. If it is tracked, it is durably recorded in the store's lineage before
+    /// `open` returns.
     pub incarnation: types::Incarnation,
-    /// How many files the store may keep open; it does not grow beyond that.
+    /// Maximum number of open files. The store does not add segments beyond this limit.
     pub max_files: u32,
-    /// This host's boot verifier now.
+    /// The current boot verifier of this host.
     pub boot: BootVerifier,
-    /// Refuse folders of another cluster.
+    /// If set, a store that belongs to another cluster is rejected.
     pub cluster: Option<ClusterId>,
-    /// Refuse folders of another chunk server.
+    /// If set, a store that belongs to another chunk server is rejected.
     pub cs: Option<CsId>,
-    /// Journal-resident blocks kept in memory, bytes; what is beyond is read from the journal.
+    /// Memory limit in bytes for journal-resident blocks. Blocks beyond the limit are read from the journal.
     pub overlay_bytes: usize,
-    /// Read cache, bytes; 0 = off.
+    /// Size of the read cache in bytes; 0 disables it.
     pub cache_bytes: usize,
-    /// Units merged at a time.
+    /// Maximum number of units merged concurrently.
     pub merge_depth: usize,
-    /// Orders kept; all, but for a test.
+    /// The write-ordering rules to enforce. Only tests disable any.
     pub rules: StoreRules,
 }
 impl OpenOptions {
-    /// Usual sizes: 32 MiB of journal-resident blocks, 32 MiB of cache, 16 merges at a time.
+    /// Returns the defaults: 32 MiB for journal-resident blocks, a 32 MiB read cache and 16 concurrent merges.
     pub fn new(boot: BootVerifier) -> OpenOptions {
         OpenOptions {
             incarnation: types::Incarnation::NONE,
@@ -58,14 +59,14 @@ impl OpenOptions {
     }
 }
 
-/// Sizes fixed at format; that of the journal changes with its file.
+/// On-disk sizes. They are fixed at format time, except for the journal size, which changes when the journal file is
+/// replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Geometry {
-    /// Bytes of the ring.
+    /// Size of the journal's ring buffer in bytes.
     pub journal_bytes: u64,
-    /// Blocks of a segment, its file header included.
+    /// Blocks per segment, including the file header.
     pub segment_blocks: u32,
-    /// Most segments.
     pub max_segments: u32,
 }
 impl Geometry {
@@ -73,66 +74,66 @@ impl Geometry {
         check_journal(c.journal_bytes)?;
         if !c.segment_bytes.is_multiple_of(u64::from(UNIT)) || c.segment_bytes < 256 << 10 || c.segment_bytes > 1 << 30
         {
-            return Err(StoreError::Config("segment_bytes must be a multiple of 64 KiB, 256 KiB to 1 GiB"));
+            return Err(StoreError::Config("segment_bytes must be a multiple of 64 KiB between 256 KiB and 1 GiB"));
         }
         let max_segments = c.max_segments.unwrap_or(4096);
         if max_segments == 0 || max_segments > 4096 {
-            return Err(StoreError::Config("max_segments must be 1 to 4096"));
+            return Err(StoreError::Config("max_segments must be between 1 and 4096"));
         }
         let segment_blocks = (c.segment_bytes / u64::from(BLOCK)) as u32;
         Ok(Geometry { journal_bytes: c.journal_bytes, segment_blocks, max_segments })
     }
-    /// Bytes of a segment file.
+    /// Returns the size of a segment file.
     pub fn segment_bytes(&self) -> u64 {
         u64::from(self.segment_blocks) * u64::from(BLOCK)
     }
-    /// Blocks of a segment that hold data.
+    /// Returns the number of data blocks per segment.
     pub fn data_blocks(&self) -> u32 {
         self.segment_blocks - 1
     }
-    /// Leaves that come with each segment.
+    /// Returns the number of leaves in each segment's map file.
     pub fn leaves(&self) -> u32 {
         (self.segment_blocks / 16).max(32)
     }
-    /// Bytes of one bitmap slot.
+    /// Returns the size of one bitmap slot.
     pub fn bitmap_bytes(&self) -> u64 {
         u64::from(self.leaves() * self.max_segments).div_ceil(8).next_multiple_of(u64::from(BLOCK))
     }
-    /// Bytes of the bitmap for `segments` segments, whole blocks.
+    /// Returns the bitmap size in bytes for `segments` segments, rounded up to whole blocks.
     pub fn bitmap_used(&self, segments: u32) -> usize {
         u64::from(self.leaves() * segments).div_ceil(8).next_multiple_of(u64::from(BLOCK)) as usize
     }
-    /// Offset of bitmap `slot` in `map`.
+    /// Returns the offset of bitmap `slot` in the file `map`.
     pub fn bitmap_at(&self, slot: u8) -> u64 {
         u64::from(BLOCK) + u64::from(slot) * self.bitmap_bytes()
     }
-    /// Bytes of the map file of segment `n`.
+    /// Returns the size of the map file of segment `n`.
     pub fn map_bytes(&self, n: u32) -> u64 {
         let leaves = u64::from(self.leaves()) * u64::from(BLOCK);
         u64::from(BLOCK) + leaves + if n == 0 { 2 * self.bitmap_bytes() } else { 0 }
     }
-    /// Map file (by segment) and offset of `leaf`.
+    /// Returns the map file (by segment number) and byte offset of `leaf`.
     pub fn leaf_at(&self, leaf: u32) -> (usize, u64) {
         let (n, i) = (leaf / self.leaves(), leaf % self.leaves());
         let front = if n == 0 { 2 * self.bitmap_bytes() } else { 0 };
         (n as usize, u64::from(BLOCK) + front + u64::from(i) * u64::from(BLOCK))
     }
-    /// Segment and byte offset of block `loc`.
+    /// Returns the segment number and byte offset of block `loc`.
     pub fn place(&self, loc: u32) -> (usize, u64) {
         ((loc / self.segment_blocks) as usize, u64::from(loc % self.segment_blocks) * u64::from(BLOCK))
     }
-    /// Is [`loc`, `loc` + `len`) data of one of the first `segments` segments?
+    /// Returns true if the `len` blocks at `loc` are data blocks within one of the first `segments` segments.
     pub fn valid(&self, loc: u32, len: u32, segments: u32) -> bool {
         let at = loc % self.segment_blocks;
         loc / self.segment_blocks < segments && at >= 1 && len >= 1 && at + len <= self.segment_blocks
     }
-    /// Largest record, bytes.
+    /// Returns the maximum size of a record in bytes.
     pub fn record_limit(&self) -> u64 {
         self.journal_bytes / 4
     }
 }
 
-/// May a journal have this size?
+/// Validates a journal size.
 pub(crate) fn check_journal(bytes: u64) -> Result<(), StoreError> {
     if !bytes.is_multiple_of(u64::from(BLOCK)) || bytes < 256 << 10 {
         return Err(StoreError::Config("journal_bytes must be a multiple of 4096 and at least 256 KiB"));
@@ -140,11 +141,11 @@ pub(crate) fn check_journal(bytes: u64) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Name of a data segment.
+/// Returns the file name of data segment `n`.
 pub(crate) fn segment_name(n: u32) -> String {
     format!("seg-{n:05}")
 }
-/// Name of the map file that came with segment `n`.
+/// Returns the name of the map file that belongs to segment `n`.
 pub(crate) fn map_name(n: u32) -> String {
     if n == 0 { "map".into() } else { format!("map-{n:05}") }
 }

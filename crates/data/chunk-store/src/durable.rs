@@ -1,4 +1,4 @@
-//! From acceptance to durability: shared ring, journal batches, flush rounds, answers.
+//! The path from an accepted record to its acknowledgement: shared ring, journal batches and flush rounds.
 
 use crate::store::{BatchInfo, ChunkStore, Effects, Pending, Rec, Ticket};
 use crate::table::Held;
@@ -6,27 +6,27 @@ use host::disk::DiskOp;
 use journal::{BatchHeader, encode_batch, head_bytes};
 use types::{BLOCK, ChunkId};
 
-/// Batches in flight at once: one on the platter, one on its way; the rest gathers.
+/// Maximum number of batches in flight: one being written and one queued at the device. Further records accumulate.
 const BATCHES_MAX: usize = 2;
 const BATCH_RECORDS: usize = 256;
 const BATCH_BYTES: u64 = 1 << 20;
 
-/// What an answer waits for.
+/// The condition under which a request is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Answer {
-    /// Survives the death of the process.
+    /// The record survives a process crash.
     Kept,
-    /// Survives loss of power.
+    /// The record survives a power loss.
     Durable,
 }
 
 impl ChunkStore {
-    /// Queues a record for the journal and puts it into the shared ring if it is next there and fits.
+    /// Queues a record for the journal. Also appends it to the shared ring if it is the ring's next record and fits.
     pub(crate) fn enqueue(&mut self, mut rec: Rec) {
         rec.cost = head_bytes(rec.head.encoded_len()) as u64 + u64::from(rec.head.payload_len);
         self.promised += rec.cost;
         if let Some(ring) = &mut self.ring {
-            // After records that did not fit, the ring starts anew once the journal has all of them.
+            // After a record did not fit, the ring is reset as soon as the journal holds all earlier records.
             if ring.next() != rec.idx && self.journaled + 1 == rec.idx {
                 ring.reset(rec.idx, self.superblock.life);
             }
@@ -35,18 +35,18 @@ impl ChunkStore {
         self.queue.push_back(rec);
     }
 
-    /// Records up to here survive the death of the process (whole units apart).
+    /// Returns the number up to which all records survive a process crash, not counting the data of redirected units.
     fn kept(&self) -> u64 {
         self.ring.as_ref().map_or(0, |r| r.next() - 1).max(self.journaled)
     }
 
-    /// Answers `ticket` when record `idx` of `chunk` is as safe as `how` says.
-    pub(crate) fn answer_when(&mut self, ticket: Ticket, chunk: ChunkId, idx: u64, how: Answer, fx: &mut Effects) {
+    /// Acknowledges `ticket` once record `idx` of `chunk` has reached `level`.
+    pub(crate) fn answer_when(&mut self, ticket: Ticket, chunk: ChunkId, idx: u64, level: Answer, fx: &mut Effects) {
         let rules = self.options.rules;
-        if !rules.answer_after_ring && how == Answer::Kept {
+        if !rules.answer_after_ring && level == Answer::Kept {
             return self.answer(ticket, fx);
         }
-        if how == Answer::Durable || self.ring.is_none() {
+        if level == Answer::Durable || self.ring.is_none() {
             if idx <= self.durable || (idx <= self.journaled && !rules.answer_after_flush) {
                 self.answer(ticket, fx);
             } else {
@@ -66,27 +66,32 @@ impl ChunkStore {
     }
     fn answer_soft(&mut self, chunk: ChunkId, fx: &mut Effects) {
         let first = self.flight.range((chunk, 0)..=(chunk, u64::MAX)).next().map_or(u64::MAX, |f| f.0.1);
-        let kept = self.kept();
+        let crash_safe = self.kept();
         while let Some((&(c, idx), _)) = self.soft.range((chunk, 0)..(chunk, first)).next() {
-            if idx > kept {
+            if idx > crash_safe {
                 break;
             }
-            let t = self.soft.remove(&(c, idx)).expect("found above");
+            let t = self.soft.remove(&(c, idx)).expect("the range lookup returned this key");
             self.answer(t, fx);
         }
     }
 
-    /// While held, records gather as they do behind a slow disk. [`Self::idle`] sends them off afterwards.
+    /// While `held` is true, no batches are formed and records accumulate as they would behind a slow disk. Call
+    /// [`Self::idle`] afterwards to submit them.
     pub fn hold_batches(&mut self, held: bool) {
         self.batches_held = held;
     }
-    /// Nothing waits for the journal to get the records that have gathered, and a batch has room for more.
+    /// Returns true if the queued records can be held longer: no request is waiting for their journal write, and the
+    /// batch has space for more.
     pub fn batch_may_wait(&self) -> bool {
-        let answered = self.hard.is_empty() && self.kept() + 1 == self.next_idx;
-        answered && self.durable_wanted <= self.durable && self.stopping.is_none() && self.promised < BATCH_BYTES / 2
+        let acknowledged = self.hard.is_empty() && self.kept() + 1 == self.next_idx;
+        acknowledged
+            && self.durable_wanted <= self.durable
+            && self.stopping.is_none()
+            && self.promised < BATCH_BYTES / 2
     }
 
-    /// Forms batches while there are records and room for batches in flight.
+    /// Forms and submits batches from the queued records, up to the in-flight limit.
     pub(crate) fn form_batches(&mut self, fx: &mut Effects) {
         while !self.batches_held && self.writing < BATCHES_MAX && !self.queue.is_empty() {
             let (mut n, mut bytes) = (0, 0);
@@ -121,7 +126,7 @@ impl ChunkStore {
                 pieces.extend(r.payload);
             }
             self.space.head = at;
-            assert!(self.space.used() <= self.space.size, "journal room is promised at acceptance");
+            assert!(self.space.used() <= self.space.size, "journal space is reserved when a record is accepted");
             let writes = self.space.split(pos, pieces);
             let left = writes.len() as u32;
             self.batches.push_back(BatchInfo { pos, seq: header.seq, first: header.first, payloads, left });
@@ -134,7 +139,7 @@ impl ChunkStore {
         }
     }
 
-    /// A write of batch `seq` has completed.
+    /// Handles the completion of one write of batch `seq`.
     pub(crate) fn journal_written(&mut self, seq: u64, fx: &mut Effects) {
         let i = self.batches.partition_point(|b| b.seq < seq);
         let b = &mut self.batches[i];
@@ -154,9 +159,9 @@ impl ChunkStore {
         if to > self.journaled {
             self.journaled = to;
             self.release_ring();
-            let kept = self.kept();
+            let crash_safe = self.kept();
             while let Some(&(idx, chunk)) = self.lagging.front() {
-                if idx > kept {
+                if idx > crash_safe {
                     break;
                 }
                 self.lagging.pop_front();
@@ -166,7 +171,7 @@ impl ChunkStore {
         }
     }
 
-    /// A write of whole units has completed.
+    /// Handles the completion of a data-area write of redirected units.
     pub(crate) fn data_written(&mut self, chunk: ChunkId, idx: u64, seg: usize, units: Vec<u32>, fx: &mut Effects) {
         self.dirty_segs.insert(seg);
         if let Some(c) = self.copies.get_mut(&chunk) {
@@ -176,7 +181,7 @@ impl ChunkStore {
                 }
             }
         }
-        let left = self.flight.get_mut(&(chunk, idx)).expect("a unit in flight is counted");
+        let left = self.flight.get_mut(&(chunk, idx)).expect("every record with units in flight has a counter");
         *left -= 1;
         if *left == 0 {
             self.flight.remove(&(chunk, idx));
@@ -186,7 +191,8 @@ impl ChunkStore {
         }
     }
 
-    /// The ring learns what the disk has, so that a start after a kill can tell damage from writes that never ended.
+    /// Records in the ring which writes have completed, so that recovery after a process kill can distinguish
+    /// corruption from incomplete writes.
     fn release_ring(&mut self) {
         let (journaled, written) = (self.journaled, self.completed());
         if let Some(r) = &mut self.ring {
@@ -194,12 +200,12 @@ impl ChunkStore {
         }
     }
 
-    /// Records up to here have all their writes completed.
+    /// Returns the number up to which all records have completed all their writes.
     pub(crate) fn completed(&self) -> u64 {
         self.flight_idx.first().map_or(self.journaled, |f| self.journaled.min(f - 1))
     }
 
-    /// Starts a flush round if somebody waits for one and it would help.
+    /// Starts a flush round if one is forced, or if it would make progress for a waiting request or checkpoint.
     pub(crate) fn step_rounds(&mut self, fx: &mut Effects) {
         let target = self.completed();
         if self.round_left > 0 {
@@ -221,7 +227,7 @@ impl ChunkStore {
         }
     }
 
-    /// A flush of the round has completed.
+    /// Handles the completion of one flush of the current round.
     pub(crate) fn flushed_one(&mut self, fx: &mut Effects) {
         self.round_left -= 1;
         if self.round_left > 0 {
@@ -238,7 +244,8 @@ impl ChunkStore {
         }
     }
 
-    /// Lets go of the oldest journal-resident blocks in memory beyond the limit; the journal on disk has them.
+    /// Evicts the oldest journal-resident blocks from memory until they are within the limit. Only blocks that can be
+    /// read back from the journal are evicted.
     pub(crate) fn trim_resident(&mut self) {
         while self.over.resident.len() * BLOCK as usize > self.options.overlay_bytes {
             let Some(&(chunk, block, idx)) = self.over.resident.front() else { return };

@@ -1,89 +1,122 @@
-//! Why the store refused or gave up.
+//! Errors of the chunk store.
 
 use crate::journal_file::JournalFile;
 use host::disk::DiskError;
 use types::{ChunkId, ClusterId, CsId};
 
-/// Each names the object, the cause and what to do next.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// A chunk store error. Each message names the object, the cause and the next step.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Format found files.
+    /// The directory to format already contains these files.
+    #[error("cannot format the chunk store: the directory is not empty ({}); choose another directory or remove these \
+         files",
+        .0.join(", "))]
     NotEmpty(Vec<String>),
-    /// A file of the store is not there or has the wrong size.
+    /// A file of the store is missing or has the wrong size.
+    #[error("failed to open the chunk store: {0}; restore the file or replace this disk")]
     Missing(String),
-    /// A structure without which nothing can be read is damaged.
+    /// A structure that is required to read the store is corrupt.
+    #[error(
+        "failed to open the chunk store: {0}; replace this disk, and its replicas will be rebuilt from other \
+         servers"
+    )]
     Damaged(String),
-    /// A journal that may lie on another device is not the one that the store left; nothing was changed.
+    /// A replacement journal, which may be on another device, is not the file that the store last used. Nothing was
+    /// changed.
+    #[error("failed to open the chunk store: `{}` {why}; restore the correct journal file", .journal.name())]
     Journal {
-        /// Which.
+        /// The journal that the superblock refers to.
         journal: JournalFile,
-        /// What is wrong with it.
+        /// What is wrong with the file, as a predicate that follows its name.
         why: String,
     },
     /// The journal cannot be replaced, because it may hold records.
+    #[error("the journal may still hold records; start the chunk server, stop it cleanly and retry")]
     NotDrained,
-    /// The folder belongs to another cluster.
+    /// The directory belongs to another cluster.
+    #[error("failed to open the chunk store: the directory belongs to cluster {:032x}, not {:032x}; check the path",
+        .found.0,
+        .expected.0)]
     WrongCluster {
-        /// Whose it is.
+        /// The cluster recorded in the superblock.
         found: ClusterId,
-        /// Whose it should be.
+        /// The cluster that the caller expected.
         expected: ClusterId,
     },
-    /// The folder belongs to another chunk server.
+    /// The directory belongs to another chunk server.
+    #[error(
+        "failed to open the chunk store: the directory belongs to chunk server {found}, not {expected}; check \
+         the path and `cs.json`"
+    )]
     WrongServer {
-        /// Whose it is.
+        /// The chunk server recorded in the superblock.
         found: CsId,
-        /// Whose it should be.
+        /// The chunk server that the caller expected.
         expected: CsId,
     },
-    /// The folder was written by a newer program.
+    /// The store was written by a newer version.
+    #[error(
+        "failed to open the chunk store: unsupported format version or feature bits ({bits:#x}); upgrade \
+         pstorage"
+    )]
     Incompatible {
-        /// Feature bits that this program does not know.
+        /// Feature bits that this version does not support.
         bits: u64,
     },
-    /// Configuration that cannot work.
+    /// The configuration is invalid.
+    #[error("invalid chunk store configuration: {0}")]
     Config(&'static str),
-    /// The disk failed while the store was opened or formatted.
+    /// Disk I/O failed while opening or formatting the store.
+    #[error("{0}; check the disk")]
     Disk(DiskError),
-    /// No room; nothing was applied.
+    /// There is not enough free space. Nothing was applied.
+    #[error("{}", no_space_message(*.need, *.free, *.coming))]
     NoSpace {
-        /// Blocks of 4 KiB asked for (0: map leaves are what is missing).
+        /// The number of 4 KiB blocks requested, or 0 if the store ran out of map leaves.
         need: u64,
-        /// Free blocks.
+        /// The number of free blocks.
         free: u64,
-        /// Blocks that the next checkpoint gives back, or that a growing segment adds: worth a retry when not 0.
+        /// Blocks that the next checkpoint will free or a new segment will add. A retry may succeed if this is not 0.
         coming: u64,
     },
-    /// The journal is full until the running checkpoint ends; nothing was applied. Try again after completions.
+    /// The journal is full until the running checkpoint finishes. Nothing was applied; retry after further completions.
+    #[error("the journal is full; retry after the running checkpoint finishes")]
     Busy,
-    /// The record is larger than this journal can ever take.
+    /// The record exceeds the maximum size for this journal.
+    #[error("record of {bytes} bytes exceeds the journal's limit of {limit} bytes; use a larger journal")]
     TooLarge {
-        /// Bytes of the record.
+        /// The size of the record in bytes.
         bytes: u64,
-        /// Bytes allowed.
+        /// The maximum size in bytes.
         limit: u64,
     },
-    /// The request contradicts itself or the copy.
+    /// The request is inconsistent with itself or with the replica.
+    #[error("invalid request: {0}")]
     BadRequest(&'static str),
-    /// No such copy.
+    /// The store has no replica of this chunk.
+    #[error("this server has no replica of chunk {0}")]
     NoCopy(ChunkId),
     /// A block does not match its checksum.
+    #[error("chunk {chunk}: checksum mismatch in the block at offset {offset}; read another replica")]
     Corrupt {
-        /// Which chunk.
+        /// The chunk that was read.
         chunk: ChunkId,
-        /// First bad block, bytes.
+        /// Byte offset of the first corrupt block in the chunk.
         offset: u32,
     },
     /// A block could not be read.
+    #[error("failed to read chunk {chunk}: {detail}; read another replica")]
     ReadFailed {
-        /// Which chunk.
+        /// The chunk that was read.
         chunk: ChunkId,
-        /// What the disk said.
+        /// The disk's error message.
         detail: String,
     },
-    /// The store stopped in order; it takes no more requests.
+    /// The store has shut down cleanly and accepts no more requests.
+    #[error("the chunk store has shut down; reopen it")]
     Stopped,
-    /// A write or flush failed: the store takes no more requests, the disk is not to be trusted.
+    /// A write or flush failed. The disk can no longer be trusted, so the store accepts no more requests.
+    #[error("the chunk store failed ({0}); replace the disk or restart the chunk server")]
     Failed(String),
 }
 
@@ -92,46 +125,10 @@ impl From<DiskError> for StoreError {
         StoreError::Disk(e)
     }
 }
-impl std::fmt::Display for StoreError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            StoreError::NotEmpty(names) => {
-                write!(f, "format: folder is not empty ({}); choose another or remove these files", names.join(", "))
-            }
-            StoreError::Missing(x) => write!(f, "open: {x}; restore the file or replace this disk"),
-            StoreError::Damaged(x) => write!(f, "open: {x}; replace this disk, its copies are rebuilt from others"),
-            StoreError::Journal { journal, why } => {
-                write!(f, "open: `{}` {why}; bring the right file back", journal.name())
-            }
-            StoreError::NotDrained => write!(f, "the journal may hold records; start the server and stop it in order"),
-            StoreError::WrongCluster { found, expected } => {
-                write!(f, "open: folder belongs to cluster {:032x}, not {:032x}; check the path", found.0, expected.0)
-            }
-            StoreError::WrongServer { found, expected } => {
-                write!(f, "open: folder belongs to chunk server {found}, not {expected}; check the path and `cs.json`")
-            }
-            StoreError::Incompatible { bits } => {
-                write!(f, "open: feature bits {bits:#x} are unknown to this program; use a newer one")
-            }
-            StoreError::Config(x) => write!(f, "format: {x}"),
-            StoreError::Disk(e) => write!(f, "{e}; check the disk"),
-            StoreError::NoSpace { need: 0, .. } => write!(f, "no free map leaves; remove copies or add a disk"),
-            StoreError::NoSpace { need, free, coming } => {
-                write!(f, "no space for {need} blocks ({free} free, {coming} coming); retry later, or add a disk")
-            }
-            StoreError::Busy => write!(f, "journal full; retry after the running checkpoint"),
-            StoreError::TooLarge { bytes, limit } => {
-                write!(f, "record of {bytes} bytes exceeds the journal's limit of {limit}; use a larger journal")
-            }
-            StoreError::BadRequest(x) => write!(f, "bad request: {x}"),
-            StoreError::NoCopy(c) => write!(f, "no copy of chunk {c} here"),
-            StoreError::Corrupt { chunk, offset } => {
-                write!(f, "chunk {chunk}: block at {offset} does not match its checksum; read another copy")
-            }
-            StoreError::ReadFailed { chunk, detail } => write!(f, "chunk {chunk}: {detail}; read another copy"),
-            StoreError::Stopped => write!(f, "the store has stopped; open it again"),
-            StoreError::Failed(x) => write!(f, "the store failed ({x}); replace the disk or open it again"),
-        }
+
+fn no_space_message(need: u64, free: u64, coming: u64) -> String {
+    if need == 0 {
+        return "no space left in the block map; remove replicas or add a disk".into();
     }
+    format!("no space for {need} blocks ({free} free, {coming} available soon); retry later or add a disk")
 }
-impl std::error::Error for StoreError {}

@@ -1,9 +1,9 @@
-//! Looking for damage while the store runs, and putting right what was found: blocks are read from where they stand, past
-//! every cache, and compared with the checksums in memory.
+//! Online scrubbing and repair of data blocks. Blocks are read from disk, bypassing all caches, and compared with the
+//! checksums in memory.
 //!
-//! A block counts as damaged only if its place and checksum are the same after the read as before it: merges and writes go
-//! on meanwhile. What replaces it enters as a record like any other, and the unit moves to another place with its next
-//! merge, because the place it stood at is not to be trusted.
+//! Merges and writes continue during a scrub, so a block counts as corrupt only if its location and checksum are the
+//! same after the read as before it. A repair is journaled like any other record. The next merge then relocates the
+//! unit, because its old location is no longer trusted.
 
 use crate::Extent;
 use crate::error::StoreError;
@@ -14,35 +14,35 @@ use crate::table::{Copy, Held};
 use bytes::Bytes;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
-/// A block that does not hold what its checksum says.
+/// A block that is unreadable or does not match its checksum.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BadBlock {
-    /// Number of the block within the chunk.
+    /// The block number within the chunk.
     pub block: u32,
-    /// CRC32C of what should stand there.
+    /// The expected CRC32C.
     pub crc: u32,
-    /// The disk did not give it at all.
+    /// The read failed, as opposed to returning wrong data.
     pub unreadable: bool,
 }
 
-/// Stored blocks that lie together in the order of an inspection.
+/// A range of consecutive stored units of one chunk, scrubbed together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stretch {
-    /// Which chunk.
+    /// The chunk that the units belong to.
     pub chunk: ChunkId,
-    /// First unit (64 KiB) of the chunk.
+    /// Index of the first 64 KiB unit within the chunk.
     pub unit: u32,
-    /// Units.
+    /// The number of units.
     pub units: u32,
-    /// Blocks of the data area in them.
+    /// The number of data-area blocks in these units.
     pub blocks: u32,
 }
 
-/// Where a block was looked for.
+/// Where a block was read from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum At {
     Data(u32),
-    /// Block `nth` of record `idx`; `kept` = memory has it too.
+    /// Inline block `nth` of record `idx`. `in_memory` is true if the block is also held in memory.
     Journal {
         idx: u64,
         nth: u32,
@@ -54,12 +54,12 @@ struct Look {
     crc: u32,
     at: At,
 }
-/// What an inspection compares.
+/// A scrub request whose reads are in flight.
 pub(crate) struct Inspection {
     ticket: Ticket,
     chunk: ChunkId,
     looks: Vec<Look>,
-    /// First look of each read.
+    /// For each read, the index of its first entry in `checks`.
     starts: Vec<usize>,
 }
 impl Inspection {
@@ -69,9 +69,9 @@ impl Inspection {
 }
 
 impl ChunkStore {
-    /// The next stored units at or behind `unit` of `chunk`, at most `most`, all of one chunk and without gaps. None = the
-    /// end.
-    pub fn next_stored(&self, chunk: ChunkId, unit: u32, most: u32) -> Option<Stretch> {
+    /// Returns the next range of at most `max_units` consecutive stored units of one chunk, starting at or after `unit`
+    /// of `chunk`. Returns `None` at the end of the store.
+    pub fn next_stored(&self, chunk: ChunkId, unit: u32, max_units: u32) -> Option<Stretch> {
         let mut from = unit;
         for (id, c) in self.copies.range(chunk..).filter(|(_, c)| c.state.copy != replica::copy::TRASHED) {
             let start = if *id == chunk { std::mem::take(&mut from) } else { 0 };
@@ -85,7 +85,7 @@ impl ChunkStore {
             };
             let Some(first) = next(start) else { continue };
             let mut units = 1;
-            while units < most.max(1) && next(first + units) == Some(first + units) {
+            while units < max_units.max(1) && next(first + units) == Some(first + units) {
                 units += 1;
             }
             let blocks = c.units.range(first..first + units).map(|(_, u)| u.len()).sum();
@@ -94,44 +94,47 @@ impl ChunkStore {
         None
     }
 
-    /// Reads what stands on the disk of `units` units of `chunk` from `unit` on, and compares. Done: [`Done::Inspected`].
-    /// With `each` every block is read by itself, so that one that cannot be read says nothing about its neighbours.
-    /// Blocks whose journal copy is damaged while memory has them are written again by a checkpoint, which this starts.
-    /// Errors: NoCopy, Stopped, Failed.
+    /// Reads `units` units of `chunk` from disk, starting at `unit`, and verifies their checksums. Completes with
+    /// [`Done::Scrubbed`].
+    ///
+    /// With `per_block`, each block is read separately, so that an unreadable block does not fail its neighbours. If a
+    /// block is corrupt in the journal but still in memory, a checkpoint is started to rewrite it.
+    ///
+    /// Errors: `NoReplica`, `Stopped`, `Failed`.
     pub fn examine(
         &mut self,
         ticket: Ticket,
         chunk: ChunkId,
         unit: u32,
         units: u32,
-        each: bool,
+        per_block: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.usable()?;
-        let copy = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
-        let mut looks = Vec::new();
+        let replica = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
+        let mut checks = Vec::new();
         for u in unit..unit.saturating_add(units) {
-            self.looks(copy, u, &mut looks);
+            self.looks(replica, u, &mut checks);
         }
         let (mut sources, mut starts): (Vec<Source>, Vec<usize>) = (Vec::new(), Vec::new());
-        for (i, l) in looks.iter().enumerate() {
+        for (i, l) in checks.iter().enumerate() {
             let s = match l.at {
                 At::Data(loc) => Source::Disk { loc, count: 1 },
                 At::Journal { idx, nth, .. } => {
-                    let pos = self.journal_pos(idx, nth).expect("looked up when the look was planned");
+                    let pos = self.journal_pos(idx, nth).expect("`plan_checks` found this journal position");
                     Source::Journal { pos, count: 1 }
                 }
             };
-            if each || !sources.last_mut().is_some_and(|last| self.joins(last, &s)) {
+            if per_block || !sources.last_mut().is_some_and(|last| self.joins(last, &s)) {
                 sources.push(s);
                 starts.push(i);
             }
         }
-        self.gather(sources, Purpose::Inspect(Inspection { ticket, chunk, looks, starts }), fx);
+        self.gather(sources, Purpose::Inspect(Inspection { ticket, chunk, looks: checks, starts }), fx);
         Ok(())
     }
 
-    /// What of a unit stands on the disk, block by block.
+    /// Appends a check for each block of `unit` that is on disk.
     fn looks(&self, c: &Copy, unit: u32, out: &mut Vec<Look>) {
         let u = c.units.get(&unit);
         for b in 0..BLOCKS_PER_UNIT {
@@ -154,7 +157,7 @@ impl ChunkStore {
         }
     }
 
-    /// The reads of an inspection have ended.
+    /// Verifies the blocks of a scrub request once all its reads have finished.
     pub(crate) fn inspected(&mut self, i: Inspection, pieces: Vec<Option<Bytes>>, fx: &mut Effects) {
         let mut bad = Vec::new();
         let mut from_memory = 0;
@@ -177,7 +180,7 @@ impl ChunkStore {
         bad.sort_unstable();
         fx.done.push((i.ticket, Done::Inspected { blocks, bad, from_memory }));
     }
-    /// Is it still so that this very content should stand there?
+    /// Returns true if the block still has the location and checksum that it had when the check was planned.
     fn stands(&self, chunk: ChunkId, l: &Look) -> bool {
         let Some(c) = self.copies.get(&chunk) else { return false };
         let (unit, b) = (l.block / BLOCKS_PER_UNIT, l.block % BLOCKS_PER_UNIT);
@@ -191,7 +194,7 @@ impl ChunkStore {
         }
     }
 
-    /// The checksum of what should stand in `block` of `chunk`; None where nothing is stored.
+    /// Returns the expected checksum of `block` of `chunk`, or `None` if no data is stored there.
     pub fn stored_crc(&self, chunk: ChunkId, block: u32) -> Option<u32> {
         let c = self.copies.get(&chunk)?;
         match c.overlay.get(&block).map(|o| &o.held) {
@@ -204,7 +207,7 @@ impl ChunkStore {
         }
     }
 
-    /// Every block of `chunk` that holds anything but zeros, ascending, with its checksum.
+    /// Returns (block, checksum) for every block of `chunk` that is not all zeros, in ascending order.
     pub fn blocks(&self, chunk: ChunkId) -> Vec<(u32, u32)> {
         let mut out = Vec::new();
         let Some(c) = self.copies.get(&chunk) else { return out };
@@ -237,16 +240,18 @@ impl ChunkStore {
         out
     }
 
-    /// Puts content back: (block, its bytes), ascending. A block is taken only while the checksum stored for it is that of
-    /// the bytes, so whatever was written meanwhile stays. With `fresh` the units move to another place with the next
-    /// merge. Done as [`Self::patch`]; Ok(0) = nothing was to be done, and there will be no answer. Errors as
-    /// [`Self::patch`].
+    /// Repairs `blocks`, given as (block, data) in ascending order. A block is written only if its data matches the
+    /// stored checksum, so a concurrent write is never undone. With `relocate`, the next merge moves the affected units
+    /// to a new location.
+    ///
+    /// Returns the number of blocks written. If that is 0, `ticket` never completes. Otherwise completion and errors
+    /// are as for [`Self::patch`].
     pub fn mend(
         &mut self,
         ticket: Ticket,
         chunk: ChunkId,
         blocks: &[(u32, Bytes)],
-        fresh: bool,
+        relocate: bool,
         fx: &mut Effects,
     ) -> Result<usize, StoreError> {
         self.usable()?;
@@ -269,21 +274,22 @@ impl ChunkStore {
         }
         let units: Vec<u32> = extents.iter().map(|e| e.offset / types::UNIT).collect();
         self.patch(ticket, chunk, None, extents, false, fx)?;
-        if fresh {
+        if relocate {
             self.moved_away.extend(units.into_iter().map(|u| (chunk, u)));
         }
         Ok(n)
     }
 
-    /// How far the inspection of this disk has come, as the last start or [`Self::mark_scrub`] left it.
+    /// Returns the scrub progress, as loaded at startup or last set by [`Self::set_scrub_progress`].
     pub fn scrub_mark(&self) -> ScrubMark {
         self.scrub
     }
-    /// Notes it; the next checkpoint makes it durable. A mark that is lost costs only looking again.
+    /// Records the scrub progress. The next checkpoint makes it durable; losing it only causes some blocks to be
+    /// scrubbed again.
     pub fn mark_scrub(&mut self, mark: ScrubMark) {
         self.scrub = mark;
     }
-    /// Has everything accepted so far been merged and committed?
+    /// Returns true if all accepted block changes have been merged and checkpointed.
     pub fn settled(&self) -> bool {
         self.over.blocks() == 0 && self.checkpoint.idle() && self.dirty_parts.is_empty()
     }

@@ -1,4 +1,5 @@
-//! Leaves: 4 KiB blocks full of items (parts of copies), never overwritten while a committed bitmap names them.
+//! Map leaves: 4 KiB blocks of items, each holding part of a replica's state or unit table. Leaves are copy-on-write: a
+//! leaf is never overwritten while a committed bitmap marks it live.
 
 use crate::error::StoreError;
 use crate::table::Unit;
@@ -9,24 +10,24 @@ use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 const MAGIC: u32 = 0x464c_5350; // "PSLF"
 const HEADER: usize = 32;
 const ITEM_HEADER: usize = 12;
-/// Most bytes of an item.
+/// Maximum size of an item in bytes.
 pub(crate) const ITEM_MAX: usize = BLOCK as usize - HEADER - ITEM_HEADER;
-/// Parts below are fragments of the state; from here on units.
+/// Part numbers below this one are fragments of the state. Higher ones are parts of the unit table.
 pub(crate) const UNIT_PARTS: u16 = 256;
-/// Units per part.
+/// The number of units in one part of the unit table.
 pub(crate) const UNITS_PER_PART: u32 = 48;
-/// Most bytes of an encoded state.
+/// Maximum size of an encoded state in bytes.
 pub(crate) const STATE_MAX: usize = (UNIT_PARTS as usize) * (ITEM_MAX - 2);
 
-/// Names an item: chunk 0 is the server itself.
+/// Identifies an item as (chunk, part). Chunk 0 holds the server state.
 pub(crate) type Key = (ChunkId, u16);
 
-/// Part of the table that `unit` belongs to.
+/// Returns the part of the unit table that contains `unit`.
 pub(crate) fn part_of(unit: u32) -> u16 {
     UNIT_PARTS + (unit / UNITS_PER_PART) as u16
 }
 
-/// Cuts an encoded state into items.
+/// Splits an encoded state into items.
 pub(crate) fn fragments(bytes: &[u8]) -> Vec<Vec<u8>> {
     let n = bytes.len().div_ceil(ITEM_MAX - 2).max(1);
     (0..n)
@@ -38,7 +39,7 @@ pub(crate) fn fragments(bytes: &[u8]) -> Vec<Vec<u8>> {
         })
         .collect()
 }
-/// Puts fragments (by number) together again; None when one is missing.
+/// Reassembles a state from its numbered fragments. Returns `None` if one is missing.
 pub(crate) fn join(parts: &BTreeMap<u16, Vec<u8>>) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     for (i, (k, v)) in parts.iter().enumerate() {
@@ -67,7 +68,7 @@ pub(crate) fn encode_units<'a>(units: impl Iterator<Item = (u32, &'a Unit)>) -> 
     }
     v
 }
-/// Decodes them; None for anything that no encoder writes.
+/// Decodes the units of one part. Returns `None` if the bytes are malformed.
 pub(crate) fn decode_units(part: u16, mut b: &[u8]) -> Option<Vec<(u32, Unit)>> {
     let first = u32::from(part.checked_sub(UNIT_PARTS)?) * UNITS_PER_PART;
     let mut out: Vec<(u32, Unit)> = Vec::new();
@@ -98,7 +99,7 @@ pub(crate) fn decode_units(part: u16, mut b: &[u8]) -> Option<Vec<(u32, Unit)>> 
     Some(out)
 }
 
-/// Encodes a leaf.
+/// Encodes leaf `number` as one checksummed block.
 pub(crate) fn encode(number: u32, generation: u64, items: &[(Key, Vec<u8>)]) -> AlignedBuf {
     let mut b = AlignedBuf::zeroed(BLOCK as usize);
     b[0..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -117,28 +118,28 @@ pub(crate) fn encode(number: u32, generation: u64, items: &[(Key, Vec<u8>)]) -> 
     b[4..8].copy_from_slice(&crc.to_le_bytes());
     b
 }
-/// Decodes leaf `number`: its generation and items, or what is wrong.
+/// Decodes leaf `number` into its generation and items. The error describes what is invalid.
 pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>), &'static str> {
     if b.len() != BLOCK as usize || b[0..4] != MAGIC.to_le_bytes() {
-        return Err("wrong magic");
+        return Err("invalid magic number");
     }
     let c = checksum::around(b, 4);
     if c.to_le_bytes() != b[4..8] {
-        return Err("checksum does not match");
+        return Err("checksum mismatch");
     }
     if b[8..12] != number.to_le_bytes() {
-        return Err("written for another place");
+        return Err("leaf number does not match its location");
     }
     let mut generation = [0; 8];
     generation.copy_from_slice(&b[16..24]);
     let mut at = HEADER;
     let mut items = Vec::new();
     for _ in 0..u16::from_le_bytes([b[12], b[13]]) {
-        let h = b.get(at..at + ITEM_HEADER).ok_or("items run over")?;
+        let h = b.get(at..at + ITEM_HEADER).ok_or("item extends past the end of the leaf")?;
         let mut chunk = [0; 8];
         chunk.copy_from_slice(&h[..8]);
         let n = usize::from(u16::from_le_bytes([h[10], h[11]]));
-        let v = b.get(at + ITEM_HEADER..at + ITEM_HEADER + n).ok_or("items run over")?;
+        let v = b.get(at + ITEM_HEADER..at + ITEM_HEADER + n).ok_or("item extends past the end of the leaf")?;
         items.push(((ChunkId(u64::from_le_bytes(chunk)), u16::from_le_bytes([h[8], h[9]])), v.to_vec()));
         at += ITEM_HEADER + n;
     }
@@ -148,27 +149,27 @@ pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>)
     Ok((u64::from_le_bytes(generation), items))
 }
 
-/// Which item stands in which leaf, and which leaves are free.
+/// Tracks which leaf holds each item and which leaves are free.
 #[derive(Clone, Default)]
 pub(crate) struct Leaves {
     place: BTreeMap<Key, u32>,
     live: BTreeMap<u32, Vec<(Key, u16)>>,
     free: BTreeSet<u32>,
     bytes: u64,
-    /// Live leaves that could not be read; the next checkpoint lets go of them.
+    /// Live leaves that could not be read. The next checkpoint frees them.
     damaged: BTreeSet<u32>,
 }
-/// Leaves to write and leaves to let go once the superblock has swung.
+/// The leaves that a checkpoint writes, and those it frees once the new superblock is durable.
 pub(crate) struct Turn {
     pub write: Vec<(u32, Vec<(Key, Vec<u8>)>)>,
     pub old: Vec<u32>,
 }
 impl Leaves {
-    /// Adds fresh leaves.
+    /// Adds the leaves of a new map file to the free set.
     pub fn grow(&mut self, leaves: std::ops::Range<u32>) {
         self.free.extend(leaves);
     }
-    /// A leaf found live at start.
+    /// Registers a live leaf that was loaded at startup.
     pub fn loaded(&mut self, leaf: u32, items: Vec<(Key, u16)>) {
         self.free.remove(&leaf);
         for (k, n) in &items {
@@ -177,54 +178,56 @@ impl Leaves {
         }
         self.live.insert(leaf, items);
     }
-    /// A leaf found live but unreadable.
+    /// Registers a live leaf that could not be read at startup.
     pub fn lost(&mut self, leaf: u32) {
         self.free.remove(&leaf);
         self.damaged.insert(leaf);
     }
-    /// Are there live leaves that could not be read?
+    /// Returns true if any live leaf could not be read.
     pub fn damaged(&self) -> bool {
         !self.damaged.is_empty()
     }
-    /// Would `more` bytes of items still leave room to write every leaf aside?
+    /// Returns true if, after adding `more` bytes of items, `total` leaves are still enough to rewrite every leaf
+    /// copy-on-write.
     pub fn room(&self, more: u64, total: u64) -> bool {
         (self.bytes + more) * 3 / (BLOCK as u64 - HEADER as u64) < total
     }
-    /// Numbers of live leaves from `from` on.
+    /// Returns the numbers of the live leaves, starting at `from`.
     pub fn live_from(&self, from: u32) -> impl Iterator<Item = u32> {
         self.live.range(from..).map(|x| *x.0)
     }
-    /// What stands in live leaf `leaf`: keys and lengths, in order.
+    /// Returns the keys and lengths of the items in live leaf `leaf`, in order.
     pub fn keys_of(&self, leaf: u32) -> Vec<(Key, u16)> {
         self.live.get(&leaf).cloned().unwrap_or_default()
     }
-    /// Keys of `chunk` in `parts`.
+    /// Returns the stored keys of `chunk` within `parts`.
     pub fn keys(&self, chunk: ChunkId, parts: std::ops::RangeInclusive<u16>) -> Vec<Key> {
         self.place.range((chunk, *parts.start())..=(chunk, *parts.end())).map(|(k, _)| *k).collect()
     }
-    /// Replaces `dirty` items (an empty or absent encoding removes one) and whatever shares their leaves.
+    /// Plans new leaves for the `dirty` items and for all items that share a leaf with them. An item whose encoding is
+    /// empty or `None` is removed.
     pub fn turn(
         &mut self,
         dirty: BTreeSet<Key>,
-        aside: bool,
+        copy_on_write: bool,
         mut encode: impl FnMut(Key) -> Option<Vec<u8>>,
     ) -> Result<Turn, StoreError> {
         let mut old: BTreeSet<u32> = dirty.iter().filter_map(|k| self.place.get(k).copied()).collect();
         let half = BLOCK as usize / 2;
         let fill = |v: &[(Key, u16)]| v.iter().map(|i| usize::from(i.1) + ITEM_HEADER).sum::<usize>();
-        // A few half-empty leaves join each turn, so that leaves stay half full on the whole.
+        // Each update also repacks a few underfull leaves, so that leaves stay at least half full on average.
         if !dirty.is_empty() {
             old.extend(self.live.iter().filter(|(_, v)| fill(v) < half).map(|x| *x.0).take(8).collect::<Vec<_>>());
         }
         let mut keys = dirty;
         for l in &old {
-            for (k, n) in self.live.remove(l).expect("places name live leaves") {
+            for (k, n) in self.live.remove(l).expect("every item is in a live leaf") {
                 keys.insert(k);
                 self.place.remove(&k);
                 self.bytes -= u64::from(n) + ITEM_HEADER as u64;
             }
         }
-        if !aside {
+        if !copy_on_write {
             self.free.extend(&old);
         }
         let mut write: Vec<(u32, Vec<(Key, Vec<u8>)>)> = Vec::new();
@@ -237,7 +240,7 @@ impl Leaves {
                 fill = HEADER;
             }
             fill += ITEM_HEADER + v.len();
-            let (leaf, items) = write.last_mut().expect("a leaf was opened");
+            let (leaf, items) = write.last_mut().expect("the first item always starts a new leaf");
             self.place.insert(k, *leaf);
             self.live.entry(*leaf).or_default().push((k, v.len() as u16));
             self.bytes += (v.len() + ITEM_HEADER) as u64;
@@ -247,7 +250,7 @@ impl Leaves {
         old.extend(std::mem::take(&mut self.damaged));
         Ok(Turn { write, old })
     }
-    /// The bitmap after the turn.
+    /// Returns the bitmap of live leaves, including the planned update.
     pub fn bitmap(&self, len: usize) -> AlignedBuf {
         let mut b = AlignedBuf::zeroed(len);
         for l in self.live.keys() {
@@ -255,7 +258,7 @@ impl Leaves {
         }
         b
     }
-    /// The superblock has swung: old leaves may be written again.
+    /// Frees the replaced leaves once the new superblock is durable.
     pub fn settle(&mut self, old: Vec<u32>) {
         self.free.extend(old);
     }

@@ -1,9 +1,15 @@
-//! Chunks on one disk. [`ChunkStore`] is completion-driven and single-threaded: calls and completions go in, disk
-//! operations and answers come out through [`Effects`]. Formats: `docs/internals/formats/chunk-store.md`, `docs/internals/formats/journal.md`.
+//! Stores the chunk replicas of one disk. [`ChunkStore`] is single-threaded and completion-driven: it takes requests
+//! and I/O completions, and returns disk operations and request results through [`Effects`]. The on-disk formats are
+//! described in `docs/internals/formats/chunk-store.md` and `docs/internals/formats/journal.md`.
 //!
-//! The way of a write: [`accept`](ChunkStore::write) reserves space, applies it to memory and forms a record; the record
-//! enters the shared ring and a journal batch; flush rounds make it durable; a checkpoint merges journal-resident blocks
-//! into the data area, writes changed leaves aside and swings the superblock; then journal room and old space are free.
+//! [`ChunkStore::write`] reserves space, applies the write in memory and builds a record. The record is appended to the
+//! shared ring and to a journal batch, and a flush round makes it durable. Later, a checkpoint merges the
+//! journal-resident blocks into the data area, writes the changed map leaves copy-on-write and switches the superblock.
+//! This frees the journal space and any replaced extents.
+//!
+//! A *unit* is an aligned 64 KiB range of a chunk. A write that covers a whole unit is *redirected*: its data goes
+//! straight to a new location in the data area instead of through the journal. The *overlay* indexes the
+//! *journal-resident* blocks, whose newest content has not been merged yet.
 #![forbid(unsafe_code)]
 
 mod accept;

@@ -11,12 +11,13 @@ impl ChunkStore {
     pub(crate) fn segment_limit(&self) -> u32 {
         self.geo.max_segments.min(self.options.max_files.saturating_sub(FIXED_FILES) / FILES_PER_SEGMENT)
     }
-    /// Whether the open-files limit keeps the store from using the `disk_free` bytes that it otherwise could.
+    /// Returns true if the open-files limit prevents the store from using all of the `disk_free` bytes that it
+    /// otherwise could.
     pub fn is_limited_by_files(&self, disk_free: u64) -> bool {
         let fit = self.files.segs.len() as u64 + self.segments_in(disk_free);
         u64::from(self.segment_limit()) < fit.min(u64::from(self.geo.max_segments))
     }
-    /// Data blocks that new segments can add if the disk has `disk_free` bytes for them.
+    /// Returns the number of data blocks that new segments can add, given `disk_free` bytes of free disk space.
     pub fn blocks_to_gain(&self, disk_free: u64) -> u64 {
         let allowed = u64::from(self.segment_limit()).saturating_sub(self.files.segs.len() as u64);
         if self.withheld { 0 } else { allowed.min(self.segments_in(disk_free)) * u64::from(self.geo.data_blocks()) }
@@ -24,8 +25,9 @@ impl ChunkStore {
     fn segments_in(&self, bytes: u64) -> u64 {
         bytes / (self.geo.segment_bytes() + self.geo.map_bytes(1))
     }
-    /// On a copy-on-write file system even an overwrite needs free space, and a failed write ends the store. While the
-    /// disk is exhausted, data is refused with `NoSpace`; reads, fences and deletions go on.
+    /// On a copy-on-write file system even an overwrite needs free space, and a failed write is fatal to the store.
+    /// While the disk is marked exhausted, data writes are rejected with `NoSpace`; reads, fences and deletions
+    /// continue.
     pub fn set_disk_exhausted(&mut self, exhausted: bool) {
         self.disk_exhausted = exhausted;
     }

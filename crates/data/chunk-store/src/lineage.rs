@@ -1,4 +1,4 @@
-//! What the store contributes to detecting that it is an older copy of itself; see [`replica::lineage`].
+//! The store's part in detecting that it was restored from an older backup or snapshot; see [`replica::lineage`].
 
 use crate::error::StoreError;
 use crate::store::{ChunkStore, Effects, Ticket};
@@ -21,7 +21,7 @@ impl ChunkStore {
             self.checkpoint_wanted = true;
         }
     }
-    /// Marks every replica unclean; done when the marks are durable.
+    /// Marks every replica unclean. Completes when the marks are durable.
     pub fn mark_all_unclean(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
         self.usable()?;
         let all: Vec<ChunkId> = self.copies.keys().copied().collect();

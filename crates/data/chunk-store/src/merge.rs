@@ -1,12 +1,12 @@
-//! Merging: blocks that stand in the journal only go to the data area, newest only, sorted by place.
+//! Merging: writes the newest version of each journal-resident block to the data area, in order of disk location.
 //!
-//! A unit whose mask does not grow is written in place, only with blocks of records that are durable: what is overwritten
-//! can then be restored from the journal. A unit that grows moves to the space reserved for it at acceptance; that is
-//! safe at any time, because nothing committed names the new place.
+//! A unit that gains no blocks is overwritten in place, and only with blocks from durable records, so that the journal
+//! can repair a torn overwrite. A unit that grows moves to the space reserved when its write was accepted. That is safe
+//! at any time, because no committed leaf refers to the new location.
 //!
-//! A block that the disk does not give is no reason to end: the unit is merged later, when the block has come from another
-//! server. Where the journal cannot wait, the unit is merged with zeros in its place, which its checksum disowns: it is a
-//! damaged block like any other then.
+//! An unreadable block does not fail the store. The merge of its unit is postponed until the block has been repaired
+//! from another server. If the journal space is needed sooner, the unit is merged with zeros in place of that block.
+//! The stored checksum then does not match, so the block is treated like any other corrupt block.
 
 use crate::leaf::part_of;
 use crate::read::Source;
@@ -16,28 +16,28 @@ use bytes::Bytes;
 use host::disk::DiskOp;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
-/// A merge of one unit in progress.
+/// An in-progress merge of one unit.
 pub(crate) struct Job {
     chunk: ChunkId,
     unit: u32,
-    /// The new unit (moved), or the place overwritten.
+    /// The destination: the unit's new location if it moves, otherwise its current one.
     loc: u32,
-    /// Blocks of the run at `loc`.
+    /// Length of the extent at `loc`, in blocks.
     len: u32,
     moved: bool,
-    /// Blocks taken from the overlay: (block within the unit, record, new checksum).
+    /// Blocks taken from the overlay, as (block within the unit, record number, new checksum).
     taken: Vec<(u32, u64, u32)>,
-    /// Its place was found damaged, and it moves for that.
+    /// The unit is moving because corruption was found at its old location.
     leaves: bool,
     mask: u16,
-    /// Blocks to be written, in order of their place.
+    /// The blocks to write, in on-disk order.
     blocks: Vec<u32>,
     crcs: Vec<u32>,
     left: u32,
 }
 
 impl ChunkStore {
-    /// Starts the merge of a unit; records up to `target` are durable. False when there is nothing to wait for.
+    /// Starts merging a unit. Records up to `target` must be durable. Returns false if the merge needs no I/O.
     pub(crate) fn start_merge(&mut self, chunk: ChunkId, unit: u32, target: u64, fx: &mut Effects) -> bool {
         let Some(mut c) = self.copies.remove(&chunk) else { return false };
         let started = self.plan_merge(&mut c, chunk, unit, target);
@@ -69,14 +69,15 @@ impl ChunkStore {
         let base = old.map_or(0, |u| u.mask);
         let rest = (base & !zero) | data;
         let grows = data & !base != 0;
-        // Zeros over a part of a unit give their place back: the unit moves to a shorter one, if there is one. So does one
-        // whose place was found damaged.
-        let leaves = !grows && self.moved_away.remove(&(chunk, unit));
+        // A partly zeroed unit moves to a shorter extent, if one is free, to release the space of the zeroed blocks. A
+        // unit with corruption at its location also moves.
+        let relocating = !grows && self.moved_away.remove(&(chunk, unit));
         let shrunk =
-            if !grows && (rest != base || leaves) && rest != 0 { self.alloc.get(rest.count_ones()) } else { None };
+            if !grows && (rest != base || relocating) && rest != 0 { self.alloc.get(rest.count_ones()) } else { None };
         let moved = grows || shrunk.is_some();
         if rest == 0 {
-            // Nothing but zeros is left: the unit goes, in memory; the checkpoint waits for the records.
+            // Only zeros remain, so remove the unit in memory. The checkpoint commits only after the records are
+            // durable.
             self.over.drop_unit(c, unit);
             c.flying.remove(&unit);
             self.release_idle(c, unit);
@@ -93,14 +94,15 @@ impl ChunkStore {
             len: 0,
             moved,
             taken: Vec::new(),
-            leaves,
+            leaves: relocating,
             mask: rest,
             blocks: Vec::new(),
             crcs: Vec::new(),
             left: 0,
         };
         if moved {
-            // Without a reservation (only after a start on a fragmented disk) the unit may have to stay in the journal.
+            // A reservation can be missing only after recovery on a fragmented disk. The unit may then have to stay in
+            // the journal.
             job.len = rest.count_ones();
             let (loc, len) = match (shrunk, c.reserved.remove(&unit)) {
                 (None, Some(r)) => r,
@@ -112,14 +114,14 @@ impl ChunkStore {
                     (loc, job.len)
                 }
             };
-            assert!(job.len <= len, "reservations cover the overlay");
+            assert!(job.len <= len, "the reservation covers all overlay blocks of the unit");
             if job.len < len {
                 self.alloc.give(loc + job.len, len - job.len);
             }
             job.loc = loc;
             job.blocks = (0..BLOCKS_PER_UNIT).filter(|b| rest >> b & 1 == 1).collect();
         } else {
-            let u = old.expect("a unit that does not grow is there");
+            let u = old.expect("a unit that does not grow already exists");
             (job.loc, job.len, job.mask) = (u.loc, u.len(), u.mask);
             job.blocks = c.over_unit(unit).filter(|(_, o)| o.idx <= target).map(|(b, _)| b).collect();
             self.release_idle(c, unit);
@@ -147,7 +149,7 @@ impl ChunkStore {
         Some((id, sources))
     }
 
-    /// The reads of a merge have ended; what could not be read is missing.
+    /// Continues a merge once its reads have finished. Pieces that could not be read are `None`.
     pub(crate) fn merge_read(&mut self, id: u64, pieces: Vec<Option<Bytes>>, fx: &mut Effects) {
         if !pieces.contains(&None) {
             return self.merge_gathered(id, pieces.into_iter().flatten().collect(), fx);
@@ -155,7 +157,7 @@ impl ChunkStore {
         let job = &self.jobs[&id];
         let place = (job.chunk, job.unit);
         if self.unread.insert(place) {
-            // Once more, block by block: one that cannot be read says nothing about its neighbours.
+            // Retry block by block, so that one unreadable block does not fail its neighbours.
             self.cancel_merge(id);
             self.checkpoint.again(place);
             return;
@@ -170,9 +172,9 @@ impl ChunkStore {
         let zeros = self.zeros.slice(..BLOCK as usize);
         self.merge_gathered(id, pieces.into_iter().map(|p| p.unwrap_or_else(|| zeros.clone())).collect(), fx);
     }
-    /// Undoes the plan of a merge of which nothing was written: everything stays in the journal.
+    /// Cancels a merge that has not written anything. Its blocks stay in the journal.
     fn cancel_merge(&mut self, id: u64) {
-        let job = self.jobs.remove(&id).expect("a merge lives until its writes end");
+        let job = self.jobs.remove(&id).expect("a merge job exists until its writes complete");
         self.checkpoint.merging -= 1;
         if !job.moved {
             return;
@@ -184,7 +186,8 @@ impl ChunkStore {
             if job.leaves {
                 self.moved_away.insert((job.chunk, job.unit));
             }
-            // What was written meanwhile has reserved room for the whole unit already.
+            // Keep the space as the unit's reservation, unless a concurrent write has already reserved space for the
+            // whole unit.
             if c.wanted(job.unit) != c.base(job.unit) && !c.reserved.contains_key(&job.unit) {
                 c.reserved.insert(job.unit, (job.loc, job.len));
                 return;
@@ -193,9 +196,9 @@ impl ChunkStore {
         self.alloc.give(job.loc, job.len);
     }
 
-    /// The blocks of a merge are together: write them.
+    /// Submits the writes of a merge once all its blocks are in memory.
     fn merge_gathered(&mut self, id: u64, pieces: Vec<Bytes>, fx: &mut Effects) {
-        let job = self.jobs.get_mut(&id).expect("a merge lives until its writes end");
+        let job = self.jobs.get_mut(&id).expect("a merge job exists until its writes complete");
         let mut runs: Vec<(u32, u32)> = Vec::new();
         for (i, b) in job.blocks.iter().enumerate() {
             let rank = if job.moved { i as u32 } else { (job.mask & ((1 << b) - 1)).count_ones() };
@@ -214,7 +217,7 @@ impl ChunkStore {
             let mut want = (n * BLOCK) as usize;
             let mut data = Vec::new();
             while want > 0 {
-                let mut p = rest.take().or_else(|| pieces.next()).expect("pieces cover the blocks");
+                let mut p = rest.take().or_else(|| pieces.next()).expect("the pieces cover all blocks of the merge");
                 if p.len() > want {
                     rest = Some(p.split_off(want));
                 }
@@ -227,23 +230,23 @@ impl ChunkStore {
         }
     }
 
-    /// A write of merge `id` has completed.
+    /// Handles the completion of one write of merge `id`.
     pub(crate) fn merge_written(&mut self, id: u64, seg: usize) {
         self.merged_segs.insert(seg);
-        let job = self.jobs.get_mut(&id).expect("a merge lives until its writes end");
+        let job = self.jobs.get_mut(&id).expect("a merge job exists until its writes complete");
         job.left -= 1;
         if job.left > 0 {
             return;
         }
-        let job = self.jobs.remove(&id).expect("looked up above");
+        let job = self.jobs.remove(&id).expect("the job was found above");
         self.checkpoint.merging -= 1;
-        // Once more: a slow read may have brought the old content in meanwhile.
+        // Invalidate again, because a slow read may have cached the old content during the write.
         self.cache.forget(job.loc, job.len);
         self.unread.remove(&(job.chunk, job.unit));
         let mut found = self.copies.remove(&job.chunk);
         let current = found.as_ref().is_some_and(|c| match job.moved {
             true => c.moving.get(&job.unit).is_some_and(|m| m.job == id),
-            // Its place cannot have been given to anybody else while the checkpoint runs.
+            // The location cannot have been reallocated while the checkpoint is running.
             false => c.units.get(&job.unit).is_some_and(|u| u.loc == job.loc),
         });
         match found.as_mut().filter(|_| current) {
@@ -268,7 +271,7 @@ impl ChunkStore {
                         self.over.drop(c, block);
                     }
                 }
-                // Zeros written over blocks that have no place now have nothing to say.
+                // Zero entries are redundant for blocks that are no longer allocated.
                 let mask = c.base(job.unit);
                 let idle: Vec<u32> = c
                     .over_unit(job.unit)
@@ -289,7 +292,7 @@ impl ChunkStore {
     }
 }
 
-/// The same blocks, each by itself.
+/// Splits a disk or journal source into one source per block.
 fn each_block(s: Source) -> Vec<Source> {
     match s {
         Source::Disk { loc, count } => (0..count).map(|i| Source::Disk { loc: loc + i, count: 1 }).collect(),

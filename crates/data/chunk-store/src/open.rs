@@ -1,4 +1,5 @@
-//! Making a folder and opening it: superblocks, files, leaves; then replay, then a checkpoint, then the new life begins.
+//! Formatting and opening a store. Opening reads the superblock, files and leaves, replays the journal, commits a
+//! checkpoint and then marks the store as in use.
 
 use crate::alloc::Alloc;
 use crate::cache::Cache;
@@ -18,38 +19,38 @@ use replica::lineage::{Lineage, is_tracked};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{BLOCK, BootVerifier, ChunkId, CopyId, UNIT};
 
-/// What opening found.
+/// The results of recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OpenReport {
-    /// Copies here.
+    /// The number of replicas in the store.
     pub copies: usize,
-    /// Records replayed from journal and ring.
+    /// The number of records replayed from the journal and the shared ring.
     pub replayed: u64,
-    /// Of these: only in the ring.
+    /// The number of replayed records that were only in the shared ring.
     pub from_ring: u64,
-    /// Copies found damaged; marked unclean.
+    /// Replicas that were found corrupt and marked unclean.
     pub damaged: Vec<ChunkId>,
-    /// Copies that ended at an earlier record than the journal names, as a torn tail does.
+    /// Replicas whose replay stopped before their last journal record, as happens with a torn tail.
     pub cut: Vec<ChunkId>,
-    /// Unclean copies in all.
+    /// The total number of unclean replicas.
     pub unclean: usize,
-    /// Memory that answers relied on is gone: every copy was marked unclean.
+    /// Volatile memory that may have held acknowledged writes was lost, so every replica was marked unclean.
     pub memory_lost: bool,
-    /// Copies may have vanished without a name (a leaf or a stretch of journal that was durable is unreadable): register
-    /// as after a loss of memory.
+    /// A leaf or a durable part of the journal is unreadable, so unknown replicas may have been lost. The server must
+    /// register as it does after a loss of memory.
     pub copies_lost: bool,
-    /// How many times the store was opened.
+    /// The number of times the store has been opened.
     pub life: u32,
-    /// What happened, in words.
+    /// Log messages that describe what recovery found.
     pub events: Vec<String>,
 }
 
-/// Makes a store in an empty folder. Errors: NotEmpty, Config, Disk.
-pub fn format(folder: &mut dyn Folder, config: &StoreConfig) -> Result<(), StoreError> {
+/// Creates a store in an empty directory. Errors: `NotEmpty`, `Config`, `Disk`.
+pub fn format(dir: &mut dyn Folder, config: &StoreConfig) -> Result<(), StoreError> {
     let geometry = Geometry::new(config)?;
-    let there: Vec<String> = folder.list()?.into_iter().map(|f| f.0).collect();
-    if !there.is_empty() {
-        return Err(StoreError::NotEmpty(there));
+    let existing: Vec<String> = dir.list()?.into_iter().map(|f| f.0).collect();
+    if !existing.is_empty() {
+        return Err(StoreError::NotEmpty(existing));
     }
     let head = |k, n| file_header(k, n, config.cluster, config.cs);
     let files = [
@@ -58,9 +59,9 @@ pub fn format(folder: &mut dyn Folder, config: &StoreConfig) -> Result<(), Store
         (segment_name(0), geometry.segment_bytes(), head(FileKind::Segment, 0)),
     ];
     for (name, size, head) in files {
-        let f = folder.create(&name, size)?;
-        folder.write(f, 0, &head)?;
-        folder.flush(f)?;
+        let f = dir.create(&name, size)?;
+        dir.write(f, 0, &head)?;
+        dir.flush(f)?;
     }
     let bitmap = vec![0; geometry.bitmap_used(1)];
     let sb = Superblock {
@@ -82,23 +83,23 @@ pub fn format(folder: &mut dyn Folder, config: &StoreConfig) -> Result<(), Store
         journal_life: 0,
         geometry,
     };
-    // The superblock last: a folder without it is not a store.
-    let f = folder.create("super", 2 * SLOT as u64)?;
-    folder.write(f, super_at(1), &sb.encode())?;
-    folder.flush(f)?;
+    // Write the superblock last, so that a partly formatted directory is not recognized as a store.
+    let f = dir.create("super", 2 * SLOT as u64)?;
+    dir.write(f, super_at(1), &sb.encode())?;
+    dir.flush(f)?;
     Ok(())
 }
 
-pub(crate) fn read_super(folder: &mut dyn Folder) -> Result<(FileId, Superblock, Vec<String>), StoreError> {
-    let f = folder.open("super").map_err(|e| StoreError::Missing(e.detail))?;
-    if folder.size(f)? < 2 * SLOT as u64 {
-        return Err(StoreError::Damaged("`super` is shorter than two slots".into()));
+pub(crate) fn read_super(dir: &mut dyn Folder) -> Result<(FileId, Superblock, Vec<String>), StoreError> {
+    let f = dir.open("super").map_err(|e| StoreError::Missing(e.detail))?;
+    if dir.size(f)? < 2 * SLOT as u64 {
+        return Err(StoreError::Damaged("`super` is too short to hold two superblock slots".into()));
     }
     let mut events = Vec::new();
     let mut best: Option<Superblock> = None;
     let mut foreign = None;
     for slot in 0..2u64 {
-        let b = folder.read(f, slot * SLOT as u64, SLOT)?;
+        let b = dir.read(f, slot * SLOT as u64, SLOT)?;
         match Superblock::decode(&b) {
             Ok(s) if s.generation % 2 == slot => {
                 if best.is_none_or(|x| x.generation < s.generation) {
@@ -107,19 +108,19 @@ pub(crate) fn read_super(folder: &mut dyn Folder) -> Result<(FileId, Superblock,
             }
             Err(BadSuper::Incompatible(bits)) => foreign = Some(bits),
             _ if b.iter().all(|x| *x == 0) => {}
-            _ => events.push(format!("superblock slot {slot} is damaged; the other one is used")),
+            _ => events.push(format!("superblock slot {slot} is corrupt; using the other slot")),
         }
     }
     if let Some(bits) = foreign {
         return Err(StoreError::Incompatible { bits });
     }
-    let best = best.ok_or_else(|| StoreError::Damaged("both superblocks are unreadable".into()))?;
+    let best = best.ok_or_else(|| StoreError::Damaged("both superblocks are corrupt".into()))?;
     Ok((f, best, events))
 }
 
-/// Opens file `name` and checks its size and header.
+/// Opens the file `name` and validates its size and header. A corrupt header is rewritten.
 fn open_file(
-    folder: &mut dyn Folder,
+    dir: &mut dyn Folder,
     name: &str,
     size: u64,
     kind: FileKind,
@@ -127,43 +128,46 @@ fn open_file(
     sb: &Superblock,
     events: &mut Vec<String>,
 ) -> Result<FileId, StoreError> {
-    let f = folder.open(name).map_err(|e| StoreError::Missing(e.detail))?;
-    let found = folder.size(f)?;
+    let f = dir.open(name).map_err(|e| StoreError::Missing(e.detail))?;
+    let found = dir.size(f)?;
     if found != size {
-        return Err(StoreError::Missing(format!("`{name}` has {found} bytes, the superblock says {size}")));
+        return Err(StoreError::Missing(format!("`{name}` has {found} bytes, but the superblock specifies {size}")));
     }
     let want = file_header(kind, n, sb.cluster, sb.cs);
-    let b = folder.read(f, 0, SLOT)?;
+    let b = dir.read(f, 0, SLOT)?;
     if b[..] != want[..] {
         let c = checksum::around(&b, 4);
         if c.to_le_bytes() == b[4..8] {
             return Err(StoreError::Damaged(format!("`{name}` belongs to another store")));
         }
-        events.push(format!("header of `{name}` was damaged or unwritten; written anew"));
-        folder.write(f, 0, &want)?;
-        folder.flush(f)?;
+        events.push(format!("header of `{name}` was corrupt or missing and has been rewritten"));
+        dir.write(f, 0, &want)?;
+        dir.flush(f)?;
     }
     Ok(f)
 }
 
-/// Refuses what could not be read again, so that whatever opens does so at the next start too.
-pub(crate) fn write_super(folder: &mut dyn Folder, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
+/// Writes and flushes a superblock. Rejects one that would not decode, so that a store that opens now also opens next
+/// time.
+pub(crate) fn write_super(dir: &mut dyn Folder, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
     let data = sb.encode();
     if Superblock::decode(&data) != Ok(*sb) {
-        return Err(StoreError::Damaged("the numbers in the superblock make no sense".into()));
+        return Err(StoreError::Damaged("the superblock contains out-of-range values".into()));
     }
-    folder.write(file, super_at(sb.generation), &data)?;
-    Ok(folder.flush(file)?)
+    dir.write(file, super_at(sb.generation), &data)?;
+    Ok(dir.flush(file)?)
 }
 
-/// Opens the store. `ring` is the host's shared memory for it, with whatever it holds. Rules: `docs/internals/formats/
-/// chunk-store.md`, section on starting. Errors: Missing, Damaged, Journal, WrongCluster, WrongServer, Incompatible, NoSpace, Disk.
+/// Opens and recovers the store. `ring` is the store's shared memory on this host, with any content left by the
+/// previous process. The recovery rules are in `docs/internals/formats/chunk-store.md`.
+///
+/// Errors: `Missing`, `CorruptMetadata`, `Journal`, `WrongCluster`, `WrongServer`, `Incompatible`, `NoSpace`, `Disk`.
 pub fn open(
-    folder: &mut dyn Folder,
+    dir: &mut dyn Folder,
     ring: Option<Box<dyn Ring>>,
     options: OpenOptions,
 ) -> Result<(ChunkStore, OpenReport), StoreError> {
-    let (super_file, found, events) = read_super(folder)?;
+    let (super_file, found, events) = read_super(dir)?;
     let mut report = OpenReport { events, ..OpenReport::default() };
     if let Some(expected) = options.cluster.filter(|c| *c != found.cluster) {
         return Err(StoreError::WrongCluster { found: found.cluster, expected });
@@ -175,32 +179,33 @@ pub fn open(
     let events = &mut report.events;
     let size = JOURNAL_DATA_START + geo.journal_bytes;
     let journal_file = match found.journal_number {
-        0 => open_file(folder, "journal", size, FileKind::Journal, 0, &found, events)?,
-        _ => journal_file::open(folder, &found)?,
+        0 => open_file(dir, "journal", size, FileKind::Journal, 0, &found, events)?,
+        _ => journal_file::open(dir, &found)?,
     };
     let (mut maps, mut segs) = (Vec::new(), Vec::new());
-    let listed: BTreeMap<String, u64> = folder.list()?.into_iter().collect();
+    let listed: BTreeMap<String, u64> = dir.list()?.into_iter().collect();
     for n in 0..geo.max_segments {
         let (m, s) = (map_name(n), segment_name(n));
-        let whole = listed.get(&m) == Some(&geo.map_bytes(n)) && listed.get(&s) == Some(&geo.segment_bytes());
-        if n >= found.segments && !whole {
-            // Growth that the last life did not finish.
+        let complete = listed.get(&m) == Some(&geo.map_bytes(n)) && listed.get(&s) == Some(&geo.segment_bytes());
+        if n >= found.segments && !complete {
+            // Remove the files of a segment that the previous process did not finish creating.
             for name in [m, s] {
                 if listed.contains_key(&name) {
-                    folder.remove(&name)?;
+                    dir.remove(&name)?;
                 }
             }
             break;
         }
-        maps.push(open_file(folder, &m, geo.map_bytes(n), FileKind::Map, n, &found, events)?);
-        segs.push(open_file(folder, &s, geo.segment_bytes(), FileKind::Segment, n, &found, events)?);
+        maps.push(open_file(dir, &m, geo.map_bytes(n), FileKind::Map, n, &found, events)?);
+        segs.push(open_file(dir, &s, geo.segment_bytes(), FileKind::Segment, n, &found, events)?);
     }
-    // A life of its own from the first write on: what it leaves in the journal is told from what is there now.
+    // Increment the open count before any other write, so that new journal batches can be distinguished from existing
+    // ones.
     let sb = Superblock { generation: found.generation + 1, life: found.life + 1, ..found };
-    write_super(folder, super_file, &sb)?;
+    write_super(dir, super_file, &sb)?;
     report.life = sb.life;
 
-    // The ring counts if it is the one that the last life wrote, in the same uninterrupted memory.
+    // The ring is valid only if the previous process wrote it and the host has not rebooted since.
     let (mut spare, mut log, mut entries, mut written) = (None, None, Vec::<RingEntry>::new(), 0);
     if let Some(r) = ring {
         let ours = sb.ring != 0 && SharedLog::id_of(&*r) == Some(sb.ring) && sb.boot == options.boot;
@@ -210,15 +215,15 @@ pub fn open(
                     written = l.written();
                     (log, entries) = (Some(l), e);
                 }
-                Err(e) => report.events.push(format!("shared ring is unusable ({e})")),
+                Err(e) => report.events.push(format!("shared ring is unusable: {e}")),
             },
             false => spare = Some(r),
         }
     }
     report.memory_lost = !sb.clean && (sb.boot != options.boot || (sb.ring != 0 && log.is_none()));
     if report.memory_lost {
-        let why = if sb.boot != options.boot { "the host has lost its memory" } else { "the shared ring is gone" };
-        report.events.push(format!("{why} since the last start without a stop: every copy is unclean"));
+        let why = if sb.boot != options.boot { "the host rebooted" } else { "the shared ring was lost" };
+        report.events.push(format!("{why} without a clean shutdown of the store; marking all replicas unclean"));
     }
 
     let segments = segs.len() as u32;
@@ -295,8 +300,8 @@ pub fn open(
     for n in 0..segments {
         store.alloc.give(n * geo.segment_blocks + 1, geo.data_blocks());
     }
-    store.load_leaves(folder, &mut report)?;
-    store.replay(folder, entries, written, &mut report)?;
+    store.load_leaves(dir, &mut report)?;
+    store.replay(dir, entries, written, &mut report)?;
     if report.memory_lost || report.copies_lost {
         let all: Vec<ChunkId> = store.copies.keys().copied().collect();
         for c in all {
@@ -306,41 +311,44 @@ pub fn open(
     if !options.rules.marks_before_memory {
         let generation = store.superblock.generation + 1;
         let sb = Superblock { generation, boot: options.boot, ring: 0, ..store.superblock };
-        write_super(folder, super_file, &sb)?;
+        write_super(dir, super_file, &sb)?;
         store.superblock = sb;
     }
     if is_tracked(options.incarnation) {
         store.lineage.begin(options.incarnation);
         store.dirty_states.insert(ChunkId::NONE);
     }
-    store.settle_start(folder, &mut report)?;
+    store.settle_start(dir, &mut report)?;
     store.claim = u64::MAX;
 
-    // Marks, cuts and replayed records stand on disk now; only then the new life's memory is named.
-    let (next, life) = (store.next_idx, sb.life);
+    // The unclean marks, truncations and replayed records are now durable. Only now may the superblock record the new
+    // boot verifier and ring.
+    let (next, open_count) = (store.next_idx, sb.life);
     store.ring = match (log, spare) {
         (Some(mut l), _) => {
-            l.reset(next, life);
+            l.reset(next, open_count);
             Some(l)
         }
         (None, Some(r)) => {
             let id = ring_id(&store.superblock, options.boot);
-            match SharedLog::create(r, id, next, life) {
+            match SharedLog::create(r, id, next, open_count) {
                 Ok(l) => Some(l),
-                Err(_) => return Err(StoreError::Config("the shared ring needs at least 8 KiB")),
+                Err(_) => return Err(StoreError::Config("the shared ring must be at least 8 KiB")),
             }
         }
         (None, None) => None,
     };
     if sb.journal_number != 0 {
-        journal_file::stamp(folder, journal_file, &mut store.superblock)?;
+        journal_file::stamp(dir, journal_file, &mut store.superblock)?;
     }
-    // Both slots: an older one that says "clean" must not come back if the newest is damaged later.
-    // What earlier lives left in front of the journal's head must not count any more: a torn batch of theirs may become
-    // whole again when a torn batch of this life happens to supply the missing sectors.
+    // Write both slots, so that an older one with the clean flag cannot take effect if the newer one is corrupted
+    // later.
+    //
+    // Batches that earlier processes left beyond the journal head must be ignored from now on. Otherwise, one of their
+    // torn batches could become valid again if a new torn batch happened to supply its missing sectors.
     let mut replay = store.superblock.replay;
     if replay.pos == store.space.head {
-        replay.life = life;
+        replay.life = open_count;
     }
     for _ in 0..2 {
         let sb = Superblock {
@@ -351,7 +359,7 @@ pub fn open(
             clean: false,
             ..store.superblock
         };
-        write_super(folder, super_file, &sb)?;
+        write_super(dir, super_file, &sb)?;
         store.superblock = sb;
     }
     report.copies = store.copies.len();
@@ -359,7 +367,7 @@ pub fn open(
     Ok((store, report))
 }
 
-/// A ring's id: differs between stores, boots and lives without any randomness.
+/// Derives a ring id that differs between stores, boots and opens without using randomness.
 fn ring_id(sb: &Superblock, boot: BootVerifier) -> u64 {
     let mut h = 0xcbf2_9ce4_8422_2325u64;
     let words = [sb.cluster.0 as u64, (sb.cluster.0 >> 64) as u64, u64::from(sb.cs.0), boot.0, u64::from(sb.life)];
@@ -370,27 +378,27 @@ fn ring_id(sb: &Superblock, boot: BootVerifier) -> u64 {
 }
 
 impl ChunkStore {
-    /// Not to be trusted from now on; `damaged`: not even what it says of itself.
-    pub(crate) fn mark_unclean(&mut self, chunk: ChunkId, damaged: bool) {
+    /// Marks a replica as untrusted. With `corrupt`, its stored state is untrusted too.
+    pub(crate) fn mark_unclean(&mut self, chunk: ChunkId, corrupt: bool) {
         let Some(c) = self.copies.get_mut(&chunk) else { return };
-        if !c.state.unclean || damaged && !c.state.damaged {
+        if !c.state.unclean || corrupt && !c.state.damaged {
             c.state.unclean = true;
-            c.state.damaged |= damaged;
+            c.state.damaged |= corrupt;
             self.dirty_states.insert(chunk);
         }
     }
-    /// Marks a copy damaged.
+    /// Marks a replica as corrupt and adds it to the report.
     pub(crate) fn damage(&mut self, chunk: ChunkId, why: String, report: &mut OpenReport) {
-        report.events.push(format!("chunk {chunk}: {why}; the copy is unclean"));
+        report.events.push(format!("chunk {chunk}: {why}; marking the replica unclean"));
         if !report.damaged.contains(&chunk) {
             report.damaged.push(chunk);
         }
         self.mark_unclean(chunk, true);
     }
 
-    fn load_leaves(&mut self, folder: &mut dyn Folder, report: &mut OpenReport) -> Result<(), StoreError> {
+    fn load_leaves(&mut self, dir: &mut dyn Folder, report: &mut OpenReport) -> Result<(), StoreError> {
         let sb = self.superblock;
-        let bitmap = folder.read(self.files.maps[0], self.geo.bitmap_at(sb.bitmap_slot), sb.bitmap_len as usize)?;
+        let bitmap = dir.read(self.files.maps[0], self.geo.bitmap_at(sb.bitmap_slot), sb.bitmap_len as usize)?;
         if checksum::crc32c(&bitmap) != sb.bitmap_crc {
             return Err(StoreError::Damaged("the bitmap of live leaves does not match its checksum".into()));
         }
@@ -399,7 +407,7 @@ impl ChunkStore {
         let mut items: BTreeMap<Key, Vec<u8>> = BTreeMap::new();
         for n in (0..count).filter(|n| live(*n)) {
             let (map, offset) = self.geo.leaf_at(n);
-            let read = folder.read(self.files.maps[map], offset, BLOCK as usize);
+            let read = dir.read(self.files.maps[map], offset, BLOCK as usize);
             let decoded = match &read {
                 Ok(b) => leaf::decode(n, b).map_err(str::to_string),
                 Err(e) => Err(e.to_string()),
@@ -410,8 +418,10 @@ impl ChunkStore {
                     items.extend(found);
                 }
                 other => {
-                    let why = other.err().unwrap_or_else(|| "it is newer than the superblock".into());
-                    report.events.push(format!("map leaf {n} is damaged ({why}): copies in it are unclean or gone"));
+                    let why = other.err().unwrap_or_else(|| "its generation is newer than the superblock's".into());
+                    report.events.push(format!(
+                        "map leaf {n} is corrupt ({why}); the replicas it describes are unclean or lost"
+                    ));
                     report.copies_lost = true;
                     self.leaves.lost(n);
                 }
@@ -430,7 +440,7 @@ impl ChunkStore {
                         (self.server, self.lineage) = (s, postcard::from_bytes(rest).unwrap_or_default())
                     }
                     None => {
-                        report.events.push("the server's own state is damaged".into());
+                        report.events.push("the stored server state is corrupt".into());
                         report.copies_lost = true;
                     }
                 }
@@ -445,13 +455,13 @@ impl ChunkStore {
                     i.parts
                 }
                 None => {
-                    bad = Some("its state is lost");
+                    bad = Some("the replica state is missing or corrupt");
                     self.copies.insert(chunk, Copy::new(CopyState::new(chunk, CopyId::NONE)));
                     Vec::new()
                 }
             };
             if bad.is_none() && !expected.iter().eq(units.keys()) {
-                bad = Some("part of its map is lost");
+                bad = Some("part of the block map is missing");
             }
             for (part, v) in &units {
                 match leaf::decode_units(*part, v) {
@@ -459,14 +469,14 @@ impl ChunkStore {
                         for (n, u) in list {
                             let ok = self.geo.valid(u.loc, u.len(), self.files.segs.len() as u32);
                             if !ok || !self.alloc.take(u.loc, u.len()) {
-                                bad = Some("its map names impossible places");
+                                bad = Some("the block map refers to invalid or overlapping extents");
                                 continue;
                             }
-                            let c = self.copies.get_mut(&chunk).expect("inserted above");
+                            let c = self.copies.get_mut(&chunk).expect("the replica was inserted above");
                             c.units.insert(n, u);
                         }
                     }
-                    None => bad = Some("part of its map is damaged"),
+                    None => bad = Some("part of the block map is corrupt"),
                 }
             }
             if let Some(why) = bad {
@@ -478,11 +488,11 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Brings everything replayed into the data area and commits it; blocking.
-    fn settle_start(&mut self, folder: &mut dyn Folder, report: &mut OpenReport) -> Result<(), StoreError> {
+    /// Merges all replayed blocks into the data area and commits a checkpoint, using blocking I/O.
+    fn settle_start(&mut self, dir: &mut dyn Folder, report: &mut OpenReport) -> Result<(), StoreError> {
         let files = [&self.files.maps[..], &self.files.segs[..], &[self.files.journal]].concat();
         for f in files {
-            folder.flush(f)?;
+            dir.flush(f)?;
         }
         for grown in 0..2 {
             let stuck = self.reserve_replayed();
@@ -491,11 +501,11 @@ impl ChunkStore {
             }
             let n = self.files.segs.len() as u32;
             let may_grow = grown == 0 && n < self.segment_limit();
-            if !may_grow || !self.add_segment(folder)? {
-                // Blocks without a run of free space stay in the journal, to be tried again by later checkpoints. That
-                // is not safe beside a cut: the next replay would take dropped records for good ones.
+            if !may_grow || !self.add_segment(dir)? {
+                // Blocks for which no free extent exists stay in the journal, and later checkpoints retry them. That is
+                // unsafe after a truncation, because the next replay would treat the dropped records as valid.
                 if report.cut.is_empty() {
-                    report.events.push(format!("no run of {stuck} free blocks: some blocks stay in the journal"));
+                    report.events.push(format!("no free extent of {stuck} blocks; some blocks stay in the journal"));
                     break;
                 }
                 return Err(StoreError::NoSpace { need: u64::from(stuck), free: self.alloc.free(), coming: 0 });
@@ -505,14 +515,14 @@ impl ChunkStore {
         if idle && self.dirty_states.is_empty() && self.dirty_parts.is_empty() && !self.leaves.damaged() {
             return Ok(());
         }
-        // Growth waits until the store serves: a full disk must not stand in the way of opening.
+        // Defer growth until the store is serving requests, so that a full disk cannot prevent it from opening.
         let growth = std::mem::replace(&mut self.growth, Growth::Blocked);
         let mut fx = Effects::default();
         self.checkpoint_tickets.push(Ticket(0));
         self.pump(&mut fx);
         while !fx.ops.is_empty() {
             for (tag, op) in std::mem::take(&mut fx.ops) {
-                let done = run(folder, op);
+                let done = run(dir, op);
                 self.complete(tag, done, &mut fx);
             }
         }
@@ -521,15 +531,16 @@ impl ChunkStore {
             Some((_, Done::Ok)) => Ok(()),
             _ => Err(StoreError::Disk(DiskError {
                 kind: host::disk::DiskErrorKind::Io,
-                detail: format!("recovery did not end: {}", self.failed.as_deref().unwrap_or("no reason known")),
+                detail: format!("recovery did not complete: {}", self.failed.as_deref().unwrap_or("unknown reason")),
             })),
         }
     }
 
-    /// Grows the data area by one segment, blocking. False = the disk is full, which must not prevent a start.
-    fn add_segment(&mut self, folder: &mut dyn Folder) -> Result<bool, StoreError> {
+    /// Adds one segment to the data area, using blocking I/O. Returns false if the disk is full, which must not prevent
+    /// startup.
+    fn add_segment(&mut self, dir: &mut dyn Folder) -> Result<bool, StoreError> {
         let n = self.files.segs.len() as u32;
-        let mut create = |name: &str, size| match folder.create(name, size) {
+        let mut create = |name: &str, size| match dir.create(name, size) {
             Err(e) if e.kind == host::disk::DiskErrorKind::Full => Ok(None),
             made => made.map(Some),
         };
@@ -539,15 +550,15 @@ impl ChunkStore {
             return Ok(false);
         };
         for (f, kind) in [(map, FileKind::Map), (seg, FileKind::Segment)] {
-            folder.write(f, 0, &file_header(kind, n, self.superblock.cluster, self.superblock.cs))?;
-            folder.flush(f)?;
+            dir.write(f, 0, &file_header(kind, n, self.superblock.cluster, self.superblock.cs))?;
+            dir.flush(f)?;
         }
         self.adopt(map, seg);
         Ok(true)
     }
 
-    /// Sets space aside for replayed blocks that grow their units, longest first. Returns the blocks of a run that could
-    /// not be had, 0 if all could.
+    /// Reserves space for the units that replayed blocks enlarge, longest first. Returns the length in blocks of the
+    /// first extent that could not be allocated, or 0 on success.
     fn reserve_replayed(&mut self) -> u32 {
         let mut wants: Vec<(u32, ChunkId, u32)> = Vec::new();
         for (chunk, unit) in &self.over.units {
@@ -568,21 +579,21 @@ impl ChunkStore {
     }
 }
 
-/// Carries out one operation, blocking.
-fn run(folder: &mut dyn Folder, op: DiskOp) -> DiskDone {
+/// Executes one disk operation synchronously.
+fn run(dir: &mut dyn Folder, op: DiskOp) -> DiskDone {
     let done = match op {
-        DiskOp::Read { file, offset, len } => folder.read(file, offset, len as usize).map(DiskDone::Data),
+        DiskOp::Read { file, offset, len } => dir.read(file, offset, len as usize).map(DiskDone::Data),
         DiskOp::Write { file, mut offset, data } => data
             .iter()
             .try_for_each(|p| {
-                folder.write(file, offset, p)?;
+                dir.write(file, offset, p)?;
                 offset += p.len() as u64;
                 Ok(())
             })
             .map(|()| DiskDone::Ok),
-        DiskOp::Flush { file } => folder.flush(file).map(|()| DiskDone::Ok),
-        DiskOp::Create { name, size } => folder.create(&name, size).map(DiskDone::Created),
-        DiskOp::Remove { name } => folder.remove(&name).map(|()| DiskDone::Ok),
+        DiskOp::Flush { file } => dir.flush(file).map(|()| DiskDone::Ok),
+        DiskOp::Create { name, size } => dir.create(&name, size).map(DiskDone::Created),
+        DiskOp::Remove { name } => dir.remove(&name).map(|()| DiskDone::Ok),
     };
     done.unwrap_or_else(DiskDone::Failed)
 }

@@ -1,19 +1,20 @@
-//! Writers that outrun the data disk are slowed down before the journal is full.
+//! Throttles writers that outrun the data disk before the journal fills up.
 //!
-//! Journal room comes back only when a checkpoint ends. With the journal on a fast device and the data on a slow one, writers would
-//! use the rest up in seconds and then hear nothing for minutes, and their holders would take the server for dead. So the second
-//! half of the journal is handed out as the checkpoint gets on. Only answers wait, in their order; records are written as ever.
+//! Journal space is freed only when a checkpoint finishes. With the journal on a fast device and the data on a slow
+//! one, writers would fill the journal in seconds and then get no reply for minutes, and lease holders would consider
+//! the server dead. The second half of the journal is therefore released in proportion to the checkpoint's progress.
+//! Only acknowledgements are delayed, in order; records are written as usual.
 
 use crate::durable::Answer;
 use crate::store::{ChunkStore, Effects, Ticket};
 use types::ChunkId;
 
-/// Progress of a checkpoint that has written everything.
+/// The progress value of a checkpoint that has written everything.
 pub(crate) const WHOLE: u64 = 1 << 20;
 
-/// An answer that waits for the checkpoint.
+/// An acknowledgement that is waiting for checkpoint progress.
 pub(crate) struct Paced {
-    /// Where the journal ended when it was asked for.
+    /// The journal's end position when the request was accepted.
     position: u64,
     pub ticket: Ticket,
     chunk: ChunkId,
@@ -22,16 +23,16 @@ pub(crate) struct Paced {
 }
 
 impl ChunkStore {
-    /// As [`Self::answer_when`], once it is this answer's turn.
+    /// Like [`Self::ack_when`], but first waits until the throttle admits the request.
     pub(crate) fn answer_paced(&mut self, ticket: Ticket, chunk: ChunkId, idx: u64, how: Answer, fx: &mut Effects) {
-        // The first journal shares the disk with the merges, which is brake enough.
+        // The original journal shares its disk with the merges, which already slows writers down enough.
         if self.superblock.journal_number == 0 {
             return self.answer_when(ticket, chunk, idx, how, fx);
         }
         self.paced.push_back(Paced { position: self.space.head + self.promised, ticket, chunk, idx, how });
     }
 
-    /// Lets the answers go whose turn has come.
+    /// Releases the acknowledgements that the checkpoint's progress now allows.
     pub(crate) fn step_pace(&mut self, fx: &mut Effects) {
         while self.paced.front().is_some_and(|p| p.position <= self.allowed())
             && let Some(p) = self.paced.pop_front()
@@ -40,12 +41,12 @@ impl ChunkStore {
         }
     }
 
-    /// Position up to which the journal may be filled by now.
+    /// Returns the journal position up to which requests may currently be acknowledged.
     fn allowed(&self) -> u64 {
         let Some(progress) = self.checkpoint.progress().filter(|_| self.stopping.is_none()) else { return u64::MAX };
         let (tail, size) = (self.space.tail, self.space.size);
         let from = self.checkpoint.begun_at.max(tail + size / 2);
-        // The rest is for what writers send without waiting for answers.
+        // The last sixteenth is headroom for requests that writers send without waiting for acknowledgements.
         let to = tail + size - size / 16;
         from + to.saturating_sub(from).saturating_mul(progress) / WHOLE
     }

@@ -1,4 +1,4 @@
-//! Reading: from the overlay, units in flight, the cache, the data area and the journal, put together.
+//! The read path: assembles blocks from the overlay, in-flight units, the cache, the data area and the journal.
 
 use crate::error::StoreError;
 use crate::inspect::Inspection;
@@ -11,10 +11,10 @@ use host::buffer::AlignedBuf;
 use host::disk::{DiskError, DiskOp, FileId};
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
 
-/// Where a run of blocks comes from.
+/// The source of a run of blocks.
 pub(crate) enum Source {
     Zero(u32),
-    /// Bytes of a file as they stand on the disk.
+    /// A raw byte range of a file, always read from disk.
     File {
         file: FileId,
         offset: u64,
@@ -31,7 +31,7 @@ pub(crate) enum Source {
     },
 }
 
-/// Whom the blocks are for.
+/// The operation that consumes the gathered blocks.
 pub(crate) enum Purpose {
     Read { ticket: Ticket, chunk: ChunkId, offset: u32, crcs: Vec<u32>, verify: bool },
     Merge { job: u64 },
@@ -39,11 +39,11 @@ pub(crate) enum Purpose {
     Structures(StructureCheck),
 }
 
-/// Blocks being brought together. Its number orders it among all reads in flight: what it may look at is not reused
-/// before it ends.
+/// A set of reads whose results are assembled together. Gathers are numbered in start order, and space that a gather
+/// may read is not reused until it finishes.
 pub(crate) struct Gather {
     pieces: Vec<Option<Bytes>>,
-    /// Locations of the pieces that come from the data area and may enter the cache.
+    /// For each piece, its data-area location if the piece may be cached.
     locs: Vec<Option<u32>>,
     left: u32,
     error: Option<DiskError>,
@@ -61,9 +61,11 @@ impl Gather {
 }
 
 impl ChunkStore {
-    /// Reads `len` bytes at `offset` of `chunk` (whole blocks). Done: [`Done::Read`], or Corrupt / ReadFailed; the store
-    /// goes on after both. With `verify` every block is checked against its checksum. Errors: NoCopy, BadRequest,
-    /// Stopped, Failed.
+    /// Reads `len` bytes at `offset` of `chunk`; both must be block-aligned. With `verify`, every block is checked
+    /// against its checksum. Completes with [`Done::Read`], or fails with `Corrupt` or `ReadFailed`, neither of which
+    /// stops the store.
+    ///
+    /// Errors: `NoReplica`, `BadRequest`, `Stopped`, `Failed`.
     pub fn read(
         &mut self,
         ticket: Ticket,
@@ -74,14 +76,14 @@ impl ChunkStore {
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
         self.usable()?;
-        let copy = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
+        let replica = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
         let end = u64::from(offset) + u64::from(len);
         if !offset.is_multiple_of(BLOCK)
             || !len.is_multiple_of(BLOCK)
             || len == 0
             || end > u64::from(BLOCKS_MAX) * u64::from(BLOCK)
         {
-            return Err(StoreError::BadRequest("range is not of whole blocks in the chunk"));
+            return Err(StoreError::BadRequest("range is empty, not block-aligned or outside the chunk"));
         }
         let (first, count) = (offset / BLOCK, len / BLOCK);
         let mut crcs = Vec::with_capacity(count as usize);
@@ -89,24 +91,24 @@ impl ChunkStore {
         for u in first / BLOCKS_PER_UNIT..(first + count).div_ceil(BLOCKS_PER_UNIT) {
             let a = first.max(u * BLOCKS_PER_UNIT);
             let b = (first + count).min((u + 1) * BLOCKS_PER_UNIT);
-            self.sources(copy, u, (a..b).map(|x| x % BLOCKS_PER_UNIT), &mut sources, &mut crcs);
+            self.sources(replica, u, (a..b).map(|x| x % BLOCKS_PER_UNIT), &mut sources, &mut crcs);
         }
         self.gather(sources, Purpose::Read { ticket, chunk, offset, crcs, verify }, fx);
         Ok(())
     }
 
-    /// Reads at once and blocking, for tools and checks: data and checksums. Errors: NoCopy, Disk.
+    /// Reads data and checksums synchronously, for tools and tests. Errors: `NoReplica`, `Disk`.
     pub fn read_now(
         &self,
-        folder: &mut dyn host::disk::Folder,
+        dir: &mut dyn host::disk::Folder,
         chunk: ChunkId,
         offset: u32,
         len: u32,
     ) -> Result<(Bytes, Vec<u32>), StoreError> {
-        let copy = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
+        let replica = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
         let (mut crcs, mut sources) = (Vec::new(), Vec::new());
         for b in offset / BLOCK..(offset + len) / BLOCK {
-            self.sources(copy, b / BLOCKS_PER_UNIT, [b % BLOCKS_PER_UNIT].into_iter(), &mut sources, &mut crcs);
+            self.sources(replica, b / BLOCKS_PER_UNIT, [b % BLOCKS_PER_UNIT].into_iter(), &mut sources, &mut crcs);
         }
         let mut out = AlignedBuf::zeroed(len as usize);
         let mut at = 0;
@@ -119,12 +121,12 @@ impl ChunkStore {
                 }
                 Source::Disk { loc, count } => {
                     let (seg, offset) = self.geo.place(loc);
-                    folder.read(self.files.segs[seg], offset, (count * BLOCK) as usize)?
+                    dir.read(self.files.segs[seg], offset, (count * BLOCK) as usize)?
                 }
                 Source::Journal { pos, count } => {
-                    folder.read(self.files.journal, self.space.offset(pos), (count * BLOCK) as usize)?
+                    dir.read(self.files.journal, self.space.offset(pos), (count * BLOCK) as usize)?
                 }
-                Source::File { file, offset, len } => folder.read(file, offset, len as usize)?,
+                Source::File { file, offset, len } => dir.read(file, offset, len as usize)?,
             };
             out[at..at + b.len()].copy_from_slice(&b);
             at += b.len();
@@ -132,30 +134,32 @@ impl ChunkStore {
         Ok((out.freeze(), crcs))
     }
 
-    /// Appends where `blocks` of `unit` come from, and their checksums.
+    /// Appends the sources of `blocks` of `unit` to `out`, and their checksums to `crcs`.
     pub(crate) fn sources(
         &self,
-        copy: &Copy,
+        replica: &Copy,
         unit: u32,
         blocks: impl Iterator<Item = u32>,
         out: &mut Vec<Source>,
         crcs: &mut Vec<u32>,
     ) {
-        let u = copy.units.get(&unit);
-        let over = copy.over_unit(unit).next().is_some();
-        let flying = copy.flying.get(&unit);
+        let u = replica.units.get(&unit);
+        let over = replica.over_unit(unit).next().is_some();
+        let in_flight = replica.flying.get(&unit);
         for b in blocks {
-            let o = if over { copy.overlay.get(&(unit * BLOCKS_PER_UNIT + b)) } else { None };
+            let o = if over { replica.overlay.get(&(unit * BLOCKS_PER_UNIT + b)) } else { None };
             let (src, crc) = match (o.map(|o| (&o.held, o.idx)), u.and_then(|u| u.at(b))) {
                 (Some((Held::Data { crc, mem: Some(m), .. }, _)), _) => (Source::Mem(m.clone()), *crc),
                 (Some((Held::Data { crc, nth, mem: None }, idx)), _) => {
-                    let pos = self.journal_pos(idx, *nth).expect("a block leaves memory after its journal write");
+                    let pos = self
+                        .journal_pos(idx, *nth)
+                        .expect("a block is evicted from memory only after its journal write");
                     (Source::Journal { pos, count: 1 }, *crc)
                 }
                 (Some((Held::Zero | Held::Bad, _)), _) | (None, None) => (Source::Zero(1), self.zero_crc),
                 (None, Some(loc)) => {
                     let crc = u.map_or(0, |u| u.crcs[b as usize]);
-                    match flying {
+                    match in_flight {
                         Some((_, bytes)) => {
                             let at = (b * BLOCK) as usize;
                             (Source::Mem(bytes.slice(at..at + BLOCK as usize)), crc)
@@ -170,7 +174,7 @@ impl ChunkStore {
             }
         }
     }
-    /// Lengthens `last` by `next`, a source of one block, if one read can give both.
+    /// Extends `last` by the single block `next` if one read can fetch both. Returns true if it did.
     pub(crate) fn joins(&self, last: &mut Source, next: &Source) -> bool {
         match (last, next) {
             (Source::Zero(n), Source::Zero(_)) => *n += 1,
@@ -189,7 +193,7 @@ impl ChunkStore {
         true
     }
 
-    /// Brings the blocks of a merge together.
+    /// Starts reading the blocks of a merge.
     pub(crate) fn gather_merge(&mut self, job: u64, sources: Vec<Source>, fx: &mut Effects) {
         self.gather(sources, Purpose::Merge { job }, fx);
     }
@@ -242,7 +246,7 @@ impl ChunkStore {
         }
     }
 
-    /// A read of gather `id` has ended.
+    /// Handles the completion of one read of gather `id`.
     pub(crate) fn gather_part(&mut self, id: u64, slot: usize, r: Result<Bytes, DiskError>, fx: &mut Effects) {
         let Some(g) = self.gathers.get_mut(&id) else { return };
         g.left -= 1;
@@ -261,9 +265,9 @@ impl ChunkStore {
     }
 
     fn gathered(&mut self, id: u64, fx: &mut Effects) {
-        let g = self.gathers.remove(&id).expect("called for a gather that exists");
+        let g = self.gathers.remove(&id).expect("the caller checked that the gather exists");
         match (g.purpose, g.error) {
-            // What could not be read is missing among the pieces, which is what they look for.
+            // Merges and scrubs detect read errors by the missing pieces.
             (Purpose::Merge { job }, _) => self.merge_read(job, g.pieces, fx),
             (Purpose::Inspect(i), _) => self.inspected(i, g.pieces, fx),
             (Purpose::Structures(c), _) => self.structures_read(c, g.pieces, fx),

@@ -1,8 +1,9 @@
-//! Replay: what journal and ring add to the leaves.
+//! Replays the journal and the shared ring on top of the state loaded from the leaves.
 //!
-//! Records up to `covered` have their effect in the leaves already; only blocks that stand in the journal are taken from
-//! them. Later records are applied in full, each checked against its checksums. A record that fails cuts its chunk there:
-//! later records of that chunk are dropped. What was known to be durable and fails is damage.
+//! Records up to `covered` are already reflected in the leaves, so only their journal-resident blocks are restored.
+//! Later records are verified against their checksums and applied in full. An invalid record truncates its chunk: it
+//! and all later records of that chunk are dropped. If the invalid record was known to be durable, the replica is
+//! marked corrupt.
 
 use crate::accept::InlineBlocks;
 use crate::error::StoreError;
@@ -17,10 +18,10 @@ use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, Seq, UNIT};
 use wire::WriteKind;
 
-/// Chunks that were cut, and at which seq.
+/// The truncated chunks, each with the sequence number of its first dropped record.
 type Cuts = BTreeMap<ChunkId, Seq>;
 
-/// Checksums of the inline blocks and of the redirected units of a record.
+/// Splits a record's checksums into those of its inline blocks and those of each redirected unit.
 fn split_crcs(ext: &Ext, crcs: &[u32]) -> (Vec<u32>, Vec<(u32, Vec<u32>)>) {
     let (mut inline, mut units, mut at) = (Vec::new(), Vec::new(), 0);
     for s in ext.spans.iter().filter(|s| s.data) {
@@ -41,33 +42,36 @@ fn bad_blocks(bytes: &[u8], crcs: &[u32]) -> Vec<bool> {
     crcs.iter().zip(bytes.chunks(BLOCK as usize)).map(|(c, b)| checksum::crc32c(b) != *c).collect()
 }
 
-/// Checks that a record's lengths agree with its ranges, so that the code below may index.
+/// Decodes a record's extension and checks that its lengths match its ranges, so that later indexing cannot panic.
 fn decode(head: &RecordHead) -> Result<Ext, &'static str> {
     let ext = Ext::decode(&head.header, &head.ext)?;
     let blocks = ext.data_blocks();
     let inline = blocks - ext.redirects.len() as u32 * BLOCKS_PER_UNIT;
     if head.crcs.len() != blocks as usize || head.payload_len != inline * BLOCK {
-        return Err("lengths");
+        return Err("payload length or checksum count");
     }
     Ok(ext)
 }
 
-/// A record read and checked by itself.
+/// A record that has been read and verified in isolation.
 struct Item {
     idx: u64,
     head: RecordHead,
     ext: Result<Ext, &'static str>,
-    /// Its payload, when only the ring has it.
+    /// The payload, if the record is only in the shared ring.
     kept: Option<Bytes>,
-    /// Inline blocks that do not match their checksums.
+    /// For each inline block, whether it fails its checksum.
     bad: Vec<bool>,
-    /// Blocks of redirected units that do not match: never written, or merged into since.
+    /// Blocks of redirected units that fail their checksums, because they were never written or a merge has overwritten
+    /// them.
     stale: Vec<u32>,
     fault: Option<String>,
 }
 
-/// First record of each chunk that must not be applied, and why. A stale block is no fault when a later record of the
-/// chunk that stands covers it: merges overwrite units that the journal still names, with blocks of durable records.
+/// Returns the first record of each chunk that must not be applied, with the reason.
+///
+/// A stale block is not a fault if a later valid record of the chunk covers it, because merges overwrite units that the
+/// journal still refers to with blocks from durable records.
 fn faults(items: &[Item]) -> BTreeMap<ChunkId, (u64, String)> {
     let mut out: BTreeMap<ChunkId, (u64, String)> = BTreeMap::new();
     let mut by_chunk: BTreeMap<ChunkId, Vec<&Item>> = BTreeMap::new();
@@ -77,7 +81,8 @@ fn faults(items: &[Item]) -> BTreeMap<ChunkId, (u64, String)> {
     for (chunk, list) in by_chunk {
         let mut end = list.iter().find(|i| i.fault.is_some()).map_or(u64::MAX, |i| i.idx);
         let mut why = list.iter().find_map(|i| i.fault.clone()).unwrap_or_default();
-        // From the back: the cut only moves forward in time, and what excuses a record comes after it.
+        // Scan backwards: the truncation point only moves to earlier records, and a record is excused only by later
+        // ones.
         for (n, i) in list.iter().enumerate().rev() {
             let covered = |b: &u32| {
                 let later = list[n + 1..].iter().take_while(|l| l.idx < end).filter_map(|l| l.ext.as_ref().ok());
@@ -96,22 +101,23 @@ fn faults(items: &[Item]) -> BTreeMap<ChunkId, (u64, String)> {
 }
 
 impl ChunkStore {
-    /// Replays journal and ring. All writes of records up to `written` had ended, and the host's memory lives. Errors: only
-    /// those of the disk.
+    /// Replays the journal and the shared ring. All writes of records up to `written` are known to have completed, and
+    /// the host has not rebooted since. Fails only on disk errors.
     pub(crate) fn replay(
         &mut self,
-        folder: &mut dyn Folder,
+        dir: &mut dyn Folder,
         entries: Vec<RingEntry>,
         written: u64,
         report: &mut OpenReport,
     ) -> Result<(), StoreError> {
         let start = self.superblock.replay;
-        let found = scan(folder, self.files.journal, self.geo.journal_bytes, start)?;
+        let found = scan(dir, self.files.journal, self.geo.journal_bytes, start)?;
         let durable = found.durable.max(self.superblock.covered).max(written);
         if found.generation >= self.superblock.generation {
-            // This life has written nothing yet, so a superblock of that generation existed and is gone.
+            // Nothing has been journaled since this open, so a superblock of that generation must have existed and been
+            // lost.
             report.events.push(format!(
-                "the journal names superblock {}, which is gone: every copy is unclean",
+                "the journal refers to superblock generation {}, which is lost; marking all replicas unclean",
                 found.generation
             ));
             report.copies_lost = true;
@@ -135,21 +141,21 @@ impl ChunkStore {
                 if idx < start.record {
                     continue;
                 }
-                let kept = ring.remove(&idx).filter(|e| e.head == r.head);
+                let in_ring = ring.remove(&idx).filter(|e| e.head == r.head);
                 let mut payload =
-                    read_at(folder, self.files.journal, &self.space, r.payload, r.head.payload_len as usize)?;
-                if let Some(e) = kept.filter(|e| e.payload != payload) {
-                    // The write was under way when the process died: the ring has what it should have been.
+                    read_at(dir, self.files.journal, &self.space, r.payload, r.head.payload_len as usize)?;
+                if let Some(e) = in_ring.filter(|e| e.payload != payload) {
+                    // The journal write was in flight when the process died. Complete it from the ring.
                     for (offset, data) in self.space.split(r.payload, vec![e.payload.clone()]) {
                         let mut at = offset;
                         for d in data {
-                            folder.write(self.files.journal, at, &d)?;
+                            dir.write(self.files.journal, at, &d)?;
                             at += d.len() as u64;
                         }
                     }
                     payload = e.payload;
                 }
-                items.push(self.inspect(folder, idx, r.head, payload, false)?);
+                items.push(self.inspect(dir, idx, r.head, payload, false)?);
             }
         }
         let mut last = (found.end.record - 1).max(self.superblock.covered);
@@ -157,7 +163,7 @@ impl ChunkStore {
         if found.end.record > self.superblock.covered {
             while let Some(e) = ring.remove(&(last + 1)) {
                 last += 1;
-                items.push(self.inspect(folder, last, e.head, e.payload, true)?);
+                items.push(self.inspect(dir, last, e.head, e.payload, true)?);
                 report.from_ring += 1;
             }
         }
@@ -165,13 +171,14 @@ impl ChunkStore {
         report.replayed = items.len() as u64;
         let faults = faults(&items);
         self.claim = faults.values().map(|f| f.0 - 1).min().unwrap_or(u64::MAX).max(durable);
-        let mut cuts = Cuts::new();
+        let mut truncations = Cuts::new();
         for i in items {
-            self.replay_record(i, durable, &faults, &mut cuts, report);
+            self.replay_record(i, durable, &faults, &mut truncations, report);
         }
         if found.end.record <= self.superblock.covered && start.record <= self.superblock.covered || last < durable {
             report.events.push(format!(
-                "the journal ends at record {} ({}), but records up to {durable} were durable: every copy is unclean",
+                "the journal ends at record {} ({}), but records up to {durable} were durable; marking all \
+                 replicas unclean",
                 found.end.record - 1,
                 found.stop
             ));
@@ -179,14 +186,17 @@ impl ChunkStore {
             self.next_idx = self.next_idx.max(durable + 1);
             (self.journaled, self.durable) = (self.next_idx - 1, self.next_idx - 1);
         } else if ring.range(last + 1..).next().is_some() {
-            report.events.push("the ring goes on where the journal does not reach: every copy is unclean".into());
+            report.events.push(
+                "records are missing between the journal and the shared ring; marking all replicas unclean".into(),
+            );
             report.copies_lost = true;
         }
         self.bury_bad(report);
         Ok(())
     }
 
-    /// Blocks whose journal copy is damaged: the copy is unclean, the block is whatever the data area has.
+    /// Drops blocks that are corrupt in the journal and marks their replicas corrupt. Reads of such a block return
+    /// whatever the data area holds.
     fn bury_bad(&mut self, report: &mut OpenReport) {
         let mut bad: Vec<(ChunkId, u32)> = Vec::new();
         for (chunk, c) in &self.copies {
@@ -198,14 +208,14 @@ impl ChunkStore {
                 self.copies.insert(chunk, c);
             }
             let at = u64::from(block) * u64::from(BLOCK);
-            self.damage(chunk, format!("its block at {at} is damaged in the journal"), report);
+            self.damage(chunk, format!("the block at offset {at} is corrupt in the journal"), report);
         }
     }
 
-    /// Checks a record's payload and redirected units against its checksums; changes nothing.
+    /// Verifies a record's payload and redirected units against its checksums without changing the store.
     fn inspect(
         &mut self,
-        folder: &mut dyn Folder,
+        dir: &mut dyn Folder,
         idx: u64,
         head: RecordHead,
         payload: Bytes,
@@ -216,7 +226,7 @@ impl ChunkStore {
         let ext = match &item.ext {
             Ok(ext) => ext,
             Err(e) => {
-                item.fault = Some(format!("record {idx} has an impossible {e}"));
+                item.fault = Some(format!("record {idx} has an invalid {e}"));
                 return Ok(item);
             }
         };
@@ -231,11 +241,11 @@ impl ChunkStore {
         if idx > self.superblock.covered {
             for ((unit, _), (loc, crcs)) in ext.redirects.iter().zip(&units) {
                 if !self.geo.valid(*loc, BLOCKS_PER_UNIT, self.files.segs.len() as u32) {
-                    item.fault = Some(format!("record {idx} names a place that does not exist"));
+                    item.fault = Some(format!("record {idx} refers to a location outside the data area"));
                     break;
                 }
                 let (seg, offset) = self.geo.place(*loc);
-                let b = folder.read(self.files.segs[seg], offset, UNIT as usize)?;
+                let b = dir.read(self.files.segs[seg], offset, UNIT as usize)?;
                 let bad = bad_blocks(&b, crcs).into_iter().enumerate().filter(|x| x.1);
                 item.stale.extend(bad.map(|(i, _)| unit * BLOCKS_PER_UNIT + i as u32));
             }
@@ -248,7 +258,7 @@ impl ChunkStore {
         item: Item,
         durable: u64,
         faults: &BTreeMap<ChunkId, (u64, String)>,
-        cuts: &mut Cuts,
+        truncations: &mut Cuts,
         report: &mut OpenReport,
     ) {
         let Item { idx, head, ext: decoded, kept, bad, .. } = item;
@@ -258,15 +268,15 @@ impl ChunkStore {
             if let Ok(ext) = decoded {
                 self.replay_overlay(chunk, idx, &ext, &head, &bad);
             } else {
-                self.damage(chunk, "a record of it makes no sense".into(), report);
+                self.damage(chunk, "a journal record is malformed".into(), report);
             }
             return;
         }
         let payload = kept.unwrap_or_default();
         let verdict = match (&decoded, faults.get(&chunk)) {
-            _ if cuts.contains_key(&chunk) => Err("an earlier record is missing".into()),
+            _ if truncations.contains_key(&chunk) => Err("an earlier record is missing".into()),
             (_, Some((at, why))) if *at == idx => Err(why.clone()),
-            (Err(e), _) => Err(format!("record {idx} has an impossible {e}")),
+            (Err(e), _) => Err(format!("record {idx} has an invalid {e}")),
             (Ok(ext), _) => self.admit(idx, &head, ext),
         };
         let ext = match (verdict, decoded) {
@@ -278,15 +288,15 @@ impl ChunkStore {
                 ext
             }
             (Err(why), decoded) => {
-                let fresh = !cuts.contains_key(&chunk);
+                let fresh = !truncations.contains_key(&chunk);
                 let seq = head.header.seq;
-                let cut = *cuts.entry(chunk).or_insert(seq);
+                let cut = *truncations.entry(chunk).or_insert(seq);
                 if fresh {
                     report.cut.push(chunk);
-                    report.events.push(format!("chunk {chunk}: cut at record {idx} ({why})"));
+                    report.events.push(format!("chunk {chunk}: dropping journal records from {idx} on ({why})"));
                 }
                 if idx <= durable && !self.copies.contains_key(&chunk) && chunk.is_some() {
-                    // It was promised that this copy exists: it does, as one not to be trusted.
+                    // The replica's creation was durable, so it must exist. Recreate it; it is marked corrupt below.
                     if let Some(s) = decoded.ok().and_then(|e| e.state).filter(|s| s.chunk == chunk) {
                         self.copies.insert(chunk, Copy::new(s));
                         self.dirty_states.insert(chunk);
@@ -297,18 +307,18 @@ impl ChunkStore {
                 let below = |f: Seq| cut.is_some() && f >= cut;
                 let flushed = self.copies.get(&chunk).map_or(Seq(0), |c| c.state.flushed).max(head.header.flushed);
                 if idx <= durable || below(flushed) {
-                    self.damage(chunk, format!("record {idx} was durable and is damaged"), report);
+                    self.damage(chunk, format!("record {idx} was durable but is corrupt"), report);
                 }
                 Ext::default()
             }
             (Ok(()), Err(_)) => Ext::default(),
         };
-        // A record that only the ring has goes to the journal; one that was dropped goes there too, so that the numbers
-        // stay without gaps, but without anything in it.
+        // Write records that are only in the ring to the journal. A dropped record is written as an empty one, so that
+        // record numbers stay contiguous.
         if from_ring {
             let mut head = head;
             let mut pieces = vec![payload];
-            if cuts.contains_key(&chunk) {
+            if truncations.contains_key(&chunk) {
                 head = RecordHead {
                     header: wire::WriteHeader { kind: WriteKind::State, chunk, ..wire::WriteHeader::default() },
                     ext: Vec::new(),
@@ -317,31 +327,34 @@ impl ChunkStore {
                 };
                 pieces.clear();
             }
-            debug_assert!(ext.redirects.len() <= head.crcs.len(), "a kept record keeps its checksums");
+            debug_assert!(ext.redirects.len() <= head.crcs.len(), "an applied record has checksums for its redirects");
             self.enqueue(Rec { idx, head, payload: pieces, cost: 0 });
         }
     }
 
-    /// Does the record follow from what is there? Takes the space of its redirected units.
+    /// Checks that the record is consistent with the current state, and allocates the space of its redirected units.
     fn admit(&mut self, idx: u64, head: &RecordHead, ext: &Ext) -> Result<(), String> {
         let h = &head.header;
-        let copy = self.copies.get(&h.chunk);
+        let replica = self.copies.get(&h.chunk);
         match h.kind {
             WriteKind::Server => return Ok(()),
             WriteKind::State if !h.chunk.is_some() => return Ok(()),
-            // What a cut left in the journal instead of a record.
+            // This is the empty placeholder for a record that an earlier recovery dropped.
             WriteKind::State if ext.state.is_none() && ext.spans.is_empty() && !ext.remove => {}
             WriteKind::State if ext.state.as_ref().is_some_and(|s| s.chunk != h.chunk) => {
-                return Err(format!("record {idx} names two chunks"));
+                return Err(format!("record {idx} has different chunk ids in its header and state"));
             }
-            WriteKind::State if copy.is_none() && ext.state.is_none() => {
-                return Err(format!("record {idx} patches a copy that is not there"));
+            WriteKind::State if replica.is_none() && ext.state.is_none() => {
+                return Err(format!("record {idx} patches a replica that does not exist"));
             }
             WriteKind::State => {}
-            _ => match copy {
-                None => return Err(format!("record {idx} writes to a copy that is not there")),
+            _ => match replica {
+                None => return Err(format!("record {idx} writes to a replica that does not exist")),
                 Some(c) if c.state.last.next() != h.seq => {
-                    return Err(format!("record {idx} has seq {} after {}", h.seq, c.state.last));
+                    return Err(format!(
+                        "record {idx} has sequence number {}, which does not follow {}",
+                        h.seq, c.state.last
+                    ));
                 }
                 Some(_) => {}
             },
@@ -351,13 +364,13 @@ impl ChunkStore {
                 for (_, loc) in &ext.redirects[..i] {
                     self.alloc.give(*loc, BLOCKS_PER_UNIT);
                 }
-                return Err(format!("record {idx} names space that is in use"));
+                return Err(format!("record {idx} refers to space that is already allocated"));
             }
         }
         Ok(())
     }
 
-    /// A record whose effect the leaves have, except what stands in the journal.
+    /// Restores the journal-resident blocks of a record whose other effects are already in the leaves.
     fn replay_overlay(&mut self, chunk: ChunkId, idx: u64, ext: &Ext, head: &RecordHead, bad: &[bool]) {
         let Some(mut c) = self.copies.remove(&chunk) else { return };
         if ext.remove {

@@ -1,27 +1,29 @@
-//! Switches for the orders in which the store writes, all on in the product: crash images must miss each.
+//! Switches for the store's write-ordering rules. All are enabled in production; crash testing must detect each one
+//! being disabled.
 
 marks::switches! {
-    /// Which orders are kept. [`StoreRules::ALL`] is what ships.
+    /// The write-ordering rules to enforce. Production uses [`StoreRules::ALL`].
     StoreRules {
-        /// Leaves and bitmap are durable before a superblock names them.
+        /// Leaves and the bitmap are durable before a superblock refers to them.
         map_before_super,
-        /// What a checkpoint merged into the data area is durable before leaves that name it count.
+        /// Data merged by a checkpoint is durable before the leaves that refer to it are committed.
         data_before_leaves,
         /// A superblock covers only records that are durable.
         covered_is_durable,
-        /// The bitmap is written beside the live one.
+        /// The bitmap is written to the inactive slot.
         bitmap_aside,
-        /// A leaf that a superblock names is not written before another superblock counts.
+        /// A leaf that the current superblock refers to is not overwritten until a newer superblock is durable.
         live_leaf_kept,
-        /// Space that a superblock's leaves name is not given away before another one counts.
+        /// Space that committed leaves refer to is not reused until a newer superblock is durable.
         named_space_kept,
-        /// The journal is released when the superblock that makes its records superfluous is durable.
+        /// Journal space is released only after the superblock that makes its records obsolete is durable.
         journal_kept_for_super,
-        /// Durable is answered after the flush.
+        /// A durable request is acknowledged only after the flush.
         answer_after_flush,
-        /// Kept is answered when ring or journal has it.
+        /// Any other request is acknowledged only after its record is in the shared ring or the journal.
         answer_after_ring,
-        /// That memory was lost stands on disk before the new memory is named.
+        /// The unclean marks for a loss of memory are durable before the superblock records the new boot verifier and
+        /// ring.
         marks_before_memory,
     }
 }

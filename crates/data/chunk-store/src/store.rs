@@ -1,4 +1,4 @@
-//! The store itself: what it holds, how completions are routed.
+//! The `ChunkStore` type: its state, the dispatch of I/O completions, and growth of the data area.
 
 use crate::alloc::Alloc;
 use crate::cache::Cache;
@@ -20,77 +20,77 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
 use wire::CopyReq;
 
-/// Names a request; chosen by the caller, who sees it again in [`Effects::done`].
+/// Identifies a request. The caller chooses it and gets it back in [`Effects::done`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// It holds what it promises.
+    /// The request succeeded with the guarantee that its method documents.
     Ok,
-    /// What was read.
+    /// The result of a read.
     Read {
-        /// The bytes, at an aligned address.
+        /// The data, in an aligned buffer.
         data: Bytes,
-        /// CRC32C of each block, as stored (of a block of zeros where there is a hole).
+        /// The stored CRC32C of each block. For a hole, this is the checksum of a block of zeros.
         crcs: Vec<u32>,
     },
-    /// What an inspection of blocks found.
+    /// The result of scrubbing data blocks.
     Inspected {
-        /// Blocks looked at.
+        /// The number of blocks checked.
         blocks: u32,
-        /// Those that are not what they should be, ascending.
+        /// The corrupt or unreadable blocks, in ascending order.
         bad: Vec<BadBlock>,
-        /// Blocks damaged in the journal that memory has: a checkpoint writes them again.
+        /// The number of blocks that are corrupt in the journal but still in memory. A checkpoint rewrites them.
         from_memory: u32,
     },
-    /// What a check of structures found.
+    /// The result of scrubbing on-disk metadata.
     Structures {
-        /// What is wrong, in words; a checkpoint writes it again from memory.
+        /// Names of the corrupt structures, which are rewritten from memory.
         bad: Vec<String>,
-        /// Where the next check goes on; None = that was all.
+        /// Where the next check continues, or `None` if everything has been checked.
         next: Option<Structure>,
-        /// The structures changed meanwhile: the same is to be asked again.
+        /// A checkpoint interfered with the check, so the caller should repeat it.
         again: bool,
     },
-    /// It did not succeed.
+    /// The request failed.
     Failed(StoreError),
 }
 
-/// What a call asks for and what it finished.
+/// The output of a call: disk operations to start and requests that completed.
 #[derive(Default, Debug)]
 pub struct Effects {
-    /// Operations for the disk, to be started in any order.
+    /// Disk operations, which may be started in any order.
     pub ops: Vec<(Tag, DiskOp)>,
-    /// Requests that ended.
+    /// Completed requests.
     pub done: Vec<(Ticket, Done)>,
-    /// Units (64 KiB) in which the disk did not give a block, met in passing: worth an inspection.
+    /// Units in which a merge hit an unreadable block, as (chunk, unit). The caller should scrub them.
     pub doubts: Vec<(ChunkId, u32)>,
 }
 
-/// Sizes and fill, by the store's own count.
+/// Capacity and space usage, as accounted by the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
-    /// Blocks of data segments that exist.
+    /// Data blocks in the existing segments.
     pub capacity_blocks: u64,
-    /// Blocks in use: data, reservations, and space waiting for a checkpoint.
+    /// Blocks in use for data or reservations, or waiting for a checkpoint to free them.
     pub allocated_blocks: u64,
-    /// Free blocks.
+    /// Blocks available for allocation.
     pub free_blocks: u64,
-    /// Of the allocated blocks: those that the next checkpoint gives back.
+    /// The part of the allocated blocks that the next checkpoint frees.
     pub quarantined_blocks: u64,
-    /// Blocks that segments may still add; None = as much as the disk has.
+    /// Blocks that further segments may add, or `None` if only the disk size limits growth.
     pub growable_blocks: Option<u64>,
-    /// Bytes of the journal in use or promised.
+    /// Journal bytes that are in use or reserved.
     pub journal_used: u64,
-    /// Bytes of the journal.
+    /// Size of the journal in bytes.
     pub journal_size: u64,
-    /// Blocks that stand in the journal only.
+    /// Blocks whose newest content is only in the journal.
     pub journal_blocks: u64,
 }
 
-/// Files of the folder.
+/// The store's open files.
 pub(crate) struct Files {
     pub superblock: FileId,
     pub journal: FileId,
@@ -98,26 +98,26 @@ pub(crate) struct Files {
     pub segs: Vec<FileId>,
 }
 
-/// A record on its way to the journal.
+/// A record that is queued for the journal.
 pub(crate) struct Rec {
     pub idx: u64,
     pub head: RecordHead,
     pub payload: Vec<Bytes>,
-    /// Journal bytes promised to it.
+    /// Journal bytes reserved for the record.
     pub cost: u64,
 }
-/// A batch that stands, or is being written, in the journal.
+/// A batch that is in the journal or being written to it.
 pub(crate) struct BatchInfo {
     pub pos: u64,
     pub seq: u64,
     pub first: u64,
-    /// Position of each record's payload.
+    /// The journal position of each record's payload.
     pub payloads: Vec<u64>,
-    /// Writes outstanding.
+    /// The number of outstanding writes.
     pub left: u32,
 }
 
-/// What an operation in flight belongs to.
+/// The purpose of an in-flight disk operation.
 pub(crate) enum Pending {
     Journal {
         seq: u64,
@@ -145,11 +145,11 @@ pub(crate) enum Pending {
         map: bool,
     },
     Header,
-    /// Something that never changes, written again.
+    /// The rewrite of a corrupt file header.
     Rewrite,
 }
 
-/// Growth of the data area.
+/// The state of adding a segment to the data area.
 pub(crate) enum Growth {
     Idle,
     Map,
@@ -159,11 +159,11 @@ pub(crate) enum Growth {
         seg: FileId,
         left: u32,
     },
-    /// The disk was full; tried again after the next checkpoint.
+    /// The disk was full. Growth is retried after the next checkpoint.
     Blocked,
 }
 
-/// All copies of one disk. See the crate's description.
+/// All replicas on one disk. See the crate documentation for an overview.
 pub struct ChunkStore {
     pub(crate) options: OpenOptions,
     pub(crate) geo: Geometry,
@@ -171,7 +171,7 @@ pub struct ChunkStore {
     pub(crate) files: Files,
     pub(crate) copies: BTreeMap<ChunkId, Copy>,
     pub(crate) server: ServerState,
-    /// Stored behind `server` by checkpoints, never in the journal.
+    /// Checkpoints store this after `server`. It is never journaled.
     pub(crate) lineage: replica::lineage::Lineage,
     pub(crate) alloc: Alloc,
     pub(crate) leaves: Leaves,
@@ -184,28 +184,29 @@ pub struct ChunkStore {
     pub(crate) ring: Option<SharedLog>,
     pub(crate) space: Space,
     pub(crate) next_seq: u64,
-    /// Where this life's first batch goes.
+    /// The journal position of the first batch written since the store was opened.
     pub(crate) born: u64,
     pub(crate) next_idx: u64,
     pub(crate) batches: VecDeque<BatchInfo>,
     pub(crate) queue: VecDeque<Rec>,
-    /// No batch is formed of them for now.
+    /// While set, queued records are not formed into batches.
     pub(crate) batches_held: bool,
     pub(crate) promised: u64,
     pub(crate) writing: usize,
-    /// Every record up to here has its journal write completed.
+    /// The journal writes of all records up to this number have completed.
     pub(crate) journaled: u64,
-    /// Whole units in flight: writes left per (chunk, record), and the records.
+    /// In-flight writes of redirected units: the number outstanding per (chunk, record), and the set of those records.
     pub(crate) flight: BTreeMap<(ChunkId, u64), u32>,
     pub(crate) flight_idx: BTreeSet<u64>,
 
-    // Durability and answers.
+    // Durability and acknowledgements.
     pub(crate) durable: u64,
-    /// Most that a batch may claim as durable: while a start recovers, records that it cut are not.
+    /// The highest record number that a batch header may report as durable. During recovery, this excludes dropped
+    /// records.
     pub(crate) claim: u64,
     pub(crate) dirty_segs: BTreeSet<usize>,
-    /// Segments that merges wrote to. Only their checkpoint needs them flushed: the journal has the same blocks until then, and
-    /// may be on a much faster device.
+    /// Segments that merges have written to. Only the checkpoint needs them flushed: until then the journal, which may
+    /// be on a much faster device, holds the same blocks.
     pub(crate) merged_segs: BTreeSet<usize>,
     pub(crate) round_left: u32,
     pub(crate) round_target: u64,
@@ -214,7 +215,7 @@ pub struct ChunkStore {
     pub(crate) round_forced: bool,
     pub(crate) durable_wanted: u64,
     pub(crate) hard: BTreeMap<(u64, Ticket), ()>,
-    /// Answers that wait for the checkpoint to get on.
+    /// Acknowledgements that are waiting for checkpoint progress.
     pub(crate) paced: VecDeque<crate::pace::Paced>,
     pub(crate) soft: BTreeMap<(ChunkId, u64), Ticket>,
     pub(crate) lagging: VecDeque<(u64, ChunkId)>,
@@ -233,25 +234,27 @@ pub struct ChunkStore {
     pub(crate) checkpoint_tickets: Vec<Ticket>,
     pub(crate) stopping: Option<Ticket>,
     pub(crate) stopped: bool,
-    /// Freed since the last capture, and freed before it: (location, blocks).
+    /// Extents freed since the last capture (`quarantine`) and before it (`committing`), as (location, blocks).
     pub(crate) quarantine: Vec<(u32, u32)>,
     pub(crate) committing: Vec<(u32, u32)>,
     pub(crate) quarantined: u64,
-    /// A write of a whole unit found no room for it in one piece and went through the journal.
+    /// A whole-unit write found no contiguous extent and went through the journal instead.
     pub(crate) starved: bool,
-    /// A write was refused and promised a new segment. Much may be free all the same, in pieces too short for it.
+    /// A write was rejected with the prospect of a new segment. There may still be much free space, but in extents that
+    /// are too short.
     pub(crate) growth_owed: bool,
     pub(crate) withheld: bool,
     /// See [`Self::set_disk_exhausted`].
     pub(crate) disk_exhausted: bool,
-    /// Committed, but reads that started before gather n may still look: (n, runs, journal tail).
+    /// Space freed by a committed checkpoint, which gathers numbered below n may still read: (n, extents, new journal
+    /// tail).
     pub(crate) limbo: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
     pub(crate) growth: Growth,
-    /// The map file of a segment for which the disk had no room any more: there for the next attempt.
+    /// The map file of a segment that could not be created because the disk was full. The next attempt reuses it.
     pub(crate) spare_map: Option<FileId>,
-    /// Units whose place is not to be trusted: their next merge moves them.
+    /// Units whose location is no longer trusted. Their next merge moves them.
     pub(crate) moved_away: BTreeSet<(ChunkId, u32)>,
-    /// Units whose merge met a block that could not be read.
+    /// Units whose merge hit an unreadable block.
     pub(crate) unread: BTreeSet<(ChunkId, u32)>,
     pub(crate) scrub: ScrubMark,
 
@@ -261,28 +264,29 @@ pub struct ChunkStore {
 }
 
 impl ChunkStore {
-    /// State of the copy of `chunk`. What is in the trash is no copy.
+    /// Returns the state of the replica of `chunk`, unless it is in the trash.
     pub fn copy(&self, chunk: ChunkId) -> Option<&CopyState> {
         self.copies.get(&chunk).map(|c| &c.state).filter(|s| s.copy != TRASHED)
     }
-    /// All copies in order of their chunks.
+    /// Returns the states of all replicas outside the trash, in chunk order.
     pub fn copies(&self) -> impl Iterator<Item = &CopyState> {
         self.copies_behind(ChunkId::NONE)
     }
-    /// What is in the trash, in order of the chunks. It is read and removed as copies are.
+    /// Returns the states of the replicas in the trash, in chunk order. They can be read and removed like any other
+    /// replica.
     pub fn trash(&self) -> impl Iterator<Item = &CopyState> {
         self.copies.values().map(|c| &c.state).filter(|s| s.copy == TRASHED)
     }
-    /// States of the copies of chunks behind this one, in order.
+    /// Like [`Self::replicas`], but only for chunk ids greater than `chunk`.
     pub fn copies_behind(&self, chunk: ChunkId) -> impl Iterator<Item = &CopyState> {
-        let behind = (std::ops::Bound::Excluded(chunk), std::ops::Bound::Unbounded);
-        self.copies.range(behind).map(|(_, c)| &c.state).filter(|s| s.copy != TRASHED)
+        let after = (std::ops::Bound::Excluded(chunk), std::ops::Bound::Unbounded);
+        self.copies.range(after).map(|(_, c)| &c.state).filter(|s| s.copy != TRASHED)
     }
-    /// State of the server.
+    /// Returns the server-wide state.
     pub fn server(&self) -> &ServerState {
         &self.server
     }
-    /// Fill and sizes.
+    /// Returns the capacity and space usage.
     pub fn usage(&self) -> Usage {
         let segs = self.files.segs.len() as u64;
         let capacity = segs * u64::from(self.geo.data_blocks());
@@ -299,34 +303,35 @@ impl ChunkStore {
             journal_blocks: self.over.blocks(),
         }
     }
-    /// The journal is three quarters full: hold writes back, else they will be refused with [`StoreError::Busy`].
+    /// Returns true if the journal is more than three quarters full. The caller should hold writes back, or they will
+    /// soon be rejected with [`StoreError::Busy`].
     pub fn busy(&self) -> bool {
         (self.space.used() + self.promised) * 4 > self.space.size * 3
     }
-    /// Why the store takes no more requests, if so.
+    /// Returns the reason if the store has failed.
     pub fn failed(&self) -> Option<&str> {
         self.failed.as_deref()
     }
-    /// The operation that has been in flight longest.
+    /// Returns the operation that has been in flight longest.
     pub fn oldest_in_flight(&self) -> Option<Tag> {
         self.pending.keys().next().map(|t| Tag(*t))
     }
-    /// Less than a segment is free or about to be: the data area has to grow soon.
+    /// Returns true if less than one segment is free or about to be freed, so the data area must grow soon.
     pub fn cramped(&self) -> bool {
         self.alloc.free() + self.quarantined < u64::from(self.geo.data_blocks())
     }
-    /// So many bytes are free on its disk: a data area that could not grow tries again if that is enough.
+    /// Reports that the disk has `bytes` free. If that is enough for a segment, blocked growth is retried.
     pub fn disk_has(&mut self, bytes: u64) {
         let next = self.geo.segment_bytes() + self.geo.map_bytes(self.files.segs.len() as u32);
         if matches!(self.growth, Growth::Blocked) && bytes >= next {
             self.growth = Growth::Idle;
         }
     }
-    /// For the simulator, whose files are too small to fill anything: no block is free, or they are again.
+    /// Makes the store behave as if no block were free. For the simulator, whose files are too small to fill a store.
     pub fn withhold_space(&mut self, withheld: bool) {
         self.withheld = withheld;
     }
-    /// Operations in flight.
+    /// Returns the number of disk operations in flight.
     pub fn in_flight(&self) -> usize {
         self.pending.len()
     }
@@ -341,8 +346,8 @@ impl ChunkStore {
         Ok(())
     }
 
-    /// Takes over what a request says about its copy's view, `stable` and `flushed`. Kept in memory, stored with the copy's
-    /// next checkpoint; losing it is safe because all of them only lag, and together.
+    /// Updates a replica's view information, `stable` and `flushed` from a request. The update is not journaled, only
+    /// stored by the next checkpoint. Losing it is safe, because these values may lag as long as they lag together.
     pub fn learn(&mut self, req: &CopyReq) {
         let Some(c) = self.copies.get_mut(&req.chunk) else { return };
         let s = &mut c.state;
@@ -361,7 +366,7 @@ impl ChunkStore {
         fx.ops.push((Tag(tag), op));
     }
 
-    /// The operation `tag` has ended. Tags that this store did not give out are ignored.
+    /// Handles the completion of the disk operation `tag`. Unknown tags are ignored.
     pub fn complete(&mut self, tag: Tag, done: DiskDone, fx: &mut Effects) {
         let Some(p) = self.pending.remove(&tag.0) else { return };
         match (p, done) {
@@ -378,7 +383,7 @@ impl ChunkStore {
             },
             (_, DiskDone::Failed(e)) => self.fail(format!("{e}"), fx),
             (_, DiskDone::Data(_) | DiskDone::Created(_)) | (Pending::Read { .. } | Pending::Create { .. }, _) => {
-                self.fail("the disk answered another question than asked".into(), fx)
+                self.fail("the disk returned a result of the wrong type for the operation".into(), fx)
             }
             (Pending::Journal { seq }, DiskDone::Ok) => self.journal_written(seq, fx),
             (Pending::Data { chunk, idx, seg, units }, DiskDone::Ok) => self.data_written(chunk, idx, seg, units, fx),
@@ -393,13 +398,13 @@ impl ChunkStore {
         self.pump(fx);
     }
 
-    /// Background work: checkpoint when the journal is more than half full, growth of the data area. Called when the
-    /// caller has time; completions drive the rest.
+    /// Runs background work: starts a checkpoint if the journal is more than half full, and grows the data area. Call
+    /// it when there is spare time; completions drive the work from there.
     pub fn idle(&mut self, fx: &mut Effects) {
         self.pump(fx);
     }
 
-    /// Everything that can move, moves.
+    /// Advances all pending work as far as possible.
     pub(crate) fn pump(&mut self, fx: &mut Effects) {
         if self.failed.is_some() {
             return;
@@ -416,7 +421,7 @@ impl ChunkStore {
         self.grow(fx);
     }
 
-    /// Final: nothing is answered with success any more.
+    /// Fails the store permanently, along with its waiting requests.
     pub(crate) fn fail(&mut self, reason: String, fx: &mut Effects) {
         if self.failed.is_some() {
             return;
@@ -432,8 +437,8 @@ impl ChunkStore {
         fx.done.extend(tickets.into_iter().map(|t| (t, failed.clone())));
     }
 
-    /// Space that was given up comes back with a checkpoint. Once it is more than what is left, it is time for one: the data
-    /// area would grow with every overwrite otherwise.
+    /// Requests a checkpoint once more space is quarantined than is free. Only a checkpoint frees that space, so
+    /// without this the data area would grow with every overwrite.
     fn reclaim(&mut self) {
         let worth = u64::from(self.geo.segment_blocks) / 4;
         if self.quarantined >= self.alloc.free().max(worth) && self.checkpoint.idle() {
@@ -443,8 +448,8 @@ impl ChunkStore {
 
     fn grow(&mut self, fx: &mut Effects) {
         let n = self.files.segs.len() as u32;
-        // What comes back soon counts, unless writes had to do without it: then there is more given up between two
-        // checkpoints than there is room for.
+        // Count quarantined space as available, unless writes have already run short. In that case, more is freed
+        // between two checkpoints than the data area has to spare.
         let coming = if self.starved { 0 } else { self.quarantined };
         let low = self.growth_owed || self.alloc.free() + coming < u64::from(self.geo.segment_blocks) / 2;
         if matches!(self.growth, Growth::Idle) && low && n < self.segment_limit() && !self.stopped {
@@ -483,19 +488,19 @@ impl ChunkStore {
             }
         }
     }
-    /// Takes a segment and its map file into use.
+    /// Adds a new segment and its map file to the store.
     pub(crate) fn adopt(&mut self, map: FileId, seg: FileId) {
         let n = self.files.segs.len() as u32;
         self.files.maps.push(map);
         self.files.segs.push(seg);
         self.leaves.grow(n * self.geo.leaves()..(n + 1) * self.geo.leaves());
         self.alloc.give(n * self.geo.segment_blocks + 1, self.geo.data_blocks());
-        // So that the headers are flushed with the next round and checkpoint.
+        // Have the next flush round and checkpoint flush the headers.
         self.dirty_segs.insert(n as usize);
         self.checkpoint.dirty_maps.insert(n as usize);
     }
 
-    /// Puts space aside until no committed leaf names it.
+    /// Quarantines an extent until no committed leaf refers to it.
     pub(crate) fn put_aside(&mut self, loc: u32, len: u32) {
         if !self.options.rules.named_space_kept {
             self.cache.forget(loc, len);
@@ -505,11 +510,11 @@ impl ChunkStore {
         self.quarantined += u64::from(len);
         self.cache.forget(loc, len);
     }
-    /// Gives back what no read in flight can still look at.
+    /// Frees the extents and journal space that no in-flight read can access any more.
     pub(crate) fn settle_limbo(&mut self) {
         let oldest = self.gathers.keys().next().copied().unwrap_or(self.next_gather);
         while self.limbo.front().is_some_and(|l| l.0 <= oldest) {
-            let (_, runs, tail) = self.limbo.pop_front().expect("front was looked at");
+            let (_, runs, tail) = self.limbo.pop_front().expect("the loop condition checked the front entry");
             for (loc, len) in runs {
                 self.quarantined -= u64::from(len);
                 self.alloc.give(loc, len);
@@ -520,7 +525,7 @@ impl ChunkStore {
             }
         }
     }
-    /// Position in the ring of inline block `nth` of record `idx`, once it is in a batch.
+    /// Returns the journal position of inline block `nth` of record `idx`, or `None` if the record is not in a batch.
     pub(crate) fn journal_pos(&self, idx: u64, nth: u32) -> Option<u64> {
         let i = self.batches.partition_point(|b| b.first <= idx).checked_sub(1)?;
         let b = &self.batches[i];

@@ -1,5 +1,5 @@
-//! Looking at the structures on the disk while the store runs: superblocks, file headers, the bitmap, live leaves, heads of
-//! journal batches that a start would need. Memory has all of them; what differs is written again by a checkpoint.
+//! Online scrubbing of on-disk metadata: superblocks, file headers, the bitmap, live leaves and the heads of the
+//! journal batches that recovery would need. All of it is also in memory, from where corrupt structures are rewritten.
 
 use crate::checkpoint::encode_state;
 use crate::error::StoreError;
@@ -13,29 +13,29 @@ use host::disk::{DiskOp, FileId};
 use journal::BatchHeader;
 use types::BLOCK;
 
-/// Leaves, batches or headers looked at in one go.
+/// Maximum number of leaves, batches or headers checked by one request.
 const AT_ONCE: usize = 32;
 
-/// What is looked at next.
+/// The position of a metadata scrub: the structures to check next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Structure {
-    /// Superblocks and bitmap.
+    /// Both superblock slots and the bitmap.
     Super,
-    /// File headers from this number on.
+    /// File headers, starting at this index.
     Headers(u32),
-    /// Live leaves from this number on.
+    /// Live leaves, starting at this number.
     Leaves(u32),
-    /// Heads of journal batches from this sequence on.
+    /// Heads of journal batches, starting at this sequence number.
     Batches(u64),
 }
 
-/// A check of structures whose reads are under way.
+/// A metadata check whose reads are in flight.
 pub(crate) struct StructureCheck {
     ticket: Ticket,
     what: Structure,
-    /// Superblock generation when it began: a checkpoint since then makes it worthless.
+    /// The superblock generation at the start of the check. A later checkpoint invalidates the result.
     generation: u64,
-    /// What each read is: numbers of leaves, headers, sequences of batches (one per read).
+    /// For each read, the leaf number, header index or batch sequence number.
     numbers: Vec<u64>,
 }
 impl StructureCheck {
@@ -45,9 +45,10 @@ impl StructureCheck {
 }
 
 impl ChunkStore {
-    /// Compares structures on the disk with memory, beginning with `what`. Done: [`Done::Structures`]. What was found wrong
-    /// is written again at once, where nothing but headers are concerned, or by a checkpoint that this starts. Errors:
-    /// Stopped, Failed.
+    /// Compares on-disk metadata with memory, starting at `what`. Completes with [`Done::MetadataScrubbed`]. A corrupt
+    /// file header is rewritten immediately; for anything else, a checkpoint is started to rewrite it.
+    ///
+    /// Errors: `Stopped`, `Failed`.
     pub fn check_structures(&mut self, ticket: Ticket, what: Structure, fx: &mut Effects) -> Result<(), StoreError> {
         self.usable()?;
         let (numbers, sources) = self.structure_sources(what);
@@ -102,14 +103,14 @@ impl ChunkStore {
             }
         }
     }
-    /// Every file that has a header: what it is, and its number.
+    /// Returns every file that has a header, with its kind and number.
     fn headers(&self) -> impl Iterator<Item = (FileId, FileKind, u32)> {
         let maps = self.files.maps.iter().enumerate().map(|(n, f)| (*f, FileKind::Map, n as u32));
         let segs = self.files.segs.iter().enumerate().map(|(n, f)| (*f, FileKind::Segment, n as u32));
         [(self.files.journal, FileKind::Journal, 0)].into_iter().chain(maps).chain(segs)
     }
 
-    /// The reads of a check have ended.
+    /// Verifies the structures of a check once all its reads have finished.
     pub(crate) fn structures_read(&mut self, c: StructureCheck, pieces: Vec<Option<Bytes>>, fx: &mut Effects) {
         if !self.checkpoint.idle() || self.superblock.generation != c.generation {
             fx.done.push((c.ticket, again(c.what)));
@@ -119,12 +120,12 @@ impl ChunkStore {
             Structure::Super => (self.super_read(&pieces), Some(Structure::Headers(0))),
             Structure::Headers(_) => (self.headers_read(&c.numbers, &pieces, fx), {
                 let full = c.numbers.len() == AT_ONCE;
-                let behind = c.numbers.last().filter(|_| full).map(|n| Structure::Headers(*n as u32 + 1));
-                Some(behind.unwrap_or(Structure::Leaves(0)))
+                let after = c.numbers.last().filter(|_| full).map(|n| Structure::Headers(*n as u32 + 1));
+                Some(after.unwrap_or(Structure::Leaves(0)))
             }),
             Structure::Leaves(_) => (self.leaves_read(&c.numbers, &pieces), {
-                let behind = c.numbers.last().map(|n| Structure::Leaves(*n as u32 + 1));
-                Some(behind.unwrap_or(Structure::Batches(0)))
+                let after = c.numbers.last().map(|n| Structure::Leaves(*n as u32 + 1));
+                Some(after.unwrap_or(Structure::Batches(0)))
             }),
             Structure::Batches(_) => {
                 let next = c.numbers.last().map(|n| Structure::Batches(*n + 1));
@@ -140,12 +141,12 @@ impl ChunkStore {
         for slot in 0..2u64 {
             let newest = self.superblock.generation % 2 == slot;
             let found = pieces.get(slot as usize).and_then(|p| p.as_ref()).map(|b| Superblock::decode(b));
-            let right = match found {
+            let valid = match found {
                 Some(Ok(s)) if newest => s == self.superblock,
                 Some(Ok(s)) => s.generation < self.superblock.generation && s.cluster == self.superblock.cluster,
                 _ => false,
             };
-            if !right {
+            if !valid {
                 bad.push(format!("superblock slot {slot}"));
             }
         }
@@ -153,7 +154,7 @@ impl ChunkStore {
         if bitmap.is_none_or(|b| checksum::crc32c(b) != self.superblock.bitmap_crc) {
             bad.push("bitmap of live leaves".into());
         }
-        // Slots are written in turn, so two checkpoints write both.
+        // The slots are written alternately, so it takes two checkpoints to rewrite both.
         self.checkpoint_wanted |= !bad.is_empty();
         bad
     }
@@ -170,7 +171,7 @@ impl ChunkStore {
             };
             if piece.as_ref().is_none_or(|p| **p != want[..]) {
                 bad.push(format!("header of {kind:?} {number}"));
-                // It never changes while the store runs, so writing it again can do no harm.
+                // The header never changes while the store is open, so rewriting it in place is safe.
                 let data = vec![host::buffer::AlignedBuf::from_slice(&want).freeze()];
                 self.submit(crate::store::Pending::Rewrite, DiskOp::Write { file, offset: 0, data }, fx);
             }
@@ -184,12 +185,12 @@ impl ChunkStore {
             let n = *n as u32;
             let found = piece.as_ref().and_then(|p| leaf::decode(n, p).ok());
             let keys = self.leaves.keys_of(n);
-            let right = found.is_some_and(|(generation, items)| {
+            let valid = found.is_some_and(|(generation, items)| {
                 generation <= self.superblock.generation
                     && items.iter().map(|(k, v)| (*k, v.len() as u16)).eq(keys.iter().copied())
                     && items.iter().all(|(k, v)| self.leaf_item_right(*k, v))
             });
-            if !right {
+            if !valid {
                 bad.push(format!("map leaf {n}"));
                 self.dirty_parts.extend(keys.iter().map(|k| k.0));
                 self.checkpoint_wanted = true;
@@ -197,7 +198,7 @@ impl ChunkStore {
         }
         bad
     }
-    /// Does the item say what memory says? What has changed since the last checkpoint is not compared.
+    /// Returns true if the item matches memory. Items that changed since the last checkpoint are not compared.
     fn leaf_item_right(&self, key: Key, bytes: &[u8]) -> bool {
         let (chunk, part) = key;
         let changed = self.dirty_states.contains(&chunk)
@@ -224,8 +225,8 @@ impl ChunkStore {
                 v.extend_from_slice(p.as_ref()?);
                 Some(v)
             });
-            let right = head.and_then(|h| BatchHeader::decode(&h).ok()).is_some_and(|(h, _)| h.seq == seq);
-            if !right {
+            let valid = head.and_then(|h| BatchHeader::decode(&h).ok()).is_some_and(|(h, _)| h.seq == seq);
+            if !valid {
                 bad.push(format!("journal batch {seq}"));
                 self.checkpoint_wanted = true;
             }

@@ -1,4 +1,4 @@
-//! The superblock: two slots of 4 KiB, written in turn; the valid one of the higher generation counts.
+//! The superblock: two 4 KiB slots that are written alternately. The valid slot with the higher generation is current.
 
 use crate::config::Geometry;
 use journal::{NUMBERS_END, Start};
@@ -6,15 +6,15 @@ use types::{BootVerifier, ChunkId, ClusterId, CsId};
 use zerocopy::little_endian::{U16, U32, U64, U128};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Bytes of a slot.
+/// Size of a slot in bytes.
 pub(crate) const SLOT: usize = 4096;
 const MAGIC: u32 = 0x5553_5350; // "PSSU"
 const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
-/// Format this program writes.
+/// The format version that this build writes.
 pub(crate) const FORMAT: u16 = 1;
-/// Feature: the journal is not the one that the store was made with.
+/// Feature bit: the journal created at format time has been replaced.
 const LATER_JOURNAL: u64 = 1;
-/// Incompatible features this program knows.
+/// The incompatible feature bits that this build supports.
 pub(crate) const KNOWN_INCOMPAT: u64 = LATER_JOURNAL;
 const KNOWN_RO: u64 = 0;
 
@@ -57,18 +57,18 @@ struct Raw {
     journal_life: U32,
 }
 
-/// How far the inspection of this disk has come.
+/// The progress of the scrubber on this disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ScrubMark {
-    /// Everything before this chunk has been looked at in this pass.
+    /// All chunks before this one have been scrubbed in the current pass.
     pub chunk: ChunkId,
-    /// And of that chunk the units before this one.
+    /// Within `chunk`, all units before this one have been scrubbed.
     pub unit: u32,
-    /// Passes completed since the folder was made.
+    /// Passes completed since the store was formatted.
     pub passes: u64,
-    /// The last pass that was asked for and is complete.
+    /// The request number of the last manual scrub that completed.
     pub run: u64,
-    /// The pass under way was asked for by this number; 0 = it is a usual one.
+    /// The request number of the current pass, or 0 for a background pass.
     pub asked: u64,
 }
 
@@ -78,11 +78,12 @@ pub(crate) struct Superblock {
     pub cluster: ClusterId,
     pub cs: CsId,
     pub generation: u64,
-    /// Effects of records up to here stand in the leaves, except blocks whose data is in the journal from `replay` on.
+    /// The leaves reflect all records up to this number, except for blocks whose data is in the journal from `replay`
+    /// on.
     pub covered: u64,
     pub replay: Start,
     pub boot: BootVerifier,
-    /// Id of the shared ring in use; 0 = none.
+    /// The id of the shared ring in use, or 0 if there is none.
     pub ring: u64,
     pub clean: bool,
     pub life: u32,
@@ -92,18 +93,18 @@ pub(crate) struct Superblock {
     pub bitmap_crc: u32,
     pub geometry: Geometry,
     pub scrub: ScrubMark,
-    /// Which file is the journal; 0 = the one made with the store.
+    /// The number of the journal file; 0 is the one created at format time.
     pub journal_number: u32,
-    /// Its header names this life or a later one.
+    /// The journal's header must contain at least this open count.
     pub journal_life: u32,
 }
 
-/// Why a slot does not count.
+/// The reason why a slot cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BadSuper {
-    /// Magic, checksum or a field.
+    /// The magic number, the checksum or a field is invalid.
     Damaged,
-    /// Feature bits unknown to this program.
+    /// The slot has these unsupported feature bits, or an unsupported format version.
     Incompatible(u64),
 }
 
@@ -225,7 +226,7 @@ impl Superblock {
     }
 }
 
-/// Kinds of files besides `super`.
+/// The kinds of files other than `super`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FileKind {
     Journal = 1,
@@ -233,7 +234,7 @@ pub(crate) enum FileKind {
     Segment = 3,
 }
 
-/// First block of every other file: says what it is and whose.
+/// Returns the first block of any file other than `super`, which identifies the file and its owner.
 pub(crate) fn file_header(kind: FileKind, number: u32, cluster: ClusterId, cs: CsId) -> Vec<u8> {
     let mut b = vec![0; SLOT];
     b[0..4].copy_from_slice(&FILE_MAGIC.to_le_bytes());
@@ -241,7 +242,7 @@ pub(crate) fn file_header(kind: FileKind, number: u32, cluster: ClusterId, cs: C
     b[10] = kind as u8;
     b[12..16].copy_from_slice(&number.to_le_bytes());
     b[16..20].copy_from_slice(&cs.0.to_le_bytes());
-    // 24..48: compat, ro-compat, incompat bits, all zero.
+    // Bytes 24..48 hold the compat, ro-compat and incompat feature bits, which are all zero.
     b[48..64].copy_from_slice(&cluster.0.to_le_bytes());
     let crc = checksum::crc32c(&b);
     b[4..8].copy_from_slice(&crc.to_le_bytes());

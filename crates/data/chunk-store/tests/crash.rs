@@ -1,7 +1,7 @@
-//! Crash images of all workloads: a thousand by default, `CRASH_IMAGES` and `CRASH_SEED` say otherwise.
+//! Checks crash images of all workloads. `CRASH_IMAGES` (default 1000) and `CRASH_SEED` control the run.
 
 #[test]
-fn every_image_recovers_to_what_was_promised() {
+fn every_image_recovers_acknowledged_writes() {
     let var = |n: &str, d: u64| std::env::var(n).ok().and_then(|v| v.parse().ok()).unwrap_or(d);
     let images = var("CRASH_IMAGES", 1000);
     let r = chunk_store::crash::explore(var("CRASH_SEED", 1), images);
@@ -10,9 +10,9 @@ fn every_image_recovers_to_what_was_promised() {
     assert!(r.images >= images && r.kills > images / 3 && r.replayed > images && r.checkpoints > 100, "{r:?}");
 }
 
-/// A history that failed once: zeros over a block that a merge under way was about to let go of.
+/// Regression test: a block is zeroed while an in-progress merge is about to deallocate it.
 #[test]
-fn what_failed_once_holds() {
+fn zeroing_during_a_merge_recovers() {
     let r = chunk_store::crash::explore_one("patch-merge", 1_002_761, 40);
     assert!(r.failures.is_empty(), "{}", r.failures.join("\n"));
 }

@@ -1,4 +1,4 @@
-//! Damage and failure: flipped bits, lost files, full disks, failing writes; each with its verdict and its words.
+//! Tests the results and messages for bit flips, missing files, full disks and failed writes.
 
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket};
 use chunk_store::{format, open};
@@ -76,7 +76,7 @@ fn read(s: &mut ChunkStore, d: &MemoryDisk, chunk: u64, first: u32, blocks: u32)
     s.read(Ticket(6), ChunkId(chunk), first * 4096, blocks * 4096, true, &mut fx).unwrap();
     drain(s, d, &mut fx).remove(0).1
 }
-/// Offset of the first block of file `name` that satisfies `f`.
+/// Returns the offset of the last block of file `name` that satisfies `f`.
 fn find(d: &MemoryDisk, name: &str, f: impl Fn(&[u8]) -> bool) -> u64 {
     let mut d = d.clone();
     let id = d.open(name).unwrap();
@@ -86,7 +86,7 @@ fn find(d: &MemoryDisk, name: &str, f: impl Fn(&[u8]) -> bool) -> u64 {
 }
 
 #[test]
-fn format_refuses_what_is_not_empty() {
+fn format_rejects_a_non_empty_directory() {
     let d = new_disk(1);
     let c = StoreConfig {
         cluster: CLUSTER,
@@ -130,7 +130,7 @@ fn superblocks() {
 }
 
 #[test]
-fn a_lost_newest_superblock_is_noticed_when_the_journal_went_on() {
+fn losing_the_newest_superblock_is_detected_from_later_batches() {
     let d = new_disk(1);
     let (mut s, _) = start(&d, None, 1).unwrap();
     write(&mut s, &d, 1, 0, 1, 7).unwrap();
@@ -149,42 +149,42 @@ fn a_lost_newest_superblock_is_noticed_when_the_journal_went_on() {
 }
 
 #[test]
-fn journal_damage_below_what_was_durable_is_never_a_silent_cut() {
+fn corruption_of_durable_records_is_never_silently_truncated() {
     let d = new_disk(2);
     let (mut s, _) = start(&d, None, 1).unwrap();
     for i in 0..6 {
         write(&mut s, &d, 1 + i % 2, i as u32, 1, 10 + i as u8).unwrap();
     }
     drop(s);
-    // Payload of chunk 1's second write.
+    // Corrupt the payload of chunk 1's second write.
     let payload = d.fork();
     payload.flip("journal", find(&d, "journal", |b| b.iter().all(|x| *x == 12)) + 5, 0x80);
     let (s, r) = start(&payload, None, 1).unwrap();
     assert_eq!(r.damaged, [ChunkId(1)]);
     let (a, b) = (s.copy(ChunkId(1)).unwrap(), s.copy(ChunkId(2)).unwrap());
     assert!(a.unclean && a.last == Seq(1) && !b.unclean && b.last == Seq(3), "{r:?}");
-    // The verdict stands.
+    // The replica stays unclean after another restart.
     drop(s);
     let (s, r) = start(&payload, None, 1).unwrap();
     assert!(s.copy(ChunkId(1)).unwrap().unclean && r.replayed == 0, "{r:?}");
-    // A batch header in the middle: what follows proves that it was durable.
+    // Corrupt a batch header in the middle. The later batches prove that it was durable.
     let head = d.fork();
     head.flip("journal", find(&d, "journal", |b| b.iter().all(|x| *x == 12)) - 4096 + 20, 1);
     let (s, r) = start(&head, None, 1).unwrap();
     assert!(r.copies_lost && s.copies().all(|c| c.unclean) && r.events[0].contains("were durable"), "{r:?}");
 }
 
-/// The process was killed and the host lives: everything whose writes had ended is there, so what is not was damaged. Even
-/// the last batch, of which nothing later tells that it was there.
+/// After a process kill without a reboot, every completed write must be readable, so anything invalid is corruption.
+/// This holds even for the last batch, which no later batch vouches for.
 #[test]
-fn after_a_kill_a_damaged_end_of_the_journal_is_damage() {
+fn after_a_kill_an_invalid_journal_tail_is_corruption() {
     let d = new_disk(4);
     let ring = MemoryRing::new(256 << 10);
     let (mut s, _) = start(&d, Some(&ring), 1).unwrap();
     write(&mut s, &d, 1, 0, 1, 1).unwrap();
     checkpoint(&mut s, &d);
     let mut fx = Effects::default();
-    // Answered and not flushed: one block, and a whole unit that goes to its place at once.
+    // Acknowledged but unflushed writes: one block, and a whole unit that is redirected to the data area.
     for (first, blocks) in [(1, 1), (16, 16)] {
         let (crcs, payload) = block(first as u8 + 1, blocks);
         let h = WriteHeader {
@@ -201,7 +201,7 @@ fn after_a_kill_a_damaged_end_of_the_journal_is_damage() {
     drop(s);
     let (whole, r) = start(&d.fork(), Some(&ring.fork()), 1).unwrap();
     assert!(r.unclean == 0 && whole.copy(ChunkId(1)).unwrap().last == Seq(3), "{r:?}");
-    // A start would read what stands there now, flushed or not.
+    // Persist all unflushed writes, since recovery after a kill would see them too.
     let settled = d.fork();
     settled.power_cut(|| true);
     let journal = |b: &dyn Fn(&[u8]) -> bool| find(&settled, "journal", b);
@@ -213,14 +213,14 @@ fn after_a_kill_a_damaged_end_of_the_journal_is_damage() {
         ("seg-00000", find(&settled, "seg-00000", |b| b[0] == 17) + 700),
     ];
     for (name, at) in places {
-        let copy = settled.fork();
-        copy.flip(name, at, 8);
-        let (s, r) = start(&copy, Some(&ring.fork()), 1).unwrap();
+        let image = settled.fork();
+        image.flip(name, at, 8);
+        let (s, r) = start(&image, Some(&ring.fork()), 1).unwrap();
         let c = s.copy(ChunkId(1)).unwrap();
         assert!(c.unclean && c.damaged && !r.events.is_empty(), "{name} {at}: {r:?}");
-        // And again, whatever that start wrote.
+        // The replica stays unclean after another restart, whatever the first recovery wrote.
         drop(s);
-        let (s, _) = start(&copy, Some(&ring.fork()), 1).unwrap();
+        let (s, _) = start(&image, Some(&ring.fork()), 1).unwrap();
         assert!(s.copy(ChunkId(1)).unwrap().unclean, "{name} {at}");
     }
 }
@@ -240,7 +240,7 @@ fn leaves_bitmap_and_data() {
     assert!(s.copies().all(|c| c.unclean));
     drop(s);
     let (_, r) = start(&torn, None, 1).unwrap();
-    assert!(r.events.is_empty(), "the damaged leaf was let go of: {r:?}");
+    assert!(r.events.is_empty(), "the corrupt leaf was freed: {r:?}");
     let rot = d.fork();
     rot.flip("seg-00000", find(&d, "seg-00000", |b| b.iter().all(|x| *x == 6)) + 77, 2);
     let (mut s, r) = start(&rot, None, 1).unwrap();
@@ -258,14 +258,14 @@ fn leaves_bitmap_and_data() {
 }
 
 #[test]
-fn memory_that_is_gone() {
+fn loss_of_memory_marks_replicas_unclean() {
     let d = new_disk(1);
     let ring = MemoryRing::new(64 << 10);
     let (mut s, r) = start(&d, Some(&ring), 1).unwrap();
     assert!(!r.memory_lost);
     write(&mut s, &d, 1, 0, 1, 7).unwrap();
     drop(s);
-    // Same host, same ring: nothing is lost.
+    // With the same boot and the same ring, nothing is lost.
     let (s, r) = start(&d, Some(&ring), 1).unwrap();
     assert!(!r.memory_lost && r.unclean == 0);
     drop(s);
@@ -275,15 +275,15 @@ fn memory_that_is_gone() {
         assert!(r.memory_lost && r.unclean == 1, "{what}: {r:?}");
     }
     let (_, r) = start(&d.fork(), Some(&MemoryRing::new(64 << 10)), 1).unwrap();
-    assert!(r.memory_lost, "a ring with another id is another ring");
+    assert!(r.memory_lost, "a ring with a different id counts as lost");
     let (mut s, _) = start(&d, Some(&ring), 1).unwrap();
     stop(&mut s, &d);
     let (_, r) = start(&d, None, 5).unwrap();
-    assert!(!r.memory_lost && r.unclean == 0, "after a stop nothing can be lost: {r:?}");
+    assert!(!r.memory_lost && r.unclean == 0, "nothing can be lost after a clean shutdown: {r:?}");
 }
 
 #[test]
-fn a_full_store_refuses_before_it_applies_and_recovers_with_space() {
+fn a_full_store_rejects_writes_unapplied_and_recovers_once_space_is_freed() {
     let d = new_disk(1);
     let (mut s, _) = start(&d, None, 1).unwrap();
     let mut n = 0;
@@ -309,8 +309,8 @@ fn a_full_store_refuses_before_it_applies_and_recovers_with_space() {
     assert_eq!(s.allocated(ChunkId(2)), [(0, 65536)]);
 }
 
-/// Each overwrite of a unit takes new space and gives the old one up. That comes back with a checkpoint in time, so a store does
-/// not grow by being written to in the same places.
+/// Each overwrite of a unit allocates new space and frees the old extent. Checkpoints reclaim that space in time, so
+/// repeated overwrites do not grow the store.
 #[test]
 fn overwrites_do_not_grow_the_store() {
     let d = new_disk(64);
@@ -319,7 +319,7 @@ fn overwrites_do_not_grow_the_store() {
         write(&mut s, &d, 1, n % 2 * 16, 16, n as u8).unwrap();
     }
     let capacity = s.usage().capacity_blocks * 4096;
-    assert!(capacity <= 3 * (256 << 10), "128 KiB, written 500 times, have {capacity} bytes of segments");
+    assert!(capacity <= 3 * (256 << 10), "overwriting 128 KiB 500 times grew the segments to {capacity} bytes");
     assert!(matches!(read(&mut s, &d, 1, 16, 1), Done::Read { data, .. } if data[0] == 999u32 as u8));
 }
 
@@ -327,16 +327,16 @@ fn overwrites_do_not_grow_the_store() {
 fn a_disk_that_fills_while_the_store_grows() {
     let d = new_disk(3);
     let used: u64 = d.clone().list().unwrap().iter().map(|f| f.1).sum();
-    // Room for the map file of another segment, not for the segment.
+    // Leave space for another map file, but not for its segment.
     d.set_capacity(Some(used + (200 << 10)));
     let (mut s, _) = start(&d, None, 1).unwrap();
     let mut n = 0;
     while write(&mut s, &d, 1, n * 16, 16, n as u8).is_ok() {
         n += 1;
     }
-    assert!(d.clone().list().unwrap().iter().any(|f| f.0 == "map-00001"), "the map file was made");
+    assert!(d.clone().list().unwrap().iter().any(|f| f.0 == "map-00001"), "the map file was created");
     for _ in 0..3 {
-        checkpoint(&mut s, &d); // each tries to grow again
+        checkpoint(&mut s, &d); // Each checkpoint retries the growth.
         assert!(matches!(write(&mut s, &d, 1, n * 16, 16, 1), Err(StoreError::NoSpace { .. })));
     }
     d.set_capacity(None);
@@ -358,15 +358,15 @@ fn a_failed_flush_is_final() {
     let mut flushes = 0;
     while !fx.ops.is_empty() {
         for (tag, op) in std::mem::take(&mut fx.ops) {
-            let bad = DiskError { kind: DiskErrorKind::Io, detail: "flush `journal`: no such luck".into() };
+            let bad = DiskError { kind: DiskErrorKind::Io, detail: "flush `journal`: injected failure".into() };
             let flush = matches!(op, DiskOp::Flush { .. });
             flushes += u32::from(flush);
             let done = if flush { DiskDone::Failed(bad) } else { d.run(op) };
             s.complete(tag, done, &mut fx);
         }
     }
-    assert_eq!(flushes, 1, "a flush is never tried again");
-    assert!(matches!(&fx.done[..], [(Ticket(20), Done::Failed(StoreError::Failed(x)))] if x.contains("luck")));
+    assert_eq!(flushes, 1, "a failed flush is never retried");
+    assert!(matches!(&fx.done[..], [(Ticket(20), Done::Failed(StoreError::Failed(x)))] if x.contains("injected")));
     assert!(matches!(s.flush(Ticket(21), &mut fx), Err(StoreError::Failed(_))));
 }
 
@@ -394,7 +394,7 @@ fn durable_writes_share_a_flush() {
 }
 
 #[test]
-fn any_flipped_byte_is_noticed_or_harmless() {
+fn any_bit_flip_is_detected_or_harmless() {
     let d = new_disk(2);
     let (mut s, _) = start(&d, None, 1).unwrap();
     write(&mut s, &d, 1, 0, 16, 5).unwrap();
@@ -428,7 +428,7 @@ fn any_flipped_byte_is_noticed_or_harmless() {
             };
             let clean = s.copy(ChunkId(1)).is_some_and(|c| !c.unclean && c.last == Seq(4));
             if !clean {
-                // The newest record is the one whose loss nothing on the disk can tell from a torn tail.
+                // Corruption of the newest record cannot be distinguished from a torn tail.
                 let tail = (name == "journal" || name.starts_with("seg"))
                     && s.copy(ChunkId(1)).is_some_and(|c| c.last == Seq(3));
                 assert!(tail || !r.damaged.is_empty() || r.copies_lost, "{name} {at}+{within}: {r:?}");

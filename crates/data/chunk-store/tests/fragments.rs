@@ -1,6 +1,6 @@
-//! Free space that lies in small pieces does not keep the data area from growing.
+//! Tests that fragmented free space does not prevent the data area from growing.
 
-#[allow(dead_code, reason = "other tests use the rest of the bench")]
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod bench;
 
 use bench::{Bench, CHUNK};
@@ -8,9 +8,9 @@ use chunk_store::{StoreError, Ticket};
 use wire::WriteHeader;
 
 #[test]
-fn room_that_is_promised_comes() {
+fn a_write_rejected_for_fragmentation_succeeds_on_retry() {
     let mut b = Bench::new(1 << 20);
-    // Every other unit outgrows its place, and leaves a gap that is too short for a whole one.
+    // Every other unit outgrows its extent and leaves a gap that is too short for a whole unit.
     for unit in (0..24).step_by(2) {
         b.write(unit * 16, 15, 1);
         b.write((unit + 1) * 16, 1, 1);
@@ -31,5 +31,5 @@ fn room_that_is_promised_comes() {
             b.write(unit * 16, 16, 3);
         }
     }
-    assert!(refusals > 0, "the gaps were never all that was left");
+    assert!(refusals > 0, "the test never exhausted the contiguous free space");
 }

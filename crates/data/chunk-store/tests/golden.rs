@@ -1,5 +1,5 @@
-//! Images of format version 1, read for ever. `GOLDEN=write cargo test -p chunk-store --test golden` makes them anew, which
-//! is allowed only with a line in the version history of `docs/internals/formats/chunk-store.md`.
+//! Golden images of format version 1, which must always stay readable. `GOLDEN=write cargo test -p chunk-store --test
+//! golden` regenerates them; that requires an entry in the version history of `docs/internals/formats/chunk-store.md`.
 
 use chunk_store::{ChunkStore, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::buffer::AlignedBuf;
@@ -13,8 +13,9 @@ fn path(name: &str) -> String {
     format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Files with their non-zero blocks: name length u8, name, size u64, count u32, then per block its number u32, n u16 and n
-/// bytes with zeros behind; n = 65535 means one byte that fills the block.
+/// Serializes the non-zero blocks of every file. Per file: name length (u8), name, size (u64) and block count (u32).
+/// Per block: number (u32), n (u16) and n bytes, with trailing zeros omitted. n = 65535 means that one byte fills the
+/// whole block.
 fn pack(d: &mut MemoryDisk) -> Vec<u8> {
     let mut out = Vec::new();
     for (name, size) in d.list().unwrap() {
@@ -153,9 +154,9 @@ fn version_1_is_read() {
 }
 
 #[test]
-fn what_is_written_today_is_version_1() {
+fn this_build_writes_version_1() {
     let (running, stopped) = make();
     for (name, now) in [("v1-running.img", running), ("v1-stopped.img", stopped)] {
-        assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now give other bytes");
+        assert!(std::fs::read(path(name)).unwrap() == now, "{name}: the same requests now produce different bytes");
     }
 }

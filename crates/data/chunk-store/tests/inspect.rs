@@ -1,4 +1,4 @@
-//! Damage that is looked for while the store runs: what is found, what is not, and how it is put right.
+//! Tests online scrubbing: what it detects, what it must not report, and how blocks are repaired.
 
 mod bench;
 use bench::{Bench, CHUNK};
@@ -12,7 +12,7 @@ impl Bench {
         let Some(Done::Inspected { blocks, bad, from_memory }) = done.pop() else { panic!("{done:?}") };
         (blocks, bad, from_memory)
     }
-    /// All structures, and what is wrong with them.
+    /// Scrubs all metadata and returns the names of the corrupt structures.
     fn structures(&mut self) -> Vec<String> {
         let (mut at, mut all) = (Some(Structure::Super), Vec::new());
         while let Some(what) = at {
@@ -30,10 +30,13 @@ impl Bench {
         let n = d.size(id).unwrap();
         d.read(id, 0, n as usize).unwrap()
     }
-    /// Flips a bit in the only place of file `name` where a block of `byte` stands.
+    /// Flips a bit in the block of file `name` that is filled with `byte`.
     fn flip(&mut self, name: &str, byte: u8) {
-        let at =
-            self.file(name).chunks(4096).position(|b| b.iter().all(|x| *x == byte)).expect("the block stands there");
+        let at = self
+            .file(name)
+            .chunks(4096)
+            .position(|b| b.iter().all(|x| *x == byte))
+            .expect("the file contains such a block");
         self.disk.flip(name, at as u64 * 4096 + 77, 4);
     }
 }
@@ -42,7 +45,7 @@ fn content(byte: u8) -> bytes::Bytes {
 }
 
 #[test]
-fn a_flipped_bit_is_found_and_mended_in_another_place() {
+fn a_bit_flip_is_detected_and_repaired_at_a_new_location() {
     let mut b = Bench::new(32 << 20);
     b.write(0, 16, 1);
     b.write(20, 1, 2);
@@ -57,7 +60,7 @@ fn a_flipped_bit_is_found_and_mended_in_another_place() {
     assert_eq!(b.store.stored_crc(CHUNK, 20), Some(crc));
     assert_eq!(b.store.stored_crc(CHUNK, 22), None);
 
-    // Content with another checksum than the stored one is not taken, nor is content for a hole.
+    // A repair ignores data that does not match the stored checksum, and data for a hole.
     let wrong =
         b.run(|s, fx| assert_eq!(s.mend(Ticket(7), CHUNK, &[(20, content(9)), (30, content(2))], true, fx), Ok(0)));
     assert_eq!(wrong, []);
@@ -67,17 +70,18 @@ fn a_flipped_bit_is_found_and_mended_in_another_place() {
     b.checkpoint();
     assert_eq!(b.examine(false), (18, vec![], 0));
     assert_eq!(b.structures(), Vec::<String>::new());
-    // The old place of the unit still has the flipped bit: it was left, not overwritten.
+    // The unit's old location still has the flipped bit, so the unit was moved and not overwritten.
     let flipped = |x: &[u8]| x.iter().filter(|y| **y != 2).count() == 1;
     assert!(b.file("seg-00000").chunks(4096).any(flipped));
     b.store = Bench::open(&b.disk, 32 << 20);
     assert_eq!(b.first_bytes(19, 4), [0, 2, 3, 0]);
 }
 
-/// Does this on a disk that does not give the blocks of file `name` that begin with one of `sick`. The doubts that it raised.
+/// Runs `f` on a disk that fails reads of the blocks of file `name` whose first byte is in `failing`. Returns the
+/// suspect units.
 fn on_sick_disk(
     b: &mut Bench,
-    (name, sick): (&str, &[u8]),
+    (name, failing): (&str, &[u8]),
     f: impl FnOnce(&mut ChunkStore, &mut Effects),
 ) -> Vec<(ChunkId, u32)> {
     use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp};
@@ -88,7 +92,7 @@ fn on_sick_disk(
         for (tag, op) in std::mem::take(&mut fx.ops) {
             let reads = matches!(&op, DiskOp::Read { file, .. } if *file == bad);
             let done = match b.disk.run(op) {
-                DiskDone::Data(d) if reads && d.chunks(4096).any(|c| sick.contains(&c[0])) => {
+                DiskDone::Data(d) if reads && d.chunks(4096).any(|c| failing.contains(&c[0])) => {
                     DiskDone::Failed(DiskError { kind: DiskErrorKind::Io, detail: "bad sector".into() })
                 }
                 other => other,
@@ -104,7 +108,8 @@ fn sick_checkpoint(b: &mut Bench) -> Vec<(ChunkId, u32)> {
     on_sick_disk(b, ("seg-00000", &[11]), |s, fx| s.checkpoint(Ticket(3), fx).unwrap())
 }
 
-/// The next merge makes a unit larger, so all of it is read; tests let its second block be one that cannot be.
+/// Returns a store whose next merge enlarges a unit and therefore reads all of it. Tests make its second block
+/// unreadable.
 fn growing_unit() -> Bench {
     let mut b = Bench::new(64 << 20);
     (0..4).for_each(|i| b.write(i, 1, 10 + i as u8));
@@ -114,12 +119,12 @@ fn growing_unit() -> Bench {
 }
 
 #[test]
-fn a_merge_that_meets_an_unreadable_block_waits_until_it_is_mended() {
+fn a_merge_that_hits_an_unreadable_block_waits_for_its_repair() {
     let mut b = growing_unit();
     b.write(70, 1, 30);
     assert_eq!(sick_checkpoint(&mut b), [(CHUNK, 0)]);
-    assert!(!b.store.settled(), "the unit waits, and only that one");
-    // A restart before it is mended finds the block in the journal.
+    assert!(!b.store.settled(), "the merge of the affected unit is postponed");
+    // A restart before the repair finds the block in the journal.
     b.disk = b.disk.fork();
     b.store = Bench::open(&b.disk, 64 << 20);
     assert_eq!(b.first_bytes(0, 7), [10, 11, 12, 13, 0, 0, 20]);
@@ -131,16 +136,16 @@ fn a_merge_that_meets_an_unreadable_block_waits_until_it_is_mended() {
     let free = b2.store.usage().free_blocks;
     let put = [(1, content(11))];
     assert_eq!(b2.run(|s, fx| assert_eq!(s.mend(Ticket(9), CHUNK, &put, true, fx), Ok(1))), [Done::Ok]);
-    assert_eq!(sick_checkpoint(&mut b2), [], "what came back is not read there");
+    assert_eq!(sick_checkpoint(&mut b2), [], "the repaired block is not read from its old location");
     assert!(b2.store.settled());
     assert_eq!(b2.first_bytes(0, 8), [10, 11, 12, 13, 0, 0, 20, 21]);
     b2.checkpoint();
-    assert!(b2.store.usage().free_blocks >= free, "no place was lost on the way");
+    assert!(b2.store.usage().free_blocks >= free, "no space was leaked");
     assert_eq!(b2.examine(false), (6, vec![], 0));
 }
 
 #[test]
-fn a_merge_that_cannot_wait_leaves_a_damaged_block() {
+fn a_merge_that_cannot_wait_leaves_a_corrupt_block() {
     let mut b = growing_unit();
     let stop = |s: &mut ChunkStore, fx: &mut Effects| s.stop(Ticket(3), fx).unwrap();
     assert_eq!(on_sick_disk(&mut b, ("seg-00000", &[11]), stop), [(CHUNK, 0)]);
@@ -156,12 +161,12 @@ fn a_merge_that_cannot_wait_leaves_a_damaged_block() {
 }
 
 #[test]
-fn what_was_written_meanwhile_is_not_undone() {
+fn a_repair_does_not_undo_a_concurrent_write() {
     let mut b = Bench::new(32 << 20);
     b.write(3, 1, 1);
     b.checkpoint();
     b.flip("seg-00000", 1);
-    // The reads of an inspection wait while a write comes.
+    // Delay the scrub's reads until a write has been accepted.
     let mut fx = Effects::default();
     b.store.examine(Ticket(4), CHUNK, 0, 4, false, &mut fx).unwrap();
     b.write(3, 1, 5);
@@ -177,7 +182,7 @@ fn what_was_written_meanwhile_is_not_undone() {
 
 #[test]
 fn journal_blocks() {
-    // In memory too: a checkpoint is what mends it.
+    // If the block is still in memory, a checkpoint repairs it.
     let mut b = Bench::new(32 << 20);
     b.write(3, 1, 6);
     assert_eq!(b.examine(false), (1, vec![], 0));
@@ -186,7 +191,7 @@ fn journal_blocks() {
     b.run(|s, fx| s.idle(fx));
     assert_eq!(b.examine(false), (1, vec![], 0));
     assert!(b.store.settled());
-    // In the journal only.
+    // Here the block is only in the journal.
     let mut b = Bench::new(0);
     b.write(3, 1, 6);
     b.flip("journal", 6);
@@ -197,7 +202,7 @@ fn journal_blocks() {
 }
 
 #[test]
-fn structures_are_written_again_from_memory() {
+fn corrupt_metadata_is_rewritten_from_memory() {
     let mut b = Bench::new(32 << 20);
     for i in 0..40 {
         b.write(i * 5, 3, i as u8 + 1);
@@ -217,7 +222,7 @@ fn structures_are_written_again_from_memory() {
     ] {
         b.disk.flip(name, at, 2);
         let found = b.structures();
-        // One of the two bitmaps and one of the leaves' places is not in use.
+        // The flipped bit may be in the inactive bitmap slot or in a free leaf.
         let idle = name == "map" && found.is_empty();
         assert!(idle || found.iter().all(|f| f.contains(words)), "{name} {at}: {found:?}");
         assert!(idle || !found.is_empty(), "{name} {at}");
@@ -226,26 +231,26 @@ fn structures_are_written_again_from_memory() {
         b.checkpoint();
         assert_eq!(b.structures(), Vec::<String>::new(), "{name} {at}");
     }
-    // A journal head that a start would need.
+    // Corrupt a batch head that recovery would need.
     b.write(2, 1, 99);
     let payload = b.file("journal").chunks(4096).rposition(|x| x.iter().all(|y| *y == 99)).unwrap();
     b.disk.flip("journal", (payload as u64 - 1) * 4096 + 70, 1);
     assert!(b.structures()[0].contains("journal batch"));
-    assert!(b.store.settled(), "the checkpoint made it idle");
+    assert!(b.store.settled(), "the checkpoint made the batch obsolete");
     assert_eq!(b.structures(), Vec::<String>::new());
 }
 
 #[test]
-fn nothing_whole_is_called_damaged_under_writes() {
+fn concurrent_writes_cause_no_false_corruption_reports() {
     let mut b = Bench::new(64 << 10);
-    let mut looked = 0;
+    let mut scrubbed = 0;
     let mut seed = 1u32;
     let mut next = |n: u32| {
         seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (seed >> 8) % n
     };
     for round in 0..400u32 {
-        // Everything at once, and the disk answers in any order.
+        // Run everything concurrently, with disk operations completing in random order.
         let mut fx = Effects::default();
         let what = [Structure::Super, Structure::Leaves(0), Structure::Batches(0), Structure::Headers(0)];
         if round % 3 == 0 {
@@ -265,7 +270,7 @@ fn nothing_whole_is_called_damaged_under_writes() {
                 b.store.complete(tag, b.disk.run(op), &mut fx);
             }
         }
-        looked += fx.done.iter().filter(|d| matches!(&d.1, Done::Inspected { blocks, .. } if *blocks > 0)).count();
+        scrubbed += fx.done.iter().filter(|d| matches!(&d.1, Done::Inspected { blocks, .. } if *blocks > 0)).count();
         for (_, d) in fx.done {
             match d {
                 Done::Inspected { bad, from_memory, .. } => {
@@ -277,11 +282,11 @@ fn nothing_whole_is_called_damaged_under_writes() {
             }
         }
     }
-    assert!(looked > 500, "{looked}");
+    assert!(scrubbed > 500, "{scrubbed}");
 }
 
 #[test]
-fn the_order_and_the_mark() {
+fn scrub_order_and_persisted_progress() {
     let mut b = Bench::new(32 << 20);
     assert_eq!(b.store.next_stored(ChunkId::NONE, 0, 4), None);
     b.write(0, 40, 1);
@@ -302,7 +307,7 @@ fn the_order_and_the_mark() {
 }
 
 #[test]
-fn a_survey_names_what_stands_there() {
+fn a_survey_lists_the_on_disk_layout() {
     let mut b = Bench::new(32 << 20);
     b.write(0, 16, 1);
     b.write(20, 2, 2);
@@ -323,7 +328,7 @@ fn a_survey_names_what_stands_there() {
     assert_eq!(
         later.journaled.iter().map(|x| x.1).collect::<Vec<_>>(),
         [21, 22, 48, 49],
-        "whole units stand elsewhere"
+        "whole units bypass the journal"
     );
     let journal = d.open("journal").unwrap();
     for (_, _, at, crc) in &later.journaled {

@@ -1,6 +1,6 @@
-//! A store gets another journal: with a power cut at every step, and with files that are not the one it left.
+//! Tests journal replacement, with a power cut at every step and with mismatched journal files.
 
-#[allow(dead_code, reason = "other tests use the rest of the bench")]
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod bench;
 
 use bench::Bench;
@@ -10,11 +10,12 @@ use host::disk::{DiskError, DiskErrorKind, DiskOp, FileId, Folder};
 use host::memory::MemoryDisk;
 use types::BootVerifier;
 
-/// A disk that takes so many changes and no more.
+/// A disk that fails after the given number of modifications.
 struct Dying(MemoryDisk, usize);
 impl Dying {
     fn step(&mut self) -> Result<&mut MemoryDisk, DiskError> {
-        self.1 = self.1.checked_sub(1).ok_or(DiskError { kind: DiskErrorKind::Io, detail: "no power".into() })?;
+        self.1 =
+            self.1.checked_sub(1).ok_or(DiskError { kind: DiskErrorKind::Io, detail: "simulated power cut".into() })?;
         Ok(&mut self.0)
     }
 }
@@ -45,19 +46,19 @@ impl Folder for Dying {
     }
 }
 
-fn replace(folder: &mut dyn Folder, bytes: u64) -> Result<(), StoreError> {
-    let old = JournalFile::read(folder)?;
+fn replace(dir: &mut dyn Folder, bytes: u64) -> Result<(), StoreError> {
+    let old = JournalFile::read(dir)?;
     let new = old.successor(bytes);
-    folder.create(&new.name(), new.file_bytes())?;
-    switch_journal(folder, bytes)?;
-    Ok(folder.remove(&old.name())?)
+    dir.create(&new.name(), new.file_bytes())?;
+    switch_journal(dir, bytes)?;
+    Ok(dir.remove(&old.name())?)
 }
 fn start(disk: &MemoryDisk) -> Result<Bench, StoreError> {
     let (store, report) = open(&mut disk.clone(), None, OpenOptions::new(BootVerifier(1)))?;
     assert!(report.unclean == 0 && !report.copies_lost, "{report:?}");
     Ok(Bench { disk: disk.clone(), store })
 }
-/// A stopped store whose journal stands further on than a small one is long; block 0 holds 50.
+/// Returns a stopped store whose journal position exceeds the size of a small journal. Block 0 is filled with 50.
 fn stopped() -> MemoryDisk {
     let mut b = Bench::new(0);
     (1..=50).for_each(|byte| b.write(0, 1, byte));
@@ -66,20 +67,20 @@ fn stopped() -> MemoryDisk {
 }
 
 #[test]
-fn the_power_may_go_at_every_step_of_a_switch_and_of_the_start_after_it() {
+fn a_switch_and_the_next_open_survive_a_power_cut_at_every_step() {
     let before = stopped();
     for (bytes, keep) in [(256 << 10, false), (256 << 10, true), (5 << 20, false)] {
         for steps in 0.. {
-            let mut dying = Dying(before.fork(), steps);
+            let mut crashing = Dying(before.fork(), steps);
             let options = OpenOptions::new(BootVerifier(1));
-            let whole = replace(&mut dying, bytes).and_then(|()| open(&mut dying, None, options)).is_ok();
-            let mut disk = dying.0;
+            let completed = replace(&mut crashing, bytes).and_then(|()| open(&mut crashing, None, options)).is_ok();
+            let mut disk = crashing.0;
             disk.power_cut(|| keep);
             let mut b = start(&disk).unwrap_or_else(|e| panic!("after {steps} steps: {e}"));
             (1..=40).for_each(|byte| b.write(1, 1, byte));
             disk.power_cut(|| false);
             assert_eq!(start(&disk).unwrap().first_bytes(0, 2), [50, 40], "after {steps} steps");
-            if whole {
+            if completed {
                 assert_eq!(JournalFile::read(&mut disk).unwrap().bytes, bytes);
                 break;
             }
@@ -98,7 +99,7 @@ fn either_superblock_names_the_new_journal() {
 }
 
 #[test]
-fn a_journal_that_holds_writes_stays() {
+fn an_undrained_journal_is_not_replaced() {
     let mut b = Bench::new(0);
     b.write(0, 1, 9);
     assert_eq!(replace(&mut b.disk, 1 << 20), Err(StoreError::NotDrained));
@@ -106,7 +107,7 @@ fn a_journal_that_holds_writes_stays() {
 }
 
 #[test]
-fn another_file_is_refused_and_left_alone() {
+fn a_mismatched_journal_is_rejected_and_not_modified() {
     let mut disk = stopped();
     replace(&mut disk, 1 << 20).unwrap();
     let file = disk.open("journal-1").unwrap();
@@ -127,14 +128,14 @@ fn another_file_is_refused_and_left_alone() {
 }
 
 #[test]
-fn a_small_write_does_not_wait_for_the_flush_of_what_is_being_merged() {
+fn a_small_write_does_not_wait_for_merged_data_to_be_flushed() {
     let mut b = Bench::new(1 << 20);
     b.write(0, 1, 1);
     b.write(16, 1, 1);
     let mut fx = Effects::default();
     b.store.checkpoint(Ticket(3), &mut fx).unwrap();
     assert_eq!(fx.ops.len(), 2, "two units are merged");
-    // One merge ends, the other one takes its time.
+    // Complete one merge and leave the other in flight.
     fx.ops.pop();
     b.begin_write(32, 1, 2, &mut fx);
     let mut flushed = vec![];
@@ -149,13 +150,14 @@ fn a_small_write_does_not_wait_for_the_flush_of_what_is_being_merged() {
 }
 
 #[test]
-fn a_writer_that_outruns_the_data_disk_is_slowed_down_and_never_stopped() {
+fn a_writer_that_outruns_the_data_disk_is_throttled_but_never_rejected() {
     let mut disk = stopped();
     replace(&mut disk, 1 << 20).unwrap();
     let (mut b, journal) = (start(&disk).unwrap(), disk.open("journal-1").unwrap());
     let fast = |op: &DiskOp| matches!(op, DiskOp::Write { file, .. } | DiskOp::Flush { file } if *file == journal);
     let (mut fx, mut longest) = (Effects::default(), 0);
-    // Some five laps of the journal. The data disk gets on only while the writer waits; a full journal would refuse the write.
+    // Wrap the journal about five times. The data disk progresses only while the writer waits; a full journal would
+    // reject the write.
     for n in 0..600 {
         b.begin_write(n % 100 * 16, 1, (n / 100) as u8, &mut fx);
         let mut waited = 0;

@@ -1,4 +1,4 @@
-//! Changes and reads that come while a unit is merged, at every moment of it.
+//! Tests writes and reads that arrive at every step of a unit's merge.
 
 mod bench;
 use bench::{Bench, CHUNK};
@@ -9,10 +9,10 @@ fn zeros(b: &mut Bench, block: u32, fx: &mut Effects) {
     b.store.patch(Ticket(9), CHUNK, None, vec![e], true, fx).unwrap();
 }
 
-/// Block 1 goes with a merge that moves its unit to a shorter place. Zeros written once more while that is under way keep
-/// what stands at the old place hidden.
+/// A merge deallocates block 1 by moving its unit to a shorter extent. If the block is zeroed again during that merge,
+/// the data at the old location must stay hidden.
 #[test]
-fn zeros_stay_while_their_unit_moves() {
+fn zeroed_blocks_stay_zero_while_their_unit_moves() {
     let mut moments = 0;
     for moment in 0.. {
         let mut b = Bench::new(1 << 20);
@@ -38,24 +38,24 @@ fn zeros_stay_while_their_unit_moves() {
         fx.ops.extend(ops);
         let done = b.run(|_, f| *f = fx);
         assert!(done.iter().all(|d| *d == Done::Ok), "{done:?}");
-        assert_eq!(b.first_bytes(0, 4), [7, 0, 7, 7], "after {moment} operations and all the others");
+        assert_eq!(b.first_bytes(0, 4), [7, 0, 7, 7], "after {moment} operations, once the rest have completed");
         moments += 1;
     }
     assert!(moments > 5);
 }
 
-/// The disk has read a block, and tells so only when it has been written anew and a checkpoint is due. Had the merge not waited, the
-/// old content would enter the cache behind it.
+/// A read fetches a block, but completes only after the block has been overwritten and a checkpoint requested. If the
+/// merge did not wait for the read, the old content would enter the cache after the merge.
 #[test]
-fn a_slow_read_leaves_nothing_old_in_the_cache() {
+fn a_slow_read_leaves_no_stale_data_in_the_cache() {
     let mut b = Bench::new(1 << 20);
     b.write(0, 4, 7);
     b.checkpoint();
-    // The cache takes what is read for the second time.
+    // The cache admits a block on its second read.
     assert_eq!(b.first_bytes(1, 1), [7]);
     let mut slow = Effects::default();
     b.store.read(Ticket(7), CHUNK, 4096, 4096, true, &mut slow).unwrap();
-    let (tag, op) = slow.ops.pop().expect("it goes to the disk");
+    let (tag, op) = slow.ops.pop().expect("the read goes to the disk");
     let old = b.disk.run(op);
 
     b.write(1, 1, 8);

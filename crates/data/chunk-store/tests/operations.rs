@@ -1,4 +1,4 @@
-//! What copies remember of operations of sharers outlives the process, the journal and the power, as the records do.
+//! Tests that a replica's history of shared-writer operations survives restarts and checkpoints, as its records do.
 
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::buffer::AlignedBuf;
@@ -78,7 +78,7 @@ fn op(session: u64, slot: u16, seq: u32) -> OpId {
 }
 
 #[test]
-fn operations_come_back_from_the_journal_and_from_the_map() {
+fn operations_are_recovered_from_the_journal_and_from_the_map() {
     let mut s = Store::new();
     s.write(op(3, 0, 1));
     s.write(OpId::default());
@@ -90,13 +90,13 @@ fn operations_come_back_from_the_journal_and_from_the_map() {
     s.checkpoint();
     s.restart();
     assert_eq!(s.copy().ops, known, "from the map");
-    // A change of the state, as a merge makes it, takes them along.
+    // A state change, such as the one a takeover's merge makes, includes the operations.
     let mut merged = s.copy().clone();
     merged.ops.cut(Seq(1));
     s.put(merged);
     s.restart();
     assert_eq!((s.copy().ops.list().len(), s.copy().ops.find(op(3, 1, 8))), (1, Became::Not), "by replay of a change");
-    // And a copy that has none any more is like one that never had.
+    // A replica whose operations were cleared is stored like one that never had any.
     let mut bare = s.copy().clone();
     bare.ops = Default::default();
     s.put(bare);
@@ -106,7 +106,7 @@ fn operations_come_back_from_the_journal_and_from_the_map() {
 }
 
 #[test]
-fn as_many_as_there_can_be_fit() {
+fn the_maximum_number_of_operations_fits() {
     let mut s = Store::new();
     for i in 0..OPS_MAX as u64 + 3 {
         s.write(op(u64::MAX - i, (i % 32) as u16, u32::MAX - i as u32));

@@ -1,40 +1,43 @@
-//! A batch: what one device write puts into the ring. Batch header and record heads padded once to 4 KiB, then payloads.
+//! Batches, the unit of writing to the journal. A batch consists of its header and all record heads, together padded to
+//! a multiple of 4 KiB, followed by the payloads.
 
 use crate::{JournalError, RecordHead, put_u32, put_u64, u32_at, u64_at};
 use host::buffer::AlignedBuf;
 
-/// Bytes of a batch header.
+/// Size of a batch header in bytes.
 pub const BATCH_HEADER_LEN: usize = 64;
-/// Version this program writes.
+/// The batch format version that this build writes.
 pub const BATCH_VERSION: u16 = 1;
 const MAGIC: u32 = 0x424a_5350; // "PSJB"
 const CRC_AT: usize = 8;
-/// No store comes so far with positions, sequences, records or generations; what names such a number was not written by one.
+/// Exclusive upper bound on positions, sequence numbers, record numbers and generations. No store ever reaches it, so a
+/// larger value indicates corruption.
 pub const NUMBERS_END: u64 = 1 << 62;
 
-/// What stands in front of a batch.
+/// The header at the start of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
-    /// Ring sequence; rises by one.
+    /// The batch sequence number, which increases by one per batch.
     pub seq: u64,
-    /// Number of the first record in it; records are numbered through from 1.
+    /// The number of the batch's first record. Records are numbered consecutively from 1.
     pub first: u64,
-    /// Records.
+    /// The number of records.
     pub count: u32,
-    /// Life of the store that wrote it; never falls along the ring, so that what an earlier life left behind a cut is
-    /// not taken for a continuation.
+    /// The store's open count when it wrote the batch. It never decreases along the journal, so that batches left
+    /// beyond a truncation point by an earlier process are not mistaken for a continuation.
     pub life: u32,
-    /// Records up to here were durable when the batch was formed. Damage at or below is damage, not a torn tail.
+    /// Records up to this number were durable when the batch was formed. An invalid record in that range is corruption,
+    /// not a torn tail.
     pub durable: u64,
-    /// Generation of the superblock that was in force.
+    /// The superblock generation that was current when the batch was formed.
     pub generation: u64,
-    /// Bytes of header and heads, padded; a multiple of 4096.
+    /// Size of the header and record heads in bytes, padded to a multiple of 4096.
     pub head_len: u32,
-    /// Bytes of payload.
+    /// Total size of the payloads in bytes.
     pub body_len: u32,
 }
 
-/// Bytes that header and heads of records with `heads` bytes in total take.
+/// Returns the padded size of a batch header followed by `heads` bytes of record heads.
 pub fn head_bytes(heads: usize) -> usize {
     (BATCH_HEADER_LEN + heads).next_multiple_of(4096)
 }
@@ -43,8 +46,8 @@ fn head_crc(head: &[u8]) -> u32 {
     checksum::around(head, CRC_AT)
 }
 
-/// The head of a batch, ready for the disk. `count`, `head_len` and `body_len` of `h` are computed from `records`; returns
-/// the completed header too.
+/// Encodes the head of a batch. Computes `count`, `head_len` and `body_len` from `records`, and returns the completed
+/// header along with the encoded bytes.
 pub fn encode_batch(mut h: BatchHeader, records: &[&RecordHead]) -> (BatchHeader, AlignedBuf) {
     let heads: usize = records.iter().map(|r| r.encoded_len()).sum();
     h.count = records.len() as u32;
@@ -73,8 +76,8 @@ pub fn encode_batch(mut h: BatchHeader, records: &[&RecordHead]) -> (BatchHeader
 }
 
 impl BatchHeader {
-    /// Reads the fixed part only, without its checksum: enough to know how many bytes the head has. Errors: short, magic,
-    /// version, lengths and numbers that no batch has.
+    /// Decodes only the fixed header, without verifying the checksum, so that the caller learns the size of the head.
+    /// Fails if the input is too short or the magic number, version, lengths or counters are invalid.
     pub fn peek(bytes: &[u8]) -> Result<BatchHeader, JournalError> {
         if bytes.len() < BATCH_HEADER_LEN {
             return Err(JournalError::Short);
@@ -100,7 +103,7 @@ impl BatchHeader {
             return Err(JournalError::Field("batch lengths"));
         }
         if h.seq.max(h.first).max(h.durable).max(h.generation) >= NUMBERS_END {
-            return Err(JournalError::Field("numbers at their end"));
+            return Err(JournalError::Field("counters"));
         }
         if bytes[6..8] != [0; 2] || bytes[60..64] != [0; 4] {
             return Err(JournalError::Field("reserved"));
@@ -108,8 +111,8 @@ impl BatchHeader {
         Ok(h)
     }
 
-    /// Reads a whole head of `head_len` bytes and its records. Errors: as [`Self::peek`], checksum, records that do not
-    /// fill it exactly.
+    /// Decodes a complete head of `head_len` bytes into the header and record heads. Fails as [`Self::peek`] does, on a
+    /// checksum mismatch, or if the records do not fill the head exactly.
     pub fn decode(head: &[u8]) -> Result<(BatchHeader, Vec<RecordHead>), JournalError> {
         let h = BatchHeader::peek(head)?;
         if head.len() != h.head_len as usize {

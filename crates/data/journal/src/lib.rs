@@ -1,6 +1,8 @@
-//! A checksummed ring journal: records packed into batches, a ring on disk that may wrap, a scan that stops at a torn tail,
-//! and the log in shared memory that covers what the disk does not have yet. Formats: `docs/internals/formats/journal.md`.
-//! What a record means is the business of the store that owns the journal.
+//! A checksummed circular journal. Records are packed into batches and written to a ring buffer on disk, and a recovery
+//! scan stops at a torn tail. A log in shared memory holds the records that have not reached the disk yet.
+//!
+//! The store that owns the journal defines what a record means. The formats are described in
+//! `docs/internals/formats/journal.md`.
 #![forbid(unsafe_code)]
 
 mod batch;
@@ -15,35 +17,28 @@ pub use scan::{Scan, Scanned, ScannedRecord, Start, read_at, scan};
 pub use shared::{RING_DATA_START, RingEntry, SharedLog};
 pub use space::{JOURNAL_DATA_START, Space};
 
-/// Why bytes of a journal or ring were refused. None of them is worth a second look at the same bytes.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// An error in decoding a journal or shared ring. Retrying with the same bytes never helps.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JournalError {
-    /// Fewer bytes than the format says.
+    /// The input is shorter than the format requires.
+    #[error("data is truncated")]
     Short,
-    /// Not a batch, entry or ring at all.
+    /// The magic number is not that of a batch, entry or ring.
+    #[error("invalid magic number")]
     Magic,
-    /// A version this program does not know.
+    /// The format version is not supported.
+    #[error("unsupported format version {0}, expected {supported}", supported = BATCH_VERSION)]
     Version(u16),
     /// The checksum does not match.
+    #[error("checksum mismatch")]
     Crc,
-    /// A field holds an impossible value.
+    /// The named field holds an invalid value.
+    #[error("invalid value in field `{0}`")]
     Field(&'static str),
-    /// The write header inside a record was refused.
+    /// The write header inside a record is invalid.
+    #[error("invalid record header: {0}")]
     Header(wire::DecodeError),
 }
-impl std::fmt::Display for JournalError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            JournalError::Short => write!(f, "truncated"),
-            JournalError::Magic => write!(f, "wrong magic"),
-            JournalError::Version(v) => write!(f, "version {v}, this program reads {BATCH_VERSION}"),
-            JournalError::Crc => write!(f, "checksum does not match"),
-            JournalError::Field(x) => write!(f, "impossible value in field `{x}`"),
-            JournalError::Header(e) => write!(f, "record header: {e}"),
-        }
-    }
-}
-impl std::error::Error for JournalError {}
 
 pub(crate) fn u32_at(b: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([b[at], b[at + 1], b[at + 2], b[at + 3]])

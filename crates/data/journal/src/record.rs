@@ -1,32 +1,32 @@
-//! One record without its payload: write header, extension, block checksums.
+//! The record head, which is a record without its payload: write header, extension and block checksums.
 
 use crate::{JournalError, put_u32, u32_at};
 use wire::{WRITE_HEADER_LEN, WriteHeader};
 
-/// Bytes of the fixed part: write header and four lengths.
+/// Size of the fixed part in bytes: the write header and four 32-bit fields.
 pub const RECORD_FIXED_LEN: usize = WRITE_HEADER_LEN + 16;
 
-/// A record's head. `payload_len` bytes of payload stand elsewhere: behind the heads of a batch, or behind the head in
-/// shared memory.
+/// The head of a record. Its `payload_len` bytes of payload are stored separately: after all the heads of a batch, or
+/// directly after this head in the shared ring.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordHead {
-    /// The write header.
+    /// The header of the write that the record stores.
     pub header: WriteHeader,
-    /// What the store adds to it; empty for a plain write.
+    /// Store-specific data; empty for a plain write.
     pub ext: Vec<u8>,
-    /// CRC32C of every data block, in order of the ranges.
+    /// The CRC32C of every data block, in the order of the record's ranges.
     pub crcs: Vec<u32>,
-    /// Bytes of payload that stand in the journal, whole blocks.
+    /// Size in bytes of the payload stored in the journal, a multiple of the block size.
     pub payload_len: u32,
 }
 
 impl RecordHead {
-    /// Bytes of the encoded head, a multiple of 8.
+    /// Returns the size of the encoded head, a multiple of 8.
     pub fn encoded_len(&self) -> usize {
         RECORD_FIXED_LEN + (self.ext.len() + 4 * self.crcs.len()).next_multiple_of(8)
     }
 
-    /// Encodes into `out`, which is zero and exactly [`Self::encoded_len`] bytes long.
+    /// Encodes the head into `out`, which must be zeroed and exactly [`Self::encoded_len`] bytes long.
     pub fn encode_into(&self, out: &mut [u8]) {
         out[..WRITE_HEADER_LEN].copy_from_slice(&self.header.encode());
         put_u32(out, WRITE_HEADER_LEN, self.ext.len() as u32);
@@ -41,8 +41,8 @@ impl RecordHead {
         }
     }
 
-    /// Reads a head from the start of `bytes`; returns it and the bytes it took. Errors: short, bad header, lengths that
-    /// do not fit, reserved or padding bytes not zero.
+    /// Decodes a head from the start of `bytes` and returns it with its encoded length. Fails if the input is too
+    /// short, the header or lengths are invalid, or reserved or padding bytes are not zero.
     pub fn decode(bytes: &[u8]) -> Result<(RecordHead, usize), JournalError> {
         if bytes.len() < RECORD_FIXED_LEN {
             return Err(JournalError::Short);

@@ -1,99 +1,101 @@
-//! Reading the ring at start: batches in sequence until one fails, and a search for proof that more was there.
+//! The recovery scan: reads batches in sequence until one is invalid, then searches for evidence that later records
+//! were durable.
 
 use crate::{BatchHeader, RecordHead, Space};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::{DiskError, FileId, Folder};
 
-/// Where replay begins.
+/// The point at which replay begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Start {
-    /// Position in the ring.
+    /// The journal position.
     pub pos: u64,
-    /// Sequence of the batch that stands or will stand there.
+    /// The sequence number of the batch that is, or will be, at that position.
     pub seq: u64,
-    /// Number of its first record; the batch may begin with older ones that are skipped by the store.
+    /// The first record to replay. The batch may begin with older records, which the store skips.
     pub record: u64,
-    /// Lowest life whose batches count there: what an earlier one left behind a cut does not.
+    /// The lowest open count of a valid batch. This excludes batches that an earlier process left beyond a truncation
+    /// point.
     pub life: u32,
 }
 
 /// A record and the position of its payload.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScannedRecord {
-    /// The head.
+    /// The decoded record head.
     pub head: RecordHead,
-    /// Position of its payload in the ring.
+    /// The journal position of the payload.
     pub payload: u64,
 }
-/// One good batch.
+/// A valid batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scanned {
-    /// Where it begins.
+    /// The journal position of the batch.
     pub pos: u64,
-    /// Its header.
+    /// The decoded batch header.
     pub header: BatchHeader,
-    /// Its records in order.
+    /// The records, in order.
     pub records: Vec<ScannedRecord>,
 }
-/// What the ring holds.
+/// The result of scanning a journal.
 #[derive(Clone, Debug)]
 pub struct Scan {
-    /// Good batches from the start on.
+    /// The valid batches, in order.
     pub batches: Vec<Scanned>,
-    /// Where the next batch goes.
+    /// Where the next batch will be written.
     pub end: Start,
-    /// Records up to here are known to have been durable.
+    /// Records up to this number are known to have been durable.
     pub durable: u64,
-    /// Highest superblock generation that any batch names.
+    /// The highest superblock generation found in any batch.
     pub generation: u64,
-    /// Why the last batch was the last one.
+    /// The reason why the scan stopped.
     pub stop: String,
 }
 
-/// Reads `len` bytes at ring position `pos`, over the end of the ring if need be.
-pub fn read_at(folder: &mut dyn Folder, file: FileId, space: &Space, pos: u64, len: usize) -> Result<Bytes, DiskError> {
-    let room = (space.size - pos % space.size) as usize;
-    if len <= room {
-        return folder.read(file, space.offset(pos), len);
+/// Reads `len` bytes at journal position `pos`, wrapping around if necessary.
+pub fn read_at(dir: &mut dyn Folder, file: FileId, space: &Space, pos: u64, len: usize) -> Result<Bytes, DiskError> {
+    let available = (space.size - pos % space.size) as usize;
+    if len <= available {
+        return dir.read(file, space.offset(pos), len);
     }
     let mut b = AlignedBuf::zeroed(len);
-    b[..room].copy_from_slice(&folder.read(file, space.offset(pos), room)?);
-    b[room..].copy_from_slice(&folder.read(file, space.offset(0), len - room)?);
+    b[..available].copy_from_slice(&dir.read(file, space.offset(pos), available)?);
+    b[available..].copy_from_slice(&dir.read(file, space.offset(0), len - available)?);
     Ok(b.freeze())
 }
 
 fn batch_at(
-    folder: &mut dyn Folder,
+    dir: &mut dyn Folder,
     file: FileId,
     space: &Space,
     pos: u64,
-    room: u64,
+    available: u64,
 ) -> Result<Result<(BatchHeader, Vec<RecordHead>), String>, DiskError> {
-    if room < 4096 {
-        return Ok(Err("the ring is full".into()));
+    if available < 4096 {
+        return Ok(Err("the journal is full".into()));
     }
-    let first = read_at(folder, file, space, pos, 4096)?;
+    let first = read_at(dir, file, space, pos, 4096)?;
     let h = match BatchHeader::peek(&first) {
         Ok(h) => h,
         Err(e) => return Ok(Err(e.to_string())),
     };
-    if u64::from(h.head_len) + u64::from(h.body_len) > room {
-        return Ok(Err("longer than the ring".into()));
+    if u64::from(h.head_len) + u64::from(h.body_len) > available {
+        return Ok(Err("batch is longer than the remaining journal space".into()));
     }
-    let head = if h.head_len == 4096 { first } else { read_at(folder, file, space, pos, h.head_len as usize)? };
+    let head = if h.head_len == 4096 { first } else { read_at(dir, file, space, pos, h.head_len as usize)? };
     Ok(BatchHeader::decode(&head).map_err(|e| e.to_string()))
 }
 
-/// Reads all batches from `start` in a ring of `size` bytes, then looks at every block of the rest for batches of a later
-/// sequence. Payloads are not looked at. Errors: only those of the disk.
-pub fn scan(folder: &mut dyn Folder, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
+/// Reads all batches from `start` in a journal of `size` bytes, then searches every remaining block for batches with
+/// later sequence numbers. Payloads are not verified. Fails only on disk errors.
+pub fn scan(dir: &mut dyn Folder, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
     let space = Space { size, tail: start.pos, head: start.pos };
     let mut s = Scan { batches: Vec::new(), end: start, durable: 0, generation: 0, stop: String::new() };
-    let mut life = start.life;
+    let mut open_count = start.life;
     loop {
-        let room = size - (s.end.pos - start.pos);
-        let (h, heads) = match batch_at(folder, file, &space, s.end.pos, room)? {
+        let available = size - (s.end.pos - start.pos);
+        let (h, heads) = match batch_at(dir, file, &space, s.end.pos, available)? {
             Ok(x) => x,
             Err(e) => {
                 s.stop = e;
@@ -101,11 +103,11 @@ pub fn scan(folder: &mut dyn Folder, file: FileId, size: u64, start: Start) -> R
             }
         };
         let first_ok = h.first == s.end.record || (s.batches.is_empty() && h.first <= s.end.record);
-        if h.seq != s.end.seq || h.life < life || !first_ok {
-            s.stop = format!("batch {} of life {} where {} was expected", h.seq, h.life, s.end.seq);
+        if h.seq != s.end.seq || h.life < open_count || !first_ok {
+            s.stop = format!("found batch {} with open count {}, expected batch {}", h.seq, h.life, s.end.seq);
             break;
         }
-        life = h.life;
+        open_count = h.life;
         s.durable = s.durable.max(h.durable);
         s.generation = s.generation.max(h.generation);
         let mut at = s.end.pos + u64::from(h.head_len);
@@ -116,19 +118,19 @@ pub fn scan(folder: &mut dyn Folder, file: FileId, size: u64, start: Start) -> R
             records.push(ScannedRecord { head, payload });
         }
         s.batches.push(Scanned { pos: s.end.pos, header: h, records });
-        s.end = Start { pos: at, seq: h.seq + 1, record: h.first + u64::from(h.count), life };
+        s.end = Start { pos: at, seq: h.seq + 1, record: h.first + u64::from(h.count), life: open_count };
     }
     let mut pos = s.end.pos;
     while pos < start.pos + size {
         let step = (1 << 20).min(start.pos + size - pos) as usize;
-        let bytes = read_at(folder, file, &space, pos, step)?;
+        let bytes = read_at(dir, file, &space, pos, step)?;
         for i in (0..step).step_by(4096) {
             let Ok(h) = BatchHeader::peek(&bytes[i..]) else { continue };
-            let room = start.pos + size - (pos + i as u64);
-            if h.seq < s.end.seq || h.life < life || u64::from(h.head_len) > room {
+            let available = start.pos + size - (pos + i as u64);
+            if h.seq < s.end.seq || h.life < open_count || u64::from(h.head_len) > available {
                 continue;
             }
-            if let Ok((h, _)) = batch_at(folder, file, &space, pos + i as u64, room)? {
+            if let Ok((h, _)) = batch_at(dir, file, &space, pos + i as u64, available)? {
                 s.durable = s.durable.max(h.durable);
                 s.generation = s.generation.max(h.generation);
             }

@@ -1,12 +1,13 @@
-//! The log in memory that outlives the process: every record stands here from its acceptance until the journal on disk
-//! has it. Entries are written payload first and header last, so that a kill leaves whole entries only.
+//! The shared ring: a log in memory that outlives the process. It holds each record from its acceptance until it has
+//! been written to the on-disk journal. An entry's header is written after its payload, so a killed process leaves only
+//! complete entries.
 
 use crate::{JournalError, RecordHead, put_u32, put_u64, u32_at, u64_at};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::Ring;
 
-/// First byte of the entries within the ring.
+/// The offset in the ring at which entries begin.
 pub const RING_DATA_START: usize = 4096;
 const RING_MAGIC: u32 = 0x4752_5350; // "PSRG"
 const ENTRY_MAGIC: u32 = 0x4552_5350; // "PSRE"
@@ -18,25 +19,25 @@ const TAIL_SLOTS: [usize; 2] = [1024, 2048];
 /// A record found in the ring.
 #[derive(Clone, Debug)]
 pub struct RingEntry {
-    /// Its number.
+    /// The record number.
     pub record: u64,
-    /// Its head.
+    /// The decoded record head.
     pub head: RecordHead,
-    /// Its payload, at an aligned address.
+    /// The payload, in an aligned buffer.
     pub payload: Bytes,
 }
 
-/// The ring, opened.
+/// An open shared ring.
 pub struct SharedLog {
     ring: Box<dyn Ring>,
     id: u64,
     area: u64,
     tail: u64,
     head: u64,
-    /// End position of each entry, oldest first.
+    /// The record number and end position of each entry, oldest first.
     ends: std::collections::VecDeque<(u64, u64)>,
     next: u64,
-    /// Every write of the records up to here has ended.
+    /// All disk writes of the records up to this number have completed.
     written: u64,
     life: u32,
     turns: u64,
@@ -48,7 +49,7 @@ fn crc_of(head: &[u8], rest: &[u8]) -> u32 {
 }
 
 impl SharedLog {
-    /// Id in the header of `ring`, if it has a good one.
+    /// Returns the id in the header of `ring`, or `None` if the header is invalid.
     pub fn id_of(ring: &dyn Ring) -> Option<u64> {
         if ring.size() < RING_DATA_START + 4096 {
             return None;
@@ -58,13 +59,13 @@ impl SharedLog {
             .then(|| u64_at(&b, 16))
     }
 
-    /// Makes `ring` a new, empty log. Record `next` will be its first. Error: smaller than two pages.
-    pub fn create(ring: Box<dyn Ring>, id: u64, next: u64, life: u32) -> Result<SharedLog, JournalError> {
+    /// Initializes `ring` as an empty log whose first record will be `next`. Fails if it is smaller than two pages.
+    pub fn create(ring: Box<dyn Ring>, id: u64, next: u64, open_count: u32) -> Result<SharedLog, JournalError> {
         if ring.size() < RING_DATA_START + 4096 {
             return Err(JournalError::Short);
         }
         let mut log = SharedLog::over(ring, id);
-        log.reset(next, life);
+        log.reset(next, open_count);
         let mut b = [0u8; 64];
         put_u32(&mut b, 0, RING_MAGIC);
         put_u32(&mut b, 8, VERSION);
@@ -92,7 +93,7 @@ impl SharedLog {
         }
     }
 
-    /// Opens an existing log and reads its entries, oldest first. Errors: not a ring, or no good tail.
+    /// Opens an existing log and returns its entries, oldest first. Fails if the header or both tail slots are invalid.
     pub fn open(ring: Box<dyn Ring>) -> Result<(SharedLog, Vec<RingEntry>), JournalError> {
         let id = SharedLog::id_of(&*ring).ok_or(JournalError::Magic)?;
         let mut log = SharedLog::over(ring, id);
@@ -118,8 +119,8 @@ impl SharedLog {
     }
 
     fn entry(&self) -> Option<(RingEntry, u64)> {
-        let room = self.area - (self.head - self.tail);
-        if room < ENTRY_LEN as u64 {
+        let available = self.area - (self.head - self.tail);
+        if available < ENTRY_LEN as u64 {
             return None;
         }
         let b = self.get(self.head, ENTRY_LEN);
@@ -128,7 +129,7 @@ impl SharedLog {
             && u64_at(&b, 8) == self.next
             && u64_at(&b, 16) == self.head
             && u32_at(&b, 24) == self.life;
-        if !same || ENTRY_LEN as u64 + head_len + payload_len > room {
+        if !same || ENTRY_LEN as u64 + head_len + payload_len > available {
             return None;
         }
         let raw = self.get(self.head + ENTRY_LEN as u64, head_len as usize);
@@ -144,10 +145,10 @@ impl SharedLog {
 
     fn get(&self, pos: u64, len: usize) -> Vec<u8> {
         let at = (pos % self.area) as usize;
-        let room = self.area as usize - at;
-        let mut b = self.ring.read(RING_DATA_START + at, len.min(room));
-        if len > room {
-            b.extend_from_slice(&self.ring.read(RING_DATA_START, len - room));
+        let available = self.area as usize - at;
+        let mut b = self.ring.read(RING_DATA_START + at, len.min(available));
+        if len > available {
+            b.extend_from_slice(&self.ring.read(RING_DATA_START, len - available));
         }
         b
     }
@@ -160,34 +161,35 @@ impl SharedLog {
         }
     }
 
-    /// Its id.
+    /// Returns the id of the ring.
     pub fn id(&self) -> u64 {
         self.id
     }
-    /// Number the next appended record must have.
+    /// Returns the number that the next appended record must have.
     pub fn next(&self) -> u64 {
         self.next
     }
-    /// Every write of the records up to here had ended, as far as the ring was told: what of them is not on the disk now
-    /// was damaged there, as long as the host's memory lives.
+    /// Returns the last `written` value reported to [`Self::release`]. Unless the host has rebooted, any record up to
+    /// this number that is invalid on disk was corrupted there.
     pub fn written(&self) -> u64 {
         self.written
     }
-    /// Bytes in use.
+    /// Returns the number of bytes in use.
     pub fn used(&self) -> u64 {
         self.head - self.tail
     }
 
-    /// Forgets all entries; record `next` will be the first one.
-    pub fn reset(&mut self, next: u64, life: u32) {
+    /// Discards all entries. The next record to append is `next`.
+    pub fn reset(&mut self, next: u64, open_count: u32) {
         self.tail = self.head;
         self.next = next;
-        self.life = life;
+        self.life = open_count;
         self.ends.clear();
         self.store_tail(next);
     }
 
-    /// Appends record `record` with its payload. False, and nothing done, when it is not the next one or does not fit.
+    /// Appends record number `record` with its payload. Returns false without changing anything if the record is out of
+    /// order or does not fit.
     pub fn append(&mut self, record: u64, head: &RecordHead, payload: &[Bytes]) -> bool {
         let head_len = head.encoded_len();
         let total = (ENTRY_LEN + head_len + head.payload_len as usize).next_multiple_of(ENTRY_LEN) as u64;
@@ -220,15 +222,15 @@ impl SharedLog {
         true
     }
 
-    /// The journal on disk has every record up to `record`: gives their room back. Every other write of the records up to
-    /// `written` has ended too.
+    /// Frees the entries up to `record`, which are now in the on-disk journal. Also records that all other disk writes
+    /// of the records up to `written` have completed.
     pub fn release(&mut self, record: u64, written: u64) {
         let before = (self.tail, self.written);
         while let Some((r, end)) = self.ends.front().copied().filter(|e| e.0 <= record) {
             self.tail = end;
             self.ends.pop_front();
             if self.ends.is_empty() {
-                debug_assert!(r < self.next, "entries end before the next record");
+                debug_assert!(r < self.next, "every entry precedes the next record");
             }
         }
         self.written = self.written.max(written);

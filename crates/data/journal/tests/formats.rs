@@ -1,4 +1,4 @@
-//! Round trips, refusals and wraps of batches, records and the shared ring.
+//! Tests encoding round trips, rejection of invalid input and wraparound for batches, records and the shared ring.
 
 use bytes::Bytes;
 use host::disk::Folder;
@@ -20,8 +20,8 @@ fn head(seq: u64, blocks: u32) -> RecordHead {
         payload_len: blocks * 4096,
     }
 }
-fn batch(seq: u64, first: u64, life: u32, durable: u64, heads: &[RecordHead]) -> Vec<u8> {
-    let h = BatchHeader { seq, first, count: 0, life, durable, generation: 4, head_len: 0, body_len: 0 };
+fn batch(seq: u64, first: u64, open_count: u32, durable: u64, heads: &[RecordHead]) -> Vec<u8> {
+    let h = BatchHeader { seq, first, count: 0, life: open_count, durable, generation: 4, head_len: 0, body_len: 0 };
     let (h, b) = encode_batch(h, &heads.iter().collect::<Vec<_>>());
     let mut v = b.to_vec();
     v.resize((h.head_len + h.body_len) as usize, 0);
@@ -29,7 +29,7 @@ fn batch(seq: u64, first: u64, life: u32, durable: u64, heads: &[RecordHead]) ->
 }
 
 #[test]
-fn every_flipped_bit_of_a_batch_head_is_refused() {
+fn every_bit_flip_in_a_batch_head_is_rejected() {
     let heads = [head(1, 1), head(2, 0), head(30, 2)];
     let all = batch(9, 100, 2, 50, &heads);
     let b = &all[..4096];
@@ -44,7 +44,7 @@ fn every_flipped_bit_of_a_batch_head_is_refused() {
     for n in 0..400 {
         assert!(BatchHeader::decode(&b[..n]).is_err() && RecordHead::decode(&b[64..64 + n.min(200)]).is_err());
     }
-    // A record head is checked by its own lengths too: no bytes make it panic.
+    // A record head validates its own lengths too, so no input makes decoding panic.
     let mut one = vec![0; heads[2].encoded_len()];
     heads[2].encode_into(&mut one);
     for at in 192..one.len() {
@@ -59,7 +59,7 @@ fn every_flipped_bit_of_a_batch_head_is_refused() {
 }
 
 #[test]
-fn the_ring_wraps_and_stops_where_it_must() {
+fn a_scan_wraps_around_and_stops_at_invalid_batches() {
     let mut d = MemoryDisk::new();
     let size = 8 * 4096;
     let f = d.create("journal", 4096 + size).unwrap();
@@ -77,8 +77,8 @@ fn the_ring_wraps_and_stops_where_it_must() {
     assert_eq!((s.batches.len(), s.end.pos, s.end.seq, s.end.record, s.durable), (2, 10 * 4096, 9, 23, 20));
     assert_eq!(s.batches[1].records[0].payload, 8 * 4096);
     let later = scan(&mut d, f, size, Start { life: 4, ..start }).unwrap();
-    assert!(later.batches.is_empty(), "batches of an earlier life do not count");
-    // The first batch is damaged: nothing is read, but the second proves that records up to 20 were durable.
+    assert!(later.batches.is_empty(), "batches with a lower open count are ignored");
+    // Corrupt the first batch. No batch is returned, but the second one proves that records up to 20 were durable.
     d.flush(f).unwrap();
     d.flip("journal", 4096 + 5 * 4096 + 70, 1);
     let s = scan(&mut d, f, size, start).unwrap();
@@ -86,7 +86,7 @@ fn the_ring_wraps_and_stops_where_it_must() {
 }
 
 #[test]
-fn the_shared_ring_keeps_what_was_not_released() {
+fn the_shared_ring_retains_unreleased_records() {
     let ring = MemoryRing::new(4096 + 5 * 4096);
     let mut log = SharedLog::create(Box::new(ring.clone()), 77, 1, 5).unwrap();
     let payload = |i: u64| Bytes::from(vec![i as u8; 4096]);
@@ -95,7 +95,7 @@ fn the_shared_ring_keeps_what_was_not_released() {
         if i > 3 {
             log.release(i - 3, i - 4);
         }
-        assert!(!log.append(i + 5, &head(i, 1), &[payload(i)]), "records enter in order");
+        assert!(!log.append(i + 5, &head(i, 1), &[payload(i)]), "records must be appended in order");
         let (again, found) = SharedLog::open(Box::new(ring.fork())).unwrap();
         assert_eq!((again.id(), again.next(), again.written()), (77, i + 1, i.saturating_sub(4)));
         let from = if i > 3 { i - 2 } else { 1 };

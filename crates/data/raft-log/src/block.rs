@@ -1,16 +1,17 @@
-//! The 4 KiB block that begins every file: who wrote it, for which cluster, in which format; file names.
+//! File names, and the 4 KiB header block at the start of every file, which records its owner, cluster and format
+//! version.
 
 use crate::error::LogError;
 use types::{ClusterId, MdsId};
 
-/// Everything on disk is laid out in these; a power cut tears no finer than half of an eighth of one.
+/// The alignment of everything on disk. A power cut can tear a block at sector boundaries.
 pub(crate) const BLOCK: usize = 4096;
-/// Format this program writes and the newest it reads.
+/// The format version that this build writes, and the newest that it reads.
 pub(crate) const FORMAT: u16 = 1;
 const HEAD: usize = 40;
 const CRC_AT: usize = BLOCK - 4;
 
-/// Which kind of file a block begins.
+/// The kind of file that a header block belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
     Super,
@@ -27,37 +28,37 @@ impl Kind {
     }
 }
 
-/// Whose log it is.
+/// The owner of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster that the log belongs to.
     pub cluster: ClusterId,
-    /// The MDS that writes it.
+    /// The metadata server that writes the log.
     pub owner: MdsId,
 }
 
-/// Why a block is not what was hoped for.
+/// The reason why a header block cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Bad {
-    /// All zeros: never written.
+    /// The block is all zeros, so it was never written.
     Blank,
-    /// Torn, rotten, or of another cluster, owner or kind.
+    /// The block is torn or corrupt, or belongs to another cluster, owner or kind of file.
     Invalid(&'static str),
-    /// Valid, of a newer program.
+    /// The block is valid but was written by a newer version.
     Newer(String),
 }
 
 pub(crate) fn u64_at(b: &[u8], at: usize) -> u64 {
-    u64::from_le_bytes(b[at..at + 8].try_into().expect("eight bytes"))
+    u64::from_le_bytes(b[at..at + 8].try_into().expect("the slice has eight bytes"))
 }
 pub(crate) fn u32_at(b: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes(b[at..at + 4].try_into().expect("four bytes"))
+    u32::from_le_bytes(b[at..at + 4].try_into().expect("the slice has four bytes"))
 }
 pub(crate) fn put(b: &mut [u8], at: usize, bytes: &[u8]) {
     b[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Writes head and checksum around the fields that `fill` puts at `fields`.
+/// Builds a header block: the common header, the kind-specific fields written by `fill`, and the checksum.
 pub(crate) fn encode(kind: Kind, id: Identity, fill: impl FnOnce(&mut [u8])) -> [u8; BLOCK] {
     let mut b = [0u8; BLOCK];
     put(&mut b, 0, &kind.magic().to_le_bytes());
@@ -70,24 +71,25 @@ pub(crate) fn encode(kind: Kind, id: Identity, fill: impl FnOnce(&mut [u8])) -> 
     b
 }
 
-/// Checks head and checksum and returns identity and the fields. `used` = bytes of the fields that may be non-zero.
+/// Validates a header block and returns its identity and kind-specific fields. Only the first `used` bytes of the
+/// fields may be non-zero.
 pub(crate) fn decode(kind: Kind, b: &[u8], used: usize) -> Result<(Identity, &[u8]), Bad> {
-    let Some(b) = b.get(..BLOCK) else { return Err(Bad::Invalid("too short")) };
+    let Some(b) = b.get(..BLOCK) else { return Err(Bad::Invalid("block is truncated")) };
     if b.iter().all(|x| *x == 0) {
         return Err(Bad::Blank);
     }
     if u32_at(b, 0) != kind.magic() {
-        return Err(Bad::Invalid("wrong magic"));
+        return Err(Bad::Invalid("invalid magic number"));
     }
     if checksum::crc32c(&b[..CRC_AT]) != u32_at(b, CRC_AT) {
-        return Err(Bad::Invalid("checksum does not match"));
+        return Err(Bad::Invalid("checksum mismatch"));
     }
     let format = u16::from_le_bytes([b[4], b[5]]);
     if format != FORMAT {
         return Err(Bad::Newer(format!("format {format}")));
     }
-    // No optional features exist yet. Unknown compatible bits are harmless by definition; unknown read-only-compatible
-    // ones forbid writing, and an MDS always writes.
+    // No optional features exist yet. Unknown compatible bits are harmless by definition. Unknown read-only-compatible
+    // bits forbid writing, and a metadata server always writes.
     let (ro_compat, incompat) = (u32_at(b, 12), u32_at(b, 16));
     if ro_compat != 0 || incompat != 0 {
         return Err(Bad::Newer(format!("feature bits ro-compat {ro_compat:#x}, incompat {incompat:#x}")));
@@ -95,40 +97,40 @@ pub(crate) fn decode(kind: Kind, b: &[u8], used: usize) -> Result<(Identity, &[u
     if b[6..8] != [0, 0] || b[HEAD + used..CRC_AT].iter().any(|x| *x != 0) {
         return Err(Bad::Invalid("reserved bytes are not zero"));
     }
-    let cluster = u128::from_le_bytes(b[24..40].try_into().expect("sixteen bytes"));
+    let cluster = u128::from_le_bytes(b[24..40].try_into().expect("the slice has sixteen bytes"));
     Ok((Identity { cluster: ClusterId(cluster), owner: MdsId(u32_at(b, 20)) }, &b[HEAD..HEAD + used]))
 }
 
 pub(crate) const SUPER: &str = "super";
-/// Bytes of the superblock file: two blocks written alternately.
+/// Size of the superblock file, which holds two slots that are written alternately.
 pub(crate) const SUPER_BYTES: u64 = 2 * BLOCK as u64;
 
-/// Name of a segment.
+/// Returns the file name of a segment.
 pub(crate) fn segment_name(number: u64) -> String {
     format!("log-{number:08}")
 }
-/// Number of a segment, if the name is one.
+/// Parses a segment's file name. Returns `None` for any other name.
 pub(crate) fn segment_number(name: &str) -> Option<u64> {
     let n = name.strip_prefix("log-")?;
     let number = n.parse().ok()?;
     (segment_name(number) == name).then_some(number)
 }
-/// Name of a snapshot.
+/// Returns the file name of a snapshot.
 pub(crate) fn snapshot_name(index: u64, term: u64) -> String {
     format!("snap-{index:016}-{term:08}")
 }
 
-/// What the superblock says.
+/// A decoded superblock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SuperBlock {
     pub id: Identity,
-    /// Rises with every write; its lowest bit says which of the two blocks.
+    /// Incremented by every write. Its lowest bit selects the slot.
     pub generation: u64,
-    /// Size of a segment.
+    /// The default size of a segment in bytes.
     pub segment_bytes: u64,
-    /// A batch that is known to be durable; recovery must reach it.
+    /// The sequence number of a batch that is known to be durable. Recovery must reach it.
     pub floor_seq: u64,
-    /// Stopped in order: recovery must end exactly at `floor_seq`.
+    /// The log was shut down cleanly, so recovery must end exactly at `durable_seq`.
     pub clean: bool,
 }
 const SUPER_FIELDS: usize = 32;
@@ -147,7 +149,7 @@ impl SuperBlock {
     pub fn decode(b: &[u8]) -> Result<SuperBlock, Bad> {
         let (id, f) = decode(Kind::Super, b, SUPER_FIELDS)?;
         if f[24] > 1 || f[25..].iter().any(|x| *x != 0) {
-            return Err(Bad::Invalid("impossible clean flag"));
+            return Err(Bad::Invalid("invalid clean flag"));
         }
         let s = SuperBlock {
             id,
@@ -156,32 +158,32 @@ impl SuperBlock {
             floor_seq: u64_at(f, 16),
             clean: f[24] == 1,
         };
-        check_segment_bytes(s.segment_bytes).map_err(|_| Bad::Invalid("impossible segment size"))?;
+        check_segment_bytes(s.segment_bytes).map_err(|_| Bad::Invalid("invalid segment size"))?;
         Ok(s)
     }
 }
 
-/// Smallest segment: header, a batch of base and hard state, and some room.
+/// Minimum segment size: enough for the header, a batch with the base and hard state, and a few entries.
 pub const SEGMENT_MIN: u64 = 16 << 10;
-/// Largest segment that may be configured.
+/// Maximum configurable segment size.
 pub const SEGMENT_MAX: u64 = 1 << 30;
 pub(crate) fn check_segment_bytes(n: u64) -> Result<(), LogError> {
     if !(SEGMENT_MIN..=SEGMENT_MAX).contains(&n) || !n.is_multiple_of(BLOCK as u64) {
         return Err(LogError::Config(format!(
-            "a segment of {n} bytes; allowed are multiples of {BLOCK} from {SEGMENT_MIN} to {SEGMENT_MAX}"
+            "segment size {n} is not a multiple of {BLOCK} between {SEGMENT_MIN} and {SEGMENT_MAX}"
         )));
     }
     Ok(())
 }
 
-/// What a segment's first block says.
+/// A decoded segment header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHead {
     pub id: Identity,
     pub number: u64,
-    /// Sequence number of its first batch.
+    /// The sequence number of the segment's first batch.
     pub first_seq: u64,
-    /// The index that the log expected next when this segment began.
+    /// The next entry index at the time the segment was started.
     pub next_index: u64,
 }
 impl SegmentHead {
@@ -198,9 +200,9 @@ impl SegmentHead {
     }
 }
 
-/// Most bytes of a snapshot's description.
+/// Maximum size of a snapshot's metadata in bytes.
 pub const SNAPSHOT_META_MAX: usize = 3072;
-/// What a snapshot's first block says. The data follow at byte 4096.
+/// A decoded snapshot header. The snapshot data follows at offset 4096.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct SnapshotHead {
     pub id: Identity,
@@ -211,7 +213,7 @@ pub(crate) struct SnapshotHead {
     pub meta: Vec<u8>,
 }
 impl SnapshotHead {
-    /// The caller has checked that `meta` is at most [`SNAPSHOT_META_MAX`].
+    /// The caller must ensure that `meta` is at most [`SNAPSHOT_META_MAX`] bytes long.
     pub fn encode(&self) -> [u8; BLOCK] {
         encode(Kind::Snapshot, self.id, |f| {
             put(f, 0, &self.index.to_le_bytes());
@@ -226,7 +228,7 @@ impl SnapshotHead {
         let (id, f) = decode(Kind::Snapshot, b, 32 + SNAPSHOT_META_MAX)?;
         let meta_len = u32_at(f, 28) as usize;
         if meta_len > SNAPSHOT_META_MAX || f[32 + meta_len..].iter().any(|x| *x != 0) {
-            return Err(Bad::Invalid("impossible length of the description"));
+            return Err(Bad::Invalid("invalid snapshot metadata length"));
         }
         Ok(SnapshotHead {
             id,
@@ -239,7 +241,7 @@ impl SnapshotHead {
     }
 }
 
-/// `n` rounded up to whole blocks.
+/// Rounds `n` up to a multiple of the block size.
 pub(crate) fn padded(n: usize) -> usize {
     n.next_multiple_of(BLOCK)
 }

@@ -1,5 +1,5 @@
-//! Comparing the files of a running log with what they should be. What was reported durable is read back, one file after the
-//! other in pieces; appends go on meanwhile.
+//! Online scrubbing of the log. Everything that was reported durable is read back and verified, one file at a time and
+//! in pieces, while appends continue.
 
 use crate::block::{
     BLOCK, Identity, SUPER, SegmentHead, SnapshotHead, SuperBlock, padded, segment_name, snapshot_name,
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use host::disk::{DiskDone, DiskError, DiskOp, FileId, Tag};
 use std::collections::VecDeque;
 
-/// Bytes read at once.
+/// The maximum size of one read in bytes.
 const PIECE: u64 = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,10 +24,10 @@ enum Kind {
 struct Target {
     kind: Kind,
     file: FileId,
-    /// Bytes that are to be read.
+    /// The number of bytes to read.
     end: u64,
 }
-/// A check under way.
+/// A scrub in progress.
 #[derive(Debug)]
 pub(crate) struct Check {
     ticket: Ticket,
@@ -38,9 +38,11 @@ pub(crate) struct Check {
 }
 
 impl Log {
-    /// Begins to compare all files with what they should be; [`Done::Checked`] tells what is wrong. One check at a time:
-    /// another one meanwhile does nothing. What is damaged stays as it is: a snapshot that lets the log begin behind it is
-    /// what removes it, and the next batch begins a new segment so that it can.
+    /// Starts scrubbing all files. [`Done::Checked`] reports the corruption found. The call is ignored while another
+    /// scrub is running.
+    ///
+    /// Corrupt segments and snapshots are not repaired in place. They are removed once a new snapshot moves the start
+    /// of the log past them. To make that possible, the next batch starts a new segment if the active one is corrupt.
     pub fn check(&mut self, ticket: Ticket) {
         if self.check.is_some() || self.failed().is_some() {
             return;
@@ -57,10 +59,10 @@ impl Log {
         self.check = Some(Check { ticket, todo, bytes: Vec::new(), busy: false, found: Vec::new() });
     }
 
-    /// The next piece.
+    /// Submits the next read of the scrub, or completes it.
     pub(crate) fn step_check(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
         if self.stopping() {
-            self.check = None; // the next start reads everything
+            self.check = None; // The next startup verifies everything anyway.
         }
         let Some(c) = self.check.as_mut().filter(|c| !c.busy) else { return };
         let Some(t) = c.todo.front().copied() else {
@@ -73,7 +75,7 @@ impl Log {
         let op = DiskOp::Read { file: t.file, offset: at, len: (t.end - at).min(PIECE) as u32 };
         self.submit(What::Check, op, ops);
     }
-    /// A piece has been read, or not.
+    /// Handles the completion of a scrub read.
     pub(crate) fn check_read(&mut self, r: DiskDone) {
         let Some(c) = &mut self.check else { return };
         c.busy = false;
@@ -88,11 +90,13 @@ impl Log {
                 judge(&self.sup, t.kind, &bytes)
             }
             DiskDone::Failed(DiskError { detail, .. }) => Err((c.bytes.len() as u64, detail)),
-            DiskDone::Ok | DiskDone::Created(_) => Err((0, "the disk answered another question than asked".into())),
+            DiskDone::Ok | DiskDone::Created(_) => {
+                Err((0, "the disk returned a result of the wrong type for a read".into()))
+            }
         };
         c.bytes = Vec::new();
         c.todo.pop_front();
-        // What has been removed meanwhile needs not be right, and the superblock may just have been written.
+        // Ignore errors in a file that has since been removed, or in a superblock that is being written.
         if let Err((offset, what)) = verdict
             && self.still_there(t.kind)
         {
@@ -109,7 +113,7 @@ impl Log {
     fn damaged(&mut self, kind: Kind, offset: u64, what: String) {
         let file = match kind {
             Kind::Super => {
-                // Memory has it.
+                // Rewrite the superblock from memory.
                 self.super_wanted = true;
                 SUPER.into()
             }
@@ -125,7 +129,7 @@ impl Log {
     }
 }
 
-/// Are these the bytes of such a file? Else where not, and why.
+/// Verifies the content of a file. The error holds the offset and a description of the corruption.
 fn judge(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String)> {
     match kind {
         Kind::Super => {
@@ -133,13 +137,13 @@ fn judge(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String
             let newest = (sup.generation % 2) as usize;
             match &both[newest] {
                 Ok(s) if s.generation == sup.generation => {}
-                _ => return Err((sup.offset(), "the newer superblock is not what was written".into())),
+                _ => return Err((sup.offset(), "the newer superblock slot is corrupt".into())),
             }
             match &both[1 - newest] {
                 Ok(s) if s.generation < sup.generation => Ok(()),
-                // The first one of a new log stands alone.
+                // A newly formatted log has only one slot written.
                 Err(crate::block::Bad::Blank) if sup.generation <= 1 => Ok(()),
-                _ => Err(((BLOCK as u64) - sup.offset(), "the older superblock is not what was written".into())),
+                _ => Err(((BLOCK as u64) - sup.offset(), "the older superblock slot is corrupt".into())),
             }
         }
         Kind::Segment { number, first_seq } => segment(sup.id, number, first_seq, bytes),
@@ -149,14 +153,16 @@ fn judge(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String
 fn segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
     match SegmentHead::decode(bytes) {
         Ok(h) if h.id == id && h.number == number && h.first_seq == first_seq => {}
-        _ => return Err((0, "the first block is not what was written".into())),
+        _ => return Err((0, "the segment header is corrupt".into())),
     }
     let (mut at, mut seq) = (BLOCK, first_seq);
     while at < bytes.len() {
         let head = BatchHead::decode(id, number, at as u64, &bytes[at..]).filter(|h| h.seq == seq);
-        let Some(head) = head else { return Err((at as u64, format!("batch {seq} does not stand there"))) };
+        let Some(head) = head else {
+            return Err((at as u64, format!("the header of batch {seq} is missing or corrupt")));
+        };
         if decode_batch(&head, &bytes.slice(at..), true).is_err() {
-            return Err((at as u64, format!("the checksum of batch {seq} does not match")));
+            return Err((at as u64, format!("checksum mismatch in batch {seq}")));
         }
         (at, seq) = (at + head.span(), seq + 1);
     }
@@ -165,11 +171,11 @@ fn segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> Result<(
 fn snapshot(id: Identity, index: u64, term: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
     let head = match SnapshotHead::decode(&bytes[..BLOCK]) {
         Ok(h) if h.id == id && h.index == index && h.term == term => h,
-        _ => return Err((0, "the first block is not what was written".into())),
+        _ => return Err((0, "the snapshot header is corrupt".into())),
     };
     let data = usize::try_from(head.data_len).ok().and_then(|n| bytes.get(BLOCK..BLOCK + n));
     match data {
         Some(d) if checksum::crc32c(d) == head.data_crc && BLOCK + padded(d.len()) == bytes.len() => Ok(()),
-        _ => Err((BLOCK as u64, "the checksum of the data does not match".into())),
+        _ => Err((BLOCK as u64, "checksum mismatch in the snapshot data".into())),
     }
 }

@@ -1,5 +1,5 @@
-//! Crash-image exploration: random histories on a forgetting disk, cut at every flush and at random points, each image
-//! opened and compared with what had been promised.
+//! Crash-consistency testing: random histories run on a simulated disk, which is crashed around every flush and at
+//! random points. Each crash image is opened and compared with what had been reported durable.
 
 use crate::block::Identity;
 use crate::log::{Append, Done, Log, Ticket};
@@ -13,30 +13,30 @@ use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
 use types::{ClusterId, MdsId};
 
-/// What an exploration did and found.
+/// Statistics and failures of an exploration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Images opened.
+    /// Crash images opened.
     pub images: u64,
-    /// Of these: power cut; the others are killed processes on a running host.
+    /// Images that simulate a power cut. The others simulate a process kill.
     pub power_cuts: u64,
-    /// Images whose last batch was torn and left out.
+    /// Images whose last batch was torn and discarded.
     pub torn: u64,
-    /// Images that held more than had been promised.
+    /// Images that contained more than had been reported durable.
     pub more_than_promised: u64,
-    /// Appends made.
+    /// Appends submitted.
     pub appends: u64,
-    /// Own snapshots that became durable and the log's new beginning.
+    /// Local snapshots that became durable and the new base of the log.
     pub bases: u64,
-    /// Segments removed by compaction and snapshots replaced.
+    /// Segments and snapshots removed by compaction.
     pub removed: u64,
-    /// Histories that went on behind a crash or an orderly stop.
+    /// The number of times a history continued on a recovered image.
     pub continued: u64,
-    /// What was wrong, each with the seed of its history; empty is good. At most 20 are kept.
+    /// One description per failure, including the seed of its history. [`explore`] collects at most 20.
     pub failures: Vec<String>,
 }
 
-/// A small generator: the same seed gives the same exploration everywhere.
+/// A small random number generator that gives the same sequence for a seed on every platform.
 struct Rng(u64);
 impl Rng {
     fn next(&mut self) -> u64 {
@@ -55,11 +55,11 @@ impl Rng {
 
 const ID: Identity = Identity { cluster: ClusterId(0x5eed), owner: MdsId(1) };
 
-/// What the log should hold after some append.
+/// The expected content of the log after an append.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct State {
     hard: HardState,
-    /// Entries `first`.. without gaps.
+    /// The index of the first of the consecutive `entries`.
     first: u64,
     entries: Vec<LogEntry>,
 }
@@ -78,11 +78,11 @@ struct History {
     disk: MemoryDisk,
     log: Log,
     flying: Vec<(Tag, DiskOp)>,
-    /// After each append since the last opening; the first is what was recovered.
+    /// The recovered state, followed by the state after each append since the log was opened.
     states: Vec<State>,
-    /// Appends promised durable.
+    /// The number of appends reported durable.
     durable: usize,
-    /// Bases that the log may have, with their snapshots.
+    /// The bases that recovery may find, with their snapshots.
     bases: Vec<(Base, Snapshot)>,
     durable_base: u64,
     appends: u64,
@@ -107,9 +107,9 @@ impl History {
         let config = LogConfig { id: ID, segment_bytes: SEGMENT_MIN + 4096 * rng.below(6) };
         let snapshot = Snapshot { index: 1, term: 1, meta: blob(&mut rng, 100), data: blob(&mut rng, 5000) };
         let hard = HardState { term: 1, vote: 0, commit: 1 };
-        format(&mut disk.clone(), &config, hard, &snapshot).map_err(|e| format!("format: {e}"))?;
+        format(&mut disk.clone(), &config, hard, &snapshot).map_err(|e| format!("format failed: {e}"))?;
         let (log, rec) = open(&mut disk.clone(), &OpenOptions { rules, ..OpenOptions::default() })
-            .map_err(|e| format!("first open: {e}"))?;
+            .map_err(|e| format!("first open failed: {e}"))?;
         let mut h = History {
             rules,
             rng,
@@ -148,9 +148,9 @@ impl History {
             }
         }
     }
-    /// Makes up a valid next append.
+    /// Generates and submits a random valid append.
     fn append(&mut self, may_note: bool) {
-        let mut s = self.states.last().expect("never empty").clone();
+        let mut s = self.states.last().expect("there is always at least one state").clone();
         let mut a = Append::default();
         let kind = self.rng.below(20);
         if kind < 4 {
@@ -160,7 +160,7 @@ impl History {
             }
             s.hard.commit += self.rng.below(s.last() + 1 - s.hard.commit);
         } else if kind == 4 && self.rng.one_in(3) {
-            // A peer's snapshot, ahead of what is here.
+            // Install a snapshot from a peer that is ahead of this log.
             let index = s.last() + 1 + self.rng.below(10);
             s.hard.term += 1;
             let snapshot = Snapshot {
@@ -177,7 +177,7 @@ impl History {
         if kind >= 3 {
             let mut at = s.last() + 1;
             if kind == 5 && s.hard.commit < s.last() && s.hard.commit + 1 >= s.first {
-                // Another leader's entries override what was not committed.
+                // A new leader's entries overwrite uncommitted ones.
                 at = s.hard.commit + 1 + self.rng.below(s.last() - s.hard.commit);
                 s.hard.term += 1;
                 s.entries.truncate((at - s.first) as usize);
@@ -193,40 +193,41 @@ impl History {
                 s.hard.commit += self.rng.below(s.last() + 1 - s.hard.commit);
             }
         }
-        let old = self.states.last().expect("never empty").hard;
+        let old = self.states.last().expect("there is always at least one state").hard;
         if s.hard != old {
             a.hard = Some(s.hard);
         }
         let hard = s.hard;
-        let note = may_note && s.entries.len() == self.states.last().expect("never empty").entries.len();
+        let note = may_note
+            && s.entries.len() == self.states.last().expect("there is always at least one state").entries.len();
         self.states.push(s);
         if note && a.restart.is_none() && a.entries.is_empty() && (HardState { commit: old.commit, ..hard }) == old {
             self.log.note(hard);
             return;
         }
-        // A ticket is the number of the state that it leads to.
+        // The ticket is the index of the resulting state.
         self.appends += 1;
         self.log.append(Ticket(self.states.len() as u64 - 1), a);
     }
-    /// Snapshots what is committed and durable, with a margin of entries.
+    /// Snapshots the committed, durable state and retains a few entries before it.
     fn keep(&mut self) {
-        let (s, d) = (self.states.last().expect("never empty"), &self.states[self.durable]);
+        let (s, d) = (self.states.last().expect("there is always at least one state"), &self.states[self.durable]);
         let index = d.hard.commit.min(s.last());
         let Some(term) = s.term(index).filter(|t| d.term(index) == Some(*t)) else { return };
         let begins = self.bases.iter().map(|(b, _)| b.first).max().unwrap_or(0);
         let first = (index + 1).saturating_sub(self.rng.below(5)).max(s.first + 1).max(begins);
         if first > index + 1 {
-            return; // a snapshot of before
+            return; // The snapshot would precede the start of the log.
         }
         let Some(prev_term) = s.term(first - 1) else { return };
         let snapshot = Snapshot { index, term, meta: Bytes::new(), data: blob(&mut self.rng, 30_000) };
         self.bases.push((Base { index, term, first, prev_term }, snapshot.clone()));
-        self.log.keep(Ticket(u64::MAX), snapshot, first, prev_term).expect("made within bounds");
+        self.log.keep(Ticket(u64::MAX), snapshot, first, prev_term).expect("the snapshot is within bounds");
     }
-    /// The disk as it would be found if everything ended now.
+    /// Returns the disk as it could be found after a crash at this point.
     fn image(&mut self, power: bool) -> MemoryDisk {
         let disk = self.disk.fork();
-        // What is in flight may or may not have happened, in any order.
+        // In-flight operations may or may not have been executed, in any order.
         let mut ops: Vec<DiskOp> = self.flying.iter().map(|(_, op)| op.clone()).collect();
         while !ops.is_empty() {
             let i = self.rng.below(ops.len() as u64) as usize;
@@ -243,16 +244,20 @@ impl History {
         }
         disk
     }
-    /// Opens an image and compares it with the promises. Returns it opened and what was found.
+    /// Opens an image and checks it against what was reported durable. Returns the log, the recovered data and the
+    /// index of the matching state.
     fn check(&self, disk: &MemoryDisk) -> Result<(Log, Recovered, usize), String> {
         let options = OpenOptions { cluster: Some(ID.cluster), owner: Some(ID.owner), rules: self.rules };
-        let (_, rec) = open(&mut disk.clone(), &options).map_err(|e| format!("refused: {e}"))?;
-        let (log, again) = open(&mut disk.clone(), &options).map_err(|e| format!("second opening refused: {e}"))?;
+        let (_, rec) = open(&mut disk.clone(), &options).map_err(|e| format!("open failed: {e}"))?;
+        let (log, again) = open(&mut disk.clone(), &options).map_err(|e| format!("second open failed: {e}"))?;
         if !same(&rec, &again) || again.cut.is_some() {
-            return Err("the second opening found something else".into());
+            return Err("the second open recovered a different state".into());
         }
         if rec.base.index < self.durable_base {
-            return Err(format!("base {:?}, but {} was durable", rec.base, self.durable_base));
+            return Err(format!(
+                "recovered base {:?}, but a base at index {} was durable",
+                rec.base, self.durable_base
+            ));
         }
         if !self.bases.iter().any(|(b, s)| *b == rec.base && *s == rec.snapshot) {
             return Err(format!("base {:?} or its snapshot was never written", rec.base));
@@ -276,7 +281,7 @@ impl History {
             )),
         }
     }
-    /// Lets the disk do everything that is wanted.
+    /// Executes disk operations until the log is idle.
     fn settle(&mut self) {
         self.poll();
         while !self.flying.is_empty() {
@@ -286,7 +291,7 @@ impl History {
             self.poll();
         }
     }
-    /// Goes on with an opened image and checks that it can be written to.
+    /// Continues the history on a recovered image and checks that it accepts writes.
     fn go_on(&mut self, disk: MemoryDisk, log: Log, rec: Recovered) -> Result<(), String> {
         self.removed += self.log.stats().removed;
         (self.disk, self.log) = (disk, log);
@@ -295,7 +300,7 @@ impl History {
             self.append(false);
             self.settle();
             if self.durable != 1 {
-                return Err("the reopened log does not take an append".into());
+                return Err("the reopened log did not persist an append".into());
             }
         }
         if self.rng.one_in(3) {
@@ -303,7 +308,7 @@ impl History {
             self.settle();
             let (log, rec, j) = self.check(&self.disk)?;
             if j + 1 != self.states.len() {
-                return Err("an orderly stop lost something".into());
+                return Err("a clean shutdown lost data".into());
             }
             self.removed += self.log.stats().removed;
             self.log = log;
@@ -311,7 +316,7 @@ impl History {
         }
         Ok(())
     }
-    /// One step; true when this is a moment worth an image.
+    /// Runs one step. Returns true if a crash image should be taken now.
     fn step(&mut self) -> bool {
         match self.rng.below(10) {
             0..=2 if self.states.len() < 80 + self.durable => self.append(true),
@@ -341,7 +346,7 @@ fn history(rules: LogRules, seed: u64, images: u64, report: &mut Report) -> Resu
         if !h.step() {
             quiet += 1;
             if quiet > 10_000 {
-                return Err(format!("the log stands still: {:?} {:?}", h.log.failed(), h.log.stats()));
+                return Err(format!("the log makes no progress: {:?} {:?}", h.log.failed(), h.log.stats()));
             }
             continue;
         }
@@ -371,7 +376,7 @@ pub fn explore(seed: u64, images: u64) -> Report {
     explore_with(LogRules::ALL, 20, seed, images)
 }
 
-/// As [`explore`] with these rules only; stops after `failures`.
+/// Like [`explore`], but enforces only `rules` and stops after `failures` failures.
 pub fn explore_with(rules: LogRules, failures: usize, seed: u64, images: u64) -> Report {
     let mut report = Report::default();
     let mut n = 0;
@@ -386,7 +391,7 @@ pub fn explore_with(rules: LogRules, failures: usize, seed: u64, images: u64) ->
     report
 }
 
-/// Explores one history, with the seed that a failure names.
+/// Reproduces a failure from the seed of its history.
 pub fn explore_one(seed: u64, images: u64) -> Report {
     let mut report = Report::default();
     if let Err(e) = history(LogRules::ALL, seed, images, &mut report) {

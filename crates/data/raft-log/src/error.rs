@@ -1,100 +1,86 @@
-//! Why a log cannot be formatted, opened or written: each error names the file, the cause and the next step.
+//! Errors in formatting, opening or writing a log. Each message names the file, the cause and the next step.
 
 use host::disk::DiskError;
 use std::fmt;
 use types::{ClusterId, MdsId};
 
-/// Where a log is damaged beyond what a power cut can do.
+/// Corruption in a log that a power cut cannot explain.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
-    /// File within the folder.
+    /// The file name within the log directory.
     pub file: String,
-    /// Byte offset in it.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// Entries from this index on cannot be trusted; 0 when not even the state before the log is known.
+    /// Entries from this index on cannot be trusted. It is 0 if not even the log's base is known.
     pub from_index: u64,
-    /// What was found, in words.
+    /// A description of the corruption.
     pub what: String,
 }
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "`{}` is damaged at byte {}: {}; entries from index {} on cannot be trusted. Nothing was changed, and this \
-             MDS does not start, because it may have forgotten a vote or what it acknowledged. The other members go on \
-             without it as long as they are a majority: leave it stopped and keep the folder. If it is the only member, \
-             or the others are no majority, restore the folder from a copy made while this MDS was stopped after its \
-             last stop; a new cluster is made with `pstorage make-mds -I` in an empty folder",
+            "`{}` is corrupt at byte {}: {}; entries from index {} on cannot be trusted. Nothing was \
+             changed. This metadata server will not start, because it may have lost a vote or acknowledged \
+             entries. If the other metadata servers form a majority, they continue without it: leave it \
+             stopped and keep its directory. Otherwise, restore the directory from a backup taken after this \
+             server last stopped, or create a new cluster with `pstorage make-mds -I` in an empty directory",
             self.file, self.offset, self.what, self.from_index
         )
     }
 }
 
-/// Why a log cannot be used.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// An error that makes the log unusable.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LogError {
-    /// The folder holds no complete log.
+    /// The directory contains no completely formatted log.
+    #[error(
+        "the directory contains no complete Raft log ({0}); create the metadata server with `pstorage \
+         make-mds`"
+    )]
     NotFormatted(String),
-    /// The folder to format already holds something.
+    /// The directory to format is not empty.
+    #[error("the directory already contains `{found}`; choose an empty directory")]
     NotEmpty {
-        /// One of the files there.
+        /// One of the files in the directory.
         found: String,
     },
-    /// A parameter out of range.
+    /// A parameter is out of range.
+    #[error("invalid Raft log parameters: {0}; correct the setting")]
     Config(String),
-    /// The log of another cluster.
+    /// The log belongs to another cluster.
+    #[error("the directory belongs to cluster {:032x}, not {:032x}; check the path of the metadata server",
+        .found.0,
+        .expected.0)]
     WrongCluster {
-        /// Named by the folder.
+        /// The cluster recorded in the superblock.
         found: ClusterId,
-        /// Named by the caller.
+        /// The cluster that the caller expected.
         expected: ClusterId,
     },
-    /// The log of another MDS.
+    /// The log belongs to another metadata server.
+    #[error("the directory belongs to metadata server {found}, not {expected}; check the path")]
     WrongOwner {
-        /// Named by the folder.
+        /// The owner recorded in the superblock.
         found: MdsId,
-        /// Named by the caller.
+        /// The owner that the caller expected.
         expected: MdsId,
     },
-    /// Written by a program that knows more than this one.
+    /// A file was written by a newer version.
+    #[error("`{file}` has {what}, which this version does not support; upgrade pstorage")]
     Unsupported {
-        /// File within the folder.
+        /// The file name within the log directory.
         file: String,
-        /// Which version or bits.
+        /// The unsupported format version or feature bits.
         what: String,
     },
-    /// Damage that no power cut explains.
+    /// The log has corruption that a power cut cannot explain.
+    #[error("{0}")]
     Damaged(Damage),
-    /// The disk refused.
+    /// Disk I/O failed.
+    #[error("Raft log I/O failed: {0}; repair or replace the disk, then restart this metadata server")]
     Disk(DiskError),
 }
-impl fmt::Display for LogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LogError::NotFormatted(d) => {
-                write!(f, "no complete log in this folder ({d}); create the MDS with `make-mds`")
-            }
-            LogError::NotEmpty { found } => {
-                write!(f, "the folder already holds `{found}`; choose an empty folder")
-            }
-            LogError::Config(d) => write!(f, "log parameters: {d}; correct the setting"),
-            LogError::WrongCluster { found, expected } => write!(
-                f,
-                "this folder belongs to cluster {:032x}, not {:032x}; check the path of the MDS",
-                found.0, expected.0
-            ),
-            LogError::WrongOwner { found, expected } => {
-                write!(f, "this folder belongs to MDS {found}, not {expected}; check the path of the MDS")
-            }
-            LogError::Unsupported { file, what } => {
-                write!(f, "`{file}` has {what}, which this program does not know; start a newer program")
-            }
-            LogError::Damaged(d) => d.fmt(f),
-            LogError::Disk(d) => write!(f, "disk of the log: {d}; repair or replace the disk, then restart this MDS"),
-        }
-    }
-}
-impl std::error::Error for LogError {}
 impl From<DiskError> for LogError {
     fn from(e: DiskError) -> LogError {
         LogError::Disk(e)

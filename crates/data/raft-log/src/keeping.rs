@@ -1,4 +1,4 @@
-//! Snapshot files on their way to the disk, one after the other, and those that are durable.
+//! Writes snapshot files one at a time and tracks those that are durable.
 
 use crate::block::{Identity, snapshot_name};
 use crate::log::{Ticket, What};
@@ -7,14 +7,14 @@ use crate::snapshot::Snapshot;
 use host::disk::{DiskOp, FileId};
 use std::collections::VecDeque;
 
-/// A durable snapshot: index, term, file, its bytes.
+/// A durable snapshot as (index, term, file, file size).
 pub(crate) type KeptFile = (u64, u64, FileId, u64);
 
-/// Writing one snapshot file.
+/// The task of writing one snapshot file.
 struct Job {
     id: u64,
     snapshot: Snapshot,
-    /// For a snapshot of our own: its ticket and the base that it makes. None = it came from a peer.
+    /// For a local snapshot, its ticket and the base it establishes. `None` for a snapshot from a peer.
     keep: Option<(Ticket, Base)>,
     file: Option<FileId>,
     piece: usize,
@@ -24,65 +24,65 @@ struct Job {
 enum JobState {
     /// The next operation can start.
     Ready,
-    /// One is in flight.
+    /// An operation is in flight.
     Busy,
     /// The disk had no space for the file.
     Full,
 }
 
-/// All of them. Only the job in front has an operation in flight.
+/// All pending and durable snapshots. Only the first job can have an operation in flight.
 pub(crate) struct Snapshots {
     jobs: VecDeque<Job>,
     next_job: u64,
-    /// Rising.
+    /// In ascending order of index.
     durable: Vec<KeptFile>,
-    /// Jobs of peers' snapshots whose file is durable.
+    /// The jobs of peer snapshots whose files are durable.
     written: Vec<u64>,
-    /// Highest index that a queued or written restart has.
+    /// The highest index of any queued or written peer snapshot.
     restart_index: u64,
 }
 
 impl Snapshots {
-    pub fn new(kept: KeptFile) -> Snapshots {
-        Snapshots { jobs: VecDeque::new(), next_job: 0, durable: vec![kept], written: Vec::new(), restart_index: 0 }
+    pub fn new(current: KeptFile) -> Snapshots {
+        Snapshots { jobs: VecDeque::new(), next_job: 0, durable: vec![current], written: Vec::new(), restart_index: 0 }
     }
-    /// A snapshot from a peer is to be written; the job that [`Self::is_written`] asks for.
+    /// Queues a snapshot from a peer. Returns the job id to pass to [`Self::is_written`].
     pub fn restart(&mut self, snapshot: Snapshot) -> u64 {
         self.restart_index = self.restart_index.max(snapshot.index);
         self.job(snapshot, None)
     }
-    /// One of our own is.
+    /// Queues a local snapshot.
     pub fn keep(&mut self, snapshot: Snapshot, ticket: Ticket, base: Base) {
         self.job(snapshot, Some((ticket, base)));
     }
-    fn job(&mut self, snapshot: Snapshot, keep: Option<(Ticket, Base)>) -> u64 {
+    fn job(&mut self, snapshot: Snapshot, local: Option<(Ticket, Base)>) -> u64 {
         self.next_job += 1;
         let id = self.next_job;
-        self.jobs.push_back(Job { id, snapshot, keep, file: None, piece: 0, state: JobState::Ready });
+        self.jobs.push_back(Job { id, snapshot, keep: local, file: None, piece: 0, state: JobState::Ready });
         id
     }
-    /// Highest index of any, durable or not.
+    /// Returns the highest index of any snapshot, durable or not.
     pub fn newest(&self) -> u64 {
         let all = self.jobs.iter().map(|j| j.snapshot.index).chain(self.durable.iter().map(|s| s.0));
         all.max().unwrap_or(0).max(self.restart_index)
     }
-    /// Nothing is to be written.
+    /// Returns true if no snapshot is waiting to be written.
     pub fn idle(&self) -> bool {
         self.jobs.is_empty()
     }
     pub fn is_written(&self, job: u64) -> bool {
         self.written.contains(&job)
     }
-    /// The log has begun anew with it.
+    /// Removes a finished job once a batch has restarted the log from its snapshot.
     pub fn taken(&mut self, job: Option<u64>) {
         self.written.retain(|w| Some(*w) != job);
     }
-    /// Those that are durable.
+    /// Returns the durable snapshots.
     pub fn files(&self) -> impl Iterator<Item = KeptFile> + '_ {
         self.durable.iter().copied()
     }
 
-    /// What the disk is to do next. Everything is written when that is the flush.
+    /// Returns the next disk operation. The flush comes last, after all pieces have been written.
     pub fn next(&mut self, id: Identity) -> Option<(What, DiskOp)> {
         let job = self.jobs.front_mut().filter(|j| j.state == JobState::Ready)?;
         job.state = JobState::Busy;
@@ -96,13 +96,14 @@ impl Snapshots {
         job.piece += 1;
         Some((What::SnapPiece, DiskOp::Write { file, offset, data: vec![bytes] }))
     }
-    /// Its file was created, or a piece of it written.
+    /// Advances the first job after its file was created or a piece was written.
     pub fn went_on(&mut self, created: Option<FileId>) {
         if let Some(job) = self.jobs.front_mut() {
             (job.file, job.state) = (created.or(job.file), JobState::Ready);
         }
     }
-    /// The one in front is durable. Some: it is our own, and the log has to say so.
+    /// Completes the first job, whose file is durable. For a local snapshot, returns the ticket and the base that the
+    /// log must now record.
     pub fn done(&mut self) -> Option<(Ticket, Base)> {
         let job = self.jobs.pop_front()?;
         let s = &job.snapshot;
@@ -112,8 +113,8 @@ impl Snapshots {
         }
         job.keep
     }
-    /// There is no space for the file. Some: it is our own, and given up. A peer's snapshot is needed: it waits for
-    /// [`Self::retry`].
+    /// Handles a full disk. A local snapshot is abandoned and its ticket is returned. A peer's snapshot is required, so
+    /// it waits for [`Self::retry`].
     pub fn full(&mut self) -> Option<Ticket> {
         let job = self.jobs.front_mut()?;
         job.state = JobState::Full;
@@ -126,7 +127,7 @@ impl Snapshots {
             job.state = JobState::Ready;
         }
     }
-    /// Forgets one that is older than `index`; its file's name.
+    /// Removes the oldest snapshot from the list if it is older than `index`, and returns its file name.
     pub fn drop_older(&mut self, index: u64) -> Option<String> {
         self.durable.first().filter(|s| s.0 < index)?;
         let (index, term, ..) = self.durable.remove(0);

@@ -1,11 +1,13 @@
-//! The log of one member of the consensus group: segments of checksummed batches, snapshot files and a superblock, driven
-//! by completions. Format page: `docs/internals/formats/raft-log.md`.
+//! The persistent log of one Raft member: segments of checksummed batches, snapshot files and a superblock, driven by
+//! I/O completions. The format is described in `docs/internals/formats/raft-log.md`.
 //!
-//! What a member relies on:
-//! * A ticket comes back from [`Log::poll`] only when everything appended with it is durable, and everything before it.
-//! * At most one batch is between write and flush. So a power cut can hurt only the last batch, and leaves sectors of it
-//!   blank. Whatever else is bad is damage: [`open`] then refuses with [`LogError::Damaged`] and touches nothing.
-//! * A snapshot counts only when a base record in the log says so; that record is written after the file is durable.
+//! Guarantees:
+//! * [`Log::poll`] returns a ticket only when its append and all earlier ones are durable.
+//! * At most one batch is unflushed at any time. A power cut can therefore affect only the last batch, by leaving some
+//!   of its sectors blank. Any other invalid data is corruption: [`open`] then fails with [`LogError::Corrupt`] and
+//!   modifies nothing.
+//! * A snapshot takes effect only when a base record in the log refers to it. That record is written after the snapshot
+//!   file is durable.
 #![forbid(unsafe_code)]
 
 mod block;
@@ -31,14 +33,14 @@ pub use rules::LogRules;
 pub use snapshot::{SNAPSHOT_MAX, Snapshot};
 pub use survey::{BatchPlace, survey};
 
-/// Bytes of a segment unless configured otherwise.
+/// The default segment size in bytes.
 pub const SEGMENT_DEFAULT: u64 = 8 << 20;
 
-/// What a new log is made with.
+/// Parameters for formatting a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogConfig {
-    /// Whose log it is.
+    /// The owner of the log.
     pub id: Identity,
-    /// Bytes of a segment: a multiple of 4096 between [`SEGMENT_MIN`] and [`SEGMENT_MAX`].
+    /// The segment size in bytes: a multiple of 4096 between [`SEGMENT_MIN`] and [`SEGMENT_MAX`].
     pub segment_bytes: u64,
 }

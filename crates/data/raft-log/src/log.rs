@@ -1,5 +1,5 @@
-//! The running log: gathers what is appended into batches, one between write and flush at a time, and does everything
-//! else (segments ahead, snapshot files, superblock, removal) beside it.
+//! The open log. Appends are grouped into batches, of which one at a time is written and flushed. Segment
+//! preallocation, snapshot files, superblock updates and file removal run concurrently with them.
 
 use crate::block::{BLOCK, Identity, SUPER, SegmentHead, SuperBlock, segment_name};
 use crate::check::Check;
@@ -15,33 +15,33 @@ use host::buffer::AlignedBuf;
 use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Tag};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Names an append or a snapshot; chosen by the caller, rising.
+/// Identifies an append or a snapshot. The caller assigns increasing values.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
-/// What one append makes durable, all of it or nothing.
+/// Changes that become durable atomically.
 #[derive(Clone, Default, Debug)]
 pub struct Append {
-    /// A snapshot from a peer that replaces everything before; the entries, if any, follow it.
+    /// A snapshot from a peer that replaces the whole log. Any entries follow it.
     pub restart: Option<Snapshot>,
-    /// Entries without gaps; the first may override older ones. Each at most [`ENTRY_MAX`] bytes.
+    /// Consecutive entries of at most [`ENTRY_MAX`] bytes each. They may overwrite a suffix of the log.
     pub entries: Vec<LogEntry>,
     /// The new hard state, if it changed.
     pub hard: Option<HardState>,
 }
 
-/// What came to an end.
+/// The completion of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Done {
-    /// An append is durable, and so are all before it.
+    /// This append and all earlier ones are durable.
     Persisted(Ticket),
-    /// A snapshot of [`Log::keep`] is durable and the log begins anew behind it, at this base.
+    /// A snapshot passed to [`Log::save_snapshot`] is durable, and the log now starts at this base.
     Kept(Ticket, Base),
-    /// A snapshot of [`Log::keep`] was given up, with the reason; the log is as before.
+    /// A snapshot passed to [`Log::save_snapshot`] was abandoned for the given reason. The log is unchanged.
     NotKept(Ticket, String),
-    /// [`Log::check`] is done: what is damaged.
+    /// [`Log::check`] has finished and found this corruption.
     Checked(Ticket, Vec<Damage>),
-    /// [`Log::stop`] is done; nothing may follow.
+    /// [`Log::stop`] has finished. The log must not be used any more.
     Stopped(Ticket),
 }
 
@@ -50,11 +50,11 @@ pub enum Done {
 pub struct LogStats {
     /// Batches made durable.
     pub batches: u64,
-    /// Appends in them.
+    /// Appends in those batches.
     pub appends: u64,
-    /// Bytes of them on disk, padding included.
+    /// The on-disk size of those batches, including padding.
     pub bytes: u64,
-    /// Segments begun.
+    /// Segments started.
     pub segments: u64,
     /// Files removed.
     pub removed: u64,
@@ -65,12 +65,12 @@ pub(crate) struct Seg {
     pub number: u64,
     pub file: FileId,
     pub first_seq: u64,
-    /// Bytes of it that are durable.
+    /// The length of the segment's durable prefix in bytes.
     pub end: u64,
     pub max_index: u64,
 }
 
-/// Most bytes gathered into one batch, unless a single append is larger.
+/// Maximum size of a batch in bytes, unless a single append is larger.
 const GATHER: usize = 4 << 20;
 
 enum Item {
@@ -79,9 +79,9 @@ enum Item {
         append: Append,
         job: Option<u64>,
     },
-    /// A hard state that is worth no flush of its own.
+    /// A hard state update that does not justify a flush of its own.
     Note(HardState),
-    /// The file of a kept snapshot is durable: say so in the log.
+    /// A base record for a local snapshot whose file is durable.
     Base {
         ticket: Ticket,
         base: Base,
@@ -108,7 +108,7 @@ struct Flight {
     tickets: Vec<Ticket>,
     kept: Vec<(Ticket, Base)>,
     bytes: u64,
-    /// It is the first of its segment.
+    /// The batch is the first of its segment.
     begins: bool,
 }
 
@@ -126,8 +126,8 @@ pub(crate) enum What {
     Check,
 }
 
-/// A running log. Inputs: [`Self::append`], [`Self::keep`], [`Self::stop`], [`Self::complete`], [`Self::retry`]; effects:
-/// [`Self::poll`].
+/// An open log. Its inputs are [`Self::append`], [`Self::save_snapshot`], [`Self::stop`], [`Self::complete`] and
+/// [`Self::retry`]; [`Self::poll`] returns its effects.
 pub struct Log {
     rules: LogRules,
     id: Identity,
@@ -140,7 +140,7 @@ pub struct Log {
     size: u64,
     at: u64,
     ahead: Ahead,
-    /// Size of the segment that the waiting batch needs.
+    /// The segment size that the waiting batch needs.
     need: Option<u64>,
     seq: u64,
     hard: HardState,
@@ -160,7 +160,7 @@ pub struct Log {
     done: Vec<Done>,
     stats: LogStats,
     pub(crate) check: Option<Check>,
-    /// Segments up to this number are damaged: nothing more is written to them.
+    /// Segments up to this number may be corrupt, so nothing more is written to them.
     pub(crate) leave: u64,
 }
 
@@ -173,7 +173,7 @@ impl Log {
         seq: u64,
         (hard, base, next_index): (HardState, Base, u64),
         rules: LogRules,
-        kept: KeptFile,
+        snapshot: KeptFile,
     ) -> Log {
         Log {
             rules,
@@ -194,7 +194,7 @@ impl Log {
             next_index,
             queue: VecDeque::new(),
             flight: None,
-            snapshots: Snapshots::new(kept),
+            snapshots: Snapshots::new(snapshot),
             trash: VecDeque::new(),
             trash_busy: false,
             stop: None,
@@ -209,7 +209,7 @@ impl Log {
             leave: 0,
         }
     }
-    /// Segments, with what of them is durable.
+    /// Returns the segments that contain durable data.
     pub(crate) fn durable_segments(&self) -> impl Iterator<Item = Seg> + '_ {
         self.segs.iter().copied().filter(|s| s.end > 0)
     }
@@ -219,15 +219,15 @@ impl Log {
     pub(crate) fn push_done(&mut self, done: Done) {
         self.done.push(done);
     }
-    /// Is anything of the log known to be damaged that only a new beginning removes?
+    /// Returns true if a segment is known to be corrupt. Only a snapshot that moves the base past it removes it.
     pub fn damaged_segments(&self) -> bool {
         self.segs.front().is_some_and(|s| s.number <= self.leave)
     }
 
-    /// Queues an append. Its ticket comes back as [`Done::Persisted`].
+    /// Queues an append, which completes with [`Done::Persisted`].
     ///
-    /// Panics on what only a mistake in the calling program can produce: an entry above [`ENTRY_MAX`], a snapshot out of
-    /// bounds, an append after [`Self::stop`].
+    /// Panics on caller bugs: an entry larger than [`ENTRY_MAX`], a snapshot that is out of bounds, or an append after
+    /// [`Self::stop`].
     pub fn append(&mut self, ticket: Ticket, append: Append) {
         assert!(self.stop.is_none(), "append after stop");
         assert!(append.entries.iter().all(|e| e.data.len() <= ENTRY_MAX), "an entry is larger than {ENTRY_MAX} bytes");
@@ -238,8 +238,8 @@ impl Log {
         self.queue.push_back(Item::Append { ticket, append, job });
     }
 
-    /// Queues a hard state of which only `commit` has changed. It becomes durable with whatever is written next; losing it
-    /// loses nothing but the knowledge of what is committed.
+    /// Queues a hard state in which only `commit` has changed. It becomes durable with the next batch. Losing it is
+    /// safe, because the commit index can be learned again.
     pub fn note(&mut self, hard: HardState) {
         if let Some(Item::Note(h)) = self.queue.back_mut() {
             *h = hard;
@@ -248,19 +248,22 @@ impl Log {
         }
     }
 
-    /// Stores a snapshot of our own state and lets the log begin at `first`, which is at most its index + 1 and not before its
-    /// present beginning; `prev_term` is the term of entry `first` − 1. Appends go on meanwhile. Ends as [`Done::Kept`] or
-    /// [`Done::NotKept`].
+    /// Stores a local snapshot and compacts the log so that it starts at entry `first`, while appends continue. `first`
+    /// must be at most the snapshot's index + 1 and not before the current start of the log. `prev_term` is the term of
+    /// entry `first` − 1. Completes with [`Done::SnapshotSaved`] or [`Done::SnapshotAbandoned`].
     ///
-    /// Errors: the snapshot is out of bounds.
+    /// Fails if the snapshot or `first` is out of bounds.
     pub fn keep(&mut self, ticket: Ticket, snapshot: Snapshot, first: u64, prev_term: u64) -> Result<(), LogError> {
         snapshot.check()?;
         if first == 0 || first > snapshot.index + 1 || (first < self.base.first && snapshot.index > self.base.index) {
-            return Err(LogError::Config(format!("a snapshot at {} that keeps from {first}", snapshot.index)));
+            return Err(LogError::Config(format!(
+                "a snapshot at index {} cannot retain entries from index {first}",
+                snapshot.index
+            )));
         }
         let base = Base { index: snapshot.index, term: snapshot.term, first, prev_term };
         if snapshot.index <= self.snapshots.newest().max(self.base.index) || self.stop.is_some() {
-            let why = format!("a snapshot at {} is not newer than what the log has", snapshot.index);
+            let why = format!("the snapshot at index {} is not newer than the log's latest snapshot", snapshot.index);
             self.done.push(Done::NotKept(ticket, why));
             return Ok(());
         }
@@ -268,31 +271,31 @@ impl Log {
         Ok(())
     }
 
-    /// Ends in order: everything queued becomes durable, then the superblock says so.
+    /// Shuts down cleanly: makes everything queued durable, then sets the clean flag in the superblock.
     pub fn stop(&mut self, ticket: Ticket) {
         self.stop.get_or_insert(ticket);
     }
 
-    /// Asks the disk again for space that it did not have. Call it now and then.
+    /// Retries file creation after the disk was full. Call it periodically.
     pub fn retry(&mut self) {
         if self.full.take().is_some() {
             self.snapshots.retry();
         }
     }
 
-    /// Why appends wait, when the disk has no space for the next segment or a peer's snapshot.
+    /// Returns the error that is blocking appends if the disk has no space for the next segment or a peer's snapshot.
     pub fn full(&self) -> Option<&DiskError> {
         self.full.as_ref()
     }
-    /// Why the log does nothing any more. Final: the process must end.
+    /// Returns the error if the log has failed. A failure is permanent, and the process must exit.
     pub fn failed(&self) -> Option<&LogError> {
         self.failed.as_ref()
     }
-    /// Counters.
+    /// Returns the counters.
     pub fn stats(&self) -> LogStats {
         self.stats
     }
-    /// Nothing is queued or in flight.
+    /// Returns true if nothing is queued or in flight.
     pub fn idle(&self) -> bool {
         self.queue.is_empty() && self.flight.is_none() && self.snapshots.idle() && self.tags.is_empty()
     }
@@ -304,7 +307,7 @@ impl Log {
         ops.push((tag, op));
     }
 
-    /// Puts what the disk shall do into `ops` and what came to an end into `done`.
+    /// Appends the disk operations to start to `ops`, and completed requests to `done`.
     pub fn poll(&mut self, ops: &mut Vec<(Tag, DiskOp)>, done: &mut Vec<Done>) {
         if self.failed.is_none() && !self.stopped {
             self.start_snapshot(ops);
@@ -319,7 +322,7 @@ impl Log {
 
     fn start_snapshot(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
         match self.snapshots.next(self.id) {
-            // Only without the rule: the file counts as soon as it is written.
+            // With the rule disabled by a test, the file is used without being flushed.
             Some((What::SnapFlush, _)) if !self.rules.snapshot_before_base => self.snapshot_done(),
             Some((what, op)) => self.submit(what, op, ops),
             None => {}
@@ -348,10 +351,10 @@ impl Log {
         if n == 0 {
             return;
         }
-        // An upper bound: each item counts its own base and hard state, and a new segment repeats both.
+        // This is an upper bound: each item counts its own base and hard state, and a new segment repeats both.
         let span = sector::span(BATCH_HEAD + bytes + PREAMBLE) as u64;
-        let left = self.segs.back().is_some_and(|s| s.number <= self.leave);
-        let begin = self.at + span > self.size || left;
+        let corrupt = self.segs.back().is_some_and(|s| s.number <= self.leave);
+        let begin = self.at + span > self.size || corrupt;
         if begin {
             let want = (BLOCK as u64 + span).max(self.sup.segment_bytes);
             match self.ahead {
@@ -378,7 +381,7 @@ impl Log {
                         records.push(Record::Base { base: self.base, restart: true });
                         self.snapshots.taken(job);
                     }
-                    // The term comes first in the log as in the protocol: an entry never stands before its term.
+                    // Write the hard state first, so that an entry never precedes its term in the log.
                     if let Some(h) = append.hard {
                         self.hard = h;
                         records.extend(self.rules.votes_stored.then_some(Record::Hard(h)));
@@ -400,7 +403,7 @@ impl Log {
                     flight.kept.push((ticket, base));
                 }
                 Item::Base { ticket, base } => {
-                    let why = format!("a snapshot from a peer overtook the one at {}", base.index);
+                    let why = format!("a snapshot from a peer superseded the one at index {}", base.index);
                     self.done.push(Done::NotKept(ticket, why));
                 }
             }
@@ -418,7 +421,7 @@ impl Log {
         let seg = self.segs.back_mut().expect("a log always has an active segment");
         seg.max_index = seg.max_index.max(max_index);
         let number = seg.number;
-        debug_assert!(batch_span(&records) as u64 <= span, "the bound on a batch holds");
+        debug_assert!(batch_span(&records) as u64 <= span, "the batch fits its computed upper bound");
         let data = write_buffer(head, self.id, number, self.seq, self.at, &records);
         flight.bytes = data.len() as u64;
         let op = DiskOp::Write { file: self.file, offset: self.at, data: vec![data] };
@@ -449,7 +452,7 @@ impl Log {
     }
 
     fn remove_one(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
-        // One after the other and oldest first, so that what is left is always the end of the log.
+        // Remove files one at a time and oldest first, so that the remaining segments are always a suffix of the log.
         if self.trash_busy {
             return;
         }
@@ -478,14 +481,14 @@ impl Log {
         self.submit(What::Super, op, ops);
     }
 
-    /// The snapshot in front is durable.
+    /// Handles the first pending snapshot becoming durable.
     fn snapshot_done(&mut self) {
-        let said = self.snapshots.done().map(|(ticket, base)| Item::Base { ticket, base });
-        self.queue.extend(said);
+        let base_record = self.snapshots.done().map(|(ticket, base)| Item::Base { ticket, base });
+        self.queue.extend(base_record);
     }
     fn batch_done(&mut self) {
-        let flight = self.flight.take().expect("a batch is in flight while its flush is");
-        // Once in a segment the superblock learns how far the log is durable.
+        let flight = self.flight.take().expect("a batch is in flight until its flush completes");
+        // Record the durable sequence number in the superblock once per segment.
         self.super_wanted |= flight.begins;
         self.stats.batches += 1;
         self.stats.appends += flight.tickets.len() as u64;
@@ -495,7 +498,7 @@ impl Log {
         if let Some(s) = self.segs.back_mut() {
             s.end = self.at;
         }
-        // The base is durable in the active segment: what lies before it can go.
+        // The base is durable in the active segment, so files before it can be removed.
         self.drop_superfluous();
     }
     fn drop_superfluous(&mut self) {
@@ -508,7 +511,7 @@ impl Log {
         }
     }
 
-    /// Takes the result of an operation of [`Self::poll`]. An unknown tag is ignored.
+    /// Handles the completion of a disk operation from [`Self::poll`]. Unknown tags are ignored.
     pub fn complete(&mut self, tag: Tag, result: DiskDone, ops: &mut Vec<(Tag, DiskOp)>) {
         let Some(what) = self.tags.remove(&tag) else { return };
         if self.failed.is_some() {
@@ -546,9 +549,9 @@ impl Log {
                     self.done.push(Done::Stopped(ticket));
                 }
             }
-            (What::Check, _) => {} // taken above
+            (What::Check, _) => {} // Handled above.
             (What::Ahead | What::SnapCreate, other) => {
-                let detail = format!("creating a file of the log was answered by {other:?}");
+                let detail = format!("unexpected result {other:?} while creating a Raft log file");
                 self.failed = Some(LogError::Disk(DiskError { kind: DiskErrorKind::Io, detail }));
             }
         }
@@ -562,11 +565,12 @@ impl Log {
             }
             (What::SnapCreate, DiskErrorKind::Full) => match self.snapshots.full() {
                 Some(ticket) => {
-                    self.done.push(Done::NotKept(ticket, format!("{e}; free space on the disk of this MDS")));
+                    self.done
+                        .push(Done::NotKept(ticket, format!("{e}; free up space on the disk of this metadata server")));
                 }
                 None => self.full = Some(e),
             },
-            // Gone is what it should be.
+            // The file is already gone, which is the desired outcome.
             (What::Remove, DiskErrorKind::Missing) => self.trash_busy = false,
             _ => {
                 let detail = match what {

@@ -1,57 +1,57 @@
-//! Records and the batches that carry them: what one write to a segment contains.
+//! Encoding of records and batches. A batch is the content of one write to a segment.
 
 use crate::block::{BLOCK, Identity, put, u32_at, u64_at};
 use crate::sector::{self, SECTOR};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 
-/// Most bytes of one entry's data.
+/// Maximum size of an entry's data in bytes.
 pub const ENTRY_MAX: usize = 32 << 20;
 
 /// One entry of the replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {
-    /// Its place, from 1, without gaps.
+    /// The position in the log. Indexes are consecutive and start at 1.
     pub index: u64,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// What `data` is; the log does not look inside.
+    /// The type of `data`, which is opaque to the log.
     pub kind: u8,
     /// At most [`ENTRY_MAX`] bytes.
     pub data: Bytes,
 }
 
-/// What a member of the group must never forget.
+/// The Raft state that a member must persist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
-    /// Newest term seen.
+    /// The highest term seen.
     pub term: u64,
-    /// Whom it voted for in that term; 0 = nobody.
+    /// The member voted for in that term, or 0 for none.
     pub vote: u64,
-    /// Highest index known to be committed when this was written; may lag.
+    /// The highest index known to be committed when this was written. It may lag.
     pub commit: u64,
 }
 
-/// Where the log begins: its snapshot, and the first entry that is still kept.
+/// The start of the log: its snapshot and the first retained entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Base {
-    /// Last index inside the snapshot.
+    /// The last index included in the snapshot.
     pub index: u64,
-    /// Its term.
+    /// The term of that entry.
     pub term: u64,
-    /// First entry kept, at most `index` + 1.
+    /// The first retained entry, at most `index` + 1.
     pub first: u64,
-    /// Term of entry `first` − 1.
+    /// The term of entry `first` − 1.
     pub prev_term: u64,
 }
 
 /// One record of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Record {
-    /// Overrides everything at its index and above.
+    /// Replaces all entries at its index and above.
     Entry(LogEntry),
     Hard(HardState),
-    /// `restart`: the snapshot came from a peer and replaces all entries before this record.
+    /// With `restart`, the snapshot came from a peer and replaces all entries before this record.
     Base {
         base: Base,
         restart: bool,
@@ -63,11 +63,11 @@ pub(crate) const RECORD_HEAD: usize = 32;
 const K_ENTRY: u8 = 1;
 const K_HARD: u8 = 2;
 const K_BASE: u8 = 3;
-/// Bytes of a base and a hard state record together, as written at the start of each segment.
+/// The combined size of the base and hard state records that start each segment.
 pub(crate) const PREAMBLE: usize = 2 * RECORD_HEAD + 24 + 8;
 
 impl Record {
-    /// Encoded bytes.
+    /// Returns the encoded size in bytes.
     pub fn len(&self) -> usize {
         RECORD_HEAD
             + match self {
@@ -89,7 +89,7 @@ impl Record {
             Record::Base { base, restart } => {
                 put(out, RECORD_HEAD, &base.first.to_le_bytes());
                 put(out, RECORD_HEAD + 8, &base.prev_term.to_le_bytes());
-                // Eight bytes in reserve keep the payload's size when a field is added.
+                // Eight reserved bytes follow, so that a field can be added without changing the payload size.
                 (K_BASE, u8::from(*restart), base.term, base.index)
             }
         };
@@ -102,13 +102,13 @@ impl Record {
         let crc = record_crc(&out[..self.len()]);
         put(out, 8, &crc.to_le_bytes());
     }
-    /// Reads the record at the start of `bytes`; returns it and its length. Data share `bytes`.
+    /// Decodes the record at the start of `bytes` and returns it with its length. Entry data shares the buffer.
     fn decode(bytes: &Bytes) -> Result<(Record, usize), &'static str> {
         if bytes.len() < RECORD_HEAD {
-            return Err("a record is cut short");
+            return Err("a record is truncated");
         }
         if u32_at(bytes, 0) != RECORD_MAGIC {
-            return Err("a record has the wrong magic");
+            return Err("a record has an invalid magic number");
         }
         let n = u32_at(bytes, 4) as usize;
         if n > ENTRY_MAX || RECORD_HEAD + n > bytes.len() {
@@ -131,7 +131,7 @@ impl Record {
             (K_BASE, 0 | 1, 24) if body[16..] == [0; 8] && index < u64::MAX => {
                 let base = Base { index, term, first: u64_at(body, 0), prev_term: u64_at(body, 8) };
                 if base.first == 0 || base.first > index + 1 {
-                    return Err("a base record keeps entries from an impossible index");
+                    return Err("a base record has an invalid first index");
                 }
                 Record::Base { base, restart: sub == 1 }
             }
@@ -145,20 +145,20 @@ fn record_crc(all: &[u8]) -> u32 {
 }
 
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"PRLT");
-/// Bytes before the records of a batch.
+/// Size of a batch header in bytes.
 pub(crate) const BATCH_HEAD: usize = 64;
-/// Most bytes of records in one batch that recovery believes in.
+/// The maximum total size of a batch's records that recovery accepts.
 pub(crate) const BATCH_MAX: usize = 1 << 30;
 
-/// The header of a batch. It names its own place, so that bytes inside an entry can never pass for one.
+/// The header of a batch. It includes its own location, so that entry data can never be mistaken for a header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BatchHead {
     pub segment: u64,
-    /// Rises by one from batch to batch, over all segments.
+    /// Increases by one per batch, across all segments.
     pub seq: u64,
-    /// Its own byte offset in the segment.
+    /// The byte offset of this header in the segment.
     pub offset: u64,
-    /// Bytes of records, without padding.
+    /// The total size of the records in bytes, without padding.
     pub length: u32,
     pub count: u32,
     pub crc: u32,
@@ -179,7 +179,7 @@ impl BatchHead {
         put(&mut b, 60, &crc.to_le_bytes());
         b
     }
-    /// A valid header that belongs exactly here, or nothing.
+    /// Decodes a header. Returns `None` unless it is valid and was written for exactly this log and location.
     pub fn decode(id: Identity, segment: u64, offset: u64, b: &[u8]) -> Option<BatchHead> {
         let b = b.get(..BATCH_HEAD)?;
         let h = BatchHead {
@@ -192,18 +192,18 @@ impl BatchHead {
         };
         (h.encode(id)[..] == *b && h.segment == segment && h.offset == offset).then_some(h)
     }
-    /// Bytes of the batch on disk, marks and padding included.
+    /// Returns the on-disk size of the batch, including sector marks and padding.
     pub fn span(&self) -> usize {
         sector::span(BATCH_HEAD + self.length as usize)
     }
 }
 
-/// Bytes that a batch of these records takes on disk.
+/// Returns the on-disk size of a batch of these records.
 pub(crate) fn batch_span(records: &[Record]) -> usize {
     sector::span(BATCH_HEAD + records.iter().map(Record::len).sum::<usize>())
 }
 
-/// Writes a batch to the start of `out`, which is zero and [`batch_span`] long.
+/// Encodes a batch at the start of `out`, which must be zeroed and [`batch_span`] bytes long.
 pub(crate) fn encode_batch(id: Identity, segment: u64, seq: u64, offset: u64, records: &[Record], out: &mut [u8]) {
     let mut plain = vec![0; BATCH_HEAD + records.iter().map(Record::len).sum::<usize>()];
     let mut at = BATCH_HEAD;
@@ -218,7 +218,7 @@ pub(crate) fn encode_batch(id: Identity, segment: u64, seq: u64, offset: u64, re
     sector::mark(&plain, seq, out);
 }
 
-/// A buffer with a segment's first block (if it begins one) and a batch behind it.
+/// Builds the buffer for one write: the segment header, if `head` is given, followed by a batch.
 pub(crate) fn write_buffer(
     head: Option<[u8; BLOCK]>,
     id: Identity,
@@ -236,18 +236,18 @@ pub(crate) fn write_buffer(
     buf.freeze()
 }
 
-/// Why a batch cannot be read.
+/// The reason why a batch cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BadBatch {
-    /// Part of it was never written.
+    /// Part of the batch was never written.
     Torn,
-    /// All of it was written, and it is not what was written.
+    /// The batch was written completely, but has been corrupted since.
     Rotten,
-    /// Its bytes are as written and make no sense.
+    /// The batch is malformed in a way that its checksum does not explain.
     Nonsense(&'static str),
 }
 
-/// Reads the records of the batch whose header stands at the start of `bytes`.
+/// Decodes the records of the batch whose header is at the start of `bytes`.
 pub(crate) fn decode_batch(head: &BatchHead, bytes: &Bytes, checked: bool) -> Result<Vec<Record>, BadBatch> {
     let end = BATCH_HEAD + head.length as usize;
     if head.length as usize > BATCH_MAX || head.span() > bytes.len() {
@@ -271,7 +271,7 @@ pub(crate) fn decode_batch(head: &BatchHead, bytes: &Bytes, checked: bool) -> Re
         body = body.slice(n..);
     }
     if records.len() as u32 != head.count {
-        return Err(BadBatch::Nonsense("a batch does not hold as many records as it says"));
+        return Err(BadBatch::Nonsense("the number of records in a batch does not match its header"));
     }
     Ok(records)
 }

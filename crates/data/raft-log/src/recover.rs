@@ -1,4 +1,4 @@
-//! Formatting a folder, and recovering a log from one: what is valid, what a power cut tore, what is damaged.
+//! Formatting and recovery of a log. Recovery distinguishes valid data, writes torn by a power cut, and corruption.
 
 use crate::LogConfig;
 use crate::block::{
@@ -17,83 +17,79 @@ use host::buffer::{AlignedBuf, is_blank};
 use host::disk::{FileId, Folder};
 use types::{ClusterId, MdsId};
 
-/// What the caller expects of the folder.
+/// Parameters for opening a log.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct OpenOptions {
-    /// Refuse the log of another cluster.
+    /// If set, a log that belongs to another cluster is rejected.
     pub cluster: Option<ClusterId>,
-    /// Refuse the log of another MDS.
+    /// If set, a log that belongs to another metadata server is rejected.
     pub owner: Option<MdsId>,
-    /// Orders kept; all, but for a test.
+    /// The write-ordering rules to enforce. Only tests disable any.
     pub rules: LogRules,
 }
 
-/// A batch that a power cut left incomplete. Nothing of it was ever reported as durable.
+/// A batch that a power cut left incomplete. No part of it was ever reported as durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cut {
-    /// Segment.
+    /// The file name of the segment.
     pub file: String,
-    /// Byte offset of the batch.
+    /// The byte offset of the batch.
     pub offset: u64,
 }
 
-/// What a log held when it was opened.
+/// The content of a log when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// Whose log it is.
+    /// The owner of the log.
     pub id: Identity,
-    /// Newest durable hard state; its commit is at least the snapshot's index.
+    /// The newest durable hard state. Its commit index is at least the snapshot's index.
     pub hard: HardState,
-    /// Where the log begins.
+    /// The start of the log.
     pub base: Base,
     /// The snapshot at `base.index`.
     pub snapshot: Snapshot,
-    /// Entries from `base.first` on, without gaps.
+    /// Consecutive entries, starting at `base.first`.
     pub entries: Vec<LogEntry>,
-    /// Set when the end of the log was torn and left out.
+    /// Set if the last batch was torn and has been discarded.
     pub cut: Option<Cut>,
-    /// The log was stopped in order.
+    /// The log was shut down cleanly.
     pub clean: bool,
 }
 
-/// Creates a log in an empty folder. It begins with `snapshot`; members of one group start with the same one.
+/// Creates a log that starts with `snapshot` in an empty directory. All initial members of a Raft group must use the
+/// same snapshot.
 ///
-/// Errors: the folder holds anything, a parameter is out of range, the disk refuses. A folder in which this failed half
-/// way opens as [`LogError::NotFormatted`], because the superblock is written last.
-pub fn format(
-    folder: &mut dyn Folder,
-    config: &LogConfig,
-    hard: HardState,
-    snapshot: &Snapshot,
-) -> Result<(), LogError> {
+/// Fails if the directory is not empty, a parameter is out of range or disk I/O fails. The superblock is written last,
+/// so opening a partly formatted directory fails with [`LogError::NotFormatted`].
+pub fn format(dir: &mut dyn Folder, config: &LogConfig, hard: HardState, snapshot: &Snapshot) -> Result<(), LogError> {
     check_segment_bytes(config.segment_bytes)?;
     snapshot.check()?;
     if hard.term < snapshot.term || hard.commit > snapshot.index {
         return Err(LogError::Config(format!(
-            "hard state {hard:?} does not fit a log that begins at {}",
+            "hard state {hard:?} is inconsistent with a snapshot at index {}",
             snapshot.index
         )));
     }
-    if let Some((found, _)) = folder.list()?.into_iter().next() {
+    if let Some((found, _)) = dir.list()?.into_iter().next() {
         return Err(LogError::NotEmpty { found });
     }
     let id = config.id;
-    snapshot.write(folder, id)?;
+    snapshot.write(dir, id)?;
     let (index, term) = (snapshot.index, snapshot.term);
     let base = Base { index, term, first: index + 1, prev_term: term };
-    let file = folder.create(&segment_name(1), config.segment_bytes)?;
+    let file = dir.create(&segment_name(1), config.segment_bytes)?;
     let head = SegmentHead { id, number: 1, first_seq: 1, next_index: index + 1 };
     let records = [Record::Base { base, restart: true }, Record::Hard(hard)];
-    folder.write(file, 0, &write_buffer(Some(head.encode()), id, 1, 1, 0, &records))?;
-    folder.flush(file)?;
-    let file = folder.create(SUPER, SUPER_BYTES)?;
+    dir.write(file, 0, &write_buffer(Some(head.encode()), id, 1, 1, 0, &records))?;
+    dir.flush(file)?;
+    let file = dir.create(SUPER, SUPER_BYTES)?;
     let sup = SuperBlock { id, generation: 1, segment_bytes: config.segment_bytes, floor_seq: 1, clean: true };
-    folder.write(file, sup.offset(), &sup.encode())?;
-    folder.flush(file)?;
+    dir.write(file, sup.offset(), &sup.encode())?;
+    dir.flush(file)?;
     Ok(())
 }
 
-fn read_super(folder: &mut dyn Folder, files: &[(String, u64)]) -> Result<(FileId, SuperBlock), LogError> {
+fn read_super(dir: &mut dyn Folder, files: &[(String, u64)]) -> Result<(FileId, SuperBlock), LogError> {
     let Some((_, size)) = files.iter().find(|(n, _)| n == SUPER) else {
         return Err(LogError::NotFormatted("`super` is missing".into()));
     };
@@ -102,10 +98,10 @@ fn read_super(folder: &mut dyn Folder, files: &[(String, u64)]) -> Result<(FileI
     if *size < SUPER_BYTES {
         return Err(LogError::Damaged(damage("the file is too short")));
     }
-    let file = folder.open(SUPER)?;
-    let bytes = folder.read(file, 0, SUPER_BYTES as usize)?;
+    let file = dir.open(SUPER)?;
+    let bytes = dir.read(file, 0, SUPER_BYTES as usize)?;
     let both = [SuperBlock::decode(&bytes[..BLOCK]), SuperBlock::decode(&bytes[BLOCK..])];
-    // A newer program's block is never passed over for an older one beside it.
+    // Never fall back to the older slot if the other one was written by a newer version.
     for b in &both {
         if let Err(Bad::Newer(what)) = b {
             return Err(LogError::Unsupported { file: SUPER.into(), what: what.clone() });
@@ -115,9 +111,9 @@ fn read_super(folder: &mut dyn Folder, files: &[(String, u64)]) -> Result<(FileI
     match newest {
         Some(s) => Ok((file, *s)),
         None if both.iter().all(|b| *b == Err(Bad::Blank)) => {
-            Err(LogError::NotFormatted("`super` was created and never written".into()))
+            Err(LogError::NotFormatted("`super` exists but was never written".into()))
         }
-        None => Err(LogError::Damaged(damage("neither of the two blocks is valid"))),
+        None => Err(LogError::Damaged(damage("both slots are invalid"))),
     }
 }
 
@@ -128,17 +124,17 @@ struct SegFile {
     head: Result<SegmentHead, Bad>,
 }
 
-fn read_segments(folder: &mut dyn Folder, files: &[(String, u64)], id: Identity) -> Result<Vec<SegFile>, LogError> {
+fn read_segments(dir: &mut dyn Folder, files: &[(String, u64)], id: Identity) -> Result<Vec<SegFile>, LogError> {
     let mut segs = Vec::new();
     let mut numbers: Vec<(u64, &str, u64)> =
         files.iter().filter_map(|(n, size)| segment_number(n).map(|x| (x, n.as_str(), *size))).collect();
     numbers.sort();
     for (number, name, size) in numbers {
-        let file = folder.open(name)?;
+        let file = dir.open(name)?;
         let size = usize::try_from(size).unwrap_or(usize::MAX) / BLOCK * BLOCK;
-        let bytes = if size == 0 { Bytes::new() } else { folder.read(file, 0, size)? };
+        let bytes = if size == 0 { Bytes::new() } else { dir.read(file, 0, size)? };
         let head = match SegmentHead::decode(&bytes) {
-            Ok(h) if h.id != id || h.number != number => Err(Bad::Invalid("belongs to another segment")),
+            Ok(h) if h.id != id || h.number != number => Err(Bad::Invalid("the header belongs to another segment")),
             Err(Bad::Newer(what)) => return Err(LogError::Unsupported { file: name.into(), what }),
             other => other,
         };
@@ -147,21 +143,22 @@ fn read_segments(folder: &mut dyn Folder, files: &[(String, u64)], id: Identity)
     Ok(segs)
 }
 
-/// The first sign, at or behind (`seg`, `offset`), that anything after batch `seq` was ever written.
+/// Searches from `offset` of segment `seg` onwards for evidence that a batch after `seq` was ever written, and
+/// describes the first found.
 fn evidence_after(segs: &[SegFile], id: Identity, seg: usize, offset: usize, seq: u64) -> Option<String> {
     for (i, s) in segs.iter().enumerate().skip(seg) {
         if i > seg
             && let Ok(h) = &s.head
             && h.first_seq > seq
         {
-            return Some(format!("`{}` begins with batch {}", segment_name(s.number), h.first_seq));
+            return Some(format!("`{}` starts with batch {}", segment_name(s.number), h.first_seq));
         }
         let from = if i == seg { offset } else { 0 };
         for at in (from..s.bytes.len()).step_by(BLOCK) {
             if let Some(h) = BatchHead::decode(id, s.number, at as u64, &s.bytes[at..])
                 && h.seq > seq
             {
-                return Some(format!("batch {} stands in `{}` at byte {at}", h.seq, segment_name(s.number)));
+                return Some(format!("batch {} exists in `{}` at byte {at}", h.seq, segment_name(s.number)));
             }
         }
     }
@@ -169,15 +166,16 @@ fn evidence_after(segs: &[SegFile], id: Identity, seg: usize, offset: usize, seq
 }
 
 fn rotten(seq: u64) -> String {
-    format!("batch {seq} is not what was written, and no part of it is missing, so it is not torn")
+    format!("batch {seq} fails verification although none of its sectors is blank, so it is corrupt and not torn")
 }
-/// Does something stand at `at` that was written as a whole and whose header is not valid now?
+/// Returns true if the block at `at` was written completely but has no valid batch header.
 fn headless(s: &SegFile, id: Identity, at: usize) -> bool {
     let rest = s.bytes.get(at..).unwrap_or(&[]);
     let first = &rest[..rest.len().min(BLOCK)];
     BatchHead::decode(id, s.number, at as u64, rest).is_none() && !any_blank(first)
 }
-/// Had all of the first block been written that is not valid now? Its first and its last sector are never blank.
+/// Returns true if the segment header is invalid although it was written completely. Its first and last sectors are
+/// never blank once written.
 fn head_written(s: &SegFile) -> bool {
     let blank = |from: usize| any_blank(s.bytes.get(from..from + SECTOR).unwrap_or(&[]));
     matches!(s.head, Err(Bad::Invalid(_))) && !blank(0) && !blank(BLOCK - SECTOR)
@@ -185,37 +183,39 @@ fn head_written(s: &SegFile) -> bool {
 
 struct Walk {
     replay: Replay,
-    /// Next sequence number.
+    /// The next batch sequence number.
     seq: u64,
-    /// Index of the segment with the last valid batch, and the offset behind that batch.
+    /// The index of the segment with the last valid batch, and the end offset of that batch.
     active: usize,
     at: usize,
-    /// Highest entry index of each segment.
+    /// The highest entry index in each segment.
     max_index: Vec<u64>,
-    /// Bytes behind the last valid batch of each segment; 0 = it has none.
+    /// The end offset of the last valid batch in each segment, or 0 if it has none.
     ends: Vec<usize>,
-    /// Where something stands that is no valid batch.
+    /// The location of leftover data that is not a valid batch.
     torn: Option<Cut>,
 }
 
 fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogError> {
-    let damaged = |seg: usize, at: usize, from_index: u64, what: String| {
+    let corrupt = |seg: usize, at: usize, from_index: u64, what: String| {
         LogError::Damaged(Damage { file: segment_name(segs[seg].number), offset: at as u64, from_index, what })
     };
-    // Segments that were created ahead and never begun may be the oldest that are left.
+    // The oldest remaining segments may be preallocated ones that were never started.
     let begun = segs.iter().find(|s| !matches!(s.head, Err(Bad::Blank))).or(segs.first());
     let Some(first) = begun else {
         return Err(LogError::Damaged(Damage {
             file: segment_name(1),
             offset: 0,
             from_index: 0,
-            what: "there is no segment at all".into(),
+            what: "the log has no segments".into(),
         }));
     };
     let start = match &first.head {
         Ok(h) => h.first_seq,
-        Err(Bad::Invalid(what)) => return Err(damaged(0, 0, 0, format!("first block of the log: {what}"))),
-        Err(_) => return Err(damaged(0, 0, 0, "first block of the log is empty".into())),
+        Err(Bad::Invalid(what)) => {
+            return Err(corrupt(0, 0, 0, format!("invalid header in the first segment: {what}")));
+        }
+        Err(_) => return Err(corrupt(0, 0, 0, "the header of the first segment is blank".into())),
     };
     let mut w = Walk {
         replay: Replay::default(),
@@ -230,12 +230,12 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
         let mut at = BLOCK;
         match &s.head {
             Ok(h) if h.first_seq == w.seq => {}
-            // Created ahead and never begun: numbers may be skipped, batches may not.
+            // This segment was preallocated but never started. Segment numbers may have gaps; batch numbers may not.
             Err(Bad::Blank) => continue,
-            // Torn while it began, or worse; the search for evidence below tells.
+            // The header is torn or corrupt. The checks below determine which.
             _ => break,
         }
-        // What was torn before this segment began is explained: the log went on here.
+        // The log continues in this segment, so any torn data before it is harmless.
         while let Some(head) = s.bytes.get(at..).and_then(|b| BatchHead::decode(id, s.number, at as u64, b)) {
             if head.seq != w.seq {
                 break;
@@ -243,14 +243,14 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
             let records = match decode_batch(&head, &s.bytes.slice(at..), rules.torn_batch_left_out) {
                 Ok(r) => r,
                 Err(BadBatch::Torn) => break,
-                Err(BadBatch::Rotten) => return Err(damaged(i, at, w.replay.next_index(), rotten(w.seq))),
-                Err(BadBatch::Nonsense(what)) => return Err(damaged(i, at, w.replay.next_index(), what.into())),
+                Err(BadBatch::Rotten) => return Err(corrupt(i, at, w.replay.next_index(), rotten(w.seq))),
+                Err(BadBatch::Nonsense(what)) => return Err(corrupt(i, at, w.replay.next_index(), what.into())),
             };
             for r in records {
                 if let Record::Entry(e) = &r {
                     w.max_index[i] = w.max_index[i].max(e.index);
                 }
-                w.replay.apply(r).map_err(|what| damaged(i, at, w.replay.next_index(), what))?;
+                w.replay.apply(r).map_err(|what| corrupt(i, at, w.replay.next_index(), what))?;
             }
             at += head.span();
             w.seq += 1;
@@ -258,23 +258,24 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
             w.ends[i] = at;
         }
         if at == BLOCK && headless(s, id, at) {
-            return Err(damaged(i, at, w.replay.next_index(), rotten(w.seq)));
+            return Err(corrupt(i, at, w.replay.next_index(), rotten(w.seq)));
         }
     }
     if w.seq == start {
-        return Err(damaged(0, BLOCK, 0, "the first batch of the log is not valid".into()));
+        return Err(corrupt(0, BLOCK, 0, "the first batch of the log is invalid".into()));
     }
     if let Some(proof) = evidence_after(segs, id, w.active, w.at, w.seq) {
-        let what = format!("batch {} is not valid, but {proof}, so it was durable once", w.seq);
-        return Err(damaged(w.active, w.at, w.replay.next_index(), what));
+        let what = format!("batch {} is invalid, but {proof}, so it had been durable", w.seq);
+        return Err(corrupt(w.active, w.at, w.replay.next_index(), what));
     }
-    // Nothing follows: is it torn, or had all of it been written? What follows a torn first block is part of its write.
+    // No later batch exists. Decide whether the tail is torn or was written completely. Data after a torn segment
+    // header belongs to the same write.
     if headless(&segs[w.active], id, w.at) {
-        return Err(damaged(w.active, w.at, w.replay.next_index(), rotten(w.seq)));
+        return Err(corrupt(w.active, w.at, w.replay.next_index(), rotten(w.seq)));
     }
     if let Some(i) = (w.active + 1..segs.len()).find(|i| head_written(&segs[*i])) {
-        let what = format!("the first block was written as a whole and is not valid; batch {} stood behind it", w.seq);
-        return Err(damaged(i, 0, w.replay.next_index(), what));
+        let what = format!("the segment header before batch {} was written completely but is invalid", w.seq);
+        return Err(corrupt(i, 0, w.replay.next_index(), what));
     }
     let torn = |i: usize, from: usize| segs[i].bytes.get(from..).is_some_and(|b| !is_blank(b));
     if torn(w.active, w.at) {
@@ -285,14 +286,14 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
     Ok(w)
 }
 
-/// Opens the log of a folder: replays it, leaves out a torn last batch, removes what nothing refers to, and marks the log
+/// Opens the log in a directory: replays it, discards a torn last batch, removes unreferenced files and marks the log
 /// as in use.
 ///
-/// Errors: [`LogError::Damaged`] when anything is bad that a power cut cannot explain (the folder is then left exactly as
-/// it was), another cluster or owner, a newer format, the disk.
-pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recovered), LogError> {
-    let files = folder.list()?;
-    let (super_file, mut sup) = read_super(folder, &files)?;
+/// Fails with [`LogError::Corrupt`], leaving the directory unchanged, if it finds invalid data that a power cut cannot
+/// explain. Also fails for another cluster or owner, a newer format or a disk error.
+pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recovered), LogError> {
+    let files = dir.list()?;
+    let (super_file, mut sup) = read_super(dir, &files)?;
     let id = sup.id;
     if let Some(expected) = options.cluster.filter(|c| *c != id.cluster) {
         return Err(LogError::WrongCluster { found: id.cluster, expected });
@@ -300,51 +301,57 @@ pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Reco
     if let Some(expected) = options.owner.filter(|o| *o != id.owner) {
         return Err(LogError::WrongOwner { found: id.owner, expected });
     }
-    let segs = read_segments(folder, &files, id)?;
+    let segs = read_segments(dir, &files, id)?;
     let Walk { replay, seq, active, at, max_index, ends, torn } = walk(&segs, id, options.rules)?;
     let from_index = replay.next_index();
-    // A segment has its whole size from its creation on, so no crash cuts one: what is missing may have been durable.
+    // A segment is created at its full size, so no crash can shorten one. The missing part may have held durable data.
     if let Some(s) = segs.iter().find(|s| (s.bytes.len() as u64) < sup.segment_bytes) {
-        let what = format!("the segment was cut: segments of this log have {} bytes", sup.segment_bytes);
+        let what = format!("the segment is truncated: segments of this log have at least {} bytes", sup.segment_bytes);
         let (file, offset) = (segment_name(s.number), s.bytes.len() as u64);
         return Err(LogError::Damaged(Damage { file, offset, from_index, what }));
     }
-    let place = |what: String| {
+    let corrupt_at_tail = |what: String| {
         LogError::Damaged(Damage { file: segment_name(segs[active].number), offset: at as u64, from_index, what })
     };
     let last_seq = seq - 1;
     if last_seq < sup.floor_seq {
-        return Err(place(format!("the log ends with batch {last_seq}, but batch {} was durable", sup.floor_seq)));
+        return Err(corrupt_at_tail(format!(
+            "the log ends with batch {last_seq}, but batch {} was durable",
+            sup.floor_seq
+        )));
     }
     if sup.clean && last_seq != sup.floor_seq {
-        return Err(place(format!("the log was stopped in order after batch {} and has changed since", sup.floor_seq)));
+        return Err(corrupt_at_tail(format!(
+            "the log was shut down cleanly after batch {} but has been modified since",
+            sup.floor_seq
+        )));
     }
     let oldest = segment_name(segs[0].number);
     let (hard, base, entries) =
         replay.finish().map_err(|what| LogError::Damaged(Damage { file: oldest, offset: 0, from_index: 0, what }))?;
-    let snapshot = snapshot::read(folder, id, base.index, base.term)?;
+    let snapshot = snapshot::read(dir, id, base.index, base.term)?;
 
-    // From here on the folder is changed. A process that was killed may have left its last batch unflushed: make it
-    // durable before anybody relies on it.
+    // The directory is modified from here on. A killed process may have left its last batch unflushed, so flush it
+    // before the caller relies on it.
     let tail = &segs[active].bytes[at..];
     let dirty = tail.chunks(SECTOR).rposition(|s| !is_blank(s)).map_or(0, |n| padded((n + 1) * SECTOR));
     if dirty > 0 && options.rules.torn_is_wiped {
-        // What was torn is wiped, so that the next batches do not stand in front of old bytes.
-        folder.write(segs[active].file, at as u64, &AlignedBuf::zeroed(dirty))?;
+        // Zero the torn data, so that stale bytes never follow new batches.
+        dir.write(segs[active].file, at as u64, &AlignedBuf::zeroed(dirty))?;
     }
-    folder.flush(segs[active].file)?;
+    dir.flush(segs[active].file)?;
     for s in &segs[active + 1..] {
-        folder.remove(&segment_name(s.number))?;
+        dir.remove(&segment_name(s.number))?;
     }
     for (name, _) in files.iter().filter(|(n, _)| n.starts_with("snap-") && *n != snapshot.name()) {
-        folder.remove(name)?;
+        dir.remove(name)?;
     }
     let clean = sup.clean;
     sup.generation += 1;
     sup.floor_seq = last_seq;
     sup.clean = false;
-    folder.write(super_file, sup.offset(), &sup.encode())?;
-    folder.flush(super_file)?;
+    dir.write(super_file, sup.offset(), &sup.encode())?;
+    dir.flush(super_file)?;
 
     let live: Vec<Seg> = segs[..=active]
         .iter()
@@ -358,7 +365,7 @@ pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Reco
             max_index: *m,
         })
         .collect();
-    let kept = (snapshot.index, snapshot.term, folder.open(&snapshot.name())?, snapshot.file_bytes());
+    let snapshot_file = (snapshot.index, snapshot.term, dir.open(&snapshot.name())?, snapshot.file_bytes());
     let log = Log::opened(
         sup,
         super_file,
@@ -367,7 +374,7 @@ pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Reco
         seq,
         (hard, base, base.first + entries.len() as u64),
         options.rules,
-        kept,
+        snapshot_file,
     );
     Ok((log, Recovered { id, hard, base, snapshot, entries, cut: torn, clean }))
 }

@@ -1,20 +1,21 @@
-//! What the records of a log add up to: later records override earlier ones, in the order in which they were written.
+//! Reconstructs the log's state from its records. Records are applied in write order, and later ones override earlier
+//! ones.
 
 use crate::record::{Base, HardState, LogEntry, Record};
 use std::collections::VecDeque;
 
-/// The state after the records seen so far.
+/// The state after the records applied so far.
 #[derive(Default)]
 pub(crate) struct Replay {
     pub hard: Option<HardState>,
     pub base: Option<Base>,
     pub entries: VecDeque<LogEntry>,
-    /// Where the next entry must stand, once that is known. Segments before the first may have been removed.
+    /// The index expected of the next entry, once known. Earlier segments may have been removed.
     next: Option<u64>,
 }
 
 impl Replay {
-    /// Takes one record. Errors: an order that no writer produces.
+    /// Applies one record. Fails if it leaves a gap in the entries.
     pub fn apply(&mut self, r: Record) -> Result<(), String> {
         match r {
             Record::Hard(h) => self.hard = Some(h),
@@ -39,16 +40,16 @@ impl Replay {
         Ok(())
     }
 
-    /// Index that the next entry will have, as far as known.
+    /// Returns the index of the next entry, or 0 if it is not known yet.
     pub fn next_index(&self) -> u64 {
         self.next.or(self.base.map(|b| b.first)).unwrap_or(0)
     }
 
-    /// Drops what lies before the base and checks that the whole makes sense: no gap behind the snapshot, terms in order,
-    /// nothing committed or voted beyond what is there.
+    /// Drops the entries before the base and validates the result: no gap after the snapshot, non-decreasing terms, and
+    /// a hard state that is consistent with the entries.
     pub fn finish(mut self) -> Result<(HardState, Base, Vec<LogEntry>), String> {
-        let base = self.base.ok_or("no base record")?;
-        let mut hard = self.hard.ok_or("no hard state record")?;
+        let base = self.base.ok_or("the log has no base record")?;
+        let mut hard = self.hard.ok_or("the log has no hard state record")?;
         while self.entries.front().is_some_and(|e| e.index < base.first) {
             self.entries.pop_front();
         }
@@ -64,13 +65,17 @@ impl Replay {
         let mut term = base.prev_term;
         for e in &self.entries {
             if e.term < term || (e.index == base.index && e.term != base.term) {
-                return Err(format!("entry {} has term {}, which cannot be", e.index, e.term));
+                return Err(format!(
+                    "entry {} has term {}, which contradicts the preceding entry or the snapshot",
+                    e.index, e.term
+                ));
             }
             term = e.term;
         }
         if hard.term < term.max(base.term) || hard.commit > last {
             return Err(format!(
-                "the hard state (term {}, commit {}) does not fit a log that ends at {last} in term {term}",
+                "the hard state (term {}, commit {}) is inconsistent with a log that ends at index {last} in \
+                 term {term}",
                 hard.term, hard.commit
             ));
         }

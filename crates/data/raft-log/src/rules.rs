@@ -1,23 +1,24 @@
-//! Switches for the orders in which the log writes, all on in the product: crash images must miss each.
+//! Switches for the log's write-ordering rules. All are enabled in production; crash testing must detect each one being
+//! disabled.
 
 marks::switches! {
-    /// Which orders are kept. [`LogRules::ALL`] is what ships.
+    /// The write-ordering rules to enforce. Production uses [`LogRules::ALL`].
     LogRules {
-        /// An append is reported after the flush of its batch.
+        /// An append is reported only after its batch has been flushed.
         report_after_flush,
-        /// A term and a vote are records of their own.
+        /// The term and vote are persisted in their own records.
         votes_stored,
-        /// A snapshot's file is durable before a record names it.
+        /// A snapshot file is durable before a record refers to it.
         snapshot_before_base,
-        /// A batch counts only if its records match their checksum.
+        /// A batch is replayed only if its records match their checksum.
         torn_batch_left_out,
-        /// A new segment repeats base, term and vote.
+        /// A new segment repeats the base, term and vote.
         segments_repeat_state,
-        /// What a base makes superfluous goes when the base is durable.
+        /// Files that a base makes obsolete are removed only after the base is durable.
         base_before_removal,
-        /// The superblock names only batches that are durable.
+        /// The superblock refers only to durable batches.
         floor_is_durable,
-        /// What was torn is wiped before anything is written behind it.
+        /// Torn data is zeroed before new batches are written.
         torn_is_wiped,
     }
 }

@@ -1,25 +1,26 @@
-//! Sectors that tell whether they were written: none of a batch is blank, so a torn batch is told from a damaged one.
+//! Sector marks, which distinguish a torn batch from a corrupt one by ensuring that no written sector of a batch is
+//! blank.
 //!
-//! A power cut leaves each sector of a batch either as it was written or as it was before, which is blank: segments are
-//! created with zeros, and what was torn is wiped. Damage leaves other bytes. So a batch that is not whole, and has no blank
-//! sector, had been written as a whole.
+//! After a power cut, each sector of a batch is either fully written or still blank, because segments are created
+//! zeroed and recovery zeroes torn data. Corruption produces other bytes. An invalid batch without a blank sector must
+//! therefore have been written completely.
 
 use crate::block::{padded, put};
 
-/// Bytes that a power cut does not tear.
+/// The unit that a power cut does not tear, in bytes.
 pub(crate) const SECTOR: usize = 512;
-/// Bytes of content in a sector; a mark follows.
+/// Bytes of content per sector. The mark fills the rest.
 pub(crate) const CONTENT: usize = SECTOR - 4;
 
-/// Bytes on disk for `content` bytes: marks, and padding to whole blocks.
+/// Returns the on-disk size of `content` bytes, including marks and padding to whole blocks.
 pub(crate) fn span(content: usize) -> usize {
     padded(content.div_ceil(CONTENT) * SECTOR)
 }
-/// Never zero; names the batch.
+/// Returns the mark for batch `seq`, which is never zero.
 fn mark_of(seq: u64) -> [u8; 4] {
     (seq as u32 | 1 << 31).to_le_bytes()
 }
-/// Writes `content` to `out`, which is zero and [`span`] long, and marks every sector of it.
+/// Copies `content` to `out` and marks every sector. `out` must be zeroed and [`span`] bytes long.
 pub(crate) fn mark(content: &[u8], seq: u64, out: &mut [u8]) {
     let mut pieces = content.chunks(CONTENT);
     for s in out.chunks_mut(SECTOR) {
@@ -27,7 +28,8 @@ pub(crate) fn mark(content: &[u8], seq: u64, out: &mut [u8]) {
         put(s, CONTENT, &mark_of(seq));
     }
 }
-/// The content of marked sectors, with zeros up to their end; None = a mark is not that of batch `seq`.
+/// Returns the content of marked sectors, including its zero padding, or `None` if a mark does not belong to batch
+/// `seq`.
 pub(crate) fn unmark(sectors: &[u8], seq: u64) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(sectors.len());
     for s in sectors.chunks(SECTOR) {
@@ -38,7 +40,7 @@ pub(crate) fn unmark(sectors: &[u8], seq: u64) -> Option<Vec<u8>> {
     }
     Some(out)
 }
-/// Is any of these sectors blank, or missing?
+/// Returns true if any of the sectors is blank, or if there are none.
 pub(crate) fn any_blank(sectors: &[u8]) -> bool {
     sectors.is_empty() || sectors.chunks(SECTOR).any(host::buffer::is_blank)
 }
@@ -48,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_comes_back_and_no_sector_is_blank() {
+    fn content_round_trips_and_no_sector_is_blank() {
         for n in [1, 64, CONTENT - 1, CONTENT, CONTENT + 1, 8 * CONTENT, 8 * CONTENT + 1, 20_000] {
             let content: Vec<u8> = vec![0; n];
             let mut out = vec![0; span(n)];

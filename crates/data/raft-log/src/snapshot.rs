@@ -1,4 +1,4 @@
-//! Snapshot files: written whole before the log refers to them, checked whole when read.
+//! Snapshot files. A file is written completely before the log refers to it, and verified completely when it is read.
 
 use crate::block::{self, BLOCK, Bad, Identity, SNAPSHOT_META_MAX, SnapshotHead, padded, snapshot_name};
 use crate::error::{Damage, LogError};
@@ -6,19 +6,19 @@ use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::Folder;
 
-/// Most bytes of data in a snapshot.
+/// Maximum size of a snapshot's data in bytes.
 pub const SNAPSHOT_MAX: usize = 1 << 30;
-/// Bytes handed to the disk at once.
+/// The maximum size of one write in bytes.
 const PIECE: usize = 1 << 20;
 
-/// The state machine at one index.
+/// The state of the state machine at one log index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Snapshot {
-    /// Last index whose effect it contains.
+    /// The last index that the snapshot includes.
     pub index: u64,
-    /// Term of that entry.
+    /// The term of that entry.
     pub term: u64,
-    /// The owner's description, at most [`SNAPSHOT_META_MAX`] bytes.
+    /// Caller-defined metadata, at most [`SNAPSHOT_META_MAX`] bytes.
     pub meta: Bytes,
     /// The state, at most [`SNAPSHOT_MAX`] bytes.
     pub data: Bytes,
@@ -26,12 +26,12 @@ pub struct Snapshot {
 impl Snapshot {
     pub(crate) fn check(&self) -> Result<(), LogError> {
         if self.index == 0 || self.index == u64::MAX {
-            return Err(LogError::Config(format!("a snapshot at index {}", self.index)));
+            return Err(LogError::Config(format!("snapshot index {} is out of range", self.index)));
         }
         if self.meta.len() > SNAPSHOT_META_MAX || self.data.len() > SNAPSHOT_MAX {
             return Err(LogError::Config(format!(
-                "a snapshot of {} bytes and {} of description; at most {SNAPSHOT_MAX} and {SNAPSHOT_META_MAX} are \
-                 allowed",
+                "snapshot has {} bytes of data and {} bytes of metadata, but the limits are {SNAPSHOT_MAX} \
+                 and {SNAPSHOT_META_MAX}",
                 self.data.len(),
                 self.meta.len()
             )));
@@ -55,7 +55,7 @@ impl Snapshot {
         }
         .encode()
     }
-    /// The `n`-th piece of the file and its offset; None past the end. Piece 0 is the head.
+    /// Returns the offset and content of piece `n` of the file, or `None` past the end. Piece 0 is the header.
     pub(crate) fn piece(&self, id: Identity, n: usize) -> Option<(u64, Bytes)> {
         if n == 0 {
             return Some((0, AlignedBuf::from_slice(&self.head(id)).freeze()));
@@ -69,48 +69,51 @@ impl Snapshot {
         buf[..part.len()].copy_from_slice(part);
         Some(((BLOCK + from) as u64, buf.freeze()))
     }
-    /// Writes the file at once; only while a log is formatted.
-    pub(crate) fn write(&self, folder: &mut dyn Folder, id: Identity) -> Result<(), LogError> {
-        let file = folder.create(&self.name(), self.file_bytes())?;
+    /// Writes the file synchronously. Used only when formatting a log.
+    pub(crate) fn write(&self, dir: &mut dyn Folder, id: Identity) -> Result<(), LogError> {
+        let file = dir.create(&self.name(), self.file_bytes())?;
         let mut n = 0;
         while let Some((at, bytes)) = self.piece(id, n) {
-            folder.write(file, at, &bytes)?;
+            dir.write(file, at, &bytes)?;
             n += 1;
         }
-        folder.flush(file)?;
+        dir.flush(file)?;
         Ok(())
     }
 }
 
-/// Reads and checks the snapshot that the log refers to.
-pub(crate) fn read(folder: &mut dyn Folder, id: Identity, index: u64, term: u64) -> Result<Snapshot, LogError> {
+/// Reads and verifies the snapshot that the log refers to.
+pub(crate) fn read(dir: &mut dyn Folder, id: Identity, index: u64, term: u64) -> Result<Snapshot, LogError> {
     let name = snapshot_name(index, term);
-    let damage =
+    let corrupt =
         |offset: u64, what: String| LogError::Damaged(Damage { file: name.clone(), offset, from_index: 0, what });
-    if !folder.list()?.iter().any(|(n, _)| *n == name) {
-        return Err(damage(0, "the log refers to this snapshot, and the file is missing".into()));
+    if !dir.list()?.iter().any(|(n, _)| *n == name) {
+        return Err(corrupt(0, "the log refers to this snapshot, but the file is missing".into()));
     }
-    let file = folder.open(&name)?;
-    let size = folder.size(file)?;
+    let file = dir.open(&name)?;
+    let size = dir.size(file)?;
     if size < BLOCK as u64 {
-        return Err(damage(0, "the file is shorter than its first block".into()));
+        return Err(corrupt(0, "the file is shorter than the snapshot header".into()));
     }
-    let head = match SnapshotHead::decode(&folder.read(file, 0, BLOCK)?) {
+    let head = match SnapshotHead::decode(&dir.read(file, 0, BLOCK)?) {
         Ok(h) => h,
         Err(Bad::Newer(what)) => return Err(LogError::Unsupported { file: name, what }),
-        Err(Bad::Blank) => return Err(damage(0, "the first block is empty".into())),
-        Err(Bad::Invalid(what)) => return Err(damage(0, what.into())),
+        Err(Bad::Blank) => return Err(corrupt(0, "the snapshot header is blank".into())),
+        Err(Bad::Invalid(what)) => return Err(corrupt(0, what.into())),
     };
     if head.id != id || head.index != index || head.term != term {
-        return Err(damage(0, "the first block belongs to another snapshot".into()));
+        return Err(corrupt(0, "the header belongs to another snapshot".into()));
     }
     let len = usize::try_from(head.data_len).ok().filter(|n| *n <= SNAPSHOT_MAX);
     let Some(len) = len.filter(|n| (BLOCK + padded(*n)) as u64 <= size) else {
-        return Err(damage(0, format!("{} bytes of data do not fit the file of {size} bytes", head.data_len)));
+        return Err(corrupt(
+            0,
+            format!("the header specifies {} bytes of data, but the file has only {size} bytes", head.data_len),
+        ));
     };
-    let data = if len == 0 { Bytes::new() } else { folder.read(file, BLOCK as u64, padded(len))?.slice(..len) };
+    let data = if len == 0 { Bytes::new() } else { dir.read(file, BLOCK as u64, padded(len))?.slice(..len) };
     if checksum::crc32c(&data) != head.data_crc {
-        return Err(damage(block::BLOCK as u64, "the checksum of the data does not match".into()));
+        return Err(corrupt(block::BLOCK as u64, "checksum mismatch in the snapshot data".into()));
     }
     Ok(Snapshot { index, term, meta: head.meta.into(), data })
 }

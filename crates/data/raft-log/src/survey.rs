@@ -1,35 +1,36 @@
-//! What a folder holds, read from outside: for tools and tests that look at, or damage, the disk of a server.
+//! Read-only listing of a log's batches, for tools and tests that inspect or corrupt a server's disk.
 
 use crate::block::{BLOCK, SUPER, SUPER_BYTES, SegmentHead, SuperBlock, segment_name, segment_number};
 use crate::error::LogError;
 use crate::record::BatchHead;
 use host::disk::Folder;
 
-/// A batch of a log.
+/// The on-disk location of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchPlace {
-    /// Segment.
+    /// The file name of the segment.
     pub file: String,
-    /// Byte offset in it.
+    /// The byte offset in the segment.
     pub offset: u64,
-    /// Bytes, padding included.
+    /// The size in bytes, including padding.
     pub length: u64,
-    /// Its sequence number.
+    /// The batch sequence number.
     pub seq: u64,
 }
 
-/// Every batch with a valid header that stands in a folder, by its sequence number; nothing is written. Errors:
-/// NotFormatted without a valid superblock, Disk.
-pub fn survey(folder: &mut dyn Folder) -> Result<Vec<BatchPlace>, LogError> {
-    let file = folder.open(SUPER)?;
-    let both = folder.read(file, 0, SUPER_BYTES as usize)?;
+/// Lists every batch with a valid header, sorted by sequence number, without writing anything.
+///
+/// Errors: `NotFormatted` if there is no valid superblock, `Disk`.
+pub fn survey(dir: &mut dyn Folder) -> Result<Vec<BatchPlace>, LogError> {
+    let file = dir.open(SUPER)?;
+    let both = dir.read(file, 0, SUPER_BYTES as usize)?;
     let sup = both.chunks(BLOCK).filter_map(|b| SuperBlock::decode(b).ok()).max_by_key(|s| s.generation);
-    let Some(sup) = sup else { return Err(LogError::NotFormatted("`super` holds no valid block".into())) };
+    let Some(sup) = sup else { return Err(LogError::NotFormatted("`super` contains no valid superblock".into())) };
     let mut out = Vec::new();
-    for (name, size) in folder.list()? {
+    for (name, size) in dir.list()? {
         let Some(number) = segment_number(&name) else { continue };
-        let file = folder.open(&name)?;
-        let bytes = folder.read(file, 0, size as usize / BLOCK * BLOCK)?;
+        let file = dir.open(&name)?;
+        let bytes = dir.read(file, 0, size as usize / BLOCK * BLOCK)?;
         if SegmentHead::decode(&bytes).is_err() {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Damage, foreign folders and failing disks: the right verdict, named, and nothing changed by it.
+//! Tests that corruption, foreign directories and failing disks produce the right error and leave the log unchanged.
 
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, Folder, Tag};
@@ -37,7 +37,7 @@ fn settle(disk: &MemoryDisk, log: &mut Log) -> Vec<Done> {
 fn entry(index: u64) -> LogEntry {
     LogEntry { index, term: 1, kind: 0, data: Bytes::from(vec![index as u8; 3000]) }
 }
-/// Entries 2..=9, a batch each: batches 2 to 9 behind the one of `format`.
+/// Writes entries 2 to 9, one per batch. They become batches 2 to 9, after the one that `format` wrote.
 fn written() -> (MemoryDisk, Log) {
     let disk = fresh();
     let (mut log, _) = try_open(&disk).unwrap();
@@ -63,31 +63,31 @@ fn damage(disk: &MemoryDisk) -> Damage {
     let before = contents(disk);
     match try_open(disk).map(|(_, r)| r) {
         Err(LogError::Damaged(d)) => {
-            assert_eq!(before, contents(disk), "a refusal changes nothing");
+            assert_eq!(before, contents(disk), "a failed open changes nothing");
             assert!(d.to_string().contains("make-mds") && d.to_string().contains(&d.file));
             d
         }
-        other => panic!("expected damage, got {other:?}"),
+        other => panic!("expected corruption, got {other:?}"),
     }
 }
 
 #[test]
-fn a_bad_batch_before_valid_ones_is_damage() {
+fn an_invalid_batch_before_valid_ones_is_corruption() {
     let (disk, _) = written();
-    // Batch 2, entry 2, stands behind the batch of `format`.
+    // Batch 2, which holds entry 2, follows the batch that `format` wrote.
     disk.flip("log-00000001", 8192 + 200, 4);
     let d = damage(&disk);
     assert_eq!((d.file.as_str(), d.offset, d.from_index), ("log-00000001", 8192, 2));
 }
 
 #[test]
-fn a_bad_batch_header_before_valid_ones_is_damage() {
+fn an_invalid_batch_header_before_valid_ones_is_corruption() {
     let (disk, _) = written();
     disk.flip("log-00000001", 8192, 1);
     assert_eq!(damage(&disk).offset, 8192);
 }
 
-/// File and byte offset of the last block of the log that holds anything: the only block of batch 9.
+/// Returns the file and byte offset of the log's last non-blank block, which is the only block of batch 9.
 fn last_block(disk: &MemoryDisk) -> (String, u64) {
     let last = |(n, b): &(String, Bytes)| {
         let at = (0..b.len()).step_by(4096).rev().find(|at| b[*at..*at + 4096].iter().any(|x| *x != 0))?;
@@ -97,7 +97,7 @@ fn last_block(disk: &MemoryDisk) -> (String, u64) {
 }
 
 #[test]
-fn a_last_batch_that_lacks_a_sector_is_cut_and_reported() {
+fn a_last_batch_with_a_blank_sector_is_discarded_and_reported() {
     let batches = raft_log::survey(&mut written().0).unwrap();
     assert!(batches.windows(2).all(|w| w[0].seq + 1 == w[1].seq), "{batches:?}");
     for sector in 0..8 {
@@ -116,7 +116,7 @@ fn a_last_batch_that_lacks_a_sector_is_cut_and_reported() {
 }
 
 #[test]
-fn a_last_batch_that_was_written_and_is_bad_is_damage() {
+fn a_fully_written_invalid_last_batch_is_corruption() {
     for byte in (0..4096).step_by(13) {
         let (disk, _) = written();
         let (name, at) = last_block(&disk);
@@ -128,7 +128,7 @@ fn a_last_batch_that_was_written_and_is_bad_is_damage() {
 }
 
 #[test]
-fn the_first_batch_of_the_last_segment_is_torn_or_damaged_like_any() {
+fn corruption_at_the_start_of_the_last_segment_is_detected() {
     let (disk, mut log) = written();
     let segments = log.stats().segments;
     let mut i = 10;
@@ -139,17 +139,17 @@ fn the_first_batch_of_the_last_segment_is_torn_or_damaged_like_any() {
     }
     let (_, whole) = try_open(&disk.fork()).unwrap();
     let (name, at) = last_block(&disk);
-    assert_eq!(at, 4096, "one batch behind the first block of `{name}`");
+    assert_eq!(at, 4096, "exactly one batch follows the header of `{name}`");
     for byte in [0, 40, 600, 4095, 4096, 4096 + 70, 8191] {
-        let copy = disk.fork();
-        copy.flip(&name, byte, 1);
-        assert_eq!(damage(&copy).file, name, "{byte}");
+        let image = disk.fork();
+        image.flip(&name, byte, 1);
+        assert_eq!(damage(&image).file, name, "{byte}");
     }
     assert_eq!(whole.entries.len() as u64, i - 2);
 }
 
 #[test]
-fn a_clean_log_that_lost_its_end_is_damage() {
+fn a_clean_log_with_a_missing_tail_is_corrupt() {
     let (disk, mut log) = written();
     log.stop(Ticket(100));
     assert!(settle(&disk, &mut log).contains(&Done::Stopped(Ticket(100))));
@@ -157,21 +157,21 @@ fn a_clean_log_that_lost_its_end_is_damage() {
     assert!(rec.clean && rec.entries.len() == 8);
     let (name, at) = last_block(&disk);
     for damage_it in [true, false] {
-        let copy = disk.fork();
+        let image = disk.fork();
         if damage_it {
-            copy.flip(&name, at + 100, 1);
+            image.flip(&name, at + 100, 1);
         } else {
-            let mut d = copy.clone();
+            let mut d = image.clone();
             let file = d.open(&name).unwrap();
             d.write(file, at, &[0; 4096]).unwrap();
         }
-        let d = damage(&copy);
+        let d = damage(&image);
         assert!(d.what.contains("durable") || d.what.contains("not torn"), "{}", d.what);
     }
 }
 
 #[test]
-fn bad_heads_are_damage() {
+fn invalid_segment_headers_are_corruption() {
     for name in ["log-00000001", "log-00000002"] {
         let (disk, _) = written();
         disk.flip(name, 30, 1);
@@ -180,7 +180,7 @@ fn bad_heads_are_damage() {
 }
 
 #[test]
-fn a_missing_segment_is_damage() {
+fn a_missing_segment_is_corruption() {
     for number in 1..=4 {
         let (disk, _) = written();
         let name = format!("log-{number:08}");
@@ -188,13 +188,13 @@ fn a_missing_segment_is_damage() {
             disk.clone().remove(&name).unwrap();
             damage(&disk);
         } else {
-            assert!(number > 3, "the log reaches into several segments");
+            assert!(number > 3, "the log spans several segments");
         }
     }
 }
 
 #[test]
-fn a_bad_snapshot_is_damage() {
+fn an_invalid_snapshot_is_corruption() {
     for at in [3, 50, 4096, 4096 + 4999] {
         let (disk, _) = written();
         disk.flip(SNAP, at, 0x80);
@@ -215,15 +215,15 @@ fn one_superblock_is_enough_and_none_is_not() {
 }
 
 #[test]
-fn no_flipped_byte_is_believed() {
+fn no_bit_flip_changes_the_recovered_state() {
     let (disk, _) = written();
     let (_, whole) = try_open(&disk.fork()).unwrap();
     let mut refused = 0;
     for (name, bytes) in contents(&disk) {
         for at in (0..bytes.len() as u64).step_by(61) {
-            let copy = disk.fork();
-            copy.flip(&name, at, 1 << (at % 8));
-            match try_open(&copy) {
+            let image = disk.fork();
+            image.flip(&name, at, 1 << (at % 8));
+            match try_open(&image) {
                 Err(_) => refused += 1,
                 Ok((_, rec)) => {
                     assert_eq!((rec.hard, &rec.entries), (whole.hard, &whole.entries), "{name} {at}");
@@ -236,7 +236,7 @@ fn no_flipped_byte_is_believed() {
 }
 
 #[test]
-fn foreign_and_newer_folders_are_refused() {
+fn foreign_and_newer_logs_are_rejected() {
     let disk = fresh();
     let cluster = OpenOptions { cluster: Some(ClusterId(1)), ..OpenOptions::default() };
     assert!(matches!(open(&mut disk.clone(), &cluster), Err(LogError::WrongCluster { .. })));
@@ -248,7 +248,7 @@ fn foreign_and_newer_folders_are_refused() {
     let again = format(&mut disk.clone(), &config, HardState { term: 1, vote: 0, commit: 1 }, &snapshot);
     assert!(matches!(again, Err(LogError::NotEmpty { .. })));
 
-    // Unknown version, unknown incompatible feature: each with a right checksum.
+    // Try an unknown version and an unknown incompatible feature, each with a valid checksum.
     for (at, what) in [(4, "format 2"), (16, "incompat")] {
         let disk = fresh();
         let mut d = disk.clone();
@@ -266,7 +266,7 @@ fn foreign_and_newer_folders_are_refused() {
 }
 
 #[test]
-fn a_full_disk_makes_appends_wait_and_space_lets_them_go_on() {
+fn a_full_disk_blocks_appends_until_space_is_freed() {
     let disk = fresh();
     let (mut log, _) = try_open(&disk).unwrap();
     disk.set_capacity(Some(1));
@@ -333,15 +333,15 @@ fn checked(disk: &MemoryDisk, log: &mut Log) -> Vec<Damage> {
         }
         _ => None,
     });
-    found.next().expect("a check ends")
+    found.next().expect("the scrub completes")
 }
 
 #[test]
-fn a_running_log_finds_what_is_damaged_and_leaves_it_behind() {
+fn an_open_log_detects_corruption_and_compacts_it_away() {
     let (disk, mut log) = written();
     assert_eq!(checked(&disk, &mut log), []);
     let (mut log, _) = try_open(&disk).unwrap();
-    assert_eq!(checked(&disk, &mut log), [], "a log that was opened knows its files too");
+    assert_eq!(checked(&disk, &mut log), [], "a reopened log can scrub its files too");
     let mut hit = 0;
     for (name, bytes) in contents(&written().0) {
         for at in (0..bytes.len()).step_by(4096).filter(|at| bytes[*at..*at + 4096].iter().any(|b| *b != 0)) {
@@ -352,13 +352,13 @@ fn a_running_log_finds_what_is_damaged_and_leaves_it_behind() {
             assert_eq!(found[0].file, name);
             hit += 1;
             if name == "super" {
-                // Slots are written in turn: the one in force is written over by the second write from now.
+                // The slots are written alternately, so the current one is overwritten by the second write from now.
                 checked(&disk, &mut log);
-                assert_eq!(checked(&disk, &mut log), [], "written again");
+                assert_eq!(checked(&disk, &mut log), [], "the superblock was rewritten");
                 continue;
             }
             assert_eq!(log.damaged_segments(), name.starts_with("log-"));
-            // A snapshot behind everything: what is damaged goes, also the segment that was being written.
+            // A snapshot of the whole log removes the corrupt files, including the segment that was active.
             let hard = HardState { term: 1, vote: 2, commit: 10 };
             log.append(Ticket(10), Append { restart: None, entries: vec![entry(10)], hard: Some(hard) });
             settle(&disk, &mut log);

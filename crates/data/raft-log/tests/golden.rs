@@ -1,4 +1,4 @@
-//! Files of version 1 are read for ever, and this program still writes exactly them.
+//! Checks that golden files of format version 1 stay readable and that this build writes identical files.
 
 use bytes::Bytes;
 use host::disk::Folder;
@@ -15,7 +15,8 @@ fn folder() -> PathBuf {
 fn entry(index: u64, term: u64, kind: u8, data: &'static [u8]) -> LogEntry {
     LogEntry { index, term, kind, data: Bytes::from_static(data) }
 }
-/// A snapshot, entries of two terms with an override, a change of membership, an orderly stop.
+/// Builds a log with a snapshot, entries from two terms including an overwrite, a membership change and a clean
+/// shutdown.
 fn make() -> Vec<(String, Bytes)> {
     let disk = MemoryDisk::new();
     let snapshot =
@@ -81,14 +82,15 @@ fn version_1_is_read() {
 }
 
 #[test]
-fn this_program_writes_version_1() {
+fn this_build_writes_version_1() {
     for (name, bytes) in make() {
         let golden = std::fs::read(folder().join(&name)).unwrap();
         assert!(golden[..] == bytes[..], "`{name}` differs from the golden file");
     }
 }
 
-/// Run by hand when the format changes; then write a line into the version history of `docs/internals/formats/raft-log.md`.
+/// Run this manually when the format changes, and add an entry to the version history in
+/// `docs/internals/formats/raft-log.md`.
 #[test]
 #[ignore = "writes the golden files"]
 fn regenerate() {

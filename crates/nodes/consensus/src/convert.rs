@@ -1,4 +1,4 @@
-//! The edge between our messages and those of the Raft library: the only place where both are seen.
+//! Conversion and validation between pstorage's wire types and the types of the Raft library.
 
 use bytes::Bytes;
 use protobuf::{Message as _, ProtobufEnum as _};
@@ -7,15 +7,15 @@ use raft_log::LogEntry;
 use types::MdsId;
 use wire::raft::{RaftConf, RaftConfChange, RaftEntry, RaftMessage, RaftSnapshot, SNAPSHOT_MAX};
 
-/// Terms that lease epochs can carry; a message beyond comes from a broken peer.
+/// Upper bound on terms, which must fit into lease epochs. Only a faulty peer sends a larger one.
 const TERM_END: u64 = 1 << 24;
-/// Indexes beyond are as broken, and would overflow when counted on.
+/// Upper bound on indexes. Only a faulty peer sends a larger one, which could overflow when incremented.
 const INDEX_END: u64 = 1 << 62;
 
 pub(crate) fn id(x: MdsId) -> u64 {
     u64::from(x.0)
 }
-/// 0 is nobody, for the library as for us.
+/// Converts a library node id. In both representations, 0 means no server.
 pub(crate) fn mds(x: u64) -> MdsId {
     MdsId(u32::try_from(x).expect("ids are checked to fit 32 bits before the library sees them"))
 }
@@ -26,7 +26,7 @@ fn sorted(list: &[u64]) -> Vec<u64> {
     v
 }
 
-/// The library's form of a group.
+/// Converts a membership configuration to the library's form.
 pub(crate) fn conf_state(m: &RaftConf) -> pb::ConfState {
     pb::ConfState {
         voters: m.voters.clone(),
@@ -37,7 +37,8 @@ pub(crate) fn conf_state(m: &RaftConf) -> pb::ConfState {
         ..Default::default()
     }
 }
-/// Our form of a group, sorted: the library keeps its members in no order.
+/// Converts a membership configuration from the library's form. The lists are sorted, because the library's order is
+/// arbitrary.
 pub(crate) fn conf(c: &pb::ConfState) -> RaftConf {
     RaftConf {
         voters: sorted(&c.voters),
@@ -47,24 +48,24 @@ pub(crate) fn conf(c: &pb::ConfState) -> RaftConf {
         auto_leave: c.auto_leave,
     }
 }
-/// Refuses groups that the library could not restore.
+/// Rejects configurations that the library could not restore.
 pub(crate) fn check_conf(m: &RaftConf) -> Result<(), &'static str> {
     for list in [&m.voters, &m.learners, &m.voters_outgoing, &m.learners_next] {
         if list.iter().any(|x| !is_id(*x)) || list.windows(2).any(|w| w[0] >= w[1]) {
-            return Err("ids of the group are not rising");
+            return Err("the Raft configuration has invalid, duplicate or unsorted member ids");
         }
     }
     if m.voters.is_empty() {
-        return Err("the group has no voter");
+        return Err("the Raft configuration has no voters");
     }
     if m.voters_outgoing.is_empty() && (m.auto_leave || !m.learners_next.is_empty()) {
-        return Err("the group is leaving a joint configuration that it is not in");
+        return Err("the Raft configuration is not joint but is set to leave a joint configuration");
     }
     if m.learners.iter().any(|x| m.voters.contains(x) || m.voters_outgoing.contains(x)) {
-        return Err("a learner of the group is a voter too");
+        return Err("the Raft configuration lists a member as both learner and voter");
     }
     if m.learners_next.iter().any(|x| m.voters.contains(x) || !m.voters_outgoing.contains(x)) {
-        return Err("a future learner of the group is not an outgoing voter");
+        return Err("the Raft configuration has a future learner that is not an outgoing voter");
     }
     Ok(())
 }
@@ -77,7 +78,7 @@ pub(crate) fn change_to_pb(c: &RaftConfChange) -> Result<pb::ConfChangeV2, &'sta
         0 => ConfChangeTransition::Auto,
         1 => ConfChangeTransition::Implicit,
         2 => ConfChangeTransition::Explicit,
-        _ => return Err("a change of membership has an unknown transition"),
+        _ => return Err("a membership change has an unknown transition"),
     };
     let mut v2 = pb::ConfChangeV2 { transition, context: c.context.clone().into(), ..Default::default() };
     for (kind, node) in &c.changes {
@@ -85,10 +86,10 @@ pub(crate) fn change_to_pb(c: &RaftConfChange) -> Result<pb::ConfChangeV2, &'sta
             0 => ConfChangeType::AddNode,
             1 => ConfChangeType::RemoveNode,
             2 => ConfChangeType::AddLearnerNode,
-            _ => return Err("a change of membership is of an unknown kind"),
+            _ => return Err("a membership change has an unknown type"),
         };
         if !is_id(*node) {
-            return Err("a change of membership names nobody");
+            return Err("a membership change has an invalid server id");
         }
         v2.changes.push(pb::ConfChangeSingle { change_type, node_id: *node, ..Default::default() });
     }
@@ -117,13 +118,13 @@ fn change_from_pb(v2: &pb::ConfChangeV2) -> RaftConfChange {
     }
 }
 
-/// The change that an entry of the library holds; None = it is a command.
+/// Returns the membership change in a library entry, or `None` if the entry is a command.
 pub(crate) fn change_of(e: &pb::Entry) -> Option<pb::ConfChangeV2> {
-    const OURS: &str = "bytes of a change in memory were written by the library";
+    const OURS: &str = "membership changes in memory were encoded by the Raft library";
     match e.entry_type {
         EntryType::EntryNormal => None,
         EntryType::EntryConfChangeV2 => Some(pb::ConfChangeV2::parse_from_bytes(&e.data).expect(OURS)),
-        // The library's older form of a single change; read for completeness, never proposed.
+        // The library's legacy format for a single change. It is handled for completeness, but never proposed.
         EntryType::EntryConfChange => {
             let v1 = pb::ConfChange::parse_from_bytes(&e.data).expect(OURS);
             let one = pb::ConfChangeSingle { change_type: v1.change_type, node_id: v1.node_id, ..Default::default() };
@@ -139,7 +140,7 @@ fn parts(e: &pb::Entry) -> (u8, Bytes) {
         None => (COMMAND, e.data.clone()),
         Some(v2) => {
             let bytes = postcard::to_extend(&change_from_pb(&v2), Vec::new());
-            (MEMBERSHIP, bytes.expect("a growing vector takes everything").into())
+            (MEMBERSHIP, bytes.expect("serializing into a growable vector cannot fail").into())
         }
     }
 }
@@ -147,35 +148,35 @@ fn entry(kind: u8, index: u64, term: u64, data: Bytes) -> Result<pb::Entry, &'st
     let (entry_type, data) = match kind {
         COMMAND => (EntryType::EntryNormal, data),
         MEMBERSHIP => {
-            let (c, rest) = postcard::take_from_bytes::<RaftConfChange>(&data)
-                .map_err(|_| "a change of membership is malformed")?;
+            let (c, rest) =
+                postcard::take_from_bytes::<RaftConfChange>(&data).map_err(|_| "a membership change is malformed")?;
             if !rest.is_empty() {
-                return Err("a change of membership is followed by more bytes");
+                return Err("a membership change has trailing bytes");
             }
             let bytes = change_to_pb(&c)?.write_to_bytes();
-            (EntryType::EntryConfChangeV2, bytes.map_err(|_| "a change of membership cannot be encoded")?.into())
+            (EntryType::EntryConfChangeV2, bytes.map_err(|_| "failed to encode a membership change")?.into())
         }
         _ => return Err("an entry has an unknown kind"),
     };
     Ok(pb::Entry { entry_type, index, term, data, ..Default::default() })
 }
 
-/// For the log on disk.
+/// Converts a library entry for the on-disk log.
 pub(crate) fn to_log(e: &pb::Entry) -> LogEntry {
     let (kind, data) = parts(e);
     LogEntry { index: e.index, term: e.term, kind, data }
 }
-/// From the log on disk.
+/// Converts an entry of the on-disk log for the library.
 pub(crate) fn from_log(e: &LogEntry) -> Result<pb::Entry, &'static str> {
     entry(e.kind, e.index, e.term, e.data.clone())
 }
 
-/// Does its sender want to be elected, now or soon?
+/// Returns true if the message is a vote or pre-vote request.
 pub fn asks_for_vote(m: &RaftMessage) -> bool {
     [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote].iter().any(|kind| *kind as u8 == m.kind)
 }
-/// Kinds that cross the network, numbered as the library numbers them. Proposals and reads are never forwarded, and the
-/// rest is the library talking to itself.
+/// Returns true for the message types that are sent between servers; the wire uses the library's numbering. Proposals
+/// and reads are never forwarded, and the remaining types are internal to the library.
 fn travels(kind: MessageType) -> bool {
     match kind {
         MessageType::MsgAppend
@@ -200,7 +201,7 @@ fn travels(kind: MessageType) -> bool {
     }
 }
 
-/// For the wire; None for what does not travel.
+/// Converts a message for the wire. Returns `None` for types that are never sent.
 pub(crate) fn to_wire(mut m: pb::Message) -> Option<RaftMessage> {
     if !travels(m.msg_type) {
         return None;
@@ -238,12 +239,12 @@ pub(crate) fn to_wire(mut m: pb::Message) -> Option<RaftMessage> {
     })
 }
 
-/// From the wire; refuses what no correct member sends, because the library would panic on some of it.
+/// Converts a message from the wire. Rejects anything that a correct member would not send, because the library panics
+/// on some such input.
 pub(crate) fn from_wire(w: RaftMessage) -> Result<pb::Message, &'static str> {
-    let msg_type =
-        MessageType::from_i32(i32::from(w.kind)).filter(|k| travels(*k)).ok_or("it is of an unknown kind")?;
+    let msg_type = MessageType::from_i32(i32::from(w.kind)).filter(|k| travels(*k)).ok_or("unknown message type")?;
     if !is_id(w.from) || !is_id(w.to) {
-        return Err("its sender or receiver is nobody");
+        return Err("invalid sender or receiver id");
     }
     if w.term == 0 || w.term > TERM_END || [w.log_term, w.commit_term].iter().any(|t| *t >= TERM_END) {
         return Err("a term is out of range");
@@ -254,18 +255,19 @@ pub(crate) fn from_wire(w: RaftMessage) -> Result<pb::Message, &'static str> {
     if (msg_type == MessageType::MsgSnapshot) != w.snapshot.is_some()
         || (msg_type != MessageType::MsgAppend && !w.entries.is_empty())
     {
-        return Err("it carries what its kind does not");
+        return Err("the payload does not match the message type");
     }
-    // The library takes term 0 for the term of what it does not have, and such an append would match beyond the end.
+    // The library uses term 0 for entries that it does not have, so such an append would match beyond the end of the
+    // log.
     if msg_type == MessageType::MsgAppend && (w.index == 0 || w.log_term == 0) {
-        return Err("it begins before the birth of the group");
+        return Err("the append starts before the initial snapshot");
     }
     let mut m = pb::Message { msg_type, ..Default::default() };
     let (mut index, mut term) = (w.index, w.log_term);
     for e in w.entries {
         index += 1;
         if e.index != index || e.term < term || e.term > w.term || e.term == 0 {
-            return Err("its entries are not in order");
+            return Err("the entries have invalid or out-of-order indexes or terms");
         }
         if e.data.len() > raft_log::ENTRY_MAX || !e.context.is_empty() {
             return Err("an entry is too large or has a context");
@@ -275,10 +277,10 @@ pub(crate) fn from_wire(w: RaftMessage) -> Result<pb::Message, &'static str> {
     }
     if let Some(s) = w.snapshot {
         if s.index == 0 || s.index >= INDEX_END || s.term == 0 || s.term > w.term {
-            return Err("its snapshot stands at an impossible place");
+            return Err("the snapshot has an invalid index or term");
         }
         if s.data.len() > SNAPSHOT_MAX {
-            return Err("its snapshot is too large");
+            return Err("the snapshot is too large");
         }
         check_conf(&s.conf)?;
         m.snapshot = Some(snapshot(s.index, s.term, &s.conf, s.data.into())).into();
@@ -291,7 +293,7 @@ pub(crate) fn from_wire(w: RaftMessage) -> Result<pb::Message, &'static str> {
     Ok(m)
 }
 
-/// The library's form of a snapshot.
+/// Builds a snapshot in the library's form.
 pub(crate) fn snapshot(index: u64, term: u64, conf: &RaftConf, data: Bytes) -> pb::Snapshot {
     let mut x = pb::Snapshot { data, ..Default::default() };
     let meta = x.mut_metadata();

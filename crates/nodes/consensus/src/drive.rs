@@ -1,4 +1,5 @@
-//! The driver: turns the library's ready states into messages, log appends and entries to apply, several in flight.
+//! The driver of the Raft library. It turns `Ready` states into messages, log appends and entries to apply, with
+//! several `Ready` states in flight at once.
 
 use crate::convert;
 use crate::effects::{
@@ -16,28 +17,29 @@ use std::collections::{BTreeMap, VecDeque};
 use types::MdsId;
 use wire::raft::{RaftConf, RaftMessage, SNAPSHOT_MAX};
 
-/// Bytes of entries in one append message, unless a single entry is larger.
+/// Maximum size of the entries in one append message, unless a single entry is larger.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Append messages to one member that were not answered. A member that comes back is sent all of these at once: together they
-/// stay well below what a connection holds back (64 MiB), or it would be given up each time.
+/// Maximum number of unacknowledged append messages per member. A member that reconnects is sent all of them at once,
+/// so together they must stay well below a connection's send buffer limit (64 MiB). Otherwise the connection would be
+/// dropped every time.
 const INFLIGHT: usize = 32;
-/// Bytes proposed and not committed; beyond it proposals are refused as busy.
+/// Maximum size of uncommitted proposals in bytes. Further proposals are rejected as busy.
 const UNCOMMITTED: u64 = 64 << 20;
-/// Bytes of entries handed out at once.
+/// Maximum size of the committed entries delivered in one `Ready`, in bytes.
 const APPLY_BYTES: u64 = 8 << 20;
-/// Election timeouts that a sent snapshot may go unanswered.
+/// The number of election timeouts after which an unacknowledged snapshot is considered lost.
 const SNAPSHOT_PATIENCE: u32 = 4;
 
-/// A ready state whose messages wait for the disk.
+/// A `Ready` state whose messages are held until its log append is durable.
 struct Waiting {
     number: u64,
-    /// None = nothing in it must be durable; it only keeps its place in the order.
+    /// `None` if nothing has to become durable. The entry then only preserves the order.
     ticket: Option<Ticket>,
     messages: Vec<pb::Message>,
     install: Option<StateSnapshot>,
 }
 
-/// One member of the group.
+/// One member of the Raft group.
 pub struct Consensus {
     me: MdsId,
     seed: u64,
@@ -48,17 +50,18 @@ pub struct Consensus {
     waiting: VecDeque<Waiting>,
     ticket: u64,
     persisted: Ticket,
-    /// Snapshots of peers on their way to the disk.
+    /// The number of snapshots from peers that are being written to disk.
     installing: usize,
-    /// Our own snapshot on its way to the disk.
+    /// The local snapshot that is being written to disk.
     keeping: Option<(Ticket, Kept)>,
-    /// Groups by the index from which they hold, oldest first; the first is that of the snapshot.
+    /// Membership configurations, each with the index at which it takes effect, oldest first. The first is that of the
+    /// snapshot.
     groups: Vec<(u64, RaftConf)>,
-    /// Last index handed out, and its term.
+    /// The index and term of the last entry delivered to the state machine.
     delivered: (u64, u64),
     role: Role,
     reads: u64,
-    /// Ticks for which a member has been owed the answer to a snapshot.
+    /// For each member, the ticks spent waiting for it to acknowledge a snapshot.
     snapshot_ticks: BTreeMap<u64, u32>,
     stopping: bool,
     fatal: Option<ConsensusError>,
@@ -77,7 +80,7 @@ impl Consensus {
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
-            // Followers answer nobody: they may hear of commits with the next entry or heartbeat.
+            // Followers serve no requests, so they can learn of commits with the next entry or heartbeat.
             skip_bcast_commit: true,
             max_uncommitted_size: UNCOMMITTED,
             max_committed_size_per_ready: APPLY_BYTES,
@@ -113,7 +116,8 @@ impl Consensus {
         Ok(c)
     }
 
-    /// The library draws its election timeouts from the thread's generator; this replaces every one it may have drawn.
+    /// Replaces the library's election timeout, which comes from the thread's RNG, with a deterministic one. Must
+    /// follow every call that may have drawn a new timeout.
     pub(crate) fn set_timeout(&mut self) {
         let mut z = self.seed ^ convert::id(self.me).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         for x in [self.node.raft.term, 0x5851_f42d_4c95_7f2d] {
@@ -126,9 +130,9 @@ impl Consensus {
         self.node.raft.set_randomized_election_timeout(t as usize);
     }
 
-    /// The members as of the last entry handed out.
+    /// Returns the membership as of the last delivered entry.
     pub(crate) fn newest_conf(&self) -> &RaftConf {
-        &self.groups.last().expect("the group of the snapshot is always known").1
+        &self.groups.last().expect("the snapshot's configuration is always present").1
     }
     fn dead(&self) -> bool {
         self.fatal.is_some() || self.stopping
@@ -140,13 +144,13 @@ impl Consensus {
         }
     }
 
-    /// Time passes by one tick.
+    /// Advances time by one tick.
     pub fn tick(&mut self) {
         if self.dead() {
             return;
         }
         self.log.retry();
-        // While a peer's snapshot is on its way to the disk this member has nothing to stand for election with.
+        // This member must not start an election until the peer's snapshot is on disk.
         if self.installing > 0 {
             return;
         }
@@ -155,11 +159,12 @@ impl Consensus {
         self.set_timeout();
     }
 
-    /// A snapshot that was lost on the way would otherwise leave its receiver without entries for ever.
+    /// Reports unacknowledged snapshots as failed. Otherwise, a lost snapshot would stall replication to its receiver
+    /// forever.
     fn watch_snapshots(&mut self) {
         let conf = convert::conf(&self.node.raft.prs().conf().to_conf_state());
         let all = conf.voters.iter().chain(&conf.learners).chain(&conf.voters_outgoing);
-        let patience = SNAPSHOT_PATIENCE * self.election;
+        let timeout = SNAPSHOT_PATIENCE * self.election;
         let mut late = Vec::new();
         for id in all.copied() {
             let waits = self.node.raft.state == StateRole::Leader
@@ -170,7 +175,7 @@ impl Consensus {
             }
             let ticks = self.snapshot_ticks.entry(id).or_default();
             *ticks += 1;
-            if *ticks >= patience {
+            if *ticks >= timeout {
                 *ticks = 0;
                 late.push(id);
             }
@@ -180,25 +185,27 @@ impl Consensus {
         }
     }
 
-    /// Stands for election at once, for when the leader is known to be dead. The pre-vote keeps it harmless otherwise.
+    /// Starts an election immediately. Call it when the leader is known to be dead; pre-vote makes it harmless
+    /// otherwise.
     pub fn campaign(&mut self) {
         if !self.dead() && self.installing == 0 && !self.leads() {
-            // An error means that there is nothing to stand for: not a voter, or leader already.
+            // An error only means that this member is not a voter or is already the leader.
             let _ = self.node.campaign();
             self.set_timeout();
         }
     }
 
-    /// Takes a message that came by the link of `from`.
+    /// Handles a message received on the connection to `from`.
     ///
-    /// Errors: the message is malformed or not for this member; it was dropped and nothing changed.
+    /// Fails if the message is malformed or not addressed to this member. The message is then dropped without any
+    /// effect.
     pub fn step(&mut self, from: MdsId, message: RaftMessage) -> Result<(), MessageError> {
         if self.dead() {
             return Ok(());
         }
         let refuse = |what: &str| Err(MessageError { from, what: what.into() });
         if message.from != convert::id(from) || message.to != convert::id(self.me) || from == self.me {
-            return refuse("its sender or receiver is not the one of the link");
+            return refuse("the sender or receiver does not match the connection");
         }
         let m = match convert::from_wire(message) {
             Ok(m) => m,
@@ -211,10 +218,10 @@ impl Consensus {
                 self.fail(ConsensusError::Forgot { acknowledged: m.commit, last });
                 return Ok(());
             }
-            // Only while leading: whoever led this term before a restart may have lost what it sent and had not flushed,
-            // and gets the answers late.
+            // Check this only on the leader. A member that led this term before a restart may have lost entries that it
+            // had sent but not flushed, and may still receive their acknowledgements.
             MessageType::MsgAppendResponse if self.leads() && m.term == term && !m.reject && m.index > last => {
-                return refuse("it acknowledges what was never sent");
+                return refuse("it acknowledges entries that were never sent");
             }
             MessageType::MsgTimeoutNow if self.installing > 0 => return Ok(()),
             _ => {}
@@ -222,7 +229,8 @@ impl Consensus {
         let result = self.node.step(m);
         self.set_timeout();
         match result {
-            // The late answer of somebody who is no member any more, or not yet for this one.
+            // `StepPeerNotFound` is a late reply from a server that was removed, or whose addition this member has not
+            // applied yet.
             Ok(()) | Err(raft::Error::StepPeerNotFound) => Ok(()),
             Err(e) => refuse(&e.to_string()),
         }
@@ -236,8 +244,8 @@ impl Consensus {
         !self.dead() && self.node.raft.state == StateRole::Leader
     }
 
-    /// Proposes a command of 1 to [`ENTRY_MAX`] bytes. It is committed when it comes out as [`Apply::Entry`]; after a
-    /// change of role it may or may not.
+    /// Proposes a command of 1 to [`ENTRY_MAX`] bytes. The command is committed once it is delivered as
+    /// [`Apply::Entry`]. After a role change, it may or may not commit.
     pub fn propose(&mut self, command: Vec<u8>) -> Result<(), Refused> {
         if !self.leads() {
             return Err(self.not_leader());
@@ -250,7 +258,7 @@ impl Consensus {
         result.map_err(|_| Refused::Busy)
     }
 
-    /// Asks for an index at which a read is linearizable. The answer comes in [`Out::reads`] with `context`.
+    /// Requests an index at which a read is linearizable. The result appears in [`Out::reads`] with `context`.
     pub fn read_index(&mut self, context: u64) -> Result<(), Refused> {
         if !self.leads() {
             return Err(self.not_leader());
@@ -258,7 +266,7 @@ impl Consensus {
         if !self.node.raft.commit_to_current_term() {
             return Err(Refused::Busy);
         }
-        // Numbered, because the library takes two reads with the same context for one.
+        // Make the key unique, because the library merges reads that have the same context.
         self.reads += 1;
         let mut key = self.reads.to_le_bytes().to_vec();
         key.extend_from_slice(&context.to_le_bytes());
@@ -267,8 +275,8 @@ impl Consensus {
         Ok(())
     }
 
-    /// Hands leadership to another voter. It is done when the role changes; proposals are refused as busy until then or
-    /// until an election timeout has passed.
+    /// Transfers leadership to another voter. The transfer is complete when the role changes. Until then, or until an
+    /// election timeout has passed, proposals are rejected as busy.
     pub fn transfer(&mut self, to: MdsId) -> Result<(), Refused> {
         if !self.leads() {
             return Err(self.not_leader());
@@ -281,7 +289,7 @@ impl Consensus {
         Ok(())
     }
 
-    /// The link to a member broke: what was sent last may be lost.
+    /// Reports that the connection to a member broke, so recent messages may have been lost.
     pub fn unreachable(&mut self, who: MdsId) {
         if self.leads() {
             self.node.report_unreachable(convert::id(who));
@@ -289,22 +297,23 @@ impl Consensus {
         }
     }
 
-    /// Stores the state at `index` and drops the log below, but for a margin of entries. Ends in [`Out::snapshot`].
+    /// Stores a snapshot of the state at `index` and compacts the log, retaining the configured number of earlier
+    /// entries. The result appears in [`Out::snapshot`].
     pub fn snapshot(&mut self, index: u64, data: Bytes) -> Result<(), SnapshotError> {
         self.snapshot_from(index, data, self.keep_entries)
     }
-    /// As [`Self::snapshot`], without the margin: nothing that was written before is needed any more.
+    /// Like [`Self::snapshot`], but retains no earlier entries, so that all older log files can be removed.
     pub fn purge(&mut self, index: u64, data: Bytes) -> Result<(), SnapshotError> {
         self.snapshot_from(index, data, 0)
     }
-    /// Begins to compare the files of the log with what they should be. Ends in [`Out::checked`].
+    /// Starts scrubbing the log files. The result appears in [`Out::checked`].
     pub fn check_log(&mut self) {
         if !self.dead() && !self.stopping {
             self.ticket += 1;
             self.log.check(Ticket(self.ticket));
         }
     }
-    /// Is something of the log known to be damaged that only [`Self::purge`] removes?
+    /// Returns true if the log has a corrupt segment, which only [`Self::purge`] removes.
     pub fn log_damaged(&self) -> bool {
         self.log.damaged_segments()
     }
@@ -326,15 +335,21 @@ impl Consensus {
         }
         let (Some(term), Some(prev_term)) = (ram.term_of(index), ram.term_of(first - 1)) else { return Err(old) };
         let conf = self.groups.iter().rev().find(|(from, _)| *from <= index).map(|(_, c)| c.clone());
-        let kept = Kept { index, term, conf: conf.expect("the oldest group holds from the snapshot on"), data };
+        let snapshot = Kept {
+            index,
+            term,
+            conf: conf.expect("the oldest configuration takes effect at or before the snapshot"),
+            data,
+        };
         self.ticket += 1;
         let ticket = Ticket(self.ticket);
-        self.log.keep(ticket, to_file(&kept, false), first, prev_term).expect("bounds were checked above");
-        self.keeping = Some((ticket, kept));
+        self.log.keep(ticket, to_file(&snapshot, false), first, prev_term).expect("bounds were checked above");
+        self.keeping = Some((ticket, snapshot));
         Ok(())
     }
 
-    /// Ends in order: what was taken becomes durable, then [`Out::stopped`] is set. A leader should transfer first.
+    /// Shuts down cleanly: makes everything accepted durable, then sets [`Out::stopped`]. A leader should transfer
+    /// leadership first.
     pub fn stop(&mut self) {
         if !self.dead() {
             self.pump();
@@ -344,7 +359,7 @@ impl Consensus {
         }
     }
 
-    /// Takes the result of an operation in [`Out::disk`].
+    /// Handles the completion of an operation from [`Out::disk`].
     pub fn complete(&mut self, tag: Tag, result: DiskDone) {
         self.log.complete(tag, result, &mut self.out.disk);
     }
@@ -379,27 +394,28 @@ impl Consensus {
             ready: leading && self.delivered.1 == raft.term,
         }
     }
-    /// The role as of the last poll.
+    /// Returns the role as of the last poll.
     pub fn role(&self) -> Role {
         self.role
     }
-    /// Whose member this is.
+    /// Returns the id of this member.
     pub fn me(&self) -> MdsId {
         self.me
     }
-    /// Last index handed out.
+    /// Returns the last index delivered to the state machine.
     pub fn applied(&self) -> u64 {
         self.delivered.0
     }
-    /// Bytes of entries held in memory: when they grow beyond the state's own size, it is time for a snapshot.
+    /// Returns the total size of the entries in memory. A snapshot is due once this exceeds the size of the state
+    /// itself.
     pub fn log_bytes(&self) -> u64 {
         self.node.raft.raft_log.store().bytes
     }
-    /// Why everything waits, when the disk is full.
+    /// Returns the error that is blocking progress if the disk is full.
     pub fn full(&self) -> Option<&host::disk::DiskError> {
         self.log.full()
     }
-    /// Counters of the log.
+    /// Returns the log's counters.
     pub fn log_stats(&self) -> LogStats {
         self.log.stats()
     }
@@ -434,12 +450,12 @@ impl Consensus {
         match d {
             Done::Persisted(t) => self.persisted = self.persisted.max(t),
             Done::Kept(t, base) => {
-                if let Some((_, kept)) = self.keeping.take_if(|(k, _)| *k == t) {
-                    let index = kept.index;
+                if let Some((_, snapshot)) = self.keeping.take_if(|(k, _)| *k == t) {
+                    let index = snapshot.index;
                     let ram = self.node.mut_store();
-                    // A peer's snapshot may have overtaken it in memory while it was on its way.
+                    // A newer snapshot from a peer may have replaced the log in memory during the write.
                     if index > ram.snapshot.index {
-                        ram.compact(kept, base.first, base.prev_term);
+                        ram.compact(snapshot, base.first, base.prev_term);
                         let at = self.groups.iter().rposition(|(from, _)| *from <= index).unwrap_or(0);
                         self.groups.drain(..at);
                     }
@@ -456,7 +472,7 @@ impl Consensus {
         }
     }
 
-    /// Lets go what the disk no longer holds back, in order.
+    /// Releases, in order, the `Ready` states whose appends are durable. Returns true if there were any.
     fn release(&mut self) -> bool {
         let mut moved = false;
         while self.waiting.front().is_some_and(|w| w.ticket.is_none_or(|t| t <= self.persisted)) {
@@ -498,12 +514,12 @@ impl Consensus {
             let s = rd.snapshot();
             let meta = s.get_metadata();
             let conf = convert::conf(meta.get_conf_state());
-            let kept = Kept { index: meta.index, term: meta.term, conf: conf.clone(), data: s.data.clone() };
-            append.restart = Some(to_file(&kept, false));
-            install = Some(StateSnapshot { index: kept.index, term: kept.term, data: kept.data.clone() });
-            self.out.group = Some((kept.index, Group::of(&conf)));
-            self.groups = vec![(kept.index, conf)];
-            self.node.mut_store().restart(kept);
+            let snapshot = Kept { index: meta.index, term: meta.term, conf: conf.clone(), data: s.data.clone() };
+            append.restart = Some(to_file(&snapshot, false));
+            install = Some(StateSnapshot { index: snapshot.index, term: snapshot.term, data: snapshot.data.clone() });
+            self.out.group = Some((snapshot.index, Group::of(&conf)));
+            self.groups = vec![(snapshot.index, conf)];
+            self.node.mut_store().restart(snapshot);
             self.installing += 1;
         }
         append.entries = rd.entries().iter().map(convert::to_log).collect();
@@ -518,7 +534,8 @@ impl Consensus {
             ticket = Some(Ticket(self.ticket));
             self.log.append(Ticket(self.ticket), append);
         } else if let Some(hard) = append.hard {
-            // A commit index alone may be lost: it rides along with what comes next, and nothing waits for it.
+            // A change of only the commit index is safe to lose, so it is written with the next batch and nothing waits
+            // for it.
             self.log.note(hard);
         }
         self.waiting.push_back(Waiting { number, ticket, messages, install });
@@ -530,13 +547,13 @@ impl Consensus {
         for e in entries {
             let change = convert::change_of(&e);
             if let Some(c) = &change {
-                // A change that no longer fits is an entry without effect, at every member alike.
+                // A change that is no longer valid has no effect, and every member reaches the same conclusion.
                 if let Ok(conf) = self.node.apply_conf_change(c) {
                     let conf = convert::conf(&conf);
                     let group = Group::of(&conf);
                     if self.leads() && !group.voters.contains(&self.me) && !group.outgoing.contains(&self.me) {
-                        // Led to its own end, as whoever led when it was proposed may have died. The library does not
-                        // expect a leader that is no voter.
+                        // This leader has committed its own removal, which can happen if the leader that proposed it
+                        // died. Step down, because the library does not expect a leader that is not a voter.
                         let term = self.node.raft.term;
                         self.node.raft.become_follower(term, 0);
                     }

@@ -1,4 +1,4 @@
-//! What comes out of the consensus, and why it refuses.
+//! The outputs and errors of a Raft member.
 
 use crate::group::Group;
 use bytes::Bytes;
@@ -11,213 +11,185 @@ use wire::raft::RaftMessage;
 /// A committed entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its place; rises by one.
+    /// The log index, which increases by one per entry.
     pub index: u64,
-    /// Term of the leader that made it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// The command; empty for the first entry of a leader and for changes of membership.
+    /// The command. It is empty for a leader's first entry and for membership changes.
     pub data: Bytes,
 }
 
-/// The state machine at one index.
+/// The state of the state machine at one log index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StateSnapshot {
-    /// Last index inside.
+    /// The last index that the snapshot includes.
     pub index: u64,
-    /// Its term.
+    /// The term of that entry.
     pub term: u64,
-    /// As handed to [`crate::Consensus::snapshot`], here or at a peer.
+    /// The bytes passed to [`crate::Consensus::snapshot`] on this member or a peer.
     pub data: Bytes,
 }
 
-/// What the state machine does next, in this order.
+/// An update for the state machine. Updates must be applied in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Apply {
-    /// Apply it.
+    /// Apply this committed entry.
     Entry(Entry),
-    /// Forget the state and load this one.
+    /// Replace the state with this snapshot.
     Snapshot(StateSnapshot),
 }
 
-/// Who leads, as far as this member knows.
+/// This member's view of the leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Role {
     /// The leader of `term`, once known.
     pub leader: Option<MdsId>,
-    /// Newest term seen.
+    /// The highest term seen.
     pub term: u64,
-    /// This member leads.
+    /// This member is the leader.
     pub leading: bool,
-    /// It leads and everything that earlier leaders committed has been handed out: it may serve.
+    /// This member is the leader and has delivered everything that earlier leaders committed, so it may serve requests.
     pub ready: bool,
 }
 
-/// Effects since the last poll. Carry out `apply` in order, then look at `role` and `reads`.
+/// The effects since the last poll. Process `apply` in order before acting on `role` and `reads`.
 #[derive(Default, Debug)]
 pub struct Out {
-    /// To be sent. Loss, repetition and reordering are allowed.
+    /// Messages to send. They may be lost, duplicated or reordered.
     pub messages: Vec<(MdsId, RaftMessage)>,
-    /// For the disk; answered by [`crate::Consensus::complete`].
+    /// Disk operations to start. Pass their results to [`crate::Consensus::complete`].
     pub disk: Vec<(Tag, DiskOp)>,
-    /// For the state machine.
+    /// Updates for the state machine.
     pub apply: Vec<Apply>,
-    /// (context, index): the read may be served once `index` has been applied. A read whose answer is missing when
-    /// `role` changes never gets one.
+    /// Confirmed reads as (context, index). A read may be served once `index` has been applied. Reads that are still
+    /// unconfirmed when `role` changes are never confirmed.
     pub reads: Vec<(u64, u64)>,
-    /// The new role, when it changed.
+    /// The new role, if it changed.
     pub role: Option<Role>,
-    /// The members and the index from which they are, when they changed.
+    /// The new membership and the index at which it took effect, if it changed.
     pub group: Option<(u64, Group)>,
-    /// A member needs a snapshot that is newer than the present one: only a newer one names it.
+    /// A member needs a newer snapshot than the current one, whose configuration does not include it yet.
     pub snapshot_wanted: bool,
-    /// How [`crate::Consensus::snapshot`] ended: its index, or why the snapshot was given up.
+    /// The result of [`crate::Consensus::snapshot`]: its index, or the reason why it was abandoned.
     pub snapshot: Option<Result<u64, String>>,
-    /// The member does nothing any more; the process reports this and ends.
+    /// The member has failed permanently. The process should report the error and exit.
     pub fatal: Option<ConsensusError>,
-    /// A check of the log has ended: what is damaged.
+    /// The corruption found by a log scrub that has just finished.
     pub checked: Option<Vec<Damage>>,
-    /// [`crate::Consensus::stop`] is done.
+    /// [`crate::Consensus::stop`] has finished.
     pub stopped: bool,
 }
 
-/// This member does not lead.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// This member is not the leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct NotLeader {
-    /// Who does, if known.
+    /// The current leader, if known.
     pub leader: Option<MdsId>,
 }
 impl fmt::Display for NotLeader {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.leader {
-            Some(l) => write!(f, "this MDS does not lead; ask MDS {l}"),
-            None => write!(f, "no leader is known; ask again after the election"),
+            Some(l) => write!(f, "this metadata server is not the leader; send the request to metadata server {l}"),
+            None => write!(f, "no leader is known; retry after the election"),
         }
     }
 }
-impl std::error::Error for NotLeader {}
 
-/// Why a proposal, read or transfer was not taken.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The reason why a proposal, read, membership change or leadership transfer was rejected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
-    /// Ask the leader.
+    /// The request must be sent to the leader.
+    #[error("{0}")]
     NotLeader(NotLeader),
-    /// Too much is uncommitted, leadership is being handed over, or the first entry of the term is not committed yet.
+    /// Too much data is uncommitted, leadership is being transferred, or the first entry of the term is not committed
+    /// yet.
+    #[error("the metadata cluster is busy; try again")]
     Busy,
-    /// Empty, or above this many bytes.
+    /// The command is empty or larger than this many bytes.
+    #[error("a command must be between 1 and {0} bytes long; split it")]
     Size(usize),
-    /// Not a voter of the group.
+    /// This server is not a voter.
+    #[error("metadata server {0} is not a voting member; choose one that is")]
     Stranger(MdsId),
-    /// A group without voters, or with more than are allowed.
+    /// The change would leave no voters, or too many.
+    #[error(
+        "a metadata cluster must have between 1 and {most} voting servers, but this change would leave \
+         {asked}"
+    )]
     Voters {
-        /// How many there would be.
+        /// The number of voters after the change.
         asked: usize,
-        /// How many are allowed.
+        /// The maximum number of voters.
         most: usize,
     },
 }
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refused::NotLeader(n) => n.fmt(f),
-            Refused::Busy => write!(f, "the group cannot take more at the moment; try again"),
-            Refused::Size(n) => write!(f, "a command must have between 1 and {n} bytes; split it"),
-            Refused::Voters { asked, most } => {
-                write!(f, "a group has 1 to {most} voting metadata servers, and this one would have {asked}")
-            }
-            Refused::Stranger(m) => write!(f, "MDS {m} is no voter of this group; choose one that is"),
-        }
-    }
-}
-impl std::error::Error for Refused {}
 
-/// Why a message was dropped.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// The reason why a Raft message was dropped.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("dropped a Raft message from metadata server {from}: {what}; check that it runs the same version")]
 pub struct MessageError {
-    /// The link it came by.
+    /// The server on whose connection the message arrived.
     pub from: MdsId,
-    /// What is wrong with it.
+    /// What is wrong with the message.
     pub what: String,
 }
-impl fmt::Display for MessageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "message of MDS {} dropped: {}; check that it runs the same version", self.from, self.what)
-    }
-}
-impl std::error::Error for MessageError {}
 
-/// Why a snapshot was not taken.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The reason why a snapshot was rejected.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// One is being written.
+    /// Another snapshot is being written.
+    #[error("another snapshot is being written; wait for it to finish")]
     Busy,
-    /// At or below the present one.
+    /// The index is not greater than that of the current snapshot.
+    #[error("the snapshot is not newer than the current one at index {present}")]
     Old {
-        /// Index of the present one.
+        /// The index of the current snapshot.
         present: u64,
     },
-    /// Beyond what was handed out.
+    /// The index has not been delivered to the state machine yet.
+    #[error("the snapshot index is beyond the last applied index {applied}")]
     Ahead {
-        /// Last index handed out.
+        /// The last delivered index.
         applied: u64,
     },
-    /// More bytes than a message can carry to a peer.
+    /// The snapshot is too large to be sent to a peer in one message.
+    #[error("a snapshot larger than {most} bytes cannot be sent to a peer")]
     Size {
-        /// Bytes allowed.
+        /// The maximum size in bytes.
         most: usize,
     },
 }
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SnapshotError::Busy => write!(f, "a snapshot is being written; wait for its end"),
-            SnapshotError::Old { present } => write!(f, "the present snapshot stands at {present} already"),
-            SnapshotError::Ahead { applied } => write!(f, "only {applied} was applied"),
-            SnapshotError::Size { most } => write!(f, "a snapshot above {most} bytes cannot be sent to a peer"),
-        }
-    }
-}
-impl std::error::Error for SnapshotError {}
 
-/// Why a member cannot start or go on.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// An error that prevents a member from starting or continuing.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConsensusError {
-    /// The log on disk.
+    /// The on-disk log failed.
+    #[error("{0}")]
     Log(LogError),
-    /// A parameter.
+    /// A parameter is invalid.
+    #[error("invalid Raft parameters: {0}; correct the setting")]
     Config(String),
-    /// The log is intact and holds what this program cannot read.
+    /// The log is intact, but contains data that this version cannot decode.
+    #[error("failed to decode the Raft log at index {index}: {what}; run the pstorage version that wrote it")]
     Content {
-        /// Index of the entry or snapshot.
+        /// The index of the entry or snapshot.
         index: u64,
-        /// What is wrong.
+        /// What is wrong with it.
         what: &'static str,
     },
-    /// The leader knows of entries that this member once stored and does not have any more.
+    /// This member has lost entries that it had acknowledged to the leader.
+    #[error(
+        "this metadata server acknowledged index {acknowledged}, but its log ends at {last}: its disk lost \
+         flushed data, or its directory was restored from an old backup. Recreate it from its peers with \
+         `pstorage make-mds` in a new directory"
+    )]
     Forgot {
-        /// Index that this member has acknowledged.
+        /// An index that this member had acknowledged.
         acknowledged: u64,
-        /// Last index it has.
+        /// The last index in its log.
         last: u64,
     },
 }
-impl fmt::Display for ConsensusError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConsensusError::Log(e) => e.fmt(f),
-            ConsensusError::Config(what) => write!(f, "consensus parameters: {what}; correct the setting"),
-            ConsensusError::Content { index, what } => {
-                write!(f, "log at index {index}: {what}; start the version of the program that wrote it")
-            }
-            ConsensusError::Forgot { acknowledged, last } => write!(
-                f,
-                "this MDS has acknowledged index {acknowledged} and its log ends at {last}: its disk has lost flushed data, \
-                 or an old copy of its folder was put back. Restore this MDS from its peers with `make-mds` into a new \
-                 folder"
-            ),
-        }
-    }
-}
-impl std::error::Error for ConsensusError {}
 impl From<LogError> for ConsensusError {
     fn from(e: LogError) -> ConsensusError {
         ConsensusError::Log(e)

@@ -1,5 +1,6 @@
-//! Who is in the group, and how that changes while it works: one change at a time, through the log like every command, joint
-//! where more than one member changes its part (Ongaro, "Consensus: bridging theory and practice", section 4.3).
+//! Membership of the Raft group. Changes are made one at a time and replicated through the log like any command. A
+//! change that affects several members uses joint consensus (Ongaro, "Consensus: bridging theory and practice", section
+//! 4.3).
 
 use crate::convert;
 use crate::drive::Consensus;
@@ -9,14 +10,14 @@ use raft::eraftpb::ConfChangeV2;
 use types::MdsId;
 use wire::raft::{RaftConf, RaftConfChange};
 
-/// The members as of the last entry handed out.
+/// The membership as of the last delivered entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Group {
-    /// They decide. Rising.
+    /// The voting members, in ascending order.
     pub voters: Vec<MdsId>,
-    /// They are told, and do not count. Rising.
+    /// The non-voting members, which only receive the log, in ascending order.
     pub learners: Vec<MdsId>,
-    /// Voters of before, whose majority is needed as well; empty unless a change is half done.
+    /// The previous voters, whose majority is also required during joint consensus. Empty at other times.
     pub outgoing: Vec<MdsId>,
 }
 
@@ -25,25 +26,26 @@ impl Group {
         let ids = |list: &[u64]| list.iter().map(|i| convert::mds(*i)).collect();
         Group { voters: ids(&c.voters), learners: ids(&c.learners), outgoing: ids(&c.voters_outgoing) }
     }
-    /// In any part.
-    pub fn has(&self, who: MdsId) -> bool {
-        self.voters.contains(&who) || self.learners.contains(&who) || self.outgoing.contains(&who)
+    /// Returns true if `id` is a member in any role.
+    pub fn has(&self, id: MdsId) -> bool {
+        self.voters.contains(&id) || self.learners.contains(&id) || self.outgoing.contains(&id)
     }
-    /// Are `alive` enough to decide?
+    /// Returns true if the members for which `alive` holds form a quorum.
     pub fn decides(&self, alive: impl Fn(MdsId) -> bool) -> bool {
-        let most = |list: &[MdsId]| list.is_empty() || 2 * list.iter().filter(|m| alive(**m)).count() > list.len();
-        most(&self.voters) && most(&self.outgoing)
+        let has_majority =
+            |list: &[MdsId]| list.is_empty() || 2 * list.iter().filter(|m| alive(**m)).count() > list.len();
+        has_majority(&self.voters) && has_majority(&self.outgoing)
     }
 }
 
-/// One member's new part.
+/// The new role of one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
-    /// It decides with the others.
+    /// The server becomes a voter.
     Voter(MdsId),
-    /// It is told everything and does not count.
+    /// The server becomes a learner, which receives the log but does not vote.
     Learner(MdsId),
-    /// It is none any more.
+    /// The server is removed.
     Gone(MdsId),
 }
 impl Part {
@@ -57,25 +59,28 @@ impl Part {
 }
 
 impl Consensus {
-    /// The members as of the last entry handed out.
+    /// Returns the membership as of the last delivered entry.
     pub fn group(&self) -> Group {
         Group::of(self.newest_conf())
     }
-    /// How far the log of a member is known to go; None = this member does not lead, or that one is no member.
-    pub fn matched(&self, who: MdsId) -> Option<u64> {
+    /// Returns the highest index known to be replicated to member `id`. Returns `None` if this member is not the leader
+    /// or `id` is not a member.
+    pub fn matched(&self, id: MdsId) -> Option<u64> {
         if !self.leads() {
             return None;
         }
-        self.node.raft.prs().get(convert::id(who)).map(|p| p.matched)
+        self.node.raft.prs().get(convert::id(id)).map(|p| p.matched)
     }
-    /// Last index of the log here.
+    /// Returns the last index of the local log.
     pub fn last(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
 
-    /// Proposes that members take these parts, all at once. It holds when [`crate::Out::group`] says so.
+    /// Proposes these role changes as one atomic membership change. It has taken effect once [`crate::Out::group`]
+    /// reports it.
     ///
-    /// Errors: this member does not lead; another change is not over; the group would have no voter or more than seven.
+    /// Fails if this member is not the leader, another change is in progress, or the result would have no voters or
+    /// more than seven.
     pub fn change(&mut self, parts: &[Part]) -> Result<(), Refused> {
         if !self.leads() {
             return Err(self.not_leader());
@@ -85,15 +90,16 @@ impl Consensus {
         }
         let conf = self.newest_conf();
         if !conf.voters_outgoing.is_empty() {
-            // Whoever led when it began would have ended it; then it falls to the next one, whatever parts it asks for.
+            // The leader that began this joint configuration did not get to leave it. Leave it now instead of making
+            // the requested change.
             return self.propose_change(&RaftConfChange::default());
         }
         let mut voters = conf.voters.clone();
         for p in parts {
-            let (kind, who) = p.on_wire();
-            voters.retain(|v| *v != who);
+            let (kind, id) = p.on_wire();
+            voters.retain(|v| *v != id);
             if kind == 0 {
-                voters.push(who);
+                voters.push(id);
             }
         }
         if voters.is_empty() || voters.len() > VOTERS_MAX {

@@ -1,10 +1,11 @@
-//! The consensus group of the metadata servers: raft 0.7 driven by completions, without clock, disk or randomness of its
-//! own. Inputs are method calls, effects come from [`Consensus::poll`]; the same inputs give the same effects.
+//! Raft consensus for the metadata servers. Wraps the `raft` 0.7 crate in a deterministic state machine without its own
+//! clock, disk access or randomness. Inputs are method calls and effects come from [`Consensus::poll`]; the same inputs
+//! always give the same effects.
 //!
-//! What a caller relies on:
-//! * [`Apply`] comes in log order, each index once, only when durable here and committed by the group.
-//! * A message that promises something leaves only when the promise is durable; a leader's appends leave before.
-//! * The library's types do not leave this crate: messages are those of `wire::raft`, and so is what the log holds.
+//! Guarantees:
+//! * [`Apply`] delivers each index once, in log order, and only after it is committed and durable on this member.
+//! * A vote or acknowledgement is sent only after the state it reports is durable. A leader's appends are sent earlier.
+//! * The library's types do not leave this crate. Messages and log contents use the types of `wire::raft`.
 #![forbid(unsafe_code)]
 
 mod convert;

@@ -1,4 +1,4 @@
-//! Creating a member's folder, and starting a member from one.
+//! Formatting a member's directory, and starting a member from it.
 
 use crate::convert;
 use crate::drive::Consensus;
@@ -11,39 +11,40 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, MdsId};
 use wire::raft::RaftConf;
 
-/// Index and term of the snapshot that every member of a new group begins with.
+/// The index and term of the initial snapshot, which is the same on every member.
 const BIRTH: (u64, u64) = (1, 1);
-/// Most voters of a group: each one more costs a flush more on the way to a commit.
+/// Maximum number of voters. Each additional voter adds a flush to the cost of a commit.
 pub(crate) const VOTERS_MAX: usize = 7;
 
-/// What a new member is made with.
+/// Parameters for formatting a new member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// The cluster.
+    /// The cluster that the member belongs to.
     pub cluster: ClusterId,
-    /// This member.
+    /// The id of this member.
     pub me: MdsId,
-    /// The voters with which the group was born: the same list at every member, also at those that come later.
+    /// The initial voters of the Raft group. The list must be the same on every member, including those added later.
     pub voters: Vec<MdsId>,
-    /// Bytes of a log segment; see [`raft_log::SEGMENT_DEFAULT`].
+    /// The size of a log segment in bytes; see [`raft_log::SEGMENT_DEFAULT`].
     pub segment_bytes: u64,
 }
 
-/// How a member runs.
+/// Runtime parameters of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OpenOptions {
-    /// Refuse the folder of another cluster.
+    /// If set, a directory that belongs to another cluster is rejected.
     pub cluster: Option<ClusterId>,
-    /// Refuse the folder of another member.
+    /// If set, a directory that belongs to another member is rejected.
     pub owner: Option<MdsId>,
-    /// Decides about election timeouts, with the member's id and the term.
+    /// Determines the election timeouts, together with the member's id and the term.
     pub seed: u64,
-    /// Ticks without a leader until an election; the real timeout lies between once and twice this. Above
-    /// `heartbeat_ticks`.
+    /// Ticks without contact from a leader before an election starts. The actual timeout is between one and two times
+    /// this value. Must be greater than `heartbeat_ticks`.
     pub election_ticks: u32,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: u32,
-    /// Entries kept below a snapshot, so that a member that was away shortly needs no snapshot.
+    /// The number of entries retained before a snapshot, so that a member that was briefly offline can catch up without
+    /// a snapshot.
     pub keep_entries: u64,
 }
 impl Default for OpenOptions {
@@ -52,93 +53,95 @@ impl Default for OpenOptions {
     }
 }
 
-/// What a member began with.
+/// The state that a member recovered at startup.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
-    /// Whose folder it is.
+    /// The owner of the directory.
     pub id: Identity,
-    /// The state to load before the first [`crate::Apply`]; None = the empty state of a new group.
+    /// The state to load before the first [`crate::Apply`], or `None` for the empty state of a new Raft group.
     pub snapshot: Option<StateSnapshot>,
-    /// Index of the first entry that will be handed out.
+    /// The index of the first entry that will be delivered.
     pub next: u64,
-    /// The voters at the snapshot.
+    /// The voters as of the snapshot.
     pub voters: Vec<MdsId>,
-    /// Set when the end of the log was torn by a power cut and left out.
+    /// Set if the last batch of the log was torn by a power cut and has been discarded.
     pub cut: Option<Cut>,
-    /// The member was stopped in order.
+    /// The member was shut down cleanly.
     pub clean: bool,
 }
 
-/// What a snapshot file says about itself.
+/// The metadata stored in a snapshot file.
 #[derive(Serialize, Deserialize)]
 struct Meta {
     version: u8,
-    /// The snapshot that `format` wrote.
+    /// True for the initial snapshot, which `format` wrote.
     birth: bool,
     conf: RaftConf,
 }
 
-/// The file form of a snapshot.
-pub(crate) fn to_file(k: &Kept, birth: bool) -> Snapshot {
-    let meta = postcard::to_extend(&Meta { version: 1, birth, conf: k.conf.clone() }, Vec::new());
-    let meta: Bytes = meta.expect("a growing vector takes everything").into();
+/// Converts a snapshot to its on-disk form.
+pub(crate) fn to_file(k: &Kept, initial: bool) -> Snapshot {
+    let meta = postcard::to_extend(&Meta { version: 1, birth: initial, conf: k.conf.clone() }, Vec::new());
+    let meta: Bytes = meta.expect("serializing into a growable vector cannot fail").into();
     Snapshot { index: k.index, term: k.term, meta, data: k.data.clone() }
 }
 fn from_file(s: &Snapshot) -> Result<(Kept, bool), &'static str> {
-    let (m, rest) =
-        postcard::take_from_bytes::<Meta>(&s.meta).map_err(|_| "the description of the snapshot is malformed")?;
+    let (m, rest) = postcard::take_from_bytes::<Meta>(&s.meta).map_err(|_| "the snapshot metadata is malformed")?;
     if m.version != 1 || !rest.is_empty() {
-        return Err("the description of the snapshot has an unknown version");
+        return Err("the snapshot metadata has an unknown version");
     }
     convert::check_conf(&m.conf)?;
     Ok((Kept { index: s.index, term: s.term, conf: m.conf, data: s.data.clone() }, m.birth))
 }
 
-/// Makes the folder of a new member. All members of a group begin with the same snapshot: index 1, empty, the voters of its
-/// birth. One that is not among these learns from the leader, by the log or a snapshot, and decides nothing before the group
-/// made it a voter.
+/// Formats the directory of a new member. All members start from the same snapshot, which has index 1, an empty state
+/// and the initial voters. A member that is not an initial voter catches up from the leader's log or snapshot, and does
+/// not vote until it has been made a voter.
 ///
-/// Errors: the list of voters is impossible, the folder is not empty, the disk refuses.
-pub fn format(folder: &mut dyn Folder, config: &Config) -> Result<(), ConsensusError> {
+/// Fails if the list of voters is invalid, the directory is not empty or disk I/O fails.
+pub fn format(dir: &mut dyn Folder, config: &Config) -> Result<(), ConsensusError> {
     let mut voters: Vec<u64> = config.voters.iter().map(|v| convert::id(*v)).collect();
     voters.sort_unstable();
     let conf = RaftConf { voters, ..RaftConf::default() };
     convert::check_conf(&conf).map_err(|what| ConsensusError::Config(what.into()))?;
     if conf.voters.len() > VOTERS_MAX || convert::id(config.me) == 0 {
-        return Err(ConsensusError::Config(format!("a group has at most {VOTERS_MAX} voters, and none is called 0")));
+        return Err(ConsensusError::Config(format!(
+            "a metadata cluster has at most {VOTERS_MAX} voters, and server id 0 is not allowed"
+        )));
     }
     let (index, term) = BIRTH;
     let hard = HardState { term, vote: 0, commit: index };
     let log =
         LogConfig { id: Identity { cluster: config.cluster, owner: config.me }, segment_bytes: config.segment_bytes };
-    let birth = Kept { index, term, conf, data: Bytes::new() };
-    raft_log::format(folder, &log, hard, &to_file(&birth, true))?;
+    let initial = Kept { index, term, conf, data: Bytes::new() };
+    raft_log::format(dir, &log, hard, &to_file(&initial, true))?;
     Ok(())
 }
 
-/// Starts a member. Committed entries behind the snapshot are handed out again by the first polls.
+/// Starts a member. The first polls redeliver the committed entries after the snapshot.
 ///
-/// Errors: see [`ConsensusError`]; a damaged log refuses and leaves the folder as it is.
-pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Consensus, Recovered), ConsensusError> {
+/// See [`ConsensusError`] for the errors. If the log is corrupt, the directory is left unchanged.
+pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Consensus, Recovered), ConsensusError> {
     if options.heartbeat_ticks == 0 || options.election_ticks <= options.heartbeat_ticks {
         return Err(ConsensusError::Config(format!(
-            "election after {} ticks with a heartbeat every {}; the first must be larger and both above 0",
+            "the election timeout ({} ticks) must exceed the heartbeat interval ({} ticks), and both must be \
+             above 0",
             options.election_ticks, options.heartbeat_ticks
         )));
     }
-    let whose =
+    let log_options =
         raft_log::OpenOptions { cluster: options.cluster, owner: options.owner, ..raft_log::OpenOptions::default() };
-    let (log, rec) = raft_log::open(folder, &whose)?;
+    let (log, rec) = raft_log::open(dir, &log_options)?;
     let content = |index| move |what| ConsensusError::Content { index, what };
-    let (kept, birth) = from_file(&rec.snapshot).map_err(content(rec.snapshot.index))?;
+    let (snapshot, initial) = from_file(&rec.snapshot).map_err(content(rec.snapshot.index))?;
     let mut ram = RamLog {
         hard: Default::default(),
-        conf: convert::conf_state(&kept.conf),
+        conf: convert::conf_state(&snapshot.conf),
         first: rec.base.first,
         prev_term: rec.base.prev_term,
         entries: Default::default(),
         bytes: 0,
-        snapshot: kept.clone(),
+        snapshot: snapshot.clone(),
         wanted: Default::default(),
     };
     (ram.hard.term, ram.hard.vote, ram.hard.commit) = (rec.hard.term, rec.hard.vote, rec.hard.commit);
@@ -146,12 +149,12 @@ pub fn open(folder: &mut dyn Folder, options: &OpenOptions) -> Result<(Consensus
         rec.entries.iter().map(|e| convert::from_log(e).map_err(content(e.index))).collect();
     ram.append(&entries?);
     let consensus = Consensus::start(rec.id.owner, ram, log, options)?;
-    let state = StateSnapshot { index: kept.index, term: kept.term, data: kept.data };
+    let state = StateSnapshot { index: snapshot.index, term: snapshot.term, data: snapshot.data };
     let recovered = Recovered {
         id: rec.id,
-        snapshot: (!birth).then_some(state),
-        next: kept.index + 1,
-        voters: kept.conf.voters.iter().map(|v| convert::mds(*v)).collect(),
+        snapshot: (!initial).then_some(state),
+        next: snapshot.index + 1,
+        voters: snapshot.conf.voters.iter().map(|v| convert::mds(*v)).collect(),
         cut: rec.cut,
         clean: rec.clean,
     };

@@ -1,4 +1,4 @@
-//! The part of the log that the Raft library reads: entries since the last compaction and the newest snapshot, in memory.
+//! The in-memory log that the Raft library reads: the newest snapshot and the entries since the last compaction.
 
 use crate::convert;
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::VecDeque;
 use wire::raft::RaftConf;
 
-/// A state, and the group at its index.
+/// A snapshot of the state machine, with the membership at its index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Kept {
     pub index: u64,
@@ -17,20 +17,22 @@ pub(crate) struct Kept {
     pub data: Bytes,
 }
 
-/// Never waits for a disk: everything that it holds was handed to the log on disk, though perhaps not flushed yet.
+/// The library's storage. It never waits for the disk: everything in it has been passed to the on-disk log, but may not
+/// be flushed yet.
 pub(crate) struct RamLog {
-    /// What the library starts from; not kept up afterwards.
+    /// The hard state and configuration from which the library starts. They are not updated afterwards.
     pub hard: HardState,
     pub conf: ConfState,
-    /// Index of the first entry.
+    /// The index of the first entry.
     pub first: u64,
-    /// Term of the entry before it.
+    /// The term of the entry before the first.
     pub prev_term: u64,
     pub entries: VecDeque<pb::Entry>,
-    /// Bytes of the entries' data.
+    /// The total size of the entries' data in bytes.
     pub bytes: u64,
     pub snapshot: Kept,
-    /// Somebody had to have a newer snapshot: the library asks through a shared reference.
+    /// Set when a member needs a newer snapshot. It is a `Cell` because the library requests snapshots through a shared
+    /// reference.
     pub wanted: Cell<bool>,
 }
 
@@ -38,7 +40,7 @@ impl RamLog {
     pub fn last(&self) -> u64 {
         self.first + self.entries.len() as u64 - 1
     }
-    /// Takes entries in; the first may override older ones.
+    /// Appends entries, replacing any existing ones from the first new index on.
     pub fn append(&mut self, entries: &[pb::Entry]) {
         let Some(at) = entries.first().map(|e| e.index) else { return };
         while self.last() >= at {
@@ -50,14 +52,14 @@ impl RamLog {
             self.entries.push_back(e.clone());
         }
     }
-    /// Replaces everything by a peer's snapshot.
+    /// Replaces the whole log with a snapshot from a peer.
     pub fn restart(&mut self, s: Kept) {
         self.entries.clear();
         self.bytes = 0;
         (self.first, self.prev_term) = (s.index + 1, s.term);
         self.snapshot = s;
     }
-    /// Begins at `first` behind a snapshot of our own.
+    /// Installs a local snapshot and drops the entries before `first`.
     pub fn compact(&mut self, s: Kept, first: u64, prev_term: u64) {
         while self.first < first
             && let Some(old) = self.entries.pop_front()
@@ -68,7 +70,7 @@ impl RamLog {
         self.prev_term = prev_term;
         self.snapshot = s;
     }
-    /// Term of an entry that is here, or of the one before.
+    /// Returns the term of an entry in memory, or of the entry just before them.
     pub fn term_of(&self, index: u64) -> Option<u64> {
         if index + 1 == self.first {
             return Some(self.prev_term);
@@ -95,12 +97,12 @@ impl Storage for RamLog {
             return Err(Error::Store(StorageError::Unavailable));
         }
         let range = (low - self.first) as usize..(high - self.first) as usize;
-        // Sizes are added up before copying: the caller often wants the first megabyte of many.
-        let most = max_size.into().unwrap_or(u64::MAX);
+        // Add up sizes before cloning, because the caller often wants only the first megabyte of a long range.
+        let limit = max_size.into().unwrap_or(u64::MAX);
         let (mut out, mut bytes) = (Vec::new(), 0u64);
         for e in self.entries.range(range) {
             bytes = bytes.saturating_add(e.data.len() as u64 + 24);
-            if !out.is_empty() && bytes > most {
+            if !out.is_empty() && bytes > limit {
                 break;
             }
             out.push(e.clone());
@@ -121,7 +123,8 @@ impl Storage for RamLog {
         Ok(self.last())
     }
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<pb::Snapshot> {
-        // A member takes only a snapshot that names it; of one that joined later it would never say anything.
+        // A member silently ignores a snapshot whose configuration does not include it, so one that joined later needs
+        // a newer snapshot.
         let conf = &self.snapshot.conf;
         let named = [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|list| list.contains(&to));
         if self.snapshot.index < request_index || !named {

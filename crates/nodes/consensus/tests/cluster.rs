@@ -1,4 +1,5 @@
-//! Whole groups in one deterministic loop: lost, repeated and reordered messages, power cuts, restarts, slow disks.
+//! Deterministic simulation of whole Raft groups, with lost, duplicated and reordered messages, power cuts, restarts
+//! and slow disks.
 
 use bytes::Bytes;
 use consensus::{Apply, Config, Consensus, Group, OpenOptions, Out, Part, Refused, Role, format, open};
@@ -26,7 +27,7 @@ fn mix(a: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(a ^ 0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
 
-/// A member and the state machine above it: a hash over all commands.
+/// A member and its state machine, whose state is a hash of all commands.
 struct Node {
     disk: MemoryDisk,
     core: Option<Consensus>,
@@ -42,7 +43,7 @@ struct Weather {
     repeat: u64,
     crashes: bool,
     snapshots: bool,
-    /// Members come, go and change their part.
+    /// Members are added, removed, promoted and demoted.
     changes: bool,
 }
 const CALM: Weather = Weather { lose: 0, repeat: 0, crashes: false, snapshots: true, changes: false };
@@ -51,13 +52,13 @@ const STORM: Weather = Weather { lose: 12, repeat: 8, crashes: true, snapshots: 
 struct World {
     rng: Rng,
     nodes: Vec<Node>,
-    /// (due, sender, receiver, message)
+    /// Messages in flight, as (delivery time, sender, receiver, message).
     net: Vec<(u64, MdsId, MdsId, RaftMessage)>,
     now: u64,
-    /// What was ever applied anywhere: index → (term, hash after it).
+    /// Every entry applied by any member: index → (term, hash after the entry).
     truth: BTreeMap<u64, (u64, u64)>,
     leaders: BTreeMap<u64, MdsId>,
-    /// Reads asked for: (member, context) → highest index applied anywhere at that time.
+    /// Pending reads: (member, context) → the highest index applied by any member when the read was requested.
     reads: BTreeMap<(usize, u64), u64>,
     proposed: u64,
     reads_done: u64,
@@ -65,7 +66,7 @@ struct World {
     installs: u64,
     trace: u64,
     cut_off: Option<usize>,
-    /// Groups by the index from which they hold, as anybody saw them.
+    /// Every membership that any member has reported, by the index at which it took effect.
     groups: BTreeMap<u64, Group>,
     changes: u64,
 }
@@ -74,7 +75,7 @@ impl World {
     fn new(seed: u64, n: u32) -> World {
         World::with_spares(seed, n, 0)
     }
-    /// `n` founders, and folders of `spares` that nobody has asked into the group.
+    /// Creates `n` initial voters, plus `spares` formatted servers that are not members yet.
     fn with_spares(seed: u64, n: u32, spares: u32) -> World {
         let voters: Vec<MdsId> = (1..=n).map(MdsId).collect();
         let mut nodes = Vec::new();
@@ -131,7 +132,7 @@ impl World {
         self.crashes += 1;
         self.nodes[i].core = None;
         self.reads.retain(|(node, _), _| *node != i);
-        // What was in flight may have happened in part.
+        // Some of the in-flight writes may have been executed.
         for (_, op) in std::mem::take(&mut self.nodes[i].flying) {
             if matches!(op, DiskOp::Write { .. }) && self.rng.below(2) == 0 {
                 self.nodes[i].disk.run(op);
@@ -140,7 +141,7 @@ impl World {
         let mut rng = Rng(self.rng.next());
         self.nodes[i].disk.power_cut(|| rng.below(2) == 0);
     }
-    fn poll(&mut self, i: usize, weather: Weather) {
+    fn poll(&mut self, i: usize, faults: Weather) {
         let mut out = Out::default();
         let node = &mut self.nodes[i];
         let Some(core) = node.core.as_mut() else { return };
@@ -153,14 +154,14 @@ impl World {
         for a in out.apply {
             match a {
                 Apply::Entry(e) => {
-                    assert_eq!(e.index, node.index + 1, "entries come without gaps");
+                    assert_eq!(e.index, node.index + 1, "entries are delivered without gaps");
                     node.index = e.index;
                     node.hash = mix(node.hash, &e.data);
                     let said = *self.truth.entry(e.index).or_insert((e.term, node.hash));
                     assert_eq!(said, (e.term, node.hash), "index {} differs at member {}", e.index, i + 1);
                 }
                 Apply::Snapshot(s) => {
-                    assert!(s.index > node.index, "a snapshot never leads back");
+                    assert!(s.index > node.index, "a snapshot never moves the state backwards");
                     node.index = s.index;
                     node.hash = u64::from_le_bytes(s.data[..8].try_into().unwrap());
                     assert_eq!(self.truth.get(&s.index), Some(&(s.term, node.hash)), "installed state differs");
@@ -172,7 +173,11 @@ impl World {
         if let Some((at, g)) = group {
             self.changes += 1;
             let known = self.groups.entry(at).or_insert_with(|| g.clone());
-            assert!(*known == g, "from {at} on member {} sees {g:?} and another one {known:?}", i + 1);
+            assert!(
+                *known == g,
+                "at index {at}, member {} has membership {g:?} but another member has {known:?}",
+                i + 1
+            );
         }
         if let Some(Role { leading: true, ready, term, leader }) = out.role {
             let me = MdsId(i as u32 + 1);
@@ -187,8 +192,8 @@ impl World {
             self.reads.retain(|(n, _), _| *n != i);
         }
         for (context, index) in out.reads {
-            if let Some(floor) = self.reads.remove(&(i, context)) {
-                assert!(index >= floor, "a read at {index} would miss {floor}");
+            if let Some(min_index) = self.reads.remove(&(i, context)) {
+                assert!(index >= min_index, "a read at {index} would miss {min_index}");
                 self.reads_done += 1;
             }
         }
@@ -196,14 +201,14 @@ impl World {
             self.snapshot(i);
         }
         for (to, m) in out.messages {
-            // Every message survives its encoding.
+            // Check that every message survives an encoding round trip.
             let m2: RaftMessage = postcard::from_bytes(&postcard::to_allocvec(&m).unwrap()).unwrap();
             assert_eq!(m, m2);
             let from = MdsId(i as u32 + 1);
-            if weather.lose > 0 && self.rng.below(100) < weather.lose {
+            if faults.lose > 0 && self.rng.below(100) < faults.lose {
                 continue;
             }
-            let copies = 1 + u64::from(self.rng.below(100) < weather.repeat);
+            let copies = 1 + u64::from(self.rng.below(100) < faults.repeat);
             for _ in 0..copies {
                 let due = self.now + 1 + self.rng.below(6);
                 self.net.push((due, from, to, m.clone()));
@@ -213,7 +218,7 @@ impl World {
     fn applied_anywhere(&self) -> u64 {
         self.truth.keys().next_back().copied().unwrap_or(1)
     }
-    fn step(&mut self, weather: Weather) {
+    fn step(&mut self, faults: Weather) {
         self.now += 1;
         let mut due = Vec::new();
         let now = self.now;
@@ -228,11 +233,11 @@ impl World {
             let i = to.0 as usize - 1;
             if let Some(core) = self.nodes[i].core.as_mut().filter(|_| !apart) {
                 core.step(from, m).expect("members send nothing malformed");
-                self.poll(i, weather);
+                self.poll(i, faults);
             }
         }
         for i in 0..self.nodes.len() {
-            // Disks are slow and take operations in any order.
+            // Disks are slow and complete operations in any order.
             for _ in 0..self.rng.below(3) {
                 if self.nodes[i].flying.is_empty() || self.nodes[i].core.is_none() {
                     continue;
@@ -241,24 +246,24 @@ impl World {
                 let (tag, op) = self.nodes[i].flying.swap_remove(k);
                 let done = self.nodes[i].disk.run(op);
                 self.nodes[i].core.as_mut().unwrap().complete(tag, done);
-                self.poll(i, weather);
+                self.poll(i, faults);
             }
             if self.now.is_multiple_of(4)
                 && let Some(core) = self.nodes[i].core.as_mut()
             {
                 core.tick();
-                self.poll(i, weather);
+                self.poll(i, faults);
             }
-            self.client(i, weather);
+            self.client(i, faults);
         }
-        if weather.crashes && self.rng.below(150) == 0 {
+        if faults.crashes && self.rng.below(150) == 0 {
             let i = self.rng.below(self.nodes.len() as u64) as usize;
             if self.nodes[i].core.is_some() {
                 self.crash(i);
             }
         }
-        if weather.crashes && self.rng.below(120) == 0 {
-            // Everybody at once: the power of the room.
+        if faults.crashes && self.rng.below(120) == 0 {
+            // Simulate a power cut that hits all members at once.
             if self.rng.below(8) == 0 {
                 (0..self.nodes.len())
                     .filter(|i| self.nodes[*i].core.is_some())
@@ -269,13 +274,13 @@ impl World {
             let i = self.rng.below(self.nodes.len() as u64) as usize;
             if self.nodes[i].core.is_none() {
                 self.start(i);
-                self.poll(i, weather);
+                self.poll(i, faults);
             }
             self.cut_off = (self.rng.below(3) == 0).then(|| self.rng.below(self.nodes.len() as u64) as usize);
         }
     }
-    fn client(&mut self, i: usize, weather: Weather) {
-        let floor = self.applied_anywhere();
+    fn client(&mut self, i: usize, faults: Weather) {
+        let min_index = self.applied_anywhere();
         let dice = self.rng.below(40);
         let n = &mut self.nodes[i];
         let Some(core) = n.core.as_mut() else { return };
@@ -283,26 +288,26 @@ impl World {
             self.proposed += 1;
             let mut command = self.proposed.to_le_bytes().to_vec();
             command.resize(8 + self.rng.below(600) as usize, i as u8);
-            // A refusal (busy, not leader any more) is an answer too.
+            // A rejection (busy, or no longer the leader) is a valid outcome.
             let _ = core.propose(command);
         } else if dice == 13 && core.role().ready {
             let context = self.now;
             if core.read_index(context).is_ok() {
-                self.reads.insert((i, context), floor);
+                self.reads.insert((i, context), min_index);
             }
-        } else if dice == 14 && weather.crashes && self.rng.below(20) == 0 {
+        } else if dice == 14 && faults.crashes && self.rng.below(20) == 0 {
             let _ = core.transfer(MdsId(1 + self.rng.below(3) as u32));
-        } else if dice == 15 && weather.snapshots && n.index > n.snapshot_at + 40 {
+        } else if dice == 15 && faults.snapshots && n.index > n.snapshot_at + 40 {
             self.snapshot(i);
-        } else if dice == 16 && weather.changes && core.role().ready && self.rng.below(4) == 0 {
-            // Any group of up to five is as good as another.
+        } else if dice == 16 && faults.changes && core.role().ready && self.rng.below(4) == 0 {
+            // Choose a random membership with up to five voters.
             let all = self.nodes.len() as u64;
             let mut parts = Vec::new();
             let voters = 1 + self.rng.below(5) as usize;
             for _ in 0..voters + self.rng.below(3) as usize {
-                let who = MdsId(1 + self.rng.below(all) as u32);
-                if parts.iter().all(|p: &Part| !matches!(p, Part::Voter(m) | Part::Learner(m) if *m == who)) {
-                    parts.push(if parts.len() < voters { Part::Voter(who) } else { Part::Learner(who) });
+                let id = MdsId(1 + self.rng.below(all) as u32);
+                if parts.iter().all(|p: &Part| !matches!(p, Part::Voter(m) | Part::Learner(m) if *m == id)) {
+                    parts.push(if parts.len() < voters { Part::Voter(id) } else { Part::Learner(id) });
                 }
             }
             let core = self.nodes[i].core.as_mut().unwrap();
@@ -312,10 +317,10 @@ impl World {
                 g.voters.iter().chain(&g.learners).filter(|m| !named(**m)).map(|m| Part::Gone(*m)).collect();
             parts.extend(gone);
             let _ = core.change(&parts);
-        } else if dice == 17 && weather.changes && core.role().ready && !core.group().outgoing.is_empty() {
+        } else if dice == 17 && faults.changes && core.role().ready && !core.group().outgoing.is_empty() {
             let _ = core.change(&[]);
         }
-        self.poll(i, weather);
+        self.poll(i, faults);
     }
     fn snapshot(&mut self, i: usize) {
         let n = &mut self.nodes[i];
@@ -329,12 +334,12 @@ impl World {
     fn leader(&self) -> Option<usize> {
         self.nodes.iter().position(|n| n.core.as_ref().is_some_and(|c| c.role().ready))
     }
-    fn run(&mut self, steps: u64, weather: Weather) {
+    fn run(&mut self, steps: u64, faults: Weather) {
         for _ in 0..steps {
-            self.step(weather);
+            self.step(faults);
         }
     }
-    /// Good weather until all members have applied the same.
+    /// Runs without faults and checks that every member makes progress.
     fn settle(&mut self) {
         for i in 0..self.nodes.len() {
             if self.nodes[i].core.is_none() {
@@ -344,15 +349,15 @@ impl World {
         self.cut_off = None;
         let before = self.applied_anywhere();
         self.run(1500, CALM);
-        let group = self.nodes[self.leader().expect("somebody leads")].core.as_ref().unwrap().group();
+        let group = self.nodes[self.leader().expect("a leader is elected")].core.as_ref().unwrap().group();
         let inside = |(i, n): (usize, &Node)| group.has(MdsId(i as u32 + 1)).then_some(n.index);
         let low = self.nodes.iter().enumerate().filter_map(inside).min().unwrap();
-        assert!(low > before, "the group makes progress in good weather: {low} after {before}");
+        assert!(low > before, "the cluster makes progress without faults: reached {low}, started at {before}");
     }
 }
 
 #[test]
-fn storms_lose_nothing() {
+fn heavy_faults_lose_no_committed_entries() {
     let (mut crashes, mut installs, mut reads, mut elections, mut applied) = (0, 0, 0, 0, 0);
     for seed in 0..12 {
         let mut w = World::new(seed, 3);
@@ -393,7 +398,7 @@ fn one_voter_elects_itself_and_commits() {
 }
 
 #[test]
-fn a_member_that_was_away_is_brought_up_by_a_snapshot() {
+fn a_member_that_was_offline_catches_up_from_a_snapshot() {
     let mut w = World::new(2, 3);
     w.run(300, CALM);
     w.crash(2);
@@ -403,7 +408,7 @@ fn a_member_that_was_away_is_brought_up_by_a_snapshot() {
     assert!(w.nodes[2].index + 50 < behind);
     w.run(800, CALM);
     assert!(w.installs >= 1 && w.nodes[2].index > behind);
-    // And it starts from what was installed.
+    // After a restart, it starts from the installed snapshot.
     w.crash(2);
     w.start(2);
     assert!(w.nodes[2].index > 1);
@@ -431,7 +436,7 @@ fn transfer_moves_leadership() {
 }
 
 #[test]
-fn an_orderly_stop_keeps_all_and_is_noticed() {
+fn a_clean_shutdown_keeps_everything_and_is_recorded() {
     let mut w = World::new(6, 3);
     w.run(500, CALM);
     let applied = w.nodes[1].index;
@@ -460,7 +465,7 @@ fn an_orderly_stop_keeps_all_and_is_noticed() {
 }
 
 #[test]
-fn members_come_and_go_in_any_weather() {
+fn membership_changes_survive_heavy_faults() {
     let (mut changes, mut applied, mut joined) = (0, 0, 0);
     for seed in 100..112 {
         let mut w = World::with_spares(seed, 3, 3);
@@ -475,9 +480,9 @@ fn members_come_and_go_in_any_weather() {
 }
 
 #[test]
-fn a_newcomer_counts_when_it_has_caught_up_and_not_before() {
+fn a_new_member_votes_only_after_it_is_promoted() {
     let mut w = World::with_spares(11, 1, 2);
-    // One of them never runs.
+    // One of the spares never runs.
     w.nodes[2].core = None;
     w.run(1500, CALM);
     let behind = w.nodes[0].index;
@@ -489,14 +494,14 @@ fn a_newcomer_counts_when_it_has_caught_up_and_not_before() {
     let group = core.group();
     assert_eq!((group.voters.len(), group.learners.len(), group.outgoing.len()), (1, 2, 0));
     assert!(group.decides(|m| m == MdsId(1)) && !group.decides(|m| m != MdsId(1)));
-    // The log below was dropped long ago: it came as a snapshot that names the newcomer.
+    // The old entries were compacted long ago, so the new member received a snapshot whose configuration includes it.
     assert!(w.installs >= 1 && w.nodes[1].index > behind, "{} behind {behind}", w.nodes[1].index);
     assert!(core.matched(MdsId(2)).unwrap() > behind && core.matched(MdsId(3)) == Some(0));
     let core = w.nodes[0].core.as_mut().unwrap();
     core.change(&[Part::Voter(MdsId(2)), Part::Gone(MdsId(3))]).unwrap();
     w.run(200, CALM);
     assert_eq!(w.nodes[1].core.as_ref().unwrap().group().voters, [MdsId(1), MdsId(2)]);
-    // Both are needed now, and the newcomer begins where it was after a power cut.
+    // A quorum now needs both voters, and the new member resumes from its state after a power cut.
     w.crash(0);
     w.run(400, CALM);
     assert!(!w.nodes[1].core.as_ref().unwrap().role().ready);
@@ -509,7 +514,7 @@ fn a_newcomer_counts_when_it_has_caught_up_and_not_before() {
 }
 
 #[test]
-fn a_group_without_voters_is_refused() {
+fn a_change_to_no_voters_or_too_many_is_rejected() {
     let mut w = World::new(12, 3);
     w.run(400, CALM);
     let leader = w.leader().unwrap();

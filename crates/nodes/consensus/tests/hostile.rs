@@ -1,4 +1,4 @@
-//! What a broken peer, a wrong folder or a wrong call can send in: refused in words, never a panic.
+//! Tests that input from a faulty peer, a wrong directory or an invalid call yields an error and never a panic.
 
 use bytes::Bytes;
 use consensus::{Apply, Config, Consensus, ConsensusError, OpenOptions, Out, Refused, SnapshotError, format, open};
@@ -17,7 +17,7 @@ fn member(voters: &[u32]) -> (MemoryDisk, Consensus) {
     assert!(rec.snapshot.is_none() && rec.next == 2 && rec.voters.len() == voters.len());
     (disk, core)
 }
-/// Lets the disk do everything; returns what came out meanwhile.
+/// Executes all disk operations and returns the accumulated effects.
 fn settle(disk: &MemoryDisk, core: &mut Consensus) -> Out {
     let mut all = Out::default();
     loop {
@@ -131,7 +131,7 @@ fn random_messages_never_panic() {
             let out = settle(&disk, &mut core);
             fatal += u64::from(out.fatal.is_some());
         }
-        // Whatever was believed can be read again.
+        // Whatever the member accepted must be recoverable.
         if let Err(e) = open(&mut disk.clone(), &OpenOptions::default()) {
             panic!("seed {seed}: {e}");
         }
@@ -141,12 +141,12 @@ fn random_messages_never_panic() {
 }
 
 #[test]
-fn messages_must_fit_their_link() {
+fn messages_must_match_their_connection() {
     let (_, mut core) = member(&[1, 2, 3]);
     let m = RaftMessage { kind: 8, to: 1, from: 2, term: 2, ..RaftMessage::default() };
     assert!(core.step(MdsId(3), m.clone()).is_err());
     assert!(core.step(MdsId(2), RaftMessage { to: 3, ..m.clone() }).is_err());
-    // A proposal or a local message never comes by the network.
+    // Proposals and local message types are never accepted from the network.
     for kind in [0, 1, 2, 10, 11, 12, 13, 15, 16, 19, 255] {
         assert!(core.step(MdsId(2), RaftMessage { kind, ..m.clone() }).is_err(), "{kind}");
     }
@@ -154,7 +154,7 @@ fn messages_must_fit_their_link() {
 }
 
 #[test]
-fn a_leader_that_knows_more_than_the_log_has_stops_the_member() {
+fn a_commit_index_beyond_the_log_stops_the_member() {
     let (disk, mut core) = member(&[1, 2, 3]);
     let m = RaftMessage { kind: 8, to: 1, from: 2, term: 4, commit: 50, ..RaftMessage::default() };
     core.step(MdsId(2), m).unwrap();
@@ -166,7 +166,7 @@ fn a_leader_that_knows_more_than_the_log_has_stops_the_member() {
 }
 
 #[test]
-fn a_change_of_membership_crosses_log_and_wire_in_our_own_form() {
+fn membership_changes_use_our_encoding_in_the_log_and_on_the_wire() {
     let (disk, mut core) = member(&[1, 2, 3]);
     let change = RaftConfChange { transition: 0, changes: vec![(2, 4)], context: vec![8] };
     let data = postcard::to_allocvec(&change).unwrap();
@@ -186,7 +186,7 @@ fn a_change_of_membership_crosses_log_and_wire_in_our_own_form() {
     let out = settle(&disk, &mut core);
     let [Apply::Entry(a), Apply::Entry(b)] = &out.apply[..] else { panic!("{:?}", out.apply) };
     assert_eq!((a.index, &a.data[..], b.index, &b.data[..]), (2, &b""[..], 3, &b"x"[..]));
-    // It stands in the log as it came, and the learner stands in the next snapshot.
+    // The log stores the change as received, and the next snapshot includes the learner.
     let (_, rec) = raft_log::open(&mut disk.fork(), &raft_log::OpenOptions::default()).unwrap();
     assert_eq!((rec.entries[0].kind, &rec.entries[0].data[..]), (1, &data[..]));
     core.snapshot(3, Bytes::from_static(b"s")).unwrap();
@@ -196,7 +196,7 @@ fn a_change_of_membership_crosses_log_and_wire_in_our_own_form() {
     assert_eq!(rec.base.index, 3);
     let (_, rec) = open(&mut disk.fork(), &OpenOptions::default()).unwrap();
     assert_eq!(rec.snapshot.map(|s| s.index), Some(3));
-    // Malformed changes are refused before the library sees them.
+    // Malformed changes are rejected before the library sees them.
     for bad in [vec![], vec![9, 0, 0], vec![0, 1, 7, 4, 0], [data, vec![0]].concat()] {
         let mut m = append.clone();
         m.entries[0].data = bad;
@@ -205,7 +205,7 @@ fn a_change_of_membership_crosses_log_and_wire_in_our_own_form() {
 }
 
 #[test]
-fn wrong_calls_are_answered() {
+fn invalid_calls_return_errors() {
     let (disk, mut core) = leader();
     assert_eq!(core.propose(Vec::new()), Err(Refused::Size(raft_log::ENTRY_MAX)));
     assert!(core.propose(b"a".to_vec()).is_ok());
@@ -223,7 +223,7 @@ fn wrong_calls_are_answered() {
 }
 
 #[test]
-fn wrong_settings_and_folders_are_refused() {
+fn invalid_settings_and_directories_are_rejected() {
     for (me, voters) in [(1, &[][..]), (1, &[1, 1]), (1, &[0, 1]), (1, &[1, 2, 3, 4, 5, 6, 7, 8])] {
         let disk = MemoryDisk::new();
         assert!(matches!(format(&mut disk.clone(), &config(me, voters)), Err(ConsensusError::Config(_))), "{voters:?}");

@@ -1,7 +1,8 @@
-//! Measures the queue: random 4 KiB reads of a file in memory, around the page cache, by 1, 4 and 16 threads of another
-//! process, with 0, 2 and 4 helpers. Prints operations per second and CPU time of the serving process per operation.
+//! Benchmarks the queue. Another process issues random 4 KiB direct reads of an in-memory file from 1, 4 and 16
+//! threads, against 0, 2 and 4 reader threads. Prints operations per second and the server's CPU time per operation.
 //!
-//! Arguments: seconds for each figure (default 2), rounds (default 1), and `write` for aligned 64 KiB writes instead.
+//! Arguments: seconds per measurement (default 2), rounds (default 1), and `write` to measure aligned 64 KiB writes
+//! instead.
 
 #[path = "../tests/memfs/mod.rs"]
 mod memfs;
@@ -31,7 +32,7 @@ fn main() {
     let number = |i: usize, or: f64| args.get(i).and_then(|a| a.parse().ok()).unwrap_or(or);
     let (seconds, rounds) = (number(0, 2.0), number(1, 1.0) as usize);
     let kind = if args.iter().any(|a| a == "write") { "write" } else { "read" };
-    println!("{kind}: operations/s and CPU µs/operation of the server (requests read by helpers, calls)");
+    println!("{kind}: operations/s and server CPU µs/operation (requests read by reader threads, wakeups)");
     println!("{:>8} {:>30} {:>30} {:>30}", "readers", "1 thread", "4 threads", "16 threads");
     for round in 0..rounds {
         for readers in [0, 2, 4] {
@@ -44,7 +45,7 @@ fn main() {
     }
 }
 
-/// One figure on a fresh mount.
+/// Takes one measurement on a fresh mount.
 fn measure(readers: usize, threads: usize, seconds: f64, kind: &str) -> String {
     let mut fs = MemFs::new();
     fs.open_flags = open::DIRECT_IO | open::PARALLEL_DIRECT_WRITES;
@@ -62,13 +63,13 @@ fn measure(readers: usize, threads: usize, seconds: f64, kind: &str) -> String {
     format!("{:.0} {:.1} ({read}, {woken})", ops / seconds, used.as_secs_f64() * 1e6 / ops.max(1.0))
 }
 
-/// CPU time of this process so far, all threads.
+/// Returns the CPU time used so far by all threads of this process.
 fn cpu() -> Duration {
     let t = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(t.tv_sec.unsigned_abs(), t.tv_nsec as u32)
 }
 
-/// Reads or writes until time is up and prints how often.
+/// Reads or writes for `seconds` and prints the number of operations.
 fn client(path: &Path, threads: usize, seconds: f64, write: bool) {
     let stop = AtomicBool::new(false);
     let ops = AtomicU64::new(0);

@@ -1,18 +1,18 @@
-//! Structs and numbers of the protocol, version 7.45, as the kernel lays them out: native byte order, no hidden padding.
+//! Structs and constants of FUSE protocol 7.45 in the kernel's layout: native byte order and no implicit padding.
 //!
-//! Names follow the kernel's header `fuse.h` without its prefix, so that they can be looked up there.
+//! The names are those of the kernel header `fuse.h`, without the `fuse_` prefix.
 
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout};
 
-/// The only major version there is.
+/// The major protocol version.
 pub const MAJOR: u32 = 7;
-/// The newest minor version that this crate speaks.
+/// The newest minor version that this crate supports.
 pub const MINOR: u32 = 45;
-/// The oldest minor version that this crate speaks (Linux 3.15).
+/// The oldest minor version that this crate supports (Linux 3.15).
 pub const MINOR_MIN: u32 = 23;
-/// Node id of the root.
+/// The node id of the root directory.
 pub const ROOT: u64 = 1;
-/// Smallest buffer that the kernel lets a reader bring, in bytes.
+/// The smallest read buffer that the kernel accepts, in bytes.
 pub const MIN_READ: usize = 8192;
 
 macro_rules! structs {
@@ -30,21 +30,22 @@ macro_rules! structs {
 }
 
 structs! {
-    /// In front of every request; `len` counts it too, `total_extlen` counts extensions at the end in units of 8 bytes.
+    /// The header of every request. `len` includes the header; `total_extlen` is the size of the trailing extensions in
+    /// units of 8 bytes.
     InHeader = 40 { len: u32, opcode: u32, unique: u64, nodeid: u64, uid: u32, gid: u32, pid: u32, total_extlen: u16, padding: u16 }
-    /// In front of every reply and notification; `error` is a negative error number, or the notification's code.
+    /// The header of every reply and notification. `error` is a negative errno or the notification code.
     OutHeader = 16 { len: u32, error: i32, unique: u64 }
     /// Attributes of a node.
     Attr = 88 { ino: u64, size: u64, blocks: u64, atime: u64, mtime: u64, ctime: u64, atimensec: u32, mtimensec: u32, ctimensec: u32, mode: u32, nlink: u32, uid: u32, gid: u32, rdev: u32, blksize: u32, flags: u32 }
-    /// A time in `Statx`.
+    /// A timestamp in `Statx`.
     SxTime = 16 { sec: i64, nsec: u32, reserved: i32 }
-    /// Attributes as statx(2) has them.
+    /// Attributes in the layout of statx(2).
     Statx = 256 { mask: u32, blksize: u32, attributes: u64, nlink: u32, uid: u32, gid: u32, mode: u16, spare0: u16, ino: u64, size: u64, blocks: u64, attributes_mask: u64, atime: SxTime, btime: SxTime, ctime: SxTime, mtime: SxTime, rdev_major: u32, rdev_minor: u32, dev_major: u32, dev_minor: u32, spare2: [u64; 14] }
-    /// Numbers of statfs(2).
+    /// File system statistics for statfs(2).
     Kstatfs = 80 { blocks: u64, bfree: u64, bavail: u64, files: u64, ffree: u64, bsize: u32, namelen: u32, frsize: u32, padding: u32, spare: [u32; 6] }
-    /// A range lock.
+    /// A byte-range lock.
     FileLock = 24 { start: u64, end: u64, kind: u32, pid: u32 }
-    /// A node that a name leads to.
+    /// The result of looking up a name.
     EntryOut = 128 { nodeid: u64, generation: u64, entry_valid: u64, attr_valid: u64, entry_valid_nsec: u32, attr_valid_nsec: u32, attr: Attr }
     ForgetIn = 8 { nlookup: u64 }
     ForgetOne = 16 { nodeid: u64, nlookup: u64 }
@@ -68,14 +69,14 @@ structs! {
     WriteIn = 40 { fh: u64, offset: u64, size: u32, write_flags: u32, lock_owner: u64, flags: u32, padding: u32 }
     WriteOut = 8 { size: u32, padding: u32 }
     FsyncIn = 16 { fh: u64, fsync_flags: u32, padding: u32 }
-    /// As sent unless SETXATTR_EXT was agreed on.
+    /// The SETXATTR header that is sent unless SETXATTR_EXT was negotiated.
     SetxattrInShort = 8 { size: u32, flags: u32 }
     SetxattrIn = 16 { size: u32, flags: u32, setxattr_flags: u32, padding: u32 }
     GetxattrIn = 8 { size: u32, padding: u32 }
     GetxattrOut = 8 { size: u32, padding: u32 }
     LkIn = 48 { fh: u64, owner: u64, lk: FileLock, lk_flags: u32, padding: u32 }
     AccessIn = 8 { mask: u32, padding: u32 }
-    /// As sent by kernels before 7.36.
+    /// The INIT request of protocol versions before 7.36.
     InitInShort = 16 { major: u32, minor: u32, max_readahead: u32, flags: u32 }
     InitIn = 64 { major: u32, minor: u32, max_readahead: u32, flags: u32, flags2: u32, unused: [u32; 11] }
     InitOut = 64 { major: u32, minor: u32, max_readahead: u32, flags: u32, max_background: u16, congestion_threshold: u16, max_write: u32, time_gran: u32, max_pages: u16, map_alignment: u16, flags2: u32, max_stack_depth: u32, request_timeout: u16, unused: [u16; 11] }
@@ -92,11 +93,11 @@ structs! {
     CopyFileRangeIn = 56 { fh_in: u64, off_in: u64, nodeid_out: u64, fh_out: u64, off_out: u64, len: u64, flags: u64 }
     CopyFileRangeOut = 8 { bytes_copied: u64 }
     SyncfsIn = 8 { padding: u64 }
-    /// In front of a name in a directory.
+    /// The header of a directory entry, which its name follows.
     Dirent = 24 { ino: u64, off: u64, namelen: u32, kind: u32 }
-    /// In front of an extension at the end of a request; `size` counts it too.
+    /// The header of an extension at the end of a request. `size` includes the header.
     ExtHeader = 8 { size: u32, kind: u32 }
-    /// The answer of the kernel to a request for cached pages.
+    /// The kernel's reply to a RETRIEVE notification.
     NotifyRetrieveIn = 40 { dummy1: u64, offset: u64, size: u32, dummy2: u32, dummy3: u64, dummy4: u64 }
     NotifyInvalInodeOut = 24 { ino: u64, off: i64, len: i64 }
     NotifyInvalEntryOut = 16 { parent: u64, namelen: u32, flags: u32 }
@@ -111,7 +112,7 @@ pub const IN_HEADER: usize = size_of::<InHeader>();
 /// Size of [`OutHeader`] in bytes.
 pub const OUT_HEADER: usize = size_of::<OutHeader>();
 
-/// What a request asks for, `InHeader::opcode`.
+/// Values of `InHeader::opcode`.
 #[allow(missing_docs)]
 pub mod opcode {
     pub const LOOKUP: u32 = 1;
@@ -167,7 +168,7 @@ pub mod opcode {
     pub const COPY_FILE_RANGE_64: u32 = 53;
 }
 
-/// What a notification says, `OutHeader::error` of a message without `unique`.
+/// Notification codes, sent in `OutHeader::error` of a message whose `unique` is 0.
 #[allow(missing_docs)]
 pub mod notice {
     pub const POLL: i32 = 1;
@@ -186,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_those_of_the_kernel() {
+    fn struct_sizes_match_the_kernel() {
         for (name, is, should) in SIZES {
             assert_eq!(is, should, "{name}");
         }
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_follows_two_headers_of_one_size() {
+    fn header_sizes_and_field_offsets_match_the_kernel() {
         assert_eq!((IN_HEADER, size_of::<WriteIn>(), OUT_HEADER), (40, 40, 16));
         assert_eq!(std::mem::offset_of!(InHeader, total_extlen), 36);
         assert_eq!(std::mem::offset_of!(InitOut, max_pages), 28);

@@ -1,4 +1,4 @@
-//! Buffers that requests are read into: a bounded pool, laid out so that the data of a write starts on a page.
+//! A bounded pool of request buffers, laid out so that the data of a write is page-aligned.
 
 use crate::abi::{IN_HEADER, MIN_READ, WriteIn};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Where requests begin: the two headers of a write end where the next page begins.
+/// The offset of a request in its buffer, chosen so that the two headers of a write end on a page boundary.
 const START: usize = ALIGN - IN_HEADER - size_of::<WriteIn>();
 
 /// A pool of buffers for requests of up to `max_write` bytes of data.
@@ -22,27 +22,27 @@ struct Shared {
     limit: usize,
     locked: bool,
     free: Mutex<Free>,
-    /// The bell was rung and not silenced; changes under the lock of `free`.
+    /// The waker has been signalled and not yet drained. Changes only while `free` is locked.
     rung: AtomicBool,
     bell: Waker,
 }
 
 #[derive(Default)]
 struct Free {
-    /// The one used last, whose pages are warmest, at the end.
+    /// The free buffers. The most recently used one, which is most likely to be cached, is last.
     list: Vec<MmapMut>,
     made: usize,
-    /// So many at the start of the list have not been used since the pool last shed any.
+    /// The number of buffers at the start of `list` that have not been used since the last [`Pool::shrink`].
     untouched: usize,
-    /// Somebody was refused; the next buffer that comes back rings.
+    /// A caller found the pool empty, so the next returned buffer signals the waker.
     starved: bool,
 }
 
 impl Pool {
-    /// At most `limit` buffers, of `max_write` bytes and the headers each. They are made as they are needed, unless
-    /// `locked`: then all are made now and locked in memory. `bell` rings when a buffer comes back after
-    /// [`Self::take_or_ring`] had none.
-    pub fn new(max_write: u32, limit: usize, locked: bool, bell: Waker) -> Result<Pool, Errno> {
+    /// Creates a pool of at most `limit` buffers, each large enough for `max_write` bytes plus headers. Buffers are
+    /// allocated on demand, or, if `locked`, all at once and locked in memory. `waker` is signalled when a buffer is
+    /// returned after [`Self::take_or_wake`] found none.
+    pub fn new(max_write: u32, limit: usize, locked: bool, waker: Waker) -> Result<Pool, Errno> {
         let size = (ALIGN + max_write as usize).max(START + MIN_READ).next_multiple_of(ALIGN);
         let mut free = Free::default();
         if locked {
@@ -53,18 +53,18 @@ impl Pool {
             }
             free.made = limit;
         }
-        let rung = AtomicBool::new(false);
-        Ok(Pool(Arc::new(Shared { size, limit, locked, free: Mutex::new(free), rung, bell })))
+        let signalled = AtomicBool::new(false);
+        Ok(Pool(Arc::new(Shared { size, limit, locked, free: Mutex::new(free), rung: signalled, bell: waker })))
     }
-    /// A buffer, unless all are in use.
+    /// Returns a buffer, or `None` if all are in use.
     pub fn take(&self) -> Option<Buffer> {
         self.0.take(false)
     }
-    /// The same, and if there is none, the bell rings when one comes back.
+    /// Like [`Self::take`], but if the pool is empty, the waker is signalled when a buffer is returned.
     pub fn take_or_ring(&self) -> Option<Buffer> {
         self.0.take(true)
     }
-    /// Silences the bell if it rang. Buffers that come back later ring again only after another refusal.
+    /// Drains the waker if it was signalled. It is signalled again only after another failed [`Self::take_or_wake`].
     pub fn silence(&self) {
         if self.0.rung.load(Ordering::Acquire) {
             let _free = self.0.free();
@@ -72,7 +72,8 @@ impl Pool {
             self.0.rung.store(false, Ordering::Release);
         }
     }
-    /// Frees the buffers that nobody has needed since the last call, unless they are locked: a burst leaves many behind.
+    /// Frees the buffers that have not been used since the last call, such as those left over from a burst. Does
+    /// nothing if the buffers are locked.
     pub fn shed(&self) {
         if self.0.locked {
             return;
@@ -83,19 +84,19 @@ impl Pool {
         free.made -= untouched;
         free.untouched = free.list.len();
     }
-    /// Buffers in use now.
+    /// Returns the number of buffers in use.
     pub fn in_use(&self) -> usize {
         let free = self.0.free();
         free.made - free.list.len()
     }
-    /// Are the buffers locked in memory?
+    /// Returns true if the buffers are locked in memory.
     pub fn is_locked(&self) -> bool {
         self.0.locked
     }
 }
 
 impl Shared {
-    fn take(self: &Arc<Shared>, ring: bool) -> Option<Buffer> {
+    fn take(self: &Arc<Shared>, wake: bool) -> Option<Buffer> {
         let mut free = self.free();
         let memory = match free.list.pop() {
             Some(memory) => {
@@ -105,22 +106,22 @@ impl Shared {
             None if free.made < self.limit => {
                 free.made += 1;
                 drop(free);
-                map(self.size).expect("there is memory for a request, as for any other allocation")
+                map(self.size).expect("out of memory for a FUSE request buffer")
             }
             None => {
-                free.starved |= ring;
+                free.starved |= wake;
                 return None;
             }
         };
         Some(Buffer { memory: Some(memory), pool: self.clone() })
     }
     fn free(&self) -> MutexGuard<'_, Free> {
-        self.free.lock().expect("no thread panics while it holds the list of buffers")
+        self.free.lock().expect("no thread panics while holding the buffer pool lock")
     }
 }
 
-/// A mapping of its own: pages that no request has needed take no memory, and all of them go back to the system with it, which
-/// the heap of a process that has locked its memory cannot do.
+/// Allocates a buffer as its own mapping. Untouched pages then use no memory, and unmapping returns all pages to the
+/// system, which the heap of a process with locked memory cannot do.
 fn map(size: usize) -> Result<MmapMut, Errno> {
     MmapMut::map_anon(size).map_err(errno)
 }
@@ -128,9 +129,9 @@ fn errno(e: std::io::Error) -> Errno {
     Errno::from_io_error(&e).unwrap_or(Errno::NOMEM)
 }
 
-/// One buffer of a pool, which gets it back when it is dropped.
+/// A buffer that returns to its pool when dropped.
 pub struct Buffer {
-    /// None only while it is dropped.
+    /// `None` only during `drop`.
     memory: Option<MmapMut>,
     pool: Arc<Shared>,
 }
@@ -138,15 +139,16 @@ impl Buffer {
     fn buf(&self) -> &[u8] {
         self.memory.as_ref().expect("a buffer has its memory until it is dropped")
     }
-    /// Room for a request.
+    /// Returns the space that a request is read into.
     pub(crate) fn room(&mut self) -> &mut [u8] {
         &mut self.memory.as_mut().expect("a buffer has its memory until it is dropped")[START..]
     }
-    /// The first `len` bytes of that room.
+    /// Returns the first `len` bytes of the request space.
     pub(crate) fn request(&self, len: usize) -> &[u8] {
         &self.buf()[START..START + len]
     }
-    /// A part of that room, counted from its start, for as long as it is wanted.
+    /// Converts a range of the request space to `Bytes`. The buffer stays in use until all clones and slices are
+    /// dropped.
     pub(crate) fn share(self, part: Range<usize>) -> Bytes {
         Bytes::from_owner(self).slice(START + part.start..START + part.end)
     }
@@ -173,15 +175,15 @@ mod tests {
     use rustix::event::{PollFd, PollFlags, poll};
     use rustix::time::Timespec;
 
-    fn rings(bell: &Waker) -> bool {
+    fn rings(waker: &Waker) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        poll(&mut [PollFd::new(bell, PollFlags::IN)], Some(&now)).unwrap() == 1
+        poll(&mut [PollFd::new(waker, PollFlags::IN)], Some(&now)).unwrap() == 1
     }
 
     #[test]
-    fn bounded_and_rings_when_one_returns() {
-        let bell = Waker::new().unwrap();
-        let pool = Pool::new(1 << 20, 2, false, bell.clone()).unwrap();
+    fn the_pool_is_bounded_and_wakes_when_a_buffer_returns() {
+        let waker = Waker::new().unwrap();
+        let pool = Pool::new(1 << 20, 2, false, waker.clone()).unwrap();
         let a = pool.take().unwrap();
         let b = pool.take().unwrap();
         assert!(pool.take().is_none() && pool.in_use() == 2);
@@ -191,22 +193,22 @@ mod tests {
         assert_eq!(payload.as_ptr() as usize % ALIGN, 0);
         let half = payload.slice(4096..);
         drop(payload);
-        assert!(!rings(&bell), "a part is still used");
+        assert!(!rings(&waker), "a slice is still in use");
         drop(half);
-        assert!(rings(&bell) && pool.in_use() == 1);
+        assert!(rings(&waker) && pool.in_use() == 1);
         pool.silence();
         drop(b);
-        assert!(!rings(&bell), "nobody waits");
+        assert!(!rings(&waker), "no caller is waiting");
     }
 
     #[test]
-    fn what_a_burst_left_behind_is_shed_and_what_goes_around_stays() {
+    fn shrinking_frees_idle_buffers_and_keeps_active_ones() {
         for (locked, left) in [(false, 2), (true, 8)] {
             let pool = Pool::new(4096, 8, locked, Waker::new().unwrap()).unwrap();
             let burst = |n| (0..n).map(|_| pool.take().unwrap()).collect::<Vec<_>>();
             drop(burst(8));
             pool.shed();
-            assert_eq!(pool.0.free().made, 8, "they were needed a moment ago");
+            assert_eq!(pool.0.free().made, 8, "the buffers were used since the last shrink");
             let held = pool.take().unwrap();
             drop(burst(1));
             pool.shed();
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_is_always_given_what_it_asks_for() {
+    fn buffers_meet_the_kernels_minimum_size() {
         for max_write in [4096, 128 << 10, 1 << 20] {
             let pool = Pool::new(max_write, 1, true, Waker::new().unwrap()).unwrap();
             let len = pool.take().unwrap().room().len();

@@ -1,4 +1,4 @@
-//! The classic queue: one read of `/dev/fuse` for each request, one write for each reply.
+//! The classic FUSE transport: one read of `/dev/fuse` per request and one write per reply.
 
 use crate::buffers::{Buffer, Pool};
 use crate::init::Features;
@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// The descriptor of a mounted file system. Clones share it; replies may be sent from any thread. When the last clone is
-/// dropped, the connection ends and the mount is dead.
+/// The `/dev/fuse` descriptor of a mount. Clones share it, and replies may be sent from any thread. Dropping the last
+/// clone closes the connection and leaves the mount dead.
 #[derive(Clone, Debug)]
 pub struct Device(Arc<Shared>);
 
@@ -27,24 +27,24 @@ struct Shared {
     setxattr_ext: AtomicBool,
 }
 
-/// What one read gave.
+/// The result of one read of the device.
 pub(crate) enum Got {
     Request(Incoming),
-    /// Nothing waits; the buffer comes back.
+    /// No request is pending. The buffer is handed back.
     Nothing(Buffer),
     End(QueueError),
 }
 
 impl Device {
-    /// `fd` was mounted; it must not block.
+    /// Wraps the descriptor of a mount, which must be non-blocking.
     pub(crate) fn new(fd: OwnedFd) -> Device {
         Device(Arc::new(Shared { fd, setxattr_ext: AtomicBool::new(false) }))
     }
-    /// Something that does not keep the descriptor open.
+    /// Returns a weak handle that does not keep the descriptor open.
     pub(crate) fn watch(&self) -> Watch {
         Watch(Arc::downgrade(&self.0))
     }
-    /// Has the kernel ended the connection?
+    /// Returns true if the kernel has closed the connection.
     pub fn is_dead(&self) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         let mut fds = [PollFd::new(self, PollFlags::IN)];
@@ -57,18 +57,19 @@ impl Device {
         loop {
             return match rustix::io::read(&self.0.fd, buffer.room()) {
                 Ok(len) => Got::Request(Incoming::new(buffer, len, self.dialect(), 0)),
-                // NOENT: the request was taken back between waking and reading. INTR: a signal came. Both: look again.
+                // Retry after a signal (EINTR), or if the request was cancelled between the wakeup and the read
+                // (ENOENT).
                 Err(Errno::INTR | Errno::NOENT) => continue,
                 Err(Errno::AGAIN) => Got::Nothing(buffer),
                 Err(Errno::NODEV | Errno::CONNABORTED) => Got::End(QueueError::Unmounted),
-                Err(errno) => Got::End(QueueError::System { what: "read a request of the kernel", errno }),
+                Err(errno) => Got::End(QueueError::System { what: "read a FUSE request", errno }),
             };
         }
     }
-    /// Answers request `unique`.
+    /// Sends the reply to request `unique`.
     pub fn send(&self, unique: u64, reply: &Reply<'_>) -> Result<Delivery, QueueError> {
         match self.write(unique, reply) {
-            // The kernel found no memory to take the answer over; a short one needs none.
+            // The kernel had no memory to accept the reply. An error reply needs none.
             Err(Errno::NOMEM) => outcome(self.write(unique, &Reply::error(Errno::NOMEM))),
             result => outcome(result),
         }
@@ -85,11 +86,11 @@ impl Device {
         }
     }
 }
-/// Knows whether a device is alive.
+/// A weak handle for checking whether a device is still connected.
 #[derive(Debug)]
 pub(crate) struct Watch(Weak<Shared>);
 impl Watch {
-    /// The descriptor is open and the kernel talks to it.
+    /// Returns true if the descriptor is still open and the kernel has not closed the connection.
     pub(crate) fn is_alive(&self) -> bool {
         self.0.upgrade().is_some_and(|shared| !Device(shared).is_dead())
     }
@@ -105,24 +106,24 @@ fn outcome(result: Result<(), Errno>) -> Result<Delivery, QueueError> {
         Ok(()) => Ok(Delivery::Taken),
         Err(Errno::NOENT) => Ok(Delivery::Gone),
         Err(Errno::NODEV | Errno::CONNABORTED) => Err(QueueError::Unmounted),
-        Err(errno) => Err(QueueError::System { what: "answer a request of the kernel", errno }),
+        Err(errno) => Err(QueueError::System { what: "send a FUSE reply", errno }),
     }
 }
 
-/// How a queue is set up.
+/// The configuration of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueueConfig {
-    /// Longest write in bytes; as in [`crate::init::Wishes`].
+    /// The maximum size of a write in bytes, as in [`crate::init::InitOptions`].
     pub max_write: u32,
-    /// Requests whose buffers may be in use at once. When all are, requests wait in the kernel.
+    /// The maximum number of request buffers. While all are in use, requests wait in the kernel.
     pub buffers: usize,
-    /// Make all buffers now and lock them in memory: for hosts that write dirty pages through this mount when they are
-    /// short of memory.
+    /// Allocate all buffers up front and lock them in memory. This is for hosts that write back dirty pages through
+    /// this mount under memory pressure.
     pub lock_memory: bool,
-    /// Threads that help to read while there is more than one thread can take, asleep otherwise.
+    /// The number of reader threads. They sleep unless the main thread cannot keep up.
     pub readers: usize,
-    /// A helper is woken when this much was read without a pause: each request counts one, and one for each 16 KiB. More
-    /// is asked for while waking them proves useless.
+    /// The burst size at which a reader thread is woken. Each request read without a pause counts as one, plus one per
+    /// 16 KiB. The threshold rises while wakeups find little work.
     pub wake_after: u32,
 }
 impl Default for QueueConfig {
@@ -134,41 +135,41 @@ impl Default for QueueConfig {
 
 const DEVICE: u64 = 0;
 const BELLS: u64 = 1;
-/// Bytes that count as one request more.
+/// The number of bytes that count as one additional request in a burst.
 const HEAVY: usize = 16 << 10;
-/// Buffers that were not needed for so long are freed.
+/// Buffers that stay unused for this long are freed.
 const SHED: Duration = Duration::from_secs(5);
 
-/// The queue of one mount. Its descriptor is readable when [`Queue::receive`] may have something.
+/// The request queue of one mount. Its descriptor is readable when [`Queue::receive`] may return a request.
 pub struct DeviceQueue {
     device: Device,
     pool: Pool,
-    /// Holds the device and the bell, so that users watch one descriptor; the device is taken out while there is no
-    /// buffer to read into.
+    /// Combines the device and the wakers into one descriptor for callers to poll. The device is disabled in it while
+    /// no buffer is free.
     epoll: OwnedFd,
     watched: bool,
     readers: Readers,
     /// A buffer for the next read.
     spare: Option<Buffer>,
-    /// When the pool last shed buffers.
+    /// The time when the pool was last shrunk.
     shed: Instant,
     burst: u32,
     end: Option<QueueError>,
 }
 
 impl DeviceQueue {
-    /// A queue on `device`.
+    /// Creates a queue on `device` and starts its reader threads.
     pub fn new(device: Device, config: &QueueConfig) -> Result<DeviceQueue, QueueError> {
         let fail = |what| move |errno| QueueError::System { what, errno };
-        let bell = || {
+        let new_waker = || {
             Waker::new().map_err(|e| QueueError::System {
-                what: "make a bell for the mount's queue (raise ulimit -n)",
+                what: "create a waker for the FUSE queue (raise ulimit -n)",
                 errno: Errno::from_io_error(&e).unwrap_or(Errno::MFILE),
             })
         };
-        let (returned, handed) = (bell()?, bell()?);
+        let (returned, handed) = (new_waker()?, new_waker()?);
         let pool = Pool::new(config.max_write, config.buffers.max(1), config.lock_memory, returned.clone())
-            .map_err(fail("lock the mount's buffers in memory (raise ulimit -l, or do without locking)"))?;
+            .map_err(fail("lock the FUSE buffers in memory (raise ulimit -l, or disable memory locking)"))?;
         let watch = || -> Result<OwnedFd, Errno> {
             let fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
             let sources = [(device.as_fd(), DEVICE), (returned.as_fd(), BELLS), (handed.as_fd(), BELLS)];
@@ -177,9 +178,9 @@ impl DeviceQueue {
             }
             Ok(fd)
         };
-        let epoll = watch().map_err(fail("watch /dev/fuse (raise ulimit -n if files are short)"))?;
+        let epoll = watch().map_err(fail("poll /dev/fuse (raise ulimit -n if file descriptors are exhausted)"))?;
         let readers = Readers::start(config.readers, config.wake_after.max(1), device.clone(), pool.clone(), handed)
-            .map_err(fail("start a thread that reads requests"))?;
+            .map_err(fail("start a FUSE reader thread"))?;
         Ok(DeviceQueue {
             device,
             pool,
@@ -192,33 +193,33 @@ impl DeviceQueue {
             end: None,
         })
     }
-    /// The device, for answers from other threads and for notifications.
+    /// Returns the device, for sending notifications or for replying from other threads.
     pub fn device(&self) -> &Device {
         &self.device
     }
-    /// Buffers in use now, those of payloads that are kept included.
+    /// Returns the number of buffers in use, including those held by write payloads.
     pub fn buffers_in_use(&self) -> usize {
         self.pool.in_use()
     }
-    /// Requests that helpers have read, and how often one was woken.
+    /// Returns the number of requests read by reader threads and the number of their wakeups.
     pub fn helped(&self) -> (u64, u64) {
         self.readers.stats()
     }
 
-    /// A request that came another way, as if it had been read here; None while all buffers are in use.
+    /// Copies a request from another transport into a pooled buffer. Returns `None` while all buffers are in use.
     pub(crate) fn copied(&mut self, parts: &[&[u8]], entry: u32) -> Option<Incoming> {
         let mut buffer = self.buffer()?;
         let mut len = 0;
         for part in parts {
-            // What does not fit was never agreed on, and is missed when the request is read.
-            let Some(room) = buffer.room().get_mut(len..len + part.len()) else { break };
-            room.copy_from_slice(part);
+            // A part that does not fit exceeds the negotiated size. Parsing then reports the request as truncated.
+            let Some(target) = buffer.room().get_mut(len..len + part.len()) else { break };
+            target.copy_from_slice(part);
             len += part.len();
         }
         Some(Incoming::new(buffer, len, self.device.dialect(), entry))
     }
 
-    /// What helpers have read.
+    /// Returns the next request that a reader thread has read.
     fn handed(&mut self) -> Option<Incoming> {
         match self.readers.next()? {
             Handed::Request(incoming) => Some(incoming),
@@ -236,19 +237,19 @@ impl DeviceQueue {
         self.pool.silence();
         self.spare.take().or_else(|| self.pool.take_or_ring())
     }
-    /// Takes the device into the set, or out of it.
-    fn watch(&mut self, yes: bool) -> Result<(), QueueError> {
-        if self.watched == yes {
+    /// Enables or disables polling of the device.
+    fn watch(&mut self, enabled: bool) -> Result<(), QueueError> {
+        if self.watched == enabled {
             return Ok(());
         }
-        let flags = if yes { epoll::EventFlags::IN } else { epoll::EventFlags::empty() };
+        let flags = if enabled { epoll::EventFlags::IN } else { epoll::EventFlags::empty() };
         epoll::modify(&self.epoll, &self.device, epoll::EventData::new_u64(DEVICE), flags)
-            .map_err(|errno| QueueError::System { what: "watch /dev/fuse", errno })?;
-        self.watched = yes;
+            .map_err(|errno| QueueError::System { what: "poll /dev/fuse", errno })?;
+        self.watched = enabled;
         Ok(())
     }
     fn count(&mut self, len: usize) {
-        // Requests are bounded by the buffer, so this fits.
+        // The buffer size bounds `len`, so the cast cannot truncate.
         self.burst += 1 + (len / HEAVY) as u32;
         if self.readers.backlog(self.burst) {
             self.burst = 0;
@@ -265,9 +266,10 @@ impl Queue for DeviceQueue {
             return Err(e);
         }
         let Some(buffer) = self.buffer() else {
-            // The kernel keeps its requests until a buffer comes back, and then the bell rings.
+            // Requests wait in the kernel until a buffer is returned, which signals the waker.
             self.watch(false)?;
-            // But an end is told by the descriptor even when it is not watched, and would be told again and again.
+            // epoll reports a closed connection even while the device is disabled, and would do so endlessly, so check
+            // for it here.
             return if self.device.is_dead() { Err(self.ended(QueueError::Unmounted)) } else { Ok(None) };
         };
         self.watch(true)?;

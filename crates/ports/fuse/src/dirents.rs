@@ -1,48 +1,49 @@
-//! What READDIR and READDIRPLUS answer: names packed into as many bytes as the kernel asked for.
+//! Builds READDIR and READDIRPLUS replies by packing directory entries into the size that the kernel requested.
 
 use crate::abi::{Dirent, EntryOut};
 use crate::reply::{Entry, Reply};
 use zerocopy::{FromZeros, IntoBytes};
 
-/// Longest name that the kernel takes, in bytes.
+/// The longest name that the kernel accepts, in bytes.
 pub const NAME_MAX: usize = 1024;
 
-/// One name of a directory.
+/// One directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Name<'a> {
-    /// Number of the node that users see.
+    /// The inode number reported to applications.
     pub ino: u64,
-    /// Where a later request goes on behind this name.
+    /// The offset at which a later request resumes after this entry.
     pub next: u64,
-    /// Bits of the file's type as they stand in a mode (`S_IFMT`), or 0 if unknown.
+    /// The file type bits of the mode (`S_IFMT`), or 0 if unknown.
     pub mode: u32,
-    /// The name.
+    /// The file name, without a terminator.
     pub name: &'a [u8],
 }
 
-/// Names that fit a request. Reused, it allocates nothing.
+/// A buffer for the entries of one reply. Reusing it avoids allocations.
 #[derive(Debug, Default)]
 pub struct DirBuf {
     bytes: Vec<u8>,
     limit: usize,
 }
 impl DirBuf {
-    /// Room for `size` bytes, [`crate::request::Read::size`].
+    /// Creates a buffer limited to `size` bytes, as given by [`crate::request::Read::size`].
     pub fn new(size: u32) -> DirBuf {
         DirBuf { bytes: Vec::new(), limit: size as usize }
     }
-    /// Empty again, with room for `size` bytes.
+    /// Clears the buffer and sets its limit to `size` bytes.
     pub fn reset(&mut self, size: u32) {
         self.bytes.clear();
         self.limit = size as usize;
     }
-    /// Adds a name for READDIR. False: there is no room (or the name is no name), nothing was added, answer now.
+    /// Adds an entry for READDIR. Returns false without adding it if it does not fit or its name is empty or too long;
+    /// the caller should then send the reply.
     #[must_use]
     pub fn push(&mut self, name: Name<'_>) -> bool {
         self.add(None, name)
     }
-    /// Adds a name with its node for READDIRPLUS; None for a name whose node is not told, as "." and "..", which must not
-    /// be. True: the kernel holds one lookup more of the entry's node. False as in [`Self::push`].
+    /// Adds an entry with its node for READDIRPLUS. Pass `None` to omit the node, as is required for "." and "..". On
+    /// success, the kernel increments the node's lookup count. Returns false as [`Self::push`] does.
     #[must_use]
     pub fn push_plus(&mut self, entry: Option<&Entry>, name: Name<'_>) -> bool {
         let raw = entry.map_or_else(EntryOut::new_zeroed, Entry::raw);
@@ -57,7 +58,7 @@ impl DirBuf {
         if let Some(e) = entry {
             self.bytes.extend_from_slice(e.as_bytes());
         }
-        // The kernel's types of names are the type bits of a mode, shifted.
+        // The kernel's `d_type` values are the shifted type bits of a mode.
         let kind = n.mode >> 12 & 0xf;
         let head = Dirent { ino: n.ino, off: n.next, namelen: n.name.len() as u32, kind };
         self.bytes.extend_from_slice(head.as_bytes());
@@ -65,11 +66,11 @@ impl DirBuf {
         self.bytes.resize(end, 0);
         true
     }
-    /// Nothing was added: as an answer it says that the directory ends.
+    /// Returns true if no entry was added. An empty reply signals the end of the directory.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
-    /// The answer.
+    /// Returns the reply that contains the entries.
     pub fn reply(&self) -> Reply<'_> {
         Reply::data(&self.bytes)
     }

@@ -1,6 +1,6 @@
-//! Bits of the protocol, by the field they stand in.
+//! Flag bits of the FUSE protocol, grouped by the field that carries them.
 
-/// What the two sides can and want, [`crate::abi::InitIn`] and [`crate::abi::InitOut`]; bits from 32 on travel in `flags2`.
+/// Capability flags of [`crate::abi::InitIn`] and [`crate::abi::InitOut`]. Bits 32 and above are sent in `flags2`.
 #[allow(missing_docs)]
 pub mod init {
     pub const ASYNC_READ: u64 = 1;
@@ -63,7 +63,7 @@ pub mod file {
     pub const DIRECT: u32 = libc::O_DIRECT.cast_unsigned();
 }
 
-/// Which fields of [`crate::abi::SetattrIn`] count.
+/// Flags that mark which fields of [`crate::abi::SetattrIn`] are valid.
 #[allow(missing_docs)]
 pub mod setattr {
     pub const MODE: u32 = 1;
@@ -80,48 +80,48 @@ pub mod setattr {
     pub const KILL_SUIDGID: u32 = 1 << 11;
 }
 
-/// How an opened file is to be treated by the kernel, [`crate::abi::OpenOut`].
+/// Flags of [`crate::abi::OpenOut`] that control how the kernel treats an open file.
 pub mod open {
-    /// Reads and writes go around the page cache.
+    /// Reads and writes bypass the page cache.
     pub const DIRECT_IO: u32 = 1;
-    /// Pages cached by earlier opens stay.
+    /// Pages cached by earlier opens are not invalidated.
     pub const KEEP_CACHE: u32 = 1 << 1;
-    /// There is no seeking.
+    /// The file is not seekable.
     pub const NONSEEKABLE: u32 = 1 << 2;
-    /// The kernel may cache what readdir said.
+    /// The kernel may cache the directory's entries.
     pub const CACHE_DIR: u32 = 1 << 3;
-    /// There is no position at all.
+    /// The file is a stream without a file position.
     pub const STREAM: u32 = 1 << 4;
-    /// No FLUSH when a descriptor is closed.
+    /// The kernel sends no FLUSH when a descriptor is closed.
     pub const NOFLUSH: u32 = 1 << 5;
-    /// Direct writes to one file may run at the same time.
+    /// Direct writes to the file may run concurrently.
     pub const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
-    /// The kernel reads and writes a file of another file system.
+    /// The kernel redirects reads and writes to a backing file on another file system.
     pub const PASSTHROUGH: u32 = 1 << 7;
 }
 
-/// Bits of [`crate::abi::WriteIn`], [`crate::abi::ReadIn`] and their like.
+/// Flags of [`crate::abi::WriteIn`], [`crate::abi::ReadIn`] and similar structs.
 pub mod io {
-    /// Written back from the page cache: owner and handle are guesses.
+    /// The write is a page cache writeback, so its owner and file handle are only guesses.
     pub const WRITE_CACHE: u32 = 1;
-    /// `lock_owner` of a write counts.
+    /// The `lock_owner` of a write is valid.
     pub const WRITE_LOCKOWNER: u32 = 1 << 1;
-    /// This write takes set-user-id and set-group-id bits away.
+    /// The write must clear the set-user-id and set-group-id bits.
     pub const WRITE_KILL_SUIDGID: u32 = 1 << 2;
-    /// `lock_owner` of a read counts.
+    /// The `lock_owner` of a read is valid.
     pub const READ_LOCKOWNER: u32 = 1 << 1;
-    /// `fh` of a GETATTR counts.
+    /// The `fh` of a GETATTR is valid.
     pub const GETATTR_FH: u32 = 1;
-    /// This open truncates and takes set-user-id bits away.
+    /// The open truncates the file and must clear the set-user-id and set-group-id bits.
     pub const OPEN_KILL_SUIDGID: u32 = 1;
-    /// A release that also flushes.
+    /// The release must also flush.
     pub const RELEASE_FLUSH: u32 = 1;
-    /// A release that drops flock locks of its owner.
+    /// The release must drop its owner's flock(2) locks.
     pub const RELEASE_FLOCK_UNLOCK: u32 = 1 << 1;
-    /// A lock of flock(2) rather than of fcntl(2).
+    /// The lock is from flock(2) rather than fcntl(2).
     pub const LK_FLOCK: u32 = 1;
-    /// fdatasync rather than fsync.
+    /// The request is from fdatasync(2) rather than fsync(2).
     pub const FSYNC_FDATASYNC: u32 = 1;
-    /// Only expire the name, do not drop what hangs below it.
+    /// Only expire the directory entry, without dropping the entries and mounts below it.
     pub const EXPIRE_ONLY: u32 = 1;
 }

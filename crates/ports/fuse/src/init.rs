@@ -1,4 +1,4 @@
-//! The first exchange: what is wished for, what the kernel offers, what is agreed on.
+//! The INIT handshake, which negotiates the protocol version and features with the kernel.
 
 use crate::abi;
 use crate::flags::init as bit;
@@ -8,13 +8,12 @@ use crate::request::{Dialect, Init, Op};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::Timespec;
-use std::fmt;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// Pages of a request without MAX_PAGES.
+/// The maximum number of pages per request if MAX_PAGES is not negotiated.
 const OLD_MAX_PAGES: u32 = 32;
-/// Taken whenever it is offered: it costs nothing, or the rest of this crate counts on it.
+/// Features that are enabled whenever the kernel offers them, because they cost nothing or this crate relies on them.
 const ALWAYS: u64 = bit::ASYNC_READ
     | bit::BIG_WRITES
     | bit::MAX_PAGES
@@ -32,27 +31,27 @@ const ALWAYS: u64 = bit::ASYNC_READ
     | bit::INIT_EXT
     | bit::CREATE_SUPP_GROUP;
 
-/// What a file system would like.
+/// The features and limits that a file system requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wishes {
-    /// Longest read or write in bytes, a multiple of the page size; the kernel's own limit is 1 MiB unless its administrator
-    /// changed it (`fs.fuse.max_pages_limit`).
+    /// The maximum size of a read or write in bytes, a multiple of the page size. The kernel's own limit is 1 MiB
+    /// unless `fs.fuse.max_pages_limit` was changed.
     pub max_write: u32,
-    /// Bytes to read ahead at most.
+    /// The maximum readahead in bytes.
     pub max_readahead: u32,
-    /// Requests that nobody waits for (read ahead, write back, direct I/O in the background) at once; above three
-    /// quarters of it the kernel calls the mount congested.
+    /// The maximum number of concurrent background requests (readahead, writeback and asynchronous direct I/O). Above
+    /// three quarters of it, the kernel considers the mount congested.
     pub max_background: u16,
-    /// Answers of READLINK may be cached; whoever changes a link must invalidate it.
+    /// Let the kernel cache READLINK replies. The file system must then invalidate a link when it changes.
     pub cache_symlinks: bool,
-    /// Locks of fcntl(2) come here. Otherwise the kernel keeps them within this host.
+    /// Send fcntl(2) locks to the file system. Otherwise the kernel handles them locally on this host.
     pub posix_locks: bool,
-    /// Locks of flock(2) come here. Otherwise the kernel keeps them within this host.
+    /// Send flock(2) locks to the file system. Otherwise the kernel handles them locally on this host.
     pub flock_locks: bool,
-    /// OPEN and OPENDIR may be answered ENOSYS, and then never come again.
+    /// Allow replying ENOSYS to OPEN and OPENDIR, after which the kernel stops sending them.
     pub no_open: bool,
-    /// Requests are to come by io_uring, where the kernel's administrator allows it (`enable_uring` of the module `fuse`). What
-    /// is agreed on has to be carried out: see [`crate::ring::RingQueue::over`].
+    /// Receive requests over io_uring if the `enable_uring` parameter of the `fuse` module allows it. Once this is
+    /// negotiated, the file system must switch to that transport with [`crate::ring::RingQueue::upgrade`].
     pub over_io_uring: bool,
 }
 impl Default for Wishes {
@@ -70,88 +69,75 @@ impl Default for Wishes {
     }
 }
 
-/// What was agreed on.
+/// The negotiated protocol version, features and limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features {
-    /// Minor version that both sides speak.
+    /// The highest minor version that both sides support.
     pub minor: u32,
-    /// Bits of [`crate::flags::init`] in force.
+    /// The enabled bits of [`crate::flags::init`].
     pub flags: u64,
-    /// Longest read or write in bytes.
+    /// The maximum size of a read or write in bytes.
     pub max_write: u32,
-    /// Bytes to read ahead at most.
+    /// The maximum readahead in bytes.
     pub max_readahead: u32,
 }
 impl Features {
-    /// Is this in force?
+    /// Returns true if all of `bits` are enabled.
     pub fn has(&self, bits: u64) -> bool {
         self.flags & bits == bits
     }
-    /// How requests are read from now on.
+    /// Returns the options for parsing subsequent requests.
     pub fn dialect(&self) -> Dialect {
         Dialect { setxattr_ext: self.has(bit::SETXATTR_EXT) }
     }
-    /// Does the kernel understand [`crate::notify::Notice::IncEpoch`]?
+    /// Returns true if the kernel supports [`crate::notify::Notice::IncEpoch`].
     pub fn has_epochs(&self) -> bool {
         self.minor >= 44
     }
-    /// Does the kernel understand [`crate::notify::Notice::Prune`]?
+    /// Returns true if the kernel supports [`crate::notify::Notice::Prune`].
     pub fn has_prune(&self) -> bool {
         self.minor >= 45
     }
 }
 
-/// Why a mount cannot begin.
-#[derive(Debug)]
+/// The reason why the handshake failed.
+#[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// The kernel speaks only this version.
+    /// The kernel's protocol version is too old.
+    #[error(
+        "unsupported FUSE protocol version {major}.{minor}: at least {}.{} is required; use Linux 3.15 or newer",
+        abi::MAJOR,
+        abi::MINOR_MIN
+    )]
     Version {
-        /// Major.
+        /// The kernel's major version.
         major: u32,
-        /// Minor.
+        /// The kernel's minor version.
         minor: u32,
     },
-    /// The kernel said nothing for this long.
+    /// The kernel sent no INIT within this time.
+    #[error("timed out after {} s waiting for the kernel's FUSE INIT request; unmount and try again", .0.as_secs())]
     Silent(Duration),
-    /// Something else came first.
+    /// The first request was not a valid INIT.
+    #[error("expected a FUSE INIT request from the kernel, but got: {0}")]
     Unexpected(String),
     /// The queue failed.
+    #[error("{0}")]
     Queue(QueueError),
-    /// The system refused to wait.
+    /// Polling the queue failed.
+    #[error("failed to wait for the kernel's FUSE INIT request: {0}")]
     System(Errno),
 }
-impl fmt::Display for InitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            InitError::Version { major, minor } => write!(
-                f,
-                "the kernel's file system protocol is {major}.{minor}, and {}.{} is the oldest that works: use Linux 3.15 \
-                 or newer",
-                abi::MAJOR,
-                abi::MINOR_MIN
-            ),
-            InitError::Silent(time) => write!(
-                f,
-                "the kernel did not begin to talk to the mount within {} s: unmount it and try again",
-                time.as_secs()
-            ),
-            InitError::Unexpected(what) => write!(f, "the kernel began with {what} instead of its version"),
-            InitError::Queue(e) => e.fmt(f),
-            InitError::System(e) => write!(f, "waiting for the kernel: {e}"),
-        }
-    }
-}
-impl std::error::Error for InitError {}
 impl From<QueueError> for InitError {
     fn from(e: QueueError) -> InitError {
         InitError::Queue(e)
     }
 }
 
-/// What follows from an INIT.
+/// The outcome of negotiating one INIT request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Answer {
-    /// The kernel asks again in our version.
+    /// The kernel's major version is newer, so it will resend INIT with ours.
     Again,
     Agreed(Features),
     TooOld,
@@ -162,44 +148,44 @@ fn page_size() -> u32 {
     rustix::param::page_size() as u32
 }
 
-fn negotiate(offer: &Init, wishes: &Wishes) -> Answer {
+fn negotiate(offer: &Init, options: &Wishes) -> Answer {
     if offer.major > abi::MAJOR {
         return Answer::Again;
     }
     if offer.major < abi::MAJOR || offer.minor < abi::MINOR_MIN {
         return Answer::TooOld;
     }
-    let flags = offer.flags & wanted(wishes);
+    let flags = offer.flags & wanted(options);
     let page = page_size();
-    let room = page.saturating_mul(if flags & bit::MAX_PAGES == 0 { OLD_MAX_PAGES } else { u32::from(u16::MAX) });
+    let limit = page.saturating_mul(if flags & bit::MAX_PAGES == 0 { OLD_MAX_PAGES } else { u32::from(u16::MAX) });
     Answer::Agreed(Features {
         minor: offer.minor.min(abi::MINOR),
         flags,
-        max_write: (wishes.max_write / page * page).clamp(page, room),
-        max_readahead: wishes.max_readahead.min(offer.max_readahead),
+        max_write: (options.max_write / page * page).clamp(page, limit),
+        max_readahead: options.max_readahead.min(offer.max_readahead),
     })
 }
 
-fn wanted(wishes: &Wishes) -> u64 {
-    let wish = |yes: bool, bits: u64| if yes { bits } else { 0 };
+fn wanted(options: &Wishes) -> u64 {
+    let flag_if = |enabled: bool, bits: u64| if enabled { bits } else { 0 };
     ALWAYS
-        | wish(wishes.cache_symlinks, bit::CACHE_SYMLINKS)
-        | wish(wishes.posix_locks, bit::POSIX_LOCKS)
-        | wish(wishes.flock_locks, bit::FLOCK_LOCKS)
-        | wish(wishes.over_io_uring, bit::OVER_IO_URING)
-        | wish(wishes.no_open, bit::NO_OPEN_SUPPORT | bit::NO_OPENDIR_SUPPORT)
+        | flag_if(options.cache_symlinks, bit::CACHE_SYMLINKS)
+        | flag_if(options.posix_locks, bit::POSIX_LOCKS)
+        | flag_if(options.flock_locks, bit::FLOCK_LOCKS)
+        | flag_if(options.over_io_uring, bit::OVER_IO_URING)
+        | flag_if(options.no_open, bit::NO_OPEN_SUPPORT | bit::NO_OPENDIR_SUPPORT)
 }
 
-fn answer(features: &Features, wishes: &Wishes) -> abi::InitOut {
+fn answer(features: &Features, options: &Wishes) -> abi::InitOut {
     abi::InitOut {
         major: abi::MAJOR,
         minor: features.minor,
         max_readahead: features.max_readahead,
-        // The kernel looks at the upper half only if INIT_EXT stands in the lower one.
+        // The kernel reads `flags2` only if INIT_EXT is set in `flags`.
         flags: features.flags as u32,
         flags2: (features.flags >> 32) as u32,
-        max_background: wishes.max_background,
-        congestion_threshold: wishes.max_background - wishes.max_background / 4,
+        max_background: options.max_background,
+        congestion_threshold: options.max_background - options.max_background / 4,
         max_write: features.max_write,
         time_gran: 1,
         max_pages: u16::try_from(features.max_write / page_size()).unwrap_or(u16::MAX),
@@ -207,8 +193,9 @@ fn answer(features: &Features, wishes: &Wishes) -> abi::InitOut {
     }
 }
 
-/// Waits up to `limit` for the kernel's INIT on a queue that was just mounted, and answers it. Nothing else comes before.
-pub fn handshake<Q: Queue>(queue: &mut Q, wishes: &Wishes, limit: Duration) -> Result<Features, InitError> {
+/// Waits up to `limit` for the kernel's INIT on a newly mounted queue and replies to it. INIT is always the first
+/// request.
+pub fn handshake<Q: Queue>(queue: &mut Q, options: &Wishes, limit: Duration) -> Result<Features, InitError> {
     let end = Instant::now() + limit;
     loop {
         let Some(incoming) = queue.receive()? else {
@@ -222,7 +209,7 @@ pub fn handshake<Q: Queue>(queue: &mut Q, wishes: &Wishes, limit: Duration) -> R
             Err(e) => return Err(InitError::Unexpected(e.to_string())),
         };
         let (ticket, _) = incoming.split();
-        match negotiate(&offer, wishes) {
+        match negotiate(&offer, options) {
             Answer::Again => {
                 let only = abi::InitOut { major: abi::MAJOR, minor: abi::MINOR, ..Default::default() };
                 queue.reply(ticket, &Reply::init(&only))?;
@@ -233,7 +220,7 @@ pub fn handshake<Q: Queue>(queue: &mut Q, wishes: &Wishes, limit: Duration) -> R
             }
             Answer::Agreed(features) => {
                 queue.agreed(&features);
-                queue.reply(ticket, &Reply::init(&answer(&features, wishes)))?;
+                queue.reply(ticket, &Reply::init(&answer(&features, options)))?;
                 return Ok(features);
             }
         }
@@ -256,15 +243,15 @@ mod tests {
     fn offer(minor: u32, flags: u64) -> Init {
         Init { major: 7, minor, max_readahead: 128 << 10, flags }
     }
-    fn agreed(offer: &Init, wishes: &Wishes) -> Features {
-        match negotiate(offer, wishes) {
+    fn agreed(offer: &Init, options: &Wishes) -> Features {
+        match negotiate(offer, options) {
             Answer::Agreed(f) => f,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn takes_what_is_offered_and_wished() {
+    fn enables_features_that_are_offered_and_requested() {
         let f = agreed(&offer(45, u64::MAX), &Wishes::default());
         assert_eq!((f.minor, f.max_write, f.max_readahead), (45, 1 << 20, 128 << 10));
         assert!(f.has(ALWAYS | bit::CACHE_SYMLINKS) && f.has_epochs() && f.dialect().setxattr_ext);
@@ -286,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn old_kernels_get_less() {
+    fn old_kernels_get_fewer_features() {
         let f = agreed(&offer(23, bit::ASYNC_READ | bit::BIG_WRITES), &Wishes::default());
         assert_eq!((f.minor, f.flags, f.max_write), (23, bit::ASYNC_READ | bit::BIG_WRITES, 128 << 10));
         assert!(!f.has_epochs() && !f.dialect().setxattr_ext);
@@ -297,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_splits_its_flags() {
+    fn the_reply_splits_the_flags_into_two_fields() {
         let f = agreed(&offer(45, u64::MAX), &Wishes { max_write: 10_000, ..Wishes::default() });
         let a = answer(&f, &Wishes::default());
         assert_eq!(u64::from(a.flags) | u64::from(a.flags2) << 32, f.flags);

@@ -1,8 +1,9 @@
-//! The kernel's file system protocol in user space: what crosses `/dev/fuse`, how it is read, answered and mounted.
+//! A user-space implementation of the FUSE protocol: mounting, parsing requests, and sending replies and notifications.
+//! It is independent of what the file system stores.
 //!
-//! Knows nothing of what is stored. A program [`mount`]s, opens a [`device::DeviceQueue`], shakes hands
-//! ([`init::handshake`]), and then, whenever the queue's descriptor is readable, takes [`queue::Incoming`] requests and
-//! answers each with one [`reply::Reply`]. What the kernel caches is taken back by [`notify::Notifier`].
+//! A file system calls [`mount::mount`], creates a [`device::DeviceQueue`] and runs [`init::handshake`]. Whenever the
+//! queue's descriptor is readable, it then receives [`queue::Incoming`] requests and sends one [`reply::Reply`] for
+//! each. [`notify::Notifier`] invalidates the kernel's caches.
 pub mod abi;
 pub mod buffers;
 pub mod device;

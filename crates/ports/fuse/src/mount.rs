@@ -1,4 +1,4 @@
-//! Mounting and unmounting: by mount(2) for root, through `fusermount3` for others.
+//! Mounting and unmounting: with mount(2) for root, and through `fusermount3` for other users.
 
 use crate::device::{Device, Watch};
 pub use crate::mount_error::{MountCause, MountError};
@@ -12,37 +12,38 @@ use std::ffi::CString;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// Dead mounts that may lie on top of each other before we give up.
+/// The maximum number of stacked dead mounts to detach before giving up.
 const DEAD_MAX: usize = 16;
 
-/// A mount of this process. Unmounted when dropped.
+/// A mount owned by this process. It is unmounted when dropped.
 #[derive(Debug)]
 pub struct Mount {
     point: PathBuf,
-    /// Number of the file system, by which it is told from another on the same point while it lives.
+    /// The device number, which distinguishes this mount from others on the same mount point while it exists.
     dev: (u32, u32),
     connection: Watch,
     by_helper: bool,
     done: bool,
 }
 
-/// How a mount ended.
+/// The result of unmounting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unmounted {
-    /// Nobody used it; it is gone.
+    /// The mount was not in use and has been removed.
     Clean,
-    /// Somebody uses it: it is out of the tree, and goes on for those until they are done.
+    /// The mount is in use. It was detached from the directory tree and keeps serving its users until they finish.
     Detached,
-    /// Somebody else had unmounted it.
+    /// Another process had already unmounted it.
     Already,
 }
 
-/// Mounts on the directory `point`. The kernel's INIT waits in the device. A dead mount in the way (its process was killed) is detached, and `log` is told so.
+/// Mounts a file system on the directory `point`. The kernel's INIT request is then pending on the device. If a killed
+/// process left a dead mount there, it is detached and a message is passed to `log`.
 pub fn mount(point: &Path, options: &Options, log: &mut dyn FnMut(&str)) -> Result<(Mount, Device), MountError> {
     mount_by(point, options, log, mount_as_root)
 }
 
-/// The same as a user would, through `fusermount3`, even if this process could do it by itself.
+/// Like [`mount`], but always uses `fusermount3`, even if this process could mount directly.
 pub fn mount_as_user(
     point: &Path,
     options: &Options,
@@ -55,7 +56,7 @@ fn mount_by(
     point: &Path,
     options: &Options,
     log: &mut dyn FnMut(&str),
-    by_itself: fn(&Path, &Options) -> Result<Option<OwnedFd>, MountError>,
+    mount_directly: fn(&Path, &Options) -> Result<Option<OwnedFd>, MountError>,
 ) -> Result<(Mount, Device), MountError> {
     let point = &resolve(point)?;
     clear(point, log)?;
@@ -64,16 +65,17 @@ fn mount_by(
     {
         return Err(MountError::new(point, MountCause::Busy(m.source)));
     }
-    let (fd, by_helper) = match by_itself(point, options)? {
+    let (fd, by_fusermount) = match mount_directly(point, options)? {
         Some(fd) => (fd, false),
         None => (unprivileged::mount(point, options)?, true),
     };
     let device = Device::new(fd);
-    let mut mount = Mount { point: point.clone(), dev: (0, 0), connection: device.watch(), by_helper, done: false };
+    let mut mount =
+        Mount { point: point.clone(), dev: (0, 0), connection: device.watch(), by_helper: by_fusermount, done: false };
     match look(point)? {
         Some(m) => mount.dev = m.dev,
         None => {
-            // Somebody was quick to unmount it; the descriptor tells the rest.
+            // Another process has already unmounted it. The device will report that.
             mount.done = true;
         }
     }
@@ -84,7 +86,7 @@ fn look(point: &Path) -> Result<Option<mountinfo::Mounted>, MountError> {
     mountinfo::at(point).map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))
 }
 
-/// An absolute path without symbolic links, as the kernel's table has it.
+/// Returns the absolute path without symbolic links, as it appears in the mount table.
 fn resolve(point: &Path) -> Result<PathBuf, MountError> {
     match std::fs::canonicalize(point) {
         Ok(path) => Ok(path),
@@ -92,14 +94,14 @@ fn resolve(point: &Path) -> Result<PathBuf, MountError> {
             let parent = point.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
             match (std::fs::canonicalize(parent), point.file_name()) {
                 (Ok(parent), Some(name)) => Ok(parent.join(name)),
-                _ => Err(MountError::system(point, "find", e)),
+                _ => Err(MountError::system(point, "resolve mount point", e)),
             }
         }
         Err(e) => Err(unusable(point, &e)),
     }
 }
 
-/// Detaches dead mounts, and makes sure that there is a directory below.
+/// Detaches any dead mounts on `point` and checks that it is a directory.
 fn clear(point: &Path, log: &mut dyn FnMut(&str)) -> Result<(), MountError> {
     for _ in 0..DEAD_MAX {
         match std::fs::symlink_metadata(point) {
@@ -107,12 +109,15 @@ fn clear(point: &Path, log: &mut dyn FnMut(&str)) -> Result<(), MountError> {
             Ok(_) => return Err(MountError::new(point, MountCause::NotDirectory)),
             Err(e) if is_dead(&e) => {
                 detach(point)?;
-                log(&format!("detached a dead mount from `{}` (the process that served it is gone)", point.display()));
+                log(&format!(
+                    "detached a dead mount from `{}` (the process that served it has exited)",
+                    point.display()
+                ));
             }
             Err(e) => return Err(unusable(point, &e)),
         }
     }
-    let error = format!("more than {DEAD_MAX} dead mounts; unmount them (umount -l)");
+    let error = format!("more than {DEAD_MAX} dead mounts are stacked there; remove them with `umount -l`");
     Err(MountError::system(point, "mount on", error))
 }
 
@@ -124,11 +129,11 @@ fn unusable(point: &Path, e: &std::io::Error) -> MountError {
     match Errno::from_io_error(e) {
         Some(Errno::NOENT) => MountError::new(point, MountCause::Missing),
         Some(Errno::NOTDIR) => MountError::new(point, MountCause::NotDirectory),
-        _ => MountError::system(point, "look at mount point", e),
+        _ => MountError::system(point, "access mount point", e),
     }
 }
 
-/// Takes whatever is mounted on `point` out of the tree.
+/// Lazily unmounts whatever is mounted on `point`.
 fn detach(point: &Path) -> Result<(), MountError> {
     match rustix::mount::unmount(point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
         Ok(()) => Ok(()),
@@ -137,7 +142,7 @@ fn detach(point: &Path) -> Result<(), MountError> {
     }
 }
 
-/// None: this process may not.
+/// Mounts with mount(2). Returns `None` if this process lacks the privilege.
 fn mount_as_root(point: &Path, options: &Options) -> Result<Option<OwnedFd>, MountError> {
     let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
     if !uid.is_root() {
@@ -161,19 +166,20 @@ fn mount_as_root(point: &Path, options: &Options) -> Result<Option<OwnedFd>, Mou
 }
 
 impl Mount {
-    /// Where it is mounted: absolute, without symbolic links.
+    /// Returns the mount point as an absolute path without symbolic links.
     pub fn point(&self) -> &Path {
         &self.point
     }
-    /// Is it still where it was mounted? Asks no living file system, so it cannot hang. (A queue learns by itself when
-    /// the last user is gone: [`crate::queue::QueueError::Unmounted`].)
+    /// Returns true if the file system is still mounted at its mount point. This never accesses a live file system, so
+    /// it cannot hang. The queue detects separately when the last user is gone, and returns
+    /// [`crate::queue::QueueError::Unmounted`].
     pub fn is_mounted(&self) -> bool {
         let listed = !self.done && matches!(look(&self.point), Ok(Some(m)) if m.dev == self.dev);
-        // Numbers are used again: when our connection is dead, a living mount there is somebody else's.
+        // Device numbers are reused, so if our connection is dead, a live mount there belongs to another process.
         listed && (self.connection.is_alive() || std::fs::symlink_metadata(&self.point).is_err_and(|e| is_dead(&e)))
     }
-    /// Unmounts. May wait for requests that are on their way, so somebody must go on serving meanwhile: not for the
-    /// thread that serves.
+    /// Unmounts the file system. This may wait for in-flight requests, so it must not be called from the thread that
+    /// serves them.
     pub fn unmount(&mut self) -> Result<Unmounted, MountError> {
         if !self.is_mounted() {
             self.done = true;
@@ -203,32 +209,32 @@ impl Mount {
             Err(_) => unprivileged::unmount(&self.point, true).map(|()| Unmounted::Detached),
         }
     }
-    /// Ends the connection with the kernel at once: whatever is waited for fails, and the mount is dead until it is
-    /// unmounted. For a process that must end although something hangs.
+    /// Aborts the connection to the kernel. All pending requests fail, and the mount stays dead until it is unmounted.
+    /// For a process that must exit although a request hangs.
     pub fn abort(&self) -> Result<(), MountError> {
         let path = format!("/sys/fs/fuse/connections/{}/abort", self.dev.1);
         match std::fs::write(&path, "1") {
             Ok(()) => Ok(()),
             Err(_) if !self.by_helper => self.force(),
-            Err(e) => Err(MountError::system(&self.point, "abort", format!("{path}: {e}"))),
+            Err(e) => Err(MountError::system(&self.point, "abort the FUSE connection of", format!("{path}: {e}"))),
         }
     }
     fn force(&self) -> Result<(), MountError> {
         if !self.is_mounted() {
-            let error = "it is not in the tree any more; close its device instead";
-            return Err(MountError::system(&self.point, "abort", error));
+            let error = "it is no longer mounted; close its device instead";
+            return Err(MountError::system(&self.point, "abort the FUSE connection of", error));
         }
         match rustix::mount::unmount(&self.point, UnmountFlags::FORCE | UnmountFlags::NOFOLLOW) {
-            // Busy: the connection was aborted all the same.
+            // The connection is aborted even if the unmount fails with EBUSY.
             Ok(()) | Err(Errno::BUSY) => Ok(()),
-            Err(e) => Err(MountError::system(&self.point, "abort", e)),
+            Err(e) => Err(MountError::system(&self.point, "abort the FUSE connection of", e)),
         }
     }
 }
 impl Drop for Mount {
     fn drop(&mut self) {
-        // There is nobody left to tell; a mount that stays is dead as soon as its descriptor is closed, and the next
-        // mount on its point clears it away.
+        // Errors cannot be reported here. A remaining mount is dead once its descriptor is closed, and the next mount
+        // on the same point detaches it.
         let _ = self.unmount();
     }
 }

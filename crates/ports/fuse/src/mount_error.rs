@@ -1,37 +1,37 @@
-//! Why something cannot be mounted or unmounted, in one sentence each.
+//! Errors in mounting and unmounting.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// What went wrong with a mount point, and what to do.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A failure to mount or unmount. The message names the mount point, the cause and the next step.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct MountError {
-    /// The mount point as it was given.
+    /// The mount point.
     pub point: PathBuf,
-    /// What is wrong.
+    /// The cause of the failure.
     pub cause: MountCause,
 }
 
-/// What is wrong.
+/// The cause of a [`MountError`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MountCause {
-    /// It does not exist.
+    /// The mount point does not exist.
     Missing,
-    /// It is no directory.
+    /// The mount point is not a directory.
     NotDirectory,
-    /// A living mount of the same kind is there; its source.
+    /// A live file system of the same type, with this source, is already mounted there.
     Busy(String),
     /// The host has no `/dev/fuse`.
     NoDevice,
-    /// This user may not, and `fusermount3` is not installed.
+    /// This user may not mount, and `fusermount3` is not installed.
     NotPermitted,
-    /// `fusermount3` refused, with these words.
+    /// `fusermount3` failed with this message.
     Helper(String),
-    /// The system refused.
+    /// A system call failed.
     System {
-        /// What was tried.
+        /// The attempted action, phrased to fit "failed to ACTION `PATH`".
         what: &'static str,
-        /// What it said.
+        /// The error message.
         error: String,
     },
 }
@@ -47,23 +47,22 @@ impl fmt::Display for MountError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let p = self.point.display();
         match &self.cause {
-            MountCause::Missing => write!(f, "mount point `{p}` does not exist: create the directory first"),
-            MountCause::NotDirectory => write!(f, "mount point `{p}` is not a directory: choose one"),
+            MountCause::Missing => write!(f, "mount point `{p}` does not exist; create the directory first"),
+            MountCause::NotDirectory => write!(f, "mount point `{p}` is not a directory; choose a directory"),
             MountCause::Busy(source) => {
-                write!(f, "`{p}` has `{source}` mounted already: unmount it first, or choose another directory")
+                write!(f, "`{source}` is already mounted on `{p}`; unmount it first or choose another directory")
             }
             MountCause::NoDevice => write!(
                 f,
-                "cannot mount `{p}`: this host has no /dev/fuse (load the kernel module `fuse`; in a container, pass \
-                 the device in)"
+                "failed to mount `{p}`: /dev/fuse not found; load the `fuse` kernel module or, in a container, pass \
+                 the device through"
             ),
             MountCause::NotPermitted => write!(
                 f,
-                "not permitted to mount `{p}`: run as root, or install `fusermount3` (package fuse3) to mount as a user"
+                "permission denied to mount `{p}`; run as root, or install `fusermount3` (package fuse3) to mount as a user"
             ),
-            MountCause::Helper(words) => write!(f, "fusermount3 refused `{p}`: {words}"),
-            MountCause::System { what, error } => write!(f, "{what} `{p}`: {error}"),
+            MountCause::Helper(message) => write!(f, "fusermount3 failed for `{p}`: {message}"),
+            MountCause::System { what, error } => write!(f, "failed to {what} `{p}`: {error}"),
         }
     }
 }
-impl std::error::Error for MountError {}

@@ -1,22 +1,22 @@
-//! What is mounted where, from `/proc/self/mountinfo`. Looking there asks no file system, so nothing can hang.
+//! Reads the mount table from `/proc/self/mountinfo`. This accesses no mounted file system, so it cannot hang.
 
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-/// One mount.
+/// An entry of the mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Mounted {
-    /// Number of the file system, major and minor.
+    /// The major and minor device number.
     pub(crate) dev: (u32, u32),
-    /// Its type, as `fuse.pstorage`.
+    /// The file system type, such as `fuse.pstorage`.
     pub(crate) kind: String,
-    /// Its source.
+    /// The mount source.
     pub(crate) source: String,
 }
 
-/// Source of the file system with this device number, as stat() gives it.
+/// Returns the mount source of the file system with device number `dev`, as reported by stat(2).
 pub fn source_of(dev: u64) -> io::Result<Option<String>> {
     let dev = (rustix::fs::major(dev), rustix::fs::minor(dev));
     let table = std::fs::read("/proc/self/mountinfo")?;
@@ -24,7 +24,7 @@ pub fn source_of(dev: u64) -> io::Result<Option<String>> {
     Ok(mounts.map(|(_, m)| m).find(|m| m.dev == dev).map(|m| m.source))
 }
 
-/// Where file systems of this type are mounted, the newest last.
+/// Returns the mount points of all file systems of this type, oldest first.
 pub fn points(kind: &str) -> io::Result<Vec<PathBuf>> {
     Ok(points_in(&std::fs::read("/proc/self/mountinfo")?, kind))
 }
@@ -33,13 +33,13 @@ fn points_in(table: &[u8], kind: &str) -> Vec<PathBuf> {
     mounts.map(|(target, _)| OsString::from_vec(target).into()).collect()
 }
 
-/// What is mounted on `point` on top of all, if anything is.
+/// Returns the topmost mount on `point`, if any.
 pub(crate) fn at(point: &Path) -> io::Result<Option<Mounted>> {
     Ok(find(&std::fs::read("/proc/self/mountinfo")?, point))
 }
 
 fn find(table: &[u8], point: &Path) -> Option<Mounted> {
-    // A later mount on the same point lies on top of an earlier one.
+    // A later mount on the same point hides an earlier one.
     table.split(|b| *b == b'\n').rev().find_map(|line| parse(line, point))
 }
 
@@ -47,7 +47,7 @@ fn parse(line: &[u8], point: &Path) -> Option<Mounted> {
     read(line).filter(|(target, _)| Path::new(OsStr::from_bytes(target)) == point).map(|(_, m)| m)
 }
 
-/// A line: where, and what.
+/// Parses a line into its mount point and entry.
 fn read(line: &[u8]) -> Option<(Vec<u8>, Mounted)> {
     let mut fields = line.split(|b| *b == b' ');
     let (major, minor) = std::str::from_utf8(fields.nth(2)?).ok()?.split_once(':')?;
@@ -58,7 +58,7 @@ fn read(line: &[u8]) -> Option<(Vec<u8>, Mounted)> {
     Some((target, Mounted { dev, kind: text()?, source: text()? }))
 }
 
-/// A field as it was before space, tab, newline and backslash were written as three octal digits: here and in fstab.
+/// Decodes the three-digit octal escapes that mountinfo and fstab use for space, tab, newline and backslash.
 pub fn unescape(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
@@ -87,7 +87,7 @@ garbage
 ";
 
     #[test]
-    fn the_topmost_counts() {
+    fn the_topmost_mount_is_found() {
         let m = find(TABLE, Path::new("/mnt/a b")).unwrap();
         assert_eq!(m, Mounted { dev: (0, 41), kind: "fuse.pstorage".into(), source: "t\\wo".into() });
         assert_eq!(find(TABLE, Path::new("/")).unwrap().kind, "ext4");
@@ -96,7 +96,7 @@ garbage
         assert!(at(Path::new("/")).unwrap().is_some() || !Path::new("/proc/self/mountinfo").exists());
     }
     #[test]
-    fn mount_points_are_read_as_they_were_written() {
+    fn mount_points_are_unescaped() {
         let text = "22 1 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
                     90 22 0:45 / /mnt/a\\040b\\134 rw,nosuid,nodev - fuse.pstorage pstorage://a rw,user_id=0\n\
                     91 22 0:46 / /x rw - fuse.other a rw\n";

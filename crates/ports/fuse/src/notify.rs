@@ -1,7 +1,7 @@
-//! What the kernel cached is taken back, by a thread of its own.
+//! Sends notifications, such as cache invalidations, to the kernel from a dedicated thread.
 //!
-//! The kernel carries a notification out within the call that brings it, and takes locks for that which the process of
-//! a request that waits for an answer may hold. So the thread that answers must never send one.
+//! The kernel processes a notification synchronously in the write that delivers it. It takes locks that may be held by
+//! a process waiting for a reply, so the thread that sends replies must never send a notification.
 
 use crate::abi::{self, OUT_HEADER, OutHeader, notice};
 use crate::device::Device;
@@ -14,62 +14,63 @@ use std::io::{self, IoSlice};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use zerocopy::IntoBytes;
 
-/// What the kernel is told.
+/// A notification to the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// Forget the attributes of a node, and its pages in a range.
+    /// Invalidates a node's cached attributes and a range of its pages.
     InvalInode {
-        /// The node.
+        /// The node id.
         node: u64,
-        /// First byte; negative: attributes only.
+        /// The start of the range. If negative, only the attributes are invalidated.
         offset: i64,
-        /// Bytes; 0 or less: up to the end.
+        /// The length of the range in bytes. Zero or less means up to the end of the file.
         len: i64,
     },
-    /// Forget a name, and everything below if it is a directory that nobody uses.
+    /// Invalidates a directory entry, and everything below it if it is an unused directory.
     InvalEntry {
-        /// The folder.
+        /// The node id of the directory.
         parent: u64,
-        /// The name.
+        /// The name of the entry.
         name: Bytes,
-        /// Only ask again at the next use (with HAS_EXPIRE_ONLY); what is mounted or open below stays.
+        /// Only revalidate the entry on its next use, keeping anything mounted or open below it. Requires
+        /// HAS_EXPIRE_ONLY.
         expire: bool,
     },
-    /// A name is gone, and so is the node it led to: watchers are told.
+    /// Reports that an entry and its node were deleted. The kernel also notifies inotify watchers.
     Delete {
-        /// The folder.
+        /// The node id of the directory.
         parent: u64,
-        /// The node.
+        /// The id of the deleted node.
         child: u64,
-        /// The name.
+        /// The name of the entry.
         name: Bytes,
     },
-    /// Put bytes into the page cache.
+    /// Stores data in the page cache.
     Store {
-        /// The node.
+        /// The node id.
         node: u64,
-        /// Bytes from the start.
+        /// The byte offset in the file.
         offset: u64,
-        /// The bytes.
+        /// The data to store.
         data: Bytes,
     },
-    /// Somebody polls a file that is ready now.
+    /// Reports that a polled file has become ready.
     Poll {
-        /// What the request called it.
+        /// The kernel's handle from the POLL request.
         kh: u64,
     },
-    /// All names of the whole mount must be asked for again. Takes no locks, but detaches every file system
-    /// mounted below. Since 7.44.
+    /// Invalidates all directory entries of the mount. It takes no locks, but detaches every file system mounted below.
+    /// Since 7.44.
     IncEpoch,
-    /// Drop nodes that only the cache holds. Since 7.45.
+    /// Evicts nodes that only the cache refers to. Since 7.45.
     Prune {
-        /// The nodes.
+        /// The node ids.
         nodes: Vec<u64>,
     },
 }
 
 impl Notice {
-    /// Hands the message to `send`.
+    /// Encodes the notification and passes it to `send`.
     fn assemble<R>(&self, send: impl FnOnce(&[IoSlice<'_>]) -> R) -> R {
         let message = |code: i32, fixed: &[u8], data: &[&[u8]]| {
             let len = OUT_HEADER + fixed.len() + data.iter().map(|d| d.len()).sum::<usize>();
@@ -78,7 +79,7 @@ impl Notice {
             parts.extend(data.iter().map(|d| IoSlice::new(d)));
             send(&parts)
         };
-        // Longer ones are refused by the kernel, by their length.
+        // The kernel rejects oversized messages by their length, so saturating is safe.
         let size = |data: &[u8]| u32::try_from(data.len()).unwrap_or(u32::MAX);
         match self {
             Notice::InvalInode { node, offset, len } => {
@@ -111,22 +112,22 @@ impl Notice {
     }
 }
 
-/// What became of a notification.
+/// The result of a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Notified {
-    /// It is done: nothing older is cached.
+    /// The kernel processed it, so no older data is cached.
     Done,
-    /// The kernel had nothing of the kind cached.
+    /// The kernel had no such node or entry cached.
     NotCached,
-    /// The kernel refused: EINVAL, it does not know such a notification; ENOTEMPTY or EBUSY, what is deleted is in use;
-    /// ENODEV, there is no mount any more.
+    /// The kernel rejected it: EINVAL if the notification is unsupported, ENOTEMPTY or EBUSY if the deleted entry is in
+    /// use, or ENODEV if the file system is no longer mounted.
     Refused(Errno),
 }
 
-/// Sends notifications one after the other and tells when each is done.
+/// Sends notifications in order and reports the result of each.
 ///
-/// It refuses none, for one that is left out leaves something stale in the kernel. They are as many as the things that the kernel
-/// was allowed to keep, and far smaller.
+/// The queue is unbounded, because dropping a notification would leave stale data in the kernel. In practice it is
+/// bounded by the number of objects that the kernel has cached, each of which is far larger than its notification.
 pub struct Notifier {
     shared: Arc<Shared>,
 }
@@ -141,25 +142,25 @@ struct Shared {
 #[derive(Default)]
 struct State {
     queue: VecDeque<(u64, Notice)>,
-    /// Taken out of the queue, not done.
+    /// A notification has been dequeued and is being sent.
     running: bool,
     done: Vec<(u64, Notified)>,
     stop: bool,
 }
 
 impl Notifier {
-    /// On `device`.
+    /// Starts a notifier thread for `device`.
     pub fn new(device: Device) -> io::Result<Notifier> {
         let shared = Arc::new(Shared { device, state: Mutex::default(), more: Condvar::new(), bell: Waker::new()? });
         let thread = shared.clone();
         std::thread::Builder::new().name("fuse-notify".into()).spawn(move || thread.run())?;
         Ok(Notifier { shared })
     }
-    /// Rings while there are results.
+    /// Returns a waker that is readable while results are available.
     pub fn bell(&self) -> &Waker {
         &self.shared.bell
     }
-    /// Takes a notification; its result comes under `tag`.
+    /// Queues a notification. Its result is reported with `tag`.
     pub fn send(&self, tag: u64, notice: Notice) {
         self.shared.state().queue.push_back((tag, notice));
         self.shared.more.notify_one();
@@ -172,15 +173,15 @@ impl Notifier {
             out.append(&mut state.done);
         }
     }
-    /// Notifications without a result.
+    /// Returns the number of notifications that have no result yet.
     pub fn pending(&self) -> usize {
         let state = self.shared.state();
         state.queue.len() + usize::from(state.running)
     }
 }
 impl Drop for Notifier {
-    /// What waits is dropped. The thread is not waited for: a notification may wait for a request that whoever drops this
-    /// would have to answer.
+    /// Discards queued notifications. The thread is not joined, because its notification may be blocked on a request
+    /// that the dropping thread would have to reply to.
     fn drop(&mut self) {
         let mut state = self.shared.state();
         state.stop = true;
@@ -192,7 +193,7 @@ impl Drop for Notifier {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no thread panics while it holds the queue of notifications")
+        self.state.lock().expect("no thread panics while holding the notification queue lock")
     }
     fn run(&self) {
         loop {
@@ -203,7 +204,10 @@ impl Shared {
                 }
                 match state.queue.pop_front() {
                     Some(job) => break job,
-                    None => state = self.more.wait(state).expect("no thread panics while it holds the queue"),
+                    None => {
+                        state =
+                            self.more.wait(state).expect("no thread panics while holding the notification queue lock")
+                    }
                 }
             };
             state.running = true;
@@ -236,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_are_right_and_names_end() {
+    fn lengths_are_correct_and_names_are_terminated() {
         let name = Bytes::from_static(b"abc");
         let all = [
             (Notice::InvalInode { node: 1, offset: -1, len: 0 }, 2, 24),

@@ -1,151 +1,152 @@
-//! What a request may ask for. Names and data are borrowed from the request's buffer.
+//! The operations that a request can carry. Names and data are borrowed from the request's buffer.
 
-/// A point in time: seconds since 1970, negative before, and nanoseconds below a second.
+/// A timestamp relative to the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Time {
-    /// Seconds.
+    /// Seconds since 1970; negative for earlier times.
     pub secs: i64,
     /// Nanoseconds, below 1,000,000,000.
     pub nanos: u32,
 }
 
-/// What a time stamp is to become.
+/// The new value of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SetTime {
-    /// The time at which the request is carried out.
+    /// The time at which the request is executed.
     Now,
-    /// This one.
+    /// An explicit time.
     To(Time),
 }
 
-/// Fields of SETATTR that count.
+/// The attributes that a SETATTR changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SetAttr {
-    /// Permission bits with the file's type.
+    /// The file type and permission bits.
     pub mode: Option<u32>,
-    /// Owner.
+    /// The owner's user id.
     pub uid: Option<u32>,
-    /// Group.
+    /// The group id.
     pub gid: Option<u32>,
-    /// Length in bytes.
+    /// The file size in bytes.
     pub size: Option<u64>,
-    /// Last access.
+    /// The time of the last access.
     pub atime: Option<SetTime>,
-    /// Last change of the content.
+    /// The time of the last content change.
     pub mtime: Option<SetTime>,
-    /// Last change of the attributes.
+    /// The time of the last attribute change.
     pub ctime: Option<Time>,
-    /// The open file by which it was asked.
+    /// The file handle, if the change was requested through an open file.
     pub fh: Option<u64>,
-    /// Owner of locks, for mandatory locking.
+    /// The lock owner, for mandatory locking.
     pub lock_owner: Option<u64>,
-    /// Set-user-id and set-group-id bits go with this change.
+    /// The change must clear the set-user-id and set-group-id bits.
     pub kill_suidgid: bool,
 }
 
-/// A range that is to be read.
+/// The arguments of a READ, READDIR or READDIRPLUS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Read {
-    /// The open file or directory.
+    /// The handle of the open file or directory.
     pub fh: u64,
-    /// Bytes from the start of a file; for directories, where the last entry said to go on.
+    /// The byte offset in a file. For a directory, the resume offset of the last entry returned.
     pub offset: u64,
-    /// Bytes wanted at most.
+    /// The maximum number of bytes to return.
     pub size: u32,
-    /// Open flags of the file now.
+    /// The file's current open flags.
     pub flags: u32,
-    /// Owner of locks.
+    /// The lock owner, if known.
     pub lock_owner: Option<u64>,
 }
 
-/// A range that is written; its bytes lie beside it.
+/// The arguments of a WRITE, without its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The open file; a guess if `from_cache`.
+    /// The file handle. With `from_cache`, it is only a guess.
     pub fh: u64,
-    /// Bytes from the start of the file.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// Bytes.
+    /// The length in bytes.
     pub size: u32,
-    /// Open flags of the file now.
+    /// The file's current open flags.
     pub flags: u32,
-    /// Owner of locks.
+    /// The lock owner, if known.
     pub lock_owner: Option<u64>,
-    /// Written back from the page cache, by nobody in particular.
+    /// The write is a page cache writeback that belongs to no particular process.
     pub from_cache: bool,
-    /// Set-user-id and set-group-id bits go with this write.
+    /// The write must clear the set-user-id and set-group-id bits.
     pub kill_suidgid: bool,
 }
 
-/// Kinds of range locks.
+/// The type of a byte-range lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockKind {
-    /// Shared.
+    /// A shared lock.
     Read,
-    /// Exclusive.
+    /// An exclusive lock.
     Write,
-    /// None.
+    /// No lock; a request of this type releases the range.
     Unlock,
 }
 
-/// A lock that is asked about or for.
+/// A lock to test, acquire or release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// The open file.
+    /// The file handle.
     pub fh: u64,
-    /// Who wants it.
+    /// The lock owner.
     pub owner: u64,
-    /// First byte.
+    /// The first byte of the range.
     pub start: u64,
-    /// Last byte; `i64::MAX` to the end.
+    /// The last byte of the range; `i64::MAX` means up to the end of the file.
     pub end: u64,
-    /// What for.
+    /// The lock type.
     pub kind: LockKind,
-    /// Process that wants it.
+    /// The requesting process.
     pub pid: u32,
-    /// Of flock(2), over the whole file.
+    /// The lock is from flock(2) and covers the whole file.
     pub flock: bool,
 }
 
-/// A copy within the file system.
+/// The arguments of a copy_file_range(2) within the file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CopyRange {
-    /// Open file to read from.
+    /// The handle of the source file.
     pub fh_in: u64,
-    /// Where from, in bytes.
+    /// The byte offset in the source.
     pub offset_in: u64,
-    /// Node to write to.
+    /// The node id of the destination.
     pub node_out: u64,
-    /// Open file to write to.
+    /// The handle of the destination file.
     pub fh_out: u64,
-    /// Where to, in bytes.
+    /// The byte offset in the destination.
     pub offset_out: u64,
-    /// Bytes.
+    /// The number of bytes to copy.
     pub len: u64,
     /// Flags of copy_file_range(2).
     pub flags: u64,
-    /// The answer is [`crate::reply::Reply::copied`] instead of [`crate::reply::Reply::written`].
+    /// The request is COPY_FILE_RANGE_64, so the reply must be [`crate::reply::Reply::copied`] instead of
+    /// [`crate::reply::Reply::written`].
     pub wide: bool,
 }
 
-/// What the kernel says of itself at the start.
+/// The version and capabilities that the kernel offers in INIT.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Init {
-    /// Major version of its protocol.
+    /// The kernel's major protocol version.
     pub major: u32,
-    /// Minor version of its protocol.
+    /// The kernel's minor protocol version.
     pub minor: u32,
-    /// Bytes that it would read ahead.
+    /// The kernel's maximum readahead in bytes.
     pub max_readahead: u32,
     /// Bits of [`crate::flags::init`].
     pub flags: u64,
 }
 
-/// Nodes to forget in one message.
+/// The nodes of a BATCH_FORGET request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forgets<'a>(pub(crate) &'a [u8]);
 impl Iterator for Forgets<'_> {
-    /// Node, and by how much its count of lookups sinks.
+    /// A node id and the amount by which its lookup count decreases.
     type Item = (u64, u64);
     fn next(&mut self) -> Option<(u64, u64)> {
         let (one, rest) = self.0.split_first_chunk::<16>()?;
@@ -155,7 +156,7 @@ impl Iterator for Forgets<'_> {
     }
 }
 
-/// A wish. Numbers not explained here are those of the system call of the same name.
+/// The operation of a request. Undocumented fields have the same meaning as in the system call of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum Op<'a> {
@@ -198,7 +199,7 @@ pub enum Op<'a> {
         new_name: &'a [u8],
         flags: u32,
     },
-    /// The request's node is the folder; `node` gets one name more.
+    /// Creates a hard link to `node` in the directory that is the request's node.
     Link {
         node: u64,
         name: &'a [u8],
@@ -226,12 +227,12 @@ pub enum Op<'a> {
         flags: u32,
         kill_sgid: bool,
     },
-    /// With size 0 the answer is the size, otherwise the value.
+    /// If `size` is 0, the reply is the size of the value; otherwise it is the value.
     GetXattr {
         name: &'a [u8],
         size: u32,
     },
-    /// With size 0 the answer is the size, otherwise the names, each ended by a zero byte.
+    /// If `size` is 0, the reply is the size of the list; otherwise it is the NUL-terminated names.
     ListXattr {
         size: u32,
     },
@@ -270,14 +271,15 @@ pub enum Op<'a> {
         mode: u32,
         umask: u32,
     },
-    /// A file without a name in the request's node.
+    /// Creates an unnamed file in the directory that is the request's node.
     TmpFile {
         flags: u32,
         mode: u32,
         umask: u32,
     },
-    /// Whoever waits for the request `unique` would rather have EINTR. If it is not known (yet, or any more), answer
-    /// EAGAIN, and the kernel asks again if it still cares. Otherwise no answer.
+    /// The process waiting for request `unique` was interrupted and wants EINTR. If that request is unknown, because it
+    /// has not arrived yet or has already finished, reply EAGAIN, and the kernel resends the interrupt if it still
+    /// applies. Otherwise, the interrupt itself gets no reply.
     Interrupt {
         unique: u64,
     },
@@ -300,7 +302,7 @@ pub enum Op<'a> {
         flags: u32,
         events: u32,
     },
-    /// Pages that were asked for by a notification.
+    /// The cached data requested by a RETRIEVE notification.
     NotifyReply {
         offset: u64,
         data: &'a [u8],
@@ -323,13 +325,14 @@ pub enum Op<'a> {
         flags: u32,
         mask: u32,
     },
-    /// Something of a newer kernel: answer ENOSYS, and it does not ask again.
+    /// An operation from a newer kernel. Reply ENOSYS, and the kernel will not send it again.
     Unknown {
         opcode: u32,
     },
 }
 impl Op<'_> {
-    /// Must there be a reply? Without one the asking process hangs; with one that nobody waits for the kernel complains.
+    /// Returns true if the operation requires a reply. A missing reply hangs the calling process, and the kernel
+    /// rejects an unexpected one.
     pub fn is_answered(&self) -> bool {
         !matches!(self, Op::Forget { .. } | Op::BatchForget(_) | Op::Interrupt { .. } | Op::NotifyReply { .. })
     }

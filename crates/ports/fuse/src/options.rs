@@ -1,40 +1,40 @@
-//! Mount options as `-o` takes them.
+//! Parsing and formatting of `-o` mount options.
 
 use rustix::mount::MountFlags;
-use std::fmt;
 
-/// How much the kernel may keep of what it was told; the caller decides what each means.
+/// How much the kernel may cache. The file system defines the exact meaning of each mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Cache {
-    /// Nothing.
+    /// Cache nothing.
     None,
-    /// What can be taken back in time.
+    /// Cache whatever can be invalidated in time.
     #[default]
     Auto,
-    /// As `Auto`, and nobody sees anything older than the last change anywhere.
+    /// Like `Auto`, and no application ever sees data older than the latest change on any host.
     Strict,
 }
 
-/// What a mount is like.
+/// The options of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Flags of mount(2).
     pub flags: MountFlags,
-    /// Other users than the one who mounts may use it.
+    /// Allow access by users other than the one who mounted the file system.
     pub allow_other: bool,
-    /// The kernel checks permissions by mode, owner and group before it asks.
+    /// The kernel checks permissions against mode, owner and group before sending a request.
     pub default_permissions: bool,
-    /// Bytes of the longest read; None: as long as writes.
+    /// The maximum size of a read in bytes. With `None`, the limit is the same as for writes.
     pub max_read: Option<u32>,
-    /// What the first column of `df` and `mount` shows.
+    /// The name shown in the first column of `df` and `mount`.
     pub fsname: String,
-    /// The type shown is `fuse.` and this.
+    /// The file system type is shown as `fuse.SUBTYPE`.
     pub subtype: String,
-    /// How much the kernel may keep.
+    /// How much the kernel may cache.
     pub cache: Cache,
 }
 impl Default for Options {
-    /// Safe for strangers' files: no devices, no set-user-id bits, permissions checked, as `mount` does for users.
+    /// The defaults are safe for untrusted files and match those of `mount` for users: no devices, no set-user-id bits,
+    /// and permissions are checked.
     fn default() -> Options {
         Options {
             flags: MountFlags::NODEV | MountFlags::NOSUID,
@@ -48,20 +48,15 @@ impl Default for Options {
     }
 }
 
-/// An option that cannot be had.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An invalid mount option.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid mount option `{option}`: {cause}")]
 pub struct OptionError {
-    /// As it was given.
+    /// The option as it was given.
     pub option: String,
-    /// Why, and what to do.
+    /// What is wrong, and how to fix it.
     pub cause: &'static str,
 }
-impl fmt::Display for OptionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "mount option `{}`: {}", self.option, self.cause)
-    }
-}
-impl std::error::Error for OptionError {}
 
 /// Options that set or clear flags of mount(2).
 const FLAGS: [(&str, MountFlags, bool); 19] = [
@@ -85,15 +80,15 @@ const FLAGS: [(&str, MountFlags, bool); 19] = [
     ("async", MountFlags::SYNCHRONOUS, false),
     ("dirsync", MountFlags::DIRSYNC, true),
 ];
-/// Said to others than us: mount(8), systemd, fstab.
+/// Options that are meant for mount(8), systemd or fstab.
 const IGNORED: [&str; 8] = ["_netdev", "auto", "noauto", "user", "nouser", "users", "nofail", "defaults"];
 
 impl Options {
-    /// Is nothing to be changed through the mount?
+    /// Returns true if the mount is read-only.
     pub fn read_only(&self) -> bool {
         self.flags.contains(MountFlags::RDONLY)
     }
-    /// Takes one string of options separated by commas; later ones win. Empty ones are skipped.
+    /// Parses comma-separated options. Later options override earlier ones, and empty ones are skipped.
     pub fn parse(&mut self, text: &str) -> Result<(), OptionError> {
         text.split(',').filter(|o| !o.is_empty()).try_for_each(|o| self.one(o))
     }
@@ -119,11 +114,11 @@ impl Options {
             "allow_root" => {
                 return Err(wrong(
                     option,
-                    "the kernel knows no such thing, it was made up by a library that let only root through; use \
-                     allow_other, permissions are checked",
+                    "not supported, because it is a libfuse feature and not a kernel one; use allow_other, \
+                     which still enforces permissions",
                 ));
             }
-            _ => return Err(wrong(option, "is not known; leave it out")),
+            _ => return Err(wrong(option, "unknown option; remove it")),
         }
         Ok(())
     }
@@ -131,33 +126,34 @@ impl Options {
         match name {
             "fsname" if !value.is_empty() => self.fsname = value.into(),
             "subtype" if is_word(value) => self.subtype = value.into(),
-            "subtype" => return Err(wrong(option, "takes letters, digits, `-` and `_`")),
-            "fsname" => return Err(wrong(option, "needs a name")),
+            "subtype" => return Err(wrong(option, "the value may contain only letters, digits, `-` and `_`")),
+            "fsname" => return Err(wrong(option, "the value must not be empty")),
             "max_read" => match value.parse() {
                 Ok(n) if n >= 4096 => self.max_read = Some(n),
-                _ => return Err(wrong(option, "takes a number of bytes from 4096 up")),
+                _ => return Err(wrong(option, "the value must be a number of bytes, at least 4096")),
             },
             "cache" => {
                 self.cache = match value {
                     "none" => Cache::None,
                     "auto" => Cache::Auto,
                     "strict" => Cache::Strict,
-                    _ => return Err(wrong(option, "takes none, auto or strict")),
+                    _ => return Err(wrong(option, "the value must be none, auto or strict")),
                 }
             }
-            _ => return Err(wrong(option, "is not known; leave it out")),
+            _ => return Err(wrong(option, "unknown option; remove it")),
         }
         Ok(())
     }
-    /// What the kernel takes as data of mount(2), for a mount by this process.
+    /// Returns the `data` argument of mount(2).
     pub(crate) fn kernel_data(&self, fd: i32, uid: u32, gid: u32) -> String {
         let mut data = format!("fd={fd},rootmode=40000,user_id={uid},group_id={gid}");
         self.push_shared(&mut data);
         data
     }
     fn push_shared(&self, text: &mut String) {
-        for (yes, option) in [(self.allow_other, "allow_other"), (self.default_permissions, "default_permissions")] {
-            if yes {
+        for (enabled, option) in [(self.allow_other, "allow_other"), (self.default_permissions, "default_permissions")]
+        {
+            if enabled {
                 text.push(',');
                 text.push_str(option);
             }
@@ -166,11 +162,12 @@ impl Options {
             text.push_str(&format!(",max_read={n}"));
         }
     }
-    /// What `fusermount3 -o` takes.
+    /// Returns the argument of `fusermount3 -o`.
     pub(crate) fn helper_text(&self) -> String {
         let mut text =
             format!("fsname={},subtype={}", self.fsname.replace('\\', "\\\\").replace(',', "\\,"), self.subtype);
-        // These are its default for users, so their opposites must be said, and are refused with its own words.
+        // State each flag explicitly, because fusermount3 has its own defaults for users. It reports any flag that it
+        // does not allow.
         let flags = [
             ("ro", "rw"),
             ("nodev", "dev"),
@@ -214,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_ones() {
+    fn common_options_are_parsed() {
         let o = parsed(
             "ro,,allow_other,noatime,suid,dev,noexec,sync,dirsync,fsname=a/b,subtype=x,cache=strict,max_read=4096",
         );
@@ -234,17 +231,17 @@ mod tests {
     }
 
     #[test]
-    fn others_are_named() {
-        assert_eq!(refused("ro,bogus"), "mount option `bogus`: is not known; leave it out");
-        assert_eq!(refused("bogus=1"), "mount option `bogus=1`: is not known; leave it out");
+    fn errors_name_the_invalid_option() {
+        assert_eq!(refused("ro,bogus"), "invalid mount option `bogus`: unknown option; remove it");
+        assert_eq!(refused("bogus=1"), "invalid mount option `bogus=1`: unknown option; remove it");
         assert!(refused("allow_root").contains("allow_other"));
         assert!(refused("cache=maybe").contains("none, auto or strict"));
-        assert!(refused("fsname=").contains("needs a name") && refused("subtype=a.b").contains("letters"));
+        assert!(refused("fsname=").contains("must not be empty") && refused("subtype=a.b").contains("letters"));
         assert!(refused("max_read=12").contains("4096"));
     }
 
     #[test]
-    fn as_the_kernel_and_the_helper_take_them() {
+    fn options_are_formatted_for_the_kernel_and_fusermount() {
         let o = parsed("allow_other,max_read=8192");
         let expected = "fd=5,rootmode=40000,user_id=1,group_id=2,allow_other,default_permissions,max_read=8192";
         assert_eq!(o.kernel_data(5, 1, 2), expected);

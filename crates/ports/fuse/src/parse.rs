@@ -1,4 +1,4 @@
-//! From the body of a request to an [`Op`]. Total: any bytes give one or a [`Fault`].
+//! Parses the body of a request into an [`Op`]. Any input yields either an `Op` or a [`Fault`], never a panic.
 
 use crate::abi::{self, opcode};
 use crate::flags::{io, setattr};
@@ -8,7 +8,7 @@ use zerocopy::FromBytes;
 
 const NANOS: u32 = 1_000_000_000;
 
-/// The rest of a body.
+/// The unparsed remainder of a request body.
 pub(crate) struct Body<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Body<'a> {
@@ -22,26 +22,26 @@ impl<'a> Body<'a> {
         self.0 = rest;
         Ok(bytes)
     }
-    /// Up to a zero byte, which is consumed.
+    /// Consumes a NUL-terminated string and returns it without the terminator.
     fn text(&mut self) -> Result<&'a [u8], Fault> {
         let end = self.0.iter().position(|b| *b == 0).ok_or(Fault::Unterminated)?;
         let text = &self.0[..end];
         self.0 = &self.0[end + 1..];
         Ok(text)
     }
-    /// A name in a folder.
+    /// Consumes a directory entry name, which must not be empty or contain a slash.
     fn name(&mut self) -> Result<&'a [u8], Fault> {
         let name = self.text()?;
         if name.is_empty() || name.contains(&b'/') { Err(Fault::Name) } else { Ok(name) }
     }
-    /// An attribute's name; slashes are letters there.
+    /// Consumes a non-empty string that may contain slashes, such as an xattr name or a symlink target.
     fn label(&mut self) -> Result<&'a [u8], Fault> {
         let name = self.text()?;
         if name.is_empty() { Err(Fault::Name) } else { Ok(name) }
     }
 }
 
-pub(crate) fn op<'a>(code: u32, b: &mut Body<'a>, dialect: Dialect) -> Result<Op<'a>, Fault> {
+pub(crate) fn op<'a>(code: u32, b: &mut Body<'a>, options: Dialect) -> Result<Op<'a>, Fault> {
     Ok(match code {
         opcode::LOOKUP => Op::Lookup { name: b.name()? },
         opcode::FORGET => Op::Forget { nlookup: b.take::<abi::ForgetIn>()?.nlookup },
@@ -60,13 +60,13 @@ pub(crate) fn op<'a>(code: u32, b: &mut Body<'a>, dialect: Dialect) -> Result<Op
             Op::SyncFs
         }
         opcode::SYMLINK..=opcode::LINK | opcode::RENAME2 | opcode::CREATE | opcode::TMPFILE => names(code, b)?,
-        opcode::SETXATTR..=opcode::REMOVEXATTR => xattr(code, b, dialect)?,
+        opcode::SETXATTR..=opcode::REMOVEXATTR => xattr(code, b, options)?,
         opcode::GETLK..=opcode::SETLKW => locks(code, &b.take()?)?,
         _ => files(code, b)?,
     })
 }
 
-/// Operations on names in a folder.
+/// Parses the operations on directory entries.
 fn names<'a>(code: u32, b: &mut Body<'a>) -> Result<Op<'a>, Fault> {
     Ok(match code {
         opcode::SYMLINK => Op::Symlink { name: b.name()?, target: b.label()? },
@@ -104,7 +104,7 @@ fn names<'a>(code: u32, b: &mut Body<'a>) -> Result<Op<'a>, Fault> {
     })
 }
 
-/// Operations on open files and directories.
+/// Parses the operations on open files and directories.
 fn files<'a>(code: u32, b: &mut Body<'a>) -> Result<Op<'a>, Fault> {
     Ok(match code {
         opcode::OPEN => {
@@ -182,7 +182,7 @@ fn statx(a: abi::StatxIn) -> Op<'static> {
 }
 
 fn time(secs: u64, nanos: u32) -> Result<Time, Fault> {
-    // The kernel casts its signed seconds.
+    // The kernel sends signed seconds in an unsigned field.
     if nanos < NANOS { Ok(Time { secs: secs.cast_signed(), nanos }) } else { Err(Fault::Value) }
 }
 
@@ -225,7 +225,8 @@ fn read(b: &mut Body<'_>) -> Result<Read, Fault> {
 
 fn write<'a>(b: &mut Body<'a>) -> Result<Op<'a>, Fault> {
     let a: abi::WriteIn = b.take()?;
-    // A file ends at the largest signed offset; so arithmetic on ranges that were accepted cannot overflow.
+    // A file cannot extend past the largest signed offset. Checking that here keeps later range arithmetic from
+    // overflowing.
     if a.offset.checked_add(a.size.into()).is_none_or(|end| end > i64::MAX as u64) {
         return Err(Fault::Value);
     }
@@ -263,11 +264,11 @@ fn copy_range(code: u32, a: abi::CopyFileRangeIn) -> Op<'static> {
     })
 }
 
-fn xattr<'a>(code: u32, b: &mut Body<'a>, dialect: Dialect) -> Result<Op<'a>, Fault> {
+fn xattr<'a>(code: u32, b: &mut Body<'a>, options: Dialect) -> Result<Op<'a>, Fault> {
     Ok(match code {
         opcode::SETXATTR => {
             let a: abi::SetxattrInShort = b.take()?;
-            let more = if dialect.setxattr_ext { b.take::<[u32; 2]>()?[0] } else { 0 };
+            let more = if options.setxattr_ext { b.take::<[u32; 2]>()?[0] } else { 0 };
             Op::SetXattr { name: b.label()?, value: b.bytes(a.size)?, flags: a.flags, kill_sgid: more & 1 != 0 }
         }
         opcode::GETXATTR => {

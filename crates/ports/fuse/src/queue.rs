@@ -1,4 +1,4 @@
-//! What a queue of requests is, whatever carries it.
+//! The transport-independent interface of a FUSE request queue.
 
 use crate::abi::InHeader;
 use crate::buffers::Buffer;
@@ -7,66 +7,68 @@ use crate::reply::Reply;
 use crate::request::{BadRequest, Dialect, Request, write_payload};
 use bytes::Bytes;
 use rustix::io::Errno;
-use std::fmt;
 use std::os::fd::AsFd;
 use zerocopy::FromBytes;
 
-/// Bytes that a checksum covers.
+/// The number of payload bytes covered by one checksum.
 pub const BLOCK: usize = 4096;
 
-/// Requests come, replies go. One thread drives it: it waits until the queue's descriptor is readable, receives until
-/// there is nothing (or until it has enough for this turn), answers what it can, and calls [`Self::commit`] before it
-/// waits again.
+/// A queue of kernel requests, driven by a single thread. The thread waits until the queue's descriptor is readable,
+/// receives requests until there are no more or it has enough, replies to those it can, and calls [`Self::commit`]
+/// before waiting again.
 ///
-/// Two carriers stand behind this. With the classic device ([`crate::device`]) receiving and replying are calls of their own. With
-/// io_uring ([`crate::ring`]) the kernel puts a request into the memory of an entry that was registered, and the reply and the
-/// wish for the next request are one command on that entry. Therefore a [`Ticket`] names the entry and is used up by the reply,
-/// and replies may wait for [`Self::commit`]. In both a payload lies in a pooled buffer that outlives the reply.
+/// There are two transports. With the classic device ([`crate::device`]), each receive and each reply is a system call.
+/// With io_uring ([`crate::ring`]), the kernel places a request in a registered entry, and one command on that entry
+/// both sends the reply and fetches the next request. That is why a [`Ticket`] identifies the entry and is consumed by
+/// the reply, and why replies may be delayed until [`Self::commit`]. With both, a write's payload is in a pooled buffer
+/// that outlives the reply.
 pub trait Queue: AsFd {
-    /// The next request; None if there is none now.
+    /// Returns the next request, or `None` if none is available now.
     fn receive(&mut self) -> Result<Option<Incoming>, QueueError>;
-    /// Answers a request. Not for operations that get no answer ([`crate::request::Op::is_answered`]): drop their tickets.
+    /// Replies to a request. For operations that take no reply (see [`crate::request::Op::needs_reply`]), drop the
+    /// ticket instead.
     fn reply(&mut self, ticket: Ticket, reply: &Reply<'_>) -> Result<Delivery, QueueError>;
-    /// The end of a turn: whatever was held back for the sake of fewer system calls is done now.
+    /// Submits anything that was deferred to save system calls.
     fn commit(&mut self) -> Result<(), QueueError>;
-    /// What was agreed on with the kernel, once, before its answer leaves.
+    /// Records the negotiated features. Called once, before the reply to INIT is sent.
     fn agreed(&mut self, features: &Features);
 }
 
-/// The right to answer one request, once. Dropped without an answer, a request that needs one waits until the unmount.
+/// A token for replying to one request exactly once. If it is dropped and the request needs a reply, the request hangs
+/// until the unmount.
 #[derive(Debug, PartialEq, Eq)]
-#[must_use = "a request that is not answered hangs whoever asked"]
+#[must_use = "a request without a reply hangs the calling process"]
 pub struct Ticket {
     pub(crate) unique: u64,
-    /// The entry of a ring that must be given back with the answer; 0 for the classic device.
+    /// The io_uring entry that the reply hands back, or 0 for the classic device.
     pub(crate) entry: u32,
 }
 impl Ticket {
-    /// The request's number, by which an interrupt names it.
+    /// Returns the request id, which an interrupt refers to.
     pub fn unique(&self) -> u64 {
         self.unique
     }
-    /// The entry of a ring that this request occupies; 0 for the classic device.
+    /// Returns the io_uring entry that the request occupies, or 0 for the classic device.
     pub fn entry(&self) -> u32 {
         self.entry
     }
 }
 
-/// What became of a reply.
+/// The result of sending a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
-    /// It was taken.
+    /// The reply was accepted.
     Taken,
-    /// Nobody waits for it any more: the asking process was killed, or the mount is gone.
+    /// The request no longer exists, because the calling process was killed or the file system was unmounted.
     Gone,
 }
 
-/// Data of a write.
+/// The data of a write.
 #[derive(Clone, Debug, Default)]
 pub struct Payload {
-    /// The bytes, where the kernel put them: at the start of a page. Keeps the whole buffer in use.
+    /// The page-aligned data, in the buffer that it was read into. It keeps that whole buffer in use.
     pub data: Bytes,
-    /// CRC32C of each 4 KiB, if offset and length are multiples of that and a reader had time to compute them.
+    /// The CRC32C of each 4 KiB block. Present only if the write is block-aligned and a reader thread received it.
     pub sums: Option<Vec<u32>>,
 }
 
@@ -80,34 +82,34 @@ pub struct Incoming {
     sums: Option<Vec<u32>>,
 }
 impl Incoming {
-    /// The first `len` bytes of `buffer`; `entry` as in [`Ticket::entry`].
+    /// Wraps the request in the first `len` bytes of `buffer`. `entry` is as in [`Ticket::entry`].
     pub(crate) fn new(buffer: Buffer, len: usize, dialect: Dialect, entry: u32) -> Incoming {
         let unique = InHeader::read_from_prefix(buffer.request(len)).map_or(0, |(head, _)| head.unique);
         Incoming { buffer, len, dialect, unique, entry, sums: None }
     }
-    /// Computes checksums of the payload of an aligned write.
+    /// Computes the payload checksums if the request is a block-aligned write.
     pub(crate) fn compute_sums(&mut self) {
         let Ok(Request { op: crate::request::Op::Write(write, data), .. }) = self.request() else { return };
         if !data.is_empty() && write.offset.is_multiple_of(BLOCK as u64) && data.len().is_multiple_of(BLOCK) {
             self.sums = Some(data.chunks_exact(BLOCK).map(checksum::crc32c).collect());
         }
     }
-    /// Bytes of the whole request.
+    /// Returns the size of the whole request in bytes.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> usize {
         self.len
     }
-    /// What is asked for; names and data are borrowed from the buffer. An error is answered with
-    /// [`BadRequest::errno`].
+    /// Parses the request, borrowing names and data from the buffer. On an error, reply with [`BadRequest::errno`].
     pub fn request(&self) -> Result<Request<'_>, BadRequest> {
         Request::parse(self.buffer.request(self.len), self.dialect)
     }
-    /// The right to answer while the request is still read. Only one of this and [`Self::split`] is to be used.
+    /// Returns the ticket while the request stays borrowed. Reply with either this ticket or the one from
+    /// [`Self::split`], not both.
     pub fn ticket(&self) -> Ticket {
         Ticket { unique: self.unique, entry: self.entry }
     }
-    /// The right to answer, and the data of a write (of others: nothing) without copying it. The buffer goes back to its
-    /// pool now, or with the last of the data.
+    /// Returns the ticket and, without copying, the data of a write; the payload is empty for other operations. The
+    /// buffer returns to its pool once the data is no longer referenced.
     pub fn split(self) -> (Ticket, Payload) {
         let ticket = self.ticket();
         let data = match write_payload(self.buffer.request(self.len)) {
@@ -118,25 +120,18 @@ impl Incoming {
     }
 }
 
-/// Why a queue ends.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An error that ends a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueueError {
-    /// There is no mount any more: it was unmounted, or its connection was aborted.
+    /// The file system was unmounted, or its connection was aborted.
+    #[error("the file system was unmounted")]
     Unmounted,
-    /// The system refused this.
+    /// A system call failed.
+    #[error("failed to {what}: {errno}; unmount and mount the file system again")]
     System {
-        /// What was tried.
+        /// The attempted action, phrased to follow "failed to".
         what: &'static str,
-        /// What it said.
+        /// The error that the system call returned.
         errno: Errno,
     },
 }
-impl fmt::Display for QueueError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            QueueError::Unmounted => f.write_str("it was unmounted"),
-            QueueError::System { what, errno } => write!(f, "{what}: {errno}; unmount and mount it again"),
-        }
-    }
-}
-impl std::error::Error for QueueError {}

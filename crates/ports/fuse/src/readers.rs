@@ -1,9 +1,9 @@
-//! Helpers that read requests while one thread cannot keep up, and sleep otherwise.
+//! Reader threads, which read requests while the main thread cannot keep up and sleep otherwise.
 //!
-//! A helper that waits in the kernel for requests would be woken instead of the loop's thread, on another CPU, and a
-//! single client would pay for that with most of its speed. So helpers never wait there: they are woken when there is a
-//! backlog, read until it is gone, and sleep again. One that found next to nothing makes the next call less likely: a
-//! single client that is answered as fast as it asks looks like a backlog too.
+//! If a reader thread blocked in the kernel waiting for requests, it would be woken instead of the event loop, on
+//! another CPU, and a single client would lose most of its throughput. Reader threads therefore never block there. They
+//! are woken when there is a backlog, read until it is gone and sleep again. A wakeup that finds little work raises the
+//! threshold for the next one, because a single client that is served as fast as it sends also looks like a backlog.
 
 use crate::buffers::Pool;
 use crate::device::{Device, Got};
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
-/// What a helper hands over.
+/// What a reader thread passes to the main thread.
 pub(crate) enum Handed {
     Request(Incoming),
     End(QueueError),
@@ -32,49 +32,49 @@ struct Shared {
     bell: Waker,
     state: Mutex<State>,
     work: Condvar,
-    /// Length of the queue, so that looking costs no lock.
+    /// The length of the queue, readable without taking the lock.
     waiting: AtomicUsize,
-    /// Helpers that sleep and were not called, likewise.
+    /// The number of sleeping threads that have not been woken, readable without taking the lock.
     idle: AtomicUsize,
-    /// What must be read without a pause before a helper is called; at least `patience_min`.
+    /// The burst size at which a thread is woken. It is at least `min_threshold`.
     patience: AtomicU32,
     patience_min: u32,
     read: AtomicU64,
     woken: AtomicU64,
 }
 
-/// A call that gives fewer requests was not worth it.
+/// A wakeup that reads fewer requests than this was not worthwhile.
 const WORTH: u32 = 8;
-/// Patience grows to this many times its minimum.
+/// The threshold can grow to this multiple of its minimum.
 const PATIENCE_MAX: u32 = 256;
 
 #[derive(Default)]
 struct State {
     queue: VecDeque<Handed>,
-    /// Helpers that were called and have not risen yet.
+    /// Wakeups that no thread has consumed yet.
     calls: usize,
     stop: bool,
 }
 
 impl Readers {
-    /// `count` helpers, asleep. `bell` rings exactly while something is handed over and was not taken.
+    /// Starts `count` sleeping threads. `waker` is readable exactly while events are waiting for the main thread.
     pub(crate) fn start(
         count: usize,
-        patience_min: u32,
+        min_threshold: u32,
         device: Device,
         pool: Pool,
-        bell: Waker,
+        waker: Waker,
     ) -> Result<Readers, Errno> {
         let shared = Arc::new(Shared {
             device,
             pool,
-            bell,
+            bell: waker,
             state: Mutex::default(),
             work: Condvar::new(),
             waiting: AtomicUsize::new(0),
             idle: AtomicUsize::new(count),
-            patience: AtomicU32::new(patience_min),
-            patience_min,
+            patience: AtomicU32::new(min_threshold),
+            patience_min: min_threshold,
             read: AtomicU64::new(0),
             woken: AtomicU64::new(0),
         });
@@ -86,7 +86,8 @@ impl Readers {
         }
         Ok(readers)
     }
-    /// So much was read without a pause: calls one helper if that is enough and one sleeps. True: count anew.
+    /// Reports the size of the current burst. If it reaches the threshold, wakes a sleeping thread, if any, and returns
+    /// true; the caller then resets its count.
     pub(crate) fn backlog(&self, burst: u32) -> bool {
         if burst < self.shared.patience.load(Ordering::Relaxed) {
             return false;
@@ -106,20 +107,20 @@ impl Readers {
             self.shared.work.notify_one();
         }
     }
-    /// The oldest that was handed over.
+    /// Returns the oldest event from the reader threads.
     pub(crate) fn next(&self) -> Option<Handed> {
         if self.shared.waiting.load(Ordering::Acquire) == 0 {
             return None;
         }
         let mut state = self.shared.state();
-        let handed = state.queue.pop_front();
+        let event = state.queue.pop_front();
         self.shared.waiting.store(state.queue.len(), Ordering::Release);
         if state.queue.is_empty() {
             self.shared.bell.drain();
         }
-        handed
+        event
     }
-    /// Requests read by helpers, and calls.
+    /// Returns the number of requests read by reader threads and the number of their wakeups.
     pub(crate) fn stats(&self) -> (u64, u64) {
         (self.shared.read.load(Ordering::Relaxed), self.shared.woken.load(Ordering::Relaxed))
     }
@@ -129,7 +130,7 @@ impl Drop for Readers {
         self.shared.state().stop = true;
         self.shared.work.notify_all();
         for t in self.threads.drain(..) {
-            // A helper that panicked has nothing left to wait for.
+            // A join error only means that the thread panicked, so it has already exited.
             let _ = t.join();
         }
     }
@@ -137,7 +138,7 @@ impl Drop for Readers {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no thread panics while it holds the queue of the mount's helpers")
+        self.state.lock().expect("no thread panics while holding the reader queue lock")
     }
     fn run(&self) {
         while self.sleep() {
@@ -147,19 +148,19 @@ impl Shared {
             self.idle.fetch_add(1, Ordering::Relaxed);
         }
     }
-    /// Until called; false: stop.
+    /// Sleeps until woken. Returns false if the thread should exit.
     fn sleep(&self) -> bool {
         let mut state = self.state();
         while state.calls == 0 && !state.stop {
-            state = self.work.wait(state).expect("no thread panics while it holds the queue");
+            state = self.work.wait(state).expect("no thread panics while holding the reader queue lock");
         }
         state.calls = state.calls.saturating_sub(1);
         !state.stop
     }
-    /// Reads until nothing waits; false: for good.
+    /// Reads until no request is pending. Returns false if the thread should exit.
     fn drain(&self) -> bool {
         let mut count = 0u32;
-        let goes_on = loop {
+        let keep_running = loop {
             let Some(buffer) = self.pool.take() else { break true };
             match self.device.read(buffer) {
                 Got::Request(mut incoming) => {
@@ -178,7 +179,7 @@ impl Shared {
         };
         self.read.fetch_add(count.into(), Ordering::Relaxed);
         self.learn(count);
-        goes_on
+        keep_running
     }
     fn learn(&self, count: u32) {
         let now = self.patience.load(Ordering::Relaxed);
@@ -187,16 +188,16 @@ impl Shared {
         } else {
             (now / 2).max(self.patience_min)
         };
-        // Two helpers that end at once may undo each other's step, which costs one step.
+        // Two threads that finish together may overwrite each other's update, which only loses one adjustment.
         self.patience.store(next, Ordering::Relaxed);
     }
-    /// False: nobody takes anything any more.
-    fn hand_over(&self, handed: Handed) -> bool {
+    /// Queues an event for the main thread. Returns false if the queue is shutting down.
+    fn hand_over(&self, event: Handed) -> bool {
         let mut state = self.state();
         if state.queue.is_empty() {
             self.bell.wake();
         }
-        state.queue.push_back(handed);
+        state.queue.push_back(event);
         self.waiting.store(state.queue.len(), Ordering::Release);
         !state.stop
     }

@@ -1,4 +1,4 @@
-//! Replies: a small fixed part built here, and data that is handed over where it lies.
+//! Replies to the kernel. The small fixed part is built here, and data is passed by reference without copying.
 
 use crate::abi::{self, OUT_HEADER, OutHeader};
 use crate::op::{Lock, LockKind, Time};
@@ -7,43 +7,43 @@ use std::io::IoSlice;
 use std::time::Duration;
 use zerocopy::{Immutable, IntoBytes};
 
-/// Longest fixed part, with the header: that of statx.
+/// The size of the largest fixed part, that of statx, including the header.
 const FIXED: usize = OUT_HEADER + size_of::<abi::StatxOut>();
-/// Pieces that one system call takes.
+/// The maximum number of buffers in one `writev` call.
 const PIECES_MAX: usize = 1024;
 
 /// Attributes of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attr {
-    /// Number that users see.
+    /// The inode number reported to applications.
     pub ino: u64,
-    /// Bytes.
+    /// The file size in bytes.
     pub size: u64,
-    /// Units of 512 bytes that it takes.
+    /// The allocated space in units of 512 bytes.
     pub blocks: u64,
-    /// Last access.
+    /// The time of the last access.
     pub atime: Time,
-    /// Last change of the content.
+    /// The time of the last content change.
     pub mtime: Time,
-    /// Last change of the attributes.
+    /// The time of the last attribute change.
     pub ctime: Time,
-    /// Creation; only statx tells it.
+    /// The creation time, which only statx reports.
     pub btime: Time,
-    /// Type and permission bits.
+    /// The file type and permission bits.
     pub mode: u32,
-    /// Names it has.
+    /// The number of hard links.
     pub nlink: u32,
-    /// Owner.
+    /// The owner's user id.
     pub uid: u32,
-    /// Group.
+    /// The group id.
     pub gid: u32,
-    /// Device that it stands for, 12 bits major and 20 minor as the kernel packs them.
+    /// The device number of a device file, in the kernel's encoding with a 12-bit major and a 20-bit minor number.
     pub rdev: u32,
-    /// Size in bytes that reads and writes should have.
+    /// The preferred I/O size in bytes.
     pub blksize: u32,
 }
 impl Attr {
-    /// In the kernel's layout.
+    /// Converts the attributes to the kernel's layout.
     pub fn raw(&self) -> abi::Attr {
         abi::Attr {
             ino: self.ino,
@@ -72,7 +72,7 @@ impl Attr {
             nlink: self.nlink,
             uid: self.uid,
             gid: self.gid,
-            // The kernel's field has 16 bits, which is all that types and permissions need.
+            // The kernel's field has 16 bits, which is enough for the type and permissions.
             mode: (self.mode & 0xffff) as u16,
             ino: self.ino,
             size: self.size,
@@ -91,22 +91,22 @@ impl Attr {
 /// All fields that [`Attr`] has: STATX_BASIC_STATS and STATX_BTIME.
 const STATX_ALL: u32 = 0xfff;
 
-/// A node that a name leads to, and for how long the kernel may believe that without asking.
+/// The result of a lookup, and how long the kernel may cache it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Node id; 0: there is no such name, and that may be believed for `entry_valid`.
+    /// The node id. 0 is a negative entry: the name does not exist, which may be cached for `entry_valid`.
     pub nodeid: u64,
-    /// Tells uses of one node id apart.
+    /// Distinguishes reuses of the same node id.
     pub generation: u64,
-    /// Attributes.
+    /// The node's attributes.
     pub attr: Attr,
-    /// How long the name leads there.
+    /// How long the kernel may cache the name.
     pub entry_valid: Duration,
-    /// How long the attributes are right.
+    /// How long the kernel may cache the attributes.
     pub attr_valid: Duration,
 }
 impl Entry {
-    /// In the kernel's layout.
+    /// Converts the entry to the kernel's layout.
     pub fn raw(&self) -> abi::EntryOut {
         abi::EntryOut {
             nodeid: self.nodeid,
@@ -120,10 +120,10 @@ impl Entry {
     }
 }
 
-/// An opened file or directory.
+/// The result of opening a file or directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Opened {
-    /// Handle that later requests carry.
+    /// The handle that later requests carry.
     pub fh: u64,
     /// Bits of [`crate::flags::open`].
     pub flags: u32,
@@ -134,26 +134,26 @@ impl Opened {
     }
 }
 
-/// What statfs(2) tells.
+/// The result of statfs(2).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StatFs {
-    /// Size of a block in bytes; all counts of blocks are in this unit.
+    /// The block size in bytes, which is the unit of all block counts.
     pub block_size: u32,
-    /// Blocks.
+    /// The total number of blocks.
     pub blocks: u64,
-    /// Free ones.
+    /// The number of free blocks.
     pub free: u64,
-    /// Free ones that anybody may take.
+    /// The number of free blocks available to unprivileged users.
     pub available: u64,
-    /// Nodes.
+    /// The total number of inodes.
     pub files: u64,
-    /// Nodes that may still be made.
+    /// The number of free inodes.
     pub files_free: u64,
-    /// Bytes that a name may have.
+    /// The maximum length of a name in bytes.
     pub name_max: u32,
 }
 
-/// One reply, except for the number of its request.
+/// A reply. The request id is added when it is sent.
 #[derive(Clone, Debug)]
 pub struct Reply<'a> {
     error: i32,
@@ -182,57 +182,57 @@ impl<'a> Reply<'a> {
     fn fixed<T: IntoBytes + Immutable>(value: &T) -> Reply<'static> {
         Reply::empty().with(value)
     }
-    /// It is done and there is nothing to tell.
+    /// A successful reply without data.
     pub fn empty() -> Reply<'static> {
         Reply::of(Parts::One(&[]))
     }
-    /// It is not done.
+    /// An error reply.
     pub fn error(e: Errno) -> Reply<'a> {
         Reply { error: -e.raw_os_error(), ..Reply::empty() }
     }
-    /// Answers LOOKUP, SYMLINK, MKNOD, MKDIR and LINK.
+    /// The reply to LOOKUP, SYMLINK, MKNOD, MKDIR and LINK.
     pub fn entry(entry: &Entry) -> Reply<'static> {
         Reply::fixed(&entry.raw())
     }
-    /// Answers GETATTR and SETATTR.
+    /// The reply to GETATTR and SETATTR.
     pub fn attr(attr: &Attr, valid: Duration) -> Reply<'static> {
         let (attr_valid, attr_valid_nsec) = (valid.as_secs(), valid.subsec_nanos());
         Reply::fixed(&abi::AttrOut { attr_valid, attr_valid_nsec, dummy: 0, attr: attr.raw() })
     }
-    /// Answers STATX.
+    /// The reply to STATX.
     pub fn statx(attr: &Attr, valid: Duration) -> Reply<'static> {
         let (attr_valid, attr_valid_nsec) = (valid.as_secs(), valid.subsec_nanos());
         Reply::fixed(&abi::StatxOut { attr_valid, attr_valid_nsec, stat: attr.statx(), ..Default::default() })
     }
-    /// Answers OPEN and OPENDIR.
+    /// The reply to OPEN and OPENDIR.
     pub fn opened(opened: Opened) -> Reply<'static> {
         Reply::fixed(&opened.raw())
     }
-    /// Answers CREATE and TMPFILE.
+    /// The reply to CREATE and TMPFILE.
     pub fn created(entry: &Entry, opened: Opened) -> Reply<'static> {
         Reply::entry(entry).with(&opened.raw())
     }
-    /// Answers READ, READLINK, READDIR, READDIRPLUS, and GETXATTR and LISTXATTR with a size: these bytes.
+    /// The reply to READ, READLINK, READDIR and READDIRPLUS, and to GETXATTR and LISTXATTR with a non-zero size.
     pub fn data(data: &'a [u8]) -> Reply<'a> {
         Reply::of(Parts::One(data))
     }
-    /// The same with data in pieces, in order; they are not copied.
+    /// Like [`Self::data`], with the data in several buffers, which are normally not copied.
     pub fn pieces(pieces: &'a [IoSlice<'a>]) -> Reply<'a> {
         if pieces.len() < PIECES_MAX {
             return Reply::of(Parts::Many(pieces));
         }
-        // More than one system call takes: such small pieces are as well copied.
+        // There are more pieces than one system call accepts. They must be small, so copying them is cheap.
         Reply::of(Parts::Joined(pieces.iter().flat_map(|p| p.iter().copied()).collect()))
     }
-    /// Answers WRITE and COPY_FILE_RANGE: that many bytes are written.
+    /// The reply to WRITE and COPY_FILE_RANGE: the number of bytes written.
     pub fn written(size: u32) -> Reply<'static> {
         Reply::fixed(&abi::WriteOut { size, padding: 0 })
     }
-    /// Answers COPY_FILE_RANGE_64: that many bytes are copied.
+    /// The reply to COPY_FILE_RANGE_64: the number of bytes copied.
     pub fn copied(bytes_copied: u64) -> Reply<'static> {
         Reply::fixed(&abi::CopyFileRangeOut { bytes_copied })
     }
-    /// Answers STATFS.
+    /// The reply to STATFS.
     pub fn statfs(s: &StatFs) -> Reply<'static> {
         Reply::fixed(&abi::Kstatfs {
             blocks: s.blocks,
@@ -246,11 +246,12 @@ impl<'a> Reply<'a> {
             ..Default::default()
         })
     }
-    /// Answers GETXATTR and LISTXATTR with size 0: how many bytes there are.
+    /// The reply to GETXATTR and LISTXATTR with size 0: the number of bytes needed.
     pub fn xattr_size(size: u32) -> Reply<'static> {
         Reply::fixed(&abi::GetxattrOut { size, padding: 0 })
     }
-    /// Answers GETXATTR and LISTXATTR of any size: the length, the bytes, or ERANGE if they do not fit.
+    /// The reply to GETXATTR and LISTXATTR of any `size`: the length if `size` is 0, the value if it fits, and ERANGE
+    /// otherwise.
     pub fn xattr(value: &'a [u8], size: u32) -> Reply<'a> {
         match u32::try_from(value.len()) {
             Ok(len) if size == 0 => Reply::xattr_size(len),
@@ -258,7 +259,7 @@ impl<'a> Reply<'a> {
             _ => Reply::error(Errno::RANGE),
         }
     }
-    /// Answers GETLK: the lock in the way, or one of kind Unlock.
+    /// The reply to GETLK: the conflicting lock, or one of kind `Unlock` if there is none.
     pub fn lock(lock: &Lock) -> Reply<'static> {
         let kind = match lock.kind {
             LockKind::Read => libc::F_RDLCK,
@@ -268,28 +269,28 @@ impl<'a> Reply<'a> {
         .cast_unsigned();
         Reply::fixed(&abi::FileLock { start: lock.start, end: lock.end, kind, pid: lock.pid })
     }
-    /// Answers LSEEK: the position found, in bytes.
+    /// The reply to LSEEK: the resulting byte offset.
     pub fn position(offset: u64) -> Reply<'static> {
         Reply::fixed(&abi::LseekOut { offset })
     }
-    /// Answers BMAP.
+    /// The reply to BMAP.
     pub fn block(block: u64) -> Reply<'static> {
         Reply::fixed(&abi::BmapOut { block })
     }
-    /// Answers IOCTL: what the call returns, and its output.
+    /// The reply to IOCTL: the return value and output of the call.
     pub fn ioctl(result: i32, output: &'a [u8]) -> Reply<'a> {
         Reply::data(output).with(&abi::IoctlOut { result, ..Default::default() })
     }
-    /// Answers POLL: what is ready.
+    /// The reply to POLL: the events that are ready.
     pub fn polled(revents: u32) -> Reply<'static> {
         Reply::fixed(&abi::PollOut { revents, padding: 0 })
     }
-    /// Answers INIT.
+    /// The reply to INIT.
     pub(crate) fn init(init: &abi::InitOut) -> Reply<'static> {
         Reply::fixed(init)
     }
 
-    /// Bytes of the whole message.
+    /// Returns the size of the whole message in bytes.
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> usize {
         let data = match &self.parts {
@@ -299,13 +300,13 @@ impl<'a> Reply<'a> {
         };
         self.fixed_len + data
     }
-    /// The whole message for request `unique` in one piece, as whoever has no device to write to may look at it.
+    /// Returns the complete message for request `unique` in one buffer, for callers that have no device to write to.
     pub fn message(&self, unique: u64) -> Vec<u8> {
         self.assemble(unique, |parts| parts.iter().flat_map(|p| p.iter().copied()).collect())
     }
-    /// Completes the header for request `unique` and hands all pieces to `send`, in order, not more than 1024.
+    /// Fills in the header for request `unique` and passes the message to `send` as at most 1024 buffers.
     pub(crate) fn assemble<R>(&self, unique: u64, send: impl FnOnce(&[IoSlice<'_>]) -> R) -> R {
-        // A reply longer than 4 GiB is refused by the kernel, whatever its header says.
+        // The kernel rejects a reply longer than 4 GiB regardless of its header.
         let len = u32::try_from(self.len()).unwrap_or(u32::MAX);
         let head = OutHeader { len, error: self.error, unique };
         let mut fixed = self.fixed;
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_tell_the_truth() {
+    fn headers_have_the_correct_length_and_id() {
         let parts = [IoSlice::new(b"ab"), IoSlice::new(b""), IoSlice::new(b"cde")];
         let many = vec![IoSlice::new(b"x"); 3000];
         let entry = Entry { nodeid: 5, entry_valid: Duration::from_millis(1500), ..Entry::default() };
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_of_three_sizes() {
+    fn xattr_replies_depend_on_the_requested_size() {
         let size = |r: &Reply<'_>| bytes(r)[16..].to_vec();
         assert_eq!(size(&Reply::xattr(b"abc", 0)), [3, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(size(&Reply::xattr(b"abc", 3)), b"abc");

@@ -1,5 +1,5 @@
-//! Requests of the kernel: header, extensions and what is asked for. Total: any bytes give a request or an error with the
-//! answer that it deserves.
+//! Parses kernel requests: header, extensions and operation. Any input yields either a request or an error with the
+//! errno to reply with, never a panic.
 
 use crate::abi::{ExtHeader, IN_HEADER, InHeader, opcode};
 pub use crate::op::{CopyRange, Forgets, Init, Lock, LockKind, Op, Read, SetAttr, SetTime, Time, Write};
@@ -8,66 +8,67 @@ use rustix::io::Errno;
 use std::fmt;
 use zerocopy::FromBytes;
 
-/// Kind of the extension that carries groups; lower ones are security contexts.
+/// The type of the extension that carries supplementary groups. Lower types are security contexts.
 const EXT_GROUPS: u32 = 32;
-/// Set in the number of a request that is sent a second time.
+/// The bit that is set in the id of a resent request.
 const RESENT: u64 = 1 << 63;
 
-/// What was agreed on at the start, as far as it changes how requests are read.
+/// The negotiated features that affect how requests are parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Dialect {
-    /// SETXATTR has the longer header.
+    /// SETXATTR requests have the extended header.
     pub setxattr_ext: bool,
 }
 
-/// A request, read in place.
+/// A request, parsed in place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// Its number; the reply carries it.
+    /// The request id, which the reply must carry.
     pub unique: u64,
-    /// The node it is about; for operations on names, the folder.
+    /// The target node. For operations on names, this is the parent directory.
     pub nodeid: u64,
-    /// User that asks.
+    /// The user id of the caller.
     pub uid: u32,
-    /// Group that asks.
+    /// The group id of the caller.
     pub gid: u32,
-    /// Thread that asks; 0 if it is of a pid namespace that this process does not see.
+    /// The thread id of the caller, or 0 if it is in a pid namespace that this process cannot see.
     pub pid: u32,
-    /// For creations: the folder's group, if whoever asks is a member of it beside `gid`.
+    /// For operations that create a node: the parent directory's group, if it is one of the caller's supplementary
+    /// groups.
     pub supp_group: Option<u32>,
-    /// What is asked for.
+    /// The requested operation.
     pub op: Op<'a>,
 }
 
-/// What is wrong with a request.
+/// The reason why a request is malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// Fewer bytes than a header has.
+    /// The request is shorter than a header.
     NoHeader,
-    /// The header tells another length than came.
+    /// The length in the header differs from the number of bytes received.
     Length,
-    /// The extensions at the end do not fit their lengths.
+    /// The trailing extensions have inconsistent lengths.
     Extension,
-    /// The body ends within its fields or data.
+    /// The body is truncated.
     Short,
-    /// A name without an end.
+    /// A name has no NUL terminator.
     Unterminated,
-    /// An empty name, or a slash in it.
+    /// A name is empty or contains a slash.
     Name,
-    /// A field has a value that it must not have.
+    /// A field has an invalid value.
     Value,
 }
 
-/// A request that cannot be understood.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A request that cannot be parsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct BadRequest {
-    /// What it calls itself and asks for; None if even that is missing, and then there is nobody to answer.
+    /// The request id and opcode. `None` if even the header is missing, in which case no reply is possible.
     pub head: Option<(u64, u32)>,
-    /// What is wrong.
+    /// What is wrong with the request.
     pub fault: Fault,
 }
 impl BadRequest {
-    /// The answer it gets.
+    /// Returns the errno to reply with.
     pub fn errno(&self) -> Errno {
         match self.fault {
             Fault::Name | Fault::Value => Errno::INVAL,
@@ -78,26 +79,25 @@ impl BadRequest {
 impl fmt::Display for BadRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let what = match self.fault {
-            Fault::NoHeader => "is shorter than a header",
-            Fault::Length => "tells another length than it has",
-            Fault::Extension => "has extensions that do not fit",
-            Fault::Short => "ends too early",
-            Fault::Unterminated => "has a name without an end",
-            Fault::Name => "has a name that is empty or has a slash",
-            Fault::Value => "has a value out of range",
+            Fault::NoHeader => "it is shorter than a header",
+            Fault::Length => "the length in its header is wrong",
+            Fault::Extension => "its extensions have invalid lengths",
+            Fault::Short => "its body is truncated",
+            Fault::Unterminated => "a name is not NUL-terminated",
+            Fault::Name => "a name is empty or contains a slash",
+            Fault::Value => "a value is out of range",
         };
         match self.head {
-            Some((unique, code)) => write!(f, "request {unique} of the kernel (operation {code}) {what}"),
-            None => write!(f, "a request of the kernel {what}"),
+            Some((unique, code)) => write!(f, "rejected malformed FUSE request {unique} (opcode {code}): {what}"),
+            None => write!(f, "rejected malformed FUSE request: {what}"),
         }?;
-        f.write_str("; it was refused, please report this with the kernel's version")
+        f.write_str("; please report this along with the kernel version")
     }
 }
-impl std::error::Error for BadRequest {}
 
 impl<'a> Request<'a> {
-    /// Reads one whole request.
-    pub fn parse(bytes: &'a [u8], dialect: Dialect) -> Result<Request<'a>, BadRequest> {
+    /// Parses one complete request.
+    pub fn parse(bytes: &'a [u8], options: Dialect) -> Result<Request<'a>, BadRequest> {
         let Ok((head, rest)) = InHeader::read_from_prefix(bytes) else {
             return Err(BadRequest { head: None, fault: Fault::NoHeader });
         };
@@ -108,17 +108,19 @@ impl<'a> Request<'a> {
         let ext = usize::from(head.total_extlen) * 8;
         let at = rest.len().checked_sub(ext).ok_or(bad(Fault::Extension))?;
         let supp_group = supp_group(&rest[at..]).map_err(bad)?;
-        let op = parse::op(head.opcode, &mut Body(&rest[..at]), dialect).map_err(bad)?;
+        let op = parse::op(head.opcode, &mut Body(&rest[..at]), options).map_err(bad)?;
         let InHeader { unique, nodeid, uid, gid, pid, .. } = head;
         Ok(Request { unique, nodeid, uid, gid, pid, supp_group, op })
     }
-    /// It was sent before, to a process that is gone: it may have been carried out already.
+    /// Returns true if the request was already sent to a server process that has since exited, and may therefore have
+    /// been executed.
     pub fn is_resent(&self) -> bool {
         self.unique & RESENT != 0
     }
 }
 
-/// Where the data of a write lies in `bytes`, if they are one. It ends before the extensions that no write has.
+/// Returns the range of the write data if `bytes` is a valid WRITE request. The range excludes any extensions, although
+/// writes have none.
 pub(crate) fn write_payload(bytes: &[u8]) -> Option<std::ops::Range<usize>> {
     let (head, _) = InHeader::read_from_prefix(bytes).ok()?;
     if head.opcode != opcode::WRITE {
@@ -181,10 +183,10 @@ mod tests {
     }
 
     #[test]
-    fn writes_lie_behind_two_headers() {
+    fn write_data_follows_two_headers() {
         let head = abi::WriteIn { fh: 5, offset: 4096, size: 3, write_flags: 6, lock_owner: 8, ..Default::default() };
         let b = request(opcode::WRITE, &[head.as_bytes(), b"abc"]);
-        let Ok(Op::Write(w, data)) = op(&b) else { panic!("no write") };
+        let Ok(Op::Write(w, data)) = op(&b) else { panic!("expected a WRITE") };
         assert_eq!((w.fh, w.offset, w.lock_owner, w.from_cache, w.kill_suidgid), (5, 4096, Some(8), false, true));
         assert_eq!(data, b"abc");
         assert_eq!(write_payload(&b), Some(80..83));
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn times_and_fields_that_count() {
+    fn setattr_parses_times_and_valid_fields() {
         let raw = abi::SetattrIn {
             valid: setattr_bits(),
             size: 77,
@@ -216,7 +218,7 @@ mod tests {
             ..Default::default()
         };
         let Ok(Op::SetAttr(a)) = op(&request(opcode::SETATTR, &[raw.as_bytes()])).map(|o| o.to_owned()) else {
-            panic!("no setattr")
+            panic!("expected a SETATTR")
         };
         let mtime = Some(SetTime::To(Time { secs: -5, nanos: 6 }));
         let expected =
@@ -244,15 +246,15 @@ mod tests {
         let zero: [u32; 2] = [0, EXT_GROUPS];
         let mut b = request(opcode::STATFS, &[zero.as_bytes()]);
         b[36] = 1;
-        assert_eq!(op(&b), Err(Fault::Extension), "an extension of no length is no progress");
+        assert_eq!(op(&b), Err(Fault::Extension), "a zero-length extension must not cause an endless loop");
     }
 
     #[test]
-    fn forgets_are_walked() {
+    fn batch_forget_lists_its_nodes() {
         let head: [u32; 2] = [2, 0];
         let items: [u64; 4] = [10, 1, 11, 2];
         let b = request(opcode::BATCH_FORGET, &[head.as_bytes(), items.as_bytes()]);
-        let Ok(Op::BatchForget(f)) = op(&b) else { panic!("no forget") };
+        let Ok(Op::BatchForget(f)) = op(&b) else { panic!("expected a BATCH_FORGET") };
         assert_eq!(f.collect::<Vec<_>>(), [(10, 1), (11, 2)]);
         assert!(!Op::BatchForget(f).is_answered() && Op::StatFs.is_answered());
         let many: [u32; 2] = [u32::MAX, 0];
@@ -260,14 +262,14 @@ mod tests {
     }
 
     #[test]
-    fn answers_to_garbage() {
+    fn malformed_requests_yield_errors() {
         let e = Request::parse(&[0; 39], Dialect::default()).unwrap_err();
         assert_eq!((e.head, e.fault), (None, Fault::NoHeader));
         let mut b = request(opcode::STATFS, &[]);
         b.push(0);
         let e = Request::parse(&b, Dialect::default()).unwrap_err();
         assert_eq!((e.head, e.errno()), (Some((9, opcode::STATFS)), Errno::IO));
-        assert!(e.to_string().starts_with("request 9 of the kernel (operation 17) tells another length"), "{e}");
+        assert!(e.to_string().starts_with("rejected malformed FUSE request 9 (opcode 17): the length"), "{e}");
         assert_eq!(op(&request(4711, &[])), Ok(Op::Unknown { opcode: 4711 }));
         assert_eq!(op(&request(7, &[])), Ok(Op::Unknown { opcode: 7 }));
     }

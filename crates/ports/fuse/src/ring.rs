@@ -1,8 +1,8 @@
-//! The queue on io_uring: a reply and the wish for the next request are one command, many of them one system call, and a
-//! request is there without having been read (`include/uapi/linux/fuse.h`, "fuse over io-uring", Linux 6.14).
+//! The FUSE-over-io_uring transport (Linux 6.14; see `include/uapi/linux/fuse.h`). One command sends a reply and
+//! fetches the next request, many commands share one system call, and requests arrive without a read.
 //!
-//! There is a queue for each CPU, so that whoever asks finds an entry near it; all of them are served by one ring and one
-//! thread. Two kinds of request still come by the device: what the kernel forgets, and interrupts.
+//! The kernel has one queue per CPU, so that a caller finds an entry local to its CPU. One ring and one thread serve
+//! all of them. FORGET and INTERRUPT requests still arrive through the device.
 
 use crate::abi::{IN_HEADER, InHeader, OUT_HEADER};
 use crate::device::DeviceQueue;
@@ -26,35 +26,39 @@ use zerocopy::FromBytes;
 const REGISTER: u32 = 1;
 const COMMIT_AND_FETCH: u32 = 2;
 
-/// `struct fuse_uring_req_header`: the request's or reply's header, the first argument, and what belongs to the entry.
+/// The layout of `struct fuse_uring_req_header`: the request or reply header, the first argument, and the entry's own
+/// fields.
 const HEAD: usize = 288;
 const ARGUMENT: usize = 128;
 const ARGUMENT_MAX: usize = 128;
 const COMMIT_ID: Range<usize> = 264..272;
 const PAYLOAD_SIZE: Range<usize> = 272..276;
-/// Where `len` stands in a `struct io_uring_sqe`.
+/// The offset of `len` in `struct io_uring_sqe`.
 const SQE_LEN: usize = 24;
 
-/// Entries that wait for a request in each queue. A request keeps its entry until it is answered, and one for a lock may wait for
-/// another request, so there are as many more as are in use. Not too few: what finds none waits for the next answer in its
-/// queue, for a new entry takes only new requests.
+/// The number of idle entries per queue. They are in addition to those in use, because a request occupies its entry
+/// until the reply, and a lock request may wait for another request. The number must not be too small: a newly
+/// registered entry receives only new requests, so a request that finds no idle entry waits for the next reply in its
+/// queue.
 const SPARE: usize = 32;
-/// Commands handed over at once.
+/// The size of the submission queue.
 const SUBMISSIONS: u32 = 256;
-/// Entries of all queues beyond the spare ones: the ring has room for the completions of all.
+/// The maximum number of entries beyond the spare ones, across all queues. The completion queue is large enough for all
+/// entries.
 const MORE: usize = 4096;
-/// The kernel sends nothing with a shorter payload buffer (`FUSE_MIN_READ_BUFFER`).
+/// The smallest payload buffer that the kernel accepts (`FUSE_MIN_READ_BUFFER`).
 const PAYLOAD_MIN: usize = 8192;
-/// The device is looked at after so many requests of the ring, however many more there are.
+/// The device is polled after this many requests from the ring, even if more are waiting.
 const LOOK: u32 = 64;
 
-/// A ring that can carry requests; made before the first exchange, because what was agreed on there cannot be taken back.
+/// An io_uring instance for FUSE requests. Create it before the handshake, because a negotiated transport cannot be
+/// withdrawn.
 pub struct Ring {
     ring: IoUring<squeue::Entry128, cqueue::Entry>,
     cpus: usize,
 }
 impl Ring {
-    /// None: this kernel or its rules for this process have none.
+    /// Returns `None` if the kernel does not support io_uring or does not allow this process to use it.
     pub fn new() -> Option<Ring> {
         let cpus = possible_cpus(&std::fs::read_to_string("/sys/devices/system/cpu/possible").ok()?)?;
         let completions = u32::try_from(cpus * SPARE + MORE).ok()?;
@@ -64,7 +68,7 @@ impl Ring {
     }
 }
 
-/// How many CPUs `0-3,8` are.
+/// Counts the CPUs in a list such as `0-3,8`.
 fn possible_cpus(list: &str) -> Option<usize> {
     let count = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -73,14 +77,14 @@ fn possible_cpus(list: &str) -> Option<usize> {
     list.trim().split(',').map(count).sum()
 }
 
-/// A place for one request at a time.
+/// A registered buffer that holds one request at a time.
 struct Entry {
-    /// [`HEAD`] on the first page, the payload behind it.
+    /// The first page holds the [`HEAD`] bytes of header, and the payload follows it.
     memory: MmapMut,
-    /// Where the two are, for the kernel.
+    /// The addresses of the header and payload, as passed to the kernel.
     parts: Box<[libc::iovec; 2]>,
     queue: u16,
-    /// The kernel has a command for it, and may write to the memory until that completes.
+    /// The kernel has a pending command for this entry and may write to its memory until that completes.
     lent: bool,
 }
 // SAFETY: the pointers of `parts` point into `memory`, which the entry owns; only the kernel follows them.
@@ -88,7 +92,7 @@ unsafe impl Send for Entry {}
 
 impl Entry {
     fn new(queue: u16, payload: usize) -> std::io::Result<Entry> {
-        // Pages that no request has needed yet take no memory.
+        // Pages use no memory until a request touches them.
         let mut memory = MmapMut::map_anon(ALIGN + payload)?;
         let head = memory.as_mut_ptr();
         let parts = Box::new([
@@ -97,35 +101,35 @@ impl Entry {
         ]);
         Ok(Entry { memory, parts, queue, lent: false })
     }
-    /// Header, first argument and payload of the request in it. Where the kernel's sizes do not fit, only as much as does: reading
-    /// the request finds it too short.
+    /// Returns the header, first argument and payload of the request. Sizes that do not fit are clamped, so that
+    /// parsing reports the request as truncated.
     fn request(&self) -> [&[u8]; 3] {
         let (head, payload) = self.memory.split_at(ALIGN);
-        let size = u32::from_ne_bytes(head[PAYLOAD_SIZE].try_into().expect("four bytes")) as usize;
+        let size = u32::from_ne_bytes(head[PAYLOAD_SIZE].try_into().expect("the field has four bytes")) as usize;
         let payload = &payload[..size.min(payload.len())];
         let len = InHeader::read_from_prefix(head).map_or(0, |(header, _)| header.len as usize);
         let argument = len.saturating_sub(IN_HEADER + payload.len()).min(ARGUMENT_MAX);
         [&head[..IN_HEADER], &head[ARGUMENT..ARGUMENT + argument], payload]
     }
     fn commit_id(&self) -> [u8; 8] {
-        self.memory[COMMIT_ID].try_into().expect("eight bytes")
+        self.memory[COMMIT_ID].try_into().expect("the field has eight bytes")
     }
-    /// Puts a reply into it; false: it does not fit.
+    /// Copies a reply into the entry. Returns false if it does not fit.
     fn answer(&mut self, parts: &[IoSlice<'_>]) -> bool {
         let (head, payload) = self.memory.split_at_mut(ALIGN);
         let Some((first, rest)) = parts.split_first() else { return false };
         let (header, begin) = first.split_at(OUT_HEADER);
         let mut at = 0;
         for part in std::iter::once(begin).chain(rest.iter().map(|p| &**p)) {
-            let Some(room) = payload.get_mut(at..at + part.len()) else { return false };
-            room.copy_from_slice(part);
+            let Some(target) = payload.get_mut(at..at + part.len()) else { return false };
+            target.copy_from_slice(part);
             at += part.len();
         }
         head[..OUT_HEADER].copy_from_slice(header);
         head[PAYLOAD_SIZE].copy_from_slice(&(at as u32).to_ne_bytes());
         true
     }
-    /// `struct fuse_uring_cmd_req` in a submission.
+    /// Builds a submission that carries a `struct fuse_uring_cmd_req` for this entry.
     fn command(&mut self, fd: RawFd, what: u32, index: usize) -> squeue::Entry128 {
         let mut body = [0; 80];
         if what == COMMIT_AND_FETCH {
@@ -141,28 +145,29 @@ impl Entry {
     }
 }
 
-/// The queue of one mount whose requests come by io_uring.
+/// The request queue of a mount that uses io_uring.
 pub struct RingQueue {
     device: DeviceQueue,
     fd: RawFd,
     ring: IoUring<squeue::Entry128, cqueue::Entry>,
-    /// Emptied only by [`Drop`].
+    /// Entries are removed only on drop.
     entries: Vec<Entry>,
-    /// Bytes of payload that each has room for.
+    /// The payload capacity of each entry in bytes.
     payload: usize,
-    /// Entries that the kernel has, by queue.
+    /// For each queue, the number of entries that the kernel holds.
     lent: Vec<usize>,
-    /// Entries with a request that nobody has taken yet.
+    /// Entries with a request that has not been received yet.
     ready: VecDeque<usize>,
-    /// Holds the device's queue and the ring, so that users watch one descriptor.
+    /// Combines the device queue and the ring into one descriptor for callers to poll.
     epoll: OwnedFd,
-    /// Requests of the ring since the device was looked at.
+    /// Requests received from the ring since the device was last polled.
     taken: u32,
 }
 
 impl RingQueue {
-    /// Takes over from the device, if the kernel agreed to [`OVER_IO_URING`]; else gives the device's queue back. From then on
-    /// requests are there only while the calling thread lives, and it must not use the mount itself.
+    /// Switches to io_uring if [`OVER_IO_URING`] was negotiated, and otherwise returns the device queue. After the
+    /// switch, requests arrive only while the calling thread is alive, and that thread must not access the mount
+    /// itself.
     pub fn over(device: DeviceQueue, ring: Option<Ring>, features: &Features) -> Result<Box<dyn Queue>, QueueError> {
         let Some(Ring { ring, cpus }) = ring.filter(|_| features.has(OVER_IO_URING)) else {
             return Ok(Box::new(device));
@@ -177,7 +182,7 @@ impl RingQueue {
             }
             Ok(fd)
         };
-        let epoll = watch().map_err(|errno| QueueError::System { what: "watch the mount's ring", errno })?;
+        let epoll = watch().map_err(|errno| QueueError::System { what: "poll the FUSE io_uring", errno })?;
         let fd = device.device().as_fd().as_raw_fd();
         let (entries, lent, ready) = (Vec::new(), vec![0; cpus], VecDeque::new());
         let mut queue = RingQueue { device, fd, ring, entries, payload, lent, ready, epoll, taken: 0 };
@@ -185,19 +190,19 @@ impl RingQueue {
             queue.provide(cpu)?;
         }
         queue.commit()?;
-        // What the kernel does not take it refuses at once.
+        // The kernel rejects an invalid registration immediately.
         while let Some((i, taken)) = queue.ended() {
-            taken.map_err(|errno| QueueError::System { what: "hand memory for requests to the kernel", errno })?;
+            taken.map_err(|errno| QueueError::System { what: "register FUSE request buffers with io_uring", errno })?;
             queue.ready.push_back(i);
         }
         Ok(Box::new(queue))
     }
 
-    /// Sees to it that a queue has its spare entries.
+    /// Registers new entries until `queue` has its spare ones or the limit is reached.
     fn provide(&mut self, queue: u16) -> Result<(), QueueError> {
         while self.lent[usize::from(queue)] < SPARE && self.entries.len() < self.lent.len() * SPARE + MORE {
             let entry = Entry::new(queue, self.payload)
-                .map_err(|_| QueueError::System { what: "find memory for requests", errno: Errno::NOMEM })?;
+                .map_err(|_| QueueError::System { what: "allocate FUSE request buffers", errno: Errno::NOMEM })?;
             self.entries.push(entry);
             self.push(self.entries.len() - 1, REGISTER)?;
         }
@@ -215,7 +220,8 @@ impl RingQueue {
             self.commit()?;
         }
     }
-    /// A command that has ended: its entry, and why it holds no request if so. Others stay where the descriptor tells of them.
+    /// Pops one completion and returns its entry, with an error if the entry holds no request. Other completions stay
+    /// in the ring and keep its descriptor readable.
     fn ended(&mut self) -> Option<(usize, Result<(), Errno>)> {
         let c = self.ring.completion().next()?;
         let i = c.user_data() as usize;
@@ -225,16 +231,16 @@ impl RingQueue {
     }
     fn next(&mut self) -> Option<Incoming> {
         while self.ready.is_empty() {
-            // A refusal says that there is no mount any more, and so does the device.
+            // A failed command means that the mount is gone, which the device reports too.
             if let (i, Ok(())) = self.ended()? {
                 self.ready.push_back(i);
             }
         }
         let i = *self.ready.front()?;
-        // Without a buffer it waits here until one comes back.
+        // If no buffer is free, the request stays queued until one is returned.
         let incoming = self.device.copied(&self.entries[i].request(), i as u32 + 1)?;
         self.ready.pop_front();
-        // Without memory for more, requests wait in the kernel until an entry is answered.
+        // If no more entries can be allocated, requests wait in the kernel until a reply frees one.
         let _ = self.provide(self.entries[i].queue);
         Some(incoming)
     }
@@ -258,7 +264,7 @@ impl Queue for RingQueue {
         let Some(i) = (ticket.entry as usize).checked_sub(1) else { return self.device.reply(ticket, reply) };
         let entry = &mut self.entries[i];
         if !reply.assemble(ticket.unique, |parts| entry.answer(parts)) {
-            // Longer than what was asked for.
+            // The reply is longer than the kernel requested.
             Reply::error(Errno::IO).assemble(ticket.unique, |parts| entry.answer(parts));
         }
         self.push(i, COMMIT_AND_FETCH)?;
@@ -274,7 +280,7 @@ impl Queue for RingQueue {
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
                 Err(e) => {
                     let errno = Errno::from_io_error(&e).unwrap_or(Errno::IO);
-                    return Err(QueueError::System { what: "hand replies to the kernel", errno });
+                    return Err(QueueError::System { what: "submit FUSE replies to io_uring", errno });
                 }
             }
         }
@@ -289,10 +295,11 @@ impl AsFd for RingQueue {
     }
 }
 impl Drop for RingQueue {
-    /// The kernel gives all entries back; the memory of one that it keeps is never freed.
+    /// Cancels all commands. The memory of any entry that the kernel still holds is leaked, because the kernel may
+    /// write to it.
     fn drop(&mut self) {
         let limit = Timespec::new().sec(1);
-        // Whatever comes of it, the completions tell.
+        // Ignore the result, because the completions show which entries were released.
         let _ = self.ring.submitter().register_sync_cancel(Some(limit), CancelBuilder::any());
         while self.ended().is_some() {}
         for entry in self.entries.drain(..).filter(|e| e.lent) {

@@ -15,22 +15,22 @@ use std::process::{Command, Stdio};
 
 const PROGRAM: &str = "fusermount3";
 
-/// Mounts on `point` and gives the descriptor that the program sent.
+/// Mounts on `point` and returns the descriptor that `fusermount3` sends back.
 pub(crate) fn mount(point: &Path, options: &Options) -> Result<OwnedFd, MountError> {
     let fail = |e: rustix::io::Errno| MountError::system(point, "mount on", e);
     let (ours, theirs) =
         socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None).map_err(fail)?;
     let text = options.helper_text();
-    // Its end of the socket is its standard input, so that no descriptor must survive an exec by accident.
+    // Pass the child's end of the socket as its standard input, so that all other descriptors can stay close-on-exec.
     let args = [OsStr::new("-o"), OsStr::new(&text), OsStr::new("--"), point.as_os_str()];
     run(point, &args, Stdio::from(theirs))?;
-    let fd = receive(&ours).map_err(|e| MountError::system(point, "take over the mount on", e))?;
+    let fd = receive(&ours).map_err(|e| MountError::system(point, "receive the FUSE descriptor for", e))?;
     let flags = fcntl_getfl(&fd).map_err(fail)?;
     fcntl_setfl(&fd, flags | OFlags::NONBLOCK).map_err(fail)?;
     Ok(fd)
 }
 
-/// Unmounts `point`; lazily: from the tree now, in full when its last user is gone.
+/// Unmounts `point`. With `lazily`, it is detached now and fully unmounted when its last user is gone.
 pub(crate) fn unmount(point: &Path, lazily: bool) -> Result<(), MountError> {
     let how = if lazily { "-uz" } else { "-u" };
     run(point, &[OsStr::new(how), OsStr::new("--"), point.as_os_str()], Stdio::null())
@@ -39,7 +39,7 @@ pub(crate) fn unmount(point: &Path, lazily: bool) -> Result<(), MountError> {
 fn run(point: &Path, args: &[&OsStr], stdin: Stdio) -> Result<(), MountError> {
     let mut command = Command::new(PROGRAM);
     command.args(args).stdin(stdin).stdout(Stdio::null()).stderr(Stdio::piped()).env("_FUSE_COMMFD", "0");
-    // Its words become part of ours.
+    // Its error messages are matched below and included in ours, so they must not be translated.
     command.env("LC_ALL", "C");
     let out = command.output().map_err(|e| match e.kind() {
         io::ErrorKind::NotFound => MountError::new(point, MountCause::NotPermitted),
@@ -48,16 +48,16 @@ fn run(point: &Path, args: &[&OsStr], stdin: Stdio) -> Result<(), MountError> {
     if out.status.success() {
         return Ok(());
     }
-    let words = String::from_utf8_lossy(&out.stderr);
-    let words = words.trim().trim_start_matches("fusermount3: ");
-    let words = if words.is_empty() { out.status.to_string() } else { words.replace('\n', "; ") };
-    if words.contains("/dev/fuse") && words.contains("No such") {
+    let message = String::from_utf8_lossy(&out.stderr);
+    let message = message.trim().trim_start_matches("fusermount3: ");
+    let message = if message.is_empty() { out.status.to_string() } else { message.replace('\n', "; ") };
+    if message.contains("/dev/fuse") && message.contains("No such") {
         return Err(MountError::new(point, MountCause::NoDevice));
     }
-    Err(MountError::new(point, MountCause::Helper(words)))
+    Err(MountError::new(point, MountCause::Helper(message)))
 }
 
-/// The one descriptor in the one message that comes.
+/// Receives the single descriptor that `fusermount3` sends.
 fn receive(socket: &OwnedFd) -> Result<OwnedFd, String> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
@@ -72,5 +72,5 @@ fn receive(socket: &OwnedFd) -> Result<OwnedFd, String> {
             return Ok(fd);
         }
     }
-    Err("fusermount3 sent no descriptor; is it the program of libfuse 3?".into())
+    Err("fusermount3 sent no file descriptor; check that it is the one from libfuse 3".into())
 }

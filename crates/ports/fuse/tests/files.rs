@@ -1,4 +1,5 @@
-//! Real calls on a mounted file system in memory: every kind of answer goes through the kernel once.
+//! Runs real system calls against a mounted in-memory file system, so that every kind of reply passes through the
+//! kernel.
 
 mod memfs;
 
@@ -22,8 +23,8 @@ fn names_and_attributes() {
         carriers().iter().for_each(names_and_attributes_over);
     }
 }
-fn names_and_attributes_over(carrier: &Wishes) {
-    let s = Server::over(MemFs::new(), carrier);
+fn names_and_attributes_over(transport: &Wishes) {
+    let s = Server::over(MemFs::new(), transport);
     let p = &s.point;
     fs::create_dir(p.join("d")).unwrap();
     fs::write(p.join("d/f"), b"hello").unwrap();
@@ -61,13 +62,13 @@ fn names_and_attributes_over(carrier: &Wishes) {
 }
 
 #[test]
-fn space_attributes_positions_and_birth() {
+fn statfs_xattrs_seek_and_statx() {
     if possible() {
         carriers().iter().for_each(space_attributes_positions_and_birth_over);
     }
 }
-fn space_attributes_positions_and_birth_over(carrier: &Wishes) {
-    let s = Server::over(MemFs::new(), carrier);
+fn space_attributes_positions_and_birth_over(transport: &Wishes) {
+    let s = Server::over(MemFs::new(), transport);
     let p = &s.point;
     let v = sys::statvfs(p).unwrap();
     assert_eq!((v.f_bsize, v.f_blocks, v.f_bavail, v.f_ffree, v.f_namemax), (4096, 1000, 400, 77, 255));
@@ -108,16 +109,16 @@ fn space_attributes_positions_and_birth_over(carrier: &Wishes) {
 }
 
 #[test]
-fn long_reads_and_writes_keep_their_bytes() {
+fn large_reads_and_writes_preserve_data() {
     if possible() {
         carriers().iter().for_each(long_reads_and_writes_keep_their_bytes_over);
     }
 }
-fn long_reads_and_writes_keep_their_bytes_over(carrier: &Wishes) {
+fn long_reads_and_writes_keep_their_bytes_over(transport: &Wishes) {
     for flags in [0, open::DIRECT_IO | open::PARALLEL_DIRECT_WRITES] {
         let mut fs = MemFs::new();
         fs.open_flags = flags;
-        let s = Server::over(fs, carrier);
+        let s = Server::over(fs, transport);
         assert_eq!(s.features.max_write, 1 << 20);
         let data: Vec<u8> = (0..5_000_001u32).map(|i| (i * 7 % 251) as u8).collect();
         let path = s.point.join("big");
@@ -137,13 +138,13 @@ fn long_reads_and_writes_keep_their_bytes_over(carrier: &Wishes) {
         }
         drop(f);
         fs::File::create(&path).unwrap();
-        assert_eq!(fs::metadata(&path).unwrap().len(), 0, "truncated with the open");
+        assert_eq!(fs::metadata(&path).unwrap().len(), 0, "the open truncated the file");
         assert_eq!(s.end().0, Unmounted::Clean);
     }
 }
 
 #[test]
-fn helpers_read_checksum_and_sleep() {
+fn reader_threads_read_and_checksum_under_load() {
     if !possible() {
         return;
     }
@@ -171,12 +172,12 @@ fn helpers_read_checksum_and_sleep() {
     let with_sums = s.fs.lock().unwrap().counts.with_sums;
     let (how, (read, woken)) = s.end();
     assert_eq!(how, Unmounted::Clean);
-    println!("helpers read {read} requests in {woken} calls, {with_sums} writes with checksums");
-    assert!(woken > 0 && read > 0, "eight at once are a backlog");
+    println!("reader threads read {read} requests in {woken} wakeups, {with_sums} writes with checksums");
+    assert!(woken > 0 && read > 0, "eight concurrent clients create a backlog");
 }
 
 #[test]
-fn a_single_client_calls_next_to_nobody() {
+fn a_single_client_rarely_wakes_reader_threads() {
     if !possible() {
         return;
     }
@@ -191,7 +192,7 @@ fn a_single_client_calls_next_to_nobody() {
     }
     drop(f);
     let (_, (read, woken)) = s.end();
-    assert!(woken < 50 && read < 500, "{woken} calls, {read} requests read by helpers");
+    assert!(woken < 50 && read < 500, "{woken} wakeups, {read} requests read by reader threads");
 }
 
 #[test]
@@ -200,12 +201,12 @@ fn directories_with_many_names() {
         carriers().iter().for_each(directories_with_many_names_over);
     }
 }
-fn directories_with_many_names_over(carrier: &Wishes) {
+fn directories_with_many_names_over(transport: &Wishes) {
     let mut fs = MemFs::new();
     for i in 0..1500 {
         fs.put(format!("file-with-a-long-name-{i:05}").as_bytes(), vec![0; i]);
     }
-    let s = Server::over(fs, carrier);
+    let s = Server::over(fs, transport);
     let list = || {
         let mut sizes: Vec<(String, u64)> = fs::read_dir(&s.point)
             .unwrap()
@@ -220,19 +221,19 @@ fn directories_with_many_names_over(carrier: &Wishes) {
     assert!(first.iter().enumerate().all(|(i, (n, s))| n.ends_with(&format!("{i:05}")) && *s == i as u64));
     assert_eq!(list(), first);
     let plus = s.fs.lock().unwrap().counts.by_name.get("readdirplus").copied().unwrap_or(0);
-    assert!(plus > 0, "readdirplus was agreed on and used");
+    assert!(plus > 0, "readdirplus was negotiated and used");
     assert_eq!(s.end().0, Unmounted::Clean);
 }
 
 #[test]
-fn locks_come_here_if_wished() {
+fn locks_reach_the_file_system_if_requested() {
     if possible() {
         carriers().iter().for_each(locks_come_here_if_wished_over);
     }
 }
-fn locks_come_here_if_wished_over(carrier: &Wishes) {
-    let wishes = Wishes { posix_locks: true, flock_locks: true, ..*carrier };
-    let s = Server::with(MemFs::new(), &Options::default(), &config(), &wishes);
+fn locks_come_here_if_wished_over(transport: &Wishes) {
+    let init = Wishes { posix_locks: true, flock_locks: true, ..*transport };
+    let s = Server::with(MemFs::new(), &Options::default(), &config(), &init);
     let path = s.point.join("f");
     let (a, b) = (fs::File::create(&path).unwrap(), fs::File::open(&path).unwrap());
     sys::flock(&a, sys::FlockOperation::NonBlockingLockExclusive).unwrap();

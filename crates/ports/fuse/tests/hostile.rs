@@ -1,4 +1,5 @@
-//! Bytes that no kernel would send: every one gives a request that keeps its promises, or an error with an answer.
+//! Fuzzes the request parser: every input must yield either a request that upholds its invariants or an error with an
+//! errno.
 
 use fuse::abi::{IN_HEADER, InHeader, opcode};
 use fuse::request::{Dialect, Fault, Op, Request};
@@ -6,7 +7,7 @@ use std::collections::BTreeSet;
 use std::mem::discriminant;
 use zerocopy::IntoBytes;
 
-/// Numbers that follow from a seed.
+/// A small deterministic random number generator.
 struct Rng(u64);
 impl Rng {
     fn next(&mut self) -> u64 {
@@ -39,7 +40,7 @@ fn check_name(name: &[u8]) {
     assert!(!name.is_empty() && !name.contains(&0) && !name.contains(&b'/'), "{name:?}");
 }
 
-/// What a file system relies on.
+/// Checks the invariants that a file system relies on.
 fn check(bytes: &[u8], r: &Request<'_>) {
     match r.op {
         Op::Lookup { name } | Op::Unlink { name } | Op::RmDir { name } | Op::Create { name, .. } => check_name(name),
@@ -76,8 +77,8 @@ fn random_bodies_of_every_operation() {
         if rng.below(50) == 0 {
             bytes.truncate(rng.below(bytes.len()));
         }
-        let dialect = Dialect { setxattr_ext: rng.below(2) == 0 };
-        match Request::parse(&bytes, dialect) {
+        let options = Dialect { setxattr_ext: rng.below(2) == 0 };
+        match Request::parse(&bytes, options) {
             Ok(r) => {
                 check(&bytes, &r);
                 if !matches!(r.op, Op::Unknown { .. }) {
@@ -95,11 +96,11 @@ fn random_bodies_of_every_operation() {
     }
     let unknown = [0, 7, 19, opcode::SETUPMAPPING, opcode::REMOVEMAPPING];
     let all: BTreeSet<u32> = (0..=opcode::COPY_FILE_RANGE_64).filter(|c| !unknown.contains(c)).collect();
-    assert_eq!(understood, all, "each operation was understood at least once");
-    assert_eq!(faults.len(), 7, "and each fault was found");
+    assert_eq!(understood, all, "each operation was parsed at least once");
+    assert_eq!(faults.len(), 7, "each kind of fault occurred");
 }
 
-/// One good request of each shape.
+/// Returns one valid request of each shape.
 fn corpus() -> Vec<Vec<u8>> {
     let fixed = |n: usize| vec![1u8; n];
     let with = |n: usize, tail: &[u8]| [&fixed(n), tail].concat();
@@ -125,7 +126,7 @@ fn corpus() -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn good_requests_with_changes() {
+fn mutated_valid_requests() {
     let corpus = corpus();
     for good in &corpus {
         let r = Request::parse(good, Dialect::default()).unwrap();
@@ -140,7 +141,7 @@ fn good_requests_with_changes() {
             bytes[at] = if rng.below(2) == 0 { rng.next() as u8 } else { bytes[at] ^ (1 << rng.below(8)) };
         }
         if rng.below(3) == 0 {
-            // A length that is right, so that what lies behind it is looked at.
+            // Fix up the length field, so that the body is parsed too.
             bytes.truncate(IN_HEADER + rng.below(bytes.len() - IN_HEADER + 1));
             let len = (bytes.len() as u32).to_ne_bytes();
             bytes[..4].copy_from_slice(&len);
@@ -157,7 +158,7 @@ fn good_requests_with_changes() {
 }
 
 #[test]
-fn every_shorter_one_is_refused() {
+fn every_truncated_request_is_rejected() {
     for good in corpus() {
         for len in 0..good.len() {
             let e = Request::parse(&good[..len], Dialect::default()).unwrap_err();

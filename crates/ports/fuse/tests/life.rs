@@ -1,4 +1,5 @@
-//! What happens to a mount besides requests: interrupts, unmounting at bad times, dead processes, lost buffers, notices.
+//! Tests the lifecycle of a mount: interrupts, unmounting with pending requests, killed servers, buffer exhaustion and
+//! notifications.
 
 mod memfs;
 
@@ -32,16 +33,16 @@ const LONG: Duration = Duration::from_secs(10);
 fn until(what: &str, mut ready: impl FnMut() -> bool) {
     let start = Instant::now();
     while !ready() {
-        assert!(start.elapsed() < LONG, "{what}: not within {LONG:?}");
+        assert!(start.elapsed() < LONG, "timed out after {LONG:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
 
-fn hanging(carrier: &Wishes) -> (Server, Child) {
+fn hanging(transport: &Wishes) -> (Server, Child) {
     let mut fs = MemFs::new();
     fs.open_flags = open::DIRECT_IO;
     fs.put(HANG, vec![0; 4096]);
-    let s = Server::over(fs, carrier);
+    let s = Server::over(fs, transport);
     let child = Command::new("cat").arg(s.point.join("hang")).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let child = child.unwrap();
     until("the read arrives", || !s.fs.lock().unwrap().hung.is_empty());
@@ -49,13 +50,13 @@ fn hanging(carrier: &Wishes) -> (Server, Child) {
 }
 
 #[test]
-fn a_signal_ends_a_wait() {
+fn a_signal_interrupts_a_request() {
     if possible() {
         carriers().iter().for_each(a_signal_ends_a_wait_over);
     }
 }
-fn a_signal_ends_a_wait_over(carrier: &Wishes) {
-    let (s, mut child) = hanging(carrier);
+fn a_signal_ends_a_wait_over(transport: &Wishes) {
+    let (s, mut child) = hanging(transport);
     kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
     assert!(!child.wait().unwrap().success());
     let counts = s.fs.lock().unwrap().counts.interrupted;
@@ -64,14 +65,14 @@ fn a_signal_ends_a_wait_over(carrier: &Wishes) {
 }
 
 #[test]
-fn unmounting_under_a_request() {
+fn unmounting_with_a_pending_request_detaches() {
     if !possible() {
         return;
     }
     let (mut s, mut child) = hanging(&Wishes::default());
     assert_eq!(s.mount.unmount().unwrap(), Unmounted::Detached);
     assert!(!s.mount.is_mounted() && !s.point.join("hang").exists());
-    assert_eq!(child.try_wait().unwrap(), None, "goes on for those who use it");
+    assert_eq!(child.try_wait().unwrap(), None, "the detached mount keeps serving its users");
     let ticket = s.fs.lock().unwrap().hung.pop().unwrap();
     s.device.send(ticket.unique(), &Reply::error(Errno::IO)).unwrap();
     assert!(!child.wait().unwrap().success());
@@ -79,13 +80,13 @@ fn unmounting_under_a_request() {
 }
 
 #[test]
-fn aborting_frees_whoever_waits() {
+fn aborting_fails_pending_requests() {
     if possible() {
         carriers().iter().for_each(aborting_frees_whoever_waits_over);
     }
 }
-fn aborting_frees_whoever_waits_over(carrier: &Wishes) {
-    let (mut s, mut child) = hanging(carrier);
+fn aborting_frees_whoever_waits_over(transport: &Wishes) {
+    let (mut s, mut child) = hanging(transport);
     s.mount.abort().unwrap();
     assert!(!child.wait().unwrap().success());
     assert_eq!(s.join(), QueueError::Unmounted);
@@ -95,7 +96,7 @@ fn aborting_frees_whoever_waits_over(carrier: &Wishes) {
 }
 
 #[test]
-fn others_may_unmount() {
+fn an_external_unmount_is_detected() {
     if !possible() {
         return;
     }
@@ -104,7 +105,7 @@ fn others_may_unmount() {
     rustix::mount::unmount(&s.point, UnmountFlags::empty()).unwrap();
     assert_eq!(s.join(), QueueError::Unmounted);
     assert!(!s.mount.is_mounted());
-    // Another mount on the same point is none of our business.
+    // A later mount on the same point must not be touched.
     let other = Server::on(s.point.clone(), MemFs::new(), &Options::default(), &config(), &Wishes::default());
     assert_eq!(s.mount.unmount().unwrap(), Unmounted::Already);
     assert!(other.mount.is_mounted());
@@ -112,7 +113,7 @@ fn others_may_unmount() {
 }
 
 #[test]
-fn refusals_are_told_apart() {
+fn mount_errors_have_distinct_causes() {
     if !possible() {
         return;
     }
@@ -130,7 +131,7 @@ fn refusals_are_told_apart() {
 }
 
 #[test]
-fn users_mount_through_the_helper() {
+fn users_mount_through_fusermount() {
     if !possible() {
         return;
     }
@@ -151,14 +152,14 @@ fn users_mount_through_the_helper() {
     assert_eq!(s.end().0, Unmounted::Clean);
 }
 
-/// Not a test of its own: the process that [`a_killed_process_leaves_a_dead_mount`] kills.
+/// Not a real test: this is the process that [`a_killed_process_leaves_a_dead_mount`] kills.
 #[test]
-#[ignore = "is started by another test"]
+#[ignore = "started by another test"]
 fn mount_and_wait() {
     let Some(point) = std::env::var_os("FUSE_TEST_POINT") else { return };
     let over_io_uring = std::env::var_os("FUSE_TEST_RING").is_some();
-    let wishes = Wishes { over_io_uring, ..Wishes::default() };
-    let s = Server::on(point.into(), MemFs::new(), &Options::default(), &config(), &wishes);
+    let init_options = Wishes { over_io_uring, ..Wishes::default() };
+    let s = Server::on(point.into(), MemFs::new(), &Options::default(), &config(), &init_options);
     println!("\nmounted");
     loop {
         std::thread::park();
@@ -172,11 +173,11 @@ fn a_killed_process_leaves_a_dead_mount() {
         carriers().iter().for_each(a_killed_process_leaves_a_dead_mount_over);
     }
 }
-fn a_killed_process_leaves_a_dead_mount_over(carrier: &Wishes) {
+fn a_killed_process_leaves_a_dead_mount_over(transport: &Wishes) {
     let point = folder();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", "mount_and_wait", "--ignored", "--nocapture"]).env("FUSE_TEST_POINT", &point);
-    if carrier.over_io_uring {
+    if transport.over_io_uring {
         command.env("FUSE_TEST_RING", "");
     }
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -185,15 +186,15 @@ fn a_killed_process_leaves_a_dead_mount_over(carrier: &Wishes) {
     fs::write(point.join("f"), b"x").unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
-    // Over io_uring the kernel needs a moment to take its entries back, and aborts who asks in it.
+    // With io_uring, the kernel takes a moment to reclaim its entries, and aborts any request made in the meantime.
     until("the mount is dead", || {
         let dead = fs::metadata(&point).unwrap_err();
         Errno::from_io_error(&dead) == Some(Errno::NOTCONN)
     });
-    let mut told = Vec::new();
-    let (m, device) = mount::mount(&point, &Options::default(), &mut |l| told.push(l.to_string())).unwrap();
-    assert_eq!(told.len(), 1);
-    assert!(told[0].starts_with("detached a dead mount"), "{told:?}");
+    let mut messages = Vec::new();
+    let (m, device) = mount::mount(&point, &Options::default(), &mut |l| messages.push(l.to_string())).unwrap();
+    assert_eq!(messages.len(), 1);
+    assert!(messages[0].starts_with("detached a dead mount"), "{messages:?}");
     drop((device, m));
     assert!(fs::metadata(&point).unwrap().is_dir());
     fs::remove_dir(point).unwrap();
@@ -220,25 +221,25 @@ fn without_buffers_requests_wait_in_the_kernel() {
         let f = fs::File::create(path).unwrap();
         f.write_all_at(&[1; 8192], 0).and_then(|()| f.write_all_at(&[2; 8192], 8192)).unwrap();
     });
-    let mut kept = Vec::new();
-    // Answers everything, and keeps what was written until both buffers are gone.
-    while kept.len() < 2 {
+    let mut held = Vec::new();
+    // Reply to everything, but hold on to the write payloads until both buffers are in use.
+    while held.len() < 2 {
         assert!(readable(&queue, Duration::from_secs(10)));
         while let Some(incoming) = queue.receive().unwrap() {
             if let Ok(Op::Write(w, _)) = incoming.request().map(|r| r.op) {
                 let (ticket, payload) = incoming.split();
                 queue.reply(ticket, &Reply::written(w.size)).unwrap();
-                kept.push(payload.data);
+                held.push(payload.data);
             } else {
                 fs.serve(incoming, &mut queue).unwrap();
             }
         }
     }
     assert_eq!(queue.buffers_in_use(), 2);
-    // The close of the file waits now, and nobody is told of it.
+    // The close of the file now waits in the kernel, and the queue does not become readable.
     assert!(queue.receive().unwrap().is_none() && !readable(&queue, Duration::from_millis(100)));
-    assert_eq!((kept[0][0], kept[1][0], kept[1].len()), (1, 2, 8192));
-    kept.pop();
+    assert_eq!((held[0][0], held[1][0], held[1].len()), (1, 2, 8192));
+    held.pop();
     assert!(readable(&queue, Duration::from_secs(10)));
     until("the file is closed", || {
         while let Some(incoming) = queue.receive().unwrap() {
@@ -246,16 +247,16 @@ fn without_buffers_requests_wait_in_the_kernel() {
         }
         two.is_finished()
     });
-    assert!(!readable(&queue, Duration::from_millis(50)), "silent when all is done");
+    assert!(!readable(&queue, Duration::from_millis(50)), "the queue is not readable when idle");
     two.join().unwrap();
-    drop(kept);
+    drop(held);
     let point = m.point().to_path_buf();
     assert_eq!(m.unmount().unwrap(), Unmounted::Clean);
     fs::remove_dir(point).unwrap();
 }
 
 #[test]
-fn without_buffers_an_end_is_noticed() {
+fn without_buffers_an_abort_is_detected() {
     if !possible() {
         return;
     }
@@ -267,12 +268,12 @@ fn without_buffers_an_end_is_noticed() {
     fs.open_flags = open::DIRECT_IO;
     let path = m.point().join("f");
     let writer = std::thread::spawn(move || fs::write(path, [1; 4096]));
-    let mut kept = None;
-    while kept.is_none() {
+    let mut held = None;
+    while held.is_none() {
         assert!(readable(&queue, Duration::from_secs(10)));
         while let Some(incoming) = queue.receive().unwrap() {
             if matches!(incoming.request().unwrap().op, Op::Write(..)) {
-                kept = Some(incoming.split());
+                held = Some(incoming.split());
             } else {
                 fs.serve(incoming, &mut queue).unwrap();
             }
@@ -283,7 +284,7 @@ fn without_buffers_an_end_is_noticed() {
     assert!(readable(&queue, Duration::from_secs(10)));
     assert_eq!(queue.receive().map(|_| ()), Err(QueueError::Unmounted));
     assert!(writer.join().unwrap().is_err());
-    drop(kept);
+    drop(held);
     let point = m.point().to_path_buf();
     m.unmount().unwrap();
     fs::remove_dir(point).unwrap();
@@ -291,7 +292,7 @@ fn without_buffers_an_end_is_noticed() {
 
 fn result(n: &Notifier) -> Notified {
     let mut out = Vec::new();
-    until("a notice is done", || {
+    until("a notification completes", || {
         n.reap(&mut out);
         !out.is_empty()
     });
@@ -299,7 +300,7 @@ fn result(n: &Notifier) -> Notified {
 }
 
 #[test]
-fn notices_empty_caches() {
+fn notifications_invalidate_caches() {
     if !possible() {
         return;
     }
@@ -310,24 +311,24 @@ fn notices_empty_caches() {
     let s = Server::start(memfs);
     let n = Notifier::new(s.device.clone()).unwrap();
     let read = || fs::read(s.point.join("f")).unwrap();
-    let tell = |notice| {
+    let notify = |notice| {
         n.send(1, notice);
         result(&n)
     };
     assert_eq!(read(), b"old");
     s.fs.lock().unwrap().write(node, 0, b"new").unwrap();
     assert_eq!(read(), b"old", "cached");
-    assert_eq!(tell(Notice::InvalInode { node, offset: 0, len: 0 }), Notified::Done);
+    assert_eq!(notify(Notice::InvalInode { node, offset: 0, len: 0 }), Notified::Done);
     assert_eq!(read(), b"new");
-    assert_eq!(tell(Notice::Store { node, offset: 0, data: Bytes::from_static(b"put") }), Notified::Done);
+    assert_eq!(notify(Notice::Store { node, offset: 0, data: Bytes::from_static(b"put") }), Notified::Done);
     assert_eq!(read(), b"put");
-    assert_eq!(tell(Notice::InvalInode { node: 4711, offset: 0, len: 0 }), Notified::NotCached);
+    assert_eq!(notify(Notice::InvalInode { node: 4711, offset: 0, len: 0 }), Notified::NotCached);
 
     let name = || Bytes::from_static(b"f");
     let lost = |notice| {
         let id = s.fs.lock().unwrap().nodes.get_mut(&1).unwrap().names.remove(&b"f"[..]).unwrap();
         assert!(s.point.join("f").exists(), "cached");
-        assert_eq!(tell(notice), Notified::Done);
+        assert_eq!(notify(notice), Notified::Done);
         assert!(!s.point.join("f").exists());
         s.fs.lock().unwrap().nodes.get_mut(&1).unwrap().names.insert(b"f".to_vec(), id);
         assert_eq!(read(), b"new", "the node was dropped with its name");
@@ -338,7 +339,7 @@ fn notices_empty_caches() {
     if s.features.has_epochs() {
         lost(Notice::IncEpoch);
     } else {
-        assert_eq!(tell(Notice::IncEpoch), Notified::Refused(Errno::INVAL));
+        assert_eq!(notify(Notice::IncEpoch), Notified::Refused(Errno::INVAL));
     }
     assert_eq!(s.end().0, Unmounted::Clean);
     assert_ne!(tell_after(&n), Notified::Done);
@@ -350,7 +351,7 @@ fn tell_after(n: &Notifier) -> Notified {
 }
 
 #[test]
-fn a_notice_may_wait_for_a_request() {
+fn a_notification_may_block_on_a_request() {
     if !possible() {
         return;
     }
@@ -359,26 +360,26 @@ fn a_notice_may_wait_for_a_request() {
     fs::create_dir(s.point.join("d")).unwrap();
     let n = Notifier::new(s.device.clone()).unwrap();
     let path = s.point.join("hang");
-    // Holds the lock of the folder until it is answered.
+    // This mkdir holds the directory's lock until it gets a reply.
     let maker = std::thread::spawn(move || fs::create_dir(path));
     until("mkdir arrives", || !s.fs.lock().unwrap().hung.is_empty());
     let entry = |name: &'static [u8]| Notice::InvalEntry { parent: 1, name: Bytes::from_static(name), expire: false };
     n.send(1, entry(b"f"));
     std::thread::sleep(Duration::from_millis(100));
-    assert_eq!(n.pending(), 1, "it waits for the lock");
-    assert!(fs::metadata(s.point.join("d")).is_ok(), "and requests are served meanwhile");
-    // As when a mount with many files in the kernel's pages loses contact.
+    assert_eq!(n.pending(), 1, "the notification waits for the lock");
+    assert!(fs::metadata(s.point.join("d")).is_ok(), "requests are still served");
+    // Queue as many notifications as a mount with many cached files does when it loses contact with the cluster.
     let last = 100_000;
     (2..=last).for_each(|tag| n.send(tag, entry(b"d")));
     let ticket = s.fs.lock().unwrap().hung.pop().unwrap();
     s.device.send(ticket.unique(), &Reply::error(Errno::EXIST)).unwrap();
     assert_eq!(Errno::from_io_error(&maker.join().unwrap().unwrap_err()), Some(Errno::EXIST));
     let mut out = Vec::new();
-    until("all are done", || {
+    until("all notifications complete", || {
         n.reap(&mut out);
         out.len() as u64 == last
     });
-    assert!(out.iter().map(|(tag, _)| *tag).eq(1..=last), "none is left out, none overtakes");
+    assert!(out.iter().map(|(tag, _)| *tag).eq(1..=last), "all results arrive, in order");
     assert_eq!(out[0].1, Notified::Done);
     assert_eq!(s.end().0, Unmounted::Clean);
 }

@@ -1,4 +1,4 @@
-//! The example that serves a tree one to one, as a process, against the tree itself.
+//! Runs the passthrough example as a process and compares the mount with its source directory.
 
 mod memfs;
 
@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// A process that does not outlive a failed test.
+/// A child process that is killed on drop, so that it does not outlive a failed test.
 struct Running(Child);
 impl Drop for Running {
     fn drop(&mut self) {
@@ -19,7 +19,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn a_tree_through_the_mount_is_the_tree() {
+fn the_mount_mirrors_the_source_tree() {
     let program = std::env::current_exe().unwrap().with_file_name("").join("../examples/passthrough");
     if !possible() {
         return;
@@ -32,12 +32,12 @@ fn a_tree_through_the_mount_is_the_tree() {
     let mut child = Running(child.unwrap());
     let start = Instant::now();
     while !point.join("sub").exists() {
-        assert!(start.elapsed() < Duration::from_secs(10), "it does not come up");
+        assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting for the mount");
         std::thread::sleep(Duration::from_millis(5));
     }
     work(&source, &point);
     rustix::mount::unmount(&point, rustix::mount::UnmountFlags::empty()).unwrap();
-    assert!(child.0.wait().unwrap().success(), "it ends when it is unmounted");
+    assert!(child.0.wait().unwrap().success(), "the process exits successfully when it is unmounted");
     fs::remove_dir_all(source).unwrap();
     fs::remove_dir(point).unwrap();
 }
@@ -51,7 +51,7 @@ fn work(source: &Path, point: &Path) {
     f.sync_all().unwrap();
     assert_eq!(fs::metadata(source.join("big")).unwrap().len(), 3_000_003);
     let direct = rustix::fs::OFlags::DIRECT.bits() as i32;
-    // Not every file system below takes it.
+    // Not every underlying file system supports O_DIRECT.
     if let Ok(f) = fs::File::options().read(true).custom_flags(direct).open(point.join("big")) {
         let mut buf = host::buffer::AlignedBuf::zeroed(8192);
         f.read_exact_at(&mut buf, 4096).unwrap();

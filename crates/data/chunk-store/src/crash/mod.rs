@@ -1,9 +1,11 @@
-//! Crash images: random workloads on a disk that forgets, stopped at many points, opened again and compared with a model.
+//! Crash-consistency testing: random workloads run on a simulated disk, which is crashed at many points, reopened and
+//! compared with a model.
 //!
-//! [`explore`] runs all [`workloads`]; after each step it may take an image: the process is killed (memory and ring stay,
-//! writes under way stand in part) or the power goes (unflushed sectors stay or not). The image is opened, and every chunk
-//! must be exactly one of the versions it went through, not older than what was promised. Some images are killed again
-//! while they recover, some are opened twice, and some become the store on which the workload goes on.
+//! [`explore`] runs all [`workloads`] and may take a crash image after any step. An image simulates either a process
+//! kill (the page cache and shared ring survive, and in-flight writes are partly applied) or a power cut (each
+//! unflushed sector may or may not survive). After the image is opened, every chunk must match exactly one of its past
+//! versions, no older than the acknowledged one. Some images crash again during recovery, some are opened twice, and
+//! some replace the store so that the workload continues on them.
 
 mod model;
 mod sim;
@@ -13,17 +15,17 @@ use crate::rules::StoreRules;
 use host::disk::{DiskError, DiskErrorKind, FileId, Folder};
 use host::memory::MemoryDisk;
 
-/// A small generator of numbers (xorshift); the same seed gives the same run.
+/// A small deterministic random number generator (xorshift).
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 impl Rng {
-    /// From a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Rng {
         let mut r = Rng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ 0x5851_f42d_4c95_7f2d);
         r.next();
         r
     }
-    /// The next number.
+    /// Returns the next random number.
     pub fn next(&mut self) -> u64 {
         self.0 = if self.0 == 0 { 1 } else { self.0 };
         self.0 ^= self.0 << 13;
@@ -31,45 +33,45 @@ impl Rng {
         self.0 ^= self.0 << 17;
         self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 16
     }
-    /// A number below `n`.
+    /// Returns a random number less than `n`.
     pub fn below(&mut self, n: u64) -> u64 {
         self.next() % n.max(1)
     }
-    /// True in `n` of 100 cases.
+    /// Returns true with a probability of `n` percent.
     pub fn percent(&mut self, n: u64) -> bool {
         self.below(100) < n
     }
 }
 
-/// What was explored.
+/// Statistics and failures of an exploration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Images opened.
+    /// Crash images opened.
     pub images: u64,
-    /// Of these: process kills, the others are power cuts.
+    /// Images that simulate a process kill. The others simulate a power cut.
     pub kills: u64,
-    /// Images that were stopped again while they recovered.
+    /// Additional crashes injected during recovery.
     pub recovery_crashes: u64,
     /// Requests accepted.
     pub accepted: u64,
-    /// Requests refused for want of space or journal room.
+    /// Requests rejected because the data area or the journal had no space for them.
     pub refused: u64,
-    /// Checkpoints that the runs made, counted by superblock generations.
+    /// Checkpoints committed, counted by superblock generation.
     pub checkpoints: u64,
     /// Records replayed in all images.
     pub replayed: u64,
-    /// Images in which a torn tail cut a chunk.
+    /// Images in which a torn journal tail truncated the records of a chunk.
     pub cuts: u64,
-    /// What went wrong, each with workload and seed; empty = nothing.
+    /// One description per failure, including its workload and seed.
     pub failures: Vec<String>,
 }
 
-/// Explores about `images` images, spread over all workloads. Stops after ten failures.
+/// Explores about `images` crash images, spread over all workloads. Stops after ten failures.
 pub fn explore(seed: u64, images: u64) -> Report {
     explore_with(StoreRules::ALL, 10, seed, images)
 }
 
-/// As [`explore`] with these rules only; stops after `failures`.
+/// Like [`explore`], but enforces only `rules` and stops after `failures` failures.
 pub fn explore_with(rules: StoreRules, failures: usize, seed: u64, images: u64) -> Report {
     let mut report = Report::default();
     let all = workloads::all();
@@ -90,7 +92,7 @@ pub fn explore_with(rules: StoreRules, failures: usize, seed: u64, images: u64) 
     report
 }
 
-/// Runs one workload with the seed that a failure names. Unknown names explore nothing.
+/// Reproduces a failure from its workload name and seed. An unknown name yields an empty report.
 pub fn explore_one(name: &str, seed: u64, images: u64) -> Report {
     let mut report = Report::default();
     for w in workloads::all().iter().filter(|w| w.name == name) {
@@ -101,7 +103,7 @@ pub fn explore_one(name: &str, seed: u64, images: u64) -> Report {
     report
 }
 
-/// A folder whose process dies after some writes and flushes.
+/// A directory that simulates a process crash by failing every modification after the first `left`.
 struct DyingFolder {
     disk: MemoryDisk,
     left: u64,
@@ -109,7 +111,7 @@ struct DyingFolder {
 impl DyingFolder {
     fn step(&mut self) -> Result<(), DiskError> {
         if self.left == 0 {
-            return Err(DiskError { kind: DiskErrorKind::Io, detail: "the process is dead".into() });
+            return Err(DiskError { kind: DiskErrorKind::Io, detail: "simulated process crash".into() });
         }
         self.left -= 1;
         Ok(())

@@ -1,22 +1,22 @@
-//! The model: every version that a chunk went through, and what was promised of it.
+//! The reference model: every version of each chunk, and which versions were acknowledged.
 
 use replica::copy::CopyState;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use types::ChunkId;
 
-/// Blocks of a model chunk: 8 units.
+/// Blocks per chunk in the model (8 units).
 pub(super) const BLOCKS: u32 = 128;
 
-/// What identifies a state; `stable` and `flushed` may lag and are left out.
+/// Identifies a replica state. `stable` and `flushed` are excluded because they may lag.
 pub(super) type StateKey = (u32, u64, u64);
 
 #[derive(Clone, Debug)]
 pub(super) struct Version {
-    /// None = no copy.
+    /// `None` if the replica does not exist.
     pub key: Option<StateKey>,
     pub unclean: bool,
-    /// Stamp of each block; 0 = zeros.
+    /// The stamp from which each block's content is derived; 0 means zeros.
     pub blocks: Rc<Vec<u64>>,
 }
 impl Version {
@@ -27,11 +27,11 @@ impl Version {
 
 #[derive(Clone, Debug)]
 pub(super) struct History {
-    /// Oldest first; number `base` + index.
+    /// All versions, oldest first.
     pub versions: Vec<Version>,
-    /// Index that a kill must not go below.
+    /// Index of the oldest version that may be recovered after a process kill.
     pub answered: usize,
-    /// Index that a loss of power must not go below.
+    /// Index of the oldest version that may be recovered after a power cut.
     pub durable: usize,
 }
 
@@ -48,9 +48,9 @@ impl Model {
         })
     }
     pub fn newest(&mut self, chunk: ChunkId) -> Version {
-        self.history(chunk).versions.last().expect("a history begins with absence").clone()
+        self.history(chunk).versions.last().expect("a history always starts with the absent version").clone()
     }
-    /// Adds a version; returns its index.
+    /// Appends a version and returns its index.
     pub fn push(&mut self, chunk: ChunkId, v: Version) -> usize {
         let h = self.history(chunk);
         h.versions.push(v);
@@ -62,7 +62,7 @@ pub(super) fn key_of(s: &CopyState) -> StateKey {
     (s.copy.0, s.last.0, s.promised.0)
 }
 
-/// The bytes of a block with this stamp.
+/// Fills `out` with the block content for `stamp`.
 pub(super) fn fill(stamp: u64, out: &mut [u8]) {
     for (i, w) in out.chunks_exact_mut(8).enumerate() {
         let v = if stamp == 0 { 0 } else { stamp.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(i as u64) };

@@ -1,4 +1,4 @@
-//! One run: a store, its disk and ring, operations that complete in random order, images.
+//! One simulation run: a store with its disk and shared ring, I/O that completes in random order, and crash images.
 
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
@@ -29,7 +29,7 @@ enum Waiting {
 struct Flight {
     tag: Tag,
     op: DiskOp,
-    /// A flush that took effect when it was submitted.
+    /// The result of a flush that was executed at submission.
     done: Option<DiskDone>,
 }
 
@@ -45,7 +45,7 @@ struct Sim<'a> {
     model: Model,
     waiting: BTreeMap<Ticket, Waiting>,
     next: u64,
-    /// Rises with every patch, so that states differ.
+    /// Incremented by every patch, so that each state is distinct.
     epoch: u64,
 }
 
@@ -66,7 +66,7 @@ fn boxed(r: &Option<MemoryRing>) -> Option<Box<dyn Ring>> {
     r.as_ref().map(|r| Box::new(r.clone()) as Box<dyn Ring>)
 }
 
-/// Runs `w` until `images` images were taken and checked.
+/// Runs workload `w` until `images` crash images have been taken and checked.
 pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, report: &mut Report) -> Res<()> {
     let mut rng = Rng::new(seed);
     let disk = MemoryDisk::new();
@@ -100,7 +100,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
     while left > 0 {
         steps += 1;
         if steps > images * 400 {
-            return Err(format!("only {} of {images} images after {steps} steps", images - left));
+            return Err(format!("took only {} of {images} images in {steps} steps", images - left));
         }
         let mut boundary = false;
         if !s.flight.is_empty() && s.rng.percent(if s.flight.len() > 12 { 90 } else { 50 }) {
@@ -129,7 +129,7 @@ impl Sim<'_> {
             self.flight.push(Flight { tag, op, done });
         }
         for (t, d) in fx.done.drain(..) {
-            let Some(w) = self.waiting.remove(&t) else { return Err(format!("ticket {t:?} answered twice")) };
+            let Some(w) = self.waiting.remove(&t) else { return Err(format!("ticket {t:?} completed twice")) };
             if let Done::Failed(e) = &d {
                 return Err(format!("a request failed: {e}"));
             }
@@ -149,9 +149,10 @@ impl Sim<'_> {
                     }
                 }
                 (Waiting::Read { version, first, count }, Done::Read { data, crcs }) => {
-                    compare(&version, first, count, &data, &crcs).map_err(|e| format!("a read while running: {e}"))?;
+                    compare(&version, first, count, &data, &crcs)
+                        .map_err(|e| format!("read from the running store failed verification: {e}"))?;
                 }
-                (Waiting::Read { .. }, _) => return Err("a read was answered without data".into()),
+                (Waiting::Read { .. }, _) => return Err("a read completed without data".into()),
                 (Waiting::Other, _) => {}
             }
         }
@@ -159,7 +160,7 @@ impl Sim<'_> {
         Ok(())
     }
 
-    /// Completes one operation in flight. True for a flush.
+    /// Completes one random in-flight operation. Returns true if it was a flush.
     fn complete_one(&mut self) -> Res<bool> {
         let i = self.rng.below(self.flight.len() as u64) as usize;
         let f = self.flight.swap_remove(i);
@@ -177,7 +178,7 @@ impl Sim<'_> {
         let mut b = AlignedBuf::zeroed((count * BLOCK) as usize);
         let mut stamps = Vec::new();
         for part in b.chunks_mut(BLOCK as usize) {
-            // Few different stamps in some blocks: equal contents must not deceive recovery.
+            // Some blocks draw from only two stamps, to check that identical contents do not mislead recovery.
             let stamp = if self.rng.percent(10) { 1 + self.rng.below(2) } else { self.rng.next() | 4 };
             fill(stamp, part);
             stamps.push(stamp);
@@ -229,14 +230,14 @@ impl Sim<'_> {
             })
             .unwrap_or(0);
         let chunk = ChunkId(1 + self.rng.below(w.chunks));
-        let there = self.store.copy(chunk).is_some();
+        let exists = self.store.copy(chunk).is_some();
         let t = self.ticket();
         let durable = self.rng.percent(w.durable);
         let r = match what {
-            0..=4 if there => self.write(t, chunk, what as u8, durable),
+            0..=4 if exists => self.write(t, chunk, what as u8, durable),
             0..=5 => self.patch(t, chunk, true, durable),
-            6 if there => self.patch(t, chunk, false, durable),
-            7 if there => {
+            6 if exists => self.patch(t, chunk, false, durable),
+            7 if exists => {
                 let r = self.store.remove(t, chunk, durable, &mut self.fx);
                 self.note(r, t, chunk, Version::absent(), durable)
             }
@@ -259,7 +260,7 @@ impl Sim<'_> {
                 self.waiting.insert(t, Waiting::Flush(all));
                 r
             }
-            10 if there => {
+            10 if exists => {
                 let (first, count) = self.range(2);
                 let verify = self.rng.percent(50);
                 let version = self.model.newest(chunk);
@@ -280,7 +281,7 @@ impl Sim<'_> {
         match r {
             Ok(()) => report.accepted += 1,
             Err(StoreError::NoSpace { .. } | StoreError::Busy | StoreError::TooLarge { .. }) => report.refused += 1,
-            Err(e) => return Err(format!("refused: {e}")),
+            Err(e) => return Err(format!("request rejected: {e}")),
         }
         self.store.idle(&mut self.fx);
         Ok(())
@@ -310,7 +311,7 @@ impl Sim<'_> {
             WriteKind::Data => self.data(count),
             _ => (vec![0; count as usize], Vec::new(), Bytes::new()),
         };
-        let c = self.store.copy(chunk).expect("callers looked").clone();
+        let c = self.store.copy(chunk).expect("the caller checked that the replica exists").clone();
         let h = WriteHeader {
             kind,
             flags: if durable { flags::DURABLE } else { 0 },
@@ -367,7 +368,7 @@ impl Sim<'_> {
         self.note(r, t, chunk, v, durable)
     }
 
-    /// Takes an image, opens it, compares it.
+    /// Takes a crash image, opens it and compares it with the model.
     fn image(&mut self, report: &mut Report) -> Res<()> {
         report.images += 1;
         let kill = self.rng.percent(50);
@@ -399,25 +400,26 @@ impl Sim<'_> {
         }
         let (mut boot, mut ring) = if kill { (self.boot, ring) } else { (self.boot + 1, self.fresh_ring()) };
         let mut lost = !kill;
-        for again in 0..2 {
+        for attempt in 0..2 {
             if self.rng.percent(70) {
                 continue;
             }
             report.recovery_crashes += 1;
             let o = options(boot, &mut self.rng, self.store.options.rules);
-            let mut dying = DyingFolder { disk: disk.clone(), left: self.rng.below(60) };
-            let opened = open(&mut dying, boxed(&ring), o);
-            // It may have got through: that is a kill right after the start.
+            let mut crashing = DyingFolder { disk: disk.clone(), left: self.rng.below(60) };
+            let opened = open(&mut crashing, boxed(&ring), o);
+            // If the open succeeded, dropping the store simulates a kill right after startup.
             drop(opened);
             if self.rng.percent(50) {
                 self.cut_power(&disk);
                 lost = true;
-                boot += 1 + again;
+                boot += 1 + attempt;
                 ring = self.fresh_ring();
             }
         }
         let o = options(boot, &mut self.rng, self.store.options.rules);
-        let (store, found) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: refused: {e}"))?;
+        let (store, found) =
+            open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: failed to open: {e}"))?;
         report.replayed += found.replayed;
         report.cuts += u64::from(!found.cut.is_empty());
         let picked = self
@@ -427,11 +429,11 @@ impl Sim<'_> {
         if self.rng.percent(30) {
             drop(store);
             let o = options(boot, &mut self.rng, self.store.options.rules);
-            let (second, f2) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("second start: {e}"))?;
-            let same = self.check(&second, &disk, &f2, lost).map_err(|e| format!("second start: {e}"))?;
-            let kept = found.events.iter().any(|e| e.contains("stay in the journal"));
-            if f2.memory_lost || (f2.replayed > 0 && !kept) || same != picked {
-                return Err(format!("the second start found something else: {:?}", f2.events));
+            let (second, f2) = open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("second open: {e}"))?;
+            let same = self.check(&second, &disk, &f2, lost).map_err(|e| format!("second open: {e}"))?;
+            let unmerged = found.events.iter().any(|e| e.contains("stay in the journal"));
+            if f2.memory_lost || (f2.replayed > 0 && !unmerged) || same != picked {
+                return Err(format!("the second open recovered a different state: {:?}", f2.events));
             }
             store = second;
         }
@@ -450,7 +452,7 @@ impl Sim<'_> {
         (self.w.ring > 0).then(|| MemoryRing::new(self.w.ring << 10))
     }
 
-    /// The image becomes the store.
+    /// Continues the workload on the recovered image.
     fn go_on(
         &mut self,
         store: ChunkStore,
@@ -471,7 +473,7 @@ impl Sim<'_> {
         }
     }
 
-    /// Compares a store just opened with the model; returns which version each chunk has.
+    /// Compares a freshly opened store with the model. Returns the version at which each chunk was recovered.
     fn check(
         &self,
         store: &ChunkStore,
@@ -480,11 +482,11 @@ impl Sim<'_> {
         lost: bool,
     ) -> Res<Vec<(ChunkId, usize)>> {
         if !found.damaged.is_empty() || found.copies_lost {
-            return Err(format!("damage was reported: {:?}", found.damaged));
+            return Err(format!("recovery reported corruption: {:?}", found.damaged));
         }
         let mut picked = Vec::new();
         for (chunk, h) in &self.model.chunks {
-            let floor = if lost { h.durable } else { h.answered };
+            let oldest = if lost { h.durable } else { h.answered };
             let (key, unclean) = match chunk.is_some() {
                 false => {
                     let s = store.server();
@@ -499,7 +501,7 @@ impl Sim<'_> {
                 _ => None,
             };
             let mut why = String::new();
-            let hit = (floor..h.versions.len()).rev().find(|i| {
+            let hit = (oldest..h.versions.len()).rev().find(|i| {
                 let v = &h.versions[*i];
                 if v.key != key {
                     return false;
@@ -515,20 +517,21 @@ impl Sim<'_> {
             let Some(i) = hit else {
                 let keys: Vec<_> = h.versions.iter().map(|v| v.key).collect();
                 return Err(format!(
-                    "chunk {chunk} is {key:?}, no version from {floor} on fits ({why}); last {:?}",
+                    "chunk {chunk} has state {key:?}, which matches no version from {oldest} on ({why}); \
+                     latest states: {:?}",
                     &keys[keys.len().saturating_sub(6)..]
                 ));
             };
             let want = key.is_some() && chunk.is_some() && (lost || h.versions[i].unclean);
             if unclean != want {
-                return Err(format!("chunk {chunk}: unclean is {unclean}"));
+                return Err(format!("chunk {chunk}: unexpected unclean flag {unclean}"));
             }
             picked.push((*chunk, i));
         }
         Ok(picked)
     }
 
-    /// Everything completes; then an orderly stop, and a start that finds the same.
+    /// Completes all I/O, shuts down cleanly and checks that reopening recovers the same state.
     fn finish(&mut self) -> Res<()> {
         let t = self.ticket();
         self.waiting.insert(t, Waiting::Other);
@@ -539,20 +542,24 @@ impl Sim<'_> {
             self.take_effects()?;
         }
         if !self.waiting.is_empty() {
-            return Err(format!("{} requests were never answered", self.waiting.len()));
+            return Err(format!("{} requests never completed", self.waiting.len()));
         }
         self.disk.power_cut(|| false);
         let before = self.store.usage();
         let o = options(self.boot + 1, &mut self.rng, self.store.options.rules);
-        let (store, found) = open(&mut self.disk.clone(), None, o).map_err(|e| format!("after a stop: {e}"))?;
-        let picked = self.check(&store, &self.disk, &found, false).map_err(|e| format!("after a stop: {e}"))?;
+        let (store, found) =
+            open(&mut self.disk.clone(), None, o).map_err(|e| format!("after a clean shutdown: {e}"))?;
+        let picked =
+            self.check(&store, &self.disk, &found, false).map_err(|e| format!("after a clean shutdown: {e}"))?;
         let newest = picked.iter().all(|(c, i)| self.model.chunks[c].versions.len() == i + 1);
         if found.memory_lost || found.replayed > 0 || !newest {
-            return Err(format!("a stop was not clean (newest: {newest}): {found:?}, {before:?}"));
+            return Err(format!(
+                "shutdown was not clean (all chunks at their newest version: {newest}): {found:?}, {before:?}"
+            ));
         }
         let after = store.usage();
         if (before.allocated_blocks, before.quarantined_blocks) != (after.allocated_blocks, 0) {
-            return Err(format!("space leaked: {before:?}, after the start {after:?}"));
+            return Err(format!("space leaked: usage was {before:?} before reopening and {after:?} after"));
         }
         Ok(())
     }
@@ -560,7 +567,7 @@ impl Sim<'_> {
 
 fn compare(v: &Version, first: u32, count: u32, data: &[u8], crcs: &[u32]) -> Res<()> {
     if data.len() != (count * BLOCK) as usize || crcs.len() != count as usize {
-        return Err(format!("{} bytes and {} checksums for {count} blocks", data.len(), crcs.len()));
+        return Err(format!("read returned {} bytes and {} checksums for {count} blocks", data.len(), crcs.len()));
     }
     let mut want = vec![0; BLOCK as usize];
     for (i, (b, c)) in data.chunks(BLOCK as usize).zip(crcs).enumerate() {

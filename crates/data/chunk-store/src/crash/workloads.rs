@@ -1,17 +1,17 @@
-//! The workloads by name: what is asked for, how often, and on how little space.
+//! Named workloads for crash testing: request mixes and store sizes.
 
-/// Weights of requests and the sizes of the store.
+/// The relative weight of each request type, and the sizes of the store.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
-    /// Its name.
+    /// The name used in failure reports.
     pub name: &'static str,
-    /// Chunks in use.
+    /// Number of chunks in use.
     pub chunks: u64,
     /// Writes of 1 to 4 blocks.
     pub small: u64,
     /// Writes of whole units.
     pub units: u64,
-    /// Writes of any place and length up to 4 units.
+    /// Writes of up to 4 units at any block offset.
     pub mixed: u64,
     /// Zero writes.
     pub zero: u64,
@@ -19,27 +19,27 @@ pub struct Workload {
     pub discard: u64,
     /// Patches with a new state and extents.
     pub patch: u64,
-    /// Patches without a state (copy data of a join).
+    /// Patches without a state, as used to resync a joining replica.
     pub join: u64,
-    /// Removals.
+    /// Replica removals.
     pub remove: u64,
-    /// Changes of the server's state.
+    /// Updates of the server state.
     pub server: u64,
-    /// Flushes.
+    /// Flush requests.
     pub flush: u64,
-    /// Reads.
+    /// Read requests.
     pub read: u64,
-    /// Checkpoints asked for.
+    /// Explicit checkpoint requests.
     pub checkpoint: u64,
-    /// Percent of requests that must be durable.
+    /// Percentage of requests that must be durable.
     pub durable: u64,
-    /// Blocks that small writes stay within; 0 = the whole chunk.
+    /// Small writes start within this many leading blocks; 0 means the whole chunk.
     pub hot: u64,
-    /// KiB of the shared ring; 0 = none.
+    /// Size of the shared ring in KiB; 0 means no ring.
     pub ring: usize,
-    /// KiB of the journal.
+    /// Size of the journal in KiB.
     pub journal: u64,
-    /// Segments of 1 MiB.
+    /// Maximum number of 1 MiB segments.
     pub segments: u32,
 }
 
@@ -65,7 +65,7 @@ const BASE: Workload = Workload {
     segments: 6,
 };
 
-/// All twenty.
+/// Returns all workloads.
 pub fn all() -> Vec<Workload> {
     vec![
         Workload { name: "small", small: 60, ..BASE },

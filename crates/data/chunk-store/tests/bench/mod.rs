@@ -1,4 +1,4 @@
-//! A store on a disk in memory with one copy, and what tests do with it.
+//! Test fixture: a store with one replica on an in-memory disk.
 
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::memory::MemoryDisk;

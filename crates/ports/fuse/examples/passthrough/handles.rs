@@ -1,4 +1,4 @@
-//! Open files and directories of the tree.
+//! Open file and directory handles of the passthrough file system.
 
 use fuse::Errno;
 use fuse::reply::Reply;
@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 
 pub type Answer<'a> = Result<Reply<'a>, Errno>;
 
-/// A name as a directory listed it.
+/// An entry of a directory listing.
 pub struct Listed {
     pub name: Vec<u8>,
     pub ino: u64,
@@ -21,7 +21,7 @@ pub struct Handles {
     files: BTreeMap<u64, OwnedFd>,
     folders: BTreeMap<u64, Vec<Listed>>,
     last: u64,
-    /// On a page, for files that were opened with O_DIRECT. (Payloads of writes lie on one anyway.)
+    /// A page-aligned read buffer, as files opened with O_DIRECT require. Write payloads are already page-aligned.
     buf: AlignedBuf,
 }
 
@@ -34,7 +34,7 @@ impl Handles {
         self.files.insert(self.last, fd);
         self.last
     }
-    /// The names are read now, so a listing that takes several requests is of one moment.
+    /// Reads all entries at open, so that a listing that spans several requests is consistent.
     pub fn open_folder(&mut self, fd: OwnedFd) -> Result<u64, Errno> {
         let mut names = Vec::new();
         for entry in fs::Dir::new(fd)? {
@@ -62,8 +62,8 @@ impl Handles {
         if self.buf.len() < r.size as usize {
             self.buf = AlignedBuf::zeroed(r.size as usize);
         }
-        let room = &mut self.buf[..r.size as usize];
-        let n = rustix::io::pread(file, room, r.offset)?;
+        let target = &mut self.buf[..r.size as usize];
+        let n = rustix::io::pread(file, target, r.offset)?;
         Ok(Reply::data(&self.buf[..n]))
     }
     pub fn write(&mut self, w: &Write, data: &[u8]) -> Result<u32, Errno> {

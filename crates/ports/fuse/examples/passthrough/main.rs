@@ -1,6 +1,7 @@
-//! Serves a directory tree one to one: a yardstick for what the kernel's protocol and this queue cost by themselves.
+//! A passthrough file system, as a baseline for the cost of the FUSE protocol and of this crate's queue alone.
 //!
-//! `passthrough SOURCE MOUNTPOINT [-o OPTIONS]`; one thread, helpers by load; ends when it is unmounted.
+//! Usage: `passthrough SOURCE MOUNTPOINT [-o OPTIONS]`. It serves from one thread, wakes reader threads under load, and
+//! exits when it is unmounted.
 
 mod handles;
 mod tree;
@@ -30,7 +31,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     options.parse(text)?;
     raise_open_files();
     let mut tree = Tree::new(Path::new(source))?;
-    // Modes are passed as asked for; the kernel has applied the umask already.
+    // Use modes exactly as requested, because the kernel has already applied the umask.
     rustix::process::umask(rustix::fs::Mode::empty());
     let (_mount, device) = mount(Path::new(point), &options, &mut |line| eprintln!("{line}"))?;
     let mut queue = DeviceQueue::new(device, &QueueConfig::default())?;
@@ -46,10 +47,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-/// Every node that the kernel knows of is an open file here; a wide folder has more than a process usually may.
+/// Raises the open-files limit. Every node that the kernel has looked up holds a descriptor, so a large directory
+/// exceeds the usual limit.
 fn raise_open_files() {
-    let most = Rlimit { current: Some(1 << 20), maximum: Some(1 << 20) };
-    if setrlimit(Resource::Nofile, most).is_err() {
+    let limit = Rlimit { current: Some(1 << 20), maximum: Some(1 << 20) };
+    if setrlimit(Resource::Nofile, limit).is_err() {
         let maximum = getrlimit(Resource::Nofile).maximum;
         let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     }
@@ -71,7 +73,7 @@ fn serve(tree: &mut Tree, queue: &mut DeviceQueue, incoming: Incoming) -> Result
             return queue.reply(ticket, &Reply::error(e.errno())).map(|_| ());
         }
     };
-    let answered = request.op.is_answered();
+    let needs_reply = request.op.is_answered();
     let node = request.nodeid;
     if let Op::Write(w, data) = request.op {
         let reply = tree.handles.write(&w, data).map_or_else(Reply::error, Reply::written);
@@ -88,7 +90,7 @@ fn serve(tree: &mut Tree, queue: &mut DeviceQueue, incoming: Incoming) -> Result
         _ => tree.answer(&request),
     };
     let (ticket, _) = incoming.split();
-    if answered {
+    if needs_reply {
         queue.reply(ticket, &result.unwrap_or_else(Reply::error))?;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Nodes of the tree, each held by a descriptor that stands for a path.
+//! The nodes of the passthrough file system, each backed by an `O_PATH` descriptor.
 
 use crate::handles::{Answer, Handles};
 use fuse::Errno;
@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 const VALID: Duration = Duration::from_secs(1);
-/// Longest value or list of attributes that the kernel takes.
+/// The kernel's size limit for an extended attribute value or list.
 const XATTR_MAX: usize = 64 << 10;
 
 struct Node {
@@ -76,7 +76,7 @@ impl Tree {
     fn fd(&self, node: u64) -> Result<&OwnedFd, Errno> {
         self.nodes.get(&node).map(|n| &n.fd).ok_or(Errno::STALE)
     }
-    /// A path that leads to the node itself, for calls that take no such descriptor.
+    /// Returns a path to the node, for system calls that do not accept an `O_PATH` descriptor.
     fn path(&self, node: u64) -> Result<String, Errno> {
         Ok(format!("/proc/self/fd/{}", self.fd(node)?.as_raw_fd()))
     }
@@ -107,7 +107,7 @@ impl Tree {
             self.nodes.remove(&id);
         }
     }
-    /// What was made belongs to whoever asked.
+    /// Makes the requesting user the owner of a newly created entry, and looks it up.
     fn made(&mut self, r: &Request<'_>, child: &[u8]) -> Result<Entry, Errno> {
         let owner = (Some(Uid::from_raw(r.uid)), Some(Gid::from_raw(r.gid)));
         fs::chownat(self.fd(r.nodeid)?, name(child), owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -156,7 +156,8 @@ impl Tree {
                         }
                         pushed
                     }
-                    // It was removed meanwhile; anything else would leave out what is there.
+                    // Skip an entry that has since been removed. Skipping on any other error would hide an existing
+                    // entry.
                     Err(Errno::NOENT) => true,
                     Err(e) => {
                         *self.handles.folder(r.fh)? = listed;
@@ -172,8 +173,8 @@ impl Tree {
         Ok(self.names.reply())
     }
     pub fn read_link(&mut self, node: u64) -> Answer<'_> {
-        let room = std::mem::take(&mut self.xattr);
-        let target = fs::readlinkat(self.fd(node)?, "", room)?;
+        let buffer = std::mem::take(&mut self.xattr);
+        let target = fs::readlinkat(self.fd(node)?, "", buffer)?;
         self.xattr = target.into_bytes();
         Ok(Reply::data(&self.xattr))
     }
@@ -202,7 +203,7 @@ impl Tree {
         }))
     }
     fn open(&mut self, node: u64, flags: u32) -> Answer<'static> {
-        // The kernel has placed what is appended, and has followed links.
+        // The kernel has already resolved append offsets and symbolic links.
         let flags = OFlags::from_bits_retain(flags) - OFlags::APPEND - OFlags::NOFOLLOW - OFlags::CREATE;
         let fd = fs::open(self.path(node)?, flags | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Reply::opened(Opened { fh: self.handles.open(fd), flags: open::KEEP_CACHE }))
@@ -240,7 +241,7 @@ impl Tree {
         }
         Ok(Reply::empty())
     }
-    /// Operations on names.
+    /// Handles operations that modify the namespace.
     fn change(&mut self, r: &Request<'_>) -> Answer<'static> {
         let dir = self.fd(r.nodeid)?;
         let mode = |m: u32| Mode::from_raw_mode(m);

@@ -1,4 +1,4 @@
-//! A file system in memory that answers every kind of request, for tests and for measuring the queue.
+//! An in-memory file system that handles every kind of request, for tests and for benchmarking the queue.
 #![allow(dead_code)]
 
 pub mod server;
@@ -16,7 +16,7 @@ pub const DIR: u32 = 0o040000;
 pub const FILE: u32 = 0o100000;
 pub const LINK: u32 = 0o120000;
 const TYPE: u32 = 0o170000;
-/// Reads of a file of this name, and the creation of such a folder, are answered only when they are interrupted.
+/// Reading a file or creating a directory with this name blocks until the request is interrupted.
 pub const HANG: &[u8] = b"hang";
 
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl MemFs {
         fs.make(0, b"", DIR | 0o755, uid, 0);
         fs
     }
-    /// Puts a file into the root.
+    /// Creates a file in the root directory.
     pub fn put(&mut self, name: &[u8], data: Vec<u8>) -> u64 {
         let id = self.make(1, name, FILE | 0o644, 0, 0);
         let node = self.nodes.get_mut(&id).unwrap();
@@ -124,7 +124,7 @@ impl MemFs {
         if self.child(r.nodeid, name).is_ok() {
             return Err(Errno::EXIST);
         }
-        let _ = umask; // the kernel has applied it
+        let _ = umask; // The kernel has already applied it.
         let id = self.make(r.nodeid, name, mode, r.uid, r.gid);
         self.entry(id)
     }
@@ -230,7 +230,7 @@ impl MemFs {
         let len = self.node(id)?.data.len() as u64;
         match whence {
             _ if offset >= len => Err(Errno::NXIO),
-            // The first 4096 bytes of a file are its hole, for the test's sake.
+            // For testing, the first 4096 bytes of every file are reported as a hole.
             3 => Ok(Reply::position(offset.max(4096.min(len)))),
             _ => Ok(Reply::position(if offset < 4096 { offset } else { len })),
         }
@@ -250,7 +250,7 @@ impl MemFs {
         Ok(Reply::empty())
     }
 
-    /// Carries one request out and answers it.
+    /// Executes one request and replies to it.
     pub fn serve<Q: Queue + ?Sized>(&mut self, incoming: Incoming, queue: &mut Q) -> Result<(), QueueError> {
         self.counts.requests += 1;
         let request = match incoming.request() {
@@ -304,7 +304,7 @@ impl MemFs {
         if let Some(sums) = &payload.sums {
             self.counts.with_sums += 1;
             let right: Vec<u32> = payload.data.chunks(4096).map(checksum::crc32c).collect();
-            assert_eq!(*sums, right, "checksums made by a helper");
+            assert_eq!(*sums, right, "checksums computed by a reader thread");
         }
     }
     fn serve_read<Q: Queue + ?Sized>(
@@ -343,22 +343,23 @@ impl MemFs {
         .map(|_| ())
     }
     fn serve_other<Q: Queue + ?Sized>(&mut self, incoming: Incoming, queue: &mut Q) -> Result<(), QueueError> {
-        let request = incoming.request().expect("was read before");
-        let answered = request.op.is_answered();
-        let mut kept = Vec::new();
-        let reply = match self.data(&request, &mut kept) {
+        let request = incoming.request().expect("the request was parsed before");
+        let needs_reply = request.op.is_answered();
+        let mut data = Vec::new();
+        let reply = match self.data(&request, &mut data) {
             None => self.small(&request).unwrap_or_else(Reply::error),
-            Some(Ok(Some(size))) => Reply::xattr(&kept, size),
-            Some(Ok(None)) => Reply::data(&kept),
+            Some(Ok(Some(size))) => Reply::xattr(&data, size),
+            Some(Ok(None)) => Reply::data(&data),
             Some(Err(e)) => Reply::error(e),
         };
         let (ticket, _) = incoming.split();
-        if answered {
+        if needs_reply {
             queue.reply(ticket, &reply)?;
         }
         Ok(())
     }
-    /// Answers that are data go to `data`, with the size that was asked for if there was one; None: it is another kind.
+    /// Handles requests whose reply is data, which is written to `data`. Returns the requested size, if the request has
+    /// one, or `None` for any other kind of request.
     fn data(&mut self, r: &Request<'_>, data: &mut Vec<u8>) -> Option<Result<Option<u32>, Errno>> {
         let node = match (r.op, self.node(r.nodeid)) {
             (Op::ReadLink | Op::GetXattr { .. } | Op::ListXattr { .. }, Ok(node)) => node,
@@ -436,7 +437,7 @@ impl MemFs {
                 Ok(Reply::entry(&self.entry(node)?))
             }
             Op::Open { flags, .. } => {
-                // O_TRUNC comes with the open.
+                // The open request carries O_TRUNC.
                 if flags & 0o1000 != 0 {
                     self.set_attr(r.nodeid, &SetAttr { size: Some(0), ..SetAttr::default() })?;
                 }

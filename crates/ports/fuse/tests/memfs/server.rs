@@ -1,4 +1,4 @@
-//! A thread that serves a [`MemFs`] on a mount point of its own.
+//! A thread that serves a [`MemFs`] on its own mount point.
 
 use super::MemFs;
 use fuse::device::{Device, DeviceQueue, QueueConfig};
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 static SERIAL: AtomicU64 = AtomicU64::new(0);
 
-/// Can anything be mounted here? Says why not.
+/// Returns true if this host supports FUSE, and otherwise prints why the test is skipped.
 pub fn possible() -> bool {
     let there = Path::new("/dev/fuse").exists();
     if !there {
@@ -27,17 +27,17 @@ pub fn possible() -> bool {
     there
 }
 
-/// The classic device, and io_uring where the kernel offers it.
+/// Returns the options for each available transport: the classic device, and io_uring if the kernel offers it.
 pub fn carriers() -> Vec<Wishes> {
     let offered = std::fs::read_to_string("/sys/module/fuse/parameters/enable_uring").is_ok_and(|s| s.trim() == "Y");
     if !offered {
-        eprintln!("without io_uring: /sys/module/fuse/parameters/enable_uring is not there, or not Y");
+        eprintln!("skipping io_uring: /sys/module/fuse/parameters/enable_uring is missing or not Y");
     }
     let ways = if offered { vec![false, true] } else { vec![false] };
     ways.into_iter().map(|over_io_uring| Wishes { over_io_uring, ..Wishes::default() }).collect()
 }
 
-/// An empty directory.
+/// Creates an empty temporary directory.
 pub fn folder() -> PathBuf {
     let n = SERIAL.fetch_add(1, Ordering::Relaxed);
     let path = std::env::temp_dir().join(format!("fuse-test-{}-{n}", std::process::id()));
@@ -63,50 +63,50 @@ impl Server {
     pub fn start(fs: MemFs) -> Server {
         Server::with(fs, &Options::default(), &config(), &Wishes::default())
     }
-    /// Over one of [`carriers`].
-    pub fn over(fs: MemFs, wishes: &Wishes) -> Server {
-        let s = Server::with(fs, &Options::default(), &config(), wishes);
-        assert_eq!(s.features.has(OVER_IO_URING), wishes.over_io_uring);
+    /// Starts a server on one of the [`transports`].
+    pub fn over(fs: MemFs, init_options: &Wishes) -> Server {
+        let s = Server::with(fs, &Options::default(), &config(), init_options);
+        assert_eq!(s.features.has(OVER_IO_URING), init_options.over_io_uring);
         s
     }
-    pub fn with(fs: MemFs, options: &Options, config: &QueueConfig, wishes: &Wishes) -> Server {
-        Server::on(folder(), fs, options, config, wishes)
+    pub fn with(fs: MemFs, options: &Options, config: &QueueConfig, init_options: &Wishes) -> Server {
+        Server::on(folder(), fs, options, config, init_options)
     }
-    pub fn on(point: PathBuf, fs: MemFs, options: &Options, config: &QueueConfig, wishes: &Wishes) -> Server {
+    pub fn on(point: PathBuf, fs: MemFs, options: &Options, config: &QueueConfig, init_options: &Wishes) -> Server {
         let (mount, device) = mount::mount(&point, options, &mut |line| eprintln!("{line}")).unwrap();
-        Server::mounted(mount, device, fs, config, wishes)
+        Server::mounted(mount, device, fs, config, init_options)
     }
-    /// Serves what was mounted elsewhere.
-    pub fn mounted(mount: Mount, device: Device, fs: MemFs, config: &QueueConfig, wishes: &Wishes) -> Server {
+    /// Serves a mount that the caller has already created.
+    pub fn mounted(mount: Mount, device: Device, fs: MemFs, config: &QueueConfig, init_options: &Wishes) -> Server {
         let point = mount.point().to_path_buf();
         let mut queue = DeviceQueue::new(device.clone(), config).unwrap();
-        let features = init::handshake(&mut queue, wishes, Duration::from_secs(10)).unwrap();
+        let features = init::handshake(&mut queue, init_options, Duration::from_secs(10)).unwrap();
         let fs = Arc::new(Mutex::new(fs));
         let stop = Waker::new().unwrap();
-        let (shared, bell) = (fs.clone(), stop.clone());
+        let (shared, waker) = (fs.clone(), stop.clone());
         let thread = std::thread::spawn(move || {
             if !features.has(OVER_IO_URING) {
-                let end = serve(&shared, &mut queue, &bell);
+                let end = serve(&shared, &mut queue, &waker);
                 return (end, queue.helped());
             }
             let mut queue = RingQueue::over(queue, Ring::new(), &features).unwrap();
-            (serve(&shared, &mut *queue, &bell), (0, 0))
+            (serve(&shared, &mut *queue, &waker), (0, 0))
         });
         Server { fs, mount, device, features, point, stop, thread: Some(thread) }
     }
-    /// Unmounts; returns how, and what helpers did.
+    /// Unmounts, and returns the result along with the reader thread statistics.
     pub fn end(mut self) -> (mount::Unmounted, (u64, u64)) {
         let how = self.mount.unmount().unwrap();
-        let (end, helped) = self.thread.take().unwrap().join().unwrap();
+        let (end, reader_stats) = self.thread.take().unwrap().join().unwrap();
         assert_eq!(end, QueueError::Unmounted);
         let _ = std::fs::remove_dir(&self.point);
-        (how, helped)
+        (how, reader_stats)
     }
-    /// Waits until the queue ends by itself.
+    /// Waits until the queue ends on its own.
     pub fn join(&mut self) -> QueueError {
         self.thread.take().unwrap().join().unwrap().0
     }
-    /// The server goes away without unmounting or answering.
+    /// Stops the server without unmounting or replying to pending requests.
     pub fn desert(&mut self) {
         self.stop.wake();
         self.thread.take().unwrap().join().unwrap();
