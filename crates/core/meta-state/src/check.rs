@@ -1,4 +1,4 @@
-//! Invariants of the whole state; for tests, the simulator and tools, as it walks everything.
+//! Invariant checks for the whole state. They scan every row, so only tests, the simulator and tools run them.
 
 use crate::chunks::Chunks;
 use crate::events;
@@ -13,12 +13,12 @@ use types::{InodeId, SessionId};
 use wire::names::FileKind;
 
 impl<K: Kv> State<K> {
-    /// Verifies every module and what holds between them. Err says what is wrong with which object.
+    /// Checks the invariants of each module and those that span modules. The error names the object and the violation.
     pub fn check(&self) -> Result<(), String> {
         if self.cluster().is_none() {
-            // The position and what an operator skipped may stand before the cluster is founded.
+            // Only the applied position and events about skipped commands may exist before the cluster is initialized.
             if let Some((k, _)) = self.kv.range(&[], None).find(|(k, _)| !matches!(k.first(), Some(0 | 12))) {
-                return Err(format!("row {k:02x?} before the cluster was founded"));
+                return Err(format!("row {k:02x?} exists before the cluster is initialized"));
             }
             return events::check(&self.kv);
         }
@@ -31,31 +31,31 @@ impl<K: Kv> State<K> {
         let owners = self.locks().held().map(|(i, _, h)| (i, h.owner));
         for (ino, owner) in owners.chain(self.locks().waits().map(|(i, _, w)| (i, w.lock.owner))) {
             if sessions::get(&self.kv, owner.session).is_none_or(|s| s.block.is_some()) {
-                return Err(format!("a lock on inode {ino} of {owner:?}, whose session is over"));
+                return Err(format!("lock on inode {ino} belongs to {owner:?}, whose session has ended"));
             }
             if namespace::get(&self.kv, ino).is_none() {
-                return Err(format!("a lock on inode {ino}, which is gone"));
+                return Err(format!("lock on inode {ino}, which does not exist"));
             }
         }
         events::check(&self.kv)?;
         for ino in Chunks::files(&self.kv) {
-            // Also of one that is being removed.
+            // This includes inodes that are being removed.
             let Some(inode) = namespace::get(&self.kv, ino).filter(|i| i.kind == FileKind::File) else {
-                return Err(format!("chunks of inode {ino}, which is no regular file"));
+                return Err(format!("inode {ino} has chunks but is not a regular file"));
             };
             if inode.zero.is_some_and(|(at, _)| !self.is_mapped(ino, at >> inode.layout.chunk_log2)) {
-                return Err(format!("inode {ino}: the range {:?} to be zeroed lies in no chunk", inode.zero));
+                return Err(format!("inode {ino}: pending zero range {:?} is not in any chunk", inode.zero));
             }
             for (index, chunk, c) in self.all_chunks(ino) {
                 if (c.norm, c.min) != (inode.layout.norm, c.reachable(inode.layout.min)) {
-                    return Err(format!("chunk {chunk} at {ino}:{index} wants other copies than its file"));
+                    return Err(format!("chunk {chunk} at {ino}:{index} has different replica counts than its file"));
                 }
             }
         }
         for (k, _) in self.kv.range(&[ORPHAN], prefix_end(&[ORPHAN]).as_deref()) {
             let session = SessionId(KeyReader::new(&k).u64().unwrap_or_default());
             if session.0 >= table::counter(&self.kv, system::NEXT_SESSION, 1) {
-                return Err(format!("an orphan of session {session}, which was never opened"));
+                return Err(format!("orphan belongs to session {session}, which was never opened"));
             }
         }
         Ok(())

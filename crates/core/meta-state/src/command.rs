@@ -1,9 +1,8 @@
-//! What the group orders: the commands, and their bytes in the log.
+//! The commands of the Raft log and their encoding.
 
 use serde::de::Error as _;
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::fmt;
 use types::{
     BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Member, OpId, Seq,
     SessionId, ViewVer,
@@ -15,270 +14,275 @@ use wire::trust::Secret;
 /// First byte of an encoded command.
 pub const COMMAND_VERSION: u8 = 1;
 
-/// A change of a chunk's view. Every one raises the version by one; none leaves fewer than `min` members.
+/// A change to a chunk's view. Each one increments the version and leaves at least `min` members.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ViewChange {
-    /// Take this member out.
+    /// Removes this member.
     Drop(Member),
-    /// Begin a join on this server, under a fresh copy id that the outcome names.
+    /// Starts a join on this server. The outcome contains the new replica id.
     JoinBegin(CsId),
-    /// The joiner has become a member.
+    /// Promotes the joining replica to a member.
     JoinCommit(Member),
-    /// The joiner is given up.
+    /// Abandons the joining replica.
     JoinCancel(Member),
-    /// Swap members for copies minted by [`Command::MintCopies`], which are there and flushed. A new copy may stand on the
-    /// server of a dropped one, which it supersedes.
+    /// Replaces members with replicas whose ids come from [`Command::MintReplicaIds`] and whose data is already
+    /// flushed. A new replica may be on the same server as a dropped one, which it then supersedes.
     Replace {
-        /// Members that leave.
+        /// Members to remove.
         drop: Vec<Member>,
-        /// Members that come.
+        /// Members to add.
         add: Vec<Member>,
     },
-    /// Every member lost its memory: the whole view, joiner included, gives way to these minted copies, at least one of
-    /// them on a server of the old view.
+    /// Replaces the whole view, including the joining replica, after every member's host lost its memory. The new
+    /// replicas have minted ids, and at least one must be on a server of the old view.
     Crown {
         /// The new members.
         survivors: Vec<Member>,
     },
 }
 
-/// Who says where a file ends.
+/// The origin of a report about a file's size.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum EndSource {
-    /// The holder of its W lease.
+    /// The holder of the file's W lease.
     Holder,
-    /// One whose lease was taken away before it had told; others may have written since.
+    /// A former lease holder whose lease was revoked before it reported. Other clients may have written since.
     Former,
-    /// Copies, when they were fenced.
+    /// The replicas, when they were fenced.
     Fence,
 }
 
-/// A command of the log. Only ever appended to: the order of the variants is the format. Times are nanoseconds since 1970,
-/// stamped by the leader.
+/// A command in the Raft log. The order of the variants defines the encoding, so new variants must be appended. Times
+/// are nanoseconds since 1970 and are set by the leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Command {
-    /// Found the cluster. The first one counts. Outcome: Done.
+    /// Initializes the cluster. Only the first `Init` has an effect. Outcome: `Done`.
     Init {
-        /// Hidden id.
+        /// Internal cluster id.
         cluster: ClusterId,
-        /// Name, 1 to 255 bytes.
+        /// Cluster name, 1 to 255 bytes.
         name: String,
-        /// Layout of the root directory, inherited by everything.
+        /// Layout of the root directory, which new inodes inherit.
         layout: Layout,
-        /// The first metadata servers and where their peers find them.
+        /// The initial metadata servers and their peer addresses.
         mds: Vec<(MdsId, String)>,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// A namespace operation of a client, exactly once per `id`. Outcome: Op or Stale.
+    /// Applies a client's namespace operation exactly once per `id`. Outcome: `Op` or `Stale`.
     Op {
-        /// Who asks, and its number.
+        /// Session, slot and sequence number of the operation.
         id: OpId,
-        /// When.
+        /// Time of the command.
         time: i64,
-        /// What.
+        /// The operation.
         op: MetaOp,
-        /// Servers for chunk 0 of a file that the operation creates without a body; a wish, ignored when it does not fit.
+        /// Servers for chunk 0, if the operation creates a file without inline data. Ignored if the placement is
+        /// invalid.
         place: Option<Vec<CsId>>,
-        /// Who else may have the inode open that the operation takes a name from: without any name it is kept for them.
+        /// Other sessions that may have open an inode that the operation unlinks. If the inode loses its last link, it
+        /// remains as an orphan for them.
         keepers: Vec<(InodeId, SessionId)>,
     },
-    /// Open a session; the same life gets the same session while it lives. Outcome: Session.
+    /// Opens a session. An incarnation that already has a live session gets that one. Outcome: `Session`.
     OpenSession {
-        /// Life of the client.
+        /// Incarnation of the client.
         incarnation: Incarnation,
-        /// Its kernel may keep pages.
+        /// True if the client's kernel may cache pages.
         may_cache: bool,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// Go on with a session. Outcome: Session.
+    /// Resumes a session. Outcome: `Session`.
     ResumeSession {
-        /// Which.
+        /// The session to resume.
         session: SessionId,
-        /// Life of the client.
+        /// Incarnation of the client.
         incarnation: Incarnation,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// Refuse a session for ever. What was kept for it goes by [`Command::Reap`]. Outcome: Done or Refused.
+    /// Blocks a session permanently. [`Command::Reap`] removes its orphans. Outcome: `Done` or `Refused`.
     BlockSession {
-        /// Which.
+        /// The session to block.
         session: SessionId,
         /// Epoch of the fence.
         epoch: LeaseEpoch,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// The takeovers of a blocked session are done. Outcome: Done.
+    /// Records that all takeovers for a blocked session have finished. Outcome: `Done`.
     SettleSession {
-        /// Which.
+        /// The blocked session.
         session: SessionId,
     },
-    /// A session ends in order. What was kept for it goes by [`Command::Reap`]. Outcome: Done or Refused.
+    /// Closes a session cleanly. [`Command::Reap`] removes its orphans. Outcome: `Done` or `Refused`.
     CloseSession {
-        /// Which.
+        /// The session to close.
         session: SessionId,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// A life of a chunk server begins. Outcome: Registered.
+    /// Registers an incarnation of a chunk server. Outcome: `Registered`.
     RegisterCs {
-        /// Who.
+        /// The server that registers.
         cs: CsId,
-        /// This life.
+        /// Its current incarnation.
         incarnation: Incarnation,
-        /// This memory.
+        /// Boot verifier of its host.
         boot: BootVerifier,
-        /// Memory was lost without a clean stop.
+        /// True if the host lost its memory without a clean stop.
         lost_memory: bool,
-        /// Where it listens, at most 255 bytes.
+        /// Listen address, at most 255 bytes.
         addr: String,
-        /// Host it stands on, at most 255 bytes.
+        /// Host name, at most 255 bytes.
         host: String,
-        /// Bytes that data may take.
+        /// Capacity for data, in bytes.
         capacity: u64,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// Chunks of a file, made where they do not exist. All or nothing. Outcome: Chunks.
+    /// Returns chunks of a file, atomically creating those that do not exist. Outcome: `Chunks`.
     AllocChunks {
-        /// Which file.
+        /// The file.
         ino: InodeId,
-        /// (index, servers for a new one).
+        /// Chunk indexes, each with the servers to use if the chunk is new.
         chunks: Vec<(u32, Vec<CsId>)>,
     },
-    /// Change a view. Outcome: View.
+    /// Changes a chunk's view. Outcome: `View`.
     ChangeView {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// The version this is about.
+        /// The expected current version of the view.
         ver: ViewVer,
-        /// What.
+        /// The change to apply.
         change: ViewChange,
     },
-    /// Fresh copy ids, before any message names them. Outcome: Copies.
+    /// Allocates replica ids, which must be committed before any message uses them. Outcome: `ReplicaIds`.
     MintCopies {
-        /// Which chunk.
+        /// The chunk.
         chunk: ChunkId,
-        /// How many, at most [`crate::MINT_MAX`].
+        /// Number of ids, at most [`crate::MINT_MAX`].
         count: u32,
     },
-    /// Where files end. Outcome: Ends.
+    /// Updates file sizes and modification times. Outcome: `Ends`.
     SetEnds {
-        /// What they say.
+        /// The reported file ends.
         ends: Vec<FileEnd>,
-        /// Who says it.
+        /// The origin of the reports.
         source: EndSource,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// Go on removing: inodes without a name that were kept only for sessions that are over, and chunks of those that
-    /// nobody can reach any more. Outcome: Ended.
+    /// Continues background removal of orphans whose sessions have ended, and of the chunks of unreachable inodes.
+    /// Outcome: `Ended`.
     Reap {
-        /// Most rows and chunks to remove.
+        /// Maximum number of rows and chunks to remove.
         steps: u32,
     },
-    /// After every member lost its memory, this is where a chunk goes on. Outcome: Done or Refused.
+    /// Records the point from which a chunk resumes after every member's host lost its memory. Outcome: `Done` or
+    /// `Refused`.
     Loss {
-        /// Which chunk.
+        /// The affected chunk.
         chunk: ChunkId,
-        /// Epoch of the takeover that found it.
+        /// Epoch of the takeover that detected the loss.
         epoch: LeaseEpoch,
-        /// Epoch of the newest record left.
+        /// Epoch of the newest surviving record.
         written: LeaseEpoch,
-        /// The newest record left.
+        /// Sequence number of the newest surviving record.
         last: Seq,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// A copy is gone from its server: forget its tombstone. Outcome: Done.
+    /// Removes the tombstone of a replica that its server has deleted. Outcome: `Done`.
     Deleted {
-        /// Which server.
+        /// The server that deleted the replica.
         cs: CsId,
-        /// Which chunk.
+        /// The replica's chunk.
         chunk: ChunkId,
-        /// Which copy.
+        /// The replica id.
         copy: CopyId,
     },
-    /// Something an operator should know; cut at [`crate::EVENT_TEXT_MAX`] bytes. Outcome: Done.
+    /// Appends to the event log. The text is truncated to [`crate::EVENT_TEXT_MAX`] bytes. Outcome: `Done`.
     Event {
-        /// When.
+        /// Time of the event.
         time: i64,
-        /// What.
+        /// Text of the event.
         text: String,
     },
-    /// Set a setting; an empty value removes it. Outcome: Done or Refused.
+    /// Sets a setting, or removes it if the value is empty. Outcome: `Done` or `Refused`.
     SetSetting {
         /// Key, 1 to 255 bytes.
         key: String,
         /// Value, at most [`crate::SETTING_MAX`] bytes.
         value: String,
     },
-    /// All metadata servers understand this level; it never falls. Outcome: Done.
+    /// Raises the feature level to one that all metadata servers support. The level never decreases. Outcome: `Done`.
     FeatureLevel {
-        /// Level.
+        /// The new level.
         level: u16,
     },
-    /// Forget settled sessions below this id; stops at the first one that lives or is not settled. Outcome: LowWater.
+    /// Raises the low-water mark and removes settled sessions below it. The mark stops at the first session that is
+    /// live or not yet settled. Outcome: `LowWater`.
     LowWater {
-        /// Up to here, exclusively.
+        /// The requested mark (exclusive).
         session: SessionId,
     },
-    /// Several at once, under one index; not nested. Outcome: Batch.
+    /// Applies several commands at one log index. Batches cannot be nested. Outcome: `Batch`.
     #[serde(with = "flat")]
     Batch(Vec<Command>),
-    /// Leases on a file below this epoch are over: one was taken from a holder that does not answer, and may be declared to
-    /// a later leader that knows nothing of it. Outcome: Done.
+    /// Invalidates all leases on a file below `epoch`. This is needed after revoking the lease of an unresponsive
+    /// holder, which could otherwise declare it to a later leader that does not know of the revocation. Outcome:
+    /// `Done`.
     LeaseFloor {
-        /// Which file.
+        /// The file.
         ino: InodeId,
-        /// One more than the lease that was taken.
+        /// The epoch of the revoked lease plus one.
         epoch: LeaseEpoch,
     },
-    /// A metadata server that is to leave is no member of the log's group any more. Outcome: Done.
+    /// Records that a leaving metadata server has been removed from the Raft group. Outcome: `Done`.
     MdsLeft {
-        /// Which.
+        /// The server that left.
         mds: MdsId,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// A chunk server that is being released has no copy any more that counts: it is dropped. Outcome: Done.
+    /// Drops a chunk server that is being released and has no replicas left in any view. Outcome: `Done`.
     DropCs {
-        /// Which.
+        /// The server to drop.
         cs: CsId,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
-    /// The cluster that was founded by the command before lets in only who proves a password. Never a later one: who was let in
-    /// without would stay. Outcome: Done or Refused.
+    /// Enables password authentication for the cluster that the preceding command initialized. It cannot be enabled
+    /// later, because hosts admitted without a password would remain. Outcome: `Done` or `Refused`.
     FoundTrust {
-        /// The authority's key and certificate.
+        /// Key and certificate of the certificate authority.
         authority: Secret,
-        /// What a proof of the password is compared with.
+        /// The verifier against which password proofs are checked.
         password: Secret,
     },
-    /// The change of the password has ended: certificates of the authority before count no more. Outcome: Done.
+    /// Completes a password change, which invalidates certificates from the previous authority. Outcome: `Done`.
     KeysRenewed {
-        /// The number that came with the password.
+        /// The trust version at which the current password was set.
         since: u64,
-        /// When.
+        /// Time of the command.
         time: i64,
     },
 }
 
-/// Number of [`Command::Batch`] in the format.
+/// The encoded tag of [`Command::Batch`].
 const BATCH_TAG: u32 = 19;
 
 impl Command {
-    /// The bytes for the log: version, then postcard.
+    /// Encodes the command for the log: a version byte followed by postcard data.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(128);
         bytes.push(COMMAND_VERSION);
-        postcard::to_extend(self, bytes).expect("commands hold nothing that postcard cannot encode")
+        postcard::to_extend(self, bytes).expect("postcard can encode every command")
     }
 
-    /// Reads a command; total. A batch within a batch is refused.
+    /// Decodes a command without panicking on any input. Nested batches are rejected.
     pub fn decode(bytes: &[u8]) -> Result<Command, CommandError> {
         match bytes.split_first() {
             None => Err(CommandError::Empty),
@@ -291,7 +295,7 @@ impl Command {
         }
     }
 
-    /// The time stamped into it, if it has one.
+    /// Returns the command's timestamp, if it has one.
     pub fn time(&self) -> Option<i64> {
         match self {
             Command::Init { time, .. }
@@ -314,39 +318,26 @@ impl Command {
     }
 }
 
-/// Why bytes are no command. An entry of the log that says so was written by another version or is damaged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// An error from decoding a command. The log entry is corrupt or was written by a different version.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommandError {
-    /// No bytes.
+    /// The input is empty.
+    #[error("metadata command is empty")]
     Empty,
-    /// Of a version this program does not know.
+    /// The command version is not supported.
+    #[error(
+        "unsupported metadata command version {0} (expected {COMMAND_VERSION}); run the pstorage version that wrote it"
+    )]
     Version(u8),
-    /// The fields cannot be read.
+    /// The fields cannot be decoded.
+    #[error("failed to decode metadata command; it is corrupt or was written by a newer pstorage version")]
     Body,
-    /// Bytes behind the last field.
+    /// There are bytes after the last field.
+    #[error("metadata command has trailing bytes; it is corrupt or was written by a newer pstorage version")]
     Rest,
 }
-impl fmt::Display for CommandError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CommandError::Empty => write!(f, "metadata command: no bytes"),
-            CommandError::Version(v) => write!(
-                f,
-                "metadata command of version {v}, this program reads {COMMAND_VERSION}: run the version that wrote it"
-            ),
-            CommandError::Body => {
-                write!(f, "metadata command: fields not readable; it is newer than this program or damaged")
-            }
-            CommandError::Rest => {
-                write!(f, "metadata command: bytes behind the last field; it is newer than this program or damaged")
-            }
-        }
-    }
-}
-impl std::error::Error for CommandError {}
-
-/// Each command of a batch is a byte string of its own, so that its kind is seen before it is read: bytes that nest
-/// batches would otherwise take the decoder as deep as they are long.
+/// Encodes each command of a batch as a separate byte string, so that its tag can be checked before it is decoded.
+/// Otherwise nested batches could make the decoder recurse in proportion to the input length.
 mod flat {
     use super::*;
     use crate::table::Blob;
@@ -366,11 +357,11 @@ mod flat {
         for Blob(bytes) in parts {
             match postcard::take_from_bytes::<u32>(&bytes) {
                 Ok((tag, _)) if tag != BATCH_TAG => {}
-                _ => return Err(D::Error::custom("batch within a batch")),
+                _ => return Err(D::Error::custom("nested batch")),
             }
             match postcard::take_from_bytes(&bytes) {
                 Ok((c, [])) => list.push(c),
-                _ => return Err(D::Error::custom("command of a batch")),
+                _ => return Err(D::Error::custom("invalid command in batch")),
             }
         }
         Ok(list)
@@ -382,19 +373,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_survives_and_a_nested_one_is_refused() {
+    fn batch_round_trips_and_nested_batch_is_rejected() {
         let event = Command::Event { time: 5, text: "x".into() };
         let batch = Command::Batch(vec![event.clone(), Command::LowWater { session: SessionId(3) }]);
         assert_eq!(Command::decode(&batch.encode()), Ok(batch.clone()));
         assert_eq!(batch.time(), Some(5));
-        assert_eq!(batch.encode()[1], BATCH_TAG as u8, "the tag is the variant's place");
+        assert_eq!(batch.encode()[1], BATCH_TAG as u8, "the tag is the variant's index");
         let nested = Command::Batch(vec![batch]);
         assert_eq!(Command::decode(&nested.encode()), Err(CommandError::Body));
     }
 
     #[test]
-    fn deep_nesting_does_not_take_the_decoder_down() {
-        // As canonical as a batch may be written, and with a tag that takes two bytes where one would do.
+    fn deep_nesting_does_not_overflow_the_stack() {
+        // Try the canonical tag and a non-canonical two-byte encoding of it.
         for tag in [&[BATCH_TAG as u8][..], &[0x80 | BATCH_TAG as u8, 0]] {
             let mut inner = vec![BATCH_TAG as u8, 0];
             for _ in 0..5_000 {
@@ -410,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_rests_and_cuts_are_refused() {
+    fn unknown_version_trailing_bytes_and_truncation_are_rejected() {
         let bytes = Command::Event { time: 5, text: "hello".into() }.encode();
         for n in 0..bytes.len() {
             assert!(Command::decode(&bytes[..n]).is_err());

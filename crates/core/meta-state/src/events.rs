@@ -1,22 +1,22 @@
-//! A bounded log of what an operator should know.
+//! The bounded event log for operators.
 
 use crate::kv::Kv;
 use crate::table::{self, EVENT, KeyBuf, KeyReader, Row, RowError, system};
 use serde::{Deserialize, Serialize};
 
-/// Events kept; older ones go.
+/// Maximum number of stored events. Older events are removed.
 pub const EVENTS_MAX: u64 = 1024;
-/// Longest text of an event, in bytes.
+/// Maximum length of an event's text, in bytes.
 pub const EVENT_TEXT_MAX: usize = 1024;
 
-/// One event.
+/// An entry of the event log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// Its number, from 1.
+    /// Sequence number, starting at 1.
     pub seq: u64,
     /// Nanoseconds since 1970.
     pub time: i64,
-    /// What happened.
+    /// Description of the event.
     pub text: String,
 }
 
@@ -31,8 +31,8 @@ fn key(seq: u64) -> KeyBuf {
     KeyBuf::table(EVENT).u64(seq)
 }
 
-/// Appends an event, cutting its text at a character within [`EVENT_TEXT_MAX`], and forgets the oldest beyond
-/// [`EVENTS_MAX`].
+/// Appends an event and removes the oldest one if there are more than [`EVENTS_MAX`]. The text is truncated to
+/// [`EVENT_TEXT_MAX`] bytes at a character boundary.
 pub fn append<K: Kv>(kv: &mut K, time: i64, text: &str) {
     let seq = table::counter(kv, system::NEXT_EVENT, 1);
     let text = text[..text.floor_char_boundary(EVENT_TEXT_MAX)].to_owned();
@@ -43,7 +43,7 @@ pub fn append<K: Kv>(kv: &mut K, time: i64, text: &str) {
     }
 }
 
-/// The newest `count` events, oldest first.
+/// Returns the newest `count` events, oldest first.
 pub fn newest<K: Kv>(kv: &K, count: usize) -> Vec<Event> {
     let mut list: Vec<Event> = table::scan::<EventRow, K>(kv, &[EVENT])
         .rev()
@@ -54,7 +54,7 @@ pub fn newest<K: Kv>(kv: &K, count: usize) -> Vec<Event> {
     list
 }
 
-/// Reads every row of this module.
+/// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     table::read_all::<EventRow, K>(kv, EVENT, |mut k, _| {
         k.u64()?;
@@ -62,13 +62,13 @@ pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     })
 }
 
-/// Are the newest events there, numbered without gaps?
+/// Checks that exactly the newest events are stored, without gaps.
 pub fn check<K: Kv>(kv: &K) -> Result<(), String> {
     let next = table::counter(kv, system::NEXT_EVENT, 1);
     let want = next.saturating_sub(EVENTS_MAX).max(1)..next;
     let have = newest(kv, usize::MAX);
     if have.iter().map(|e| e.seq).ne(want.clone()) {
-        return Err(format!("events {want:?} expected, {} stand in the table", have.len()));
+        return Err(format!("expected events {want:?}, but the table has {} rows", have.len()));
     }
     Ok(())
 }
@@ -79,7 +79,7 @@ mod tests {
     use crate::kv::MemoryKv;
 
     #[test]
-    fn the_log_is_bounded_and_numbers_go_on() {
+    fn log_is_bounded_and_numbering_continues() {
         let mut kv = MemoryKv::default();
         for i in 0..EVENTS_MAX + 10 {
             append(&mut kv, i as i64, &format!("event {i}"));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_between_characters() {
+    fn long_texts_are_truncated_at_a_character_boundary() {
         let mut kv = MemoryKv::default();
         append(&mut kv, 0, &"ä".repeat(EVENT_TEXT_MAX));
         append(&mut kv, 0, &format!("x{}", "ä".repeat(EVENT_TEXT_MAX)));

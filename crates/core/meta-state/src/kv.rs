@@ -1,20 +1,21 @@
-//! The ordered byte-keyed space that holds the whole state, and its implementation in memory.
+//! The ordered key-value store that holds the whole state, and its in-memory implementation.
 
 use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// An ordered map from byte strings to byte strings. Keys compare byte by byte. Values come back as [`Cow`] so that a
-/// store on disk may hand out copies where the one in memory hands out references.
+/// An ordered map from byte strings to byte strings. Keys compare bytewise. Values are returned as [`Cow`] so that an
+/// on-disk store can return owned data while the in-memory store returns references.
 pub trait Kv {
-    /// The value under `key`.
+    /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Option<Cow<'_, [u8]>>;
-    /// Writes `value` under `key`, over what stood there.
+    /// Inserts or replaces the value of `key`.
     fn put(&mut self, key: &[u8], value: &[u8]);
-    /// Removes `key`; true if it was there.
+    /// Removes `key` and returns true if it existed.
     fn delete(&mut self, key: &[u8]) -> bool;
-    /// Rows with `from` ≤ key < `until` in key order; `until` None = to the end. Nothing when `until` ≤ `from`.
+    /// Returns the rows with `from` ≤ key < `until` in key order. `None` means no upper bound. The range is empty if
+    /// `until` ≤ `from`.
     fn range<'a>(
         &'a self,
         from: &[u8],
@@ -22,7 +23,8 @@ pub trait Kv {
     ) -> impl DoubleEndedIterator<Item = Pair<'a>> + use<'a, Self>;
     /// Number of rows.
     fn rows(&self) -> u64;
-    /// A digest of all rows, whatever the way by which they came to be there. Costs nothing: it is kept with every change.
+    /// Returns a digest of all rows that is independent of the order of updates. It is maintained incrementally, so
+    /// this call is O(1).
     fn digest(&self) -> u64;
 }
 
@@ -31,7 +33,7 @@ pub type Pair<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 const INLINE: usize = 22;
 
-/// A key without an allocation of its own up to 22 bytes, which covers every table but long names.
+/// A key, stored inline up to 22 bytes. Only keys that contain long names need an allocation.
 #[derive(Clone)]
 enum Key {
     Inline(u8, [u8; INLINE]),
@@ -78,7 +80,7 @@ impl Ord for Key {
     }
 }
 
-/// [`Kv`] in memory.
+/// An in-memory [`Kv`].
 #[derive(Clone, Default)]
 pub struct MemoryKv {
     map: BTreeMap<Key, Box<[u8]>>,
@@ -86,7 +88,8 @@ pub struct MemoryKv {
     sum: u64,
 }
 
-/// Digest of one row. Only chance has to be beaten, nobody attacks it; every bit counts.
+/// Computes the digest of one row. Every input bit affects it. It detects accidental differences and is not
+/// cryptographic.
 fn row_digest(key: &[u8], value: &[u8]) -> u64 {
     const MUL: u64 = 0x9e37_79b9_7f4a_7c15;
     let mut h = (key.len() as u64).wrapping_mul(MUL);
@@ -105,7 +108,7 @@ fn row_digest(key: &[u8], value: &[u8]) -> u64 {
 }
 
 impl MemoryKv {
-    /// Bytes of all keys and values, without what the tree and the allocator add.
+    /// Returns the total size of all keys and values, excluding tree and allocator overhead.
     pub fn payload_bytes(&self) -> u64 {
         self.map.iter().map(|(k, v)| (k.bytes().len() + v.len()) as u64).sum()
     }
@@ -121,7 +124,7 @@ impl Kv for MemoryKv {
             self.sum = self.sum.wrapping_sub(row_digest(key, old));
         }
         match self.map.get_mut(key) {
-            // Most rewrites keep their length: counters, times.
+            // Most updates, such as those of counters and times, keep the length of the value.
             Some(old) if old.len() == value.len() => old.copy_from_slice(value),
             Some(old) => *old = value.into(),
             None => {
@@ -137,7 +140,7 @@ impl Kv for MemoryKv {
         old.is_some()
     }
     fn range<'a>(&'a self, from: &[u8], until: Option<&[u8]>) -> impl DoubleEndedIterator<Item = Pair<'a>> + use<'a> {
-        // The standard map panics on a reversed range; here it is an empty one.
+        // `BTreeMap::range` panics on a reversed range, so turn it into an empty one.
         let from = until.map_or(from, |u| from.min(u));
         let bounds = (Bound::Included(from), until.map_or(Bound::Unbounded, Bound::Excluded));
         self.map.range::<[u8], _>(bounds).map(|(k, v)| (Cow::Borrowed(k.bytes()), Cow::Borrowed(&**v)))
@@ -173,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_tells_rows_and_not_how_they_came() {
+    fn digest_depends_on_rows_but_not_on_update_order() {
         let mut a = MemoryKv::default();
         let mut b = MemoryKv::default();
         for i in 0..200u32 {
@@ -185,7 +188,7 @@ mod tests {
             b.put(&i.to_le_bytes(), &[i as u8; 30]);
         }
         b.put(b"more", b"");
-        assert_ne!(a.digest(), b.digest(), "an empty value is a row");
+        assert_ne!(a.digest(), b.digest(), "a row with an empty value affects the digest");
         b.delete(b"more");
         assert_eq!(a.digest(), b.digest());
         for bit in 0..240 {

@@ -1,9 +1,10 @@
-//! The metadata state machine: commands in, typed outcomes out, every metadata server in the same state.
+//! The replicated metadata state machine. It applies commands deterministically and returns typed outcomes, so that
+//! every metadata server reaches the same state.
 //!
-//! All state is one ordered byte-keyed space ([`kv`]). The modules `namespace`, `chunks`, `sessions`, `locks`, `settings`, `trust` and
-//! `events` each own some of its tables and never import each other; `router` holds [`State`], sends a command to its
-//! module and carries what one module's change means for another. Nothing here looks at a clock, draws random numbers or
-//! does I/O: times come with the commands.
+//! All state lives in one ordered key-value store ([`kv`]). The modules `namespace`, `chunks`, `sessions`, `locks`,
+//! `settings`, `trust` and `events` each own some tables and never import each other. `router` defines [`State`],
+//! dispatches each command to its module and propagates effects between modules. This crate does not read a clock, draw
+//! random numbers or perform I/O; commands carry their own timestamps.
 #![forbid(unsafe_code)]
 
 mod check;

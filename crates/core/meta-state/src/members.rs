@@ -1,5 +1,5 @@
-//! The metadata servers: who they are and where, who is to leave. Who of them votes is the log's own business; here stands what
-//! people asked for, and the leader brings the group there step by step.
+//! The registry of metadata servers. It stores the membership that the operator requested. The Raft log tracks the
+//! actual voters, and the leader moves the Raft group towards this membership one step at a time.
 
 use crate::kv::Kv;
 use crate::settings::TEXT_MAX;
@@ -8,17 +8,17 @@ use serde::{Deserialize, Serialize};
 use types::MdsId;
 use wire::names::MetaError;
 
-/// Metadata servers at most, those that are leaving included: each voter costs a flush on the way to a commit.
+/// Maximum number of metadata servers, including those that are leaving. Each voter adds a flush to every commit.
 pub const MDS_MAX: usize = 7;
 
-/// A metadata server.
+/// The stored record of a metadata server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
-    /// Where its peers find it.
+    /// Address at which its peers reach it.
     pub addr: String,
-    /// Asked with this nonce; 0 = it was there from the beginning.
+    /// The nonce with which the server requested its id, or 0 for an initial member.
     pub nonce: u64,
-    /// It is to leave the group.
+    /// True if the server is being removed from the Raft group.
     pub leaving: bool,
 }
 impl Row for Member {}
@@ -27,20 +27,20 @@ fn key(id: MdsId) -> KeyBuf {
     KeyBuf::table(MDS).u32(id.0)
 }
 
-/// One of them.
+/// Returns the record of a metadata server.
 pub fn get<K: Kv>(kv: &K, id: MdsId) -> Option<Member> {
     table::get(kv, &key(id))
 }
-/// All of them, by id.
+/// Returns all metadata servers in id order.
 pub fn all<K: Kv>(kv: &K) -> impl Iterator<Item = (MdsId, Member)> {
     table::scan::<Member, K>(kv, &[MDS]).map(|(k, m)| (MdsId(KeyReader::new(&k).u32().unwrap_or_default()), m))
 }
-/// The lowest id that was never given.
+/// Returns the next unallocated id.
 pub fn next<K: Kv>(kv: &K) -> MdsId {
     MdsId(u32::try_from(table::counter(kv, system::NEXT_MDS, 1)).unwrap_or(u32::MAX))
 }
 
-/// Those with which the cluster begins.
+/// Stores the initial metadata servers of a new cluster.
 pub fn found<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
     for (id, addr) in first {
         table::put(kv, &key(*id), &Member { addr: addr.clone(), nonce: 0, leaving: false });
@@ -49,14 +49,14 @@ pub fn found<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
     table::set_counter(kv, system::NEXT_MDS, next);
 }
 
-/// In a cluster that was founded before metadata servers had rows: those with which it began.
+/// Stores the initial metadata servers if the cluster was created before this table existed.
 pub fn find_founders<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
     if all(kv).next().is_none() {
         found(kv, first);
     }
 }
 
-/// The id of the metadata server that asks with `nonce`, a new one for a new nonce.
+/// Returns the server id for `nonce`, adding a server if the nonce is new.
 pub fn add<K: Kv>(kv: &mut K, nonce: u64, addr: &str) -> Result<MdsId, MetaError> {
     if nonce == 0 || addr.is_empty() || addr.len() > TEXT_MAX {
         return Err(MetaError::Invalid);
@@ -79,7 +79,7 @@ pub fn add<K: Kv>(kv: &mut K, nonce: u64, addr: &str) -> Result<MdsId, MetaError
     Ok(id)
 }
 
-/// It is to leave. The last one cannot.
+/// Marks a server as leaving. The last remaining server cannot be removed.
 pub fn remove<K: Kv>(kv: &mut K, id: MdsId) -> Result<(), MetaError> {
     let m = get(kv, id).ok_or(MetaError::NoMds)?;
     if !all(kv).any(|(other, m)| other != id && !m.leaving) {
@@ -89,12 +89,13 @@ pub fn remove<K: Kv>(kv: &mut K, id: MdsId) -> Result<(), MetaError> {
     Ok(())
 }
 
-/// It has left the group. False = it is none, or was never asked to leave.
+/// Deletes the record of a server that has left the Raft group. Returns false if it is unknown or not marked as
+/// leaving.
 pub fn gone<K: Kv>(kv: &mut K, id: MdsId) -> bool {
     get(kv, id).is_some_and(|m| m.leaving) && kv.delete(&key(id))
 }
 
-/// Reads every row of this module.
+/// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     table::read_all::<Member, K>(kv, MDS, |mut k, m| {
         let id = k.u32()?;
@@ -102,15 +103,15 @@ pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     })
 }
 
-/// What holds between the rows.
+/// Checks that all ids were allocated and that at least one server is not leaving.
 pub fn check<K: Kv>(kv: &K) -> Result<(), String> {
     let end = next(kv);
     if let Some((id, _)) = all(kv).find(|(id, _)| *id >= end) {
-        return Err(format!("metadata server {id}, an id that was never given"));
+        return Err(format!("metadata server id {id} was never allocated"));
     }
     let (leaving, stay): (Vec<_>, Vec<_>) = all(kv).partition(|(_, m)| m.leaving);
     if stay.is_empty() && !leaving.is_empty() {
-        return Err("no metadata server stays".into());
+        return Err("every metadata server is leaving".into());
     }
     Ok(())
 }
@@ -127,15 +128,15 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_given_once() {
+    fn ids_are_never_reused() {
         let mut kv = kv();
         assert_eq!(add(&mut kv, 7, "b:1"), Ok(MdsId(2)));
-        assert_eq!(add(&mut kv, 7, "b:1"), Ok(MdsId(2)), "asked again");
-        assert_eq!(add(&mut kv, 8, "b:1"), Err(MetaError::Exists), "two cannot listen there");
+        assert_eq!(add(&mut kv, 7, "b:1"), Ok(MdsId(2)), "a retry yields the same id");
+        assert_eq!(add(&mut kv, 8, "b:1"), Err(MetaError::Exists), "two servers cannot share an address");
         remove(&mut kv, MdsId(2)).unwrap();
-        assert_eq!(add(&mut kv, 8, "b:1"), Ok(MdsId(3)), "its place is free as soon as it leaves");
+        assert_eq!(add(&mut kv, 8, "b:1"), Ok(MdsId(3)), "the address of a leaving server can be reused");
         gone(&mut kv, MdsId(3));
-        assert!(get(&kv, MdsId(3)).is_some(), "it was never asked to leave");
+        assert!(get(&kv, MdsId(3)).is_some(), "the server was not marked as leaving");
         gone(&mut kv, MdsId(2));
         assert_eq!(all(&kv).map(|(id, _)| id.0).collect::<Vec<_>>(), [1, 3]);
         assert_eq!(add(&mut kv, 9, "c:1"), Ok(MdsId(4)));
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_one_stays() {
+    fn last_server_cannot_be_removed() {
         let mut kv = kv();
         assert_eq!(remove(&mut kv, MdsId(9)), Err(MetaError::NoMds));
         assert_eq!(remove(&mut kv, MdsId(1)), Err(MetaError::Quorum));

@@ -1,202 +1,183 @@
-//! What comes of a command: typed, never a panic.
+//! The typed outcomes of commands. Applying a command never panics.
 
-use std::fmt;
 use types::{ChunkId, CopyId, CsId, Incarnation, InodeId, Member, SessionId, View};
 use wire::names::{MetaError, MetaOutcome};
 
-/// What came of a command.
+/// The result of applying a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Applied; nothing to say.
+    /// The command was applied and has no result.
     Done,
-    /// Not applied.
+    /// The command was not applied.
     Refused(Refused),
-    /// Of a namespace operation.
+    /// The result of a namespace operation.
     Op {
-        /// The answer for the client.
+        /// The reply to the client.
         result: Result<MetaOutcome, MetaError>,
-        /// The operation was applied before; this is the answer of then.
+        /// True if the operation was applied earlier and `result` is the cached reply.
         replayed: bool,
-        /// Inodes that nobody can reach any more, for whoever keeps leases.
+        /// Inodes that became unreachable, so that the leader can drop their leases.
         gone: Vec<InodeId>,
     },
-    /// The session has gone on to operation `last` of this slot; the answer to an older one is no longer known.
+    /// The slot has advanced to operation `last`, and the reply to this older operation is no longer cached.
     Stale {
-        /// Newest operation of the slot.
+        /// Sequence number of the slot's newest operation.
         last: u32,
     },
-    /// Of opening or resuming.
+    /// The result of opening or resuming a session.
     Session(Result<SessionId, SessionRefusal>),
-    /// Of cleaning up.
+    /// The result of `Reap`.
     Ended {
-        /// Inodes that nobody can reach any more.
+        /// Inodes that became unreachable.
         gone: Vec<InodeId>,
     },
-    /// Of a registration.
+    /// The result of a chunk server registration.
     Registered(RegisterResult),
-    /// Chunks asked for, in order: (index, chunk, view).
+    /// The requested chunks in order, as `(index, chunk, view)`.
     Chunks(Result<Vec<(u32, ChunkId, View)>, AllocError>),
-    /// Of a change of a view.
+    /// The result of a view change.
     View(ViewResult),
-    /// Copy ids never used before; None = no such chunk, or its ids are used up.
+    /// Newly minted replica ids, or `None` if the chunk does not exist or its ids are exhausted.
     Copies(Option<Vec<CopyId>>),
-    /// For each end in order: the size now, or why it does not count.
+    /// For each reported end in order, the resulting size or an error.
     Ends(Vec<Result<u64, MetaError>>),
-    /// Sessions below are refused from now on.
+    /// The new low-water mark. Sessions below it are rejected.
     LowWater(SessionId),
-    /// One for each command of the batch.
+    /// One outcome for each command of the batch.
     Batch(Vec<Outcome>),
 }
 
-/// Why a command was not applied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The reason why a command was not applied.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refused {
-    /// This index was applied before.
+    /// The log index has already been applied.
+    #[error("log index already applied; the state is at index {applied}")]
     Applied {
-        /// Index applied.
+        /// The last applied index.
         applied: u64,
     },
-    /// No Init has been applied.
+    /// The cluster has not been initialized.
+    #[error("cluster is not initialized; apply Init first")]
     NoCluster,
-    /// A batch within a batch.
+    /// Batches cannot be nested.
+    #[error("batches cannot be nested; propose them separately")]
     Nested,
     /// The session is unknown, closed or blocked.
+    #[error("session has ended; open a new session")]
     SessionGone,
-    /// A session that lives has nothing to settle: block it first.
+    /// A live session cannot be settled; it must be blocked first.
+    #[error("session is still live; block it first")]
     SessionLives,
-    /// No such chunk.
+    /// The chunk does not exist.
+    #[error("chunk {0} does not exist")]
     NoChunk(ChunkId),
-    /// An argument outside its limits; which.
+    /// The named argument is out of range.
+    #[error("invalid {0}")]
     Argument(&'static str),
 }
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Refused::Applied { applied } => write!(f, "the state is at index {applied} already"),
-            Refused::NoCluster => write!(f, "the cluster is not founded yet; apply Init first"),
-            Refused::Nested => write!(f, "a batch within a batch; send them one after the other"),
-            Refused::SessionGone => write!(f, "the session is over; open a new one"),
-            Refused::SessionLives => write!(f, "the session lives; block it first"),
-            Refused::NoChunk(chunk) => write!(f, "chunk {chunk} does not exist (any more)"),
-            Refused::Argument(which) => write!(f, "{which} is outside its limits"),
-        }
-    }
-}
-impl std::error::Error for Refused {}
-
-/// Why a session was not opened or resumed.
+/// The reason why a session was not opened or resumed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SessionRefusal {
-    /// Blocked, closed or never opened.
+    /// The session is blocked, closed or unknown.
     Gone,
-    /// It belongs to another life of the client, which has to be blocked.
+    /// The session belongs to another incarnation of the client and has to be blocked.
     OtherLife(Incarnation),
-    /// No more session ids, or no incarnation given.
+    /// Session ids are exhausted, or no incarnation was given.
     Invalid,
 }
 
-/// What came of a registration.
+/// The result of a chunk server registration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RegisterResult {
-    /// Known.
+    /// The server is registered.
     Ok {
-        /// Absent initial copies of chunks up to here are lost, not empty.
+        /// If an initial replica of a chunk up to this id is absent, it was lost and must not be treated as empty.
         absent_mark: ChunkId,
     },
-    /// This id was never given out.
+    /// The server id was never allocated, or the server was dropped.
     Unknown,
-    /// Address, host or incarnation outside their limits.
+    /// The address, host name or incarnation is invalid.
     Invalid,
 }
 
-/// Why no chunks were made. Nothing has changed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The reason why chunk allocation failed. The state is unchanged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AllocError {
-    /// No such inode.
+    /// The inode does not exist.
+    #[error("no such file")]
     NoFile,
-    /// Not a regular file.
+    /// The inode is not a regular file.
+    #[error("not a regular file")]
     NotRegular,
-    /// The file's layout keeps no whole copies.
+    /// The file's layout is not replicated.
+    #[error("file layout is not replicated")]
     NotReplicated,
-    /// Past the end that a file may have.
+    /// The chunk index is beyond the maximum file size.
+    #[error("chunk index {index} is out of range; a file has at most {limit} chunks")]
     Index {
-        /// The index asked for.
+        /// The requested index.
         index: u32,
-        /// First index that is not allowed.
+        /// The first index that is not allowed.
         limit: u64,
     },
-    /// No such server, or it never registered.
+    /// The server does not exist or never registered.
+    #[error("chunk server {0} is not registered; place the chunk on another server")]
     UnknownServer(CsId),
-    /// Named twice for one chunk.
+    /// The server is listed twice for one chunk.
+    #[error("chunk server {0} is listed twice for one chunk")]
     Twice(CsId),
     /// Fewer servers than `min`.
+    #[error("{have} chunk servers listed, but the layout requires at least {min}")]
     TooFew {
-        /// Servers named.
+        /// Number of servers listed.
         have: u32,
-        /// Servers needed.
+        /// Minimum number of servers.
         min: u8,
     },
     /// More servers than `norm`.
+    #[error("{have} chunk servers listed, but the layout allows at most {norm}")]
     TooMany {
-        /// Servers named.
+        /// Number of servers listed.
         have: u32,
-        /// Servers wanted.
+        /// Maximum number of servers.
         norm: u8,
     },
-    /// No more chunk ids.
+    /// Chunk ids are exhausted.
+    #[error("chunk ids are exhausted")]
     Exhausted,
 }
-impl fmt::Display for AllocError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AllocError::NoFile => write!(f, "no such file"),
-            AllocError::NotRegular => write!(f, "not a regular file"),
-            AllocError::NotReplicated => write!(f, "the file's layout keeps no whole copies"),
-            AllocError::Index { index, limit } => write!(f, "chunk index {index}, a file has at most {limit}"),
-            AllocError::UnknownServer(cs) => {
-                write!(f, "chunk server {cs} is not registered; place the chunk elsewhere")
-            }
-            AllocError::Twice(cs) => write!(f, "chunk server {cs} named twice for one chunk"),
-            AllocError::TooFew { have, min } => write!(f, "{have} chunk servers named, the layout needs {min}"),
-            AllocError::TooMany { have, norm } => write!(f, "{have} chunk servers named, the layout wants {norm}"),
-            AllocError::Exhausted => write!(f, "no more chunk ids"),
-        }
-    }
-}
-impl std::error::Error for AllocError {}
-
-/// What came of a change of a view.
+/// The result of a view change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ViewResult {
-    /// The view after it.
+    /// The new view.
     Ok(View),
-    /// The view has moved on; this is it now.
+    /// The expected version is outdated. Contains the current view.
     Stale(View),
-    /// Fewer than `min` members would be left; the view as it stays.
+    /// Fewer than `min` members would remain. Contains the unchanged view.
     BelowMin(View),
-    /// It does not fit the view, which stays as it is.
+    /// The change is invalid for the view. Contains the unchanged view.
     Refused(View, ViewRefusal),
-    /// No such chunk.
+    /// The chunk does not exist.
     Gone,
 }
 
-/// Why a change does not fit.
+/// The reason why a view change is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ViewRefusal {
-    /// Not a member, or named twice.
+    /// The replica is not a member, or is listed twice.
     NotMember(Member),
-    /// Not the joiner.
+    /// The replica is not the joining replica.
     NotJoiner(Member),
-    /// Another copy is joining.
+    /// Another replica is already joining.
     HasJoiner(Member),
-    /// No such server, or it never registered.
+    /// The server does not exist or never registered.
     UnknownServer(CsId),
-    /// A copy of the chunk stands on this server already.
+    /// The server already has a replica of the chunk.
     ServerTaken(CsId),
-    /// This copy id was not minted for a new copy, or is not above what its server had.
+    /// The replica id was not minted, or is not above the server's previous replica id.
     NotMinted(Member),
-    /// None of the survivors stands on a server of the view.
+    /// None of the survivors is on a server of the old view.
     NoHeir,
-    /// Versions or copy ids are used up.
+    /// View versions or replica ids are exhausted.
     Exhausted,
 }

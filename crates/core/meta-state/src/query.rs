@@ -1,4 +1,4 @@
-//! Questions to the state; none of them changes anything.
+//! Read-only queries on the state.
 
 use crate::chunks::{self, ChunkRecord, Duty, Loss, Server};
 use crate::command::EndSource;
@@ -16,87 +16,88 @@ use types::{ChunkId, CopyId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, Mds
 use wire::meta::FileEnd;
 use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
 
-/// Most chunks that one Info lists; the rest comes by [`State::file_chunks`].
+/// Maximum number of chunks in an `Info` reply. [`State::file_chunks`] returns the rest.
 pub const INFO_CHUNKS_MAX: usize = 1 << 16;
 
 /// An inode as clients see it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InodeView {
-    /// Attributes.
+    /// The inode's attributes.
     pub attr: Attr,
-    /// Its layout, or what is inherited from it.
+    /// The file's layout, or for a directory the layout that new entries inherit.
     pub layout: Layout,
-    /// The content (or link target) stands in the inode.
+    /// True if the content or symlink target is stored in the inode.
     pub inline: bool,
     /// Pending zero range of a file.
     pub zero: Option<(u64, u64)>,
-    /// Leases below this epoch are over.
+    /// Leases below this epoch are invalid.
     pub lease_floor: LeaseEpoch,
 }
 
-/// Sums over the state, all kept up to date by every command.
+/// Totals over the state, which every command keeps up to date.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counts {
-    /// Inodes of all kinds.
+    /// Number of inodes of all types.
     pub inodes: u64,
-    /// Of these, directories.
+    /// Number of directories.
     pub dirs: u64,
-    /// Of these, regular files.
+    /// Number of regular files.
     pub files: u64,
-    /// Bytes of all regular files; holes count.
+    /// Total size of all regular files, including holes.
     pub bytes: u64,
-    /// Chunks.
+    /// Number of chunks.
     pub chunks: u64,
-    /// Chunks with as many members as they want.
+    /// Number of chunks with at least `norm` members.
     pub healthy: u64,
-    /// Chunks with fewer members than they want.
+    /// Number of chunks with fewer than `norm` members.
     pub degraded: u64,
-    /// Chunks with one member.
+    /// Number of chunks with only one member.
     pub single: u64,
-    /// Chunks with a joiner.
+    /// Number of chunks with a joining replica.
     pub joining: u64,
-    /// Sessions that live.
+    /// Number of live sessions.
     pub sessions: u64,
-    /// Rows of all tables.
+    /// Number of rows in all tables.
     pub rows: u64,
 }
 
 impl<K: Kv> State<K> {
-    /// The metadata servers, by id.
+    /// Returns the metadata servers in id order.
     pub fn members(&self) -> impl Iterator<Item = (MdsId, Member)> + use<'_, K> {
         members::all(&self.kv)
     }
-    /// One of them.
+    /// Returns the record of a metadata server.
     pub fn member(&self, id: MdsId) -> Option<Member> {
         members::get(&self.kv, id)
     }
-    /// Authority and password; None = the cluster has none.
+    /// Returns the certificate authority and password verifier, or `None` if the cluster has no password.
     pub fn trust(&self) -> Option<Trust> {
         trust::get(&self.kv)
     }
-    /// What was before the present password.
+    /// Returns the trust state from before the last password change.
     pub fn trust_before(&self) -> Option<Before> {
         trust::before(&self.kv)
     }
-    /// Its number; 0 = none. Asked after each turn.
+    /// Returns the trust version, or 0 if the cluster has no password. It is cheap, as it is polled on every loop
+    /// iteration.
     pub fn trust_number(&self) -> u64 {
         trust::number(&self.kv)
     }
-    /// Hosts that were shut out, and the number that this came with.
+    /// Returns the revoked hosts, each with the trust version of its revocation.
     pub fn revoked(&self) -> impl Iterator<Item = (String, u64)> + use<'_, K> {
         trust::revoked(&self.kv)
     }
-    /// Was it one once, and is none any more? Ids are never given again.
+    /// Returns true if the metadata server was a member and has left. Ids are never reused.
     pub fn member_left(&self, id: MdsId) -> bool {
         id < members::next(&self.kv) && members::get(&self.kv, id).is_none()
     }
-    /// Answers an operation that changes nothing. One that does is Invalid here.
+    /// Evaluates a read-only operation. Modifying operations fail with `Invalid`.
     pub fn query(&self, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         if let Some(answer) = self.locks.query(op) {
             return answer;
         }
         if let MetaOp::Settings = op {
-            // What programs keep there for themselves has no name that people know.
+            // Omit internal keys, which are not user-visible settings.
             let set = self.settings().filter(|(name, _)| wire::settings::Setting::named(name).is_some()).collect();
             return Ok(MetaOutcome::Settings { version: settings::version(&self.kv), set });
         }
@@ -106,11 +107,12 @@ impl<K: Kv> State<K> {
         }
         Ok(outcome)
     }
-    /// Locks of programs.
+    /// Returns the table of file locks.
     pub fn locks(&self) -> &LockTable {
         self.locks.table()
     }
-    /// Could anything change by this word about where a file ends? Its own generation may not have been applied here yet.
+    /// Returns true if applying this size report could change the state. That includes a report from another truncation
+    /// generation, which may not have been applied here yet.
     pub fn end_says_more(&self, end: &FileEnd, source: EndSource) -> bool {
         namespace::live(&self.kv, end.ino).is_none_or(|before: Inode| {
             let mut after = before.clone();
@@ -118,7 +120,7 @@ impl<K: Kv> State<K> {
             unzeroed || after != before || end.truncate_gen != before.truncate_gen
         })
     }
-    /// An inode; O(log n).
+    /// Returns an inode in O(log n).
     pub fn inode(&self, ino: InodeId) -> Option<InodeView> {
         let i: Inode = namespace::live(&self.kv, ino)?;
         Some(InodeView {
@@ -129,15 +131,15 @@ impl<K: Kv> State<K> {
             lease_floor: i.lease_floor,
         })
     }
-    /// A chunk's record; O(log n).
+    /// Returns a chunk's record in O(log n).
     pub fn chunk(&self, chunk: ChunkId) -> Option<ChunkRecord> {
         chunks::get(&self.kv, chunk)
     }
-    /// The chunk at place `index` of a file.
+    /// Returns the chunk at `index` in a file.
     pub fn chunk_at(&self, ino: InodeId, index: u32) -> Option<ChunkId> {
         chunks::mapped(&self.kv, ino, index)
     }
-    /// At most `count` chunks of a file from place `first` on, in order; places without a chunk are left out.
+    /// Returns at most `count` chunks of a file from index `first` on, in order. Holes are skipped.
     pub fn file_chunks(
         &self,
         ino: InodeId,
@@ -148,7 +150,7 @@ impl<K: Kv> State<K> {
             .take(count)
             .filter_map(|(i, c)| chunks::get(&self.kv, c).map(|r| (i, c, r)))
     }
-    /// Chunks at places `first` to `first + count`, exclusively, in order; places without a chunk are left out.
+    /// Returns a file's chunks with an index in `first..first + count`, in order. Holes are skipped.
     pub fn chunks_between(
         &self,
         ino: InodeId,
@@ -157,148 +159,150 @@ impl<K: Kv> State<K> {
     ) -> impl Iterator<Item = (u32, ChunkId, ChunkRecord)> {
         self.file_chunks(ino, first, count as usize).take_while(move |(i, _, _)| i - first < count)
     }
-    /// All chunks of a file, in order.
+    /// Returns all chunks of a file in order.
     pub fn all_chunks(&self, ino: InodeId) -> impl Iterator<Item = (u32, ChunkId, ChunkRecord)> {
         self.file_chunks(ino, 0, usize::MAX)
     }
-    /// Chunks with a member or a joiner on a server, by id, from `from` on.
+    /// Returns the chunks with a member or a joining replica on a server, in id order starting at `from`.
     pub fn chunks_on(&self, cs: CsId, from: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.chunks.on_server(cs, from)
     }
-    /// Members and joiners on a server; O(log n).
+    /// Returns the number of members and joining replicas on a server in O(log n).
     pub fn copies_on(&self, cs: CsId) -> u64 {
         self.chunks.copies_on(cs)
     }
-    /// The copy, member or joiner, that stands on a server by the group's records.
+    /// Returns the id of the chunk's member or joining replica on a server.
     pub fn copy_on(&self, cs: CsId, chunk: ChunkId) -> Option<CopyId> {
         self.chunk(chunk)?.copies().find(|m| m.cs == cs).map(|m| m.copy)
     }
-    /// Chunks with fewer members than they want: those that are at their smallest first, then by id.
+    /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> {
         self.chunks.degraded()
     }
-    /// The same with the members that each has beyond those it needs, from behind `after` on.
+    /// Like [`Self::degraded`], but resumes after `after` and also yields each chunk's number of spare members.
     pub fn degraded_after(&self, after: (usize, ChunkId)) -> impl Iterator<Item = (usize, ChunkId)> {
         self.chunks.degraded_after(after)
     }
-    /// Chunks that are at their smallest and want more copies.
+    /// Returns the number of degraded chunks that have only `min` members.
     pub fn urgent(&self) -> usize {
         self.chunks.urgent()
     }
-    /// Chunks with more members than they want, by id.
+    /// Returns the chunks with more than `norm` members, in id order.
     pub fn surplus(&self) -> impl ExactSizeIterator<Item = ChunkId> {
         self.chunks.surplus()
     }
-    /// The same from behind `after` on.
+    /// Like [`Self::surplus`], but resumes after `after`.
     pub fn surplus_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
         self.chunks.surplus_after(after)
     }
-    /// All chunks by id, from behind `after` on.
+    /// Returns all chunks with an id above `after`, in id order.
     pub fn chunks_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
         chunks::all_after(&self.kv, after)
     }
-    /// Chunks with a joiner, by id.
+    /// Returns the chunks with a joining replica, in id order.
     pub fn joining(&self) -> impl ExactSizeIterator<Item = ChunkId> {
         self.chunks.joining()
     }
-    /// Copies a server is to delete: (chunk, copy, index of the log at which it ceased to be needed). A copy that stands
-    /// behind a joiner of the same chunk on that server waits.
+    /// Returns the replicas that a server should delete, as `(chunk, replica id, log index at which it became
+    /// obsolete)`. Replicas that may serve as a resync base are left out.
     pub fn tombstones(&self, cs: CsId) -> impl Iterator<Item = (ChunkId, CopyId, u64)> {
         chunks::tombstones(&self.kv, cs)
     }
-    /// Is there a copy on that server that has left the view, from which a new one could start?
+    /// Returns true if the server has a former replica of the chunk from which a new one could resync.
     pub fn remnant(&self, cs: CsId, chunk: ChunkId) -> bool {
         chunks::remnant(&self.kv, cs, chunk)
     }
-    /// Can this state have handed out that copy? If not, a newer state has.
+    /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
     pub fn handed_out(&self, chunk: ChunkId, copy: CopyId) -> bool {
         chunks::handed_out(&self.kv, chunk, copy)
     }
-    /// Losses of a file by chunk.
+    /// Returns the losses of a file, ordered by chunk.
     pub fn losses(&self, ino: InodeId) -> impl Iterator<Item = Loss> {
         chunks::losses(&self.kv, ino)
     }
-    /// Why a new chunk under `layout` may not stand on these servers.
+    /// Checks that a new chunk with `layout` may be placed on these servers.
     pub fn place_fits(&self, layout: &Layout, place: &[CsId]) -> Result<(), crate::AllocError> {
         chunks::place_fits(&self.kv, layout, place)
     }
-    /// A chunk server.
+    /// Returns the record of a chunk server.
     pub fn server(&self, cs: CsId) -> Option<Server> {
         chunks::server(&self.kv, cs)
     }
-    /// All chunk servers by id.
+    /// Returns all chunk servers in id order.
     pub fn servers(&self) -> impl Iterator<Item = (CsId, Server)> {
         chunks::servers(&self.kv)
     }
-    /// What is wanted of a chunk server.
+    /// Returns the administrative state of a chunk server.
     pub fn duty(&self, cs: CsId) -> Duty {
         self.chunks.duty(cs)
     }
-    /// Chunk servers that are to give up their copies.
+    /// Returns the chunk servers that are being released.
     pub fn releasing(&self) -> impl Iterator<Item = CsId> + '_ {
         self.chunks.releasing()
     }
-    /// Since when something else is wanted of it than to serve, in nanoseconds since 1970.
+    /// Returns when the server entered its administrative state, in nanoseconds since 1970, or `None` if it is
+    /// `Serving`.
     pub fn duty_since(&self, cs: CsId) -> Option<i64> {
         chunks::since(&self.kv, cs)
     }
-    /// The chunk that was made last; NONE = there never was one.
+    /// Returns the most recently allocated chunk id, or `NONE` if there is none.
     pub fn newest_chunk(&self) -> ChunkId {
         ChunkId(table::counter(&self.kv, table::system::NEXT_CHUNK, 1) - 1)
     }
-    /// A session, living or blocked.
+    /// Returns a live or blocked session.
     pub fn session(&self, session: SessionId) -> Option<Session> {
         sessions::get(&self.kv, session)
     }
-    /// May this session's client keep what it is told? False for one that is unknown.
+    /// Returns true if the session exists and its client may cache.
     pub fn may_cache(&self, session: SessionId) -> bool {
         self.session(session).is_some_and(|s| s.may_cache)
     }
-    /// The living session of a client's life.
+    /// Returns the live session of a client incarnation.
     pub fn session_of(&self, incarnation: Incarnation) -> Option<SessionId> {
         self.sessions.of(incarnation)
     }
-    /// All sessions, living or blocked, by id.
+    /// Returns all live and blocked sessions in id order.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, Session)> {
         sessions::all(&self.kv)
     }
-    /// Blocked sessions at or above the low-water mark, by id.
+    /// Returns the blocked sessions at or above the low-water mark, in id order.
     pub fn blocked(&self) -> impl Iterator<Item = (SessionId, Block)> {
         self.sessions.blocked()
     }
-    /// Sessions below are refused.
+    /// Returns the low-water mark. Sessions below it are rejected.
     pub fn low_water(&self) -> SessionId {
         sessions::low_water(&self.kv)
     }
-    /// Inodes kept without a name for a session; of no session, those being removed.
+    /// Returns the orphans of a session. For `SessionId::NONE`, returns the inodes that are being removed.
     pub fn orphans(&self, session: SessionId) -> Vec<InodeId> {
         namespace::orphans(&self.kv, session).collect()
     }
-    /// Was this very operation applied? Then proposing it again is answered from memory.
+    /// Returns true if this operation was already applied, so that a retry is served from the reply cache.
     pub fn answered(&self, id: OpId) -> bool {
         matches!(sessions::admit(&self.kv, id), Admission::Replay(_))
     }
-    /// Id, name and first metadata servers of the cluster; None before Init.
+    /// Returns the id, name and initial metadata servers of the cluster, or `None` before `Init`.
     pub fn cluster(&self) -> Option<Cluster> {
         settings::cluster(&self.kv)
     }
-    /// The feature level; 0 before Init. Above [`crate::FEATURE_LEVEL`] this program is too old to serve.
+    /// Returns the feature level, or 0 before `Init`. If it exceeds [`crate::FEATURE_LEVEL`], this binary is too old to
+    /// serve.
     pub fn feature_level(&self) -> u16 {
         settings::level(&self.kv)
     }
-    /// A setting.
+    /// Returns the value of a setting.
     pub fn setting(&self, key: &str) -> Option<String> {
         settings::get(&self.kv, key)
     }
-    /// All settings by key.
+    /// Returns all settings in key order.
     pub fn settings(&self) -> impl Iterator<Item = (String, String)> {
         settings::all(&self.kv)
     }
-    /// The newest `count` events, oldest first.
+    /// Returns the newest `count` events, oldest first.
     pub fn events(&self, count: usize) -> Vec<Event> {
         events::newest(&self.kv, count)
     }
-    /// Sums over the state; O(1).
+    /// Returns totals over the state in O(1).
     pub fn counts(&self) -> Counts {
         let t = self.names.totals();
         let (chunks, degraded) = (self.chunks.total(), self.chunks.degraded().len() as u64);
@@ -316,11 +320,11 @@ impl<K: Kv> State<K> {
             rows: self.kv.rows(),
         }
     }
-    /// A digest of the whole state: the same on every member that has applied the same log.
+    /// Returns a digest of the whole state. It is equal on all servers that have applied the same log.
     pub fn digest(&self) -> u64 {
         self.kv.digest()
     }
-    /// The rows themselves, for tools that print or compare states.
+    /// Returns the underlying rows, for tools that print or compare states.
     pub fn kv(&self) -> &K {
         &self.kv
     }

@@ -1,4 +1,4 @@
-//! Removal of what nobody can reach any more, in bounded steps: inodes that sessions left behind, and chunks.
+//! Incremental removal of unreachable inodes and their chunks, including the orphans of ended sessions.
 
 use crate::kv::Kv;
 use crate::namespace;
@@ -6,21 +6,22 @@ use crate::router::State;
 use crate::sessions;
 use types::{InodeId, SessionId};
 
-/// Chunks that go together with their inode in one command; a file with more of them goes by [`crate::Command::Reap`].
+/// Maximum number of chunks removed in the same command as their inode. [`crate::Command::Reap`] removes the rest.
 pub const REMOVE_CHUNKS: usize = 64;
 
 impl<K: Kv> State<K> {
-    /// Is there something for [`crate::Command::Reap`] to do?
+    /// Returns true if [`crate::Command::Reap`] has work to do.
     pub fn reap_due(&self) -> bool {
         namespace::orphans(&self.kv, SessionId::NONE).next().is_some() || self.dead_keeper().is_some()
     }
 
-    /// A session that is over and still keeps inodes.
+    /// Returns a session that has ended but still has orphans.
     fn dead_keeper(&self) -> Option<SessionId> {
         namespace::keepers(&self.kv).find(|s| sessions::get(&self.kv, *s).is_none_or(|s| s.block.is_some()))
     }
 
-    /// Nobody keeps this inode without a name: it goes, at once if it is small.
+    /// Removes an unlinked inode that no session references. Small files are removed at once, larger ones
+    /// incrementally.
     pub(crate) fn discard(&mut self, ino: InodeId, index: u64, gone: &mut Vec<InodeId>) {
         gone.push(ino);
         self.locks.file_gone(&mut self.kv, ino);
@@ -31,7 +32,7 @@ impl<K: Kv> State<K> {
         }
     }
 
-    /// Removes at most `steps` rows and chunks; says what nobody can reach any more since then.
+    /// Removes at most `steps` rows and chunks. Returns the inodes that became unreachable.
     pub(crate) fn reap(&mut self, steps: u32, index: u64) -> Vec<InodeId> {
         let mut gone = Vec::new();
         let mut left = steps as usize;
@@ -49,7 +50,7 @@ impl<K: Kv> State<K> {
         gone
     }
 
-    /// Goes on removing an inode; returns the steps taken.
+    /// Continues removing an inode and returns the number of steps used.
     fn remove_some(&mut self, ino: InodeId, most: usize, index: u64) -> usize {
         let freed = self.chunks.free_some(&mut self.kv, ino, 0, most, index);
         if freed < most {
@@ -58,7 +59,7 @@ impl<K: Kv> State<K> {
         freed + 1
     }
 
-    /// One inode less that a session which is over keeps; returns the steps taken.
+    /// Releases one orphan of an ended session and returns the number of steps used.
     fn leave_one(&mut self, session: SessionId, index: u64, gone: &mut Vec<InodeId>) -> usize {
         let Some(ino) = namespace::orphans(&self.kv, session).next() else { return 1 };
         if self.names.forget_orphan(&mut self.kv, session, ino) {

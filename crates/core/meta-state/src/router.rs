@@ -1,4 +1,6 @@
-//! The state as a whole: which module a command goes to, and what one module's change means for another.
+//! The top-level state. It dispatches commands to the modules and propagates effects between them.
+//!
+//! Event texts written here are part of the replicated state. Changing one makes servers of different versions diverge.
 
 use crate::chunks::{self, Chunks, Duty, Loss, MINT_MAX, Registration};
 use crate::command::{Command, EndSource};
@@ -18,18 +20,18 @@ use types::{CsId, InodeId, OpId, SessionId};
 use wire::meta::FileEnd;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
-/// Where in the log the state stands.
+/// The state's position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Applied {
     /// Index of the newest command applied or skipped.
     pub index: u64,
-    /// Newest time that a command carried, in nanoseconds since 1970.
+    /// The latest timestamp of any applied command, in nanoseconds since 1970.
     pub time: i64,
 }
 impl Row for Applied {}
 
-/// The metadata of a cluster. A function of the commands applied and nothing else: two states that applied the same
-/// commands hold the same bytes.
+/// The metadata of a cluster. It depends only on the applied commands: two states that applied the same commands are
+/// byte-identical.
 #[derive(Clone)]
 pub struct State<K: Kv = MemoryKv> {
     pub(crate) kv: K,
@@ -40,7 +42,7 @@ pub struct State<K: Kv = MemoryKv> {
 }
 
 impl State<MemoryKv> {
-    /// An empty state in memory, before any command.
+    /// Creates an empty in-memory state.
     pub fn new() -> State<MemoryKv> {
         State {
             kv: MemoryKv::default(),
@@ -59,8 +61,8 @@ impl Default for State<MemoryKv> {
 }
 
 impl<K: Kv> State<K> {
-    /// Opens the state that stands in `kv`, which may be empty: reads every row, and makes the indexes. Err names a row
-    /// that cannot be read; nothing is changed.
+    /// Opens the state stored in `kv`, which may be empty. Validates every row and builds the indexes without modifying
+    /// anything. The error identifies the first unreadable row.
     pub fn open(kv: K) -> Result<State<K>, RowError> {
         crate::snapshot::check_tables(&kv)?;
         settings::open(&kv)?;
@@ -74,27 +76,27 @@ impl<K: Kv> State<K> {
         Ok(State { kv, names, chunks, sessions, locks })
     }
 
-    /// For tests: goes on without one of [`crate::NAME_RULES`]. Panics if there is no such rule.
+    /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
     pub fn switch_off(&mut self, rule: &str) {
-        assert!(self.names.switch_off(rule), "no rule is called `{rule}`");
+        assert!(self.names.switch_off(rule), "unknown rule `{rule}`");
     }
 
-    /// For tests: goes on under these rules of locks.
+    /// Replaces the lock rule switches. For tests only.
     pub fn set_lock_rules(&mut self, rules: LockRules) {
         self.locks.set_rules(rules);
     }
-    /// Which of them hold.
+    /// Returns the active lock rule switches.
     pub fn lock_rules(&self) -> LockRules {
         self.locks.rules()
     }
 
-    /// Where in the log the state stands.
+    /// Returns the state's position in the log.
     pub fn position(&self) -> Applied {
         table::get(&self.kv, &system_key(system::APPLIED)).unwrap_or_default()
     }
 
-    /// Applies the command at `index`. Total: whatever the command says, the outcome is a value, and a command that is
-    /// refused has changed nothing but the index. An index at or below the applied one is refused.
+    /// Applies the command at `index`. Every command yields an outcome, and a refused command changes only the
+    /// position. An index at or below the applied index is refused.
     pub fn apply(&mut self, index: u64, cmd: &Command) -> Outcome {
         let at = self.position();
         if index <= at.index {
@@ -109,7 +111,8 @@ impl<K: Kv> State<K> {
         outcome
     }
 
-    /// Goes past a command without applying it, leaving an event; for an operator whose servers all fail at it.
+    /// Skips a command without applying it and records an event. Operators use this when the command crashes every
+    /// server.
     pub fn skip(&mut self, index: u64) {
         let at = self.position();
         if index <= at.index {
@@ -130,7 +133,7 @@ impl<K: Kv> State<K> {
                     return Outcome::Done;
                 }
                 if !cluster.is_some() || name.is_empty() || name.len() > TEXT_MAX {
-                    return Outcome::Refused(Refused::Argument("id or name of the cluster"));
+                    return Outcome::Refused(Refused::Argument("cluster id or name"));
                 }
                 if layout_error(layout).is_some() {
                     return Outcome::Refused(Refused::Argument("layout"));
@@ -189,7 +192,7 @@ impl<K: Kv> State<K> {
             }
             Command::MintCopies { chunk, count } => {
                 if *count > MINT_MAX {
-                    return Outcome::Refused(Refused::Argument("count of copy ids"));
+                    return Outcome::Refused(Refused::Argument("number of replica ids"));
                 }
                 Outcome::Copies(self.chunks.mint_copies(kv, *chunk, *count))
             }
@@ -197,7 +200,7 @@ impl<K: Kv> State<K> {
                 Outcome::Ends(ends.iter().map(|e| self.set_end(e, *source, *time)).collect())
             }
             Command::LeaseFloor { ino, epoch } => {
-                // Of a file that is gone nobody can hold anything.
+                // A deleted file has no leases, so the error can be ignored.
                 let _ = self.names.raise_lease_floor(kv, *ino, *epoch);
                 Outcome::Done
             }
@@ -247,14 +250,15 @@ impl<K: Kv> State<K> {
         }
     }
 
-    /// Locks end with their session, whether what it wrote is taken over already or not: that is what leases are for.
-    fn locks_end(&mut self, session: SessionId, over: Result<(), Refused>) -> Outcome {
-        if over.is_ok() {
+    /// Releases a session's locks as soon as it ends. This need not wait for takeovers, because leases protect the data
+    /// that the session wrote.
+    fn locks_end(&mut self, session: SessionId, ended: Result<(), Refused>) -> Outcome {
+        if ended.is_ok() {
             self.locks.session_over(&mut self.kv, session);
         }
-        done(over)
+        done(ended)
     }
-    /// Who has the lock they waited for, by commands applied since this was asked last.
+    /// Returns the waiters that were granted their lock since the last call.
     pub fn granted(&mut self) -> Vec<Ticket> {
         self.locks.granted()
     }
@@ -280,7 +284,7 @@ impl<K: Kv> State<K> {
             }
             Admission::New => {}
         }
-        // A question needs no log and no memory of its answer; one that comes this way is answered all the same.
+        // Queries do not need the log or the reply cache, but one that arrives through the log is still evaluated.
         if !r.op.is_write() {
             return plain(self.query(r.op));
         }
@@ -354,8 +358,8 @@ impl<K: Kv> State<K> {
             namespace::live(&self.kv, *ino).ok_or(MetaError::NotFound)?;
             return self.locks.apply(&mut self.kv, r.op, r.id.session);
         }
-        let asked = Asked { session: r.id.session, time: r.time, stored: self.stored(r.op) };
-        let done = self.names.apply(&mut self.kv, r.op, &asked)?;
+        let ctx = Asked { session: r.id.session, time: r.time, stored: self.stored(r.op) };
+        let done = self.names.apply(&mut self.kv, r.op, &ctx)?;
         if let MetaOp::SetLayout { ino, .. } = r.op
             && let Some((inode, true)) = namespace::view(&self.kv, *ino)
         {
@@ -364,7 +368,7 @@ impl<K: Kv> State<K> {
         if let (Some(ino), Some(place)) = (done.created, r.place)
             && let Some((inode, true)) = namespace::view(&self.kv, ino)
         {
-            // A server may have gone since the leader chose: then the file begins without chunks, as without a wish.
+            // A server may have been dropped since the leader chose the placement. The file then starts without chunks.
             let _ = self.chunks.allocate(&mut self.kv, ino, &inode.layout, FILE_MAX, &[(0, place.to_vec())]);
         }
         if let Some((ino, first)) = done.cut {
@@ -383,7 +387,7 @@ impl<K: Kv> State<K> {
         Ok(done.outcome)
     }
 
-    /// The record of the cluster, whose first metadata servers have rows from now on.
+    /// Returns the cluster record, after making sure that its initial metadata servers have rows.
     fn with_founders(&mut self) -> Result<Cluster, MetaError> {
         let cluster = settings::cluster(&self.kv).ok_or(MetaError::Invalid)?;
         members::find_founders(&mut self.kv, &cluster.mds);
@@ -401,7 +405,7 @@ impl<K: Kv> State<K> {
         Ok(MetaOutcome::Mds { id, cluster: cluster.id, born, group })
     }
 
-    /// An inode has no name any more: it is kept for those who may have it open and live.
+    /// Keeps an unlinked inode as an orphan for every live session that may have it open.
     fn keep(&mut self, ino: InodeId, r: &Request<'_>) {
         let asks = matches!(r.op, MetaOp::Unlink { keep: true, .. } | MetaOp::Rename { keep: true, .. });
         let others = r.keepers.iter().filter(|(i, _)| *i == ino).map(|(_, s)| *s);
@@ -412,7 +416,7 @@ impl<K: Kv> State<K> {
         }
     }
 
-    /// What the operation has to know of its file's chunks.
+    /// Collects the facts about the target file's chunks that the operation needs.
     fn stored(&self, op: &MetaOp) -> Stored {
         let (ino, cut) = match op {
             MetaOp::Setattr { ino, set } if set.size.is_some() => (*ino, 0),
@@ -444,7 +448,7 @@ impl<K: Kv> State<K> {
     }
 }
 
-/// A namespace operation as the log has it.
+/// A namespace operation with the context from its log entry.
 struct Request<'a> {
     index: u64,
     id: OpId,

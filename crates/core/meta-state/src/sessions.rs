@@ -1,4 +1,4 @@
-//! Sessions of clients: who lives, who is blocked for ever, and what each was answered last.
+//! Client sessions: live and blocked sessions, and the reply cache that makes retries idempotent.
 
 use crate::kv::Kv;
 use crate::outcome::{Refused, SessionRefusal};
@@ -8,32 +8,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{Incarnation, LeaseEpoch, OpId, SessionId};
 use wire::names::{MetaError, MetaOutcome};
 
-/// Slots of a session: the most operations outstanding, and so the most answers kept.
+/// Number of slots per session. This limits both the operations in flight and the cached replies.
 pub const SLOTS: u16 = 64;
 
-/// A fence that ended a session.
+/// The fence that ended a session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Block {
     /// Epoch of the fence.
     pub epoch: LeaseEpoch,
-    /// Everything it held was taken over.
+    /// True once all leases of the session have been taken over.
     pub settled: bool,
-    /// When, in nanoseconds since 1970.
+    /// Time of the fence, in nanoseconds since 1970.
     pub time: i64,
 }
 
-/// A session.
+/// The stored record of a session.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Session {
-    /// Life of the client.
+    /// Incarnation of the client.
     pub incarnation: Incarnation,
-    /// Its kernel may keep pages under a lease.
+    /// True if the client's kernel may cache pages under a lease.
     pub may_cache: bool,
-    /// When it was opened, in nanoseconds since 1970.
+    /// Time at which the session was opened, in nanoseconds since 1970.
     pub opened: i64,
-    /// When it was last resumed.
+    /// Time at which the session was last resumed.
     pub resumed: i64,
-    /// Refused for ever.
+    /// Set if the session is permanently blocked.
     pub block: Option<Block>,
 }
 impl Row for Session {}
@@ -45,27 +45,27 @@ struct SlotRow {
 }
 impl Row for SlotRow {}
 
-/// What is known of an operation before it is applied.
+/// The result of checking an operation against its session and the reply cache.
 #[derive(Debug)]
 pub enum Admission {
-    /// Apply it.
+    /// The operation is new and must be applied.
     New,
-    /// It was applied; this was the answer.
+    /// The operation was already applied, with this reply.
     Replay(Result<MetaOutcome, MetaError>),
-    /// The slot has gone on to this number.
+    /// The slot has advanced to this sequence number.
     Stale(u32),
     /// The session is unknown or blocked.
     Gone,
-    /// There is no such slot.
+    /// The slot number is out of range.
     NoSlot,
 }
 
-/// Found quickly: kept beside the table, made from it when a state is opened.
+/// In-memory indexes over the session table, built when the state is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     living: BTreeMap<Incarnation, SessionId>,
     blocked: BTreeMap<SessionId, Block>,
-    // What the low-water mark may not pass: sessions that live or are not settled.
+    // Sessions that are live or not yet settled. The low-water mark cannot pass them.
     pinned: BTreeSet<SessionId>,
 }
 
@@ -77,7 +77,7 @@ fn slots(s: SessionId) -> KeyBuf {
 }
 
 impl Sessions {
-    /// Reads every row of this module.
+    /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Sessions, RowError> {
         let mut x = Sessions::default();
         table::read_all::<Session, K>(kv, SESSION, |mut k, row| {
@@ -118,7 +118,7 @@ impl Sessions {
         self.note(id, s);
     }
 
-    /// The session of this life, made if there is none.
+    /// Returns the live session of this incarnation, creating it if necessary.
     pub fn open_session<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -132,7 +132,7 @@ impl Sessions {
         if let Some(&id) = self.living.get(&incarnation)
             && let Some(mut s) = get(kv, id)
         {
-            // Once pages may have been kept, a takeover has to reckon with them.
+            // The flag is never cleared: once pages may have been cached, a takeover must account for them.
             if may_cache && !s.may_cache {
                 s.may_cache = true;
                 self.write(kv, id, &s);
@@ -149,7 +149,7 @@ impl Sessions {
         Ok(id)
     }
 
-    /// Goes on with a session.
+    /// Resumes a live session of the same incarnation.
     pub fn resume<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -169,21 +169,21 @@ impl Sessions {
         }
     }
 
-    /// Refuses a session for ever. A higher epoch makes it unsettled again.
+    /// Blocks a session permanently. Blocking it again with a higher epoch makes it unsettled again.
     pub fn block<K: Kv>(&mut self, kv: &mut K, id: SessionId, epoch: LeaseEpoch, time: i64) -> Result<(), Refused> {
         let mut s = get(kv, id).ok_or(Refused::SessionGone)?;
         if s.block.is_none_or(|b| b.epoch < epoch) {
             s.block = Some(Block { epoch, settled: false, time });
             self.write(kv, id, &s);
-            // Nobody will ask for these answers: every operation of the session is refused from now on.
+            // The cached replies are no longer needed, because every operation of the session is now rejected.
             table::delete_prefix(kv, &slots(id));
         }
         Ok(())
     }
 
-    /// The takeovers of a blocked session are done.
+    /// Records that all takeovers for a blocked session have finished.
     pub fn settle<K: Kv>(&mut self, kv: &mut K, id: SessionId) -> Result<(), Refused> {
-        // Unknown: it was settled and has been forgotten since.
+        // An unknown session was settled earlier and has since been removed.
         let Some(mut s) = get(kv, id) else { return Ok(()) };
         let block = s.block.as_mut().ok_or(Refused::SessionLives)?;
         block.settled = true;
@@ -191,7 +191,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Ends a session that lives.
+    /// Closes a live session.
     pub fn close<K: Kv>(&mut self, kv: &mut K, id: SessionId) -> Result<(), Refused> {
         let s = get(kv, id).filter(|s| s.block.is_none()).ok_or(Refused::SessionGone)?;
         if self.living.get(&s.incarnation) == Some(&id) {
@@ -203,7 +203,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Raises the mark as far as nothing pins it, forgets settled sessions below, says where it stands.
+    /// Raises the low-water mark towards `to`, stopping at the first pinned session, and removes the settled sessions
+    /// below it. Returns the new mark.
     pub fn raise_low_water<K: Kv>(&mut self, kv: &mut K, to: SessionId) -> SessionId {
         let next = SessionId(table::counter(kv, system::NEXT_SESSION, 1));
         let old = low_water(kv);
@@ -219,67 +220,67 @@ impl Sessions {
         new
     }
 
-    /// Blocked sessions at or above the low-water mark, by id.
+    /// Returns the blocked sessions at or above the low-water mark, in id order.
     pub fn blocked(&self) -> impl Iterator<Item = (SessionId, Block)> + '_ {
         self.blocked.iter().map(|(s, b)| (*s, *b))
     }
 
-    /// Number of sessions that live.
+    /// Returns the number of live sessions.
     pub fn living(&self) -> u64 {
         self.living.len() as u64
     }
 
-    /// The session of a life.
+    /// Returns the live session of a client incarnation.
     pub fn of(&self, incarnation: Incarnation) -> Option<SessionId> {
         self.living.get(&incarnation).copied()
     }
 
-    /// Is the table as it should be, and are the indexes what it says?
+    /// Checks the invariants of the session table and that the indexes match it.
     pub fn check<K: Kv>(&self, kv: &K) -> Result<(), String> {
         if Sessions::open(kv).map_err(|e| e.to_string())? != *self {
-            return Err("index of sessions differs from the table".into());
+            return Err("session index differs from the table".into());
         }
         let next = table::counter(kv, system::NEXT_SESSION, 1);
-        let mut lives = 0;
+        let mut live = 0;
         for (id, s) in all(kv) {
             if id.0 == 0 || id.0 >= next {
-                return Err(format!("session {id} was never handed out"));
+                return Err(format!("session {id} was never allocated"));
             }
             if id < low_water(kv) {
-                return Err(format!("session {id} stands below the low-water mark"));
+                return Err(format!("session {id} is below the low-water mark"));
             }
-            lives += u64::from(s.block.is_none());
+            live += u64::from(s.block.is_none());
         }
-        if lives != self.living() {
-            return Err(format!("{lives} sessions live, {} lives of clients have one", self.living()));
+        if live != self.living() {
+            return Err(format!("{live} sessions are live, but {} client incarnations have a session", self.living()));
         }
         for (k, _) in table::scan::<SlotRow, K>(kv, &[SLOT]) {
             let mut r = KeyReader::new(&k);
             let (id, slot) = (SessionId(r.u64().unwrap_or_default()), r.u16().unwrap_or(SLOTS));
             if slot >= SLOTS || get(kv, id).is_none_or(|s| s.block.is_some()) {
-                return Err(format!("slot {slot} of session {id}, which does not live"));
+                return Err(format!("slot {slot} of session {id} is out of range, or the session is not live"));
             }
         }
         Ok(())
     }
 }
 
-/// A session, living or blocked.
+/// Returns a live or blocked session.
 pub fn get<K: Kv>(kv: &K, id: SessionId) -> Option<Session> {
     table::get(kv, &key(id))
 }
 
-/// All sessions by id.
+/// Returns all sessions in id order.
 pub fn all<K: Kv>(kv: &K) -> impl Iterator<Item = (SessionId, Session)> {
     table::scan(kv, &[SESSION]).map(|(k, s)| (SessionId(KeyReader::new(&k).u64().unwrap_or_default()), s))
 }
 
-/// Sessions below are refused.
+/// Returns the low-water mark. Sessions below it are rejected.
 pub fn low_water<K: Kv>(kv: &K) -> SessionId {
     SessionId(table::counter(kv, system::LOW_WATER, 0))
 }
 
-/// What is to be done with an operation?
+/// Decides whether an operation is new, a retry or invalid.
 pub fn admit<K: Kv>(kv: &K, id: OpId) -> Admission {
     if get(kv, id.session).is_none_or(|s| s.block.is_some()) {
         return Admission::Gone;
@@ -295,7 +296,7 @@ pub fn admit<K: Kv>(kv: &K, id: OpId) -> Admission {
     }
 }
 
-/// Remembers the answer to an operation that was admitted as new.
+/// Caches the reply to an operation that was admitted as new.
 pub fn answer<K: Kv>(kv: &mut K, id: OpId, reply: &Result<MetaOutcome, MetaError>) {
     table::put(kv, &slots(id.session).u16(id.slot), &SlotRow { seq: id.seq, reply: reply.clone() });
 }
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn one_session_for_a_life() {
+    fn one_session_per_incarnation() {
         let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
         let a = x.open_session(&mut kv, Incarnation(7), false, 1).unwrap();
         assert_eq!(x.open_session(&mut kv, Incarnation(7), true, 2), Ok(a));
@@ -325,7 +326,7 @@ mod tests {
         x.block(&mut kv, a, e(1), 5).unwrap();
         assert_eq!(x.resume(&mut kv, a, Incarnation(7), 6), Err(SessionRefusal::Gone));
         let c = x.open_session(&mut kv, Incarnation(7), false, 7).unwrap();
-        assert!(c > b, "a blocked session never comes back");
+        assert!(c > b, "a blocked session is never reused");
         x.check(&kv).unwrap();
         x.close(&mut kv, c).unwrap();
         assert_eq!(x.close(&mut kv, c), Err(Refused::SessionGone));
@@ -334,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mark_stops_at_what_lives_or_is_not_settled() {
+    fn low_water_stops_at_live_or_unsettled_sessions() {
         let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
         let s: Vec<_> = (1..=4).map(|i| x.open_session(&mut kv, Incarnation(i), false, 0).unwrap()).collect();
         x.block(&mut kv, s[0], e(1), 0).unwrap();
@@ -343,7 +344,7 @@ mod tests {
         x.settle(&mut kv, s[0]).unwrap();
         assert_eq!(x.raise_low_water(&mut kv, s[3]), s[1]);
         assert_eq!(get(&kv, s[0]), None);
-        assert_eq!(x.settle(&mut kv, s[0]), Ok(()), "forgotten means settled");
+        assert_eq!(x.settle(&mut kv, s[0]), Ok(()), "a removed session counts as settled");
         x.block(&mut kv, s[1], e(2), 0).unwrap();
         x.settle(&mut kv, s[1]).unwrap();
         x.block(&mut kv, s[1], e(2), 0).unwrap();
@@ -354,14 +355,18 @@ mod tests {
         x.settle(&mut kv, s[1]).unwrap();
         x.close(&mut kv, s[2]).unwrap();
         assert_eq!(x.raise_low_water(&mut kv, SessionId::GROUP), s[3]);
-        assert_eq!(x.raise_low_water(&mut kv, s[0]), s[3], "it never falls");
+        assert_eq!(x.raise_low_water(&mut kv, s[0]), s[3], "the mark never decreases");
         x.close(&mut kv, s[3]).unwrap();
-        assert_eq!(x.raise_low_water(&mut kv, SessionId::GROUP), SessionId(5), "never past ids to come");
+        assert_eq!(
+            x.raise_low_water(&mut kv, SessionId::GROUP),
+            SessionId(5),
+            "the mark never passes the next session id"
+        );
         x.check(&kv).unwrap();
     }
 
     #[test]
-    fn answers_are_kept_per_slot() {
+    fn replies_are_cached_per_slot() {
         let (mut kv, mut x) = (MemoryKv::default(), Sessions::default());
         let s = x.open_session(&mut kv, Incarnation(1), false, 0).unwrap();
         let op = |slot, seq| OpId { session: s, slot, seq };

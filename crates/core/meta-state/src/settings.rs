@@ -1,4 +1,4 @@
-//! The record of the cluster, its feature level, and settings by name.
+//! The cluster record, the feature level and named settings.
 
 use crate::kv::Kv;
 use crate::table::{self, KeyBuf, Row, RowError, SETTING, system, system_key};
@@ -6,23 +6,23 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, MdsId};
 use wire::names::MetaError;
 
-/// Highest feature level this program understands.
+/// The highest feature level that this binary supports.
 pub const FEATURE_LEVEL: u16 = 1;
-/// Longest value of a setting, in bytes.
+/// Maximum length of a setting's value, in bytes.
 pub const SETTING_MAX: usize = 64 << 10;
-/// Longest key of a setting, name, address and host, in bytes.
+/// Maximum length of a setting key, cluster name, address or host name, in bytes.
 pub const TEXT_MAX: usize = 255;
 
-/// What was said when the cluster was founded.
+/// The values with which the cluster was initialized.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Cluster {
-    /// Hidden id.
+    /// Internal cluster id.
     pub id: ClusterId,
-    /// Name.
+    /// Cluster name.
     pub name: String,
-    /// The first metadata servers.
+    /// The initial metadata servers and their addresses.
     pub mds: Vec<(MdsId, String)>,
-    /// When, in nanoseconds since 1970.
+    /// Time of initialization, in nanoseconds since 1970.
     pub founded: i64,
 }
 impl Row for Cluster {}
@@ -31,41 +31,41 @@ impl Row for Cluster {}
 struct Value(String);
 impl Row for Value {}
 
-/// The record of the cluster; None before Init.
+/// Returns the cluster record, or `None` before `Init`.
 pub fn cluster<K: Kv>(kv: &K) -> Option<Cluster> {
     table::get(kv, &system_key(system::CLUSTER))
 }
 
-/// Has the cluster been founded?
+/// Returns true if the cluster has been initialized.
 pub fn founded<K: Kv>(kv: &K) -> bool {
     kv.get(&system_key(system::CLUSTER)).is_some()
 }
 
-/// Writes the record of the cluster and the first feature level.
+/// Writes the cluster record and the initial feature level.
 pub fn found<K: Kv>(kv: &mut K, cluster: &Cluster) {
     table::put(kv, &system_key(system::CLUSTER), cluster);
     table::set_counter(kv, system::FEATURES, FEATURE_LEVEL.into());
 }
 
-/// The feature level; 0 before Init.
+/// Returns the feature level, or 0 before `Init`.
 pub fn level<K: Kv>(kv: &K) -> u16 {
     table::counter(kv, system::FEATURES, 0).try_into().unwrap_or(u16::MAX)
 }
 
-/// Raises the feature level; a lower one changes nothing.
+/// Raises the feature level. A lower level is ignored.
 pub fn raise_level<K: Kv>(kv: &mut K, to: u16) {
     if to > level(kv) {
         table::set_counter(kv, system::FEATURES, to.into());
     }
 }
 
-/// Sets or, with an empty value, removes a setting. Err names the argument that is outside its limits.
+/// Sets a setting, or removes it if the value is empty. The error names the invalid argument.
 pub fn set<K: Kv>(kv: &mut K, key: &str, value: &str) -> Result<(), &'static str> {
     if key.is_empty() || key.len() > TEXT_MAX {
-        return Err("key of a setting (1 to 255 bytes)");
+        return Err("setting key (must be 1 to 255 bytes)");
     }
     if value.len() > SETTING_MAX {
-        return Err("value of a setting (at most 64 KiB)");
+        return Err("setting value (must be at most 64 KiB)");
     }
     let row = KeyBuf::table(SETTING).raw(key.as_bytes());
     if value.is_empty() {
@@ -76,12 +76,12 @@ pub fn set<K: Kv>(kv: &mut K, key: &str, value: &str) -> Result<(), &'static str
     Ok(())
 }
 
-/// Changes so far that people have made.
+/// Returns the number of setting changes that operators have made.
 pub fn version<K: Kv>(kv: &K) -> u64 {
     table::counter(kv, system::SETTINGS, 0)
 }
 
-/// What people want changed, all or nothing; only if no more than `version` changes were made before.
+/// Applies an operator's changes atomically. If `version` is given, it must equal the current settings version.
 pub fn change<K: Kv>(kv: &mut K, changes: &[(String, String)], version: Option<u64>) -> Result<(), MetaError> {
     let now = self::version(kv);
     if version.is_some_and(|v| v != now) {
@@ -98,7 +98,7 @@ pub fn change<K: Kv>(kv: &mut K, changes: &[(String, String)], version: Option<u
     Ok(())
 }
 
-/// A setting.
+/// Returns the value of a setting.
 pub fn get<K: Kv>(kv: &K, key: &str) -> Option<String> {
     if key.len() > TEXT_MAX {
         return None;
@@ -106,12 +106,12 @@ pub fn get<K: Kv>(kv: &K, key: &str) -> Option<String> {
     table::get::<Value, K>(kv, &KeyBuf::table(SETTING).raw(key.as_bytes())).map(|v| v.0)
 }
 
-/// All settings in the order of their keys.
+/// Returns all settings in key order.
 pub fn all<K: Kv>(kv: &K) -> impl Iterator<Item = (String, String)> {
     table::scan::<Value, K>(kv, &[SETTING]).map(|(k, v)| (String::from_utf8_lossy(&k[1..]).into_owned(), v.0))
 }
 
-/// Reads every row of this module.
+/// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     let key = system_key(system::CLUSTER);
     if let Some(v) = kv.get(&key) {
@@ -129,7 +129,7 @@ mod tests {
     use crate::kv::MemoryKv;
 
     #[test]
-    fn settings_come_back_in_order_and_go() {
+    fn settings_are_listed_in_order_and_can_be_removed() {
         let mut kv = MemoryKv::default();
         set(&mut kv, "b", "2").unwrap();
         set(&mut kv, "a", "1").unwrap();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn people_change_all_or_nothing() {
+    fn changes_are_atomic() {
         let mut kv = MemoryKv::default();
         let list = |v: &[(&str, &str)]| v.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect::<Vec<_>>();
         assert_eq!(change(&mut kv, &list(&[("a", "1"), ("b", "2")]), None), Ok(()));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_never_falls() {
+    fn feature_level_never_decreases() {
         let mut kv = MemoryKv::default();
         assert_eq!((level(&kv), founded(&kv)), (0, false));
         found(&mut kv, &Cluster { id: ClusterId(1), name: "c".into(), mds: vec![], founded: 0 });

@@ -1,79 +1,67 @@
-//! The state as bytes: header, rows in key order, checksum. Format page: `docs/internals/formats/meta-state.md`.
+//! Snapshot encoding: a header, the rows in key order, and a checksum. See `docs/internals/formats/meta-state.md`.
 
 use crate::kv::{Kv, MemoryKv};
 use crate::router::{Applied, State};
 use crate::table::{self, Counter, KeyReader, RowError, SYSTEM, prefix_end, system};
-use std::fmt;
 use types::ClusterId;
 
-/// Version of the snapshot format that this program writes and reads.
+/// The snapshot format version that this binary reads and writes.
 pub const SNAPSHOT_VERSION: u16 = 1;
-/// Bytes of the header.
+/// Size of the header in bytes.
 pub const SNAPSHOT_HEADER_LEN: usize = 64;
-/// Bytes a row takes besides its key and value.
+/// Size of the key and value lengths that precede each row, in bytes.
 const ROW_HEADER_LEN: usize = 6;
 const MAGIC: [u8; 8] = *b"PSTMETA\0";
-/// Incompatible features this program knows.
+/// The incompatible feature bits that this binary supports.
 const INCOMPAT_KNOWN: u32 = 0;
 
-/// Why bytes are no snapshot that this program can use. Nothing was loaded; fetch the snapshot again from another
-/// metadata server, or run the version that wrote it where the error says so.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// An error from loading a snapshot. Nothing was loaded. Depending on the error, fetch the snapshot again from another
+/// metadata server or run the version that wrote it.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LoadError {
-    /// Fewer bytes than the header or its counts need.
+    /// The input is shorter than the header or a row length requires.
+    #[error("metadata snapshot is truncated; fetch it again")]
     Short,
-    /// Not a snapshot of metadata.
+    /// The magic number is not that of a metadata snapshot.
+    #[error("not a metadata snapshot (invalid magic number)")]
     Magic,
-    /// Of a version this program does not know.
+    /// The format version is not supported.
+    #[error("unsupported metadata snapshot version {0} (expected {SNAPSHOT_VERSION}); upgrade pstorage")]
     Version(u16),
-    /// Needs features this program does not know; the unknown bits.
+    /// The snapshot requires these unsupported feature bits.
+    #[error("metadata snapshot requires unsupported features {0:#x}; upgrade pstorage")]
     Features(u32),
     /// The header's checksum does not match.
+    #[error("metadata snapshot header checksum mismatch; fetch it again")]
     HeaderCrc,
     /// The checksum of the rows does not match.
+    #[error("metadata snapshot data checksum mismatch; fetch it again")]
     BodyCrc,
     /// A reserved field is not zero.
+    #[error("metadata snapshot uses a reserved field; upgrade pstorage")]
     Reserved,
-    /// Row number `.0`, counted from 0, is not behind the one before it.
+    /// The row with this zero-based number does not sort after its predecessor.
+    #[error("invalid metadata snapshot: row {0} is out of order (bug in the writer)")]
     Order(u64),
-    /// Bytes behind the last row, or fewer rows than the header says.
+    /// The number of rows differs from the header.
+    #[error("invalid metadata snapshot: row count differs from the header (bug in the writer)")]
     Count,
-    /// A row that cannot be read.
+    /// A row cannot be decoded.
+    #[error("invalid metadata snapshot: {0}")]
     Row(RowError),
-    /// The header names another cluster or index than the rows; which field.
+    /// The named header field does not match the rows.
+    #[error("invalid metadata snapshot: {0} in the header differs from the rows (bug in the writer)")]
     Header(&'static str),
 }
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "metadata snapshot: ")?;
-        match self {
-            LoadError::Short => write!(f, "truncated; fetch it again"),
-            LoadError::Magic => write!(f, "not a metadata snapshot (wrong magic)"),
-            LoadError::Version(v) => {
-                write!(f, "version {v}, this program reads {SNAPSHOT_VERSION}: use a newer program")
-            }
-            LoadError::Features(bits) => write!(f, "needs features {bits:#x}: use a newer program"),
-            LoadError::HeaderCrc => write!(f, "damaged header (CRC); fetch it again"),
-            LoadError::BodyCrc => write!(f, "damaged rows (CRC); fetch it again"),
-            LoadError::Reserved => write!(f, "a reserved field is in use: use a newer program"),
-            LoadError::Order(n) => write!(f, "row {n} is out of order; its writer is broken"),
-            LoadError::Count => write!(f, "number of rows differs from the header; its writer is broken"),
-            LoadError::Row(e) => write!(f, "{e}"),
-            LoadError::Header(which) => write!(f, "{which} in the header differs from the rows; its writer is broken"),
-        }
-    }
-}
-impl std::error::Error for LoadError {}
-
 impl<K: Kv> State<K> {
-    /// The whole state as bytes: two states that applied the same commands give the same ones.
+    /// Serializes the whole state. Two states that applied the same commands produce identical bytes.
     pub fn snapshot(&self) -> Vec<u8> {
         let size: usize = self.kv.range(&[], None).map(|(k, v)| ROW_HEADER_LEN + k.len() + v.len()).sum();
         let mut out = Vec::with_capacity(SNAPSHOT_HEADER_LEN + size + 4);
         out.extend_from_slice(&self.header());
         for (k, v) in self.kv.range(&[], None) {
             let key_len = u16::try_from(k.len()).expect("keys are at most 264 bytes");
-            let value_len = u32::try_from(v.len()).expect("values are bounded far below 4 GiB");
+            let value_len = u32::try_from(v.len()).expect("values are far smaller than 4 GiB");
             out.extend_from_slice(&key_len.to_le_bytes());
             out.extend_from_slice(&value_len.to_le_bytes());
             out.extend_from_slice(&k);
@@ -88,7 +76,7 @@ impl<K: Kv> State<K> {
         let mut h = [0; SNAPSHOT_HEADER_LEN];
         h[..8].copy_from_slice(&MAGIC);
         h[8..10].copy_from_slice(&SNAPSHOT_VERSION.to_le_bytes());
-        // 10 reserved; 12 CRC; 16 compat, 20 ro-compat, 24 incompat, none in use; 28 reserved.
+        // Offsets: 10 reserved, 12 CRC, 16 compat, 20 ro-compat, 24 incompat (no flags in use), 28 reserved.
         let cluster = self.cluster().map_or(ClusterId::NONE, |c| c.id);
         h[32..48].copy_from_slice(&cluster.0.to_le_bytes());
         h[48..56].copy_from_slice(&self.kv.rows().to_le_bytes());
@@ -98,7 +86,7 @@ impl<K: Kv> State<K> {
         h
     }
 
-    /// A 64-bit hash over all rows, to compare states; not against an adversary. Reads everything.
+    /// Computes a non-cryptographic 64-bit hash for comparing states. This scans every row.
     pub fn hash(&self) -> u64 {
         let mut h = Mix(0x9E37_79B9_7F4A_7C15);
         for (k, v) in self.kv.range(&[], None) {
@@ -110,8 +98,8 @@ impl<K: Kv> State<K> {
 }
 
 impl State<MemoryKv> {
-    /// Reads what [`State::snapshot`] wrote. Total: any bytes give a state or an error. Rows are checked one by one;
-    /// whether they fit together says [`State::check`].
+    /// Loads a snapshot written by [`State::snapshot`] without panicking on any input. Each row is validated on its
+    /// own; [`State::check`] verifies that the rows are consistent with each other.
     pub fn load(bytes: &[u8]) -> Result<State<MemoryKv>, LoadError> {
         let (header, rest) = bytes.split_first_chunk::<SNAPSHOT_HEADER_LEN>().ok_or(LoadError::Short)?;
         let (body, crc) = rest.split_last_chunk::<4>().ok_or(LoadError::Short)?;
@@ -170,7 +158,7 @@ fn check_header(h: &[u8; SNAPSHOT_HEADER_LEN]) -> Result<u64, LoadError> {
     Ok(u64::from_le_bytes(rows))
 }
 
-/// (key, value, what follows).
+/// Parses one row and returns its key, its value and the remaining bytes.
 fn row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (key_len, rest) = bytes.split_first_chunk::<2>()?;
     let (value_len, rest) = rest.split_first_chunk::<4>()?;
@@ -179,8 +167,8 @@ fn row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((key, value, rest))
 }
 
-/// Every row stands in a table that this version knows, and the counters can be read. Rows of the other tables are read
-/// by the modules they belong to.
+/// Checks that every row belongs to a known table and that the counters can be decoded. The modules validate the rows
+/// of their own tables.
 pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
     const KNOWN: [u8; 19] = [
         SYSTEM,
@@ -203,13 +191,13 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::DUTY,
         table::REVOKED,
     ];
-    // From table to table, not from row to row.
+    // Visit only the first row of each table.
     let mut from = Some(Vec::new());
     while let Some(at) = from
         && let Some((k, _)) = kv.range(&at, None).next()
     {
         let Some(t) = k.first().filter(|t| KNOWN.contains(t)) else {
-            return Err(RowError::new(&k, "in a table this program does not know; use a newer one"));
+            return Err(RowError::new(&k, "unknown table; upgrade pstorage"));
         };
         from = prefix_end(&[*t]);
     }
@@ -217,7 +205,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         let mut r = KeyReader::new(&k);
         let what = r.u8().and_then(|what| r.end(what));
         match what {
-            // Read by its module.
+            // The owning module validates these rows.
             Some(system::CLUSTER | system::TRUST | system::TRUST_BEFORE) => {}
             Some(system::APPLIED) => {
                 table::decode::<Applied>(&k, &v)?;
@@ -225,16 +213,17 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
             Some(system::NEXT_INODE..=system::NEXT_MDS | system::SETTINGS) => {
                 let c = table::decode::<Counter>(&k, &v)?;
                 if c.0 == 0 && what != Some(system::LOW_WATER) {
-                    return Err(RowError::new(&k, "counter at zero"));
+                    return Err(RowError::new(&k, "counter is zero"));
                 }
             }
-            _ => return Err(RowError::new(&k, "not a row of the system table")),
+            _ => return Err(RowError::new(&k, "unknown key in the system table")),
         }
     }
     Ok(())
 }
 
-/// Multiply and rotate over 8-byte words; lengths go in, so that bytes cannot move from one row to the next unseen.
+/// A multiply-and-rotate hash over 8-byte words. Lengths are hashed too, so that moving bytes between rows changes the
+/// result.
 struct Mix(u64);
 impl Mix {
     fn word(&mut self, w: u64) {

@@ -1,5 +1,6 @@
-//! Tables of the state: numbers, keys (table, then big-endian fields) and how a row becomes bytes (version, then postcard).
-// Keys are written with their fields in brackets, which are no links.
+//! Table numbers and the encoding of keys and rows. A key is the table number followed by big-endian fields. A row is a
+//! version byte followed by postcard data.
+// The doc comments list key fields in brackets, which are not links.
 #![allow(rustdoc::broken_intra_doc_links)]
 
 use crate::kv::Kv;
@@ -9,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt;
 use std::ops::Deref;
 
-/// Counters and the record of the cluster: [what u8].
+/// Counters and the cluster record: [what u8].
 pub const SYSTEM: u8 = 0;
 /// Inode: [ino].
 pub const INODE: u8 = 1;
@@ -31,28 +32,28 @@ pub const SLOT: u8 = 8;
 pub const SETTING: u8 = 11;
 /// Event: [seq].
 pub const EVENT: u8 = 12;
-/// Copy to be deleted: [cs u32][chunk][copy u32].
+/// Replica to be deleted: [cs u32][chunk][replica u32].
 pub const TOMBSTONE: u8 = 14;
-/// Inode without a name, kept for a session: [session][ino]. Session 0: it is being removed.
+/// Orphan inode of a session: [session][ino]. Session 0 means that the inode is being removed.
 pub const ORPHAN: u8 = 15;
-/// What was lost of a chunk: [ino][chunk][written epoch].
+/// Data loss in a chunk: [ino][chunk][takeover epoch].
 pub const LOSS: u8 = 16;
-/// Chunk server by the nonce it asked with: [nonce].
+/// Chunk server id by the nonce with which it was requested: [nonce].
 pub const NONCE: u8 = 17;
-/// Locks of programs on a file: [ino][family u8].
+/// Application locks on a file: [ino][family u8].
 pub const LOCK: u8 = 18;
 /// Metadata server: [mds u32].
 pub const MDS: u8 = 19;
-/// Chunk server that is to do something else than to serve: [cs u32].
+/// Administrative state of a chunk server, unless it is `Serving`: [cs u32].
 pub const DUTY: u8 = 20;
-/// Host that was shut out: [name].
+/// Revoked host: [name].
 pub const REVOKED: u8 = 21;
 
 /// Rows of [`SYSTEM`].
 pub mod system {
     /// Id, name and metadata servers of the cluster.
     pub const CLUSTER: u8 = 1;
-    /// Log index applied and newest time seen.
+    /// Last applied log index and latest command timestamp.
     pub const APPLIED: u8 = 2;
     /// Next inode id.
     pub const NEXT_INODE: u8 = 3;
@@ -62,7 +63,7 @@ pub mod system {
     pub const NEXT_CS: u8 = 5;
     /// Next session id.
     pub const NEXT_SESSION: u8 = 6;
-    /// Sessions below are refused.
+    /// Low-water mark. Sessions below it are rejected.
     pub const LOW_WATER: u8 = 7;
     /// Next event number.
     pub const NEXT_EVENT: u8 = 8;
@@ -70,15 +71,16 @@ pub mod system {
     pub const FEATURES: u8 = 9;
     /// Next metadata server id.
     pub const NEXT_MDS: u8 = 10;
-    /// Authority and password.
+    /// Certificate authority and password verifier.
     pub const TRUST: u8 = 11;
-    /// What was before them.
+    /// Trust state from before the last password change.
     pub const TRUST_BEFORE: u8 = 12;
-    /// Changes of settings so far.
+    /// Number of setting changes so far.
     pub const SETTINGS: u8 = 13;
 }
 
-/// Ids of 64 bits hold 12 bits of shard above 52 bits of counter; this group is shard 0.
+/// Exclusive upper bound of id counters. A 64-bit id is a 12-bit shard above a 52-bit counter, and this Raft group is
+/// shard 0.
 pub const COUNTER_END: u64 = 1 << 52;
 
 const KEY_MAX: usize = 1 + 8 + 255;
@@ -90,13 +92,13 @@ pub struct KeyBuf {
 }
 
 impl KeyBuf {
-    /// The beginning of a table.
+    /// Starts a key in `table`.
     pub fn table(table: u8) -> KeyBuf {
         let mut k = KeyBuf { len: 1, bytes: [0; KEY_MAX] };
         k.bytes[0] = table;
         k
     }
-    /// Appends bytes. Panics past 264 bytes; callers bound names and setting keys to 255.
+    /// Appends bytes. Panics if the key exceeds 264 bytes; callers limit names and setting keys to 255 bytes.
     pub fn raw(mut self, bytes: &[u8]) -> KeyBuf {
         self.bytes[self.len..self.len + bytes.len()].copy_from_slice(bytes);
         self.len += bytes.len();
@@ -126,12 +128,12 @@ impl Deref for KeyBuf {
     }
 }
 
-/// Key of a row of [`SYSTEM`].
+/// Returns the key of a row in the [`SYSTEM`] table.
 pub fn system_key(what: u8) -> KeyBuf {
     KeyBuf::table(SYSTEM).u8(what)
 }
 
-/// The first key behind all keys that begin with `prefix`; None = there is none.
+/// Returns the smallest key greater than all keys that start with `prefix`, or `None` if there is none.
 pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let keep = prefix.iter().rposition(|b| *b != u8::MAX)?;
     let mut end = prefix[..=keep].to_vec();
@@ -139,11 +141,11 @@ pub fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-/// Reads the fields of a key behind its table byte.
+/// Reads the fields that follow the table byte of a key.
 pub struct KeyReader<'a>(&'a [u8]);
 
 impl<'a> KeyReader<'a> {
-    /// At the first field.
+    /// Creates a reader positioned at the first field.
     pub fn new(key: &'a [u8]) -> KeyReader<'a> {
         KeyReader(key.get(1..).unwrap_or_default())
     }
@@ -152,87 +154,77 @@ impl<'a> KeyReader<'a> {
         self.0 = rest;
         Some(*head)
     }
-    /// A number.
+    /// Reads a byte.
     pub fn u8(&mut self) -> Option<u8> {
         self.take().map(u8::from_be_bytes)
     }
-    /// A number.
+    /// Reads a big-endian `u16`.
     pub fn u16(&mut self) -> Option<u16> {
         self.take().map(u16::from_be_bytes)
     }
-    /// A number.
+    /// Reads a big-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
         self.take().map(u32::from_be_bytes)
     }
-    /// A number.
+    /// Reads a big-endian `u64`.
     pub fn u64(&mut self) -> Option<u64> {
         self.take().map(u64::from_be_bytes)
     }
-    /// Everything that is left.
+    /// Returns the remaining bytes.
     pub fn rest(self) -> &'a [u8] {
         self.0
     }
-    /// Some(x) if nothing is left.
+    /// Returns `Some(x)` if the whole key has been read.
     pub fn end<T>(self, x: T) -> Option<T> {
         self.0.is_empty().then_some(x)
     }
 }
 
-/// A row that cannot be read.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// An error from decoding a row.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("row {}: {why}", .key.iter().map(|b| format!("{b:02x}")).collect::<String>())]
 pub struct RowError {
-    /// Its key.
+    /// The row's key.
     pub key: Vec<u8>,
-    /// What is wrong with it.
+    /// The reason why the row is invalid.
     pub why: &'static str,
 }
 impl RowError {
-    /// `why` this row cannot be read.
+    /// Creates an error for the row with this key.
     pub fn new(key: &[u8], why: &'static str) -> RowError {
         RowError { key: key.to_vec(), why }
     }
 }
-impl fmt::Display for RowError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "row ")?;
-        for b in &self.key {
-            write!(f, "{b:02x}")?;
-        }
-        write!(f, ": {}", self.why)
-    }
-}
-impl std::error::Error for RowError {}
-
-/// A value of a table. Fields are only ever appended, each time with a higher version.
+/// A value stored in a table. Fields may only be appended, and each addition increments the version.
 pub trait Row: Serialize + DeserializeOwned {
     /// First byte of the value.
     const VERSION: u8 = 1;
 }
 
-/// The bytes of a row.
+/// Encodes a row.
 pub fn encode<T: Row>(row: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
     bytes.push(T::VERSION);
-    postcard::to_extend(row, bytes).expect("rows hold nothing that postcard cannot encode")
+    postcard::to_extend(row, bytes).expect("postcard can encode every row")
 }
 
-/// Reads a row; total.
+/// Decodes a row without panicking on any input.
 pub fn decode<T: Row>(key: &[u8], value: &[u8]) -> Result<T, RowError> {
-    let Some((version, body)) = value.split_first() else { return Err(RowError::new(key, "empty")) };
+    let Some((version, body)) = value.split_first() else { return Err(RowError::new(key, "value is empty")) };
     if *version != T::VERSION {
-        return Err(RowError::new(key, "of a version this program does not know; use a newer one"));
+        return Err(RowError::new(key, "unsupported row version; upgrade pstorage"));
     }
     match postcard::take_from_bytes(body) {
         Ok((row, [])) => Ok(row),
-        Ok(_) => Err(RowError::new(key, "longer than its fields")),
-        Err(_) => Err(RowError::new(key, "not readable")),
+        Ok(_) => Err(RowError::new(key, "trailing bytes after the last field")),
+        Err(_) => Err(RowError::new(key, "failed to decode the value")),
     }
 }
 
-/// The row under `key`.
+/// Returns the row stored under `key`.
 pub fn get<T: Row, K: Kv>(kv: &K, key: &[u8]) -> Option<T> {
     let value = kv.get(key)?;
-    Some(decode(key, &value).expect("every row was read when the state was opened, and written by encode since"))
+    Some(decode(key, &value).expect("rows are validated on open and only written by encode"))
 }
 
 /// Writes a row.
@@ -240,19 +232,19 @@ pub fn put<T: Row, K: Kv>(kv: &mut K, key: &[u8], row: &T) {
     kv.put(key, &encode(row));
 }
 
-/// Rows whose keys begin with `prefix`, in key order.
+/// Returns the rows whose keys start with `prefix`, in key order.
 pub fn scan<'a, T: Row + 'a, K: Kv>(
     kv: &'a K,
     prefix: &[u8],
 ) -> impl DoubleEndedIterator<Item = (Cow<'a, [u8]>, T)> + use<'a, T, K> {
     kv.range(prefix, prefix_end(prefix).as_deref()).map(|(k, v)| {
-        let row = decode(&k, &v).expect("every row was read when the state was opened, and written by encode since");
+        let row = decode(&k, &v).expect("rows are validated on open and only written by encode");
         (k, row)
     })
 }
 
-/// Reads all rows of a table when a state is opened: `each` gets the key's fields and the row, and says false if the key
-/// does not have the table's shape.
+/// Decodes every row of a table when the state is opened. `each` receives the key's fields and the row, and returns
+/// `None` if the key is malformed.
 pub fn read_all<T: Row, K: Kv>(
     kv: &K,
     table: u8,
@@ -260,7 +252,7 @@ pub fn read_all<T: Row, K: Kv>(
 ) -> Result<(), RowError> {
     for (k, v) in kv.range(&[table], prefix_end(&[table]).as_deref()) {
         let row = decode(&k, &v)?;
-        each(KeyReader::new(&k), row).ok_or_else(|| RowError::new(&k, "key of a wrong shape"))?;
+        each(KeyReader::new(&k), row).ok_or_else(|| RowError::new(&k, "malformed key"))?;
     }
     Ok(())
 }
@@ -273,12 +265,12 @@ pub fn delete_prefix<K: Kv>(kv: &mut K, prefix: &[u8]) {
     }
 }
 
-/// A number that is a row of its own.
+/// A counter stored as its own row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Counter(pub u64);
 impl Row for Counter {}
 
-/// The counter `what`, `first` if it was never written.
+/// Returns the counter `what`, or `first` if it was never written.
 pub fn counter<K: Kv>(kv: &K, what: u8, first: u64) -> u64 {
     get::<Counter, K>(kv, &system_key(what)).map_or(first, |c| c.0)
 }
@@ -288,7 +280,8 @@ pub fn set_counter<K: Kv>(kv: &mut K, what: u8, value: u64) {
     put(kv, &system_key(what), &Counter(value));
 }
 
-/// Bytes that postcard copies in one piece, where a plain `Vec<u8>` would be visited byte by byte; same encoding.
+/// A byte string that postcard copies in one piece. It has the same encoding as `Vec<u8>`, which would be visited byte
+/// by byte.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Blob(pub Vec<u8>);
 impl Serialize for Blob {
@@ -326,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_unknown_versions_or_with_rests_are_refused() {
+    fn rows_with_unknown_version_or_trailing_bytes_are_rejected() {
         let good = encode(&Counter(300));
         assert_eq!(decode::<Counter>(&[0, 1], &good), Ok(Counter(300)));
         let mut newer = good.clone();

@@ -1,5 +1,5 @@
-//! Who belongs to a cluster with a password: the authority that signs certificates, what a proof of the password is compared
-//! with, hosts that were shut out. What the secrets mean is not known here.
+//! Authentication state of a password-protected cluster: the certificate authority, the password verifier and the
+//! revoked hosts. This module treats the secrets as opaque bytes.
 
 use crate::kv::Kv;
 use crate::table::{self, Counter, KeyBuf, REVOKED, Row, RowError, system, system_key};
@@ -7,33 +7,34 @@ use serde::{Deserialize, Serialize};
 use wire::names::MetaError;
 use wire::trust::Secret;
 
-/// Hosts that can be shut out.
+/// Maximum number of revoked hosts.
 pub const REVOKED_MAX: usize = 1024;
-/// Longest secret, in bytes.
+/// Maximum length of a secret, in bytes.
 const SECRET_MAX: usize = 4096;
-/// Longest name of a host, in bytes.
+/// Maximum length of a host name, in bytes.
 const HOST_MAX: usize = 64;
 
-/// What a cluster with a password keeps.
+/// The current authentication state of a password-protected cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Trust {
-    /// Grows with every change, from 1. Certificates carry the one of their time.
+    /// The trust version. It starts at 1 and increases with every change. A certificate contains the version at which
+    /// it was issued.
     pub number: u64,
-    /// The number that came with the present password.
+    /// The trust version at which the current password was set.
     pub password_since: u64,
-    /// Key and certificate of the authority.
+    /// Key and certificate of the certificate authority.
     pub authority: Secret,
-    /// What a proof of the password is compared with.
+    /// The verifier against which password proofs are checked.
     pub password: Secret,
 }
 impl Row for Trust {}
 
-/// What was before the present password.
+/// The trust state from before the last password change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Before {
-    /// The number that came with the password before.
+    /// The trust version at which the previous password was set.
     pub since: u64,
-    /// Its authority, as long as the certificates that it has signed count.
+    /// The previous authority, for as long as its certificates remain valid.
     pub authority: Option<Secret>,
 }
 impl Row for Before {}
@@ -48,29 +49,29 @@ fn put<K: Kv>(kv: &mut K, t: &Trust) {
     table::put(kv, &system_key(system::TRUST), t);
 }
 
-/// None: the cluster has no password.
+/// Returns the trust state, or `None` if the cluster has no password.
 pub fn get<K: Kv>(kv: &K) -> Option<Trust> {
     table::get(kv, &system_key(system::TRUST))
 }
-/// Its number alone, which is asked for often; 0 = the cluster has no password.
+/// Returns the trust version without decoding the whole row, or 0 if the cluster has no password.
 pub fn number<K: Kv>(kv: &K) -> u64 {
-    // It stands first, behind the version.
+    // It is the first field after the row's version byte.
     let row = kv.get(&system_key(system::TRUST));
     row.and_then(|v| postcard::take_from_bytes::<u64>(v.get(1..)?).ok().map(|(n, _)| n)).unwrap_or(0)
 }
-/// None: the password is the first one.
+/// Returns the previous trust state, or `None` if the password was never changed.
 pub fn before<K: Kv>(kv: &K) -> Option<Before> {
     table::get(kv, &system_key(system::TRUST_BEFORE))
 }
 fn put_before<K: Kv>(kv: &mut K, b: &Before) {
     table::put(kv, &system_key(system::TRUST_BEFORE), b);
 }
-/// Hosts that were shut out, and the number that this came with.
+/// Returns the revoked hosts, each with the trust version of its revocation.
 pub fn revoked<K: Kv>(kv: &K) -> impl Iterator<Item = (String, u64)> {
     table::scan::<Counter, K>(kv, &[REVOKED]).map(|(k, n)| (String::from_utf8_lossy(&k[1..]).into_owned(), n.0))
 }
 
-/// The first password. False = there is one, or these are no secrets.
+/// Sets the first password. Returns false if there already is one or a secret is invalid.
 pub fn found<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> bool {
     let fits = get(kv).is_none() && sound(authority) && sound(password);
     if fits {
@@ -79,18 +80,21 @@ pub fn found<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> bool {
     fits
 }
 
-/// Another password and authority. Certificates of the one before count until [`renewed`].
+/// Replaces the password and the authority. Certificates from the previous authority remain valid until
+/// [`finish_change`].
 pub fn change<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> Result<(), MetaError> {
     let t = get(kv).ok_or(MetaError::NoPassword)?;
     if !sound(authority) || !sound(password) {
         return Err(MetaError::Invalid);
     }
-    // Whoever has only the one before that could not speak with those who have this one.
+    // The previous change must finish first. Otherwise hosts that are two authorities behind could not talk to
+    // up-to-date hosts.
     if before(kv).is_some_and(|b| b.authority.is_some()) {
         return Err(MetaError::Changing);
     }
-    // Somebody who was shut out may be connected with a server that hears of both changes at once. That one renews no certificate
-    // from before the password before this one, and needs no names from then.
+    // Keep the revocations made under the outgoing password: a revoked host may still be connected to a server that
+    // learns of the revocation and of this change at the same time. Older revocations can be dropped, because no server
+    // renews a certificate issued before the outgoing password was set.
     let old: Vec<String> = revoked(kv).filter(|(_, n)| *n < t.password_since).map(|(h, _)| h).collect();
     for host in old {
         kv.delete(&key(&host));
@@ -101,7 +105,8 @@ pub fn change<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> Resul
     Ok(())
 }
 
-/// Whoever should have a new key since change `since` has one, or had its time. False = that is not the last change, or was said before.
+/// Finishes the password change made at version `since`, once every host has renewed its key or the grace period has
+/// expired. Returns false if that is not the latest change or it was already finished.
 pub fn renewed<K: Kv>(kv: &mut K, since: u64) -> bool {
     let (Some(t), Some(b)) = (get(kv), before(kv)) else { return false };
     if t.password_since != since || b.authority.is_none() {
@@ -113,7 +118,7 @@ pub fn renewed<K: Kv>(kv: &mut K, since: u64) -> bool {
     true
 }
 
-/// Shuts a host out: its certificates of an earlier number count no more.
+/// Revokes a host, which invalidates the certificates issued to it at earlier trust versions.
 pub fn revoke<K: Kv>(kv: &mut K, host: &str) -> Result<(), MetaError> {
     let t = get(kv).ok_or(MetaError::NoPassword)?;
     if host.is_empty() || host.len() > HOST_MAX {
@@ -128,7 +133,7 @@ pub fn revoke<K: Kv>(kv: &mut K, host: &str) -> Result<(), MetaError> {
     Ok(())
 }
 
-/// Reads every row of this module.
+/// Validates every row of this module.
 pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     let key = system_key(system::TRUST);
     if let Some(v) = kv.get(&key) {
@@ -144,14 +149,16 @@ pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     })
 }
 
-/// What holds between the rows.
+/// Checks that the trust versions in all rows are consistent.
 pub fn check<K: Kv>(kv: &K) -> Result<(), String> {
     let (number, password) = get(kv).map_or((0, 0), |t| (t.number, t.password_since));
     if before(kv).is_some_and(|b| b.since >= password) {
-        return Err(format!("the password of change {password} came before the one before it"));
+        return Err(format!("password set at trust version {password} is not newer than the previous password"));
     }
     match revoked(kv).find(|(_, n)| *n > number) {
-        Some((host, n)) => Err(format!("host {host} was shut out by change {n}, which never was")),
+        Some((host, n)) => {
+            Err(format!("host {host} was revoked at trust version {n}, which is above the current version"))
+        }
         None => Ok(()),
     }
 }
@@ -166,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_grow_and_old_names_are_forgotten() {
+    fn version_increases_and_old_revocations_are_dropped() {
         let mut kv = MemoryKv::default();
         assert_eq!(revoke(&mut kv, "h"), Err(MetaError::NoPassword));
         assert_eq!(change(&mut kv, &secret(1), &secret(2)), Err(MetaError::NoPassword));
@@ -177,11 +184,11 @@ mod tests {
         assert_eq!(change(&mut kv, &secret(5), &secret(6)), Err(MetaError::Changing));
         assert!(!renewed(&mut kv, 2) && renewed(&mut kv, 3) && !renewed(&mut kv, 3));
         assert_eq!(before(&kv), Some(Before { since: 1, authority: None }));
-        assert_eq!(revoked(&kv).collect::<Vec<_>>(), [("a".to_string(), 2)], "may still be connected somewhere");
+        assert_eq!(revoked(&kv).collect::<Vec<_>>(), [("a".to_string(), 2)], "the revoked host may still be connected");
         revoke(&mut kv, "b").unwrap();
         change(&mut kv, &secret(5), &secret(6)).unwrap();
         assert_eq!(revoked(&kv).collect::<Vec<_>>(), [("b".to_string(), 5)]);
-        assert_eq!(before(&kv).map(|b| b.since), Some(3), "no name from then on is forgotten");
+        assert_eq!(before(&kv).map(|b| b.since), Some(3), "revocations from this version on are kept");
         let t = get(&kv).unwrap();
         assert_eq!((t.number, t.password_since, t.authority), (6, 6, secret(5)));
         assert_eq!((number(&kv), number(&MemoryKv::default())), (6, 0));
@@ -190,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_or_secret_is_refused() {
+    fn invalid_host_names_and_secrets_are_rejected() {
         let mut kv = MemoryKv::default();
         assert!(!found(&mut kv, &Secret(vec![]), &secret(1)));
         assert!(found(&mut kv, &secret(1), &secret(1)));

@@ -1,4 +1,4 @@
-//! Bytes that nobody meant: every one gives an error or a command that applies to a typed outcome.
+//! Random and corrupted input must yield either an error or a command that applies with a typed outcome.
 
 mod world;
 
@@ -28,11 +28,11 @@ fn random_commands_are_refused_or_applied() {
         }
     }
     w.state.check().unwrap();
-    assert!(applied > 1_000, "only {applied} commands could be read");
+    assert!(applied > 1_000, "only {applied} commands could be decoded");
 }
 
 #[test]
-fn changed_commands_are_refused_or_applied() {
+fn mutated_commands_are_refused_or_applied() {
     let mut r = Rng(2);
     let mut w = World::new();
     let mut applied = 0;
@@ -80,17 +80,17 @@ fn changed_commands_are_refused_or_applied() {
         }
     }
     w.state.check().unwrap();
-    assert!(applied > 5_000, "only {applied} commands could be read");
+    assert!(applied > 5_000, "only {applied} commands could be decoded");
 }
 
 #[test]
-fn damaged_snapshots_are_refused() {
+fn corrupt_snapshots_are_refused() {
     let mut w = World::new();
     w.file("f", Some(b"hello"));
     let good = w.state.snapshot();
     assert!(State::load(&good).is_ok());
     for n in 0..good.len() {
-        assert!(State::load(&good[..n]).is_err(), "cut at {n}");
+        assert!(State::load(&good[..n]).is_err(), "truncated at {n}");
     }
     for at in 0..good.len() {
         for bit in [0, 3, 7] {
@@ -105,7 +105,7 @@ fn damaged_snapshots_are_refused() {
     assert_eq!(State::load(b"").err(), Some(LoadError::Short));
 }
 
-/// With right checksums the content is still not believed.
+/// Content is validated even if the checksums are correct.
 #[test]
 fn forged_snapshots_never_panic() {
     let mut r = Rng(3);
@@ -128,7 +128,7 @@ fn forged_snapshots_never_panic() {
             continue;
         };
         loaded += 1;
-        // A state whose rows do not fit together answers and applies all the same.
+        // A state with inconsistent rows must still serve queries and apply commands without panicking.
         let _ = s.check();
         let mut x = World { state: s.clone(), index: u64::MAX - 100, ..World::new() };
         for c in [

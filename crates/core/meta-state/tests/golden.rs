@@ -1,4 +1,4 @@
-//! A snapshot of format version 1 that every later version must read, and the commands that made it.
+//! Golden snapshots of format version 1, which every later version must read, and the commands that produce them.
 
 mod world;
 
@@ -9,7 +9,7 @@ use wire::locks::{Family, Lock, LockKind, LockOwner, TO_END};
 use wire::names::{MetaOp, MetaOutcome};
 use world::{World, create, new, unlink};
 
-/// At least one row of every table.
+/// Builds a state with at least one row in every original table.
 fn build() -> World {
     let mut w = World::new();
     let root = meta_state::ROOT;
@@ -50,32 +50,32 @@ fn build() -> World {
     w
 }
 
-/// The state as the golden snapshot of that name has it, which is the very one that `w` makes.
+/// Loads the named golden snapshot and asserts that `w` produces exactly the same bytes.
 fn kept(name: &str, w: &World) -> State {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     let bytes = w.state.snapshot();
     if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
         std::fs::write(&path, &bytes).unwrap();
     }
-    let golden = std::fs::read(&path).expect("the golden snapshot stands beside this test");
-    let s = State::load(&golden).expect("version 1 is read for ever");
+    let golden = std::fs::read(&path).expect("failed to read the golden snapshot");
+    let s = State::load(&golden).expect("version 1 must remain readable");
     s.check().unwrap();
     assert_eq!(s.hash(), w.state.hash());
-    assert!(bytes == golden, "the format has changed: that takes a new version");
+    assert!(bytes == golden, "the snapshot format changed, which requires a new version");
     s
 }
 
 #[test]
-fn version_1_is_read_and_written_as_ever() {
+fn version_1_format_is_stable() {
     let w = build();
     let s = kept("snapshot-v1.bin", &w);
     assert_eq!(s.events(1)[0].text, "something happened");
     assert_eq!(s.counts(), w.state.counts());
 }
 
-/// Locks came later than the first snapshots: a state that has some is kept for itself.
+/// Locks were added after the first golden snapshot, so they have their own.
 #[test]
-fn locks_are_read_and_written_as_ever() {
+fn lock_format_is_stable() {
     let mut w = build();
     let (ino, session) = (w.file("locked", None), w.session);
     let lock = |key, kind, start, end| Lock { owner: LockOwner { session, key }, kind, start, end, pid: 70 };
@@ -94,24 +94,26 @@ fn locks_are_read_and_written_as_ever() {
     assert!(s.locks() == w.state.locks() && s.snapshot() == w.state.snapshot());
 }
 
-/// So are chunk servers that leave or have left.
+/// Released and dropped chunk servers have their own golden snapshot.
 #[test]
-fn duties_are_read_and_written_as_ever() {
+fn admin_state_format_is_stable() {
     let mut w = build();
     let leaves = w.cs[3];
-    let Ok(MetaOutcome::Cs(gone, _)) = w.op(MetaOp::NewCs { nonce: 777 }) else { panic!("no id") };
+    let Ok(MetaOutcome::Cs(gone, _)) = w.op(MetaOp::NewCs { nonce: 777 }) else {
+        panic!("failed to allocate a server id")
+    };
     for cs in [leaves, gone] {
         w.op(MetaOp::ReleaseCs { cs, force: true }).unwrap();
         w.apply(Command::DropCs { cs, time: 50 });
     }
     let s = kept("snapshot-v1-duties.bin", &w);
     assert_eq!([leaves, gone, w.cs[0]].map(|cs| s.duty(cs)), [Duty::Releasing, Duty::Dropped, Duty::Serves]);
-    assert!(s.copies_on(leaves) > 0, "who holds something is not dropped");
+    assert!(s.copies_on(leaves) > 0, "a server that still has replicas is not dropped");
 }
 
-/// So are the password and hosts that were shut out.
+/// The password and revoked hosts have their own golden snapshot.
 #[test]
-fn trust_is_read_and_written_as_ever() {
+fn trust_format_is_stable() {
     let mut w = build();
     let secret = |n: u8| wire::trust::Secret(vec![n; 5]);
     w.apply(Command::FoundTrust { authority: secret(1), password: secret(2) });
@@ -123,11 +125,11 @@ fn trust_is_read_and_written_as_ever() {
     assert_eq!(s.trust_before().map(|b| (b.since, b.authority)), Some((1, Some(secret(1)))));
 }
 
-/// From before the authority before was kept: it has ended.
+/// This snapshot predates the row for the previous authority, so its password change counts as finished.
 #[test]
-fn a_password_that_was_changed_long_ago_can_be_changed_again() {
+fn password_can_be_changed_in_a_snapshot_without_previous_trust() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/snapshot-v1-trust-alone.bin");
-    let mut s = State::load(&std::fs::read(&path).unwrap()).expect("version 1 is read for ever");
+    let mut s = State::load(&std::fs::read(&path).unwrap()).expect("version 1 must remain readable");
     assert!(s.trust_before().is_none());
     let session = s.sessions().find(|(_, x)| x.block.is_none()).unwrap().0;
     let secret = |n: u8| wire::trust::Secret(vec![n; 5]);
@@ -139,12 +141,12 @@ fn a_password_that_was_changed_long_ago_can_be_changed_again() {
     s.check().unwrap();
 }
 
-/// From before metadata servers had rows: the state is read, and whoever asks for another one finds the first ones there.
+/// These snapshots predate the metadata server table. Adding a server must create the rows of the initial servers.
 #[test]
-fn founders_without_rows_are_found() {
+fn initial_members_without_rows_are_restored() {
     for name in ["snapshot-v1-founders.bin", "snapshot-v1-founders-locks.bin"] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
-        let mut s = State::load(&std::fs::read(&path).unwrap()).expect("version 1 is read for ever");
+        let mut s = State::load(&std::fs::read(&path).unwrap()).expect("version 1 must remain readable");
         s.check().unwrap();
         assert_eq!(s.members().count(), 0);
         let first = s.cluster().unwrap().mds;
@@ -154,22 +156,22 @@ fn founders_without_rows_are_found() {
         let index = s.position().index + 1;
         let outcome = s.apply(index, &Command::Op { id, time: 20, op, place: None, keepers: vec![] });
         let Outcome::Op { result: Ok(MetaOutcome::Mds { id, .. }), .. } = outcome else { panic!("{outcome:?}") };
-        assert!(first.iter().all(|(m, _)| *m < id), "ids are given once");
+        assert!(first.iter().all(|(m, _)| *m < id), "ids are never reused");
         assert_eq!(s.members().count(), first.len() + 1);
         s.check().unwrap();
     }
 }
 
-/// What the state writes by itself when it applies a command is a sentence: its words are its kind.
+/// Events written during `apply` are plain sentences, so their kind must be recognizable from the text.
 #[test]
-fn events_of_the_state_itself_have_kinds() {
+fn events_written_by_apply_have_kinds() {
     for name in ["snapshot-v1-duties.bin", "snapshot-v1-trust.bin"] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
         let s = State::load(&std::fs::read(&path).unwrap()).unwrap();
         let other = |e: &meta_state::Event| wire::events::read(&e.text).kind == wire::events::Kind::Other;
         let all = s.events(100);
         let unknown: Vec<&str> = all.iter().filter(|e| other(e)).map(|e| e.text.as_str()).collect();
-        assert_eq!(unknown, ["something happened"], "of {}", all.len());
+        assert_eq!(unknown, ["something happened"], "out of {} events", all.len());
     }
 }
 
@@ -182,9 +184,9 @@ fn the_golden_snapshot_covers_every_table() {
     assert_eq!(tables, [0, 1, 2, 3, 4, 5, 6, 7, 8, 11, 12, 14, 15, 16, 17, 19]);
 }
 
-/// Commands stand in logs for as long as a version that wrote them is in use.
+/// Commands remain in logs across upgrades, so their encoding must not change.
 #[test]
-fn commands_are_encoded_as_ever() {
+fn command_encoding_is_stable() {
     let hex = |c: Command| c.encode().iter().map(|b| format!("{b:02x}")).collect::<String>();
     assert_eq!(hex(Command::Event { time: -1, text: "ab".into() }), "010f01026162");
     assert_eq!(hex(Command::LowWater { session: types::SessionId(300) }), "0112ac02");

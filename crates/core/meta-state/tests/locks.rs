@@ -1,11 +1,11 @@
-//! The table against a file of few bytes of which each has a set of holders.
+//! Compares the lock table with a model that tracks the holders of each byte of a tiny file.
 
 use meta_state::{LockTable, Ticket};
 use std::collections::BTreeMap;
 use types::{InodeId, SessionId};
 use wire::locks::{Family, Lock, LockAnswer, LockKind, LockOwner, TO_END};
 
-/// The last one stands for all behind it.
+/// Size of the modelled file. The last byte represents all offsets beyond it.
 const BYTES: u64 = 13;
 const INO: InodeId = InodeId(7);
 
@@ -16,7 +16,7 @@ fn lock(n: u64, kind: LockKind, start: u64, end: u64) -> Lock {
     Lock { owner: owner(n), kind, start, end, pid: n as u32 }
 }
 
-/// Numbers without order, always the same ones.
+/// A deterministic pseudo-random number generator.
 struct Dice(u64);
 impl Dice {
     fn below(&mut self, n: u64) -> u64 {
@@ -25,7 +25,7 @@ impl Dice {
     }
 }
 
-/// What each owner holds of each byte.
+/// The lock kind that each owner holds on each byte.
 #[derive(Default)]
 struct Model {
     bytes: BTreeMap<(u64, LockOwner), LockKind>,
@@ -42,7 +42,7 @@ impl Model {
     fn clear(&mut self, o: LockOwner, start: u64, end: u64) {
         self.bytes.retain(|(b, x), _| *x != o || *b < start || *b >= end);
     }
-    /// Who has what they waited for.
+    /// Grants the lock to every unblocked waiter and returns their tickets.
     fn serve(&mut self) -> Vec<Ticket> {
         let mut served = vec![];
         while let Some(i) = self.waits.iter().position(|(_, l)| self.free(l)) {
@@ -55,7 +55,7 @@ impl Model {
 }
 
 #[test]
-fn each_byte_is_held_as_it_was_asked_for() {
+fn lock_table_matches_per_byte_model() {
     for seed in 1..200 {
         let (mut t, mut m, mut d) = (LockTable::default(), Model::default(), Dice(seed));
         for ticket in 0..400 {
@@ -104,14 +104,14 @@ fn each_byte_is_held_as_it_was_asked_for() {
             for (b, o) in (0..BYTES).flat_map(|b| (0..6).map(move |n| (b, owner(n)))) {
                 let mut held = t.held().filter(|(_, _, h)| h.owner == o && h.start <= b && b < h.end);
                 assert_eq!(held.next().map(|h| h.2.kind), m.bytes.get(&(b, o)).copied(), "seed {seed}, byte {b}");
-                assert!(held.next().is_none(), "two locks of one owner on a byte");
+                assert!(held.next().is_none(), "one owner holds two locks on the same byte");
             }
         }
     }
 }
 
 #[test]
-fn nobody_waits_for_itself() {
+fn deadlocks_are_detected() {
     let mut t = LockTable::default();
     let ask = |t: &mut LockTable, ino, n, start, ticket| {
         t.ask(InodeId(ino), Family::Bytes, &lock(n, LockKind::Write, start, start + 1), Some(ticket), &mut vec![])
@@ -121,17 +121,17 @@ fn nobody_waits_for_itself() {
     }
     assert_eq!(ask(&mut t, 1, 0, 0, 10), LockAnswer::Waits);
     assert_eq!(ask(&mut t, 2, 1, 0, 11), LockAnswer::Waits);
-    assert_eq!(ask(&mut t, 0, 2, 0, 12), LockAnswer::Circle, "through two others, on three files");
-    assert_eq!(ask(&mut t, 0, 3, 0, 13), LockAnswer::Waits, "who waits for somebody in no circle");
+    assert_eq!(ask(&mut t, 0, 2, 0, 12), LockAnswer::Circle, "the cycle spans three owners and three files");
+    assert_eq!(ask(&mut t, 0, 3, 0, 13), LockAnswer::Waits, "a wait that closes no cycle is accepted");
     let mut granted = vec![];
     t.unlock(InodeId(2), Family::Bytes, owner(2), (0, TO_END), &mut granted);
     assert_eq!(granted, [Ticket { session: owner(1).session, number: 11 }]);
-    let in_the_way: Vec<_> = t.in_the_way().into_iter().collect();
-    assert_eq!(in_the_way, [(SessionId(1), InodeId(0)), (SessionId(1), InodeId(1))]);
+    let blocking: Vec<_> = t.in_the_way().into_iter().collect();
+    assert_eq!(blocking, [(SessionId(1), InodeId(0)), (SessionId(1), InodeId(1))]);
 }
 
 #[test]
-fn locks_on_whole_files_are_of_their_own() {
+fn whole_file_locks_are_a_separate_family() {
     let mut t = LockTable::default();
     let mut granted = vec![];
     let whole = |n, kind| lock(n, kind, 0, TO_END);
@@ -140,11 +140,15 @@ fn locks_on_whole_files_are_of_their_own() {
     assert_eq!(ask(&mut t, 2, LockKind::Read, None), LockAnswer::Held);
     assert_eq!(ask(&mut t, 4, LockKind::Write, Some(1)), LockAnswer::Waits);
     assert!(matches!(ask(&mut t, 0, LockKind::Write, None), LockAnswer::Busy(h) if h.owner == owner(2)));
-    // The lock that could not be changed is gone: with the other reader's the writer goes on.
+    // The failed conversion released the lock, so the writer proceeds once the other reader unlocks.
     t.unlock(INO, Family::Whole, owner(2), (0, TO_END), &mut granted);
     assert_eq!(granted, [Ticket { session: owner(4).session, number: 1 }]);
     let bytes = lock(0, LockKind::Write, 3, 4);
-    assert_eq!(t.ask(INO, Family::Bytes, &bytes, None, &mut granted), LockAnswer::Held, "the other family");
+    assert_eq!(
+        t.ask(INO, Family::Bytes, &bytes, None, &mut granted),
+        LockAnswer::Held,
+        "lock families do not conflict"
+    );
     t.end(owner(0).session, &mut granted);
     assert_eq!(t.held().count(), 1);
     t.end(owner(4).session, &mut granted);

@@ -1,4 +1,5 @@
-//! The modules of the state never import each other; only the router and what stands beside it know them all.
+//! Checks that the state's modules never import each other. Only the router and the other top-level files may use them
+//! all.
 
 use std::path::Path;
 

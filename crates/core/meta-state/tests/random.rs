@@ -1,5 +1,5 @@
-//! Random commands against a naive tree, with every invariant checked after each, and the same bytes from the same
-//! commands.
+//! Applies random commands and compares the result with a naive tree. Checks all invariants after each command, and
+//! that the same commands produce the same bytes.
 
 mod world;
 
@@ -18,7 +18,7 @@ enum Node {
     Link(Vec<u8>),
 }
 
-/// A tree as simple as it gets: link counts, parents and sizes are counted when asked for.
+/// A minimal directory tree. Link counts, parents and sizes are computed on demand.
 #[derive(Clone)]
 struct Model {
     nodes: BTreeMap<u64, Node>,
@@ -262,7 +262,7 @@ fn names_op(r: &mut Rng, m: &Model) -> MetaOp {
     }
 }
 
-/// Operations about inodes, and what only a mount asks for.
+/// Generates an inode operation, including those that only a mount issues.
 fn inode_op(r: &mut Rng, m: &Model) -> MetaOp {
     let ino = ino(r, m);
     let (parent, name_, epoch) = (dir(r, m), name(r), LeaseEpoch(1));
@@ -297,7 +297,7 @@ fn inode_op(r: &mut Rng, m: &Model) -> MetaOp {
     }
 }
 
-/// Operations on locks: of few owners on few bytes, some of somebody else, some that make no sense.
+/// Generates a lock operation with few owners and offsets. Some are invalid or name another session's owner.
 fn lock_op(r: &mut Rng, ino: InodeId, session: SessionId) -> MetaOp {
     let family = *r.pick(&[Family::Bytes, Family::Bytes, Family::Whole]);
     let session = if r.one_in(12) { SessionId(1 + r.below(20)) } else { session };
@@ -330,7 +330,7 @@ fn agree(o: &Result<MetaOutcome, MetaError>, want: &Answer, op: &MetaOp) {
 }
 
 #[test]
-fn names_agree_with_a_naive_tree() {
+fn namespace_matches_a_naive_tree() {
     for seed in 0..20 {
         let mut r = Rng(seed);
         let mut w = World::new();
@@ -362,7 +362,7 @@ fn names_agree_with_a_naive_tree() {
     }
 }
 
-/// The rows without the position in the log.
+/// Hashes all rows except the log position.
 fn names_hash(s: &State) -> u64 {
     use meta_state::Kv;
     use std::hash::{DefaultHasher, Hash, Hasher};
@@ -373,7 +373,7 @@ fn names_hash(s: &State) -> u64 {
     h.finish()
 }
 
-/// Any command, of the kind that a leader would send and of the kind that it never should.
+/// Generates an arbitrary command, including ones that a correct leader would never propose.
 fn command(r: &mut Rng, w: &World) -> Command {
     let s = &w.state;
     let known_inodes: Vec<InodeId> = (1..200).map(InodeId).filter(|i| s.inode(*i).is_some()).collect();
@@ -392,7 +392,7 @@ fn command(r: &mut Rng, w: &World) -> Command {
         }
         list
     };
-    // Half of all commands change views, so that chunks live through several changes before their file goes.
+    // Half of all commands are view changes, so that chunks go through several before their file is removed.
     let kind = if r.one_in(2) { 19 } else { r.below(30) };
     match kind {
         0..=9 => {
@@ -409,14 +409,14 @@ fn command(r: &mut Rng, w: &World) -> Command {
             let op = match r.below(18) {
                 0 => MetaOp::NewCs { nonce: r.below(8) },
                 1..=4 => inode_op(r, &m),
-                // Few files, so that they get into each other's way.
+                // Use few files, so that locks conflict.
                 5..=13 => {
                     let ino = known_inodes[r.below(known_inodes.len().min(2) as u64) as usize];
                     lock_op(r, ino, session)
                 }
                 _ => names_op(r, &m),
             };
-            // Somebody gives up what is held: otherwise hardly anybody would have what they wait for.
+            // Unlock a lock that is actually held. Otherwise waiters would rarely be granted their lock.
             let held: Vec<_> = s.locks().held().map(|(i, y, h)| (i, y, h.owner)).collect();
             let (op, session) = match op {
                 MetaOp::Unlock { .. } if !held.is_empty() => {
@@ -515,7 +515,7 @@ fn command(r: &mut Rng, w: &World) -> Command {
 
 #[test]
 fn every_invariant_holds_after_every_command() {
-    let (mut views, mut orphans, mut graves) = (BTreeMap::new(), 0, 0);
+    let (mut views, mut orphans, mut tombstones) = (BTreeMap::new(), 0, 0);
     let (mut held, mut waits, mut granted) = (0, 0, 0);
     for seed in 100..120 {
         let mut r = Rng(seed);
@@ -539,9 +539,9 @@ fn every_invariant_holds_after_every_command() {
             other.granted();
             orphans += w.state.sessions().map(|(id, _)| w.state.orphans(id).len()).sum::<usize>();
             if step % 100 == 0 {
-                assert_eq!(other.hash(), w.state.hash(), "the same commands, the same state");
+                assert_eq!(other.hash(), w.state.hash(), "the same commands must produce the same state");
                 let bytes = w.state.snapshot();
-                // From here on the other one is a state that was loaded: its indexes are rebuilt ones.
+                // Continue with a loaded state, to test the rebuilt indexes.
                 other = State::load(&bytes).unwrap();
                 other.check().unwrap();
                 assert_eq!(other.snapshot(), bytes);
@@ -549,11 +549,14 @@ fn every_invariant_holds_after_every_command() {
             }
         }
         assert_eq!(other.hash(), w.state.hash());
-        graves += w.cs.iter().map(|cs| w.state.tombstones(*cs).count()).sum::<usize>();
+        tombstones += w.cs.iter().map(|cs| w.state.tombstones(*cs).count()).sum::<usize>();
     }
-    println!("{views:?}, {orphans} orphans seen, {graves} tombstones left");
-    println!("{held} locks and {waits} waits seen, {granted} granted late");
-    assert!(held > 1000 && waits > 100 && granted > 8, "{held} locks, {waits} waits, {granted} granted late");
-    assert!(views.len() == 6 && views.values().all(|n| *n >= 10), "a kind of change was hardly tried: {views:?}");
-    assert!(orphans > 100 && graves > 20, "{orphans} orphans, {graves} graves");
+    println!("{views:?}, {orphans} orphans seen, {tombstones} tombstones left");
+    println!("{held} locks and {waits} waits seen, {granted} granted after waiting");
+    assert!(held > 1000 && waits > 100 && granted > 8, "{held} locks, {waits} waits, {granted} granted after waiting");
+    assert!(
+        views.len() == 6 && views.values().all(|n| *n >= 10),
+        "a kind of view change was exercised too rarely: {views:?}"
+    );
+    assert!(orphans > 100 && tombstones > 20, "{orphans} orphans, {tombstones} tombstones");
 }

@@ -1,4 +1,4 @@
-//! What one module's change means for another, and the rules about order, retries and sessions.
+//! Tests of effects that span modules, and of the rules for ordering, retries and sessions.
 
 mod world;
 
@@ -15,7 +15,7 @@ fn alloc(w: &World, ino: types::InodeId, list: &[(u32, &[usize])]) -> Command {
 }
 
 #[test]
-fn nothing_happens_before_the_cluster_is_founded() {
+fn commands_are_refused_before_init() {
     let mut s = State::new();
     let event = Command::Event { time: 1, text: "x".into() };
     assert_eq!(s.apply(1, &event), Outcome::Refused(Refused::NoCluster));
@@ -27,12 +27,12 @@ fn nothing_happens_before_the_cluster_is_founded() {
     let Command::Init { cluster, layout, mds, .. } = init() else { unreachable!() };
     assert_eq!(s.apply(3, &Command::Init { cluster, name: "other".into(), layout, mds, time: 9 }), Outcome::Done);
     let c = s.cluster().unwrap();
-    assert_eq!((&*c.name, c.founded), ("c", 1), "the first one counts");
+    assert_eq!((&*c.name, c.founded), ("c", 1), "only the first Init has an effect");
     assert_eq!(s.inode(meta_state::ROOT).unwrap().layout, layout);
 }
 
 #[test]
-fn a_retry_is_answered_and_never_repeated() {
+fn retry_returns_the_cached_reply() {
     let mut w = World::new();
     let c = w.command(create("f", None));
     let first = w.apply(c.clone());
@@ -40,13 +40,13 @@ fn a_retry_is_answered_and_never_repeated() {
     let files = w.state.counts().files;
     w.op(unlink("f")).unwrap();
     let again = w.apply(c.clone());
-    assert_eq!(again, Outcome::Op { result, replayed: true, gone: vec![] }, "the answer of then");
+    assert_eq!(again, Outcome::Op { result, replayed: true, gone: vec![] }, "a retry returns the original reply");
     assert_eq!(w.state.counts().files, files - 1);
     let refused = w.command(unlink("f"));
     let first = w.apply(refused.clone());
     w.op(create("f", None)).unwrap();
     let Outcome::Op { result, replayed: true, .. } = w.apply(refused) else { panic!() };
-    assert_eq!(result, Err(MetaError::NotFound), "refusals are kept too: {first:?}");
+    assert_eq!(result, Err(MetaError::NotFound), "errors are cached too: {first:?}");
     let Command::Op { id, .. } = c else { unreachable!() };
     let op = |seq| Command::Op { id: OpId { seq, ..id }, time: 0, op: create("g", None), place: None, keepers: vec![] };
     assert!(matches!(w.apply(op(id.seq + 5)), Outcome::Op { result: Ok(_), .. }));
@@ -54,7 +54,7 @@ fn a_retry_is_answered_and_never_repeated() {
 }
 
 #[test]
-fn a_session_that_is_over_does_nothing() {
+fn ended_session_is_rejected() {
     let mut w = World::new();
     let s = w.session;
     let epoch = LeaseEpoch::new(Term(3), 1);
@@ -79,7 +79,7 @@ fn a_session_that_is_over_does_nothing() {
 }
 
 #[test]
-fn the_last_name_takes_the_chunks_along() {
+fn removing_the_last_link_frees_the_chunks() {
     let mut w = World::new();
     let f = w.file("f", None);
     let c = alloc(&w, f, &[(0, &[0, 1, 2]), (3, &[1, 2])]);
@@ -88,7 +88,7 @@ fn the_last_name_takes_the_chunks_along() {
     assert_eq!(w.state.copy_on(w.cs[1], list[0].1), Some(types::CopyId(2)));
     w.op(MetaOp::Link { ino: f, parent: meta_state::ROOT, name: b"g".to_vec() }).unwrap();
     w.op(unlink("f")).unwrap();
-    assert_eq!(w.state.all_chunks(f).count(), 2, "one name is left");
+    assert_eq!(w.state.all_chunks(f).count(), 2, "one link remains");
     let c = w.command(unlink("g"));
     let Outcome::Op { gone, .. } = w.apply(c) else { panic!() };
     assert_eq!(gone, [f]);
@@ -103,7 +103,7 @@ fn the_last_name_takes_the_chunks_along() {
 }
 
 #[test]
-fn a_replaced_file_takes_its_chunks_along() {
+fn replacing_a_file_frees_its_chunks() {
     let mut w = World::new();
     let (f, g) = (w.file("f", None), w.file("g", None));
     let c = alloc(&w, g, &[(0, &[0, 1, 2])]);
@@ -124,7 +124,7 @@ fn a_replaced_file_takes_its_chunks_along() {
     assert!(w.state.inode(f).is_some());
 }
 
-/// Cleans up as a leader does; says what was given up.
+/// Reaps until no work is left, as the leader does. Returns the inodes that became unreachable.
 fn reap(w: &mut World, steps: u32) -> Vec<types::InodeId> {
     let mut all = Vec::new();
     for _ in 0..1000 {
@@ -134,7 +134,7 @@ fn reap(w: &mut World, steps: u32) -> Vec<types::InodeId> {
         let Outcome::Ended { gone } = w.apply(Command::Reap { steps }) else { panic!() };
         all.extend(gone);
     }
-    panic!("no end of cleaning up");
+    panic!("reaping did not finish");
 }
 
 fn unlink_kept(name: &str) -> MetaOp {
@@ -142,7 +142,7 @@ fn unlink_kept(name: &str) -> MetaOp {
 }
 
 #[test]
-fn an_orphan_stays_until_its_session_ends_or_lets_go() {
+fn orphan_stays_until_its_session_ends_or_releases_it() {
     let mut w = World::new();
     for (how, name) in ["close", "block", "forget"].into_iter().zip(["a", "b", "c"]) {
         w.session = w.open(name.as_bytes()[0].into());
@@ -154,7 +154,7 @@ fn an_orphan_stays_until_its_session_ends_or_lets_go() {
         assert_eq!(w.state.inode(f).unwrap().attr.nlink, 0);
         assert_eq!(w.state.orphans(w.session), [f]);
         let c = alloc(&w, f, &[(1, &[0, 1])]);
-        assert!(matches!(w.apply(c), Outcome::Chunks(Ok(_))), "it is still written to");
+        assert!(matches!(w.apply(c), Outcome::Chunks(Ok(_))), "an orphan can still be written");
         let gone = match how {
             "close" => {
                 assert_eq!(w.apply(Command::CloseSession { session: w.session, time: 6 }), Outcome::Done);
@@ -168,7 +168,7 @@ fn an_orphan_stays_until_its_session_ends_or_lets_go() {
             _ => {
                 let c = w.command(MetaOp::Forget { ino: f });
                 let Outcome::Op { result: Ok(MetaOutcome::Done), gone, .. } = w.apply(c) else { panic!() };
-                assert_eq!(w.op(MetaOp::Forget { ino: f }), Ok(MetaOutcome::Done), "again does nothing");
+                assert_eq!(w.op(MetaOp::Forget { ino: f }), Ok(MetaOutcome::Done), "a repeated Forget does nothing");
                 gone
             }
         };
@@ -178,7 +178,7 @@ fn an_orphan_stays_until_its_session_ends_or_lets_go() {
 }
 
 #[test]
-fn only_who_keeps_an_orphan_gives_it_a_name() {
+fn only_a_session_that_references_an_orphan_can_link_it() {
     let mut w = World::new();
     let mine = w.session;
     let (other, third) = (w.open(8), w.open(9));
@@ -195,21 +195,21 @@ fn only_who_keeps_an_orphan_gives_it_a_name() {
     w.session = mine;
     assert!(w.op(link("y")).is_ok());
     assert_eq!((w.state.orphans(mine), w.state.inode(f).unwrap().attr.nlink), (vec![], 1));
-    // Others have it open when the name goes; one of them is over by then, and one entry is about another inode.
+    // Other sessions have the file open when it is unlinked. One of them has ended, and one entry is for another inode.
     w.apply(Command::CloseSession { session: third, time: 1 });
     let id = w.id();
     let keepers = vec![(f, other), (f, third), (types::InodeId(1), mine)];
     let c = Command::Op { id, time: 5, op: unlink("y"), place: None, keepers };
     assert!(matches!(w.apply(c), Outcome::Op { result: Ok(_), gone, .. } if gone.is_empty()));
     assert_eq!((w.state.orphans(mine), w.state.orphans(other)), (vec![], vec![f]));
-    assert_eq!(w.op(link("z")), Err(MetaError::NotFound), "it is not kept for this one");
+    assert_eq!(w.op(link("z")), Err(MetaError::NotFound), "this session does not reference the orphan");
     w.session = other;
     assert!(w.op(link("z")).is_ok());
     assert!(w.state.orphans(other).is_empty());
 }
 
 #[test]
-fn a_large_file_goes_in_steps_and_out_of_sight_at_once() {
+fn large_file_disappears_at_once_and_is_freed_incrementally() {
     let mut w = World::new();
     let f = w.file("f", None);
     for i in 0..200 {
@@ -219,11 +219,11 @@ fn a_large_file_goes_in_steps_and_out_of_sight_at_once() {
     let c = w.command(unlink("f"));
     assert!(matches!(w.apply(c), Outcome::Op { gone, .. } if gone == [f]));
     assert_eq!((w.state.inode(f), w.state.query(&MetaOp::Getattr { ino: f })), (None, Err(MetaError::NotFound)));
-    assert!(w.state.counts().chunks >= 100, "no command removes so many");
+    assert!(w.state.counts().chunks >= 100, "one command must not remove all chunks");
     let c = alloc(&w, f, &[(300, &[0, 1])]);
     assert_eq!(w.apply(c), Outcome::Chunks(Err(AllocError::NoFile)));
     let other = State::load(&w.state.snapshot()).unwrap();
-    assert!(other.reap_due(), "whoever takes over goes on");
+    assert!(other.reap_due(), "a new leader continues the removal");
     assert_eq!(w.apply(Command::Reap { steps: 20 }), Outcome::Ended { gone: vec![] });
     assert!(w.state.counts().chunks > 100);
     reap(&mut w, 20);
@@ -246,45 +246,53 @@ fn say(w: &mut World, end: wire::meta::FileEnd, source: EndSource) -> u64 {
 
 /// Chunks are 1 MiB here.
 #[test]
-fn truncation_cuts_the_map_and_leaves_a_range_to_zero() {
+fn truncation_removes_chunks_and_leaves_a_pending_zero_range() {
     const M: u64 = 1 << 20;
     let mut w = World::new();
     let f = w.file("f", None);
     let c = alloc(&w, f, &[(0, &[0, 1]), (1, &[0, 1]), (4, &[0, 1])]);
     w.apply(c);
     let attr = |w: &World| w.state.inode(f).unwrap();
-    // The holder wrote 5 MiB and told nobody yet.
+    // The lease holder has written 5 MiB but has not reported the size yet.
     assert!(w.op(cut(f, 4 * M + 100, 5 * M, false)).is_ok());
     assert_eq!((attr(&w).attr.size, attr(&w).zero), (4 * M + 100, Some((4 * M + 100, 5 * M))));
-    assert_eq!(say(&mut w, end(f, 5 * M, 0, false), EndSource::Holder), 4 * M + 100, "of before the truncation");
+    assert_eq!(
+        say(&mut w, end(f, 5 * M, 0, false), EndSource::Holder),
+        4 * M + 100,
+        "the report predates the truncation"
+    );
     assert_eq!(w.state.events(9).len(), 0);
-    assert_eq!(say(&mut w, end(f, 5 * M, 1, false), EndSource::Holder), 4 * M + 100, "not zeroed");
+    assert_eq!(
+        say(&mut w, end(f, 5 * M, 1, false), EndSource::Holder),
+        4 * M + 100,
+        "the pending range was not zeroed"
+    );
     assert!(w.state.events(1)[0].text.contains("zeroed"));
     assert_eq!(w.op(cut(f, 6 * M, 0, false)), Err(MetaError::Unzeroed));
     let grow = wire::names::SetAttr { size: Some(6 * M), ..Default::default() };
     assert_eq!(w.op(MetaOp::Setattr { ino: f, set: grow }), Err(MetaError::Unzeroed));
     assert!(w.op(cut(f, 4 * M + 50, 0, false)).is_ok());
-    assert_eq!(attr(&w).zero, Some((4 * M + 50, 5 * M)), "it keeps its end");
+    assert_eq!(attr(&w).zero, Some((4 * M + 50, 5 * M)), "the pending range keeps its end");
     assert_eq!(say(&mut w, end(f, 0, 2, true), EndSource::Holder), 4 * M + 50);
     assert_eq!(attr(&w).zero, None, "zeroed");
     assert!(w.op(cut(f, 4 * M + 20, 0, false)).is_ok());
-    assert_eq!(attr(&w).zero, Some((4 * M + 20, 4 * M + 50)), "to where content stood");
+    assert_eq!(attr(&w).zero, Some((4 * M + 20, 4 * M + 50)), "the range extends to the previous size");
     assert_eq!(
         say(&mut w, end(f, 4 * M + 30, 3, false), EndSource::Fence),
         4 * M + 30,
-        "a record past the range proves it"
+        "a record inside the range proves that it was zeroed"
     );
     assert_eq!(attr(&w).zero, None);
     assert!(w.op(cut(f, 3 * M + 5, 0, false)).is_ok());
-    assert_eq!((attr(&w).zero, w.state.counts().chunks), (None, 2), "a hole holds nothing");
+    assert_eq!((attr(&w).zero, w.state.counts().chunks), (None, 2), "a hole needs no zeroing");
     assert!(w.op(cut(f, M + 1, 0, false)).is_ok());
     assert_eq!(attr(&w).zero, Some((M + 1, 2 * M)));
     assert!(w.op(cut(f, M, 0, false)).is_ok());
-    assert_eq!((attr(&w).zero, w.state.counts().chunks), (None, 1), "at a border nothing is left behind");
+    assert_eq!((attr(&w).zero, w.state.counts().chunks), (None, 1), "a chunk boundary needs no zeroing");
     assert!(w.op(cut(f, 10 * M, 0, false)).is_ok());
     assert_eq!((attr(&w).zero, attr(&w).attr.truncate_gen), (None, 7));
     assert!(w.op(cut(f, 10, 0, false)).is_ok());
-    assert!(w.op(cut(f, 20, 0, true)).is_ok(), "grown with the holder's word");
+    assert!(w.op(cut(f, 20, 0, true)).is_ok(), "the file can grow once the holder confirms the zeroing");
     assert_eq!((attr(&w).zero, attr(&w).attr.size), (None, 20));
     assert!(w.op(cut(f, 0, 0, false)).is_ok());
     assert_eq!((w.state.counts().chunks, w.state.tombstones(w.cs[0]).count()), (0, 3));
@@ -292,7 +300,7 @@ fn truncation_cuts_the_map_and_leaves_a_range_to_zero() {
 }
 
 #[test]
-fn bodies_are_set_cut_and_moved_out() {
+fn inline_data_is_set_truncated_and_moved_to_chunks() {
     let mut w = World::new();
     let f = w.file("f", Some(b""));
     let body = |b: &[u8]| MetaOp::SetBody { ino: f, body: b.to_vec(), mtime: None, epoch: LeaseEpoch(1) };
@@ -302,7 +310,7 @@ fn bodies_are_set_cut_and_moved_out() {
     assert!(w.op(cut(f, 4, 10, false)).is_ok());
     assert_eq!(read(&w), Ok(MetaOutcome::Body(b"0123".to_vec())));
     assert_eq!(w.op(body(&[0; 2049])), Err(MetaError::TooLarge));
-    assert_eq!(w.op(unbody.clone()), Err(MetaError::Invalid), "no chunk holds it");
+    assert_eq!(w.op(unbody.clone()), Err(MetaError::Invalid), "no chunk holds the data yet");
     let c = alloc(&w, f, &[(0, &[0, 1])]);
     w.apply(c);
     assert_eq!(w.op(body(b"x")), Err(MetaError::Invalid));
@@ -310,18 +318,22 @@ fn bodies_are_set_cut_and_moved_out() {
     assert_eq!(
         say(&mut w, end(f, 9000, generation, false), EndSource::Fence),
         4,
-        "what was to replace the body was never answered"
+        "the writes that were to replace the inline data were never acknowledged"
     );
-    assert_eq!(say(&mut w, end(f, 9000, generation, false), EndSource::Former), 4, "nor this");
+    assert_eq!(
+        say(&mut w, end(f, 9000, generation, false), EndSource::Former),
+        4,
+        "a former holder's report is ignored too"
+    );
     assert!(w.op(unbody.clone()).is_ok());
     let i = w.state.inode(f).unwrap();
     assert_eq!((i.inline, i.attr.size), (false, 4));
-    assert!(w.op(unbody).is_ok(), "again does nothing");
+    assert!(w.op(unbody).is_ok(), "repeating the operation does nothing");
     assert_eq!(say(&mut w, end(f, 9000, generation, false), EndSource::Fence), 9000);
 }
 
 #[test]
-fn extended_attributes_have_limits_and_go_with_their_inode() {
+fn extended_attributes_have_limits_and_are_removed_with_their_inode() {
     use wire::names::XattrMode::{Create, Either, Replace};
     let mut w = World::new();
     let f = w.file("f", None);
@@ -342,19 +354,22 @@ fn extended_attributes_have_limits_and_go_with_their_inode() {
         assert!(w.op(set(n, vec![0; 64 << 10], Either)).is_ok());
     }
     assert_eq!(w.op(set(b"4", vec![0; 64 << 10], Either)), Err(MetaError::AttrsFull));
-    assert!(w.op(set(b"3", vec![0; 1], Either)).is_ok(), "a smaller value makes room");
+    assert!(w.op(set(b"3", vec![0; 1], Either)).is_ok(), "a smaller value fits");
     let list = MetaOutcome::List([&b"1"[..], b"2", b"3", b"user.a"].map(<[u8]>::to_vec).to_vec());
     assert_eq!(w.state.query(&MetaOp::Listxattr { ino: f }), Ok(list));
     assert_eq!(w.op(MetaOp::Removexattr { ino: f, name: b"1".to_vec() }), Ok(MetaOutcome::Done));
     assert_eq!(w.op(MetaOp::Removexattr { ino: f, name: b"1".to_vec() }), Err(MetaError::NoAttr));
     let rows = w.state.counts().rows;
     w.op(unlink("f")).unwrap();
-    assert!(w.state.counts().rows <= rows - 5 + 1, "inode, name, three attributes; one answer more");
+    assert!(
+        w.state.counts().rows <= rows - 5 + 1,
+        "the inode, its entry and three attributes are removed, and one reply is cached"
+    );
     assert_eq!(get(&w, b"2"), Err(MetaError::NotFound));
 }
 
 #[test]
-fn create_brings_its_first_chunk() {
+fn create_allocates_the_first_chunk() {
     let mut w = World::new();
     let make = |w: &mut World, name: &str, body: Option<&[u8]>, place: &[CsId]| {
         let id = w.id();
@@ -365,8 +380,8 @@ fn create_brings_its_first_chunk() {
     };
     let good = [w.cs[0], w.cs[4]];
     assert!(make(&mut w, "a", None, &good).is_some());
-    assert!(make(&mut w, "b", Some(b"x"), &good).is_none(), "its content stands in the inode");
-    assert!(make(&mut w, "c", None, &[CsId(7), CsId(8)]).is_none(), "made all the same");
+    assert!(make(&mut w, "b", Some(b"x"), &good).is_none(), "a file with inline data gets no chunk");
+    assert!(make(&mut w, "c", None, &[CsId(7), CsId(8)]).is_none(), "the file is created despite an invalid placement");
     let Ok(MetaOutcome::Info { chunks, .. }) = w.state.query(&MetaOp::Info { ino: types::InodeId(2) }) else {
         panic!()
     };
@@ -385,7 +400,11 @@ fn only_regular_files_have_chunks() {
     let c = alloc(&w, f, &[(0, &[0, 1])]);
     assert!(matches!(w.apply(c), Outcome::Chunks(Ok(_))));
     let cut = wire::names::SetAttr { size: Some(2), ..Default::default() };
-    assert_eq!(w.op(MetaOp::Setattr { ino: f, set: cut }), Err(MetaError::Unsupported), "bytes stand in chunk 0");
+    assert_eq!(
+        w.op(MetaOp::Setattr { ino: f, set: cut }),
+        Err(MetaError::Unsupported),
+        "chunk 0 extends beyond the new size"
+    );
 }
 
 #[test]
@@ -400,13 +419,17 @@ fn losses_can_be_read_back() {
     assert_eq!(w.apply(loss(chunk, 9)), Outcome::Done);
     assert!(matches!(w.apply(loss(types::ChunkId(99), 9)), Outcome::Refused(Refused::NoChunk(_))));
     let l: Vec<_> = w.state.losses(f).map(|l| (l.chunk, l.epoch, l.written, l.last)).collect();
-    assert_eq!(l, [8, 9].map(|e| (chunk, LeaseEpoch(e), LeaseEpoch(7), Seq(40))), "two that end alike are two");
+    assert_eq!(
+        l,
+        [8, 9].map(|e| (chunk, LeaseEpoch(e), LeaseEpoch(7), Seq(40))),
+        "losses from different takeovers are stored separately"
+    );
     w.op(unlink("f")).unwrap();
     assert_eq!(w.state.losses(f).count(), 0);
 }
 
 #[test]
-fn a_batch_is_one_index_and_a_skip_leaves_a_trace() {
+fn batch_uses_one_index_and_skip_records_an_event() {
     let mut w = World::new();
     let event = |n: i64| Command::Event { time: n, text: format!("e{n}") };
     let setting = Command::SetSetting { key: "k".into(), value: "v".into() };
@@ -455,7 +478,7 @@ fn registrations() {
 }
 
 #[test]
-fn questions_through_the_log_are_answered_and_not_remembered() {
+fn queries_through_the_log_are_evaluated_but_not_cached() {
     let mut w = World::new();
     let f = w.file("f", None);
     let rows = w.state.counts().rows;
@@ -464,7 +487,7 @@ fn questions_through_the_log_are_answered_and_not_remembered() {
         panic!()
     };
     assert_eq!((attr.ino, w.state.counts().rows), (f, rows));
-    assert_eq!(w.state.query(&unlink("f")), Err(MetaError::Invalid), "a change is no question");
+    assert_eq!(w.state.query(&unlink("f")), Err(MetaError::Invalid), "a modifying operation is not a query");
     assert_eq!(w.state.chunks_between(f, 0, 4).count(), 0);
     let c = alloc(&w, f, &[(1, &[0, 1]), (2, &[0, 1]), (6, &[0, 1])]);
     w.apply(c);

@@ -1,5 +1,5 @@
-//! Time and memory with many files, against limits wide enough for an unoptimised build on a busy machine; the figures
-//! themselves are printed.
+//! Measures time and memory with many files and prints the figures. The limits are loose enough for an unoptimized
+//! build on a busy machine.
 
 use meta_state::{Command, MemoryKv, Outcome, ROOT, State};
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use wire::names::{MetaOp, MetaOutcome, NewInode};
 
 const FILES: u32 = 100_000;
 
-#[expect(clippy::disallowed_methods, reason = "the state looks at no clock; its test measures it")]
+#[expect(clippy::disallowed_methods, reason = "the state never reads a clock, but this test times it")]
 fn per<T>(what: &str, n: u32, f: impl FnOnce() -> T) -> (Duration, T) {
     let start = Instant::now();
     let x = f();
@@ -57,15 +57,15 @@ fn a_hundred_thousand_files() {
         }
     });
     let (_, listed) =
-        per("readdir, a name", 2048, || s.query(&MetaOp::Readdir { ino: ROOT, after: vec![], limit: 2048 }));
+        per("readdir, per entry", 2048, || s.query(&MetaOp::Readdir { ino: ROOT, after: vec![], limit: 2048 }));
     assert!(matches!(listed, Ok(MetaOutcome::Names { entries, end: false }) if entries.len() == 2048));
     let bytes_per_file = s.kv().payload_bytes() / u64::from(FILES);
-    println!("bytes a file: {bytes_per_file}");
-    let (_, bytes) = per("snapshot, a file", FILES, || s.snapshot());
-    let (_, loaded) = per("load, a file", FILES, || State::load(&bytes).unwrap());
-    let (_, hash) = per("hash, a file", FILES, || loaded.hash());
+    println!("bytes per file: {bytes_per_file}");
+    let (_, bytes) = per("snapshot, per file", FILES, || s.snapshot());
+    let (_, loaded) = per("load, per file", FILES, || State::load(&bytes).unwrap());
+    let (_, hash) = per("hash, per file", FILES, || loaded.hash());
     assert_eq!(hash, s.hash());
-    per("check, a file", FILES, || s.check().unwrap());
+    per("check, per file", FILES, || s.check().unwrap());
     assert!(create < Duration::from_micros(200), "{create:?}");
     assert!(lookup < Duration::from_micros(50) && getattr < Duration::from_micros(50), "{lookup:?} {getattr:?}");
     assert!(bytes_per_file < 200, "{bytes_per_file}");

@@ -1,6 +1,6 @@
-//! Numbers from a seed.
+//! A seeded random number generator.
 
-/// Splitmix64 (Steele, Lea, Flood 2014): what is drawn follows from the seed alone.
+/// SplitMix64 (Steele, Lea, Flood 2014). The output depends only on the seed.
 pub(crate) struct Draw(u64);
 
 impl Draw {
@@ -14,7 +14,7 @@ impl Draw {
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
     }
-    /// Below `n`, which is not 0.
+    /// Returns a number below `n`, which must not be 0.
     pub fn below(&mut self, n: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(n)) >> 64) as u64
     }

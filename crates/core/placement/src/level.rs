@@ -1,26 +1,27 @@
-//! How full servers would be if all were even, and what to move towards that.
+//! The ideal balanced distribution of data, and the moves that approach it.
 
 use crate::draw::Draw;
 use crate::{Domain, Table};
 use types::CsId;
 
-/// A server that lacks less than this part of its capacity lacks nothing.
+/// A server's deficit is ignored unless it exceeds 1/33 of its capacity.
 const LACKS: u64 = 33;
-/// One that has less than this part of it beyond its share gives nothing: many that give a little fill one that lacks much.
+/// A server is a source for moves only if it exceeds its share by more than 1/500 of its capacity. The threshold is low
+/// so that many slightly overfull servers can fill one nearly empty server.
 const GIVES: u64 = 500;
 
-/// The even distribution of what is there.
+/// The balanced distribution of the data that is currently stored.
 pub struct Level {
-    /// Bytes that each server would hold.
+    /// The bytes that each server would store if the data were balanced.
     shares: Vec<u64>,
-    /// Bytes that servers lack, of all before a slot, and at the end of all.
+    /// Prefix sums of the servers' deficits in bytes. The last element is the total.
     lacks: Vec<u64>,
 }
 
 impl Level {
-    /// Where everything has `copies` copies in domains of their own: a domain holds one of `copies` parts of everything at
-    /// most, and all others are equally full.
-    pub fn new(table: &Table, domain: Domain, copies: usize) -> Level {
+    /// Computes the distribution for `replicas` replicas in separate domains. A domain stores at most `1 / replicas` of
+    /// all data, and the domains below that limit are equally full.
+    pub fn new(table: &Table, domain: Domain, replicas: usize) -> Level {
         let n = table.len();
         let mut parts: Vec<(u64, std::ops::Range<usize>)> = vec![];
         for i in 0..n {
@@ -34,59 +35,59 @@ impl Level {
             }
         }
         let used: u64 = (0..n).map(|i| table.server(i).used).sum();
-        let most = used / copies.max(1) as u64;
+        let most = used / replicas.max(1) as u64;
         parts.sort_by_key(|(sum, _)| std::cmp::Reverse(*sum));
-        let (mut left, mut room) = (used, parts.iter().map(|p| p.0).sum::<u64>());
+        let (mut left, mut capacity_left) = (used, parts.iter().map(|p| p.0).sum::<u64>());
         let mut shares = vec![0; n];
         for (sum, range) in parts {
-            let even = part(left, sum, room);
+            let even = part(left, sum, capacity_left);
             let share = even.min(most).min(sum);
             for i in range {
                 shares[i] = part(share, table.server(i).capacity, sum);
             }
             left -= share.min(left);
-            room -= sum;
+            capacity_left -= sum;
         }
-        let mut lacks = vec![0];
+        let mut deficit_sums = vec![0];
         for (i, share) in shares.iter().enumerate() {
             let s = table.server(i);
-            let lack = share.saturating_sub(s.used);
-            let counts = if lack > s.capacity / LACKS { lack } else { 0 };
-            lacks.push(lacks[i] + counts);
+            let deficit = share.saturating_sub(s.used);
+            let counts = if deficit > s.capacity / LACKS { deficit } else { 0 };
+            deficit_sums.push(deficit_sums[i] + counts);
         }
-        Level { shares, lacks }
+        Level { shares, lacks: deficit_sums }
     }
-    /// Bytes that the server in slot `i` would hold.
+    /// Returns the balanced share in bytes of the server in slot `i`.
     #[cfg(test)]
     pub(crate) fn share(&self, i: usize) -> u64 {
         self.shares[i]
     }
-    /// Bytes that servers lack, all together; 0 = even enough.
+    /// Returns the total deficit of all servers in bytes. 0 means that the data is sufficiently balanced.
     pub fn lacking(&self) -> u64 {
         self.lacks.last().copied().unwrap_or(0)
     }
 }
 
-/// `of` × `n` / `d`; 0 if there is nothing to divide by.
+/// Returns `of` × `n` / `d`, or 0 if `d` is 0.
 fn part(of: u64, n: u64, d: u64) -> u64 {
     (u128::from(of) * u128::from(n)).checked_div(u128::from(d)).map_or(0, |x| u64::try_from(x).unwrap_or(u64::MAX))
 }
 
 impl Table {
-    /// The one of these that is furthest above its share, or least below it.
-    pub fn fullest(&self, level: &Level, members: &[CsId]) -> Option<CsId> {
+    /// Returns the member that is furthest above its share, or least below it.
+    pub fn fullest(&self, balance: &Level, members: &[CsId]) -> Option<CsId> {
         let beyond = |i: &usize| {
             let s = self.server(*i);
-            (i128::from(s.used) - i128::from(level.shares[*i])) * (1 << 32) / i128::from(s.capacity.max(1))
+            (i128::from(s.used) - i128::from(balance.shares[*i])) * (1 << 32) / i128::from(s.capacity.max(1))
         };
         let at = members.iter().filter_map(|cs| self.position(*cs));
         at.max_by_key(beyond).map(|i| self.server(i).cs)
     }
-    /// Which of these copies should move, and to which `open` server, so that all get more even: from the fullest member
-    /// above its share to one below, in a domain that has no other copy. None = no move helps.
+    /// Picks a move `(from, to)` that improves the balance: from the member furthest above its share to an `open`
+    /// server below its share, in a domain that has no other replica. Returns `None` if no such move is found.
     pub fn even_out(
         &self,
-        level: &Level,
+        balance: &Level,
         domain: Domain,
         members: &[CsId],
         open: impl Fn(CsId) -> bool,
@@ -95,19 +96,19 @@ impl Table {
         let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let over = |i: &usize| {
             let s = self.server(*i);
-            s.used.saturating_sub(level.shares[*i]) > s.capacity / GIVES
+            s.used.saturating_sub(balance.shares[*i]) > s.capacity / GIVES
         };
-        let surplus = |i: &usize| part(self.server(*i).used - level.shares[*i], 1 << 32, self.server(*i).capacity);
+        let surplus = |i: &usize| part(self.server(*i).used - balance.shares[*i], 1 << 32, self.server(*i).capacity);
         let from = at.iter().copied().filter(over).max_by_key(surplus)?;
         let others: Vec<usize> = at.iter().copied().filter(|i| *i != from).collect();
-        let all = level.lacking();
-        let mut draw = Draw::new(seed);
+        let all = balance.lacking();
+        let mut rng = Draw::new(seed);
         for _ in 0..16 {
             if all == 0 {
                 return None;
             }
-            let x = draw.below(all);
-            let i = level.lacks.partition_point(|b| *b <= x) - 1;
+            let x = rng.below(all);
+            let i = balance.lacks.partition_point(|b| *b <= x) - 1;
             if !at.contains(&i) && !self.shares(domain, &others, i) && open(self.server(i).cs) {
                 return Some((self.server(from).cs, self.server(i).cs));
             }

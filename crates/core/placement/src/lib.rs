@@ -1,12 +1,12 @@
-//! Where the copies of a chunk go: apart from each other, and evenly over what there is.
+//! Replica placement: puts the replicas of a chunk in separate failure domains and fills servers evenly.
 //!
-//! A [`Table`] is made from what servers report and answers many questions; it needs no clock and draws from the seed that
-//! it is given. Servers are drawn by their capacity, two at a time, and the less filled one is taken ("The power of two
-//! choices in randomized load balancing", Mitzenmacher 2001): that keeps them evenly full without a target to aim at, and
-//! an empty one among many full ones gets at most twice its share of what is new.
+//! A [`Table`] is built from server reports and can be reused for many decisions. It reads no clock and derives all
+//! randomness from the given seed. Two servers are sampled in proportion to their capacity, and the less full one is
+//! chosen ("The power of two choices in randomized load balancing", Mitzenmacher 2001). This keeps servers evenly full
+//! without an explicit target, and an empty server among many full ones receives at most twice its share of new data.
 //!
-//! A domain with more than its share of all capacity, one of three copies with more than a third, is taken first. Drawing
-//! alone would take it too seldom, and the others would be full before it.
+//! A domain with more than its share of the total capacity (more than a third, for three replicas) is chosen first.
+//! Sampling alone would choose it too rarely, and the other domains would fill up before it.
 
 mod draw;
 mod level;
@@ -21,7 +21,7 @@ pub use table::{Server, Site, Table};
 pub use tiers::{Rule, Tiers};
 use types::CsId;
 
-/// What may take only one copy of a chunk, from the narrowest to the widest.
+/// A kind of failure domain, from the narrowest to the widest. A domain should hold at most one replica of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Domain {
     /// One server.
@@ -36,19 +36,20 @@ pub enum Domain {
     Room,
 }
 
-/// All, from the narrowest to the widest.
+/// All kinds of domain, from the narrowest to the widest.
 pub const DOMAINS: [Domain; 5] = [Domain::Disk, Domain::Host, Domain::Rack, Domain::Row, Domain::Room];
 
 impl Domain {
-    /// From its number in a layout; what is unknown counts as the widest.
+    /// Converts the domain number of a layout. Unknown numbers map to the widest domain.
     pub fn from_layout(number: u8) -> Domain {
         DOMAINS.get(usize::from(number)).copied().unwrap_or(Domain::Room)
     }
 }
 
 impl Table {
-    /// Up to `n` further servers for a chunk that has copies on `members`. Each is in a domain without a copy as long as
-    /// there is one with a server that is `open`; then domains of the next narrower kind are tried, down to disks.
+    /// Chooses up to `n` more servers for a chunk that has replicas on `members`. Each is in a domain without a
+    /// replica, as long as such a domain has an `open` server. After that, narrower kinds of domain are tried, down to
+    /// disks.
     pub fn choose(
         &self,
         n: usize,
@@ -59,8 +60,9 @@ impl Table {
     ) -> Vec<CsId> {
         self.choose_among(&[self], n, domain, members, open, seed)
     }
-    /// The same from `groups`: tables of these very servers, in each of which some have capacity. An earlier group is preferred,
-    /// and a domain of its own in a later one to a shared one in an earlier one.
+    /// Like `choose`, but samples from `groups`. Each group is a table of the same servers in which only some have
+    /// capacity. Earlier groups are preferred, but a separate domain in a later group beats a shared domain in an
+    /// earlier one.
     fn choose_among(
         &self,
         groups: &[&Table],
@@ -70,7 +72,7 @@ impl Table {
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Vec<CsId> {
-        let mut draw = Draw::new(seed);
+        let mut rng = Draw::new(seed);
         let mut taken: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let known = taken.len();
         for d in DOMAINS.into_iter().rev().filter(|d| *d <= domain) {
@@ -79,24 +81,26 @@ impl Table {
                     let free = |i: usize| !self.shares(d, &taken, i) && open(self.server(i).cs);
                     let heavy = group.heavy(d, known + n - taken.len(), &taken);
                     let mut ranges = heavy.into_iter().chain(std::iter::once(0..self.len()));
-                    let Some(i) = ranges.find_map(|range| group.draw(range, &mut draw, free)) else { break };
+                    let Some(i) = ranges.find_map(|range| group.draw(range, &mut rng, free)) else { break };
                     taken.push(i);
                 }
             }
         }
         let mut chosen: Vec<CsId> = taken[known..].iter().map(|i| self.server(*i).cs).collect();
-        // The first copy has more to do than the others; which domain is taken first follows from sizes and names.
-        let first = draw.below(chosen.len().max(1) as u64) as usize;
+        // The first replica has more work than the others. Rotate randomly, because the order of selection depends on
+        // domain sizes and names.
+        let first = rng.below(chosen.len().max(1) as u64) as usize;
         chosen.rotate_left(first);
         chosen
     }
-    /// How many domains of this kind hold these servers. Who is not in the table is in one of its own.
+    /// Returns the number of distinct domains that contain these servers. A server that is not in the table counts as
+    /// its own domain.
     pub fn spread(&self, domain: Domain, members: &[CsId]) -> usize {
         let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let own = (0..at.len()).filter(|k| !self.shares(domain, &at[..*k], at[*k])).count();
         members.len() - at.len() + own
     }
-    /// Do all these stand in domains of their own?
+    /// Returns true if all these servers are in different domains.
     pub fn apart(&self, domain: Domain, members: &[CsId]) -> bool {
         self.spread(domain, members) == members.len()
     }

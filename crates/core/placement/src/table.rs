@@ -1,4 +1,4 @@
-//! Servers in the order of where they stand, so that a domain is a range.
+//! The server table. It is sorted by location, so that every failure domain is a contiguous range.
 
 use crate::draw::Draw;
 use crate::{DOMAINS, Domain};
@@ -6,24 +6,24 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use types::CsId;
 
-/// Unit of capacity for draws: sums of all servers stay far below 2^64.
+/// Unit of capacity for sampling weights. It keeps the sum over all servers far below 2^64.
 const UNIT: u64 = 1 << 20;
-/// Draws that meet only servers which cannot be taken, after which all are looked at.
+/// Number of random samples to try before falling back to a full scan for eligible servers.
 const DRAWS: usize = 32;
-/// Largest domains of each kind that are kept: one more than a chunk has copies.
+/// Number of largest domains tracked for each kind. It must cover the replica count of a chunk.
 const HEAVY: usize = 16;
 
-/// Where a server stands: room, row, rack, host. Racks of one name in two rows are two racks.
+/// The location of a server: room, row, rack and host. Racks with the same name in different rows are different racks.
 pub type Site<'a> = [&'a str; 4];
 
-/// What is known of a server.
+/// A server's capacity and usage.
 #[derive(Clone, Copy, Debug)]
 pub struct Server {
-    /// Its id.
+    /// The server id.
     pub cs: CsId,
-    /// Bytes it can hold.
+    /// Capacity in bytes.
     pub capacity: u64,
-    /// Bytes that are taken.
+    /// Used bytes.
     pub used: u64,
 }
 
@@ -36,30 +36,30 @@ impl Server {
     }
 }
 
-/// So many names tell one domain of a kind from another: all for a host, the room's for a room.
+/// Returns how many leading components of a [`Site`] identify a domain of this kind: all for a host, one for a room.
 fn named(d: Domain) -> usize {
     DOMAINS.len() - (d as usize).max(1)
 }
 
 struct Slot {
     server: Server,
-    /// Number of its domain of each kind.
+    /// The server's domain number for each kind of domain.
     domains: [u32; DOMAINS.len()],
 }
 
-/// All servers that copies may go to.
+/// All servers that are candidates for placement.
 pub struct Table {
     slots: Vec<Slot>,
-    /// Weights of all before a slot, and at the end of all.
+    /// Prefix sums of the slots' weights. The last element is the total.
     before: Vec<u64>,
-    /// Ids with their slots, sorted.
+    /// Server ids with their slots, sorted by id.
     ids: Vec<(CsId, usize)>,
-    /// The largest domains of each kind, the largest first.
+    /// The largest domains of each kind, in descending order of capacity.
     largest: [Vec<Range<usize>>; DOMAINS.len()],
 }
 
 impl Table {
-    /// From all servers and where they stand, in any order; each id once. One without capacity takes nothing.
+    /// Builds a table from servers with unique ids, in any order. A server with zero capacity is never chosen.
     pub fn new<'a>(servers: impl IntoIterator<Item = (Site<'a>, Server)>) -> Table {
         let mut all: Vec<(Site, Server)> = servers.into_iter().collect();
         all.sort_unstable_by_key(|(site, s)| (*site, s.cs));
@@ -92,14 +92,14 @@ impl Table {
         });
         Table { slots, before, ids, largest }
     }
-    /// So many bytes more are on their way to this server.
+    /// Adds `bytes` that are about to be written to the server's usage.
     pub fn expect(&mut self, cs: CsId, bytes: u64) {
         if let Some(i) = self.position(cs) {
             let s = &mut self.slots[i].server;
             s.used = s.used.saturating_add(bytes);
         }
     }
-    /// The domain of each kind that slot `i` is in.
+    /// Returns the number of the domain of kind `d` that contains slot `i`.
     pub(crate) fn domain(&self, d: Domain, i: usize) -> u32 {
         self.slots[i].domains[d as usize]
     }
@@ -112,42 +112,44 @@ impl Table {
     pub(crate) fn position(&self, cs: CsId) -> Option<usize> {
         self.ids.binary_search_by_key(&cs, |x| x.0).ok().map(|k| self.ids[k].1)
     }
-    /// Is one of `taken` in the domain of slot `i`?
+    /// Returns true if any of `taken` is in the same domain as slot `i`.
     pub(crate) fn shares(&self, d: Domain, taken: &[usize], i: usize) -> bool {
         taken.iter().any(|t| self.slots[*t].domains[d as usize] == self.slots[i].domains[d as usize])
     }
-    /// Is there a domain of this kind that none of `taken` is in?
+    /// Returns true if some domain of this kind contains none of `taken`.
     pub(crate) fn domains_left(&self, d: Domain, taken: &[usize]) -> bool {
         let all = self.slots.last().map_or(0, |s| s.domains[d as usize] as usize + 1);
         (0..taken.len()).filter(|k| !self.shares(d, &taken[..*k], taken[*k])).count() < all
     }
-    /// Domains that must take one of `n` copies for all to get even, without those that `taken` stand in.
+    /// Returns the domains so large that they must receive one of the `n` remaining replicas to keep the data balanced.
+    /// Domains that contain one of `taken` are excluded.
     pub(crate) fn heavy(&self, d: Domain, n: usize, taken: &[usize]) -> Vec<Range<usize>> {
         let weight = |r: &Range<usize>| self.before[r.end] - self.before[r.start];
         let free = |r: &&Range<usize>| !self.shares(d, taken, r.start);
-        // What stands in domains that have a copy is no choice any more.
-        let mut gone: Vec<u32> = taken.iter().map(|t| self.slots[*t].domains[d as usize]).collect();
-        gone.sort_unstable();
-        gone.dedup();
+        // Capacity in domains that already have a replica is not available.
+        let mut occupied: Vec<u32> = taken.iter().map(|t| self.slots[*t].domains[d as usize]).collect();
+        occupied.sort_unstable();
+        occupied.dedup();
         let range = |g: u32| {
             let start = self.slots.partition_point(|s| s.domains[d as usize] < g);
             start..self.slots.partition_point(|s| s.domains[d as usize] <= g)
         };
-        let total = self.before[self.len()] - gone.into_iter().map(|g| weight(&range(g))).sum::<u64>();
+        let total = self.before[self.len()] - occupied.into_iter().map(|g| weight(&range(g))).sum::<u64>();
         let share = |r: &&Range<usize>| u128::from(weight(r)) * n as u128 >= u128::from(total);
         self.largest[d as usize].iter().filter(free).take_while(share).cloned().collect()
     }
-    /// The less filled of two that are drawn from a range by their capacity, of those that may be taken. None = none may.
-    pub(crate) fn draw(&self, range: Range<usize>, draw: &mut Draw, may: impl Fn(usize) -> bool) -> Option<usize> {
+    /// Samples two eligible servers from a range in proportion to their capacity and returns the less full one. Returns
+    /// `None` if no server is eligible.
+    pub(crate) fn draw(&self, range: Range<usize>, rng: &mut Draw, eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let all = self.before[range.end] - self.before[range.start];
         if all == 0 {
             return None;
         }
         let mut one = None;
         for _ in 0..DRAWS {
-            let at = self.before[range.start] + draw.below(all);
+            let at = self.before[range.start] + rng.below(all);
             let i = self.before.partition_point(|b| *b <= at) - 1;
-            if !may(i) {
+            if !eligible(i) {
                 continue;
             }
             match one {
@@ -155,14 +157,14 @@ impl Table {
                 Some(o) => return Some(if self.server(i).emptier(self.server(o)) { i } else { o }),
             }
         }
-        one.or_else(|| self.search(range, draw, may))
+        one.or_else(|| self.search(range, rng, eligible))
     }
-    /// The same where hardly any may be taken.
-    fn search(&self, range: Range<usize>, draw: &mut Draw, may: impl Fn(usize) -> bool) -> Option<usize> {
-        let those: Vec<usize> = range.filter(|i| self.server(*i).weight() > 0 && may(*i)).collect();
+    /// Like `sample`, but scans the range first. Used when few servers are eligible.
+    fn search(&self, range: Range<usize>, rng: &mut Draw, eligible: impl Fn(usize) -> bool) -> Option<usize> {
+        let those: Vec<usize> = range.filter(|i| self.server(*i).weight() > 0 && eligible(*i)).collect();
         let all: u64 = those.iter().map(|i| self.server(*i).weight()).sum();
         let mut pick = || {
-            let mut at = draw.below(all);
+            let mut at = rng.below(all);
             those.iter().copied().find(|i| {
                 let w = self.server(*i).weight();
                 let here = at < w;

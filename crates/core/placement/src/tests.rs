@@ -1,8 +1,9 @@
-//! Random topologies: copies stand apart, servers fill evenly, and little moves when one comes or goes.
+//! Tests on random topologies: replicas are in separate domains, servers fill evenly, and little data moves when a
+//! server is added or removed.
 
 use crate::draw::Draw;
 use crate::*;
-use std::time::Instant; // a test may look at the clock
+use std::time::Instant; // Tests may read the clock.
 use types::CsId;
 
 const CHUNK: u64 = 64 << 20;
@@ -12,18 +13,18 @@ struct Place {
     server: Server,
 }
 
-/// Rooms of rows of racks of hosts of disks; large ones and small ones.
-fn topology(draw: &mut Draw) -> Vec<Place> {
+/// Generates a random hierarchy of rooms, rows, racks, hosts and disks of varying sizes.
+fn topology(rng: &mut Draw) -> Vec<Place> {
     let mut all = vec![];
-    let (rooms, rows, racks) = (1 + draw.below(2), 1 + draw.below(2), 1 + draw.below(3));
-    let hosts = 1 + draw.below(4);
+    let (rooms, rows, racks) = (1 + rng.below(2), 1 + rng.below(2), 1 + rng.below(3));
+    let hosts = 1 + rng.below(4);
     for room in 0..rooms {
         for row in 0..rows {
             for rack in 0..racks {
-                for host in 0..1 + draw.below(hosts) {
-                    for _ in 0..1 + draw.below(3) {
+                for host in 0..1 + rng.below(hosts) {
+                    for _ in 0..1 + rng.below(3) {
                         let site = [room, row, rack, host].map(|n| n.to_string());
-                        let capacity = CHUNK * (150 + draw.below(450));
+                        let capacity = CHUNK * (150 + rng.below(450));
                         let cs = CsId(1025 + all.len() as u32);
                         all.push(Place { site, server: Server { cs, capacity, used: 0 } });
                     }
@@ -42,16 +43,17 @@ fn domains(all: &[Place], d: Domain) -> usize {
     seen.dedup();
     seen.len()
 }
-/// Bytes that fit with each copy in a domain of its own: what is beyond the k largest takes the copies that those cannot.
-fn most(all: &[Place], d: Domain, copies: usize) -> u64 {
+/// Returns the bytes that fit with each replica in a separate domain. The k largest domains hold at most k replicas of
+/// each chunk, so the other domains must hold the rest.
+fn most(all: &[Place], d: Domain, replicas: usize) -> u64 {
     let t = table(all);
     let mut parts = vec![0u64; domains(all, d)];
     for i in 0..t.len() {
         parts[t.domain(d, i) as usize] += t.server(i).capacity;
     }
     parts.sort_unstable_by(|a, b| b.cmp(a));
-    let by = |k: usize| parts[k..].iter().sum::<u64>() / (copies - k) as u64 * copies as u64;
-    (0..copies).map(by).min().unwrap_or(0)
+    let by = |k: usize| parts[k..].iter().sum::<u64>() / (replicas - k) as u64 * replicas as u64;
+    (0..replicas).map(by).min().unwrap_or(0)
 }
 fn capacity(all: &[Place]) -> u64 {
     all.iter().map(|p| p.server.capacity).sum()
@@ -59,10 +61,11 @@ fn capacity(all: &[Place]) -> u64 {
 fn server(all: &mut [Place], cs: CsId) -> &mut Server {
     &mut all.iter_mut().find(|p| p.server.cs == cs).unwrap().server
 }
-/// Places chunks until so many bytes are taken; what servers report is a hundredth of that old at most.
-fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, copies: usize, d: Domain, bytes: u64, draw: &mut Draw) {
-    let many = (bytes / CHUNK / copies as u64) as usize;
-    let possible = domains(all, d).min(copies);
+/// Places chunks until `bytes` are used. The table is refreshed after every hundredth of the chunks, to model stale
+/// reports.
+fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, replicas: usize, d: Domain, bytes: u64, rng: &mut Draw) {
+    let many = (bytes / CHUNK / replicas as u64) as usize;
+    let possible = domains(all, d).min(replicas);
     let mut t = table(all);
     for k in 0..many {
         if k % (many / 100).max(1) == 0 {
@@ -72,57 +75,57 @@ fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, copies: usize, d: Domain
             let s = all.iter().find(|p| p.server.cs == cs).unwrap().server;
             s.used + CHUNK > s.capacity
         };
-        let to = t.choose(copies, d, &[], |cs| !full(all, cs), draw.below(u64::MAX));
-        assert_eq!(to.len(), copies.min(all.len()));
+        let to = t.choose(replicas, d, &[], |cs| !full(all, cs), rng.below(u64::MAX));
+        assert_eq!(to.len(), replicas.min(all.len()));
         let own = (0..to.len()).filter(|i| t.apart(d, &[&to[..*i], &to[*i..=*i]].concat())).count();
         assert!(own >= possible, "{own} of {possible} domains are used");
         to.iter().for_each(|cs| server(all, *cs).used += CHUNK);
         chunks.push(to);
     }
 }
-/// The largest difference from the even distribution, in parts of a server's capacity.
-fn uneven(all: &[Place], d: Domain, copies: usize) -> f64 {
+/// Returns the largest deviation from the balanced distribution, as a fraction of the server's capacity.
+fn uneven(all: &[Place], d: Domain, replicas: usize) -> f64 {
     let t = table(all);
-    let level = Level::new(&t, d, copies);
+    let level = Level::new(&t, d, replicas);
     let off = |i: usize| (t.server(i).used as f64 - level.share(i) as f64).abs() / t.server(i).capacity as f64;
     (0..t.len()).map(off).fold(0.0, f64::max)
 }
 
 #[test]
-fn copies_stand_apart_and_servers_fill_evenly() {
+fn replicas_are_spread_and_servers_fill_evenly() {
     let (mut tried, mut worst) = (0, 0f64);
     for seed in 0..1500 {
-        let mut draw = Draw::new(seed);
-        let mut all = topology(&mut draw);
-        let (d, copies) = (DOMAINS[draw.below(5) as usize], 1 + draw.below(3) as usize);
-        // With fewer domains than copies some have to take two, and how many of whom nobody promises.
-        if domains(&all, d) < copies {
+        let mut rng = Draw::new(seed);
+        let mut all = topology(&mut rng);
+        let (d, replicas) = (DOMAINS[rng.below(5) as usize], 1 + rng.below(3) as usize);
+        // With fewer domains than replicas, some domains must hold two, and no balance is guaranteed.
+        if domains(&all, d) < replicas {
             continue;
         }
-        // As much as fits with each copy in a domain of its own.
+        // Fill no more than fits with each replica in a separate domain.
         let half = capacity(&all) / 2;
-        let fits = most(&all, d, copies) / 10 * 9;
-        fill(&mut all, &mut vec![], copies, d, half.min(fits), &mut draw);
-        let off = uneven(&all, d, copies);
-        assert!(off <= 0.05, "seed {seed}: {off} with {copies} copies by {d:?}");
+        let fits = most(&all, d, replicas) / 10 * 9;
+        fill(&mut all, &mut vec![], replicas, d, half.min(fits), &mut rng);
+        let off = uneven(&all, d, replicas);
+        assert!(off <= 0.05, "seed {seed}: imbalance {off} with {replicas} replicas by {d:?}");
         worst = worst.max(off);
         tried += 1;
     }
-    println!("placement: {tried} topologies: copies apart, at most {worst:.4} of a server's capacity away from even");
+    println!("placement: {tried} topologies: replicas spread, imbalance at most {worst:.4} of a server's capacity");
 }
 
-/// Moves copies until all are even; the bytes moved.
-fn even_out(all: &mut [Place], chunks: &mut [Vec<CsId>], copies: usize, d: Domain, draw: &mut Draw) -> u64 {
+/// Moves replicas until the servers are balanced and returns the bytes moved.
+fn even_out(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Domain, rng: &mut Draw) -> u64 {
     let mut moved = 0;
     for _ in 0..20 {
         let before = moved;
         for members in chunks.iter_mut() {
             let t = table(all);
-            let level = Level::new(&t, d, copies);
-            let Some((from, to)) = t.even_out(&level, d, members, |_| true, draw.below(u64::MAX)) else { continue };
+            let level = Level::new(&t, d, replicas);
+            let Some((from, to)) = t.even_out(&level, d, members, |_| true, rng.below(u64::MAX)) else { continue };
             let kept = members.iter().filter(|cs| **cs != from).copied();
             let new: Vec<CsId> = kept.chain([to]).collect();
-            assert!(t.apart(d, &new) || !t.apart(d, members), "a move puts copies together");
+            assert!(t.apart(d, &new) || !t.apart(d, members), "a move put two replicas in one domain");
             *members = new;
             server(all, from).used -= CHUNK;
             server(all, to).used += CHUNK;
@@ -136,60 +139,63 @@ fn even_out(all: &mut [Place], chunks: &mut [Vec<CsId>], copies: usize, d: Domai
 }
 
 #[test]
-fn little_moves_when_a_server_comes_or_goes() {
+fn little_data_moves_when_a_server_is_added_or_removed() {
     let (mut tried, mut worst, mut missed) = (0, [0f64; 2], vec![]);
-    // An optimized build has the time for a thousand.
+    // An optimized build is fast enough for many more seeds.
     for seed in 0..if cfg!(debug_assertions) { 60 } else { 1500 } {
-        let mut draw = Draw::new(seed);
-        let mut all = topology(&mut draw);
-        let (d, copies) = ([Domain::Disk, Domain::Host][draw.below(2) as usize], 1 + draw.below(3) as usize);
-        if domains(&all, d) < copies + 2 {
+        let mut rng = Draw::new(seed);
+        let mut all = topology(&mut rng);
+        let (d, replicas) = ([Domain::Disk, Domain::Host][rng.below(2) as usize], 1 + rng.below(3) as usize);
+        if domains(&all, d) < replicas + 2 {
             continue;
         }
         tried += 1;
         let mut chunks = vec![];
-        let bytes = (capacity(&all) / 2).min(most(&all, d, copies) / 2);
-        fill(&mut all, &mut chunks, copies, d, bytes, &mut draw);
-        // One comes, on a host of its own.
+        let bytes = (capacity(&all) / 2).min(most(&all, d, replicas) / 2);
+        fill(&mut all, &mut chunks, replicas, d, bytes, &mut rng);
+        // Add a server on a new host.
         let cs = CsId(5000);
         let site = ["0", "0", "0", "new"].map(String::from);
         let volume = capacity(&all) / all.len() as u64;
         all.push(Place { site, server: Server { cs, capacity: volume, used: 0 } });
         let t = table(&all);
-        let level = Level::new(&t, d, copies);
+        let level = Level::new(&t, d, replicas);
         let least = level.share(t.position(cs).unwrap());
-        let moved = even_out(&mut all, &mut chunks, copies, d, &mut draw);
-        let came = [moved as f64 / least as f64, uneven(&all, d, copies)];
-        // One goes: its copies, and hardly any others.
-        let gone = all.remove(draw.below(all.len() as u64) as usize).server;
+        let moved = even_out(&mut all, &mut chunks, replicas, d, &mut rng);
+        let came = [moved as f64 / least as f64, uneven(&all, d, replicas)];
+        // Remove a server. Its replicas must move, but hardly any others.
+        let gone = all.remove(rng.below(all.len() as u64) as usize).server;
         let mut made = 0;
         for members in chunks.iter_mut().filter(|m| m.contains(&gone.cs)) {
             members.retain(|cs| *cs != gone.cs);
-            let to = table(&all).choose(1, d, members, |_| true, draw.below(u64::MAX));
+            let to = table(&all).choose(1, d, members, |_| true, rng.below(u64::MAX));
             to.iter().for_each(|cs| server(&mut all, *cs).used += CHUNK);
             members.extend(to);
             made += CHUNK;
         }
         assert_eq!(made, gone.used);
-        let moved = even_out(&mut all, &mut chunks, copies, d, &mut draw);
-        let went = [(made + moved) as f64 / made as f64, uneven(&all, d, copies)];
-        for (what, [times, off]) in [("came", came), ("went", went)] {
+        let moved = even_out(&mut all, &mut chunks, replicas, d, &mut rng);
+        let went = [(made + moved) as f64 / made as f64, uneven(&all, d, replicas)];
+        for (what, [times, off]) in [("added", came), ("removed", went)] {
             worst = [worst[0].max(times), worst[1].max(off)];
             if times > 1.1 || off > 0.05 {
-                missed.push(format!("seed {seed}, one {what}: {times:.3} times the least, {off:.4} from even"));
+                missed.push(format!(
+                    "seed {seed}, server {what}: moved {times:.3} times the minimum, imbalance {off:.4}"
+                ));
             }
         }
     }
     assert!(tried > 20);
     let ([times, off], n) = (worst, missed.len());
     println!(
-        "placement: one comes and one goes in {tried}: at most {times:.3} times the least moved, {off:.4} from even; {n} missed"
+        "placement: added and removed a server in {tried} topologies: moved at most {times:.3} times the \
+         minimum, imbalance {off:.4}; {n} missed"
     );
     assert!(missed.is_empty(), "{missed:#?}");
 }
 
 #[test]
-fn a_placement_that_breaks_the_rule_is_seen() {
+fn domain_violations_are_detected() {
     let site = |host| ["0", "0", "0", host];
     let of = |n, capacity, used| Server { cs: CsId(n), capacity: CHUNK * capacity, used: CHUNK * used };
     let t = Table::new([
@@ -199,22 +205,29 @@ fn a_placement_that_breaks_the_rule_is_seen() {
         (["0", "0", "1", "a"], of(4, 0, 0)),
     ]);
     assert!(t.apart(Domain::Host, &[CsId(1), CsId(3)]) && !t.apart(Domain::Host, &[CsId(1), CsId(2)]));
-    assert!(t.apart(Domain::Host, &[CsId(1), CsId(4)]), "hosts of one name in two racks are two hosts");
+    assert!(t.apart(Domain::Host, &[CsId(1), CsId(4)]), "hosts with the same name in different racks are distinct");
     assert!(!t.apart(Domain::Room, &[CsId(1), CsId(4)]));
     for seed in 0..100 {
         let two = t.choose(2, Domain::Host, &[], |_| true, seed);
-        assert!(two.contains(&CsId(3)), "the small host has to take one: {two:?}");
+        assert!(two.contains(&CsId(3)), "the small host must receive a replica: {two:?}");
         assert_eq!(t.choose(1, Domain::Host, &[CsId(1)], |_| true, seed), [CsId(3)]);
-        assert_eq!(t.choose(1, Domain::Host, &[CsId(1), CsId(3)], |_| true, seed), [CsId(2)], "better than none");
+        assert_eq!(
+            t.choose(1, Domain::Host, &[CsId(1), CsId(3)], |_| true, seed),
+            [CsId(2)],
+            "sharing a host is better than no replica"
+        );
         assert_eq!(t.choose(1, Domain::Host, &[CsId(1)], |cs| cs != CsId(3), seed), [CsId(2)]);
         assert_eq!(t.choose(3, Domain::Room, &[], |_| true, seed).len(), 3);
-        assert!(t.choose(9, Domain::Disk, &[CsId(1), CsId(2), CsId(3)], |_| true, seed).is_empty(), "4 has no room");
+        assert!(
+            t.choose(9, Domain::Disk, &[CsId(1), CsId(2), CsId(3)], |_| true, seed).is_empty(),
+            "server 4 has no capacity"
+        );
     }
     assert!(Table::new([]).choose(3, Domain::Host, &[], |_| true, 1).is_empty());
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "choices look at no clock; this test measures them")]
+#[expect(clippy::disallowed_methods, reason = "placement never reads a clock, but this test times it")]
 fn a_choice_among_ten_thousand_servers_is_quick() {
     let sites: Vec<[String; 4]> =
         (0..1000).map(|h| [h / 500, h / 100, h / 20, h].map(|n: u32| n.to_string())).collect();
@@ -230,7 +243,7 @@ fn a_choice_among_ten_thousand_servers_is_quick() {
             assert_eq!(t.choose(3, d, &[], |_| true, seed).len(), 3);
         }
         let each = begun.elapsed() / 2000;
-        println!("placement: {each:?} for three copies by {d:?}");
+        println!("placement: {each:?} for three replicas by {d:?}");
         assert!(
             each.as_micros() < 500,
             "{d:?}: {each:?}; a shared machine may be ten times slower than the limit of 50 µs"
@@ -239,7 +252,7 @@ fn a_choice_among_ten_thousand_servers_is_quick() {
 }
 
 #[test]
-fn who_shares_a_domain_is_known() {
+fn spread_counts_distinct_domains() {
     let host = |n: u32, used: u64| {
         let server = Server { cs: CsId(1025 + n), capacity: 100 << 20, used: used << 20 };
         (

@@ -1,54 +1,57 @@
-//! Placement by all that a file asks for: copies apart from each other first, on its tier second, evenly third.
+//! Tier-aware placement. The priorities are separate failure domains first, the requested tier second, and balance
+//! third.
 
 use crate::{DOMAINS, Domain, Level, Server, Site, Table};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use types::{CsId, Layout, TIERS};
 
-/// What a file asks of the places of its copies.
+/// The placement requirements of a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rule {
-    /// What is to hold only one of them.
+    /// The kind of domain that should hold at most one replica.
     pub domain: Domain,
-    /// The group of disks that they belong on.
+    /// The preferred tier.
     pub tier: u8,
-    /// They go to no other one.
+    /// True if replicas must not spill to other tiers.
     pub strict: bool,
-    /// How many they are.
+    /// Number of replicas.
     pub copies: usize,
 }
 
 impl Rule {
-    /// Of a file with this layout.
+    /// Returns the rule for a file with this layout.
     pub fn of(layout: &Layout, strict: bool) -> Rule {
         let (domain, tier) = (Domain::from_layout(layout.domain), layout.tier.min(TIERS - 1));
         Rule { domain, tier, strict, copies: layout.norm.into() }
     }
-    /// May a new copy go to that tier?
+    /// Returns true if a new replica may be placed on `tier`.
     pub fn allows(&self, tier: u8) -> bool {
         !self.strict || tier == self.tier
     }
-    /// 0 for its own tier; then come the lower ones downwards, then the higher ones, whose room is dearer.
+    /// Ranks tiers by preference. The rule's own tier is 0, followed by lower tiers in descending order, then by higher
+    /// tiers, whose space is more expensive.
     fn rank(&self, tier: u8) -> usize {
         usize::from(if tier <= self.tier { self.tier - tier } else { tier })
     }
 }
 
-/// How well copies stand, the greater the better: domains that they are in, from the widest kind that counts to the narrowest;
-/// then how far they are from their tier.
+/// The quality of a placement; greater is better. It compares the number of distinct domains, from the widest relevant
+/// kind to the narrowest, and then the distance from the preferred tier.
 type Merit = ([usize; DOMAINS.len()], Reverse<usize>);
 
 /// All servers, by tier.
 pub struct Tiers {
-    /// For each tier that has servers a table of all, in which those of other tiers have no capacity; never empty.
+    /// One table for each tier that has servers; never empty. Each table lists all servers, with zero capacity for
+    /// those of other tiers.
     tables: Vec<(u8, Table)>,
     tiers: BTreeMap<CsId, u8>,
-    /// Even distributions, as far as they were asked for.
+    /// Balanced distributions, computed on demand.
     levels: BTreeMap<Rule, Level>,
 }
 
 impl Tiers {
-    /// From all servers with their sites and tiers, in any order; each id once.
+    /// Builds the tables from servers with unique ids and their sites and tiers, in any order.
     pub fn new(servers: &[(Site<'_>, u8, Server)]) -> Tiers {
         let table = |tier: u8| {
             let seen = |t: u8, s: Server| if t == tier { s } else { Server { capacity: 0, used: 0, ..s } };
@@ -60,11 +63,12 @@ impl Tiers {
         }
         Tiers { tables, tiers: servers.iter().map(|(_, t, s)| (s.cs, *t)).collect(), levels: BTreeMap::new() }
     }
-    /// Any table tells where servers stand.
+    /// Returns a table for location lookups, which are the same in all tables.
     fn sites(&self) -> &Table {
         &self.tables[0].1
     }
-    /// The table of the rule's tier, or of the one that it spills to first, with its even distribution.
+    /// Returns the table and balanced distribution of the rule's tier, or of its first spill-over tier if that tier has
+    /// no servers.
     fn level(&mut self, rule: Rule) -> (&Table, &Level) {
         let (_, table) = self.tables.iter().min_by_key(|(t, _)| rule.rank(*t)).unwrap_or(&self.tables[0]);
         (table, self.levels.entry(rule).or_insert_with(|| Level::new(table, rule.domain, rule.copies)))
@@ -76,22 +80,22 @@ impl Tiers {
         (spreads, Reverse(members.iter().filter_map(|cs| self.tiers.get(cs)).map(|t| rule.rank(*t)).sum()))
     }
 
-    /// As [`Table::choose`], on the rule's tier as far as that has domains with room.
+    /// Like [`Table::choose`], but prefers the rule's tier as long as it has domains with free space.
     pub fn choose(&self, n: usize, rule: Rule, members: &[CsId], open: impl Fn(CsId) -> bool, seed: u64) -> Vec<CsId> {
         let mut groups: Vec<&(u8, Table)> = self.tables.iter().filter(|(t, _)| rule.allows(*t)).collect();
         groups.sort_by_key(|(t, _)| rule.rank(*t));
         let groups: Vec<&Table> = groups.into_iter().map(|(_, table)| table).collect();
         self.sites().choose_among(&groups, n, rule.domain, members, open, seed)
     }
-    /// As [`Table::spread`].
+    /// See [`Table::spread`].
     pub fn spread(&self, domain: Domain, members: &[CsId]) -> usize {
         self.sites().spread(domain, members)
     }
-    /// Does a further copy beside `members` stand at `a` as well as at `b`?
+    /// Returns true if adding a replica on `a` to `members` is at least as good as adding it on `b`.
     pub fn as_good(&self, rule: Rule, members: &[CsId], a: CsId, b: CsId) -> bool {
         self.merit(rule, &[members, &[a]].concat()) >= self.merit(rule, &[members, &[b]].concat())
     }
-    /// A move (from, to) to an `open` server after which the copies stand further apart or nearer to their tier.
+    /// Returns a move `(from, to)` to an `open` server that improves the spread or brings a replica closer to its tier.
     pub fn relocate(
         &self,
         rule: Rule,
@@ -111,17 +115,18 @@ impl Tiers {
         };
         members.iter().filter_map(moved).max().filter(|best| best.0 > now).map(|(_, from, to)| (from, to))
     }
-    /// As [`Table::even_out`], within a tier.
+    /// Like [`Table::rebalance`], within a tier. Returns only the destination.
     pub fn even_out(&mut self, rule: Rule, members: &[CsId], open: impl Fn(CsId) -> bool, seed: u64) -> Option<CsId> {
         let (table, level) = self.level(rule);
         table.even_out(level, rule.domain, members, open, seed).map(|(_, to)| to)
     }
-    /// Bytes that servers lack of their shares, on all tiers, if files are apart as `rule` says; 0 = even enough.
+    /// Returns the total deficit in bytes over all tiers, for files spread as `rule` requires. 0 means sufficiently
+    /// balanced.
     pub fn lacking(&mut self, rule: Rule) -> u64 {
         let tiers: Vec<u8> = self.tables.iter().map(|t| t.0).collect();
         tiers.into_iter().map(|tier| self.level(Rule { tier, ..rule }).1.lacking()).sum()
     }
-    /// Which of these the chunk can do best without; of several the fullest.
+    /// Returns the member whose removal leaves the best placement. Ties go to the fullest server.
     pub fn worst(&mut self, rule: Rule, members: &[CsId]) -> Option<CsId> {
         let rest = |cs: &CsId| self.merit(rule, &without(members, *cs));
         let best = members.iter().map(rest).max()?;
@@ -129,7 +134,7 @@ impl Tiers {
         let (table, level) = self.level(rule);
         table.fullest(level, &those)
     }
-    /// So many bytes more are on their way to this server.
+    /// Adds `bytes` that are about to be written to the server's usage.
     pub fn expect(&mut self, cs: CsId, bytes: u64) {
         let own = self.tables.iter_mut().filter(|(t, _)| self.tiers.get(&cs) == Some(t));
         own.for_each(|(_, table)| table.expect(cs, bytes));
@@ -145,7 +150,7 @@ fn without(members: &[CsId], one: CsId) -> Vec<CsId> {
 mod tests {
     use super::*;
 
-    /// Servers 0, 1, … with (rack, host, tier); the later the fuller.
+    /// Builds servers 0, 1, … from `(rack, host, tier)`. Later servers are fuller.
     fn tiers(all: &[(&str, &str, u8)]) -> Tiers {
         let server = |n: u32| Server { cs: CsId(n), capacity: 100 << 20, used: u64::from(n) << 20 };
         Tiers::new(&all.iter().zip(0..).map(|(s, n)| (["", "", s.0, s.1], s.2, server(n))).collect::<Vec<_>>())
@@ -153,7 +158,7 @@ mod tests {
     const RULE: Rule = Rule { domain: Domain::Host, tier: 2, strict: false, copies: 2 };
 
     #[test]
-    fn copies_spill_downwards_then_upwards_and_come_back() {
+    fn replicas_spill_downwards_then_upwards_and_move_back() {
         let mut t = tiers(&[("", "a", 2), ("", "b", 1), ("", "c", 0), ("", "d", 3)]);
         for full in 0..4 {
             assert_eq!(t.choose(1, RULE, &[], |cs| cs.0 >= full, 1), [CsId(full)]);
@@ -165,15 +170,19 @@ mod tests {
     }
 
     #[test]
-    fn standing_apart_comes_before_the_tier() {
+    fn spread_takes_priority_over_tier() {
         let mut t = tiers(&[("", "a", 2), ("", "a", 2), ("", "b", 0)]);
         assert_eq!(t.choose(1, RULE, &[CsId(0)], |_| true, 1), [CsId(2)]);
         assert_eq!(t.relocate(Rule { strict: true, ..RULE }, &[CsId(0), CsId(2)], |_| true, 1), None);
-        assert_eq!(t.worst(RULE, &[CsId(0), CsId(1), CsId(2)]), Some(CsId(1)), "the fuller one of two on a host");
+        assert_eq!(
+            t.worst(RULE, &[CsId(0), CsId(1), CsId(2)]),
+            Some(CsId(1)),
+            "the fuller of two servers on one host is the worst"
+        );
     }
 
     #[test]
-    fn with_too_few_racks_hosts_are_still_apart() {
+    fn hosts_are_distinct_even_with_too_few_racks() {
         let mut t = tiers(&[("1", "a", 2), ("1", "a", 2), ("1", "b", 2), ("2", "c", 2)]);
         let rule = Rule { domain: Domain::Rack, copies: 3, ..RULE };
         assert_eq!(t.relocate(rule, &[0, 1, 3].map(CsId), |_| true, 1).map(|m| m.1), Some(CsId(2)));

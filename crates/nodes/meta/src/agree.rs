@@ -1,5 +1,5 @@
-//! Do all members of the group hold the same state? Each notes a digest at the same places of the log, the leader compares,
-//! and a member that differs from a majority ends rather than serves.
+//! Detects divergence of the replicated state. Every metadata server records a digest at the same log indexes, and the
+//! leader compares them. A server that differs from the majority exits instead of serving a wrong state.
 
 use crate::MetaServer;
 use crate::propose::Then;
@@ -11,44 +11,45 @@ use wire::Msg;
 use wire::events::Kind;
 use wire::integrity::Care;
 
-/// A digest is noted after every entry whose index this divides.
+/// A digest is recorded at every log index that is a multiple of this.
 const EVERY: u64 = 1024;
-/// And after an entry that the leader makes for it, so often, if there was any other since.
+/// Interval at which the leader also proposes an empty entry to trigger a digest, if anything was committed since the
+/// last one.
 const PERIOD: Nanos = Nanos::from_secs(600);
-/// Places of the log that are remembered.
+/// Number of log indexes for which digests are retained.
 const KEPT: usize = 32;
 
-/// What is known of the digests.
+/// The recent state digests of all metadata servers.
 #[derive(Debug, Default)]
 pub(crate) struct Agreement {
-    /// By index: who has which digest.
+    /// Each server's digest, by log index.
     at: BTreeMap<u64, BTreeMap<MdsId, u64>>,
-    /// The newest place where nobody could tell who is right.
+    /// The highest index for which a divergence without a majority was reported.
     told: u64,
     asked: Nanos,
     asked_index: u64,
 }
 
-/// What the digests at one place say.
+/// The result of comparing the digests at one log index.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// Those that have spoken agree.
+    /// All digests received so far are equal.
     Same,
-    /// A majority of the group has this digest, and these members have another one.
+    /// A majority has this digest, and the listed servers have a different one.
     Odd(u64, Vec<MdsId>),
-    /// They differ, and no majority of the group agrees so far.
+    /// The digests differ, and none has a majority yet.
     Unclear,
 }
 
-/// Judges the digests at one place of the log in a group of `members`.
-pub(crate) fn judge(said: &BTreeMap<MdsId, u64>, members: usize) -> Verdict {
-    let votes = |d: u64| said.values().filter(|x| **x == d).count();
-    let Some(first) = said.values().next() else { return Verdict::Same };
-    if votes(*first) == said.len() {
+/// Compares the digests at one log index in a Raft group with `members` voters.
+pub(crate) fn judge(digests: &BTreeMap<MdsId, u64>, members: usize) -> Verdict {
+    let votes = |d: u64| digests.values().filter(|x| **x == d).count();
+    let Some(first) = digests.values().next() else { return Verdict::Same };
+    if votes(*first) == digests.len() {
         return Verdict::Same;
     }
-    match said.values().find(|d| votes(**d) * 2 > members) {
-        Some(right) => Verdict::Odd(*right, said.iter().filter(|(_, d)| *d != right).map(|(m, _)| *m).collect()),
+    match digests.values().find(|d| votes(**d) * 2 > members) {
+        Some(right) => Verdict::Odd(*right, digests.iter().filter(|(_, d)| *d != right).map(|(m, _)| *m).collect()),
         None => Verdict::Unclear,
     }
 }
@@ -65,13 +66,13 @@ impl Agreement {
     }
 }
 
-/// Is it an entry after which a digest is noted?
+/// Returns true if a digest is recorded after this entry.
 pub(crate) fn is_place(index: u64, cmd: &Command) -> bool {
     index.is_multiple_of(EVERY) || matches!(cmd, Command::Batch(list) if list.is_empty())
 }
 
 impl MetaServer {
-    /// Entry `index`, which is such a place, has been applied.
+    /// Records the digest after entry `index` was applied, and compares it or sends it to the leader.
     pub(crate) fn note_digest(&mut self, index: u64, fx: &mut Effects) {
         let (me, digest) = (self.cfg.id, self.state.digest());
         self.agreement.note(me, index, digest);
@@ -80,7 +81,7 @@ impl MetaServer {
             None => self.compare_digests(index, fx),
         }
     }
-    /// A message of another member.
+    /// Handles a digest, metrics or event message from another metadata server.
     pub(crate) fn agreement_message(&mut self, from: MdsId, m: Care, fx: &mut Effects) {
         match m {
             Care::State { index, digest } if self.is_peer(from) => {
@@ -100,19 +101,19 @@ impl MetaServer {
     }
     fn differs(&mut self, index: u64, fx: &mut Effects) {
         fx.fatal = Some(format!(
-            "metadata server {}: its state after entry {index} differs from that of the majority, so it ends rather than serve \
-             it. Start it again: it then takes its state from its snapshot and log. If it ends with these words again, its \
-             folder is wrong: run the group without it, and bring its folder to whoever maintains the program",
+            "metadata server {}: state at log index {index} differs from the majority; exiting. Restart the \
+             server to rebuild its state from its snapshot and log. If this error recurs, its directory is \
+             corrupt: run the cluster without this server and keep the directory for a bug report",
             self.cfg.id
         ));
     }
     fn compare_digests(&mut self, index: u64, fx: &mut Effects) {
         let me = self.cfg.id;
         if self.leader.is_none() || self.agreement.own(me, index).is_none() {
-            return; // compared when this server has come there itself
+            return; // The comparison runs once this server has applied the index too.
         }
-        let Some(said) = self.agreement.at.get(&index) else { return };
-        match judge(said, self.consensus.group().voters.len()) {
+        let Some(digests) = self.agreement.at.get(&index) else { return };
+        match judge(digests, self.consensus.group().voters.len()) {
             Verdict::Same => {}
             Verdict::Odd(digest, odd) => {
                 for m in odd {
@@ -120,9 +121,10 @@ impl MetaServer {
                         return self.differs(index, fx);
                     }
                     self.tell_difference(format!(
-                        "CRITICAL: metadata server {m} holds another state than the majority after entry {index}; it ends"
+                        "CRITICAL: state of metadata server {m} differs from the majority at log index \
+                         {index}; that server will exit"
                     ));
-                    // What it said counts once.
+                    // Remove the digest so that the divergence is reported only once.
                     if let Some(s) = self.agreement.at.get_mut(&index) {
                         s.remove(&m);
                     }
@@ -132,8 +134,8 @@ impl MetaServer {
             Verdict::Unclear if self.agreement.told < index => {
                 self.agreement.told = index;
                 self.tell_difference(format!(
-                    "CRITICAL: metadata servers hold different states after entry {index}, and no majority agrees; stop the \
-                     cluster and compare their folders"
+                    "CRITICAL: metadata server states differ at log index {index} and no majority agrees; \
+                     stop the cluster and compare the servers' directories"
                 ));
             }
             Verdict::Unclear => {}
@@ -143,7 +145,7 @@ impl MetaServer {
         self.log.push(text.clone());
         self.event(Kind::MdsDiffer, "", text);
     }
-    /// The leader makes a place now and then, if anything has happened since the last one.
+    /// Periodically proposes an entry that triggers a digest, if anything was committed since the last one.
     pub(crate) fn ask_for_digests(&mut self) {
         let applied = self.state.position().index;
         if self.now.since(self.agreement.asked) < PERIOD {
@@ -169,14 +171,14 @@ mod tests {
     fn a_majority_of_the_whole_group_decides() {
         assert_eq!(judge(&said(&[]), 3), Verdict::Same);
         assert_eq!(judge(&said(&[(1, 7), (2, 7)]), 3), Verdict::Same);
-        assert_eq!(judge(&said(&[(1, 7), (2, 8)]), 3), Verdict::Unclear, "the third decides");
+        assert_eq!(judge(&said(&[(1, 7), (2, 8)]), 3), Verdict::Unclear, "the third digest is needed for a majority");
         assert_eq!(judge(&said(&[(1, 7), (2, 8), (3, 8)]), 3), Verdict::Odd(8, vec![MdsId(1)]));
         assert_eq!(judge(&said(&[(1, 1), (2, 2), (3, 3)]), 3), Verdict::Unclear);
         assert_eq!(judge(&said(&[(1, 7)]), 1), Verdict::Same);
     }
 
     #[test]
-    fn only_the_newest_places_are_remembered() {
+    fn only_the_newest_digests_are_retained() {
         let mut a = Agreement::default();
         for i in 0..100 {
             a.note(MdsId(1), i, i + 1);

@@ -1,5 +1,5 @@
-//! Damage as the group hears of it: what servers found, news for the event log, who the members of a chunk are, looks that
-//! somebody asked for.
+//! The leader's side of data integrity: scrub results and events from chunk servers, view lookups for repairs, and
+//! manual scrub requests.
 
 use crate::MetaServer;
 use crate::propose::Then;
@@ -12,41 +12,41 @@ use wire::events::Kind;
 use wire::integrity::{Care, Integrity};
 use wire::{FromMds, Msg};
 
-/// Name of the setting that holds the number of the newest look that was asked for.
+/// The setting that stores the number of the latest manual scrub.
 const RUN: &str = "scrub.run";
-/// Chunks answered for in one message.
+/// Maximum number of chunks in one `Members` reply.
 const MEMBERS_MAX: usize = 1024;
 
-/// What a chunk server reported last, to a leader or to one that was.
+/// The latest report of a chunk server. It is retained after this server loses leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    /// What it reported about its store; spans incarnations.
+    /// What the server reported about its store. This outlives incarnations.
     pub identity: Identity,
     incarnation: Incarnation,
     pub integrity: Integrity,
-    /// News up to here were handed to the log, and stand in it.
+    /// The highest event numbers that were proposed and committed.
     proposed: u64,
     logged: u64,
 }
 pub(crate) type Reports = BTreeMap<CsId, Report>;
 
 impl MetaServer {
-    /// The newest look at everything that somebody asked for; 0 = none.
+    /// Returns the number of the latest manual scrub, or 0 if none was requested.
     pub(crate) fn scrub_run(&self) -> u64 {
         self.state.setting(RUN).and_then(|v| v.parse().ok()).unwrap_or(0)
     }
-    /// A client wants everything looked at.
+    /// Starts a manual scrub of all data for a client.
     pub(crate) fn ask_scrub(&mut self, client: Incarnation, id: u64) {
         let value = (self.scrub_run() + 1).to_string();
         self.propose(&Command::SetSetting { key: RUN.into(), value }, Then::Scrub { client, id });
     }
     pub(crate) fn scrub_asked(&mut self, client: Incarnation, id: u64, fx: &mut Effects) {
         let run = self.scrub_run();
-        self.event(Kind::Scrub, "", format!("look {run} at everything that is stored begins"));
+        self.event(Kind::Scrub, "", format!("manual scrub {run} of all data started"));
         fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::Scrubbing { id, run })));
     }
 
-    /// A chunk server's message about damage, to a leader.
+    /// Handles an integrity message from a chunk server. Leader only.
     pub(crate) fn care(&mut self, from: CsId, m: Care, fx: &mut Effects) {
         match m {
             Care::Report { cs, incarnation, integrity, news } if cs == from => {
@@ -57,7 +57,7 @@ impl MetaServer {
                 let chunks = chunks.into_iter().take(MEMBERS_MAX).filter_map(member).collect();
                 fx.send.push((NodeId::Cs(cs), Msg::Care(Care::Members { incarnation, chunks })));
             }
-            _ => {} // says it is somebody else
+            _ => {} // Wrong direction, or the id in the message does not match the sender.
         }
     }
     fn care_reported(
@@ -65,7 +65,7 @@ impl MetaServer {
         cs: CsId,
         incarnation: Incarnation,
         integrity: Integrity,
-        news: Vec<(u64, String)>,
+        events: Vec<(u64, String)>,
         fx: &mut Effects,
     ) {
         if self.state.server(cs).is_none() {
@@ -82,7 +82,7 @@ impl MetaServer {
         let proposed = r.proposed;
         fx.send.push((NodeId::Cs(cs), Msg::Care(Care::Heard { incarnation, news: logged, run })));
         let time = self.wall();
-        for (number, text) in news {
+        for (number, text) in events {
             if number > proposed
                 && self.propose(&Command::Event { time, text }, Then::News { cs, incarnation, number })
                 && let Some(r) = self.reports.get_mut(&cs)
@@ -93,19 +93,20 @@ impl MetaServer {
         if finished {
             let i = integrity;
             let text = format!(
-                "chunk server {cs}: look {} is complete: since its start {} damaged blocks found, {} made whole, {} lost",
+                "chunk server {cs}: scrub {} finished; since the server started, {} corrupt blocks were \
+                 found, {} repaired and {} unrecoverable",
                 i.run, i.found, i.mended, i.lost
             );
             self.event(Kind::Scrub, cs, text);
         }
     }
-    /// A piece of news stands in the log.
+    /// Records that a chunk server's event was committed.
     pub(crate) fn news_logged(&mut self, cs: CsId, incarnation: Incarnation, number: u64) {
         if let Some(r) = self.reports.get_mut(&cs).filter(|r| r.incarnation == incarnation) {
             r.logged = r.logged.max(number);
         }
     }
-    /// Another term: what was proposed in an earlier one may never be applied.
+    /// Allows uncommitted events to be proposed again in a new term, since earlier proposals may have been lost.
     pub(crate) fn forget_proposed_news(&mut self) {
         for r in self.reports.values_mut() {
             r.proposed = r.logged;

@@ -12,7 +12,7 @@ enum ChunkState {
     /// The only replicas it lacks are on servers that are expected back.
     Standby,
     Degraded,
-    /// It has exactly the replicas that a write needs.
+    /// The chunk has only the minimum number of replicas that a write needs.
     Urgent,
     Blocked,
     Offline,
@@ -42,7 +42,7 @@ pub(crate) struct Census {
     pub urgent: u64,
     pub blocked: u64,
     pub offline: u64,
-    /// Not a state: chunks of any state with exactly one reachable replica.
+    /// Chunks of any state with exactly one reachable replica. These are also counted in one of the other fields.
     pub single: u64,
 }
 

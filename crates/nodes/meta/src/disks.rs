@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, Incarnation};
 use wire::health::{DiskId, DiskReport};
 
-/// The newest report of each chunk server that sends them.
+/// The latest disk report of each chunk server that sends them.
 #[derive(Default)]
 pub(crate) struct Disks {
     reports: BTreeMap<CsId, DiskReport>,

@@ -1,16 +1,16 @@
-//! Tracks takeovers and replica copies that are retried without success. Retries are routine, so a chunk is reported only after
-//! several failures over some time. No decision about data depends on this.
+//! Tracks takeovers and replica copy operations that are retried without success. Retries are routine, so a chunk is
+//! reported only after several failures over some time. This affects reporting only.
 
 use std::collections::BTreeMap;
 use types::{ChunkId, Member, Nanos};
 
-/// A task is reported after this many failures in a row …
+/// Number of consecutive failures after which a task is reported.
 const FAILURES: u32 = 3;
-/// … if the first attempt is at least this old.
+/// Minimum age of the first attempt before a failing task is reported.
 const GRACE: Nanos = Nanos::from_secs(15);
 /// A takeover that runs for this long is reported even if it has never failed.
 const TAKEOVER_OVERDUE: Nanos = Nanos::from_secs(120);
-/// A copy that is not retried within this time is no longer needed.
+/// A copy operation that is not retried within this time is considered abandoned.
 const COPY_ABANDONED: Nanos = Nanos::from_secs(15);
 
 /// Consecutive attempts on one chunk.
@@ -32,12 +32,12 @@ impl Streak {
 
 struct Copying {
     streak: Streak,
-    /// A copy that succeeds changes the members, so an attempt that finds the same ones follows a failure.
+    /// A successful copy changes the members, so an attempt that finds the same members follows a failure.
     members: Vec<Member>,
     last_active: Nanos,
 }
 
-/// The streaks of one leader's term.
+/// The failure streaks in the current term.
 #[derive(Default)]
 pub(crate) struct Failures {
     takeovers: BTreeMap<ChunkId, Streak>,
@@ -63,7 +63,8 @@ impl Failures {
         self.takeovers = unfinished.map(|c| (c, self.takeovers.get(&c).copied().unwrap_or(Streak::new(now)))).collect();
     }
 
-    /// Drops the copies that have succeeded or were abandoned. `inspect` gives the members of a chunk and whether it has a joiner.
+    /// Drops the copy operations that succeeded or were abandoned. `inspect` returns the members of a chunk and whether
+    /// it has a joining replica.
     pub fn retain_copies(&mut self, now: Nanos, inspect: impl Fn(ChunkId) -> Option<(Vec<Member>, bool)>) {
         self.copies.retain(|chunk, copy| {
             let Some((members, active)) = inspect(*chunk) else { return false };

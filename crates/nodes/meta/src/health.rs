@@ -1,4 +1,4 @@
-//! Builds the leader's [`Health`] report: whether new data has space, and which tasks keep failing.
+//! Builds the leader's [`Health`] report: whether there is space for new data, and which tasks keep failing.
 
 use crate::MetaServer;
 use crate::failures::Streak;
@@ -10,7 +10,7 @@ use wire::health::{Failing, Health, Shortage, Task};
 use wire::jobs::Job;
 use wire::names::MetaOutcome;
 
-/// A layout for which an allocation has failed is checked for this long afterwards.
+/// How long a layout is still checked after an allocation for it failed.
 const REFUSAL_KEPT: Nanos = Nanos::from_secs(60);
 
 pub(crate) fn report(m: &MetaServer) -> Health {
@@ -24,7 +24,7 @@ pub(crate) fn report(m: &MetaServer) -> Health {
     }
 }
 
-/// Asks placement the question that an allocation asks, so the report cannot disagree with it.
+/// Checks for a shortage of servers by running the same placement as an allocation, so that the two cannot disagree.
 fn shortage(m: &MetaServer) -> Option<Shortage> {
     let root = m.state.inode(ROOT)?.layout;
     let check = |layout: Layout| {
@@ -53,7 +53,7 @@ pub(crate) fn failing(m: &MetaServer) -> Vec<Failing> {
     takeovers.chain(copies).for_each(|(task, case)| cases.entry(task).or_default().push(case));
     let mut details: BTreeMap<Task, String> =
         cases.iter().filter_map(|(task, cases)| Some((*task, describe(m, *task, cases)?))).collect();
-    // Jobs wait for servers that are down, and those have warnings of their own.
+    // Jobs wait for servers that are down, and those servers have their own warnings.
     if m.servers.keys().all(|cs| m.runs(*cs)) {
         for (job, idle) in l.jobs.stalled(m.now) {
             let detail = || format!("job {} has made no progress for {}", job.name(), seconds(idle));
@@ -63,7 +63,7 @@ pub(crate) fn failing(m: &MetaServer) -> Vec<Failing> {
     details.into_iter().map(|(task, detail)| Failing { task, detail }).collect()
 }
 
-/// The job on whose behalf a chunk gets a new replica.
+/// Returns the job that is responsible for a chunk's new replica.
 fn job_of(m: &MetaServer, chunk: ChunkId) -> Job {
     let Some(record) = m.state.chunk(chunk).filter(|r| !r.short()) else { return Job::Replicate };
     let members: Vec<CsId> = record.view.members.iter().map(|member| member.cs).collect();

@@ -1,5 +1,5 @@
-//! How far background jobs are. Nothing lists what is to be done, so it is counted: while there is any, the leader goes through
-//! all chunks again and again, a few at a time. Progress, rate and the time that is left follow from how the counts fall.
+//! Progress of background jobs. There is no work queue, so while work remains the leader repeatedly scans all chunks in
+//! small batches and counts it. Progress, rate and remaining time are derived from how the counts decrease.
 
 use crate::MetaServer;
 use crate::limits::{DRIFT_LOOKS, TICK};
@@ -8,17 +8,17 @@ use types::{ChunkId, CsId, Nanos};
 use wire::jobs::{Job, JobReport};
 use wire::server::COPY_COST;
 
-/// Between the end of a count and the next one.
+/// Pause between the end of one scan and the start of the next.
 const REST: Nanos = Nanos::from_millis(500);
-/// The pace is that of so long a time, …
+/// The window over which the rate is averaged.
 const WINDOW: Nanos = Nanos::from_secs(120);
-/// … and of at least this.
+/// Minimum observation time before a rate is reported.
 const EARLY: Nanos = Nanos::from_secs(2);
 
-/// A job that could run and has not advanced for this long is reported.
+/// A runnable job that makes no progress for this long is reported as stalled.
 const STALLED: Nanos = Nanos::from_secs(600);
 
-/// What a job has left to do.
+/// The remaining work of a job.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 struct Left {
     copies: u64,
@@ -31,15 +31,15 @@ impl Left {
     }
 }
 
-/// A job that has something to do.
+/// The progress of a job that has work.
 #[derive(Default)]
 struct Progress {
     left: Left,
-    /// Work that is done.
+    /// Completed work, in the units of [`Remaining::work`].
     done: u64,
-    /// The counts since it began to fall, oldest first.
+    /// Samples of the remaining work since it started to decrease, oldest first.
     counts: VecDeque<(Nanos, Left)>,
-    /// When it last advanced or had a known reason not to.
+    /// When the job last advanced or had a known reason not to.
     advanced: Nanos,
 }
 
@@ -49,7 +49,7 @@ impl Progress {
             self.advanced = now;
         }
         self.done += self.left.work().saturating_sub(left.work());
-        // More work has come, or none was begun yet: that says nothing of the pace.
+        // Restart the rate estimate if the work has grown or has not started to decrease.
         let grown = left.work() > self.left.work() + self.left.work() / 20;
         if grown || self.counts.front().is_some_and(|(_, first)| left.work() >= first.work()) {
             self.counts.clear();
@@ -81,41 +81,41 @@ impl Progress {
     }
 }
 
-/// All jobs, and the count that is under way.
+/// The progress of all jobs and the state of the current scan.
 #[derive(Default)]
 pub(crate) struct Jobs {
     open: BTreeMap<Job, Progress>,
-    /// Up to which chunk, and what was found so far.
+    /// The last chunk scanned, and the work found so far.
     at: ChunkId,
     found: BTreeMap<Job, Left>,
     next: Nanos,
-    /// Counts that have ended since something has changed; the first may have begun before.
+    /// Number of scans completed since the last change. The first of them may have started before the change.
     ended: u8,
     others_move: bool,
 }
 
 impl Jobs {
-    /// Something has changed that the count under way may have passed already.
+    /// Invalidates the counts after a change that the current scan may have missed.
     pub fn count_anew(&mut self) {
         self.ended = 0;
     }
-    /// What there is to do is not known at the moment.
+    /// Returns true if the remaining work is not known yet.
     pub fn counting(&self) -> bool {
         self.ended < 2
     }
-    /// Jobs that have not advanced for long, and for how long. The jobs left out yield to others or are slow by design.
+    /// Returns the stalled jobs and their idle times. Jobs that yield to others or are slow by design are not checked.
     pub fn stalled(&self, now: Nanos) -> impl Iterator<Item = (Job, Nanos)> {
         let idle = move |job| Some((job, now.since(self.open.get(&job)?.advanced)));
         [Job::Replicate, Job::Release, Job::Trim].into_iter().filter_map(idle).filter(|(_, idle)| *idle >= STALLED)
     }
-    /// Some job moves copies for a better reason than even fill.
+    /// Returns true if a job with a higher priority than balancing is moving replicas.
     pub fn others_move(&self) -> bool {
         self.others_move
     }
 }
 
 impl MetaServer {
-    /// Counts some more.
+    /// Scans the next batch of chunks.
     pub(crate) fn count_jobs(&mut self) {
         let now = self.now;
         let Some(l) = self.leader.as_mut().filter(|l| now >= l.jobs.next) else { return };
@@ -141,7 +141,7 @@ impl MetaServer {
     }
     fn end_count(&self, jobs: &mut Jobs) {
         let mut found = std::mem::take(&mut jobs.found);
-        // Many chunks could move to make fill even; only so many bytes have to.
+        // Many chunks are candidates for balancing, but only the total deficit has to move.
         found.entry(Job::Balance).and_modify(|left| *left = Left { bytes: self.uneven(), ..Left::default() });
         found.insert(Job::Scrub, Left { bytes: self.unscrubbed(), ..Left::default() });
         found.retain(|_, left| left.work() > 0);
@@ -172,11 +172,12 @@ impl MetaServer {
         };
         let (mut stay, go): (Vec<CsId>, Vec<CsId>) =
             rec.view.members.iter().map(|m| m.cs).partition(|cs| !self.leaving.contains(cs));
-        let lack = rule.copies.saturating_sub(stay.len());
-        if lack > 0 {
+        let missing = rule.copies.saturating_sub(stay.len());
+        if missing > 0 {
             let source = rec.view.members.iter().any(|m| self.runs(m.cs));
-            let places = if source { p.choose_but(&go, lack, rule, &stay, c.0).len() } else { 0 };
-            return (0..lack).for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| self.job_for(*cs)), n >= places));
+            let places = if source { p.choose_but(&go, missing, rule, &stay, c.0).len() } else { 0 };
+            return (0..missing)
+                .for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| self.job_for(*cs)), n >= places));
         }
         (rule.copies..rec.view.members.len()).for_each(|_| add(Job::Trim, false));
         if self.at_rest(&rec).is_none() {
@@ -187,7 +188,7 @@ impl MetaServer {
         {
             stay.retain(|cs| *cs != worst);
         }
-        // Each move makes it strictly better, so they come to an end.
+        // Each move strictly improves the placement, so the loop terminates.
         while let Some((from, to)) = p.relocate(rule, &stay, c.0) {
             stay.retain(|cs| *cs != from);
             stay.push(to);
@@ -197,7 +198,7 @@ impl MetaServer {
             add(Job::Balance, false);
         }
     }
-    /// Bytes that a look which somebody has asked for has yet to read.
+    /// Returns the bytes that a manual scrub still has to read.
     fn unscrubbed(&self) -> u64 {
         let asked = self.reports.iter().filter(|(cs, r)| r.integrity.asked != 0 && self.runs(**cs));
         asked
@@ -205,7 +206,7 @@ impl MetaServer {
             .sum()
     }
 
-    /// Jobs that have something to do or are paused. Only the leader knows.
+    /// Returns the jobs that have work or are paused. Empty on a follower.
     pub(crate) fn jobs(&self) -> Vec<JobReport> {
         let Some(l) = &self.leader else { return Vec::new() };
         let idle = Progress::default();
@@ -231,17 +232,17 @@ mod tests {
     }
 
     #[test]
-    fn the_rest_follows_from_how_the_counts_fall() {
+    fn rate_and_eta_follow_the_counts() {
         let mut p = Progress::default();
         let mut note = |second: u64, gb: u64, stuck: u64| {
             p.note(Nanos::from_secs(second), Left { copies: 0, bytes: gb * 1_000_000_000, stuck });
             let r = p.report(Job::Release, false);
             (r.done, r.rate / 1_000_000, r.eta)
         };
-        assert_eq!([note(0, 100, 0), note(30, 100, 0)], [(0, 0, None); 2], "it has not begun");
+        assert_eq!([note(0, 100, 0), note(30, 100, 0)], [(0, 0, None); 2], "the job has not started");
         assert_eq!(note(40, 90, 0), (100, 1000, Some(90)));
-        assert_eq!(note(41, 190, 0), (50, 0, None), "more has come");
+        assert_eq!(note(41, 190, 0), (50, 0, None), "new work resets the estimate");
         assert_eq!(note(51, 170, 0), (150, 2000, Some(85)));
-        assert_eq!(note(52, 168, 1).2, None, "what finds no place has no end");
+        assert_eq!(note(52, 168, 1).2, None, "a job with unplaceable replicas has no ETA");
     }
 }

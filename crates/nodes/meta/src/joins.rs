@@ -1,4 +1,4 @@
-//! Joins under way: which the leader drives, and what becomes of all.
+//! Joins in progress. The leader drives the joins of chunks without a writer, and supervises all joins.
 
 use crate::MetaServer;
 use crate::limits::{JOIN_IDLE, JOIN_TIMEOUT};
@@ -13,7 +13,7 @@ use wire::DataCtl;
 use wire::meta::ViewWish;
 
 impl MetaServer {
-    /// Messages about joins that the leader drives.
+    /// Handles a chunk server's reply in a join that the leader drives.
     pub(crate) fn join_message(&mut self, cs: CsId, d: DataCtl, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
@@ -51,12 +51,13 @@ impl MetaServer {
                 ViewWish::Add(m) if m == j.member => {
                     mark!("views.group-join-done");
                     let ino = j.ino;
-                    // Where it has to wait it asks again.
+                    // The sequencer repeats the request if it has to wait.
                     if !self.may_grow(chunk) {
                         return;
                     }
-                    // Readers must not count on a view that is about to grow: they give back first. So does one whose lease
-                    // was taken, until it says that it knows: it may read from a member that no later fence needs to reach.
+                    // Readers must return their leases before the view grows. The join also waits until every revoked
+                    // holder has acknowledged the revocation, because it could otherwise read from a member that no
+                    // later fence has to reach.
                     let leaves_first = self.cfg.rules.readers_leave_before_join;
                     let Some(l) = &mut self.leader else { return };
                     if let Some(f) = l.files.get(&ino).filter(|_| leaves_first) {
@@ -88,7 +89,7 @@ impl MetaServer {
         let m = j.member;
         self.change(chunk, ver, ViewChange::JoinCommit(m));
     }
-    /// Nobody holds this file any more: joiners of its chunks that have everything count from now on.
+    /// Commits the fully synced joining replicas of a file once it has no lease holders.
     pub(crate) fn commit_ready(&mut self, ino: InodeId) {
         let Some(l) = &self.leader else { return };
         let ready: Vec<ChunkId> =
@@ -103,7 +104,8 @@ impl MetaServer {
         }
     }
 
-    /// A server says which copies it fills. While it comes further with any, all of them have time: they take turns.
+    /// Records a server's resync progress. Progress on any replica extends the timeout of all of them, because they
+    /// take turns.
     pub(crate) fn fills(&mut self, cs: CsId, filling: Vec<(ChunkId, u64)>) {
         let (Some(l), Some(s)) = (&mut self.leader, self.servers.get_mut(&cs)) else { return };
         if filling != s.filling && filling.iter().any(|f| f.1 > 0) && self.cfg.rules.slow_joins_go_on {
@@ -115,7 +117,7 @@ impl MetaServer {
         s.filling = filling;
     }
 
-    /// Joins that the leader drives go on, and idle joiners are looked after.
+    /// Advances the joins that the leader drives, and checks the others for timeouts.
     pub(crate) fn sweep_joins(&mut self, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
@@ -141,14 +143,14 @@ impl MetaServer {
         self.tend_joiners(fx);
     }
 
-    /// Joiners that nobody drives are cancelled; holders who may not have heard of theirs are told again.
+    /// Cancels joins that have no driver, and resends the view to lease holders that may have missed their join.
     fn tend_joiners(&mut self, fx: &mut Effects) {
         let now = self.now;
         let joining: Vec<ChunkId> = self.state.joining().collect();
         let Some(l) = &mut self.leader else { return };
         l.join_began.retain(|c, _| joining.contains(c));
         let mut cancel = vec![];
-        let mut tell = vec![];
+        let mut resend = vec![];
         let mut recall = vec![];
         for c in joining {
             if l.joins.contains_key(&c) || l.changing.contains(&c) || l.taking(c) {
@@ -163,12 +165,12 @@ impl MetaServer {
                 cancel.push((c, rec.view.ver, j));
             } else if now.since(began) >= JOIN_IDLE {
                 mark!("views.join-of-idle-holder");
-                recall.push(rec.ino); // its holder has no use for this chunk; the leader drives the next join
+                recall.push(rec.ino); // The holder is not using this chunk, so the leader will drive the next join.
             } else if now.since(began).as_millis() % 1000 < 60 && now != began {
-                tell.push(c);
+                resend.push(c);
             }
         }
-        for c in tell {
+        for c in resend {
             self.tell_view(c, fx);
         }
         for ino in recall {
@@ -186,11 +188,11 @@ pub(crate) fn join_cancelled(m: &mut MetaServer, chunk: ChunkId, outcome: Outcom
     }
     view_changed(m, chunk, outcome, fx);
 }
-/// Gives up a join that the leader drives.
+/// Cancels a join that the leader drives.
 pub(crate) fn cancel_join(m: &mut MetaServer, chunk: ChunkId) {
     let Some(rec) = m.state.chunk(chunk) else {
         mark!("views.cut-while-joining");
-        // Its file was removed or cut meanwhile.
+        // The file was removed or truncated in the meantime.
         if let Some(l) = &mut m.leader {
             l.joins.remove(&chunk);
         }

@@ -1,7 +1,8 @@
-//! How a file is kept changes while nobody holds it: the group waits for that as others wait for a lease.
+//! Layout changes. A file's layout changes only while it has no lease holders, so the leader queues for the file like a
+//! client.
 //!
-//! Readers count promises by the smallest number of members that their grant told them, fences and takeovers by that of the chunk
-//! (L5). The two numbers have to be one, so none who was granted the file earlier may read on when they change.
+//! Readers compute how many chunk read leases they need from the `min` in their grant, whereas fences and takeovers use
+//! the chunk's `min` (L5). The two must be equal, so no earlier holder may still be reading when `min` changes.
 
 use crate::MetaServer;
 use crate::leader::Waiter;
@@ -14,13 +15,14 @@ use wire::LeaseKind;
 use wire::names::{FileKind, MetaOp};
 
 impl MetaServer {
-    /// The file whose copies an operation is about. One that was applied already is answered from memory.
+    /// Returns the regular file whose layout the operation changes. Returns `None` for a retry, which is served from
+    /// the reply cache.
     pub(crate) fn laid_out_by(&self, r: &PendingRead) -> Option<InodeId> {
         let MetaOp::SetLayout { ino, .. } = r.op else { return None };
         let file = self.state.inode(ino).is_some_and(|i| i.attr.kind == FileKind::File);
         (file && !self.state.answered(r.id())).then_some(ino)
     }
-    /// Takes its place among those who wait for the file. Its client repeats it; once is enough.
+    /// Queues a layout change behind the file's other waiters. Client retries are queued only once.
     pub(crate) fn want_layout(&mut self, ino: InodeId, r: PendingRead, fx: &mut Effects) {
         self.end_share(ino, fx);
         let Some(l) = &mut self.leader else { return };
@@ -30,11 +32,12 @@ impl MetaServer {
             f.queue.push_back(Waiter { session: SessionId::GROUP, want: LeaseKind::Write });
         }
     }
-    /// It is the group's turn. True = the next one may have a look.
+    /// Handles a layout change at the head of the queue. Returns true if the next waiter may be served.
     pub(crate) fn lay_out(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
         let now = self.now;
         let Some(l) = &mut self.leader else { return false };
-        // Who is shut out without knowing it may read on for a while. Nobody else is made to wait for that.
+        // A fenced session that has not noticed the fence may keep reading for a while. Let other waiters go first
+        // meanwhile.
         let reads_on = l.fences.values().any(|x| !x.committed || x.reads_on(now));
         let Some(f) = l.files.get_mut(&ino) else { return false };
         if reads_on && self.cfg.rules.layouts_wait_for_readers {
@@ -54,7 +57,7 @@ impl MetaServer {
         f.queue.pop_front();
         if let Some(r) = f.layouts.pop_front() {
             mark!("layout.changed");
-            // Until it is applied nobody is granted the file.
+            // No lease on the file is granted until the change is applied.
             self.propose_op(r, None, vec![], Some(ino), vec![]);
         }
         true

@@ -1,5 +1,5 @@
-//! What a leader keeps in memory and nowhere else: leases, fences, takeovers, joins, what it heard of servers and
-//! sessions. It is built anew in every term, from what sessions and servers say when they attach and register (L6).
+//! The leader's in-memory state: leases, fences, takeovers, joins, and the status of servers and sessions. It is
+//! rebuilt in every term from what sessions and servers report when they attach and register (L6).
 
 use crate::limits::{DEAD_AFTER_RESET, RECALL_MOST, RECALL_STUCK, SERVER_SILENT};
 use crate::placing::Placing;
@@ -19,30 +19,31 @@ use wire::server::{Site, Space};
 pub(crate) struct Attached {
     pub incarnation: Incarnation,
     pub heard: Nanos,
-    /// When its connection broke, if it has not been heard of since.
+    /// When the connection broke, if no message has arrived since.
     pub reset: Option<Nanos>,
-    /// Its process was seen to be dead.
+    /// True if the client process is known to be dead.
     pub dead: bool,
-    /// When it sent the Attach that counts, by its own clock: one that comes late says nothing of what it holds now.
+    /// Client timestamp of the latest `Attach`. A delayed older `Attach` does not reflect the leases that the client
+    /// holds now.
     pub stamp: u64,
-    /// What it is to the files of others.
+    /// The session's role in shared writing.
     pub sharing: wire::share::Sharing,
-    /// Host, and what it is for.
+    /// The client's host and purpose, for display.
     pub about: String,
-    /// What its programs wait for.
+    /// The I/O load and latency of the client's applications.
     pub load: Load,
 }
 
-/// A lease as granted or re-declared.
+/// A lease that was granted in this term or redeclared from an earlier one.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     pub kind: LeaseKind,
     pub epoch: LeaseEpoch,
-    /// Nobody else has held the file since this epoch, under which this session did.
+    /// The epoch since which this session has held the file without another holder in between.
     pub unbroken: LeaseEpoch,
-    /// The lease of the same session whose place it took.
+    /// The earlier lease of the same session that this one replaces.
     pub replaces: LeaseEpoch,
-    /// For a steward: whose operations it carries out.
+    /// For a write proxy, the share whose operations it executes.
     pub share: LeaseEpoch,
     pub recalled: Option<Recalled>,
     pub reclaims: Reclaims,
@@ -53,7 +54,7 @@ impl Held {
         let (replaces, share) = (LeaseEpoch::NONE, LeaseEpoch::NONE);
         Held { kind, epoch, unbroken: epoch, replaces, share, recalled: None, reclaims: Reclaims::default() }
     }
-    /// What to remember when `session` loses this lease without returning it; None for a read lease.
+    /// Returns the record to keep when this lease is revoked from `session`, or `None` for a read lease.
     pub fn revoked(&self, session: SessionId) -> Option<RevokedWriter> {
         let Held { epoch, unbroken, reclaims, .. } = *self;
         (self.kind == LeaseKind::Write).then_some(RevokedWriter {
@@ -66,16 +67,16 @@ impl Held {
     }
 }
 
-/// A lease that somebody else waits for.
+/// The recall of a lease that another session is waiting for.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recalled {
     pub since: Nanos,
     pub sent: Nanos,
-    /// When its holder said a word about it last.
+    /// When the holder last replied to the recall.
     pub said: Nanos,
-    /// When its holder had come further than ever before.
+    /// When the holder last made progress.
     pub moved: Nanos,
-    /// What it had left to do then.
+    /// The remaining work that it reported then.
     pub left: u64,
 }
 
@@ -83,17 +84,15 @@ impl Recalled {
     pub fn new(now: Nanos) -> Recalled {
         Recalled { since: now, sent: now, said: now, moved: now, left: u64::MAX }
     }
-    /// Its holder has said that it is about to give it back.
+    /// Returns true if the holder has reported that it is returning the lease.
     pub fn answered(&self) -> bool {
         self.left < u64::MAX
     }
-    /// Its holder has had its time: it was silent for `patience`, or came no further for long, or all in all.
-    pub fn ignored(&self, now: Nanos, patience: Nanos) -> bool {
-        now.since(self.said) >= patience
-            || now.since(self.moved) >= RECALL_STUCK
-            || now.since(self.since) >= RECALL_MOST
+    /// Returns true if the holder was silent for `timeout`, stopped making progress, or exceeded the total time limit.
+    pub fn ignored(&self, now: Nanos, timeout: Nanos) -> bool {
+        now.since(self.said) >= timeout || now.since(self.moved) >= RECALL_STUCK || now.since(self.since) >= RECALL_MOST
     }
-    /// Its holder says how much it has left to do.
+    /// Records the remaining work that the holder reported.
     pub fn leaving(&mut self, now: Nanos, left: u64) {
         self.said = now;
         if left < self.left {
@@ -103,67 +102,68 @@ impl Recalled {
     }
 }
 
-/// Somebody who waits for a lease.
+/// A session that is waiting for a lease.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
     pub session: SessionId,
     pub want: LeaseKind,
 }
 
-/// A lease taken away, until its holder says that it is gone.
+/// A revoked lease whose holder has not acknowledged the revocation yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Deposed {
     pub session: SessionId,
     pub epoch: LeaseEpoch,
-    /// Epoch of the fence that took it.
+    /// Epoch of the fence that revoked the lease.
     pub fence: LeaseEpoch,
     pub since: Nanos,
     pub sent: Nanos,
-    /// It does not answer: that the lease is over is being committed, for a leader that comes later.
+    /// True if the holder is unresponsive and the revocation was proposed to the log, so that later leaders know of it.
     pub flooring: bool,
-    /// That is committed, and all its chunks are fenced.
+    /// True once the revocation is committed and all chunks of the file are marked for fencing.
     pub fenced_all: bool,
 }
 
-/// Leases on one file.
+/// The lease state of one file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileLease {
     pub holders: BTreeMap<SessionId, Held>,
-    /// The group itself waits here too, when it wants nobody to hold the file.
+    /// Waiting sessions. The leader also queues here, as `SessionId::GROUP`, when it needs the file without holders.
     pub queue: VecDeque<Waiter>,
-    /// Changes of how the file is kept: for each the group waits once in the queue.
+    /// Pending layout changes. Each has one `SessionId::GROUP` entry in `queue`.
     pub layouts: VecDeque<crate::propose::PendingRead>,
     pub deposed: Vec<Deposed>,
-    /// Sessions that lost the file and do not say that they know: their hosts' kernels may show content of it until then.
+    /// Sessions with an unacknowledged revocation, each with the time until which its kernel may still serve cached
+    /// pages.
     pub shown: BTreeMap<SessionId, Nanos>,
-    /// Chunks to be taken over before the next grant.
+    /// Chunks that must be taken over before the next grant.
     pub suspects: BTreeSet<ChunkId>,
-    /// The writer that was deposed last, until the next grant.
+    /// The most recently revoked writer, until the next grant.
     pub last_writer: Option<RevokedWriter>,
-    /// Questions about the file that wait for its writer.
+    /// Attribute queries that are waiting for the writer.
     pub stats: Vec<crate::propose::PendingRead>,
-    /// Sessions that have to forget the file's attributes before this one may write it.
+    /// The next writer, and the attribute invalidations that must complete before it gets the lease.
     pub forgetting: Option<(SessionId, Vec<crate::keepers::Wait>)>,
-    /// Several write it, through one of them.
+    /// Set while several sessions write the file through a write proxy.
     pub share: Option<crate::share::Share>,
     pub turns: crate::share::Turns,
-    /// … of which the steward that writes it was asked: it need not give it back.
+    /// A size query sent to the write proxy, which replies without returning its lease.
     pub telling: Option<crate::share::Telling>,
-    /// Leases of stewards that are not known to be over.
+    /// Write proxy leases that are not known to have ended.
     pub stewarded: Vec<crate::share::Stewarded>,
 }
 impl FileLease {
     pub fn writer(&self) -> Option<(SessionId, LeaseEpoch)> {
         self.holders.iter().find(|(_, h)| h.kind == LeaseKind::Write).map(|(s, h)| (*s, h.epoch))
     }
-    /// May a lease for writing take the place of the one that this session reads under, without that going back first?
-    /// Where something is to be done to the chunks nobody may hold the file.
+    /// Returns true if the session's read lease can be upgraded to a write lease without being returned first. That is
+    /// not possible if chunks need a takeover, which requires that the file has no holders.
     pub fn may_upgrade(&self, session: SessionId) -> bool {
         let reads = |h: &Held| h.kind == LeaseKind::Read && h.recalled.is_none();
         self.holders.get(&session).is_some_and(reads) && self.suspects.is_empty() && self.deposed.is_empty()
     }
-    /// A writer was shut out, and how far it had come is not known before its chunks have been taken over. `busy`: a
-    /// takeover of one of them is under way.
+    /// Returns true if a writer was revoked and the file size is unknown until its chunks have been taken over. `busy`
+    /// means that such a takeover is in progress.
     pub fn gathering(&self, busy: bool) -> bool {
         self.deposed.iter().any(|d| !d.fenced_all)
             || (self.last_writer.is_some() && (busy || (self.holders.is_empty() && !self.suspects.is_empty())))
@@ -182,7 +182,7 @@ impl FileLease {
     }
 }
 
-/// A session fence under way (protocol 5.1).
+/// A session fence in progress. See `docs/internals/protocols/sessions-and-leases.md`.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionFence {
     pub epoch: LeaseEpoch,
@@ -190,96 +190,98 @@ pub(crate) struct SessionFence {
     pub sent: Nanos,
     pub committed: bool,
     pub settling: bool,
-    /// The process behind it was seen to be dead.
+    /// True if the client process is known to be dead.
     pub dead: bool,
-    /// Until then a client that does not hear of the fence may hand out what servers tell it that have not either.
+    /// Until this time, a client that is unaware of the fence may still read from servers that have not received it
+    /// either.
     pub reads_until: Nanos,
-    /// Chunks reported as not plain that have not been taken over since: how far their files go is not known.
+    /// Chunks reported with a tail or an unusable replica that have not been taken over yet. The sizes of their files
+    /// are unknown.
     pub chunks: BTreeSet<ChunkId>,
 }
 impl SessionFence {
-    /// May its client go on handing out what servers tell it, without having heard of the fence?
+    /// Returns true if the client may still be reading, unaware of the fence.
     pub fn reads_on(&self, now: Nanos) -> bool {
         !self.dead && now < self.reads_until
     }
 }
 
-/// A takeover under way.
+/// A takeover in progress.
 pub(crate) struct Running {
     pub takeover: Takeover,
     pub ino: InodeId,
     pub restarts: u32,
 }
 
-/// A takeover that starts again.
+/// A takeover that is scheduled to restart.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Later {
     pub ino: InodeId,
     pub at: Nanos,
-    /// How often it did.
+    /// Number of restarts so far.
     pub restarts: u32,
     pub retry: Retry,
 }
 
-/// A join of a chunk nobody holds for writing, driven by the leader.
+/// A join that the leader drives because the chunk has no writer.
 pub(crate) struct GroupJoin {
     pub ino: InodeId,
     pub seq: Sequencer,
     pub member: Member,
     pub since: Nanos,
-    /// The joiner has everything: nobody else is to hold the file until it counts.
+    /// True if the joining replica is fully synced. No new lease is granted until it has become a member.
     pub ready: bool,
     pub committing: bool,
 }
 
-/// A chunk server as this leader hears of it.
+/// The leader's view of a chunk server.
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
     pub incarnation: Incarnation,
     pub addr: String,
     pub host: String,
-    /// As it has said to this metadata server; None = it has not.
+    /// The location that the server reported to this metadata server, if any.
     pub site: Option<Site>,
-    /// Copies that it fills, with the bytes that each has so far.
+    /// Replicas that it is resyncing, with the bytes copied so far.
     pub filling: Vec<(ChunkId, u64)>,
-    /// What speaks against it.
+    /// Evidence that the server is unresponsive.
     pub charges: crate::witnesses::Charges,
     pub heard: Nanos,
     pub reset: Option<Nanos>,
-    /// Certified by whoever waited for its process.
+    /// True if the server's parent process reported its death.
     pub certified: bool,
-    /// Holders have been told that it is dead.
+    /// True if clients were notified that the server is down.
     pub mourned: bool,
     pub space: Space,
-    /// Bytes that new copies leave free.
+    /// Bytes reserved as a margin that new replicas must not use.
     pub kept: u64,
-    /// What it asks of its disk.
+    /// The load on its disk.
     pub load: Load,
-    /// Since when its disk takes much longer than others.
+    /// Since when its disk has been much slower than the others.
     pub drags: Option<Nanos>,
-    /// It has done so for long, and counts as slow until then.
+    /// The server counts as slow until this time, after its disk was slow for long enough.
     pub slow_until: Nanos,
     pub trouble: String,
-    /// It registered or was heard of in this term.
+    /// True if the server has registered in this term.
     pub known: bool,
-    /// Copies that counted on it when it said how much is taken.
+    /// Number of replicas assigned to the server when it last reported its usage.
     pub copies: u64,
-    /// What is wanted of it.
+    /// Its administrative state.
     pub duty: Duty,
-    /// When all its copies were last looked at because some are unclean.
+    /// When its chunks were last marked for takeover because of unclean replicas.
     pub swept: Nanos,
-    /// The client beside it that writes files for sharers, and where; NONE = there is none.
+    /// Incarnation and address of the write proxy in the server's process, or `NONE` if there is none.
     pub steward: (Incarnation, String),
 }
 impl Server {
-    /// Bytes that new copies may take.
+    /// Returns the bytes available for new replicas.
     pub fn free(&self) -> u64 {
         self.space.capacity.saturating_sub(self.kept).saturating_sub(self.space.allocated)
     }
     pub fn tier(&self) -> u8 {
         self.site.as_ref().map_or(0, |s| s.tier)
     }
-    /// Who can do without its disk does.
+    /// Returns true if the server's disk is slow and should be avoided where possible.
     pub fn slow(&self, now: Nanos) -> bool {
         now < self.slow_until
     }
@@ -290,70 +292,70 @@ impl Server {
     }
 }
 
-/// A member that a holder accuses without a proof.
+/// A lease holder's unconfirmed complaint about a member.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Accusation {
     pub first: Nanos,
     pub newest: Nanos,
 }
 
-/// All of it.
+/// All state that exists only on the leader, for one term.
 pub(crate) struct Leader {
     pub term: Term,
     pub since: Nanos,
     counter: u64,
     pub attached: BTreeMap<SessionId, Attached>,
-    /// No session is left of which it is not known what it holds.
+    /// True once every session has either declared its leases or been fenced.
     pub all_told: bool,
     pub nodes: BTreeMap<Incarnation, SessionId>,
     pub files: BTreeMap<InodeId, FileLease>,
-    /// Who may have a file open without a lease on it.
+    /// Sessions that may have a file open without holding a lease on it.
     pub openers: crate::openers::Openers,
-    /// Files to look at again.
+    /// Files whose waiters must be re-evaluated.
     pub dirty: BTreeSet<InodeId>,
-    /// Newest record of chunks, known to be on all members.
+    /// The last record of each chunk, where it is known to be on all members.
     pub lasts: BTreeMap<ChunkId, Seq>,
     pub fences: BTreeMap<SessionId, SessionFence>,
     pub takeovers: BTreeMap<ChunkId, Running>,
     pub takeover_queue: VecDeque<ChunkId>,
     pub takeovers_later: BTreeMap<ChunkId, Later>,
-    /// What the last takeover of a chunk did, if it left a silent member; at most
-    /// [`SEALS_MAX`](crate::limits::SEALS_MAX).
+    /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
+    /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
     pub seals: BTreeMap<ChunkId, Seal>,
     pub joins: BTreeMap<ChunkId, GroupJoin>,
-    /// Members that are to go, once the others have vouched for theirs.
+    /// Surplus members to drop once the other members have verified their replicas.
     pub partings: BTreeMap<ChunkId, crate::partings::Parting>,
-    /// Questions of that kind so far.
+    /// Number of verification requests so far.
     pub vouches: u64,
-    /// Servers whose end is proposed and not applied.
+    /// Servers for which `DropCs` is proposed but not yet applied.
     pub dropping: BTreeSet<CsId>,
-    /// View changes proposed and not applied, per chunk.
+    /// Chunks with a view change that is proposed but not yet applied.
     pub changing: BTreeSet<ChunkId>,
     pub accused: BTreeMap<(ChunkId, Member), Accusation>,
-    /// Members that are to go unless they answer the takeover of their chunk.
+    /// Members to drop unless they reply during the takeover of their chunk.
     pub unwanted: BTreeSet<(ChunkId, Member)>,
     pub join_began: BTreeMap<ChunkId, Nanos>,
-    /// Copies that were unclean or being filled when their servers last said what they hold.
+    /// Replicas that were unclean or resyncing in their server's latest inventory.
     pub doubtful: BTreeSet<(CsId, ChunkId)>,
-    /// Servers that have said so in this term.
+    /// Servers that have sent a complete inventory in this term.
     pub counted: BTreeSet<CsId>,
-    /// Files about which something is proposed and not applied that a grant must know, an end that was found, a truncation,
-    /// the loss of a name: how many each.
+    /// For each file, the number of unapplied proposals that a grant must wait for: size updates, truncations and
+    /// unlinks.
     pub ending: BTreeMap<InodeId, u32>,
-    /// Names that operations proposed and not applied make, take or move: how many each.
+    /// For each directory entry, the number of unapplied operations that create, remove or rename it.
     pub naming: BTreeMap<crate::names::Name, u32>,
-    /// Operations that wait for one of these.
+    /// Operations that are waiting for one of those entries.
     pub deferred: Vec<crate::propose::PendingRead>,
-    /// Who keeps which attributes, and operations that wait until others have forgotten them.
+    /// The clients' attribute caches. `held_back` holds the operations that are waiting for invalidations.
     pub keepers: crate::keepers::Keepers,
     pub held_back: Vec<crate::names::HeldBack>,
-    /// A command that cleans up is under way.
+    /// True while a `Reap` command is in flight.
     pub reaping: bool,
-    /// Questions to stewards so far.
+    /// Number of size queries sent to write proxies so far.
     pub tells: u64,
-    /// Sessions that are blocked as soon as no steward can carry out anything for them.
+    /// Sessions to block as soon as no write proxy can execute operations for them.
     pub leaving: BTreeSet<SessionId>,
-    /// Sessions that have left in order, until that is applied.
+    /// Sessions that detached cleanly and whose `CloseSession` is not yet applied.
     pub closing: BTreeSet<SessionId>,
     pub throttle: crate::throttle::Throttle,
     pub jobs: crate::jobs::Jobs,
@@ -402,17 +404,17 @@ impl Leader {
             failures: Default::default(),
         }
     }
-    /// A fresh epoch, above all before it.
+    /// Returns a new epoch that is higher than all earlier ones.
     pub fn mint(&mut self) -> LeaseEpoch {
         self.counter += 1;
         LeaseEpoch::new(self.term, self.counter)
     }
-    /// The newest epoch minted.
+    /// Returns the most recently minted epoch.
     pub fn newest(&self) -> LeaseEpoch {
         LeaseEpoch::new(self.term, self.counter)
     }
-    /// A lease on a file is taken, by this fence: it counts as held until its holder says that it is gone, or all chunks are
-    /// fenced. `sent`: when the holder was last told. It may have the file open all the same.
+    /// Records that `fence` revokes a lease. The lease counts as held until the holder acknowledges the revocation or
+    /// all chunks are fenced. `sent` is when the holder was last notified. The holder may still have the file open.
     pub fn take_lease(
         &mut self,
         ino: InodeId,
@@ -429,7 +431,7 @@ impl Leader {
         self.dirty.insert(ino);
         self.files.entry(ino).or_default()
     }
-    /// Fences up to which a session knows all it has lost.
+    /// Returns the epoch up to which the session knows of all its revocations.
     pub fn settled(&self, session: SessionId) -> LeaseEpoch {
         let mut settled = self.newest();
         for f in self.files.values() {
@@ -439,32 +441,35 @@ impl Leader {
             if let Some(h) = f.holders.get(&session)
                 && h.epoch.term() < self.term
             {
-                // Re-declared from an older term: fences of that term are not known here.
+                // The lease was redeclared from an older term, whose fences this leader does not know.
                 settled = settled.min(h.epoch);
             }
         }
         settled
     }
-    /// Is this member's copy not known to be whole?
+    /// Returns true if the member's replica is not known to be clean and complete.
     pub fn doubts(&self, chunk: ChunkId, m: &Member) -> bool {
         !self.counted.contains(&m.cs) || self.doubtful.contains(&(m.cs, chunk))
     }
-    /// May a further copy count in this view, beside or instead of others? Who is fenced and has not heard so may read on by
-    /// the word of members that have not either, and no later fence of a view that has other members need reach those. Once
-    /// `min` have answered the rest are too few for a read, of this view and of every larger one before it (L5).
+    /// Returns true if a replica may be added to this view, with or without replacing others.
+    ///
+    /// A fenced session that is unaware of its fence can keep reading with read leases from members that have not
+    /// received the fence either, and a later fence on a view with different members need not reach those. Once `min`
+    /// members have acknowledged the fence, the rest are too few for a read in this view or in any larger earlier one
+    /// (L5).
     pub fn may_grow(&self, view: &View, min: u8, now: Nanos) -> bool {
         self.fences.values().filter(|f| f.committed && f.reads_on(now)).all(|f| {
             let heard = view.members.iter().filter(|m| f.answered.contains(&m.cs)).count();
             heard >= usize::from(min)
         })
     }
-    /// This chunk is being taken over, or about to be.
+    /// Returns true if a takeover of the chunk is running, queued or scheduled to restart.
     pub fn taking(&self, chunk: ChunkId) -> bool {
         self.takeovers.contains_key(&chunk)
             || self.takeovers_later.contains_key(&chunk)
             || self.takeover_queue.contains(&chunk)
     }
-    /// Is this file's takeover or fence still under way? One that is about to start again is.
+    /// Returns true if the file has an unapplied update, or a takeover that is running or scheduled to restart.
     pub fn busy(&self, ino: InodeId) -> bool {
         self.ending.contains_key(&ino)
             || self.takeovers.values().any(|t| t.ino == ino)
@@ -472,7 +477,7 @@ impl Leader {
     }
 }
 
-/// The servers as a takeover of one file sees them.
+/// The chunk servers as seen by a takeover in one file.
 pub(crate) struct ServersFor<'a> {
     pub placing: Placing<'a>,
     pub rule: Rule,

@@ -1,4 +1,4 @@
-//! Leases on files: who waits, who must give back, who is granted what (protocol section 4).
+//! File leases: queueing, recalls, revocations and grants. See `docs/internals/protocols/sessions-and-leases.md`.
 
 use crate::leader::{FileLease, GroupJoin, Held, Recalled, SessionFence, Waiter};
 use crate::limits::{AGAIN, CONTACT_KEPT, GONE, GONE_BARE, GRANT_CHUNKS, RECALL, RECALL_RESET, RECALL_SILENT};
@@ -15,7 +15,7 @@ use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome};
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
 
-/// Servers for the first chunk of a file about to be created.
+/// Chooses servers for the first chunk of a file that is about to be created.
 pub(crate) fn place_for(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
     match op {
         MetaOp::Create { parent, body: None, layout, .. } => {
@@ -27,25 +27,26 @@ pub(crate) fn place_for(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
     }
 }
 
-/// A question about a file that somebody else writes waits until the writer has given its lease back. True = it waits.
+/// Queues an attribute query for a file that another session is writing, until the writer has returned its lease.
+/// Returns true if the query was queued.
 pub(crate) fn recall_for_stat(m: &mut MetaServer, r: &PendingRead) -> bool {
-    let asks = matches!(r.op, MetaOp::Getattr { .. } | MetaOp::Lookup { .. } | MetaOp::Info { .. });
-    if !asks {
+    let is_stat = matches!(r.op, MetaOp::Getattr { .. } | MetaOp::Lookup { .. } | MetaOp::Info { .. });
+    if !is_stat {
         return false;
     }
-    // Nobody holds a lease on anything but files: the way to them is free.
+    // Only regular files have leases, so directory lookups never wait.
     let ino = match m.state.query(&r.op) {
         Ok(MetaOutcome::Attr { attr, .. } | MetaOutcome::Info { attr, .. }) if attr.kind == FileKind::File => attr.ino,
         _ => return false,
     };
     let known = m.end_known(ino);
     let Some(l) = &mut m.leader else { return false };
-    // Also while what a writer left behind is still being gathered.
+    // Also wait while the size left by a former writer is still being recovered.
     let writer = l.files.get(&ino).and_then(|f| f.writer());
     let waits = writer.map_or(!known, |(s, _)| s != r.session);
     if waits {
         let f = l.file(ino);
-        // Its client repeats it; once is enough.
+        // Queue client retries only once.
         if !f.stats.iter().any(|x| x.id() == r.id()) {
             f.stats.push(r.clone());
         }
@@ -54,7 +55,7 @@ pub(crate) fn recall_for_stat(m: &mut MetaServer, r: &PendingRead) -> bool {
 }
 
 impl MetaServer {
-    /// A session wants a lease; the grant comes now, or later as a message.
+    /// Handles a lease request. Returns the grant if it is available at once; otherwise the grant is sent later.
     pub(crate) fn want(
         &mut self,
         ino: InodeId,
@@ -73,7 +74,8 @@ impl MetaServer {
         let l = self.leader.as_mut()?;
         let f = l.file(ino);
         if let Some(h) = f.holders.get(&session).filter(|h| h.kind >= want) {
-            // The grant was lost on its way: who has not heard of it cannot give it back, and who has is deaf to it.
+            // The grant was lost, so resend it: a client cannot return a lease that it does not know of. Clients ignore
+            // duplicates.
             mark!("lease.granted-again");
             let (kind, epoch) = (h.kind, h.epoch);
             return self.grant_message(ino, session, kind, epoch);
@@ -91,7 +93,7 @@ impl MetaServer {
         mine
     }
 
-    /// Looks at every file where something changed.
+    /// Serves the waiters of every file whose state has changed.
     pub(crate) fn serve_dirty(&mut self, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
         let dirty = std::mem::take(&mut l.dirty);
@@ -107,7 +109,8 @@ impl MetaServer {
         }
     }
 
-    /// Questions that wait for a file's end: its writer is asked for it, or it has become known.
+    /// Serves the queries that are waiting for a file's size, by asking the writer or by running them once the size is
+    /// known.
     fn serve_stats(&mut self, ino: InodeId, fx: &mut Effects) {
         let waits = |f: &FileLease| !f.stats.is_empty() || f.telling.is_some();
         if !self.leader.as_ref().and_then(|l| l.files.get(&ino)).is_some_and(waits) {
@@ -127,7 +130,7 @@ impl MetaServer {
         }
     }
 
-    /// Does what a file's waiters allow: recalls, takeovers, grants.
+    /// Serves a file's queue as far as possible, with recalls, takeovers and grants. Returns the new grants.
     fn serve_file(&mut self, ino: InodeId, fx: &mut Effects) -> Vec<Grant> {
         let now = self.now;
         let mut grants = vec![];
@@ -152,8 +155,8 @@ impl MetaServer {
             }
             let upgrades = !l.busy(ino) && l.fences.is_empty() && f.may_upgrade(w.session);
             let Some(f) = l.files.get_mut(&ino) else { return grants };
-            // Whoever has left would have to be taken for dead before the next one's turn, and whose session ended while its
-            // question was under way gives nothing back; who comes back asks again.
+            // Skip waiters that have disconnected or whose session has ended. They would never return the lease, and
+            // the next waiter would have to wait for a timeout. A client that reconnects repeats its request.
             if l.attached.get(&w.session).is_none_or(|a| a.reset.is_some()) {
                 mark!("lease.waiter-left");
                 f.queue.pop_front();
@@ -176,7 +179,8 @@ impl MetaServer {
                 .filter(|s| !upgrades || *s != w.session)
                 .collect();
             if !conflicting.is_empty() && !grants.is_empty() && self.cfg.rules.granted_then_recalled {
-                // Who hears of the recall before the grant takes it for that of an older lease, and loses its turn.
+                // Send the grant first. A client that receives the recall earlier attributes it to an older lease and
+                // loses its turn.
                 l.dirty.insert(ino);
                 break;
             }
@@ -184,18 +188,18 @@ impl MetaServer {
                 recall(f, &conflicting, now, ino, fx, &l.attached);
                 break;
             }
-            // Whoever was deposed must have said so, or everything it held must have been fenced.
+            // Every revoked holder must have acknowledged, or all its chunks must have been fenced.
             if f.deposed.iter().any(|d| !d.fenced_all) {
                 break;
             }
-            let shown = f.shown.iter().any(|(s, until)| *s != w.session && now < *until);
-            if w.want == LeaseKind::Write && shown && self.cfg.rules.pages_waited_for {
+            let cached_elsewhere = f.shown.iter().any(|(s, until)| *s != w.session && now < *until);
+            if w.want == LeaseKind::Write && cached_elsewhere && self.cfg.rules.pages_waited_for {
                 mark!("lease.waits-for-pages");
                 break;
             }
             if !self.all_told() && self.cfg.rules.sessions_told_before_grants {
                 mark!("lease.waits-for-sessions");
-                break; // L6; the sweep fences who is silent when the time is up
+                break; // L6. The sweep fences the sessions that do not attach in time.
             }
             let Some(l) = &mut self.leader else { return grants };
             if l.fences.values().any(|f| !f.committed) {
@@ -217,13 +221,13 @@ impl MetaServer {
             let epoch = l.mint();
             let f = l.file(ino);
             f.queue.pop_front();
-            // Nobody but this session held the file since: what it was granted for reading goes on.
+            // If no other session held the file in between, the session's exclusive period continues.
             let before = f.holders.get(&w.session);
             let replaces = before.map_or(LeaseEpoch::NONE, |h| h.epoch);
-            let went_on = before.map(|h| h.unbroken);
-            let deposed = f.last_writer.take().filter(|d| d.session == w.session);
-            let unbroken = deposed.map(|d| d.unbroken).or(went_on).unwrap_or(epoch);
-            let reclaims = deposed.filter(|_| !f.queue.is_empty()).map(|d| d.reclaims.and_one_more(now));
+            let continued = before.map(|h| h.unbroken);
+            let revoked = f.last_writer.take().filter(|d| d.session == w.session);
+            let unbroken = revoked.map(|d| d.unbroken).or(continued).unwrap_or(epoch);
+            let reclaims = revoked.filter(|_| !f.queue.is_empty()).map(|d| d.reclaims.and_one_more(now));
             let reclaims = reclaims.unwrap_or_default();
             if before.is_some() {
                 mark!("lease.upgraded");
@@ -245,7 +249,8 @@ impl MetaServer {
         grants
     }
 
-    /// Whoever may write a file may change its attributes unheard: everybody else has to forget them first.
+    /// A write-lease holder changes attributes without contacting the leader, so other clients must drop their cached
+    /// attributes before the lease is granted. Returns true once they have.
     fn forgotten(&mut self, ino: InodeId, session: SessionId, want: LeaseKind, fx: &mut Effects) -> bool {
         let (now, rule) = (self.now, self.cfg.rules.changes_forgotten_first);
         let Some(l) = self.leader.as_mut().filter(|_| want == LeaseKind::Write && rule) else { return true };
@@ -257,53 +262,55 @@ impl MetaServer {
             }
             return over;
         }
-        let demands = l.keepers.demand(session, &[ino], now);
-        if demands.is_empty() {
+        let invalidations = l.keepers.demand(session, &[ino], now);
+        if invalidations.is_empty() {
             return true;
         }
-        let waits = self.send_forgets(demands, fx);
+        let waits = self.send_forgets(invalidations, fx);
         if let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) {
             f.forgetting = Some((session, waits));
         }
         false
     }
 
-    /// Are the attributes of a file those of now, without asking anybody?
+    /// Returns true if the file has no writer and its committed attributes are current.
     pub(crate) fn nobody_writes(&self, ino: InodeId) -> bool {
         let file = self.leader.as_ref().and_then(|l| l.files.get(&ino));
         file.is_none_or(|f| f.writer().is_none()) && self.end_known(ino)
     }
-    /// Is it certain how far a file goes that nobody writes? Whoever was shut out, or is gone since before this term, may have
-    /// come further than what is committed: then copies tell, once they have been looked at.
+    /// Returns true if the size of a file without a writer is known. A writer that was fenced, or disappeared before
+    /// this term, may have written beyond the committed size. The size is then unknown until the replicas have reported
+    /// it.
     fn end_known(&self, ino: InodeId) -> bool {
         let Some(l) = &self.leader else { return false };
         let file = l.files.get(&ino);
         if file.is_some_and(|f| f.gathering(l.busy(ino))) {
             return false;
         }
-        // Who reads was told the end.
+        // Readers are granted a lease only once the size is known.
         if file.is_some_and(|f| !f.holders.is_empty()) {
             return true;
         }
         if !l.all_told || l.ending.contains_key(&ino) || l.fences.values().any(|f| !f.committed) {
             return false;
         }
-        // Every member has what was acknowledged: one server's word about a session is enough, if its copy is plain.
+        // Every member has all acknowledged writes, so one server's reply to a session fence suffices if its replica is
+        // clean and has no tail.
         let open = |view: &types::View| {
             let heard = |f: &SessionFence| view.members.iter().any(|m| f.answered.contains(&m.cs));
             l.fences.values().any(|f| !heard(f))
         };
         let listed = |c: ChunkId| l.fences.values().any(|f| f.chunks.contains(&c));
-        let looked_at = |c: ChunkId| l.taking(c) || file.is_some_and(|f| f.suspects.contains(&c));
-        let doubtful = |c: ChunkId| {
+        let pending_takeover = |c: ChunkId| l.taking(c) || file.is_some_and(|f| f.suspects.contains(&c));
+        let uncertain = |c: ChunkId| {
             !l.lasts.contains_key(&c)
-                && (listed(c) || looked_at(c) || self.state.chunk(c).is_some_and(|r| open(&r.view)))
+                && (listed(c) || pending_takeover(c) || self.state.chunk(c).is_some_and(|r| open(&r.view)))
         };
-        l.fences.is_empty() || !self.state.all_chunks(ino).any(|(_, c, _)| doubtful(c))
+        l.fences.is_empty() || !self.state.all_chunks(ino).any(|(_, c, _)| uncertain(c))
     }
 
-    /// Starts takeovers that must end before a grant, and cancels joins that the leader drives if somebody wants to write. True =
-    /// something is under way that the grant waits for.
+    /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to
+    /// write. Returns true if the grant has to wait.
     pub(crate) fn prepare(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
         let Some(l) = &mut self.leader else { return true };
         let Some(f) = l.files.get_mut(&ino) else { return false };
@@ -312,14 +319,16 @@ impl MetaServer {
         let mut take: Vec<ChunkId> = suspects.into_iter().collect();
         let mut cancel = vec![];
         let chunks: Vec<ChunkId> = self.state.all_chunks(ino).map(|(_, c, _)| c).collect();
-        // Who reads may do so until a joiner is to count; who writes gives out the numbers himself.
+        // Readers can coexist with a join until it is ready to commit. A writer cannot, because it becomes the
+        // sequencer.
         let reads = want == Some(LeaseKind::Read) && f.deposed.is_empty();
-        let in_the_way = |j: &GroupJoin| !reads || j.ready || j.committing;
+        let blocks_grant = |j: &GroupJoin| !reads || j.ready || j.committing;
         if want.is_some() && !reads {
             cancel.extend(chunks.iter().filter(|c| l.joins.contains_key(c)));
         }
         if fenced {
-            // A fenced session may still read from a server that has not heard of it: its chunks are fenced one by one.
+            // A fenced session may still read from a server that has not received the fence, so fence those chunks
+            // individually.
             for c in &chunks {
                 let rec = self.state.chunk(*c);
                 let open = rec.is_some_and(|r| r.view.members.iter().any(|m| self.unanswered(m.cs)));
@@ -336,13 +345,14 @@ impl MetaServer {
             takeovers::start_takeover(self, c);
         }
         let Some(l) = &self.leader else { return true };
-        // The last holder may have asked for its joiner to count. The next one would take it for a joiner still, and not wait for it.
+        // The previous holder may have requested a join commit. The next holder would still treat that replica as
+        // joining and not wait for its acknowledgements.
         let joining = |c: ChunkId| {
             self.cfg.rules.joins_end_before_grants && self.state.chunk(c).is_some_and(|r| r.view.joiner.is_some())
         };
         l.busy(ino)
             || chunks.iter().any(|c| {
-                l.joins.get(c).is_some_and(in_the_way)
+                l.joins.get(c).is_some_and(blocks_grant)
                     || l.takeover_queue.contains(c)
                     || (l.changing.contains(c) && (!l.takeovers.is_empty() || joining(*c)))
             })
@@ -379,7 +389,8 @@ impl MetaServer {
         Some(ChunkGrant { index, chunk, view: rec.view.clone(), last: l.lasts.get(&chunk).copied() })
     }
 
-    /// A holder that was asked for its lease says how much it has left to do: as long as that grows less it is waited for.
+    /// Records the remaining work that the holder of a recalled lease reports. The leader keeps waiting as long as it
+    /// decreases.
     pub(crate) fn leaving(&mut self, session: SessionId, ino: InodeId, epoch: LeaseEpoch, left: u64) {
         let now = self.now;
         let file = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino));
@@ -388,7 +399,7 @@ impl MetaServer {
             r.leaving(now, left);
         }
     }
-    /// A lease comes back. The file's end is committed first.
+    /// Handles a returned lease. The file size is committed before the lease is released.
     pub(crate) fn take_back(
         &mut self,
         session: SessionId,
@@ -427,8 +438,8 @@ impl MetaServer {
                 false => l.openers.remove(ino, session),
             }
             if h.is_some_and(|h| h.kind == LeaseKind::Write && h.epoch == epoch) {
-                // A lease of an earlier term may have ended long ago without its holder's knowledge: what it knows of the
-                // chunks is asked of the servers instead.
+                // A lease from an earlier term may have ended long ago without the holder noticing. Its last record
+                // numbers cannot be trusted and are fetched from the servers instead.
                 mark!("lease.writer-returned");
                 let trusted = epoch.term() == l.term;
                 for (c, s) in lasts {
@@ -441,14 +452,14 @@ impl MetaServer {
         self.send_session(session, FromMds::ReturnOk { ino, epoch }, fx);
     }
 
-    /// Commits ends that a takeover, a fence or a former holder has found. The files wait for it: a grant names the end.
-    /// `tell`, the former holder,
-    /// hears of it; None = copies said it. False = it cannot be proposed now.
-    pub(crate) fn find_ends(&mut self, ends: Vec<FileEnd>, tell: Option<SessionId>) -> bool {
+    /// Proposes file sizes reported by a takeover, a fence or a former holder. Grants for these files wait for the
+    /// commit, because a grant contains the size. `notify` is the former holder to acknowledge, or `None` if the sizes
+    /// come from replicas. Returns false if the proposal failed.
+    pub(crate) fn find_ends(&mut self, ends: Vec<FileEnd>, notify: Option<SessionId>) -> bool {
         let of: Vec<(InodeId, LeaseEpoch)> = ends.iter().map(|e| (e.ino, e.epoch)).collect();
-        let source = if tell.is_some() { EndSource::Former } else { EndSource::Fence };
+        let source = if notify.is_some() { EndSource::Former } else { EndSource::Fence };
         let cmd = Command::SetEnds { ends, source, time: self.wall() };
-        let proposed = self.propose(&cmd, Then::Ends { ends: of.clone(), tell });
+        let proposed = self.propose(&cmd, Then::Ends { ends: of.clone(), tell: notify });
         if let Some(l) = self.leader.as_mut().filter(|_| proposed) {
             for (ino, _) in of {
                 *l.ending.entry(ino).or_default() += 1;
@@ -456,7 +467,7 @@ impl MetaServer {
         }
         proposed
     }
-    /// What a grant of this file had to wait for is committed, once.
+    /// Records that one of the updates that block a grant of this file was applied.
     pub(crate) fn known(&mut self, ino: InodeId) {
         let Some(l) = &mut self.leader else { return };
         let left = l.ending.get(&ino).map_or(0, |n| n.saturating_sub(1));
@@ -467,19 +478,19 @@ impl MetaServer {
             l.ending.insert(ino, left);
         }
     }
-    /// They are committed.
-    pub(crate) fn ended(&mut self, ends: &[(InodeId, LeaseEpoch)], tell: Option<SessionId>, fx: &mut Effects) {
+    /// Completes `propose_ends` after the commit.
+    pub(crate) fn ended(&mut self, ends: &[(InodeId, LeaseEpoch)], notify: Option<SessionId>, fx: &mut Effects) {
         for (ino, _) in ends {
             self.known(*ino);
         }
         for (ino, epoch) in ends.iter().copied() {
-            if let Some(session) = tell {
+            if let Some(session) = notify {
                 self.send_session(session, FromMds::ReturnOk { ino, epoch }, fx);
             }
         }
     }
 
-    /// Takes all leases on a file away. They count as gone when their holders say so, or when all chunks are fenced.
+    /// Revokes all leases on a file. Each counts as held until its holder acknowledges or all chunks are fenced.
     pub(crate) fn depose(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
         let holders: Vec<SessionId> = l.file(ino).holders.keys().copied().collect();
@@ -487,7 +498,7 @@ impl MetaServer {
             self.depose_session(ino, session, fx);
         }
     }
-    /// Takes the lease of one session away.
+    /// Revokes one session's lease on a file.
     pub(crate) fn depose_session(&mut self, ino: InodeId, session: SessionId, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
@@ -506,8 +517,9 @@ impl MetaServer {
         }
         self.send_session(session, FromMds::Gone { ino, epoch }, fx);
     }
-    /// The kernel of the host of a session that lost this file may show content of it, until it says otherwise or its time is
-    /// up: whatever it was answered was asked before it was heard of last, or behind the word that the lease is gone.
+    /// Records that the kernel of a session that lost this file may serve cached pages until the session acknowledges
+    /// or its contact period expires. That period runs from its last message: later requests are answered only after
+    /// the revocation.
     pub(crate) fn may_show(&mut self, ino: InodeId, session: SessionId) {
         let Some(l) = self.leader.as_mut().filter(|_| self.state.may_cache(session)) else { return };
         let heard = l.attached.get(&session).map_or(self.now, |a| a.heard);
@@ -518,9 +530,9 @@ impl MetaServer {
             && !self.find_ends(vec![e], Some(session))
         {
             mark!("lease.end-not-proposed");
-            return; // asked again
+            return; // The client will retry.
         }
-        // It issues nothing more, but what it has issued may stand in front of servers still.
+        // The holder issues no more writes, but earlier ones may still be on their way to the servers.
         self.share_over(ino, session, epoch, Ended::Fenced);
         let Some(l) = &mut self.leader else { return };
         let f = l.file(ino);
@@ -533,21 +545,23 @@ impl MetaServer {
             f.last_writer = f.holders.remove(&session).and_then(|h| h.revoked(session)).or(f.last_writer);
         }
     }
-    /// A holder does not say that its lease is over. Whoever leads later must not believe it then.
+    /// Commits the revocation of a lease whose holder does not acknowledge it, so that a later leader rejects the
+    /// lease.
     fn raise_floor(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
         if !self.cfg.rules.lease_floors {
             return self.floored(ino, session, epoch);
         }
         mark!("lease.floor-raised");
-        let floor = LeaseEpoch(epoch.0 + 1);
-        let proposed = self.propose(&Command::LeaseFloor { ino, epoch: floor }, Then::Floor { ino, session, epoch });
+        let min_epoch = LeaseEpoch(epoch.0 + 1);
+        let proposed =
+            self.propose(&Command::LeaseFloor { ino, epoch: min_epoch }, Then::Floor { ino, session, epoch });
         let file = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino));
         let deposed = file.and_then(|f| f.deposed.iter_mut().find(|d| d.session == session && d.epoch == epoch));
         if let Some(d) = deposed {
             d.flooring = proposed;
         }
     }
-    /// It is committed: now its chunks are fenced.
+    /// Marks all chunks of the file for fencing once the revocation is committed.
     pub(crate) fn floored(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
         let Some(l) = &mut self.leader else { return };
         let Some(f) = l.files.get_mut(&ino) else { return };
@@ -556,7 +570,7 @@ impl MetaServer {
         f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
         l.dirty.insert(ino);
     }
-    /// A holder cannot use a chunk: it gives the lease back, then the chunk is taken over.
+    /// Handles a holder's report that it cannot use a chunk: revokes the file's leases and schedules a takeover.
     pub(crate) fn chunk_unsettled(
         &mut self,
         session: SessionId,
@@ -591,7 +605,8 @@ impl MetaServer {
                 self.answer_op(r.client, r.id(), &r.op, r.want, Err(MetaError::NotFound), fx);
             }
             for w in f.queue.into_iter().filter(|w| w.session != SessionId::GROUP) {
-                self.log.push(format!("session {} waited for inode {ino}, which is gone", w.session));
+                self.log
+                    .push(format!("session {} was waiting for a lease on inode {ino}, which was removed", w.session));
             }
         }
     }
@@ -599,23 +614,23 @@ impl MetaServer {
     pub(crate) fn sweep_leases(&mut self, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
-        let mut depose = vec![];
-        let mut floor = vec![];
+        let mut revoke = vec![];
+        let mut unacknowledged = vec![];
         let mut send = vec![];
         let mut log = vec![];
         for (ino, f) in &mut l.files {
             for (s, h) in &mut f.holders {
                 let Some(r) = &mut h.recalled else { continue };
                 let reset = l.attached.get(s).is_none_or(|a| a.reset.is_some());
-                let patience = match r.answered() {
+                let timeout = match r.answered() {
                     _ if reset => RECALL_RESET,
                     false if !self.state.may_cache(*s) => RECALL_SILENT,
                     _ => RECALL,
                 };
-                if r.ignored(now, patience) {
+                if r.ignored(now, timeout) {
                     mark!("lease.recall-ignored");
-                    log.push(format!("session {s} does not give back inode {ino}: its lease is taken"));
-                    depose.push(*ino);
+                    log.push(format!("session {s} did not return its lease on inode {ino} in time; revoking it"));
+                    revoke.push(*ino);
                 } else if now.since(r.sent) >= AGAIN {
                     r.sent = now;
                     let m = FromMds::Recall { ino: *ino, epoch: h.epoch, keep: LeaseKind::None };
@@ -627,15 +642,16 @@ impl MetaServer {
                     d.sent = now;
                     send.push((d.session, FromMds::Gone { ino: *ino, epoch: d.epoch }));
                 }
-                // Its word cannot come over a connection that broke, and one has been waited for already.
+                // No acknowledgement can arrive over a broken connection, and the recall has already waited for a
+                // reconnect.
                 let reset = l.attached.get(&d.session).is_none_or(|a| a.reset.is_some());
-                let patience = match self.state.may_cache(d.session) {
+                let timeout = match self.state.may_cache(d.session) {
                     _ if reset => Nanos::ZERO,
                     true => GONE,
                     false => GONE_BARE,
                 };
-                if !d.flooring && now.since(d.since) >= patience {
-                    floor.push((*ino, d.session, d.epoch));
+                if !d.flooring && now.since(d.since) >= timeout {
+                    unacknowledged.push((*ino, d.session, d.epoch));
                 }
             }
             let shown = f.shown.len();
@@ -651,10 +667,10 @@ impl MetaServer {
         for (s, m) in send {
             self.send_session(s, m, fx);
         }
-        for (ino, session, epoch) in floor {
+        for (ino, session, epoch) in unacknowledged {
             self.raise_floor(ino, session, epoch);
         }
-        for ino in depose {
+        for ino in revoke {
             if let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) {
                 f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
             }
@@ -663,20 +679,21 @@ impl MetaServer {
     }
 }
 
-/// Carries out what the file's revoked writer is due before `waiter` gets the file.
+/// Decides how to treat the file's revoked writer before `waiter` is granted the file, and carries it out.
 fn serve_revoked_writer(m: &mut MetaServer, ino: InodeId, waiter: SessionId) -> Step {
-    let (rules, floor) = (m.cfg.rules, m.state.inode(ino).map(|i| i.lease_floor));
-    let (Some(l), Some(floor)) = (&mut m.leader, floor) else { return Step::Proceed };
+    let (rules, min_epoch) = (m.cfg.rules, m.state.inode(ino).map(|i| i.lease_floor));
+    let (Some(l), Some(min_epoch)) = (&mut m.leader, min_epoch) else { return Step::Proceed };
     let Some(f) = l.files.get_mut(&ino) else { return Step::Proceed };
     let Some(writer) = f.last_writer.filter(|w| w.session != waiter) else { return Step::Proceed };
     let attached = l.attached.get(&writer.session);
-    // A write proxy needs neither: its clients retry under operation ids that the replicas remember.
+    // A write proxy needs neither a reclaim nor a minimum epoch: its clients retry with operation ids that the replicas
+    // remember.
     if attached.is_some_and(|a| a.sharing == Sharing::Steward) {
         return Step::Proceed;
     }
     let confirmed = f.deposed.iter().all(|d| d.session != writer.session);
     let may_reclaim = confirmed && attached.is_some_and(|a| a.reset.is_none()) && rules.revoked_writers_reclaim;
-    let step = writer.before_other_grant(may_reclaim, floor, m.now);
+    let step = writer.before_other_grant(may_reclaim, min_epoch, m.now);
     match step {
         Step::Reclaim => {
             f.queue.retain(|w| w.session != writer.session);
@@ -684,9 +701,9 @@ fn serve_revoked_writer(m: &mut MetaServer, ino: InodeId, waiter: SessionId) -> 
         }
         Step::RaiseFloor(_) if !rules.floor_before_other_grants || !rules.lease_floors => return Step::Proceed,
         Step::RaiseFloor(epoch) => {
-            let floor_proposed = m.propose(&Command::LeaseFloor { ino, epoch }, Then::Nothing);
+            let proposed = m.propose(&Command::LeaseFloor { ino, epoch }, Then::Nothing);
             if let Some(l) = &mut m.leader {
-                l.file(ino).last_writer = Some(RevokedWriter { floor_proposed, ..writer });
+                l.file(ino).last_writer = Some(RevokedWriter { floor_proposed: proposed, ..writer });
             }
         }
         Step::Wait | Step::Proceed => {}

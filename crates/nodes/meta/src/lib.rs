@@ -1,13 +1,17 @@
-//! The metadata server: consensus around the replicated state, and in the leader everything that lives in memory only:
-//! leases, fences, takeovers, joins, failure detection. A [`MetaServer`] is a [`host::node::Node`].
+//! The metadata server. It runs Raft around the replicated state and, on the leader, manages everything that lives only
+//! in memory: leases, fences, takeovers, joins and failure detection. A [`MetaServer`] is a [`host::node::Node`].
 //!
-//! Rooms: [`propose`] carries commands to the log and their outcomes back; [`session`] attaches and fences; [`lease`]
-//! grants and recalls; [`maps`] says where chunks are; [`names`] prepares namespace operations; [`views`] changes views,
-//! [`recovery`] says which chunks get and lose copies, [`joins`] and [`takeovers`] run what makes and ends them, [`placing`]
-//! says where, [`throttle`] how fast, [`jobs`] how far it is; [`witnesses`] weighs complaints about members;
-//! [`care`] hears of damage; [`agree`] compares the states of
-//! the members, [`members`] adds and removes some; [`upkeep`] looks after the log; [`suspects`] looks after chunks that nobody uses; [`server`] hears chunk
-//! servers; [`status`] answers people, [`watch`] tells them by itself. They share [`leader::Leader`], which exists only while this server leads.
+//! - Log: [`propose`] submits commands and handles their outcomes, [`members`] changes the Raft membership,
+//!   [`divergence`] compares the servers' states, and [`log_scrub`] verifies the log on disk.
+//! - Clients: [`session`] attaches and fences sessions, [`lease`] grants and recalls leases, [`maps`] locates and
+//!   allocates chunks, and [`namespace`] prepares namespace operations.
+//! - Chunks: [`views`] changes views, [`witnesses`] evaluates complaints about members, [`recovery`] decides which
+//!   chunks gain or lose replicas, and [`joins`] and [`takeovers`] carry that out. [`placing`] chooses servers,
+//!   [`throttle`] limits the rate, [`jobs`] tracks progress, and [`suspects`] checks idle chunks.
+//! - Chunk servers: [`server`] handles registration and heartbeats, and [`integrity`] handles corruption reports.
+//! - Operators: [`status`] serves status queries, and [`monitor`] writes events.
+//!
+//! The modules share [`leader::Leader`], which exists only while this server is the leader.
 #![forbid(unsafe_code)]
 
 mod agree;
@@ -66,20 +70,20 @@ use wire::integrity::Care;
 use wire::load::Vitals;
 use wire::{Msg, ToMds};
 
-/// What a metadata server is told at its start.
+/// The startup configuration of a metadata server.
 #[derive(Clone, Debug)]
 pub struct MetaConfig {
-    /// Who it is.
+    /// This server's id.
     pub id: MdsId,
-    /// All of the group, with the addresses clients use.
+    /// All metadata servers, with their client-facing addresses.
     pub peers: Vec<(MdsId, String)>,
-    /// Wall clock (ns since 1970) minus the boot-time clock, for time stamps.
+    /// Wall clock (ns since 1970) minus the boot-time clock, used for timestamps.
     pub wall_base: i64,
-    /// Drawn at random: tells this life's proposals from others.
+    /// A random number that identifies this incarnation's proposals in the log.
     pub nonce: u64,
-    /// Rules; all on in the product.
+    /// Rule switches. All are on in production.
     pub rules: Rules,
-    /// Founds the cluster when the first leader finds that nobody has.
+    /// The command that initializes the cluster. The first leader proposes it if the state is still empty.
     pub found: Option<Command>,
 }
 
@@ -94,7 +98,8 @@ pub struct MetaServer {
     servers: BTreeMap<CsId, Server>,
     disks: disks::Disks,
     places: placing::Places,
-    /// Servers whose copies are being made elsewhere: they are released, or were away for long.
+    /// Servers whose replicas are being rebuilt elsewhere, because they are being released or have been offline for too
+    /// long.
     leaving: BTreeSet<CsId>,
     looks: recovery::Looks,
     pending: BTreeMap<u64, Then>,
@@ -106,28 +111,28 @@ pub struct MetaServer {
     next_read: u64,
     ready_reads: Vec<(u64, u64)>,
     reign: reign::Reign,
-    /// When this life began.
+    /// Start time of this incarnation.
     begun: Nanos,
     next_tick: Nanos,
     next_sweep: Nanos,
     last_snapshot: u64,
-    /// A peer needs a newer snapshot than there is.
+    /// True if a peer needs a newer snapshot than the current one.
     snapshot_wanted: bool,
     reports: care::Reports,
     agreement: agree::Agreement,
     watch: watch::Watch,
     upkeep: upkeep::Upkeep,
     peers_heard: BTreeMap<MdsId, Nanos>,
-    /// How it stands with the metadata servers, as they have said last.
+    /// The latest resource metrics reported by each metadata server.
     vitals: BTreeMap<MdsId, Vitals>,
-    /// Where peers are, as last told to the loop.
+    /// The peer addresses last passed to the event loop.
     members_told: BTreeMap<MdsId, String>,
-    /// … and they may be elsewhere since.
+    /// True if peer addresses may have changed since then.
     members_touched: bool,
     next_members: Nanos,
-    /// The log's group had this one in it.
+    /// True if this server has ever been a member of the Raft group.
     was_member: bool,
-    /// It stops as soon as another one leads, at this time at the latest.
+    /// During shutdown, the deadline for transferring leadership. The server stops earlier if another one takes over.
     hand_over: Option<Nanos>,
     out: consensus::Out,
     log: Vec<String>,
@@ -136,7 +141,7 @@ pub struct MetaServer {
 }
 
 impl MetaServer {
-    /// Starts from an opened log and the state of its snapshot.
+    /// Creates a server from an opened log and the state loaded from its snapshot.
     pub fn new(cfg: MetaConfig, consensus: Consensus, state: State, now: Nanos) -> MetaServer {
         let last_snapshot = state.position().index;
         let was_member = consensus.group().has(cfg.id);
@@ -183,15 +188,15 @@ impl MetaServer {
             stopped: false,
         }
     }
-    /// The replicated state, for whoever looks.
+    /// Returns the replicated state.
     pub fn state(&self) -> &State {
         &self.state
     }
-    /// It leads, and has applied everything of earlier terms.
+    /// Returns true if this server is the leader and has applied all entries of earlier terms.
     pub fn leads(&self) -> bool {
         self.leader.is_some()
     }
-    /// Begins to stop in order; [`Self::stopped`] tells when the log is marked clean.
+    /// Starts a clean shutdown. [`Self::is_stopped`] returns true once the log is marked clean.
     pub fn stop(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = self.now.max(now);
         if self.hand_over.is_none() && self.consensus.role().leading {
@@ -199,13 +204,13 @@ impl MetaServer {
         }
         self.step_stop(fx);
     }
-    /// Who should lead when this one stops: a voter that runs, the one with the longest log.
+    /// Chooses the next leader: the reachable voter with the longest log.
     fn next_leader(&self) -> Option<MdsId> {
         let heard = |m: &MdsId| self.peers_heard.get(m).is_some_and(|t| self.now.since(*t) < MDS_SILENT);
         let voters = self.consensus.group().voters;
         voters.into_iter().filter(heard).max_by_key(|m| self.consensus.matched(*m))
     }
-    /// Stops, unless it still hands over its leadership.
+    /// Stops the server, unless a leadership transfer is still in progress.
     fn step_stop(&mut self, fx: &mut Effects) {
         if self.stopping {
             return;
@@ -221,21 +226,21 @@ impl MetaServer {
         }
         self.turn_consensus(fx);
     }
-    /// Tells another member to lead. From then on this one is not sure of leading: that one may do so at any time.
+    /// Transfers leadership to `next`. This ends the leader lease, because `next` may take over at any time.
     pub(crate) fn hand_to(&mut self, next: MdsId) {
         self.reign.gives_away();
-        // Refused = this one leads no more.
+        // An error means that this server is no longer the leader.
         let _ = self.consensus.transfer(next);
     }
-    /// The stop is complete.
+    /// Returns true once shutdown is complete.
     pub fn stopped(&self) -> bool {
         self.stopped
     }
-    /// Who leads, as far as known.
+    /// Returns the current leader, if known.
     pub fn leader_hint(&self) -> Option<MdsId> {
         self.leader_hint
     }
-    /// Takeovers, joins and fences under way (leader only).
+    /// Returns the number of takeovers and joins in progress. Always 0 on a follower.
     pub fn busy(&self) -> usize {
         self.leader
             .as_ref()
@@ -299,7 +304,7 @@ impl MetaServer {
             (NodeId::Mds(from), Msg::Care(m)) => self.agreement_message(from, m, fx),
             (NodeId::Cs(cs), Msg::Care(m)) if self.leader.is_some() => self.care(cs, m, fx),
             (NodeId::Cs(cs), Msg::Data(d)) => self.join_message(cs, d, fx),
-            _ => {} // a message for another role or of a newer version
+            _ => {} // The message is for another role or from a newer version.
         }
     }
 
@@ -335,7 +340,7 @@ impl MetaServer {
             ticks += 1;
         }
         if self.now >= self.next_tick {
-            // Long frozen: one tick for the lost time is enough, elections must not come in bursts.
+            // After a long pause, skip the missed ticks so that elections do not start in bursts.
             self.next_tick = self.now + TICK;
         }
         if ticks > 0 {
@@ -347,7 +352,7 @@ impl MetaServer {
         }
     }
 
-    /// Everything a leader does by the clock.
+    /// Runs the leader's periodic tasks.
     fn sweep(&mut self, fx: &mut Effects) {
         self.sweep_shares();
         self.sweep_sessions(fx);
@@ -381,7 +386,7 @@ impl Node for MetaServer {
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = self.now.max(now);
         self.time(fx);
-        // What is committed lets waiters go on, which is worth a round of its own: nothing else may happen for long.
+        // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
             self.serve_dirty(fx);
             self.turn_consensus(fx);
@@ -407,7 +412,7 @@ impl Node for MetaServer {
 impl MetaServer {
     fn disk(&mut self, tag: Tag, done: DiskDone, fx: &mut Effects) {
         if let DiskDone::Failed(e) = &done {
-            fx.log.push(format!("metadata log: {e}"));
+            fx.log.push(format!("metadata log I/O failed: {e}"));
         }
         self.consensus.complete(tag, done);
     }

@@ -1,109 +1,112 @@
-//! Times and bounds of a metadata server, and how they relate.
+//! Timeouts and limits of the metadata server, and the relations between them.
 
 use types::Nanos;
 use wire::meta::CONTACT;
 
-/// One tick of the consensus.
+/// The Raft tick interval.
 pub const TICK: Nanos = Nanos::from_millis(50);
-/// A leader that a majority has confirmed leads alone for so long: well below the 10 ticks for which its members vote for
-/// nobody else, because a member that was frozen counts some ticks late and at once.
+/// Duration of the leader lease after a majority has confirmed the leader. It is well below the 10 ticks for which
+/// followers refuse to vote, because a follower that was paused processes several ticks at once.
 pub const REIGN: Nanos = Nanos::from_millis(200);
-/// A member that has just started may have confirmed somebody before, so it votes for nobody for so long.
+/// How long a server refuses to vote after it starts, because it may have confirmed a leader lease before the restart.
 pub const MUTE: Nanos = Nanos::from_millis(250);
-/// A session as the leader counts it: 1.12 × 30 s, from its last answer.
+/// The session timeout on the leader, counted from the session's last message: 1.12 × 30 s.
 pub const SESSION_KEPT: Nanos = Nanos::from_millis(33_600);
-/// A holder that is to give a lease back may be silent for so long.
+/// How long the holder of a recalled lease may be silent.
 pub const RECALL: Nanos = Nanos::from_millis(3_000);
-/// One that says how much it has left to write out may take so long to come further: the server that it waits for may have
-/// to be found dead first.
+/// How long a holder that reports its remaining write-back may go without progress. A server that it is waiting for may
+/// first have to be declared dead.
 pub const RECALL_STUCK: Nanos = Nanos::from_millis(10_000);
-/// … and so long however far it comes before.
+/// Total time limit of a recall, regardless of progress.
 pub const RECALL_MOST: Nanos = Nanos::from_secs(30);
-/// … and so long when its connection is broken.
+/// The recall timeout for a holder whose connection is broken.
 pub const RECALL_RESET: Nanos = Nanos::from_millis(300);
-/// A session whose connection broke may take so long to come back before it is over, if somebody waits for its locks.
+/// How long a disconnected session may take to reconnect before it is ended, if its locks block other sessions.
 pub const LEFT: Nanos = Nanos::from_millis(500);
-/// One that keeps nothing in memory may be silent for so long: it loses no more than what is under way.
+/// The recall timeout for a holder that does not cache, and so can lose only its in-flight operations.
 pub const RECALL_SILENT: Nanos = Nanos::from_millis(500);
-/// A deposed holder may take so long to say that it is gone before everything it held is fenced.
+/// How long a holder may take to acknowledge a revocation before all chunks of the file are fenced.
 pub const GONE: Nanos = Nanos::from_millis(500);
-/// … and one that keeps nothing in memory so long.
+/// The revocation timeout for a holder that does not cache.
 pub const GONE_BARE: Nanos = Nanos::from_millis(300);
-/// After a silent holder's lease was taken the kernel of its host may show what it kept for so long: 1.12 × [`CONTACT`].
+/// How long an unresponsive holder's kernel may serve cached pages after a revocation: 1.12 × [`CONTACT_TIMEOUT`].
 pub const CONTACT_KEPT: Nanos = Nanos::from_millis(2_800);
-/// A new leader waits so long for sessions to attach before it fences those that did not, if someone waits (L6). Those whom
-/// the leader before it answered last show nothing any more by then.
+/// How long a new leader waits for sessions to attach before it fences the rest, if any request is waiting (L6). By
+/// then, the pages cached under the previous leader have expired.
 pub const ATTACH: Nanos = CONTACT_KEPT;
-/// A server whose connection broke is dead unless it comes back within this: writes to its chunks wait for so long.
+/// A chunk server whose connection broke is declared dead unless it reconnects within this time. Writes to its chunks
+/// stall for that long.
 pub const DEAD_AFTER_RESET: Nanos = Nanos::from_millis(50);
-/// A server that was not heard of for so long is dead.
+/// A chunk server that sends nothing for this long is declared dead.
 pub const SERVER_SILENT: Nanos = Nanos::from_millis(2_000);
-/// A member accused for so long is dropped although its server seems well.
+/// A member is dropped after complaints for this long, even if its server appears healthy.
 pub const ACCUSED: Nanos = Nanos::from_millis(2_000);
-/// … if it is accused again within this, each time.
+/// A complaint expires unless it is repeated within this time.
 pub const ACCUSATION_KEPT: Nanos = Nanos::from_millis(1_000);
-/// An accused server has so long to answer the leader.
+/// How long a server may take to reply to the leader's probe after a complaint.
 pub const PROBE: Nanos = Nanos::from_millis(300);
-/// A disk may leave a request unanswered for so long before writes go on without it.
+/// How long a disk request may stall before writes continue without that disk.
 pub const HICCUP: Nanos = Nanos::from_secs(6);
-/// Copies that a server loses on the word of one holder, or a hundredth of all it has if that is more, …
+/// Maximum number of replicas dropped from a server per [`DROP_BUDGET_WINDOW`] on one holder's complaints. The limit is
+/// 1 % of the server's replicas if that is more.
 pub const BUDGET: u64 = 16;
-/// … in this time.
+/// The period to which [`DROP_BUDGET`] applies.
 pub const BUDGET_SPAN: Nanos = Nanos::from_secs(10);
-/// A disk is slow whose requests take so many microseconds on average …
+/// Minimum average request latency of a slow disk, in microseconds.
 pub const SLOW_US: u64 = 50_000;
-/// … and so many times as long as those of the usual one, …
+/// Minimum ratio of a slow disk's latency to the median of the other disks.
 pub const SLOWER: u64 = 8;
-/// … for so long: a hiccup is over by then.
+/// How long a disk must exceed both thresholds to count as slow. This excludes brief stalls.
 pub const DRAGS: Nanos = Nanos::from_secs(5);
-/// It counts as slow for so long afterwards. Where nobody uses it any more it has nothing to be slow with.
+/// How long a disk remains marked as slow. Once it is avoided, its latency no longer shows the problem.
 pub const SLOW_KEPT: Nanos = Nanos::from_secs(300);
-/// Messages to peers are repeated after this.
+/// Interval for resending unacknowledged messages.
 pub const AGAIN: Nanos = Nanos::from_millis(300);
-/// A metadata server that was not heard of for so long is not counted on.
+/// A metadata server that sends nothing for this long is considered unreachable.
 pub const MDS_SILENT: Nanos = Nanos::from_millis(1_000);
-/// … and after so long another one stands in, where there is one to spare.
+/// A voter that is unreachable for this long is replaced by a learner, if one is available.
 pub const MDS_SWAP: Nanos = Nanos::from_secs(60);
-/// A leader that is to stop waits so long for another one to lead.
+/// How long a stopping leader waits for another server to take over.
 pub const HAND_OVER: Nanos = Nanos::from_millis(1_500);
-/// Takeovers under way at once.
+/// Maximum number of concurrent takeovers.
 pub const TAKEOVERS_MAX: usize = 64;
-/// … and with so many nothing is begun that nobody waits for: some may have to wait for servers themselves.
+/// Background takeovers start only below this number of takeovers, because some may be stuck waiting for servers.
 pub const TAKEN_MAX: usize = 16;
-/// Chunks of which is remembered what a takeover did to the members that answered, when one was silent.
+/// Maximum number of chunks for which the result of a takeover with an unresponsive member is retained.
 pub const SEALS_MAX: usize = 100_000;
-/// Joins under way at once.
+/// Maximum number of concurrent joins.
 pub const JOINS_MAX: usize = 32;
-/// Chunks that a grant brings along; the rest come by Map.
+/// Maximum number of chunks included in a grant. The client fetches the rest with `Map`.
 pub const GRANT_CHUNKS: usize = 64;
-/// Chunks answered by one Map.
+/// Maximum number of chunks in one `Map` reply.
 pub const MAP_CHUNKS: u32 = 256;
-/// … so many when they are no repair: what is under way then must not be in the way of those.
+/// Moves start only below this number of concurrent joins, which leaves capacity for repairs.
 pub const MOVES_MAX: usize = 24;
-/// Chunks with one member too many beyond which nothing is moved: first these are to lose it.
+/// Moves pause while this many chunks have a surplus member that has yet to be dropped.
 pub const SURPLUS_MAX: usize = 64;
-/// Members that are to vouch for their copies are asked again after this.
+/// Interval for repeating the request that members verify their replicas.
 pub const VOUCH: Nanos = Nanos::from_millis(2_000);
-/// Chunks that lack copies, or have one too many, looked at in one turn.
+/// Number of degraded or surplus chunks scanned per sweep.
 pub const LACK_LOOKS: usize = 128;
-/// Chunks of one server that is to leave.
+/// Number of chunks scanned per sweep for each leaving server.
 pub const LEAVE_LOOKS: usize = 64;
-/// Chunks of all, where servers have come or gone or fill is uneven.
+/// Number of chunks per step of a full scan, which runs when servers have changed or usage is unbalanced.
 pub const DRIFT_LOOKS: usize = 256;
-/// A join whose server comes no further within this is cancelled.
+/// A join is cancelled if its server makes no progress for this long.
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
-/// … and after so long the leader looks after it in place of the holder.
+/// If a holder's join makes no progress for this long, the leader recalls the lease to drive the join itself.
 pub const JOIN_IDLE: Nanos = Nanos::from_secs(10);
-/// A snapshot of the state is taken after so many entries.
+/// Number of log entries between snapshots.
 pub const SNAPSHOT_EVERY: u64 = 20_000;
-/// Rows and chunks removed by one command of those that clean up.
+/// Maximum number of rows and chunks removed by one `Reap` command.
 pub const REAP_STEPS: u32 = 256;
-/// Inodes without a name that a session is reminded of at a time.
+/// Maximum number of orphan notifications sent to a session at once.
 pub const NAMELESS_MAX: usize = 1024;
-/// Deletions asked of one server at a time.
+/// Maximum number of deletions requested from one server at once.
 pub const DELETES_MAX: usize = 256;
 
-const _: () = assert!(SESSION_KEPT.0 > 30_000_000_000 + 30_000_000_000 / 10, "clocks may differ by 5 %, twice");
-const _: () = assert!(CONTACT_KEPT.0 > CONTACT.0 + CONTACT.0 / 10, "clocks may differ by 5 %, twice");
+const _: () = assert!(SESSION_KEPT.0 > 30_000_000_000 + 30_000_000_000 / 10, "must allow for 5 % drift on both clocks");
+const _: () = assert!(CONTACT_KEPT.0 > CONTACT.0 + CONTACT.0 / 10, "must allow for 5 % drift on both clocks");
 const _: () = assert!(GONE.0 < RECALL.0 && DEAD_AFTER_RESET.0 < SERVER_SILENT.0);
-const _: () = assert!(MUTE.0 > REIGN.0 + REIGN.0 / 10 && 2 * REIGN.0 < 10 * TICK.0, "clocks may differ by 5 %, twice");
+const _: () =
+    assert!(MUTE.0 > REIGN.0 + REIGN.0 / 10 && 2 * REIGN.0 < 10 * TICK.0, "must allow for 5 % drift on both clocks");

@@ -1,4 +1,5 @@
-//! Where the chunks of a file are: what the holder of its lease asks for beyond the grant, and gets made (protocol section 4).
+//! `Map` requests, with which a lease holder locates or allocates chunks that its grant did not include. See
+//! `docs/internals/protocols/sessions-and-leases.md`.
 
 use crate::MetaServer;
 use crate::limits::MAP_CHUNKS;
@@ -10,7 +11,7 @@ use wire::meta::ChunkGrant;
 use wire::names::MetaError;
 use wire::{FromMds, LeaseKind};
 
-/// A question about chunks of a file, by the holder of a lease on it.
+/// A lease holder's request for a range of a file's chunks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MapAsk {
     pub session: SessionId,
@@ -27,12 +28,12 @@ impl MapAsk {
 }
 
 impl MetaServer {
-    /// A holder asks; `allocate` = chunks that do not exist are made.
+    /// Handles a `Map` request. If `allocate` is set, missing chunks are created.
     pub(crate) fn map(&mut self, a: MapAsk, allocate: bool, fx: &mut Effects) {
         let a = MapAsk { count: a.count.clamp(1, MAP_CHUNKS), ..a };
         let Some(kind) = self.held(&a) else { return self.mapped(&a, Err(MetaError::NotHeld), fx) };
         if !allocate {
-            // Answered behind a read index: that the lease is held and a chunk is not there is as of now.
+            // Reply after a read index, so that both the lease and the absence of a chunk are confirmed to be current.
             self.new_maps.push(a);
             return;
         }
@@ -47,7 +48,7 @@ impl MetaServer {
             let v = self.placing().choose(usize::from(layout.norm), rule, &[], seed);
             chunks.push((i, v));
         }
-        // A new leader learns within moments which servers there are; till then the asker asks again.
+        // A new leader soon learns which servers are alive. Until then, drop the request and let the client retry.
         let unheard = self.servers.values().any(|s| !s.known && !s.dead(self.now));
         if unheard && chunks.iter().any(|(_, v)| v.len() < usize::from(layout.norm)) {
             return;
@@ -62,7 +63,7 @@ impl MetaServer {
         }
         self.propose(&Command::AllocChunks { ino: a.ino, chunks }, Then::Alloc(a));
     }
-    /// The read index has come.
+    /// Replies to a `Map` request whose read index has been reached.
     pub(crate) fn map_now(&mut self, a: MapAsk, fx: &mut Effects) {
         if self.held(&a).is_some() {
             return self.send_map(&a, fx);
@@ -70,13 +71,14 @@ impl MetaServer {
         self.mapped(&a, Err(MetaError::NotHeld), fx);
         self.send_session(a.session, FromMds::Gone { ino: a.ino, epoch: a.epoch }, fx);
     }
-    /// They are made, or cannot be.
+    /// Handles the outcome of a chunk allocation.
     pub(crate) fn allocated(&mut self, a: MapAsk, outcome: Outcome, fx: &mut Effects) {
         match outcome {
             Outcome::Chunks(Ok(made)) => {
                 if let Some(l) = &mut self.leader {
                     for (_, chunk, view) in made {
-                        // A chunk at its first version was never written: empty everywhere, by its creation.
+                        // A chunk with view version 1 and no known last record was never written, so all its replicas
+                        // are empty.
                         if view.ver.0 == 1 && !l.lasts.contains_key(&chunk) {
                             l.lasts.insert(chunk, Seq(0));
                         }
@@ -85,7 +87,7 @@ impl MetaServer {
                 self.send_map(&a, fx);
             }
             Outcome::Chunks(Err(e)) => {
-                self.log.push(format!("inode {}: {e}", a.ino));
+                self.log.push(format!("failed to allocate chunks for inode {}: {e}", a.ino));
                 let e = match e {
                     AllocError::NoFile | AllocError::NotRegular => MetaError::NotFound,
                     AllocError::Index { .. } => MetaError::TooLarge,
@@ -98,7 +100,7 @@ impl MetaServer {
         }
     }
 
-    /// The lease that the question names, if it is held.
+    /// Returns the kind of the lease named in the request, if the session holds it.
     fn held(&self, a: &MapAsk) -> Option<LeaseKind> {
         let holder = self.leader.as_ref()?.files.get(&a.ino)?.holders.get(&a.session)?;
         (holder.epoch == a.epoch).then_some(holder.kind)

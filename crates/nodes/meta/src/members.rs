@@ -1,5 +1,5 @@
-//! The metadata servers: what people asked for, the members of the log's group, and the way from one to the other. Each step
-//! leaves a group that decides with those of its voters that are running.
+//! Raft membership changes. The leader moves the Raft group towards the membership stored in the state, one step at a
+//! time. After each step, the running voters still form a quorum.
 
 use crate::MetaServer;
 use crate::limits::{MDS_SILENT, MDS_SWAP, TICK};
@@ -16,33 +16,33 @@ use wire::events::Kind;
 use wire::integrity::Care;
 use wire::names::{MetaError, MetaOp};
 
-/// Entries that a learner may lack when it becomes a voter: it has them before a commit would have to wait for it.
+/// Maximum lag, in entries, of a learner that is promoted to voter. It catches up before a commit has to wait for it.
 const CAUGHT_UP: u64 = 256;
 
-/// What is known of the metadata servers when a step is chosen.
+/// The inputs for choosing the next membership step.
 pub(crate) struct Known<'a> {
     pub me: MdsId,
     pub group: &'a Group,
-    /// Those whom the state names; true = it is to leave.
+    /// The servers in the replicated state, each with true if it is leaving.
     pub named: &'a BTreeMap<MdsId, bool>,
-    /// Running, as far as is known.
+    /// Returns true if the server is reachable.
     pub alive: &'a dyn Fn(MdsId) -> bool,
-    /// Silent for so long that a spare should stand in.
+    /// Returns true if the server has been unreachable for so long that a learner should replace it.
     pub lost: &'a dyn Fn(MdsId) -> bool,
-    /// A learner that has what the leader has, but for a little.
+    /// Returns true if the learner has nearly caught up with the leader.
     pub ready: &'a dyn Fn(MdsId) -> bool,
 }
 
-/// The next step of the leader.
+/// The leader's next membership step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Step {
-    /// All is as it should be, or nothing can be done at the moment.
+    /// No change is needed, or none is possible at the moment.
     Rest,
-    /// Members take these parts.
+    /// Apply these role changes.
     Change(Vec<Part>),
-    /// Somebody else should lead: this one is to leave.
+    /// Transfer leadership to this server, because the leader itself is leaving.
     HandOver(MdsId),
-    /// It is out of the group: the state may forget it.
+    /// The server has left the Raft group, so remove it from the state.
     Forget(MdsId),
 }
 
@@ -50,8 +50,8 @@ impl Known<'_> {
     fn stays(&self, m: MdsId) -> bool {
         self.named.get(&m).is_some_and(|leaving| !leaving)
     }
-    /// Who should vote. Their number stays as it is or grows, and becomes odd if it can: a group of four is lost with two as
-    /// a group of three is, and waits for one more at each commit.
+    /// Returns the target set of voters. Learners are promoted so that the count becomes odd if possible, because four
+    /// voters tolerate no more failures than three but need a larger quorum for each commit.
     fn voters(&self) -> BTreeSet<MdsId> {
         let g = self.group;
         let mut voters: BTreeSet<MdsId> = g.voters.iter().copied().filter(|m| self.stays(*m)).collect();
@@ -73,15 +73,15 @@ impl Known<'_> {
         }
         voters
     }
-    /// Could the group decide if these were its voters?
+    /// Returns true if the reachable servers form a quorum of `voters`.
     fn works(&self, voters: &BTreeSet<MdsId>) -> bool {
         Group { voters: voters.iter().copied().collect(), ..Group::default() }.decides(self.alive)
     }
-    /// What to do next.
+    /// Chooses the next step.
     pub fn step(&self) -> Step {
         let g = self.group;
         if !g.outgoing.is_empty() {
-            return Step::Change(vec![]); // half done by a leader that is gone
+            return Step::Change(vec![]); // Finish the joint configuration that a previous leader left behind.
         }
         if let Some((m, _)) = self.named.iter().find(|(m, leaving)| **leaving && !g.has(**m)) {
             return Step::Forget(*m);
@@ -89,7 +89,7 @@ impl Known<'_> {
         let mut voters = self.voters();
         let mut parts: Vec<Part> = vec![];
         if g.voters.contains(&self.me) && !self.stays(self.me) {
-            // A leader does not vote itself out: whoever leads next does.
+            // A leader does not remove itself; its successor does.
             let next = g.voters.iter().rfind(|m| self.stays(**m) && (self.alive)(**m));
             if let Some(next) = next {
                 return Step::HandOver(*next);
@@ -110,7 +110,7 @@ impl Known<'_> {
         }
         if parts.is_empty() { Step::Rest } else { Step::Change(parts) }
     }
-    /// May this one leave? The group without it must be able to decide, with those who run.
+    /// Returns true if the running servers would still form a quorum without `who`.
     pub fn can_leave(&self, who: MdsId) -> bool {
         let mut named = self.named.clone();
         named.insert(who, true);
@@ -120,7 +120,7 @@ impl Known<'_> {
     }
 }
 
-/// May it change who the metadata servers are?
+/// Returns true if the command may change the set of metadata servers.
 pub(crate) fn touches(cmd: &Command) -> bool {
     match cmd {
         Command::Init { .. } | Command::MdsLeft { .. } => true,
@@ -130,7 +130,7 @@ pub(crate) fn touches(cmd: &Command) -> bool {
     }
 }
 
-/// The address for clients and chunk servers that belongs to the one for peers: the next port.
+/// Derives the address for clients and chunk servers from a peer address. It uses the next port.
 pub(crate) fn for_clients(addr: &str) -> String {
     match addr.parse::<SocketAddr>() {
         Ok(a) => SocketAddr::new(a.ip(), a.port().wrapping_add(1)).to_string(),
@@ -139,26 +139,27 @@ pub(crate) fn for_clients(addr: &str) -> String {
 }
 
 impl MetaServer {
-    /// All metadata servers with their addresses for clients.
+    /// Returns all metadata servers with their client-facing addresses.
     pub(crate) fn peers(&self) -> Vec<(MdsId, String)> {
         let named: Vec<(MdsId, String)> = self.state.members().map(|(m, r)| (m, for_clients(&r.addr))).collect();
         if named.is_empty() { self.cfg.peers.clone() } else { named }
     }
-    /// The others that vote.
+    /// Returns the voters other than this server.
     pub fn other_voters(&self) -> Vec<MdsId> {
         let Group { mut voters, outgoing, .. } = self.consensus.group();
         voters.extend(outgoing);
         voters.retain(|m| *m != self.cfg.id);
         voters
     }
-    /// The password was changed, and everybody has a new key or had its time: older ones count no more. For a leader.
+    /// Finishes a password change, which invalidates the old keys. The leader calls this once every host has a new key
+    /// or the grace period has expired.
     pub fn end_change_of_password(&mut self) {
         if let Some(t) = self.state.trust() {
             let time = self.wall();
             self.propose(&Command::KeysRenewed { since: t.password_since, time }, Then::Nothing);
         }
     }
-    /// Is it one of the group, by the state?
+    /// Returns true if the server is in the replicated state or the startup configuration.
     pub(crate) fn is_peer(&self, m: MdsId) -> bool {
         self.state.member(m).is_some() || self.cfg.peers.iter().any(|p| p.0 == m)
     }
@@ -167,7 +168,7 @@ impl MetaServer {
         let since = self.leader.as_ref().map_or(now, |l| l.since);
         let group = self.consensus.group();
         let named = self.state.members().map(|(m, r)| (m, r.leaving)).collect();
-        // Whoever was not heard of under this leader yet has its time from the beginning of it.
+        // For a server that this leader has never heard from, the swap timeout runs from the start of the term.
         let heard = |m: MdsId| self.peers_heard.get(&m).copied().unwrap_or(Nanos::ZERO);
         let last = self.consensus.last();
         f(&Known {
@@ -183,14 +184,14 @@ impl MetaServer {
         })
     }
 
-    /// What speaks against an operation on members, for the leader alone to know.
+    /// Rejects the removal of a metadata server if it would lose the quorum, which only the leader can determine.
     pub(crate) fn members_refuse(&self, op: &MetaOp) -> Option<MetaError> {
         let MetaOp::RmMds { mds } = op else { return None };
         let known = self.state.member(*mds).is_some();
         (known && self.cfg.rules.quorum_is_kept && !self.weighed(|k| k.can_leave(*mds))).then_some(MetaError::Quorum)
     }
 
-    /// Brings the group a step nearer to what was asked for.
+    /// Moves the Raft group one step towards the requested membership.
     pub(crate) fn sweep_members(&mut self) {
         if self.now < self.next_members || self.state.members().next().is_none() {
             return;
@@ -201,7 +202,7 @@ impl MetaServer {
             Step::Change(parts) => {
                 mark!("members.change");
                 if self.consensus.change(&parts).is_ok() && !parts.is_empty() {
-                    self.log.push(format!("the group of metadata servers changes: {}", tell(&parts)));
+                    self.log.push(format!("changing metadata cluster membership: {}", tell(&parts)));
                 }
             }
             Step::HandOver(to) => {
@@ -214,9 +215,9 @@ impl MetaServer {
             }
         }
     }
-    /// The group has changed: whoever came is told where to find, and people are told who decides.
+    /// Handles a change of the Raft configuration: exits if this server was removed, and reports the new voters.
     pub(crate) fn group_changed(&mut self, group: &Group, fx: &mut Effects) {
-        // Once out it never comes back: ids are not given again.
+        // Removal is permanent, because ids are never reused.
         let me = self.cfg.id;
         let out = self.was_member && !group.has(me);
         self.was_member |= group.has(me);
@@ -224,19 +225,19 @@ impl MetaServer {
             fx.fatal = Some(has_left(me));
         }
         let list = |v: &[MdsId]| v.iter().map(|m| m.to_string()).collect::<Vec<_>>().join(", ");
-        let mut text = format!("metadata servers that decide: {}", list(&group.voters));
+        let mut text = format!("voting metadata servers: {}", list(&group.voters));
         if !group.learners.is_empty() {
-            text += &format!("; that follow: {}", list(&group.learners));
+            text += &format!("; non-voting: {}", list(&group.learners));
         }
         if !group.outgoing.is_empty() {
-            return; // half done
+            return; // Report only after the joint configuration has ended.
         }
         self.log.push(text.clone());
         if self.leader.is_some() {
             self.event(Kind::MdsGroup, "", text);
         }
     }
-    /// Where peers are, as far as the state knows.
+    /// Publishes changed peer addresses to the event loop and to clients.
     pub(crate) fn tell_addresses(&mut self, fx: &mut Effects) {
         if !std::mem::take(&mut self.members_touched) {
             return;
@@ -252,7 +253,7 @@ impl MetaServer {
             }
         }
         self.members_told = rows;
-        // Whoever may have to find the next leader hears of it at once.
+        // Notify clients at once, because they may need the addresses to find the next leader.
         let Some(l) = &self.leader else { return };
         let (term, servers) = (l.term, self.addresses());
         for session in l.attached.keys() {
@@ -266,7 +267,8 @@ impl MetaServer {
             self.send_session(*session, m, fx);
         }
     }
-    /// A member that was removed keeps asking for votes: it is told. True = it is none, and is not listened to.
+    /// Returns true if the sender was removed from the Raft group, so that its messages must be ignored. Also notifies
+    /// it, because it would otherwise keep requesting votes.
     pub(crate) fn is_out(&self, m: MdsId, fx: &mut Effects) -> bool {
         let out = self.state.member_left(m) && !self.consensus.group().has(m);
         if out {
@@ -275,7 +277,7 @@ impl MetaServer {
         }
         out
     }
-    /// A peer says that this server is no member any more.
+    /// Handles a peer's notification that this server was removed.
     pub(crate) fn told_out(&mut self, by: MdsId, fx: &mut Effects) {
         if self.is_peer(by) {
             fx.fatal = Some(has_left(self.cfg.id));
@@ -285,16 +287,16 @@ impl MetaServer {
 
 fn has_left(me: MdsId) -> String {
     format!(
-        "metadata server {me} has left the group of this cluster for ever. Its repository is not needed any more; a new one is \
-         made with `make-mds`"
+        "metadata server {me} has left the group of metadata servers permanently. Its repository is no \
+         longer needed; run `make-mds` to create a new server"
     )
 }
 
 fn tell(parts: &[Part]) -> String {
     let one = |p: &Part| match p {
-        Part::Voter(m) => format!("{m} decides"),
-        Part::Learner(m) => format!("{m} follows"),
-        Part::Gone(m) => format!("{m} leaves"),
+        Part::Voter(m) => format!("{m} becomes a voter"),
+        Part::Learner(m) => format!("{m} becomes a learner"),
+        Part::Gone(m) => format!("{m} is removed"),
     };
     parts.iter().map(one).collect::<Vec<_>>().join(", ")
 }
@@ -303,7 +305,7 @@ fn tell(parts: &[Part]) -> String {
 mod tests {
     use super::*;
 
-    /// Ids that decide, follow, are named (negative = to leave), are silent, are lost.
+    /// A test membership by server id. In `named`, a negative id is a server that is leaving.
     struct Scene {
         voters: Vec<u32>,
         learners: Vec<u32>,
@@ -348,10 +350,10 @@ mod tests {
     #[test]
     fn one_becomes_three_and_never_two() {
         assert_eq!(scene(&[1], &[], &[1, 2]).step(), Step::Change(vec![learner(2)]));
-        assert_eq!(scene(&[1], &[2], &[1, 2]).step(), Step::Rest, "one more does not help");
+        assert_eq!(scene(&[1], &[2], &[1, 2]).step(), Step::Rest, "two voters are no better than one");
         assert_eq!(scene(&[1], &[2], &[1, 2, 3]).step(), Step::Change(vec![learner(3)]));
         let late = Scene { behind: vec![3], ..scene(&[1], &[2, 3], &[1, 2, 3]) };
-        assert_eq!(late.step(), Step::Rest, "not before it has caught up");
+        assert_eq!(late.step(), Step::Rest, "a learner is promoted only after it has caught up");
         assert_eq!(scene(&[1], &[2, 3], &[1, 2, 3]).step(), Step::Change(vec![voter(2), voter(3)]));
         assert_eq!(scene(&[1, 2, 3], &[], &[1, 2, 3]).step(), Step::Rest);
     }
@@ -369,27 +371,28 @@ mod tests {
     fn two_of_five_die_and_are_replaced() {
         let s = Scene { silent: vec![4, 5], ..scene(&[1, 2, 3, 4, 5], &[6, 7], &[1, 2, 3, -4, -5, 6, 7]) };
         assert_eq!(s.step(), Step::Change(vec![voter(6), voter(7), gone(4), gone(5)]));
-        // Not asked for, but dead for long: spares stand in, and the dead follow when they come back.
+        // Without any operator request, a learner replaces a voter that has been down for long, and that voter becomes
+        // a learner.
         let s = Scene { silent: vec![5], lost: vec![5], ..scene(&[1, 2, 3, 4, 5], &[6], &[1, 2, 3, 4, 5, 6]) };
         assert_eq!(s.step(), Step::Change(vec![voter(6), learner(5)]));
         assert_eq!(scene(&[1, 2, 3], &[], &[1, 2, 3, -4]).step(), Step::Forget(MdsId(4)));
     }
 
     #[test]
-    fn a_step_that_loses_the_quorum_is_none() {
-        // Two of three run: without one of them the other could not decide.
+    fn no_step_loses_the_quorum() {
+        // Two of three are running. Removing either would lose the quorum.
         let s = Scene { silent: vec![3], ..scene(&[1, 2, 3], &[], &[1, 2, 3]) };
         assert!(!s.ask(|k| k.can_leave(MdsId(2))));
-        assert!(s.ask(|k| k.can_leave(MdsId(3))), "the dead one may go");
+        assert!(s.ask(|k| k.can_leave(MdsId(3))), "the dead server can be removed");
         let s = Scene { silent: vec![3], ..scene(&[1, 2, 3], &[], &[1, -2, 3]) };
         assert_eq!(s.step(), Step::Rest);
         assert!(scene(&[1, 2, 3], &[], &[1, 2, 3]).ask(|k| k.can_leave(MdsId(2))));
         assert!(!scene(&[1], &[], &[1]).ask(|k| k.can_leave(MdsId(1))));
-        // Four with one dead: one more may go only if it is the dead one.
+        // With one of four dead, removing a live server still leaves a quorum.
         let s = Scene { silent: vec![4], ..scene(&[1, 2, 3, 4], &[], &[1, 2, 3, 4]) };
-        assert!(s.ask(|k| k.can_leave(MdsId(2))), "two of three are left");
+        assert!(s.ask(|k| k.can_leave(MdsId(2))), "two of three voters remain");
         let s = Scene { silent: vec![3, 4], ..scene(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, 4, 5]) };
-        assert!(!s.ask(|k| k.can_leave(MdsId(2))), "two of four decide nothing");
+        assert!(!s.ask(|k| k.can_leave(MdsId(2))), "two of four voters are not a quorum");
     }
 
     #[test]
@@ -397,7 +400,7 @@ mod tests {
         assert_eq!(scene(&[1, 2, 3], &[], &[-1, 2, 3]).step(), Step::HandOver(MdsId(3)));
         let s = Scene { silent: vec![3], ..scene(&[1, 2, 3], &[], &[-1, 2, 3]) };
         assert_eq!(s.step(), Step::HandOver(MdsId(2)));
-        // The only one: its successor votes first.
+        // The only voter is leaving, so its successor must become a voter first.
         assert_eq!(scene(&[1], &[2], &[-1, 2]).step(), Step::Change(vec![voter(2)]));
         assert_eq!(scene(&[1, 2], &[], &[-1, 2]).step(), Step::HandOver(MdsId(2)));
         assert_eq!(scene(&[1, 2, 3, 4, 5], &[], &[1, 2, 3, -4, -5]).step(), Step::Change(vec![gone(4), gone(5)]));

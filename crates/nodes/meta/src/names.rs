@@ -1,5 +1,5 @@
-//! Namespace operations at the leader: what it checks and adds before they go into the log, and the questions that only
-//! it can answer.
+//! Namespace operations on the leader: the checks and additions made before they enter the log, and the queries that
+//! only the leader can answer.
 
 use crate::keepers::{Forget, Wait};
 use crate::leader::{Leader, Waiter};
@@ -17,13 +17,13 @@ use wire::meta::Kept;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode};
 use wire::{FromMds, LeaseKind};
 
-/// What came of an operation or a question.
+/// The result of an operation or query.
 pub(crate) type Answer = Result<MetaOutcome, MetaError>;
 
-/// A name within its directory.
+/// A directory entry: the parent inode and the name.
 pub(crate) type Name = (InodeId, Vec<u8>);
 
-/// An operation that waits until others have forgotten what it changes.
+/// An operation that is waiting for other sessions to invalidate the attributes that it changes.
 #[derive(Debug)]
 pub(crate) struct HeldBack {
     op: PendingRead,
@@ -31,22 +31,22 @@ pub(crate) struct HeldBack {
     waits: Vec<Wait>,
 }
 
-/// An operation on its way through the log.
+/// An operation that is proposed but not yet applied.
 #[derive(Debug)]
 pub(crate) struct UnderWay {
     client: Incarnation,
     id: OpId,
     op: MetaOp,
     want: LeaseKind,
-    /// Nobody is granted a lease on this file meanwhile.
+    /// No lease on this file is granted until the operation is applied.
     file: Option<InodeId>,
-    /// Nobody keeps the attributes of these meanwhile.
+    /// The attributes of these inodes are uncacheable until then.
     touches: Vec<InodeId>,
-    /// Sessions to be told if an inode is kept for them.
+    /// Sessions to notify if an inode becomes their orphan.
     tell: Vec<SessionId>,
 }
 
-/// Names that an operation makes, takes or moves.
+/// Returns the directory entries that an operation creates, removes or renames.
 fn names(op: &MetaOp) -> Vec<Name> {
     match op {
         MetaOp::Create { parent, name, .. }
@@ -63,7 +63,7 @@ fn names(op: &MetaOp) -> Vec<Name> {
     }
 }
 
-/// The name under which an operation takes a name from an inode.
+/// Returns a lookup of the entry whose inode may lose a link through this operation.
 fn victim(op: &MetaOp) -> Option<MetaOp> {
     let (parent, name) = match op {
         MetaOp::Unlink { parent, name, .. } => (parent, name),
@@ -73,7 +73,7 @@ fn victim(op: &MetaOp) -> Option<MetaOp> {
     Some(MetaOp::Lookup { parent: *parent, name: name.clone() })
 }
 
-/// Names that decide which inodes an operation touches: they may not be about to change.
+/// Returns the entries that determine which inodes an operation affects. They must have no pending changes.
 fn decisive(op: &MetaOp) -> Vec<Name> {
     match op {
         MetaOp::Unlink { .. } | MetaOp::Rmdir { .. } | MetaOp::Rename { .. } => names(op),
@@ -81,7 +81,7 @@ fn decisive(op: &MetaOp) -> Vec<Name> {
     }
 }
 
-/// Inodes named by an operation whose attributes it changes. Those that it finds by [`decisive`] names come on top.
+/// Returns the inodes whose attributes an operation changes, except those found through [`resolved_entries`].
 fn named(op: &MetaOp) -> Vec<InodeId> {
     match op {
         MetaOp::Create { parent, .. }
@@ -98,7 +98,7 @@ fn named(op: &MetaOp) -> Vec<InodeId> {
         | MetaOp::Unbody { ino, .. }
         | MetaOp::Setxattr { ino, .. }
         | MetaOp::Removexattr { ino, .. } => vec![*ino],
-        // Nobody else can know a file without a name; the others tell nothing that attributes tell.
+        // No other session can know an unlinked file, and the remaining operations do not change cached attributes.
         MetaOp::Tmpfile { .. } | MetaOp::Forget { .. } | MetaOp::SetLayout { .. } | MetaOp::NewCs { .. } => vec![],
         MetaOp::NewMds { .. } | MetaOp::RmMds { .. } | MetaOp::ReleaseCs { .. } | MetaOp::KeepCs { .. } => vec![],
         MetaOp::SetTier { .. } | MetaOp::MaintainCs { .. } => vec![],
@@ -120,7 +120,7 @@ fn named(op: &MetaOp) -> Vec<InodeId> {
     }
 }
 
-/// The file and the lease that an operation is bound to.
+/// Returns the file and lease epoch that an operation requires.
 fn bound(op: &MetaOp) -> Option<(InodeId, LeaseEpoch)> {
     match op {
         MetaOp::Truncate { ino, epoch, .. } | MetaOp::SetBody { ino, epoch, .. } | MetaOp::Unbody { ino, epoch } => {
@@ -131,7 +131,7 @@ fn bound(op: &MetaOp) -> Option<(InodeId, LeaseEpoch)> {
 }
 
 impl Leader {
-    /// Is one of these names about to change?
+    /// Returns true if an entry that the operation resolves has a pending change.
     fn is_changing(&self, op: &MetaOp) -> bool {
         decisive(op).iter().any(|n| self.naming.contains_key(n))
     }
@@ -152,19 +152,20 @@ impl Leader {
             }
         }
     }
-    /// Sessions besides `asks` that have a lease on this inode, wait for one, or had to give one back.
-    fn users(&self, ino: InodeId, asks: SessionId, rules: Rules) -> Vec<SessionId> {
+    /// Returns the sessions other than `requester` that hold a lease on the inode, are waiting for one, or had one
+    /// recalled.
+    fn users(&self, ino: InodeId, requester: SessionId, rules: Rules) -> Vec<SessionId> {
         let mut all: BTreeSet<SessionId> = self.openers.of(ino).filter(|_| rules.openers_reckoned).collect();
         if let Some(f) = self.files.get(&ino) {
             all.extend(f.holders.keys().copied().chain(f.queue.iter().map(|w| w.session)));
         }
-        all.remove(&asks);
+        all.remove(&requester);
         all.into_iter().collect()
     }
 }
 
 impl MetaServer {
-    /// A namespace operation of a session.
+    /// Handles a namespace operation from a session.
     pub(crate) fn meta_op(&mut self, r: PendingRead, fx: &mut Effects) {
         if let MetaOp::EndSession { session } = r.op {
             return self.end_session(session, r, fx);
@@ -180,7 +181,7 @@ impl MetaServer {
         }
         if let Some((ino, epoch)) = bound(&r.op) {
             let held = self.held_by(r.session, ino, epoch);
-            // What was applied is answered from memory, whatever is held now.
+            // A retry of an applied operation is served from the reply cache, even if the lease has ended since.
             if !held && !self.state.answered(id) {
                 let (client, op, want) = (r.client, r.op, r.want);
                 return self.answer_op(client, id, &op, want, Err(MetaError::NotHeld), fx);
@@ -197,12 +198,13 @@ impl MetaServer {
             return self.want_layout(ino, r, fx);
         }
         let Some(l) = &mut self.leader else { return };
-        // Its client repeats it while it waits; once is enough.
+        // Ignore client retries while the operation is waiting.
         let same = |d: &PendingRead| (d.session, d.slot) == (r.session, r.slot);
         if l.held_back.iter().any(|h| same(&h.op)) {
             return;
         }
-        // Who loses a name must be known for certain: an operation under way may give it to another inode.
+        // The inode that loses a link must be known for certain, but an operation in flight may point the entry at
+        // another inode.
         if l.is_changing(&r.op) {
             l.deferred.retain(|d| !same(d));
             l.deferred.push(r);
@@ -212,19 +214,19 @@ impl MetaServer {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
         l.begin(&r.op, &touches);
-        let demands = match self.cfg.rules.changes_forgotten_first {
+        let invalidations = match self.cfg.rules.changes_forgotten_first {
             true => l.keepers.demand(r.session, &touches, now),
             false => vec![],
         };
-        if demands.is_empty() {
+        if invalidations.is_empty() {
             return self.go(r, touches);
         }
-        let waits = self.send_forgets(demands, fx);
+        let waits = self.send_forgets(invalidations, fx);
         if let Some(l) = &mut self.leader {
             l.held_back.push(HeldBack { op: r, touches, waits });
         }
     }
-    /// Inodes whose attributes an operation changes.
+    /// Returns all inodes whose attributes an operation changes.
     fn touches(&self, op: &MetaOp) -> Vec<InodeId> {
         let mut touches = named(op);
         for (parent, name) in decisive(op) {
@@ -234,7 +236,7 @@ impl MetaServer {
         }
         touches
     }
-    /// Nobody else keeps what an operation changes: it goes its way.
+    /// Proposes an operation once no other session caches the attributes that it changes.
     fn go(&mut self, r: PendingRead, touches: Vec<InodeId>) {
         if let Some((ino, _)) = bound(&r.op) {
             return self.propose_op(r, None, vec![], Some(ino), touches);
@@ -247,26 +249,26 @@ impl MetaServer {
             Ok(MetaOutcome::Attr { attr, .. }) => Some(attr.ino),
             _ => None,
         };
-        let kept_for = ino.map_or(vec![], |i| self.kept_for(i, r.session));
-        self.propose_op(r, None, kept_for, ino, touches);
+        let openers = ino.map_or(vec![], |i| self.kept_for(i, r.session));
+        self.propose_op(r, None, openers, ino, touches);
     }
 
-    /// Sends them; what has to be waited for.
-    pub(crate) fn send_forgets(&self, demands: Vec<Forget>, fx: &mut Effects) -> Vec<Wait> {
+    /// Sends invalidations and returns the acknowledgements to wait for.
+    pub(crate) fn send_forgets(&self, invalidations: Vec<Forget>, fx: &mut Effects) -> Vec<Wait> {
         let Some(term) = self.leader.as_ref().map(|l| l.term) else { return vec![] };
-        let waits = demands.iter().map(|d| (d.session, d.number)).collect();
-        for Forget { session, number, inos } in demands {
+        let waits = invalidations.iter().map(|d| (d.session, d.number)).collect();
+        for Forget { session, number, inos } in invalidations {
             self.send_session(session, FromMds::Forget { term, number, inos }, fx);
         }
         waits
     }
-    /// A session has forgotten attributes.
+    /// Handles a session's acknowledgement of an invalidation.
     pub(crate) fn forgot(&mut self, session: SessionId, term: Term, number: u64, fx: &mut Effects) {
         let Some(l) = self.leader.as_mut().filter(|l| l.term == term) else { return };
         l.keepers.forgot(session, number);
         self.serve_held_back(fx);
     }
-    /// Operations that waited for others to forget.
+    /// Proposes the operations whose invalidations have completed.
     fn serve_held_back(&mut self, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
@@ -276,7 +278,7 @@ impl MetaServer {
         let forgetting = |f: &crate::leader::FileLease| f.forgetting.is_some();
         l.dirty.extend(l.files.iter().filter(|(_, f)| forgetting(f)).map(|(ino, _)| *ino));
         for HeldBack { op: r, touches, .. } in free {
-            // Its lease may have gone meanwhile, and others may have written under theirs.
+            // The lease may have been revoked in the meantime, and other sessions may have written since.
             let lost = bound(&r.op).is_some_and(|(ino, epoch)| !self.held_by(r.session, ino, epoch));
             if !lost {
                 self.go(r, touches);
@@ -290,7 +292,7 @@ impl MetaServer {
             self.answer_op(r.client, id, &r.op, r.want, Err(MetaError::NotHeld), fx);
         }
     }
-    /// Does this session write the file, under this lease?
+    /// Returns true if the session holds the file's write lease with this epoch.
     fn held_by(&self, session: SessionId, ino: InodeId, epoch: LeaseEpoch) -> bool {
         let file = self.leader.as_ref().and_then(|l| l.files.get(&ino));
         file.and_then(|f| f.writer()) == Some((session, epoch))
@@ -302,7 +304,8 @@ impl MetaServer {
         self.send_forgets(again, fx);
         self.serve_held_back(fx);
     }
-    /// What an answer tells may be kept, if it is that of now and stays so until the session is told otherwise.
+    /// Allows the session to cache the attributes in a reply, if they are current and will be invalidated before they
+    /// change.
     pub(crate) fn keep(&mut self, session: SessionId, op: &MetaOp, outcome: &Answer) -> Option<Kept> {
         if !self.state.may_cache(session) {
             return None;
@@ -317,7 +320,7 @@ impl MetaServer {
         let forgets = l.keepers.tell(session, &inos, now)?;
         Some(Kept { term: l.term, forgets })
     }
-    /// Nobody but this session writes the inode, or is about to.
+    /// Returns true if no other session is writing the inode or waiting to write it.
     fn writes_alone(&self, ino: InodeId, session: SessionId) -> bool {
         if self.state.inode(ino).is_none_or(|i| i.attr.kind != FileKind::File) {
             return true;
@@ -329,12 +332,12 @@ impl MetaServer {
         !soon && writer.map_or_else(|| self.nobody_writes(ino), |(s, _)| s == session)
     }
 
-    /// For whom an inode is to be kept if it loses its last name. A new leader does not know what those who have not
-    /// attached yet hold: it reckons with all of them.
-    fn kept_for(&self, ino: InodeId, asks: SessionId) -> Vec<(InodeId, SessionId)> {
+    /// Returns the sessions for which an inode must remain as an orphan if it loses its last link. A new leader does
+    /// not know what unattached sessions have open, so it includes all of them.
+    fn kept_for(&self, ino: InodeId, requester: SessionId) -> Vec<(InodeId, SessionId)> {
         let rules = self.cfg.rules;
         let Some(l) = self.leader.as_ref().filter(|_| rules.orphans) else { return vec![] };
-        let mut sessions = l.users(ino, asks, rules);
+        let mut sessions = l.users(ino, requester, rules);
         if rules.absent_reckoned && self.now.since(l.since) < SESSION_KEPT + SESSION_KEPT {
             sessions.extend(self.unattached());
         }
@@ -350,20 +353,20 @@ impl MetaServer {
         touches: Vec<InodeId>,
     ) {
         let id = r.id();
-        let tell = keepers.iter().map(|(_, s)| *s).collect();
+        let notify = keepers.iter().map(|(_, s)| *s).collect();
         let cmd = Command::Op { id, time: self.wall(), op: r.op.clone(), place, keepers };
-        let under_way = UnderWay { client: r.client, id, op: r.op.clone(), want: r.want, file, touches, tell };
-        // If it cannot be proposed, this server leads no more.
-        if self.propose(&cmd, Then::Op(under_way))
+        let in_flight = UnderWay { client: r.client, id, op: r.op.clone(), want: r.want, file, touches, tell: notify };
+        // A proposal fails only if this server is no longer the leader.
+        if self.propose(&cmd, Then::Op(in_flight))
             && let (Some(l), Some(ino)) = (&mut self.leader, file)
         {
             *l.ending.entry(ino).or_default() += 1;
         }
     }
 
-    /// A namespace operation has been applied.
+    /// Completes a namespace operation after it was applied.
     pub(crate) fn op_done(&mut self, done: UnderWay, outcome: Outcome, fx: &mut Effects) {
-        let UnderWay { client, id, op, want, file, touches, tell } = done;
+        let UnderWay { client, id, op, want, file, touches, tell: notify } = done;
         let Some(l) = &mut self.leader else { return };
         l.end(&op, &touches);
         let deferred = std::mem::take(&mut l.deferred);
@@ -384,11 +387,11 @@ impl MetaServer {
                     if let Some(l) = &mut self.leader {
                         l.openers.nameless(attr.ino);
                     }
-                    tell.into_iter().for_each(|s| self.send_session(s, FromMds::Nameless { ino: attr.ino }, fx));
+                    notify.into_iter().for_each(|s| self.send_session(s, FromMds::Nameless { ino: attr.ino }, fx));
                 }
                 self.answer_op(client, id, &op, want, result, fx);
             }
-            Outcome::Stale { .. } => {} // answered long ago; the client has gone on
+            Outcome::Stale { .. } => {} // The client received the reply long ago and has reused the slot.
             _ => self.answer_op(client, id, &op, want, Err(MetaError::SessionGone), fx),
         }
         for r in deferred {
@@ -396,14 +399,14 @@ impl MetaServer {
         }
     }
 
-    /// Tells a session what is kept for it: it may not have heard, or be another one's guess.
+    /// Notifies a session of its orphans. It may have missed a notification, or been listed only as a precaution.
     pub(crate) fn tell_nameless(&self, session: SessionId, fx: &mut Effects) {
         for ino in self.state.orphans(session).into_iter().take(NAMELESS_MAX) {
             self.send_session(session, FromMds::Nameless { ino }, fx);
         }
     }
 
-    /// Goes on removing what nobody can reach any more.
+    /// Proposes the next step of removing unreachable inodes and chunks.
     pub(crate) fn reap(&mut self) {
         let Some(l) = &self.leader else { return };
         if l.reaping || !self.state.reap_due() || !self.cfg.rules.dead_leave {
@@ -421,8 +424,8 @@ impl MetaServer {
         self.reap();
     }
 
-    /// Answers what stands in rows, and what servers said last.
-    pub(crate) fn answer_question(&self, asks: SessionId, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
+    /// Evaluates a query from the replicated state and the latest server reports.
+    pub(crate) fn answer_question(&self, requester: SessionId, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         if *op == MetaOp::Statfs {
             return Ok(self.statfs());
         }
@@ -431,9 +434,10 @@ impl MetaServer {
         }
         let mut found = self.state.query(op)?;
         if let MetaOutcome::Names { entries, .. } = &mut found {
-            // A list recalls no writer: who needs to know more of one file asks for that. What it writes itself it knows better.
+            // Readdir does not recall leases; a client that needs exact attributes queries the file. For files that it
+            // writes itself, the client has the newer attributes.
             for e in entries.iter_mut().filter(|e| e.attr.kind == FileKind::File) {
-                e.certain = self.writes_alone(e.attr.ino, asks);
+                e.certain = self.writes_alone(e.attr.ino, requester);
             }
         }
         Ok(found)
@@ -453,46 +457,47 @@ impl MetaServer {
                 (usable, free)
             })
             .unzip();
-        let copies = |v| placeable(v, layout.norm.into(), layout.min.into());
-        MetaOutcome::Statfs { total: copies(total), free: copies(free), files: self.state.counts().inodes }
+        let replicas = |v| placeable(v, layout.norm.into(), layout.min.into());
+        MetaOutcome::Statfs { total: replicas(total), free: replicas(free), files: self.state.counts().inodes }
     }
 }
 
-/// Bytes that can be placed with `norm` copies each on servers of their own, or with as many as there are servers with
-/// space if these are fewer, but at least `min`.
+/// Returns the bytes that can be stored with `norm` replicas on distinct servers. If fewer servers have space, the
+/// replica count drops to their number, but not below `min`.
 fn placeable(mut space: Vec<u64>, norm: usize, min: usize) -> u64 {
     space.retain(|s| *s > 0);
     if space.len() < min {
         return 0;
     }
     space.sort_unstable_by(|a, b| b.cmp(a));
-    let copies = norm.min(space.len());
-    // The k largest can hold one copy of everything each; the others have to hold what is left of the copies.
-    let most = |k: usize| space[k..].iter().fold(0, |sum: u64, s| sum.saturating_add(*s)) / (copies - k) as u64;
-    (0..copies).map(most).min().unwrap_or(0)
+    let replicas = norm.min(space.len());
+    // The k largest servers hold at most one replica of everything each, so the others must hold the remaining
+    // replicas.
+    let most = |k: usize| space[k..].iter().fold(0, |sum: u64, s| sum.saturating_add(*s)) / (replicas - k) as u64;
+    (0..replicas).map(most).min().unwrap_or(0)
 }
 
 #[cfg(test)]
 mod tests {
     use super::placeable;
 
-    /// Fills the emptiest servers with one unit after the other.
-    fn greedy(mut space: Vec<u64>, copies: usize) -> u64 {
+    /// Reference implementation that places one unit at a time on the emptiest servers.
+    fn greedy(mut space: Vec<u64>, replicas: usize) -> u64 {
         let mut n = 0;
         loop {
             space.sort_unstable_by(|a, b| b.cmp(a));
-            if space.len() < copies || space[..copies].contains(&0) {
+            if space.len() < replicas || space[..replicas].contains(&0) {
                 return n;
             }
-            space[..copies].iter_mut().for_each(|s| *s -= 1);
+            space[..replicas].iter_mut().for_each(|s| *s -= 1);
             n += 1;
         }
     }
 
     #[test]
-    fn space_is_what_copies_on_different_servers_leave() {
+    fn placeable_space_requires_distinct_servers() {
         assert_eq!(placeable(vec![10, 10, 10], 3, 2), 10);
-        assert_eq!(placeable(vec![100, 10, 10], 2, 1), 20, "the large one cannot hold two copies of a thing");
+        assert_eq!(placeable(vec![100, 10, 10], 2, 1), 20, "the large server cannot hold two replicas of a chunk");
         assert_eq!(placeable(vec![30, 30, 30], 2, 2), 45);
         assert_eq!(placeable(vec![10, 20, 0], 3, 2), 10, "two servers are enough to write");
         assert_eq!(placeable(vec![10, 0, 0], 3, 2), 0);
@@ -503,9 +508,9 @@ mod tests {
                 x = x.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                 (x >> 40) % 40 + 1
             };
-            let copies = (next() % 3 + 1) as usize;
+            let replicas = (next() % 3 + 1) as usize;
             let space: Vec<u64> = (0..3 + next() % 4).map(|_| next()).collect();
-            assert_eq!(placeable(space.clone(), copies, 1), greedy(space, copies));
+            assert_eq!(placeable(space.clone(), replicas, 1), greedy(space, replicas));
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Sessions that gave a lease back only because they were asked to: a program there may still have the file open, so it
-//! must not go with its last name.
+//! Sessions that returned a lease only because it was recalled. An application there may still have the file open, so
+//! the file must survive the removal of its last link.
 
 use std::collections::BTreeSet;
 use types::{InodeId, SessionId};
 
-/// Entries kept; of more, those of the lowest inodes are forgotten.
+/// Maximum number of entries. Beyond it, those with the lowest inode ids are evicted.
 const MOST: usize = 1 << 20;
 
-/// By file, and by session for its end.
+/// The possible openers, indexed by file and, for cleanup, by session.
 #[derive(Default)]
 pub(crate) struct Openers {
     files: BTreeSet<(InodeId, SessionId)>,
@@ -15,7 +15,7 @@ pub(crate) struct Openers {
 }
 
 impl Openers {
-    /// It had a lease on the file that was wanted back.
+    /// Records that the session's lease on the file was recalled or revoked.
     pub fn insert(&mut self, ino: InodeId, session: SessionId) {
         self.files.insert((ino, session));
         self.sessions.insert((session, ino));
@@ -25,23 +25,23 @@ impl Openers {
             self.sessions.remove(&(session, ino));
         }
     }
-    /// It gave a lease back by itself.
+    /// Records that the session returned its lease voluntarily.
     pub fn remove(&mut self, ino: InodeId, session: SessionId) {
         self.files.remove(&(ino, session));
         self.sessions.remove(&(session, ino));
     }
-    /// It is over.
+    /// Removes all entries of a session that has ended.
     pub fn session_over(&mut self, session: SessionId) {
         for ino in self.files_of(session) {
             self.remove(ino, session);
         }
     }
-    /// The file has no name any more: who keeps it stands in rows from now on.
+    /// Removes all entries of a file that lost its last link. The orphan table tracks its openers from now on.
     pub fn nameless(&mut self, ino: InodeId) {
         let sessions: Vec<SessionId> = self.of(ino).collect();
         sessions.into_iter().for_each(|s| self.remove(ino, s));
     }
-    /// Who may have the file open.
+    /// Returns the sessions that may have the file open.
     pub fn of(&self, ino: InodeId) -> impl Iterator<Item = SessionId> {
         self.files.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|(_, s)| *s)
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_orders_agree() {
+    fn both_indexes_stay_consistent() {
         let mut o = Openers::default();
         for (i, s) in [(1, 1), (1, 2), (2, 1), (3, 3)] {
             o.insert(InodeId(i), SessionId(s));

@@ -1,7 +1,7 @@
-//! Chunks with more members than they want: who goes, and when nothing goes with it.
+//! Trims chunks that have more than `norm` members: chooses the member to drop, and drops it when that is safe.
 //!
-//! That a server was well some time ago is not enough. Before a member is dropped all others make durable what they have and
-//! say that their copies are good, so that what goes is not the only one left of anything.
+//! A recent heartbeat is not enough evidence. Before a member is dropped, all other members flush and verify their
+//! replicas, so that the dropped replica is never the last good one.
 
 use crate::MetaServer;
 use crate::leader::Leader;
@@ -13,27 +13,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CopyId, CsId, Incarnation, Member, Nanos, NodeId, ViewVer};
 use wire::{MdsToCs, Msg};
 
-/// A member that is to go.
+/// A member that will be dropped once the others have verified their replicas.
 pub(crate) struct Parting {
     ver: ViewVer,
     goes: Member,
     asked: Nanos,
-    /// Of the question to the others.
+    /// Number of the verification request.
     number: u64,
-    /// Others that have not answered it.
+    /// Servers that have not replied to it yet.
     open: BTreeSet<CsId>,
 }
 
-/// What becomes of a chunk with too many members.
+/// The next step for a chunk with too many members.
 pub(crate) enum Surplus {
-    /// This one can go, if the others vouch.
+    /// Drop this member once the others have verified their replicas.
     Goes(ViewVer, Member),
-    /// Who is clean has to be found out first.
+    /// A takeover must first determine which replicas are clean.
     Unclear,
 }
 
 impl MetaServer {
-    /// Who goes, while all others are well. None = nobody now.
+    /// Chooses a member to drop if all others are healthy. Returns `None` if none can be dropped now.
     pub(crate) fn one_too_many(&self, l: &Leader, c: ChunkId) -> Option<Surplus> {
         let rec = self.state.chunk(c)?;
         let busy = l.files.get(&rec.ino).is_some_and(|f| !f.suspects.is_empty() || !f.deposed.is_empty());
@@ -41,39 +41,39 @@ impl MetaServer {
         if fits || busy || l.changing.contains(&c) || l.taking(c) || rec.view.joiner.is_some() {
             return None;
         }
-        let goes = self.worst_member(c, &rec)?;
-        // Who may be the last one that knows something stays until the others are known to know it too.
+        let victim = self.worst_member(c, &rec)?;
+        // The member may hold the only copy of some data, so it stays until the others are known to have it too.
         let known = |m: &Member| self.runs(m.cs) && l.counted.contains(&m.cs) && !l.accused.contains_key(&(c, *m));
-        let others: Vec<Member> = rec.view.members.iter().copied().filter(|m| *m != goes).collect();
+        let others: Vec<Member> = rec.view.members.iter().copied().filter(|m| *m != victim).collect();
         let stay = others.iter().filter(|m| !self.leaving.contains(&m.cs));
-        // Of those that leave too, who runs is as good a copy as any for that long.
+        // A member on a leaving server counts towards `min` as long as the server is running.
         if others.iter().filter(|m| known(m)).count() < usize::from(rec.min) || !stay.clone().all(known) {
             return None;
         }
-        // Where nobody writes it is to be known that all members end alike: what is dropped here never comes back.
+        // Without a writer, all members must be known to end at the same record, because a drop cannot be undone.
         let written = l.files.get(&rec.ino).is_some_and(|f| f.writer().is_some());
         let alike = written || l.lasts.contains_key(&c);
         if !alike || others.iter().any(|m| l.doubtful.contains(&(m.cs, c))) {
             mark!("recovery.who-is-clean");
             return Some(Surplus::Unclear);
         }
-        Some(Surplus::Goes(rec.view.ver, goes))
+        Some(Surplus::Goes(rec.view.ver, victim))
     }
-    /// The member that the chunk can do best without.
+    /// Returns the member whose removal harms the chunk least.
     fn worst_member(&self, c: ChunkId, rec: &ChunkRecord) -> Option<Member> {
         let servers: Vec<CsId> = rec.view.members.iter().map(|m| m.cs).collect();
         let leave: Vec<CsId> = servers.iter().copied().filter(|cs| self.leaving.contains(cs)).collect();
-        // Of those that leave one that does not run goes first: the others still are copies.
+        // Among leaving servers, drop one that is down first, since the running ones still provide redundancy.
         let gone = leave.iter().copied().find(|cs| !self.runs(*cs)).or(leave.first().copied());
         let worst = || self.placing().worst(self.rule_of(c), &servers);
-        let goes = gone.or_else(worst)?;
-        rec.view.members.iter().copied().find(|m| m.cs == goes)
+        let victim = gone.or_else(worst)?;
+        rec.view.members.iter().copied().find(|m| m.cs == victim)
     }
     pub(crate) fn runs(&self, cs: CsId) -> bool {
         self.servers.get(&cs).is_some_and(|s| s.known && !s.dead(self.now))
     }
 
-    /// Asks the others of these chunks, those that run, for their word.
+    /// Asks the other running members of these chunks to verify their replicas.
     pub(crate) fn begin_partings(&mut self, list: Vec<(ChunkId, ViewVer, Member)>, fx: &mut Effects) {
         let now = self.now;
         let state = &self.state;
@@ -82,24 +82,24 @@ impl MetaServer {
         let number = l.vouches + 1;
         let mut unasked = vec![];
         let mut ask: BTreeMap<CsId, Vec<(ChunkId, CopyId)>> = BTreeMap::new();
-        for (c, ver, goes) in list {
-            let waits = |p: &Parting| p.ver == ver && p.goes == goes && now.since(p.asked) < VOUCH;
+        for (c, ver, victim) in list {
+            let waits = |p: &Parting| p.ver == ver && p.goes == victim && now.since(p.asked) < VOUCH;
             if l.partings.get(&c).is_some_and(waits) {
                 continue;
             }
             let Some(rec) = state.chunk(c) else { continue };
             if !self.cfg.rules.others_vouch_first {
-                unasked.push((c, ver, goes));
+                unasked.push((c, ver, victim));
                 continue;
             }
-            // Who does not run cannot be asked, and is not what the chunk relies on.
+            // Skip servers that are down. They cannot reply, and the chunk does not rely on them.
             let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.known && !s.dead(now));
-            let others: Vec<Member> = rec.view.members.iter().copied().filter(|m| *m != goes && runs(m.cs)).collect();
+            let others: Vec<Member> = rec.view.members.iter().copied().filter(|m| *m != victim && runs(m.cs)).collect();
             for m in &others {
                 ask.entry(m.cs).or_default().push((c, m.copy));
             }
             let open = others.iter().map(|m| m.cs).collect();
-            l.partings.insert(c, Parting { ver, goes, asked: now, number, open });
+            l.partings.insert(c, Parting { ver, goes: victim, asked: now, number, open });
         }
         if !ask.is_empty() {
             l.vouches = number;
@@ -107,12 +107,12 @@ impl MetaServer {
         for (cs, copies) in ask {
             fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Vouch { number, copies })));
         }
-        for (c, ver, goes) in unasked {
-            self.change(c, ver, ViewChange::Drop(goes));
+        for (c, ver, victim) in unasked {
+            self.change(c, ver, ViewChange::Drop(victim));
         }
     }
 
-    /// A server's word for its copies. With the last one the member goes, if all is still as it was.
+    /// Handles a server's verification reply. After the last reply, drops the member if the plan still holds.
     pub(crate) fn vouched(&mut self, cs: CsId, incarnation: Incarnation, number: u64, copies: &[(ChunkId, CopyId)]) {
         if !self.current(cs, incarnation) {
             return;
@@ -127,12 +127,12 @@ impl MetaServer {
             if !p.open.is_empty() {
                 continue;
             }
-            let Some(Parting { ver, goes, .. }) = l.partings.remove(c) else { continue };
+            let Some(Parting { ver, goes: victim, .. }) = l.partings.remove(c) else { continue };
             let Some(l) = &self.leader else { return };
-            let still = |s: Surplus| matches!(s, Surplus::Goes(v, m) if (v, m) == (ver, goes));
+            let still = |s: Surplus| matches!(s, Surplus::Goes(v, m) if (v, m) == (ver, victim));
             if self.one_too_many(l, *c).is_some_and(still) {
                 mark!("recovery.one-too-many");
-                self.change(*c, ver, ViewChange::Drop(goes));
+                self.change(*c, ver, ViewChange::Drop(victim));
                 self.places.changed();
             }
         }

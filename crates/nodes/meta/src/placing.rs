@@ -1,4 +1,4 @@
-//! Which servers take copies: what the group hears of servers, asked as [`placement`] wants it.
+//! Chooses servers for replicas by passing the leader's view of the chunk servers to [`placement`].
 
 use crate::MetaServer;
 use crate::leader::Server;
@@ -10,49 +10,49 @@ use types::{ChunkId, CsId, Layout, Nanos};
 use wire::server::Site;
 use wire::settings::STRICT_TIER;
 
-/// What servers report is taken over this often: choosing needs no newer figures, only who lives.
+/// Interval for rebuilding the placement table from server reports. Only liveness has to be more current than that.
 const REFRESH: Nanos = Nanos::from_secs(1);
 
-/// What choices are made from.
+/// A placement table and the conditions under which it was built.
 struct Made {
     at: Nanos,
     servers: usize,
     table: Tiers,
 }
 
-/// The same, made anew when it is old.
+/// The cached placement table, which is rebuilt when it is stale.
 #[derive(Default)]
 pub(crate) struct Places(RefCell<Option<Made>>);
 
 impl Places {
-    /// A server came, or came back with other figures; copies come and go.
+    /// Discards the table after a change of servers, their capacities or their replicas.
     pub fn changed(&self) {
         *self.0.borrow_mut() = None;
     }
 }
 
-/// The servers as they are now.
+/// A view of the current servers for placement decisions.
 #[derive(Clone, Copy)]
 pub(crate) struct Placing<'a> {
     pub servers: &'a BTreeMap<CsId, Server>,
     pub places: &'a Places,
-    /// These take nothing: their copies are being made elsewhere.
+    /// Servers that accept no replicas because theirs are being rebuilt elsewhere.
     pub without: &'a BTreeSet<CsId>,
     pub state: &'a State,
     pub now: Nanos,
 }
 
 impl Placing<'_> {
-    /// Up to `n` further servers for a chunk with copies on `members`, in domains of their own where there are any.
+    /// Chooses up to `n` more servers for a chunk with replicas on `members`, in separate domains where possible.
     pub fn choose(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         self.choose_but(&[], n, rule, members, seed)
     }
-    /// As [`Self::choose`], but none of `not`, which take no domain.
+    /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
     pub fn choose_but(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         self.with(|m| m.table.choose(n, rule, members, |cs| self.open(cs) && !not.contains(&cs), seed))
     }
-    /// As [`Self::choose`], for what cannot wait until there is more room: the last twentieth of a disk will do, and
-    /// any tier.
+    /// Like [`Self::choose`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
+    /// and any tier.
     pub fn choose_even_full(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         let mut all = self.choose(n, rule, members, seed);
         if all.len() < n {
@@ -64,43 +64,43 @@ impl Placing<'_> {
         }
         all
     }
-    /// In so many domains these stand.
+    /// Returns the number of distinct domains that contain these servers.
     pub fn spread(&self, domain: Domain, members: &[CsId]) -> usize {
         self.with(|m| m.table.spread(domain, members))
     }
-    /// A move (from, to) after which these copies stand further apart or nearer to their tier.
+    /// Returns a move `(from, to)` that improves the spread or brings a replica closer to its tier.
     pub fn relocate(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<(CsId, CsId)> {
         self.with(|m| m.table.relocate(rule, members, |cs| self.open(cs), seed))
     }
-    /// Where one of these copies should go so that fill gets more even.
+    /// Returns the server to which one of these replicas should move to improve the balance.
     pub fn even_out(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<CsId> {
         self.with(|m| m.table.even_out(rule, members, |cs| self.open(cs), seed))
     }
-    /// Bytes that servers lack of their shares, for files under this rule; 0 = even enough.
+    /// Returns the servers' total deficit in bytes for files with this rule. 0 means sufficiently balanced.
     pub fn lacking(&self, rule: Rule) -> u64 {
         self.with(|m| m.table.lacking(rule))
     }
-    /// Which of these the chunk can do best without: one that shares its domain, is on another tier, or is fullest.
+    /// Returns the best member to drop: one that shares a domain, is on the wrong tier, or is the fullest.
     pub fn worst(&self, rule: Rule, members: &[CsId]) -> Option<CsId> {
         self.with(|m| m.table.worst(rule, members))
     }
-    /// All servers that take copies.
+    /// Returns all servers that accept new replicas.
     pub fn all_open(&self) -> impl Iterator<Item = CsId> {
         self.servers.keys().copied().filter(|cs| self.open(*cs))
     }
-    /// It takes copies.
+    /// Returns true if the server accepts new replicas.
     fn open(&self, cs: CsId) -> bool {
         self.servers.get(&cs).is_some_and(|s| {
             let well = s.known && !s.dead(self.now) && !s.slow(self.now) && s.trouble.is_empty();
             well && s.duty.stays() && !self.without.contains(&cs) && s.free() > 0
         })
     }
-    /// A further copy of this chunk goes to that server, and nobody has proposed it yet.
+    /// Reserves space on a server for a new replica of this chunk that has not been proposed yet.
     pub fn expect(&self, cs: CsId, chunk: ChunkId) {
         let bytes = self.bytes_of(chunk);
         self.with(|m| m.table.expect(cs, bytes));
     }
-    /// What a copy of this chunk takes at most, as far as the group knows where its file ends.
+    /// Returns an upper bound for the size of a replica of this chunk, based on the committed file size.
     pub fn bytes_of(&self, chunk: ChunkId) -> u64 {
         let file = self.state.chunk(chunk).and_then(|c| Some((c.index, self.state.inode(c.ino)?)));
         file.map_or(0, |(index, i)| {
@@ -118,19 +118,22 @@ impl Placing<'_> {
         f(made)
     }
     fn table(&self) -> Tiers {
-        // Copies on their way: their servers say little of them yet, and all at once is more than each can see.
+        // Count joining replicas in full. Their servers have reported little of them so far, and concurrent joins would
+        // overfill a server.
         let mut coming: BTreeMap<CsId, (u64, u64)> = BTreeMap::new();
         for (c, j) in self.state.joining().filter_map(|c| Some((c, self.state.chunk(c)?.view.joiner?))) {
             let (n, bytes) = coming.entry(j.cs).or_default();
             (*n, *bytes) = (*n + 1, *bytes + self.bytes_of(c));
         }
         let there = self.servers.iter().filter(|(cs, s)| s.duty.stays() && !self.without.contains(cs));
-        // One that has been away since before this server led stands where others of its host do.
+        // A server that has been offline since before this term is assumed to be at the site of other servers on its
+        // host.
         let sites: BTreeMap<&str, &Site> =
             self.servers.values().filter_map(|s| Some((&*s.host, s.site.as_ref()?))).collect();
         let nowhere = Site::default();
         let all = there.map(|(cs, s)| {
-            // Copies come and go faster than servers say so. One that was on its way when it said so stands there in part.
+            // Replica counts change faster than servers report, so extrapolate the usage. A replica that was joining at
+            // the time of the report is partly included in it.
             let (n, bytes) = coming.get(cs).copied().unwrap_or_default();
             let (copies, then) = (self.state.copies_on(*cs), s.copies);
             let each = s.space.allocated / then.max(1);
@@ -152,16 +155,17 @@ impl MetaServer {
         let (servers, places, without) = (&self.servers, &self.places, &self.leaving);
         Placing { servers, places, without, state: &self.state, now: self.now }
     }
-    /// What a file with this layout asks of the places of its copies.
+    /// Returns the placement rule for a file with this layout.
     pub(crate) fn rule(&self, layout: &Layout) -> Rule {
         Rule::of(layout, self.number(&STRICT_TIER) == 1)
     }
-    /// The same for the file of this chunk.
+    /// Returns the placement rule for the file that contains this chunk.
     pub(crate) fn rule_of(&self, chunk: ChunkId) -> Rule {
         let file = self.state.chunk(chunk).and_then(|c| self.state.inode(c.ino));
         self.rule(&file.map(|i| i.layout).unwrap_or_default())
     }
-    /// Where a further copy is made: preferably where one stood that has left, because that one lacks little.
+    /// Chooses the server for a new replica. A server with a former replica is preferred, because it needs only a small
+    /// resync.
     pub(crate) fn place_joiner(&self, chunk: ChunkId, members: &[CsId]) -> Option<CsId> {
         let (p, rule) = (self.placing(), self.rule_of(chunk));
         let chosen = *p.choose(1, rule, members, self.seed(chunk)).first()?;
@@ -169,7 +173,7 @@ impl MetaServer {
         let mut left = left.filter(|cs| rule.allows(self.servers[cs].tier()));
         left.find(|cs| p.with(|m| m.table.as_good(rule, members, *cs, chosen))).or(Some(chosen))
     }
-    /// Chunks that ask in one turn are not to meet at one server.
+    /// Returns a seed that differs per chunk, so that chunks placed in the same sweep do not all pick the same server.
     pub(crate) fn seed(&self, chunk: ChunkId) -> u64 {
         chunk.0.rotate_left(32) ^ self.next_proposal
     }

@@ -1,7 +1,7 @@
-//! Commands on their way through the log, and reads that wait for their index.
+//! Proposes commands to the log, applies committed entries, and serves reads once their read index is reached.
 //!
-//! An entry is 16 bytes that name its proposer (nonce of the life, number) and the encoded command: so the leader that
-//! proposed it knows what to do with the outcome, and everybody else just applies it.
+//! An entry is a 16-byte token (the proposer's nonce and a proposal number) followed by the encoded command. The
+//! proposer uses the token to find the continuation for the outcome. All other servers only apply the command.
 
 use crate::leader::Leader;
 use crate::limits::SNAPSHOT_EVERY;
@@ -20,13 +20,13 @@ use wire::{FromMds, LeaseKind, Msg};
 
 const TOKEN: usize = 16;
 
-/// The encoded command within an entry, for tools that print a log. None = the entry is shorter than its token (the
-/// empty entry of a new leader).
+/// Returns the encoded command of an entry, for tools that print a log. Returns `None` if the entry is shorter than a
+/// token, as the empty entry of a new leader is.
 pub fn entry_payload(data: &[u8]) -> Option<&[u8]> {
     data.get(TOKEN..)
 }
 
-/// What to do when a command of this leader has been applied.
+/// The continuation to run when a command proposed by this leader has been applied.
 #[derive(Debug)]
 pub(crate) enum Then {
     Nothing,
@@ -48,7 +48,7 @@ pub(crate) enum Then {
     Told(Vec<PendingRead>),
 }
 
-/// A read that waits until everything committed before it is applied.
+/// A client request. A read waits until all entries committed before it have been applied.
 #[derive(Clone, Debug)]
 pub(crate) struct PendingRead {
     pub client: Incarnation,
@@ -60,14 +60,14 @@ pub(crate) struct PendingRead {
 }
 
 impl PendingRead {
-    /// The number that its client repeats it under.
+    /// Returns the operation id, which stays the same across client retries.
     pub fn id(&self) -> OpId {
         OpId { session: self.session, slot: self.slot, seq: self.seq }
     }
 }
 
 impl MetaServer {
-    /// Hands a command to the log. False = this server does not lead any more.
+    /// Proposes a command. Returns false if this server is no longer the leader.
     pub(crate) fn propose(&mut self, cmd: &Command, then: Then) -> bool {
         let number = self.next_proposal;
         let mut data = Vec::with_capacity(TOKEN + 128);
@@ -83,11 +83,11 @@ impl MetaServer {
         }
         true
     }
-    /// Writes into the cluster's event log: what happened, and to whom.
+    /// Proposes an entry for the cluster's event log. `about` identifies the affected server or host.
     pub(crate) fn event(&mut self, kind: Kind, about: impl Display, text: impl Display) {
         self.event_line(events::line(kind, about, text));
     }
-    /// The same, for a [line](events::line) that somebody else has made.
+    /// Proposes an already formatted [event line](events::line).
     pub(crate) fn event_line(&mut self, text: String) {
         let time = self.wall();
         self.propose(&Command::Event { time, text }, Then::Nothing);
@@ -96,15 +96,14 @@ impl MetaServer {
         self.new_reads.push(r);
     }
 
-    /// One turn of the consensus: what is committed is applied, what is ready is read, what must be sent or written goes
-    /// out. Repeats until nothing new comes.
+    /// Drives Raft until it is idle: applies committed entries, serves ready reads, and emits messages and disk writes.
     pub(crate) fn turn_consensus(&mut self, fx: &mut Effects) {
         if !self.new_reads.is_empty() || !self.new_maps.is_empty() {
             let ctx = self.next_read;
             self.next_read += 1;
             let reads = std::mem::take(&mut self.new_reads);
             let maps = std::mem::take(&mut self.new_maps);
-            // What was answered to anybody before is applied here, so an answer from the state as it is now is right.
+            // Every acknowledged write has been applied here, so under a leader lease the local state is current.
             let asked = if self.reign.is_certain(self.now) || !self.cfg.rules.reads_confirmed {
                 self.ready_reads.push((ctx, 0));
                 Ok(())
@@ -117,7 +116,7 @@ impl MetaServer {
                     self.reads.insert(ctx, reads);
                     self.maps.insert(ctx, maps);
                 }
-                Err(_) if self.leader.is_some() => (self.new_reads, self.new_maps) = (reads, maps), // in a moment
+                Err(_) if self.leader.is_some() => (self.new_reads, self.new_maps) = (reads, maps), // Retry on the next call.
                 Err(_) => {}
             }
         }
@@ -163,7 +162,9 @@ impl MetaServer {
                         }
                         Err(e) => {
                             let (id, index) = (self.cfg.id, s.index);
-                            fx.fatal = Some(format!("metadata server {id}: snapshot of a peer at {index}: {e}"));
+                            fx.fatal = Some(format!(
+                                "metadata server {id}: failed to load a peer's snapshot at log index {index}: {e}"
+                            ));
                         }
                     },
                 }
@@ -188,13 +189,13 @@ impl MetaServer {
         if wanted || applied >= self.last_snapshot + SNAPSHOT_EVERY {
             self.last_snapshot = applied;
             if let Err(e) = self.consensus.snapshot(applied, self.state.snapshot().into()) {
-                fx.log.push(format!("snapshot of the metadata at {applied}: {e}"));
+                fx.log.push(format!("failed to write a metadata snapshot at log index {applied}: {e}"));
             }
         }
     }
 
     fn lead(&mut self, term: Term, fx: &mut Effects) {
-        fx.log.push(format!("leading in term {}", term.0));
+        fx.log.push(format!("became leader in term {}", term.0));
         let mut l = Leader::new(term, self.now);
         for s in self.servers.values_mut() {
             s.heard = self.now;
@@ -212,7 +213,7 @@ impl MetaServer {
                 l.keepers.inherit(session, self.now);
             }
         }
-        // Fence again every blocked session whose takeover is not committed as done.
+        // Restart the fence of every blocked session that is not yet settled.
         for (session, b) in self.state.blocked() {
             if !b.settled {
                 let epoch = l.mint();
@@ -228,7 +229,7 @@ impl MetaServer {
     }
     fn step_down(&mut self) {
         if self.leader.take().is_some() {
-            self.log.push("no longer leading".into());
+            self.log.push("stepped down as leader".into());
         }
         self.pending.clear();
         self.reads.clear();
@@ -241,16 +242,17 @@ impl MetaServer {
 
     fn apply(&mut self, index: u64, data: &[u8], fx: &mut Effects) {
         let Some(body) = entry_payload(data) else {
-            self.state.apply(index, &Command::Batch(vec![])); // the empty entry of a new leader
+            self.state.apply(index, &Command::Batch(vec![])); // The empty entry of a new leader.
             return;
         };
-        let nonce = u64::from_le_bytes(data[..8].try_into().expect("eight bytes"));
-        let number = u64::from_le_bytes(data[8..TOKEN].try_into().expect("eight bytes"));
+        let nonce = u64::from_le_bytes(data[..8].try_into().expect("the slice has eight bytes"));
+        let number = u64::from_le_bytes(data[8..TOKEN].try_into().expect("the slice has eight bytes"));
         let cmd = match Command::decode(body) {
             Ok(c) => c,
             Err(e) => {
                 fx.fatal = Some(format!(
-                    "metadata server {}: entry {index} of the log: {e}; start the version of the program that wrote it",
+                    "metadata server {}: failed to read log entry {index}: {e}; start the pstorage version \
+                     that wrote it",
                     self.cfg.id
                 ));
                 return;
@@ -259,7 +261,7 @@ impl MetaServer {
         let outcome = self.state.apply(index, &cmd);
         self.members_touched |= crate::members::touches(&cmd);
         for t in self.state.granted() {
-            // Only a leader knows where the session is.
+            // This does nothing on followers, which have no attached sessions.
             self.send_session(t.session, FromMds::Locked { number: t.number }, fx);
         }
         if crate::agree::is_place(index, &cmd) {
@@ -273,7 +275,7 @@ impl MetaServer {
             }
         }
     }
-    /// Files that ceased to exist: nobody holds a lease on them any more.
+    /// Drops the leases on files that the command removed.
     fn gone_inodes(&mut self, outcome: &Outcome, fx: &mut Effects) {
         match outcome {
             Outcome::Op { gone, .. } | Outcome::Ended { gone } => {
@@ -309,7 +311,7 @@ impl MetaServer {
                 }
             }
             Then::JoinCancelled { chunk } => joins::join_cancelled(self, chunk, outcome, fx),
-            Then::Ends { ends, tell } => self.ended(&ends, tell, fx),
+            Then::Ends { ends, tell: notify } => self.ended(&ends, notify, fx),
             Then::Scrub { client, id } => self.scrub_asked(client, id, fx),
             Then::News { cs, incarnation, number } => self.news_logged(cs, incarnation, number),
             Then::Reaped => self.reaped(),
@@ -331,7 +333,7 @@ impl MetaServer {
                     continue;
                 }
                 if lease::recall_for_stat(self, &r) {
-                    // Somebody writes the file: its size is asked for first; the client repeats the call.
+                    // Another session is writing the file. The query is queued until the size is known.
                     continue;
                 }
                 self.answer_now(&r, fx);
@@ -343,7 +345,7 @@ impl MetaServer {
         self.answer_op(r.client, r.id(), &r.op, r.want, result, fx);
     }
 
-    /// Answers a namespace operation, with the lease asked for when it is free.
+    /// Replies to a namespace operation, and includes the requested lease if it is available at once.
     pub(crate) fn answer_op(
         &mut self,
         client: Incarnation,
@@ -361,8 +363,8 @@ impl MetaServer {
         if let (Some(ino), true) = (ino, want != LeaseKind::None) {
             grant = self.want(ino, id.session, want, fx);
         }
-        let kept = self.keep(id.session, op, &outcome);
-        let m = FromMds::MetaOk { session: id.session, slot: id.slot, seq: id.seq, outcome, grant, kept };
+        let cacheable = self.keep(id.session, op, &outcome);
+        let m = FromMds::MetaOk { session: id.session, slot: id.slot, seq: id.seq, outcome, grant, kept: cacheable };
         fx.send.push((NodeId::Client(client), Msg::FromMds(m)));
     }
 }

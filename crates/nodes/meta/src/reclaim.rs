@@ -5,8 +5,9 @@
 
 use types::{LeaseEpoch, Nanos, SessionId};
 
-/// A writer that cannot reach the chunk servers must not block the file for ever. It loses its priority after this many
-/// reclaims in a row, once [`RECLAIM_TIME`] has passed too. The count covers long outages, the time covers files with many chunks.
+/// A writer that cannot reach the chunk servers must not block the file forever. It loses its priority after this many
+/// consecutive reclaims, once [`RECLAIM_TIME`] has also passed. The count covers long outages, and the time covers
+/// files with many chunks.
 const RECLAIMS_MAX: u32 = 3;
 const RECLAIM_TIME: Nanos = Nanos::from_secs(10);
 
@@ -30,12 +31,12 @@ impl Reclaims {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RevokedWriter {
     pub session: SessionId,
-    /// The revoked lease.
+    /// Epoch of the revoked lease.
     pub epoch: LeaseEpoch,
     /// No other session has held the file since this epoch.
     pub unbroken: LeaseEpoch,
     pub reclaims: Reclaims,
-    /// A lease floor above `epoch` was proposed.
+    /// True if a minimum lease epoch above `epoch` was proposed.
     pub floor_proposed: bool,
 }
 
@@ -44,20 +45,22 @@ pub(crate) struct RevokedWriter {
 pub(crate) enum Step {
     /// Grant the file to the revoked writer.
     Reclaim,
-    /// Commit this lease floor. The writer declares its revoked lease to the next leader, who must know that it cannot continue.
+    /// Commit this minimum lease epoch. The writer will declare its revoked lease to the next leader, which must reject
+    /// it.
     RaiseFloor(LeaseEpoch),
-    /// The floor is not committed yet.
+    /// Wait until the minimum lease epoch is committed.
     Wait,
-    /// Nothing.
+    /// Grant the file to the other session.
     Proceed,
 }
 
 impl RevokedWriter {
-    /// `may_reclaim`: the writer is connected and has confirmed the revocation. `floor`: the file's committed lease floor.
-    pub fn before_other_grant(&self, may_reclaim: bool, floor: LeaseEpoch, now: Nanos) -> Step {
+    /// Chooses the next step. `may_reclaim` means that the writer is connected and has acknowledged the revocation.
+    /// `min_epoch` is the file's committed minimum lease epoch.
+    pub fn before_other_grant(&self, may_reclaim: bool, min_epoch: LeaseEpoch, now: Nanos) -> Step {
         if may_reclaim && !self.reclaims.are_exhausted(now) {
             Step::Reclaim
-        } else if floor > self.epoch {
+        } else if min_epoch > self.epoch {
             Step::Proceed
         } else if self.floor_proposed {
             Step::Wait
@@ -72,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn priority_ends_after_both_limits_and_then_the_floor_comes_first() {
+    fn priority_ends_after_both_limits_and_then_the_min_epoch_is_raised() {
         let (epoch, start) = (LeaseEpoch(7), Nanos::from_secs(1));
         let late = start + RECLAIM_TIME;
         let reclaims = Reclaims::default().and_one_more(start);

@@ -1,5 +1,6 @@
-//! Which chunks get a further copy and which lose one too many, in the order of need: chunks that lack copies, copies on
-//! servers that are to leave or stay away, copies that share a domain without need or stand on another tier, and fill that is uneven.
+//! Decides which chunks gain a replica and which lose a surplus one. In order of priority, it handles degraded chunks,
+//! replicas on leaving or offline servers, replicas that needlessly share a domain or are on the wrong tier, and
+//! unbalanced usage.
 
 use crate::MetaServer;
 use crate::leader::{Leader, Server};
@@ -16,7 +17,7 @@ use wire::jobs::Job;
 use wire::names::{MetaError, MetaOp};
 use wire::settings::{FILL_MARGIN, FREE_MARGIN, OFFLINE, OFFLINE_HOSTS, RESTART, Setting};
 
-/// Where the looks at chunks stand. They go on in the next turn and begin again at the end.
+/// Cursors of the recovery scans. Each scan resumes in the next sweep and wraps around at the end.
 #[derive(Default)]
 pub(crate) struct Looks {
     many: ChunkId,
@@ -25,28 +26,28 @@ pub(crate) struct Looks {
     drift: Drift,
 }
 
-/// The look at all chunks for places that have become better than theirs.
+/// The scan of all chunks for replicas that could be placed better.
 #[derive(Default)]
 struct Drift {
-    /// Up to here.
+    /// The last chunk scanned.
     at: ChunkId,
-    /// It is under way.
+    /// True while a scan is in progress.
     looking: bool,
-    /// It has found something.
+    /// True if the scan found a replica to move.
     found: bool,
-    /// The next one, if there was something or fill is uneven.
+    /// Earliest start of the next scan, which runs if something was found or usage is unbalanced.
     again: Nanos,
-    /// When it was looked whether one is due, and which servers took copies then.
+    /// When the need for a scan was last checked, and which servers accepted replicas then.
     checked: Nanos,
     open: BTreeSet<CsId>,
 }
 
-/// Between looks when the last one found something …
+/// Pause after a placement scan that found work.
 const DRIFT_SOON: Nanos = Nanos::from_secs(1);
-/// … and when there was nothing that it could do.
+/// Pause after a placement scan that found nothing to do.
 const DRIFT_REST: Nanos = Nanos::from_secs(30);
 
-/// What one turn wants done.
+/// The actions that one sweep has decided on.
 #[derive(Default)]
 struct Turn {
     begin: Vec<(ChunkId, ViewVer, CsId)>,
@@ -56,116 +57,116 @@ struct Turn {
 }
 
 impl Turn {
-    /// Is something decided about this chunk already?
+    /// Returns true if the plan already has an action for this chunk.
     fn about(&self, c: ChunkId) -> bool {
         self.begin.iter().any(|b| b.0 == c) || self.take.contains(&c) || self.suspect.contains(&c)
     }
-    /// May a further chunk be taken over that nobody waits for?
+    /// Returns true if another background takeover may start.
     fn more_takeovers(&self, l: &Leader) -> bool {
         l.takeovers.len() + l.takeover_queue.len() + self.take.len() + self.suspect.len() < TAKEN_MAX
     }
 }
 
-/// Why a chunk gets another copy.
+/// The reason why a chunk gets another replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Why {
-    /// It has too few that count.
+    /// The chunk has too few usable replicas.
     Lacks,
-    /// One of them should stand elsewhere.
+    /// One of its replicas should move to another server.
     Moves,
 }
 
 impl MetaServer {
-    /// Files ask for something else than before: all chunks are looked at again.
+    /// Rescans all chunks after placement requirements have changed.
     pub(crate) fn look_anew(&mut self) {
         self.leader.iter_mut().for_each(|l| l.jobs.count_anew());
         (self.looks.drift.found, self.looks.drift.again) = (true, Nanos::ZERO);
     }
-    /// Chunks are gone through for better places, or are to be again.
+    /// Returns true if a placement scan is running or another one is pending.
     pub(crate) fn drifts(&self) -> bool {
         self.looks.drift.looking || self.looks.drift.found
     }
     pub(crate) fn paused(&self, job: Job) -> bool {
         self.number(job.paused()) == 1
     }
-    /// People have said that it will be back.
+    /// Returns true if an operator put the server into maintenance, so that it is expected back.
     fn maintained(&self, s: &Server) -> bool {
         s.duty == Duty::Maintenance && self.cfg.rules.maintenance_is_waited_for
     }
     pub(crate) fn number(&self, setting: &Setting) -> u64 {
         self.state.setting(setting.name).and_then(|v| setting.read(&v).ok()).unwrap_or(setting.usual)
     }
-    /// Bytes of a chunk server that new copies leave free.
+    /// Returns the bytes that new replicas must leave free on a server with this capacity.
     pub(crate) fn kept(&self, capacity: u64) -> u64 {
         let share = u128::from(capacity) * u128::from(self.number(&FILL_MARGIN)) / 100;
         (share as u64).max(self.number(&FREE_MARGIN) << 20).min(capacity)
     }
-    /// Servers that were silent for so long that nobody waits for them any more.
+    /// Returns the servers that have been unreachable for so long that they are no longer waited for.
     pub(crate) fn offline(&self) -> BTreeSet<CsId> {
-        let patience = Nanos::from_millis(self.number(&OFFLINE));
-        let long = |s: &Server| s.dead(self.now) && self.now.since(s.heard) >= patience && !self.maintained(s);
+        let timeout = Nanos::from_millis(self.number(&OFFLINE));
+        let long = |s: &Server| s.dead(self.now) && self.now.since(s.heard) >= timeout && !self.maintained(s);
         self.servers.iter().filter(|(_, s)| s.duty != Duty::Dropped && long(s)).map(|(cs, _)| *cs).collect()
     }
-    /// So many hosts are offline that it may be the network: nothing is made anew on account of that, until people say so.
-    /// Some: how many, and how many may be.
+    /// Recovery from offline servers is suspended while so many hosts are offline that the network may be at fault,
+    /// unless an operator raises the limit. Returns the number of offline hosts and the limit in that case.
     pub(crate) fn braked(&self, offline: &BTreeSet<CsId>) -> Option<(u64, u64)> {
-        let most = self.number(&OFFLINE_HOSTS);
+        let limit = self.number(&OFFLINE_HOSTS);
         let hosts: BTreeSet<&str> =
             offline.iter().filter_map(|cs| self.servers.get(cs)).map(|s| s.host.as_str()).collect();
         let hosts = hosts.len() as u64;
-        (most > 0 && hosts > most).then_some((hosts, most))
+        (limit > 0 && hosts > limit).then_some((hosts, limit))
     }
 
-    /// Begins what is most needed, as much as may be under way at once.
+    /// Starts the most urgent recovery actions, up to the concurrency limits.
     pub(crate) fn sweep_recovery(&mut self, fx: &mut Effects) {
         self.sweep_duties();
         let Some(l) = &self.leader else { return };
-        // Also what is proposed and not applied, whatever it is.
-        let under_way = self.state.joining().len() + l.changing.len();
-        let mut looks = std::mem::take(&mut self.looks);
-        let turn = self.look(l, &mut looks, under_way);
-        self.looks = looks;
-        if !turn.begin.is_empty() {
-            self.leader.iter_mut().for_each(|l| l.throttle.spent(turn.begin.len() as u64 * wire::server::COPY_COST));
+        // Unapplied view changes of any kind count too.
+        let in_flight = self.state.joining().len() + l.changing.len();
+        let mut scans = std::mem::take(&mut self.looks);
+        let plan = self.look(l, &mut scans, in_flight);
+        self.looks = scans;
+        if !plan.begin.is_empty() {
+            self.leader.iter_mut().for_each(|l| l.throttle.spent(plan.begin.len() as u64 * wire::server::COPY_COST));
             self.places.changed();
         }
-        for (c, ver, to) in turn.begin {
+        for (c, ver, to) in plan.begin {
             if let (Some(l), Some(rec)) = (&mut self.leader, self.state.chunk(c)) {
                 l.failures.copy_started(self.now, c, rec.view.members);
             }
             self.change(c, ver, ViewChange::JoinBegin(to));
         }
-        self.begin_partings(turn.part, fx);
-        for c in turn.suspect {
+        self.begin_partings(plan.part, fx);
+        for c in plan.suspect {
             self.suspect(c);
         }
-        for c in turn.take {
+        for c in plan.take {
             start_takeover(self, c);
         }
     }
 
-    fn look(&self, l: &Leader, looks: &mut Looks, under_way: usize) -> Turn {
+    fn look(&self, l: &Leader, scans: &mut Looks, in_flight: usize) -> Turn {
         let mut t = Turn::default();
-        let many: Vec<ChunkId> = self.state.surplus_after(looks.many).take(LACK_LOOKS).collect();
-        looks.many = many.last().copied().filter(|_| many.len() == LACK_LOOKS).unwrap_or_default();
-        for c in many.into_iter().filter(|_| !self.paused(Job::Trim)) {
+        let surplus: Vec<ChunkId> = self.state.surplus_after(scans.many).take(LACK_LOOKS).collect();
+        scans.many = surplus.last().copied().filter(|_| surplus.len() == LACK_LOOKS).unwrap_or_default();
+        for c in surplus.into_iter().filter(|_| !self.paused(Job::Trim)) {
             match self.one_too_many(l, c) {
                 Some(Surplus::Goes(ver, m)) => t.part.push((c, ver, m)),
                 Some(Surplus::Unclear) if t.more_takeovers(l) => t.suspect.push(c),
                 _ => {}
             }
         }
-        let many = self.state.surplus().len();
+        let surplus = self.state.surplus().len();
 
-        let room = |t: &Turn, most: usize| under_way + t.begin.len() < most;
-        // The most urgent ones again each time, of the others some.
+        let has_capacity = |t: &Turn, limit: usize| in_flight + t.begin.len() < limit;
+        // Check the most urgent chunks in every sweep, plus the next batch of the others.
         let first: Vec<ChunkId> = self.state.degraded().take(LACK_LOOKS).collect();
-        let rest: Vec<_> = self.state.degraded_after(looks.lack).take(LACK_LOOKS).collect();
-        looks.lack = rest.last().copied().filter(|_| rest.len() == LACK_LOOKS).unwrap_or_default();
+        let rest: Vec<_> = self.state.degraded_after(scans.lack).take(LACK_LOOKS).collect();
+        scans.lack = rest.last().copied().filter(|_| rest.len() == LACK_LOOKS).unwrap_or_default();
         let seen: BTreeSet<ChunkId> = first.iter().copied().collect();
-        let away = self.back_soon();
+        let returning = self.back_soon();
         for c in first.into_iter().chain(rest.into_iter().map(|(_, c)| c).filter(|c| !seen.contains(c))) {
-            if !room(&t, JOINS_MAX) {
+            if !has_capacity(&t, JOINS_MAX) {
                 return t;
             }
             if self.paused(Job::Replicate) {
@@ -173,24 +174,25 @@ impl MetaServer {
             }
             self.further_copy(l, c, Why::Lacks, &mut t, |rec| {
                 let members: Vec<CsId> = rec.view.members.iter().map(|m| m.cs).collect();
-                // One that is being restarted lacks little when it is back; any other one would have to get the whole chunk.
-                if members.len() > 1 && away.iter().any(|cs| self.state.remnant(*cs, c)) {
+                // Wait for a restarting server. It needs only a small resync, whereas any other server needs the whole
+                // chunk.
+                if members.len() > 1 && returning.iter().any(|cs| self.state.remnant(*cs, c)) {
                     mark!("recovery.awaited");
                     return None;
                 }
                 self.place_joiner(c, &members)
             });
         }
-        looks.leave.retain(|cs, _| self.leaving.contains(cs));
+        scans.leave.retain(|cs, _| self.leaving.contains(cs));
         for cs in self.leaving.iter().filter(|cs| !self.paused(self.job_for(**cs))) {
-            let from = looks.leave.entry(*cs).or_default();
+            let from = scans.leave.entry(*cs).or_default();
             let some: Vec<ChunkId> = self.state.chunks_on(*cs, ChunkId(from.0 + 1)).take(LEAVE_LOOKS).collect();
             let end = some.len() < LEAVE_LOOKS;
-            // What is away is repaired; what is there moves.
-            let (most, why) = if self.runs(*cs) { (MOVES_MAX, Why::Moves) } else { (JOINS_MAX, Why::Lacks) };
+            // Replicas on an offline server are repaired, and those on a running server are moved.
+            let (limit, why) = if self.runs(*cs) { (MOVES_MAX, Why::Moves) } else { (JOINS_MAX, Why::Lacks) };
             let mut all = true;
             for c in some {
-                if !room(&t, most) || (why == Why::Moves && many >= SURPLUS_MAX) {
+                if !has_capacity(&t, limit) || (why == Why::Moves && surplus >= SURPLUS_MAX) {
                     all = false;
                     break;
                 }
@@ -201,24 +203,24 @@ impl MetaServer {
                 *from = ChunkId::default();
             }
         }
-        if many < SURPLUS_MAX {
-            self.look_for_drift(l, &mut looks.drift, under_way, &mut t);
+        if surplus < SURPLUS_MAX {
+            self.look_for_drift(l, &mut scans.drift, in_flight, &mut t);
         }
         t
     }
-    /// The job that takes the copies of a server that leaves or is offline.
+    /// Returns the job that rebuilds the replicas of a leaving or offline server.
     pub(crate) fn job_for(&self, cs: CsId) -> Job {
         if self.state.duty(cs) == Duty::Releasing { Job::Release } else { Job::Replicate }
     }
-    /// Servers that have been away for a moment only, or for maintenance.
+    /// Returns the servers that went down only recently or are down for maintenance.
     fn back_soon(&self) -> Vec<CsId> {
         let soon = Nanos::from_millis(self.number(&RESTART).min(self.number(&OFFLINE)));
         let recent =
             |s: &Server| s.duty.stays() && s.dead(self.now) && (self.now.since(s.heard) < soon || self.maintained(s));
         self.servers.iter().filter(|(_, s)| recent(s)).map(|(cs, _)| *cs).collect()
     }
-    /// Goes through all chunks when servers have come or gone, or fill is uneven.
-    fn look_for_drift(&self, l: &Leader, d: &mut Drift, under_way: usize, t: &mut Turn) {
+    /// Scans all chunks for better placements when servers were added or usage is unbalanced.
+    fn look_for_drift(&self, l: &Leader, d: &mut Drift, in_flight: usize, t: &mut Turn) {
         let p = self.placing();
         if !d.looking {
             if self.now.since(d.checked) < DRIFT_SOON {
@@ -236,7 +238,7 @@ impl MetaServer {
         }
         let some: Vec<ChunkId> = self.state.chunks_after(d.at).take(DRIFT_LOOKS).collect();
         for c in &some {
-            if under_way + t.begin.len() >= MOVES_MAX {
+            if in_flight + t.begin.len() >= MOVES_MAX {
                 return;
             }
             d.at = *c;
@@ -245,7 +247,7 @@ impl MetaServer {
                 d.found = true;
                 let begun = t.begin.len();
                 self.further_copy(l, *c, Why::Moves, t, |rec| self.place_better(*c, rec));
-                // The next ones reckon with it.
+                // Reserve the space so that the following placements account for it.
                 t.begin[begun..].iter().for_each(|(c, _, to)| p.expect(*to, *c));
             }
         }
@@ -255,13 +257,13 @@ impl MetaServer {
         }
     }
 
-    /// Bytes that servers lack of their shares, of files that are laid out as usual.
+    /// Returns the servers' total deficit in bytes under the root directory's layout.
     pub(crate) fn uneven(&self) -> u64 {
         let root = self.state.inode(ROOT).map(|i| i.layout).unwrap_or_default();
         self.placing().lacking(self.rule(&root))
     }
 
-    /// What has to be done so that a chunk gets a copy at `to`, unless something else goes on with it.
+    /// Plans the next step towards a new replica on the server chosen by `to`, unless the chunk is busy.
     fn further_copy(
         &self,
         l: &Leader,
@@ -277,11 +279,11 @@ impl MetaServer {
         if rec.view.joiner.is_some() || rec.view.members.len() > usize::from(rec.norm) {
             return;
         }
-        // Without a member that runs there is nothing to begin from.
+        // A running member is needed as the source.
         if !rec.view.members.iter().any(|m| self.runs(m.cs)) {
             return;
         }
-        // A move ends with a member less, and that has to wait for everybody who stays.
+        // A move ends with dropping a member, which requires all remaining members to be healthy.
         let well = |m: &Member| self.leaving.contains(&m.cs) || self.runs(m.cs) && l.counted.contains(&m.cs);
         if why == Why::Moves && !rec.view.members.iter().all(well) {
             return;
@@ -301,12 +303,12 @@ impl MetaServer {
         } else if t.more_takeovers(l) {
             match f.is_none_or(|f| f.holders.is_empty()) {
                 true => t.take.push(c),
-                false => t.suspect.push(c), // only readers hold it; they give back first, and come back afterwards
+                false => t.suspect.push(c), // Only readers hold the file. Their leases are recalled for the takeover.
             }
         }
     }
 
-    /// Where the copy of a server that leaves is made.
+    /// Chooses the server that replaces a leaving server's replica.
     fn place_instead(&self, c: ChunkId, rec: &ChunkRecord) -> Option<CsId> {
         let (stay, go): (Vec<CsId>, Vec<CsId>) =
             rec.view.members.iter().map(|m| m.cs).partition(|cs| !self.leaving.contains(cs));
@@ -316,11 +318,12 @@ impl MetaServer {
         mark!("recovery.elsewhere");
         self.placing().choose_but(&go, 1, self.rule_of(c), &stay, self.seed(c)).first().copied()
     }
-    /// The servers of a chunk, if all run and stay. Who is away may be back soon; until then nothing is certain about it.
+    /// Returns the chunk's servers if all are running and none is leaving. Otherwise the placement cannot be judged,
+    /// because an offline server may return.
     pub(crate) fn at_rest(&self, rec: &ChunkRecord) -> Option<Vec<CsId>> {
         rec.view.members.iter().map(|m| (self.runs(m.cs) && !self.leaving.contains(&m.cs)).then_some(m.cs)).collect()
     }
-    /// Where a copy stands better than one that is there, if it is worth the while.
+    /// Returns a better server for one of the chunk's replicas, if a move is worthwhile.
     fn place_better(&self, c: ChunkId, rec: &ChunkRecord) -> Option<CsId> {
         let members = self.at_rest(rec).filter(|_| !rec.short())?;
         let (rule, p) = (self.rule_of(c), self.placing());
@@ -332,17 +335,18 @@ impl MetaServer {
         mark!("recovery.evener");
         Some(to)
     }
-    /// Fill is evened out last: what other jobs move changes it, and goes to the emptier servers anyway.
+    /// Balancing runs last, because moves by other jobs change the usage and prefer emptier servers anyway.
     fn may_balance(&self) -> bool {
         !self.paused(Job::Balance) && self.leader.as_ref().is_some_and(|l| !l.jobs.others_move())
     }
 
-    /// What speaks against releasing a server, for the leader alone to know.
+    /// Rejects the release of a server if too few servers or too little space would remain, which only the leader can
+    /// determine.
     pub(crate) fn release_refused(&self, op: &MetaOp) -> Option<MetaError> {
         let MetaOp::ReleaseCs { cs, force: false } = op else { return None };
         let this = self.servers.get(cs).filter(|_| self.state.duty(*cs).stays())?;
         let root = self.state.inode(ROOT)?.layout;
-        // What it holds belongs on its own tier, as far as is known without a look at every file.
+        // Assume that its replicas belong on its own tier. Knowing for sure would require scanning every file.
         let rule = self.rule(&types::Layout { tier: this.tier(), ..root });
         let (domain, norm) = (rule.domain, rule.copies);
         let others = |all: bool| -> Vec<CsId> {
@@ -357,20 +361,20 @@ impl MetaServer {
             return Some(MetaError::TooFewCs);
         }
         let free: u64 = after.iter().map(|cs| self.servers[cs].free()).sum();
-        // What others that leave still hold has to find room too.
+        // The data on other servers that are being released needs space too.
         let releasing = self.servers.iter().filter(|(id, _)| self.state.duty(**id) == Duty::Releasing);
         let going: u64 = releasing.map(|(_, s)| s.space.allocated).sum();
         (free < this.space.allocated + going).then_some(MetaError::CsFull)
     }
 
-    /// Who is to leave or stays away; those that have given up everything are dropped.
+    /// Updates the set of leaving servers, and drops released servers that have no replicas left.
     fn sweep_duties(&mut self) {
         let state = &self.state;
         self.servers.retain(|cs, _| state.duty(*cs) != Duty::Dropped);
         for (cs, s) in &mut self.servers {
             s.duty = state.duty(*cs);
         }
-        // Also one that never came.
+        // This includes servers that never registered.
         let empty: Vec<CsId> = state.releasing().filter(|cs| state.copies_on(*cs) == 0).collect();
         let Some(l) = &mut self.leader else { return };
         l.dropping.retain(|cs| state.duty(*cs) == Duty::Releasing);

@@ -1,40 +1,40 @@
-//! How long a leader can be certain that nobody else leads: meanwhile it answers questions without asking a majority.
+//! The leader lease, during which the leader serves reads without contacting a majority.
 //!
-//! Members that have heard of a leader vote for nobody for an election's timeout, 500 ms by their clocks. So whoever was
-//! confirmed by a majority leads alone for a part of that, counted from the question. Two things would break it, and are
-//! provided for: a member that has forgotten whom it heard ([`crate::limits::MUTE`]), and a leader that tells another one to
-//! stand for election at once.
+//! After hearing from a leader, followers refuse to vote for one election timeout, 500 ms on their clocks. A leader
+//! confirmed by a majority is therefore the only leader for part of that time, counted from when it sent the request.
+//! Two cases need special handling: a restarted follower has forgotten its last leader
+//! ([`crate::limits::STARTUP_VOTE_DELAY`]), and a leadership transfer starts an election immediately.
 
 use crate::limits::REIGN;
 use std::collections::BTreeMap;
 use types::Nanos;
 
-/// What a leader knows of that; anew in each term.
+/// The state of the leader lease. It is reset in each term.
 #[derive(Debug, Default)]
 pub(crate) struct Reign {
     until: Nanos,
-    /// Questions to the majority under way, and when they were asked.
+    /// Read index requests in flight, with the times at which they were sent.
     asked: BTreeMap<u64, Nanos>,
-    /// Somebody was told to take over, and may do so whenever he hears it.
+    /// True once a leadership transfer was requested. The target may take over whenever the request reaches it.
     given_away: bool,
 }
 
 impl Reign {
-    /// A question to the majority leaves.
+    /// Records that a read index request was sent.
     pub fn asks(&mut self, number: u64, now: Nanos) {
         self.asked.insert(number, now);
     }
-    /// A majority has confirmed it.
+    /// Extends the lease after a majority has confirmed request `number`.
     pub fn confirmed(&mut self, number: u64) {
         if let Some(at) = self.asked.remove(&number) {
             self.until = self.until.max(at + REIGN);
         }
     }
-    /// Another member is told to stand for election.
+    /// Ends the lease for this term because leadership is being transferred.
     pub fn gives_away(&mut self) {
         self.given_away = true;
     }
-    /// Nobody else leads at this time, and nobody has before.
+    /// Returns true if no other server can have become leader by `now`.
     pub fn is_certain(&self, now: Nanos) -> bool {
         now < self.until && !self.given_away
     }
@@ -45,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certainty_counts_from_the_question_and_ends_when_it_is_given_away() {
+    fn lease_runs_from_the_request_and_ends_on_transfer() {
         let at = |ms: u64| Nanos::from_millis(1_000 + ms);
         let mut r = Reign::default();
         r.asks(1, at(0));
-        assert!(!r.is_certain(at(1)), "asked, but not confirmed");
+        assert!(!r.is_certain(at(1)), "the request is not confirmed yet");
         r.asks(2, at(50));
         r.confirmed(2);
         r.confirmed(1);

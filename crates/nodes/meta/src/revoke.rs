@@ -1,5 +1,5 @@
-//! An operator takes files from a client that has locked them. Locks end with their session and in no other way, because only
-//! then does their client stop what programs do under them (P7, P10).
+//! The `revoke` command, with which an operator breaks a client's file locks. It ends the whole session, because only
+//! that makes the client stop the application I/O that the locks protect (P7, P10).
 
 use crate::MetaServer;
 use crate::limits::ATTACH;
@@ -16,29 +16,30 @@ impl MetaServer {
     fn lives(&self, session: SessionId) -> bool {
         self.state.session(session).is_some_and(|s| s.block.is_none())
     }
-    /// Host and mount point of a session.
+    /// Returns the host and mount point of a session.
     fn about(&self, session: SessionId) -> &str {
         self.leader.as_ref().and_then(|l| l.attached.get(&session)).map_or("not connected", |a| &a.about)
     }
 
-    /// Blocks `session` for whoever asks. That client repeats its question, and is answered once the block is committed.
-    pub(crate) fn end_session(&mut self, session: SessionId, asks: PendingRead, fx: &mut Effects) {
-        if session == asks.session || !self.lives(session) {
-            return self.read(asks);
+    /// Blocks `session` on an operator's request. The requesting client retries and gets its reply once the block is
+    /// committed.
+    pub(crate) fn end_session(&mut self, session: SessionId, request: PendingRead, fx: &mut Effects) {
+        if session == request.session || !self.lives(session) {
+            return self.read(request);
         }
         let Some(l) = &self.leader else { return };
-        // C5: its kernel may still show what the leader before this one vouched for.
+        // C5: the session's kernel may still serve pages cached under the previous leader.
         let too_soon = !l.attached.contains_key(&session) && self.now.since(l.since) < ATTACH;
         if too_soon || l.fences.contains_key(&session) || l.leaving.contains(&session) {
             return;
         }
-        let (whom, by) = (self.about(session), self.about(asks.session));
-        let text = format!("client {session} ({whom}) loses its session and all its locks, by `revoke` on {by}");
+        let (whom, by) = (self.about(session), self.about(request.session));
+        let text = format!("session of client {session} ({whom}) was ended and its locks released by `revoke` on {by}");
         self.block(session, fx);
         self.event(Kind::Revoked, session, text);
     }
 
-    /// The answer, if this is a question of `revoke`.
+    /// Evaluates `op` if it is one of the queries that `revoke` uses.
     pub(crate) fn about_revoking(&self, op: &MetaOp) -> Option<Answer> {
         match op {
             MetaOp::Lockers { inos } => Some(Ok(self.lockers(inos))),

@@ -1,15 +1,15 @@
-//! What the event log says already of each matter, and how often it did lately: what a leader tells by itself is told once, whoever leads,
-//! and what changes all the time does not push everything else out of the log. Pure.
+//! Tracks what the event log already says about each topic, and how often. This keeps a new leader from repeating
+//! events, and a flapping condition from pushing all other events out of the log. Performs no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 use wire::events::{self, Kind, Severity};
 
-/// A matter is spoken of so often …
+/// Maximum number of events per topic within [`RATE_WINDOW`]. Further events are delayed.
 const OFTEN: usize = 6;
-/// … within this, in nanoseconds. Then the next word waits.
+/// The window of the rate limit, in nanoseconds.
 const WHILE: i64 = 600_000_000_000;
 
-/// What kinds speak of that follow each other.
+/// A group of event kinds that describe successive states of the same condition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Matter {
     Leader,
@@ -44,11 +44,11 @@ fn matter(kind: Kind) -> Option<Matter> {
     })
 }
 
-/// The newest word on a matter that is not well.
+/// The latest event of a topic that has an unresolved problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Open {
     pub kind: Kind,
-    /// When it was first said not to be well, nanoseconds since 1970.
+    /// When the problem was first reported, in nanoseconds since 1970.
     pub since: i64,
 }
 
@@ -58,49 +58,49 @@ struct Told {
     times: VecDeque<i64>,
 }
 
-/// All of it, by matter and server.
+/// The recent events, by topic and subject.
 #[derive(Default, Debug)]
 pub(crate) struct Said(BTreeMap<(Matter, String), Told>);
 
 impl Said {
-    /// By the log: times and lines, oldest first.
+    /// Builds the history from the times and lines of the event log, oldest first.
     pub fn read<'a>(log: impl Iterator<Item = (i64, &'a str)>) -> Said {
-        let mut said = Said::default();
+        let mut history = Said::default();
         for (time, line) in log {
             let event = events::read(line);
-            said.note(event.kind, event.about, time);
+            history.note(event.kind, event.about, time);
         }
-        said
+        history
     }
     fn note(&mut self, kind: Kind, about: &str, at: i64) {
         let Some(matter) = matter(kind) else { return };
         let new = || Told { newest: Open { kind, since: at }, times: VecDeque::new() };
         let t = self.0.entry((matter, about.to_owned())).or_insert_with(new);
-        let goes_on = well(kind) == well(t.newest.kind);
-        t.newest = Open { kind, since: if goes_on { t.newest.since } else { at } };
+        let continues = well(kind) == well(t.newest.kind);
+        t.newest = Open { kind, since: if continues { t.newest.since } else { at } };
         t.times.push_back(at);
         if t.times.len() > OFTEN {
             t.times.pop_front();
         }
     }
-    /// Of this matter it is known that it is not well.
+    /// Returns the unresolved problem of this topic and subject, if any.
     pub fn open(&self, matter: Matter, about: &str) -> Option<Open> {
         self.0.get(&(matter, about.to_owned())).map(|t| t.newest).filter(|n| !well(n.kind))
     }
-    /// When something of this kind was said last.
+    /// Returns the time of the latest event in the topic of `kind`.
     pub fn newest(&self, kind: Kind, about: &str) -> Option<i64> {
-        let told = self.0.get(&(matter(kind)?, about.to_owned()))?;
-        told.times.back().copied()
+        let history = self.0.get(&(matter(kind)?, about.to_owned()))?;
+        history.times.back().copied()
     }
-    /// Takes note that this is told now. False = not now: it was spoken of too often lately.
+    /// Records an event that is about to be written. Returns false, without recording it, if the topic is rate-limited.
     pub fn tell(&mut self, kind: Kind, about: &str, now: i64) -> bool {
-        let told = matter(kind).and_then(|m| self.0.get(&(m, about.to_owned())));
-        // Times ahead of `now` are from before the wall clock was set back, and must not silence the matter until then.
-        let often = told.is_some_and(|t| t.times.len() >= OFTEN && (0..WHILE).contains(&(now - t.times[0])));
-        if !often {
+        let history = matter(kind).and_then(|m| self.0.get(&(m, about.to_owned())));
+        // Times after `now` predate a backward step of the wall clock and must not suppress the topic until then.
+        let limited = history.is_some_and(|t| t.times.len() >= OFTEN && (0..WHILE).contains(&(now - t.times[0])));
+        if !limited {
             self.note(kind, about, now);
         }
-        !often
+        !limited
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     const S: i64 = 1_000_000_000;
 
     #[test]
-    fn a_new_leader_knows_what_was_said() {
+    fn history_is_restored_from_the_log() {
         let lines = [
             events::line(Kind::CsSilent, 1026, "x"),
             events::line(Kind::Mended, 1026, "another matter"),
@@ -131,12 +131,12 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_all_the_time_waits() {
+    fn flapping_is_rate_limited() {
         let mut s = Said::default();
         let kinds = [Kind::CsSilent, Kind::CsBack];
-        let told = (0..600).filter(|i| s.tell(kinds[*i as usize % 2], "1026", i * S)).count();
-        assert_eq!(told, OFTEN);
-        assert!(s.tell(Kind::CsSilent, "1027", 600 * S), "each server for itself");
+        let history = (0..600).filter(|i| s.tell(kinds[*i as usize % 2], "1026", i * S)).count();
+        assert_eq!(history, OFTEN);
+        assert!(s.tell(Kind::CsSilent, "1027", 600 * S), "each server has its own limit");
         assert!(s.tell(Kind::CsSilent, "1026", 700 * S));
         assert!(s.tell(Kind::CsBack, "1026", -9000 * S), "the clock was set back");
     }

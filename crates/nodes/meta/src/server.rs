@@ -1,4 +1,4 @@
-//! Chunk servers as the group hears of them: registration, inventory, heartbeats, deaths.
+//! The leader's handling of chunk servers: registration, inventory, heartbeats and failures.
 
 mod admission;
 pub(crate) mod identity;
@@ -18,7 +18,7 @@ use wire::load::Load;
 use wire::server::Space;
 use wire::{CsToMds, FromMds, MdsToCs, Msg};
 
-/// A server known only from the registry.
+/// Creates the entry for a server that is known only from the replicated state.
 pub(crate) fn unknown(addr: &str, host: &str, now: Nanos) -> Server {
     Server {
         incarnation: Incarnation::NONE,
@@ -46,7 +46,7 @@ pub(crate) fn unknown(addr: &str, host: &str, now: Nanos) -> Server {
 }
 
 impl MetaServer {
-    /// A chunk server's message, to a leader.
+    /// Handles a message from a chunk server. Leader only.
     pub(crate) fn server_message(&mut self, from: CsId, m: CsToMds, fx: &mut Effects) {
         if !admission::screen(self, from, &m, fx) {
             return;
@@ -58,27 +58,27 @@ impl MetaServer {
             s.heard = now;
         }
         match m {
-            CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site, space, steward }
+            CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site, space, steward: proxy }
                 if cs == from =>
             {
                 if self.state.duty(cs) == Duty::Dropped {
                     return fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Dropped { cs })));
                 }
-                let (copies, kept) = (self.state.copies_on(cs), self.kept(space.capacity));
+                let (copies, reserved) = (self.state.copies_on(cs), self.kept(space.capacity));
                 let known = self.state.server(cs).map_or(Incarnation::NONE, |s| s.incarnation);
                 self.watch.seen.registers(cs, incarnation, known, lost_memory);
                 if self.servers.get(&cs).is_some_and(|s| s.incarnation != incarnation)
                     && let Some(l) = &mut self.leader
                 {
-                    l.counted.remove(&cs); // what an earlier life said of its copies is over
+                    l.counted.remove(&cs); // The inventory of an earlier incarnation is no longer valid.
                 }
                 let s = self.servers.entry(cs).or_insert_with(|| unknown(&addr, &host, now));
                 s.addr = addr.clone();
                 s.host = host.clone();
                 s.site = Some(site);
-                (s.space, s.kept) = (space, kept);
+                (s.space, s.kept) = (space, reserved);
                 s.copies = copies;
-                s.steward = steward;
+                s.steward = proxy;
                 disks::share_free_space(self, cs, incarnation);
                 self.places.changed();
                 fx.address.push((NodeId::Cs(cs), addr.clone()));
@@ -105,9 +105,11 @@ impl MetaServer {
                 }
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::InventoryOk { incarnation, part })));
             }
-            CsToMds::Heartbeat { cs, incarnation, space, load, trouble, tails, filling, stalled } if cs == from => {
+            CsToMds::Heartbeat { cs, incarnation, space, load, trouble: last_error, tails, filling, stalled }
+                if cs == from =>
+            {
                 if !self.current(cs, incarnation) {
-                    // Not registered with this leader: it must say first who and where it is.
+                    // The server must register with this leader first.
                     fx.send.push((
                         NodeId::Cs(cs),
                         Msg::MdsToCs(MdsToCs::NotLeader { leader: Some(self.cfg.id), mds: self.peers() }),
@@ -119,19 +121,19 @@ impl MetaServer {
                 let Some(l) = &mut self.leader else { return };
                 let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
                 l.throttle.spent(space.fetched.saturating_sub(before));
-                let (term, allowance) = (l.term, l.throttle.share());
+                let (term, rate_limit) = (l.term, l.throttle.share());
                 self.fills(cs, filling);
-                let (copies, kept) = (self.state.copies_on(cs), self.kept(space.capacity));
-                let drags = self.drags(cs, &load);
+                let (copies, reserved) = (self.state.copies_on(cs), self.kept(space.capacity));
+                let is_slow = self.drags(cs, &load);
                 let settings = self.state.settings().filter(|(name, _)| name.starts_with("cs.")).collect();
                 if let Some(s) = self.servers.get_mut(&cs) {
-                    (s.space, s.kept, s.load) = (space, kept, load);
-                    s.drags = drags.then(|| s.drags.unwrap_or(now));
+                    (s.space, s.kept, s.load) = (space, reserved, load);
+                    s.drags = is_slow.then(|| s.drags.unwrap_or(now));
                     if s.drags.is_some_and(|since| now.since(since) >= DRAGS) {
                         s.slow_until = now + SLOW_KEPT;
                     }
                     s.copies = copies;
-                    s.trouble = trouble;
+                    s.trouble = last_error;
                     s.charges.stalled = stalled;
                     if stalled >= PROBE {
                         s.charges.stalled_at = Some(now);
@@ -139,7 +141,7 @@ impl MetaServer {
                     s.reset = None;
                 }
                 disks::share_free_space(self, cs, incarnation);
-                let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance };
+                let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance: rate_limit };
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
                 self.sweep_unclean(cs, space.unclean);
                 for chunk in tails {
@@ -165,10 +167,10 @@ impl MetaServer {
             CsToMds::Deleted { cs, chunk, copy } if cs == from => {
                 self.propose(&Command::Deleted { cs, chunk, copy }, Then::Nothing);
             }
-            _ => {} // says it is somebody else
+            _ => {} // The id in the message does not match the sender.
         }
     }
-    /// Does the disk of this server take much longer than those of others, by its own word and theirs?
+    /// Returns true if the server reports a much higher disk latency than the other servers.
     fn drags(&self, cs: CsId, load: &Load) -> bool {
         if load.recent < SLOW_US {
             return false;
@@ -210,8 +212,8 @@ impl MetaServer {
             s.certified = false;
             s.trouble.clear();
             if lost_memory {
-                // However short a time ago an earlier life was looked at: of a copy that is gone without a trace nothing
-                // else would tell.
+                // Check again even if an earlier incarnation was checked recently. Nothing else would detect a replica
+                // that vanished without a trace.
                 s.swept = Nanos::ZERO;
             }
         }
@@ -226,7 +228,7 @@ impl MetaServer {
             servers: servers.clone(),
         };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
-        // Everybody who may want to speak with it learns where it is now.
+        // Send the server's current address to all clients.
         let Some(l) = &self.leader else { return };
         for (session, _) in l.attached.iter() {
             let m = FromMds::RenewOk {
@@ -239,12 +241,14 @@ impl MetaServer {
             self.send_session(*session, m, fx);
         }
         if lost_memory {
-            self.log.push(format!("chunk server {cs} lost its memory; its copies are looked at one by one"));
+            self.log.push(format!(
+                "chunk server {cs} restarted after a host crash or power loss; checking all its replicas"
+            ));
             self.sweep_unclean(cs, 1);
         }
     }
 
-    /// Some copies on this server are unclean: every chunk with a member there is looked at.
+    /// Schedules a takeover of every chunk on a server that reports unclean replicas.
     fn sweep_unclean(&mut self, cs: CsId, unclean: u64) {
         let now = self.now;
         let Some(s) = self.servers.get_mut(&cs) else { return };
@@ -258,15 +262,16 @@ impl MetaServer {
         }
     }
 
-    /// Copies that nobody counts on are to be forgotten.
+    /// Deletes the replicas in a server's inventory that are no longer needed.
     fn reconcile(&mut self, cs: CsId, copies: &[(ChunkId, CopyId)], fx: &mut Effects) {
         let (known, newer): (Vec<&(ChunkId, CopyId)>, Vec<_>) =
             copies.iter().partition(|c| self.state.handed_out(c.0, c.1));
         if !newer.is_empty() {
             mark!("delete.unknown-here");
             let text = format!(
-                "chunk server {cs} holds {} copies that are newer than the metadata, and keeps them: was a metadata server restored from \
-                 an old backup? Stop the clients, and start the metadata servers with the newest state",
+                "chunk server {cs} has {} replicas that are newer than the metadata; they are not deleted. \
+                 If a metadata server was restored from an old backup, stop the clients and start the \
+                 metadata servers with the newest state",
                 newer.len()
             );
             self.event(Kind::MdsDiffer, cs.to_string(), text);
@@ -276,8 +281,8 @@ impl MetaServer {
             let wanted = self.state.chunk(*chunk).is_some_and(|r| {
                 let v = &r.view;
                 let counted = v.members.iter().chain(&v.joiner).any(|m| m.cs == cs && m.copy == *copy);
-                // A replacement that took a member's place and was never committed may hold the only content left.
-                // And one that has left lacks little while its place is free.
+                // An uncommitted replacement that overwrote a member may hold the only remaining data. A former member
+                // is a useful resync base while the chunk is degraded.
                 counted || v.on(cs).is_some_and(|m| *copy > m.copy) || r.short() && v.on(cs).is_none()
             });
             if !wanted && !busy {
@@ -291,7 +296,7 @@ impl MetaServer {
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
     }
 
-    /// A parent saw its child die.
+    /// Handles a parent process's report that a node has died.
     pub(crate) fn death(&mut self, node: NodeId, incarnation: Incarnation, fx: &mut Effects) {
         match node {
             NodeId::Cs(cs) => {
@@ -302,7 +307,7 @@ impl MetaServer {
                 }
             }
             NodeId::Mds(m) => {
-                // An election need not wait for the timeout when the leader is known to be dead.
+                // Start the election without waiting for the timeout, since the leader is known to be dead.
                 if self.leader_hint == Some(m) && m != self.cfg.id && self.leader.is_none() {
                     self.consensus.campaign();
                 }
@@ -318,13 +323,14 @@ impl MetaServer {
             }
         }
     }
-    /// Holders hear of each death at once: what they asked for while nobody believed it is worth asking again.
+    /// Notifies clients as soon as a server is declared dead, so that they repeat drop requests that the leader ignored
+    /// earlier.
     fn tell_down(&mut self, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
         for (cs, s) in &mut self.servers {
             let dead = s.dead(self.now);
-            let told = std::mem::replace(&mut s.mourned, dead);
-            if dead && !told {
+            let announced = std::mem::replace(&mut s.mourned, dead);
+            if dead && !announced {
                 let to = l.attached.values().map(|a| NodeId::Client(a.incarnation));
                 fx.send.extend(to.map(|c| (c, Msg::FromMds(FromMds::Down { cs: *cs }))));
             }
@@ -336,7 +342,7 @@ impl MetaServer {
         let now = self.now;
         let Some(l) = &self.leader else { return };
         if now.since(l.since).as_millis() % 500 > 60 {
-            return; // twice a second is enough for what follows
+            return; // The rest needs to run only twice a second.
         }
         for (cs, s) in &self.servers {
             if s.dead(now) || !s.known {

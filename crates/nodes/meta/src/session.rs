@@ -1,4 +1,5 @@
-//! Sessions: attach, renew, end, and the fence of one that is gone (protocol 4.4 and 5.1).
+//! Session handling on the leader: attach, renew, detach, and fencing of unresponsive sessions. See
+//! `docs/internals/protocols/sessions-and-leases.md`.
 
 use crate::MetaServer;
 use crate::leader::{Attached, FileLease, Held, SessionFence};
@@ -16,7 +17,7 @@ use wire::meta::{FileEnd, HeldLease};
 use wire::share::Sharing;
 use wire::{CopyReport, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
 
-/// What a client says of itself when it attaches.
+/// The values that a client reports when it attaches.
 #[derive(Clone, Debug)]
 pub(crate) struct Attaching {
     pub held: Vec<HeldLease>,
@@ -25,11 +26,11 @@ pub(crate) struct Attaching {
     pub about: String,
 }
 
-/// A fence that has not been answered by anybody, of a session that was heard of last at `heard`.
-pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, heard: Nanos) -> SessionFence {
+/// Creates a fence that no server has acknowledged yet, for a session whose last message arrived at `last_seen`.
+pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, last_seen: Nanos) -> SessionFence {
     SessionFence {
         epoch,
-        reads_until: heard + SESSION_KEPT,
+        reads_until: last_seen + SESSION_KEPT,
         answered: BTreeSet::new(),
         sent: Nanos::ZERO,
         committed,
@@ -40,7 +41,7 @@ pub(crate) fn fence(epoch: LeaseEpoch, committed: bool, heard: Nanos) -> Session
 }
 
 impl MetaServer {
-    /// A client's message, to a leader.
+    /// Handles a message from a client. Leader only.
     pub(crate) fn client(&mut self, c: Incarnation, m: ToMds, fx: &mut Effects) {
         if let ToMds::Attach { incarnation, session, held, ends, may_cache, sharing, about, stamp } = m {
             if incarnation == c {
@@ -76,7 +77,8 @@ impl MetaServer {
                 a.reset = None;
             }
             _ => {
-                // Not attached in this term: it must say first what it holds. A session that is over learns it there.
+                // The client must first attach in this term and declare its leases. If its session has ended, it finds
+                // out then.
                 mark!("session.not-attached");
                 fx.send.push((
                     NodeId::Client(c),
@@ -101,8 +103,8 @@ impl MetaServer {
             }
             ToMds::Return { ino, epoch, end, lasts, .. } => self.take_back(session, ino, epoch, end, lasts, fx),
             ToMds::ViewChange { ino, epoch, changes, .. } => {
-                for (chunk, ver, wish) in changes {
-                    self.view_wish(session, ino, epoch, chunk, ver, wish, fx);
+                for (chunk, ver, request) in changes {
+                    self.view_wish(session, ino, epoch, chunk, ver, request, fx);
                 }
             }
             ToMds::Unsettled { ino, epoch, chunk, .. } => self.chunk_unsettled(session, ino, epoch, chunk, fx),
@@ -145,13 +147,13 @@ impl MetaServer {
         self.propose(&cmd, Then::Attach { client: c, who });
     }
 
-    /// The session exists: take note of it and of what it holds.
+    /// Attaches an existing session and records the leases that it declares.
     pub(crate) fn attach_now(&mut self, c: Incarnation, session: SessionId, who: &Attaching, fx: &mut Effects) {
         let (now, held, stamp, sharing) = (self.now, &who.held[..], who.stamp, who.sharing);
         let Some(l) = &mut self.leader else { return };
         let term = l.term;
         let first = !l.attached.contains_key(&session);
-        let news = l.attached.get(&session).is_none_or(|a| a.stamp < stamp);
+        let is_newer = l.attached.get(&session).is_none_or(|a| a.stamp < stamp);
         let (about, load) = (who.about.clone(), Load::default());
         let a = Attached { incarnation: c, heard: now, reset: None, dead: false, stamp, sharing, about, load };
         l.attached.insert(session, a);
@@ -169,14 +171,14 @@ impl MetaServer {
                 gone.push(*h);
                 continue;
             }
-            // Re-declared from an older term. Of two that conflict the higher epoch stands.
+            // The lease is redeclared from an older term. If two leases conflict, the higher epoch wins.
             let f = l.file(h.ino);
             let conflicts = |x: &Held| h.kind == LeaseKind::Write || x.kind == LeaseKind::Write;
             if let Some(higher) = f.holders.values().filter(|x| conflicts(x)).map(|x| x.epoch).max()
                 && higher > h.epoch
             {
                 mark!("session.redeclared-too-late");
-                // Until it says that it has heard so, a later leader might believe it.
+                // Track the revocation until the client acknowledges it, because a later leader might accept the lease.
                 l.take_lease(h.ino, session, h.epoch, higher, (now, now));
                 gone.push(*h);
                 continue;
@@ -195,7 +197,7 @@ impl MetaServer {
         for (ino, session) in lost {
             self.may_show(ino, session);
         }
-        if news {
+        if is_newer {
             self.forget_unheld(session, held, fx);
         }
         let Some(l) = &self.leader else { return };
@@ -204,8 +206,8 @@ impl MetaServer {
         let m = FromMds::AttachOk { session, term, settled, gone, servers, stamp };
         fx.send.push((NodeId::Client(c), Msg::FromMds(m)));
     }
-    /// Leases that the client does not know of: their grants are lost or on their way, or it has lost its memory of them.
-    /// They end like leases that are taken away, because a grant may still arrive.
+    /// Revokes the leases that the client did not declare. Their grants were lost or are still in flight, or the client
+    /// lost its state. They need a full revocation because a grant may still arrive.
     fn forget_unheld(&mut self, session: SessionId, held: &[HeldLease], fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
         let known: BTreeSet<(InodeId, LeaseEpoch)> = held.iter().map(|h| (h.ino, h.epoch)).collect();
@@ -240,13 +242,13 @@ impl MetaServer {
         }
         self.late_ends(session, late);
     }
-    /// Is this the end of a file as its present writer knows it?
+    /// Returns true if the size report comes from the file's current write lease.
     fn writes(&self, session: SessionId, end: &FileEnd) -> bool {
         let file = self.leader.as_ref().and_then(|l| l.files.get(&end.ino));
         file.and_then(|f| f.writer()) == Some((session, end.epoch))
     }
-    /// Ends of files whose leases were taken away before the group knew them. Nothing of these files is granted before they
-    /// are committed.
+    /// Commits the sizes of files whose leases were revoked before the leader learned the size. No lease on these files
+    /// is granted until then.
     fn late_ends(&mut self, session: SessionId, mut ends: Vec<FileEnd>) {
         ends.retain(|e| !self.writes(session, e));
         if !ends.is_empty() {
@@ -257,7 +259,7 @@ impl MetaServer {
 
     fn detach(&mut self, session: SessionId, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
-        // In order means with nothing held; what is held after all is taken as from a dead client.
+        // A clean detach holds no leases. If any remain, treat the client as dead.
         let holds = l.files.values().any(|f| f.holders.contains_key(&session));
         if let Some(a) = l.attached.remove(&session) {
             l.nodes.remove(&a.incarnation);
@@ -279,7 +281,7 @@ impl MetaServer {
         }
     }
 
-    /// Ends a session that does not answer: refused for ever, from the commit on.
+    /// Ends an unresponsive session. It is rejected permanently once the block is committed.
     pub(crate) fn block(&mut self, session: SessionId, fx: &mut Effects) {
         let time = self.wall();
         let known = self.leader.as_ref().is_none_or(|l| l.fences.contains_key(&session));
@@ -302,7 +304,7 @@ impl MetaServer {
             l.fences.remove(&session);
         }
     }
-    /// The block is committed: now every server is told, and what the session held is free.
+    /// Releases the leases of a session once its block is committed. The next sweep sends the fence to all servers.
     pub(crate) fn session_blocked(&mut self, session: SessionId, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
         if l.attached.get(&session).is_some_and(|a| !a.dead) {
@@ -320,20 +322,20 @@ impl MetaServer {
             fx.send.push((NodeId::Client(a.incarnation), Msg::FromMds(m)));
         }
         l.openers.session_over(session);
-        let (mut forget, mut stewarded) = (vec![], vec![]);
+        let (mut written, mut released) = (vec![], vec![]);
         for (ino, f) in &mut l.files {
             let held = f.holders.remove(&session);
             if let Some(h) = &held {
-                stewarded.push((*ino, h.epoch));
+                released.push((*ino, h.epoch));
             }
             let wrote = held.is_some_and(|h| h.kind == LeaseKind::Write);
-            // What was fenced chunk by chunk already is settled; others may hold the file by now.
+            // Files that were already fenced chunk by chunk are settled, and other sessions may hold them by now.
             let open = f.deposed.iter().any(|d| d.session == session && !d.fenced_all);
             f.queue.retain(|w| w.session != session);
             if wrote {
-                forget.push(*ino);
+                written.push(*ino);
             }
-            // Its word that it is gone will not come; the fence of the session stands for it.
+            // The session will not acknowledge the revocation. The session fence replaces the acknowledgement.
             f.deposed.retain(|d| d.session != session);
             if open {
                 f.suspects.extend(self.state.all_chunks(*ino).map(|(_, c, _)| c));
@@ -343,18 +345,18 @@ impl MetaServer {
             }
             l.dirty.insert(*ino);
         }
-        for ino in forget {
+        for ino in written {
             for (_, c, _) in self.state.all_chunks(ino) {
                 l.lasts.remove(&c);
             }
         }
-        for (ino, epoch) in stewarded {
+        for (ino, epoch) in released {
             self.share_over(ino, session, epoch, Ended::Fenced);
         }
-        self.log.push(format!("session {session} is over; fencing it"));
+        self.log.push(format!("session {session} ended; fencing it"));
     }
 
-    /// A server has blocked the session and says what is not plain.
+    /// Handles a server's acknowledgement of a session fence, with its reports on the affected replicas.
     pub(crate) fn session_fenced(
         &mut self,
         cs: CsId,
@@ -373,8 +375,9 @@ impl MetaServer {
         for r in &reports {
             let Some(rec) = self.state.chunk(r.chunk) else { continue };
             let member = rec.view.members.iter().any(|m| m.cs == cs && m.copy == r.copy);
-            // A restart makes a server forget that all members have its last records. Where that is known here and nobody has
-            // written since, the end of some session is no reason to take the chunk over, and to drop whoever is slow to answer.
+            // After a restart, a server no longer knows that all members have its last records. If the leader knows
+            // that and nothing was written since, an unrelated session's end is no reason for a takeover, which could
+            // drop slow members.
             let idle = l.files.get(&rec.ino).is_none_or(|f| f.writer().is_none() && f.deposed.is_empty());
             let old = !r.tail.is_empty() && idle && r.session != session && l.lasts.get(&r.chunk) == Some(&r.last);
             if old {
@@ -384,14 +387,15 @@ impl MetaServer {
             if member && !plain {
                 listed.push(r.chunk);
             }
-            // A takeover under way may have put another copy in its place, and has not told yet how far the file goes.
+            // A running takeover may have replaced this replica and has not reported the file size yet.
             if (member && !plain) || taking.contains(&r.chunk) {
                 f.chunks.insert(r.chunk);
             }
             if !member {
                 continue;
             }
-            // Of a copy that is not plain the takeover decides whether its newest record counts at all, and tells the end.
+            // For a replica with a tail, or one that is unclean or joining, the takeover decides whether the last
+            // record counts and reports the size.
             if r.session == session && r.file_end > 0 && plain {
                 ends.push(FileEnd {
                     ino: rec.ino,
@@ -403,7 +407,7 @@ impl MetaServer {
                 });
             }
         }
-        // At once: a grant or an answer in between would name an old end.
+        // Do this at once, because a grant or reply in between would contain an outdated size.
         for chunk in listed {
             self.suspect(chunk);
         }
@@ -413,12 +417,12 @@ impl MetaServer {
         }
     }
 
-    /// Servers that have not yet said that this session is blocked there.
+    /// Returns true if the server has not acknowledged some session fence.
     pub(crate) fn unanswered(&self, cs: CsId) -> bool {
         self.leader.as_ref().is_some_and(|l| l.fences.values().any(|f| !f.answered.contains(&cs)))
     }
 
-    /// Committed sessions that have not attached in this term.
+    /// Returns the live sessions that have not attached in this term.
     pub(crate) fn unattached(&self) -> Vec<SessionId> {
         let Some(l) = &self.leader else { return vec![] };
         self.state
@@ -429,14 +433,15 @@ impl MetaServer {
             .collect()
     }
 
-    /// Every session of an earlier term has said what it holds, or is being fenced. Also when nobody waited till the time
-    /// for that was up: it may still hold something.
+    /// Returns true if every session from an earlier term has declared its leases or is being fenced. The attach
+    /// timeout alone is not enough: if no request was waiting, an absent session was not fenced and may still hold
+    /// leases.
     pub(crate) fn all_told(&mut self) -> bool {
-        let told = self.leader.as_ref().is_some_and(|l| l.all_told) || self.unattached().is_empty();
+        let declared = self.leader.as_ref().is_some_and(|l| l.all_told) || self.unattached().is_empty();
         if let Some(l) = &mut self.leader {
-            l.all_told = told;
+            l.all_told = declared;
         }
-        told
+        declared
     }
 
     pub(crate) fn sweep_sessions(&mut self, fx: &mut Effects) {
@@ -446,14 +451,16 @@ impl MetaServer {
         let since = l.since;
         let expired: Vec<SessionId> =
             l.attached.iter().filter(|(_, a)| now.since(a.heard) >= SESSION_KEPT).map(|(s, _)| *s).collect();
-        // Whoever keeps others from a lock and has left its connection is taken for dead: only then are its locks free.
+        // A disconnected session whose locks block others is treated as dead, because only ending it releases its
+        // locks.
         let locks = self.state.locks();
-        let in_the_way = if locks.waits().next().is_some() { locks.in_the_way() } else { BTreeSet::new() };
-        let left = |a: &Attached, patience| a.reset.is_some_and(|t| now.since(t) >= patience);
-        let gone: Vec<SessionId> = in_the_way.into_iter().map(|(s, _)| s).collect();
+        let blocking = if locks.waits().next().is_some() { locks.in_the_way() } else { BTreeSet::new() };
+        let left = |a: &Attached, timeout| a.reset.is_some_and(|t| now.since(t) >= timeout);
+        let gone: Vec<SessionId> = blocking.into_iter().map(|(s, _)| s).collect();
         let dead = gone.iter().copied().filter(|s| l.attached.get(s).is_some_and(|a| left(a, LEFT)));
         let dead = dead.filter(|_| self.cfg.rules.left_lose_locks).inspect(|_| mark!("session.left-with-locks"));
-        // So is whoever lost a file, does not say that it is gone, and keeps a chunk from having enough copies.
+        // The same applies to a disconnected session whose unacknowledged revocation keeps a chunk from regaining its
+        // replicas.
         let held_up = l.takeovers.values().filter(|r| r.takeover.held_up()).filter_map(|r| l.files.get(&r.ino));
         let holding = held_up.flat_map(|f| &f.deposed).map(|d| d.session);
         let holding = holding.filter(|s| l.attached.get(s).is_some_and(|a| left(a, RECALL)));
@@ -471,8 +478,8 @@ impl MetaServer {
         for s in block {
             self.block(s, fx);
         }
-        // Tell servers, again and again until they answer. When what they reported has been taken over too, the session is
-        // settled; before that a later leader has to ask again, because how far the files go stands only there.
+        // Resend each fence until all servers acknowledge it. The session is settled once the reported chunks have been
+        // taken over too. Until then a new leader must repeat the fence, because only the replicas know the file sizes.
         if self.leader.as_ref().is_none_or(|l| l.fences.is_empty()) {
             return;
         }

@@ -1,10 +1,10 @@
-//! Files that several sessions write at once (mode S). When a lease goes back and forth between sessions that would rather
-//! share, all of them are sent to one client, the steward, which holds the lease and writes for them. That is a matter of
-//! speed: what keeps the copies right is the steward's lease.
+//! Shared writing (mode S). When a write lease moves back and forth between sessions that support sharing, the leader
+//! directs them to one client, the write proxy, which holds the lease and writes on their behalf. This is a performance
+//! optimization; the proxy's ordinary write lease keeps the replicas consistent.
 //!
-//! One thing is a matter of safety. Operations of a session that is blocked must not be carried out behind those of whoever
-//! gets its locks. So they are bound to a share, which every sharer was told and names; and before a session is blocked the
-//! leases of all shares that it knows go back.
+//! One rule matters for safety: operations of a blocked session must not execute after those of the session that
+//! acquires its locks. Each operation therefore names a share, which the leader assigned to the shared writer. Before a
+//! session is blocked, the proxy leases of all its shares are recalled.
 
 use crate::leader::{Attached, FileLease};
 use crate::limits::AGAIN;
@@ -19,14 +19,15 @@ use wire::meta::FileEnd;
 use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
 
-/// A lease that changed hands so often …
+/// Number of write conflicts in quick succession after which a file is shared.
 const TURNS: u32 = 4;
-/// … with no longer pause than this is shared.
+/// Maximum gap between conflicts that count as consecutive.
 const PAUSE: Nanos = Nanos::from_millis(500);
-/// Most sharers of a file: the copies remember the operations of so many. More take turns.
+/// Maximum number of shared writers per file, since replicas remember the operations of only that many. With more, the
+/// sessions take turns.
 const SHARERS: usize = 16;
 
-/// A share of a file.
+/// A period during which one write proxy writes a file for a set of shared writers.
 #[derive(Clone, Debug)]
 pub(crate) struct Share {
     pub epoch: LeaseEpoch,
@@ -35,19 +36,19 @@ pub(crate) struct Share {
     sharers: BTreeSet<SessionId>,
 }
 
-/// A lease of a steward.
+/// A lease held by a write proxy.
 #[derive(Clone, Debug)]
 pub(crate) struct Stewarded {
     session: SessionId,
     epoch: LeaseEpoch,
     share: LeaseEpoch,
-    /// Whose operations it may carry out.
+    /// The sessions whose operations the proxy may execute.
     sharers: BTreeSet<SessionId>,
-    /// It was taken by force.
+    /// True if the lease was revoked.
     taken: bool,
 }
 
-/// Questions about a file that wait for its steward's word of how far it goes.
+/// A size query sent to the write proxy, with the client queries that are waiting for its reply.
 #[derive(Clone, Debug)]
 pub(crate) struct Telling {
     number: u64,
@@ -56,25 +57,25 @@ pub(crate) struct Telling {
     reads: Vec<PendingRead>,
 }
 
-/// How a lease has ended.
+/// How a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ended {
-    /// Its holder says so.
+    /// The holder returned it.
     Returned,
-    /// It was taken from it, which will hear of it or lose its chunks.
+    /// It was revoked. The holder will acknowledge that, or its chunks will be fenced.
     Taken,
-    /// With its session; or its holder says that it issues nothing more.
+    /// Its session was fenced, or the holder confirmed that it issues no more writes.
     Fenced,
 }
 
-/// How often sessions took a file from each other.
+/// Counts recent write conflicts on a file.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Turns {
     count: u32,
     last: Nanos,
 }
 impl Turns {
-    /// Somebody wants what somebody else writes. True = so often that they had better share.
+    /// Records a request for a file that another session is writing. Returns true if the file should be shared.
     fn another(&mut self, now: Nanos) -> bool {
         if now.since(self.last) > PAUSE {
             self.count = 0;
@@ -85,16 +86,16 @@ impl Turns {
     }
 }
 
-/// What becomes of a wish for a lease.
+/// How a lease request is routed.
 pub(crate) enum Way {
-    /// It is looked at as if nobody shared anything.
+    /// Handle it as an ordinary request for this kind of lease.
     Lease(LeaseKind),
-    /// The session was sent elsewhere.
+    /// The session has already received a `Shared` reply.
     Sent,
 }
 
 impl FileLease {
-    /// Whoever was asked does not write the file any more: whoever does is asked.
+    /// Requeues the queries that were waiting for a proxy that no longer writes the file.
     fn tell_anew(&mut self) {
         if let Some(t) = self.telling.take() {
             self.stats.extend(t.reads);
@@ -113,7 +114,7 @@ impl MetaServer {
         self.attached(session).map_or(Sharing::No, |a| a.sharing)
     }
 
-    /// A session wants a lease on a file that may be shared, or had better be.
+    /// Routes a lease request for a file that is shared or should become shared.
     pub(crate) fn share_instead(&mut self, ino: InodeId, session: SessionId, want: LeaseKind, fx: &mut Effects) -> Way {
         if self.steward_left(ino) {
             mark!("share.steward-left");
@@ -141,34 +142,35 @@ impl MetaServer {
             }
         }
     }
-    /// The file is shared, and its steward's connection is broken.
+    /// Returns true if the file is shared and its write proxy is disconnected or dead.
     fn steward_left(&self, ino: InodeId) -> bool {
         let Some(l) = &self.leader else { return false };
         let Some(s) = self.share(ino) else { return false };
         let session = l.nodes.get(&s.steward).and_then(|x| l.attached.get(x));
         session.is_some_and(|a| a.reset.is_some() || a.dead)
     }
-    /// Is this the steward of a share of the file?
+    /// Returns true if the session is the write proxy of the file's share.
     fn serves(&self, ino: InodeId, session: SessionId) -> bool {
         self.share(ino).is_some_and(|s| self.attached(session).is_some_and(|a| a.incarnation == s.steward))
     }
-    /// For a grant: NONE for everybody but the steward.
+    /// Returns the share epoch for a grant, which is `NONE` unless the session is the file's write proxy.
     pub(crate) fn share_of(&self, ino: InodeId, session: SessionId) -> LeaseEpoch {
         self.share(ino).filter(|_| self.serves(ino, session)).map_or(LeaseEpoch::NONE, |s| s.epoch)
     }
-    /// A steward that waits for the file, and waits in vain.
+    /// Returns true if the session is a write proxy but is not, or no longer, assigned to this file.
     pub(crate) fn stewards_in_vain(&self, ino: InodeId, session: SessionId) -> bool {
         self.sharing(session) == Sharing::Steward && !self.serves(ino, session)
     }
     pub(crate) fn tell_not_shared(&self, ino: InodeId, session: SessionId, fx: &mut Effects) {
-        let Some(steward) = self.attached(session).map(|a| a.incarnation) else { return };
+        let Some(proxy) = self.attached(session).map(|a| a.incarnation) else { return };
         let chunks = self.state.newest_chunk();
         let Some(meta_state::InodeView { attr, layout, .. }) = self.state.inode(ino) else { return };
-        let m = FromMds::Shared { ino, share: LeaseEpoch::NONE, steward, addr: String::new(), attr, layout, chunks };
+        let m =
+            FromMds::Shared { ino, share: LeaseEpoch::NONE, steward: proxy, addr: String::new(), attr, layout, chunks };
         self.send_session(session, m, fx);
     }
 
-    /// Another sharer writes the file, as happened often of late.
+    /// Records a conflict if another shared writer holds the write lease. Returns true if conflicts are frequent.
     fn in_turns(&mut self, ino: InodeId, session: SessionId) -> bool {
         let now = self.now;
         let Some(l) = &mut self.leader else { return false };
@@ -176,7 +178,8 @@ impl MetaServer {
         let Some((writer, _)) = f.writer().filter(|(s, _)| *s != session) else { return false };
         l.attached.get(&writer).is_some_and(|a| a.sharing == Sharing::Sharer) && f.turns.another(now)
     }
-    /// Chooses who writes for all: the server that has the first chunk, as it is one hop less. False = there is nobody.
+    /// Starts a share and chooses its write proxy, preferably on a server of the first chunk to save a network hop.
+    /// Returns false if no proxy is available.
     fn begin_share(&mut self, ino: InodeId) -> bool {
         let now = self.now;
         let view = self.state.all_chunks(ino).next().and_then(|(_, c, _)| self.state.chunk(c)).map(|r| r.view.clone());
@@ -186,12 +189,12 @@ impl MetaServer {
             let s = self.servers.get(cs)?;
             (s.known && !s.dead(now) && s.steward.0.is_some()).then(|| s.steward.clone())
         };
-        let Some((steward, addr)) = members.chain(any).find_map(|cs| serves(&cs)) else { return false };
+        let Some((proxy, addr)) = members.chain(any).find_map(|cs| serves(&cs)) else { return false };
         let Some(l) = &mut self.leader else { return false };
         mark!("share.begun");
         let epoch = l.mint();
         let f = l.file(ino);
-        f.share = Some(Share { epoch, steward, addr, sharers: BTreeSet::new() });
+        f.share = Some(Share { epoch, steward: proxy, addr, sharers: BTreeSet::new() });
         true
     }
     fn join(&mut self, ino: InodeId, session: SessionId, plain: LeaseKind, fx: &mut Effects) -> Way {
@@ -216,7 +219,7 @@ impl MetaServer {
         Way::Sent
     }
 
-    /// Whoever wants the file from now on gets it as if nobody shared it; the steward gives its lease back.
+    /// Ends the share and recalls the proxy's lease. Later requests get ordinary leases.
     pub(crate) fn end_share(&mut self, ino: InodeId, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
@@ -224,16 +227,15 @@ impl MetaServer {
         let Some(s) = f.share.take() else { return };
         l.dirty.insert(ino);
         f.turns = Turns::default();
-        let Some(steward) = l.nodes.get(&s.steward).copied() else { return };
-        if f.holders.contains_key(&steward) {
-            lease::recall(f, &[steward], now, ino, fx, &l.attached);
+        let Some(proxy) = l.nodes.get(&s.steward).copied() else { return };
+        if f.holders.contains_key(&proxy) {
+            lease::recall(f, &[proxy], now, ino, fx, &l.attached);
         } else {
-            f.queue.retain(|w| w.session != steward);
-            self.tell_not_shared(ino, steward, fx);
+            f.queue.retain(|w| w.session != proxy);
+            self.tell_not_shared(ino, proxy, fx);
         }
     }
-    /// Where a file ends that a steward writes it is asked; nobody has to give anything back for that. False = no steward
-    /// holds it.
+    /// Asks the write proxy for the file size, without recalling its lease. Returns false if no proxy holds the file.
     pub(crate) fn ask_steward(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
         let now = self.now;
         let writer = self.leader.as_ref().and_then(|l| l.files.get(&ino)).and_then(|f| f.writer());
@@ -261,7 +263,7 @@ impl MetaServer {
         }
         true
     }
-    /// The steward's word: it is committed, and then the questions that were asked before are answered.
+    /// Commits the size that the write proxy reported, and then replies to the queries that preceded the request.
     pub(crate) fn told(&mut self, session: SessionId, number: u64, end: FileEnd) {
         let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&end.ino)) else { return };
         let holds = f.holders.get(&session).is_some_and(|h| h.epoch == end.epoch);
@@ -272,7 +274,7 @@ impl MetaServer {
         self.propose(&cmd, Then::Told(reads));
     }
 
-    /// A lease was granted: the steward begins with it.
+    /// Tracks a new lease if it was granted to the file's write proxy.
     pub(crate) fn share_granted(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
         let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) else { return };
         let share = f.holders.get(&session).map_or(LeaseEpoch::NONE, |h| h.share);
@@ -280,7 +282,7 @@ impl MetaServer {
             f.stewarded.push(Stewarded { session, epoch, share, sharers: s.sharers.clone(), taken: false });
         }
     }
-    /// A lease has ended, and every one that its session had on this file before.
+    /// Records that a lease has ended, along with all earlier leases of that session on the file.
     pub(crate) fn share_over(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch, how: Ended) {
         let Some(l) = &mut self.leader else { return };
         let Some(f) = l.files.get_mut(&ino) else { return };
@@ -300,14 +302,15 @@ impl MetaServer {
         }
         f.stewarded.iter_mut().filter(|s| over(s)).for_each(|s| s.taken = true);
         if how == Ended::Fenced {
-            // Only its chunks can tell that nothing of it comes any more, and perhaps nobody else waits for the file.
+            // Only a takeover of the chunks guarantees that no more writes arrive. Start it now, because the file may
+            // have no waiters.
             f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
             l.dirty.insert(ino);
         }
     }
 
-    /// Before a session is blocked: nothing of what it asked stewards for may be carried out afterwards. True = there is
-    /// something to wait for.
+    /// Ends the shares of a session that is about to be blocked, so that no proxy executes its operations afterwards.
+    /// Returns true if the block has to wait.
     pub(crate) fn leaves_shares(&mut self, session: SessionId, fx: &mut Effects) -> bool {
         if !self.cfg.rules.shares_end_before_sharers {
             return false;
@@ -322,7 +325,7 @@ impl MetaServer {
         let Some(l) = &self.leader else { return false };
         l.files.values().flat_map(|f| &f.stewarded).any(|s| s.sharers.contains(&session))
     }
-    /// Leases of stewards that were taken by force are over when all chunks of the file have been taken over.
+    /// Removes revoked proxy leases once all chunks of their file have been taken over.
     pub(crate) fn sweep_shares(&mut self) {
         let Some(l) = &mut self.leader else { return };
         let taken = |f: &FileLease| f.stewarded.iter().any(|s| s.taken);
@@ -345,11 +348,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn turns_that_come_quickly_are_counted() {
+    fn only_conflicts_in_quick_succession_count() {
         let mut t = Turns::default();
         let ms = Nanos::from_millis;
         assert!(!t.another(ms(1000)) && !t.another(ms(1400)) && !t.another(ms(1800)));
         assert!(t.another(ms(2200)));
-        assert!(!t.another(ms(2800)), "there was a pause");
+        assert!(!t.another(ms(2800)), "a pause resets the count");
     }
 }

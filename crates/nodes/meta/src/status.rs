@@ -1,4 +1,4 @@
-//! What this server knows of the cluster, for people and scripts.
+//! Builds the cluster status report for operators and scripts.
 
 use crate::MetaServer;
 use crate::census::Census;
@@ -16,45 +16,46 @@ use wire::status::{
 };
 use wire::{FromMds, Msg};
 
-/// Newest events in a report.
+/// Number of recent events in a report.
 const EVENTS: usize = 100;
 
 impl MetaServer {
-    /// Answers a client.
+    /// Replies to a status query.
     pub(crate) fn status(&mut self, client: Incarnation, id: u64, fx: &mut Effects) {
         let report = Box::new(self.report());
         fx.send.push((NodeId::Client(client), Msg::FromMds(FromMds::Status { id, report })));
     }
 
-    /// How it stands with this server, measured by whoever runs it: for people, who ask the leader.
+    /// Stores this server's resource metrics, which the host process measures, and forwards them to the leader for
+    /// status reports.
     pub fn set_vitals(&mut self, vitals: Vitals, fx: &mut Effects) {
         self.vitals.insert(self.cfg.id, vitals);
         if let Some(leader) = self.leader_hint.filter(|l| *l != self.cfg.id) {
             fx.send.push((NodeId::Mds(leader), Msg::Care(Care::Vitals(vitals))));
         }
     }
-    /// Entries of the log applied.
+    /// Returns the last applied log index.
     pub fn applied(&self) -> u64 {
         self.state.position().index
     }
 
-    /// Clients that work for programs. Only the leader knows.
+    /// Returns the clients other than write proxies, and their total load. Empty on a follower.
     fn clients(&self) -> (Vec<ClientReport>, Load) {
         let Some(l) = &self.leader else { return Default::default() };
         let mut leases: BTreeMap<SessionId, u64> = BTreeMap::new();
         l.files.values().flat_map(|f| f.holders.keys()).for_each(|s| *leases.entry(*s).or_default() += 1);
-        let for_programs = || l.attached.iter().filter(|(_, a)| a.sharing != Sharing::Steward);
-        let all = for_programs().fold(Load::default(), |sum, (_, a)| sum.and(a.load));
+        let applications = || l.attached.iter().filter(|(_, a)| a.sharing != Sharing::Steward);
+        let all = applications().fold(Load::default(), |sum, (_, a)| sum.and(a.load));
         let report = |(session, a): (&SessionId, &Attached)| ClientReport {
             session: *session,
             about: a.about.clone(),
             leases: leases.get(session).copied().unwrap_or(0),
             load: a.load,
         };
-        (for_programs().take(CLIENTS_TOLD).map(report).collect(), all)
+        (applications().take(CLIENTS_TOLD).map(report).collect(), all)
     }
 
-    /// Tells a client what has happened behind event `after`.
+    /// Sends a client the newest events that follow event number `after`.
     pub(crate) fn events(&self, client: Incarnation, id: u64, after: u64, most: u32, fx: &mut Effects) {
         let newest = self.state.events(1).first().map_or(0, |e| e.seq);
         let most = newest.saturating_sub(after).min(most.into()) as usize;
@@ -63,21 +64,21 @@ impl MetaServer {
         fx.send.push((NodeId::Client(client), Msg::FromMds(m)));
     }
 
-    /// Chunks whose writes wait: fewer living members than `min`.
+    /// Returns the number of chunks whose writes are blocked because fewer than `min` members are reachable.
     pub(crate) fn blocked_chunks(&self) -> u64 {
         let census = self.census(&self.offline());
         census.blocked + census.offline
     }
     pub(crate) fn census(&self, offline: &BTreeSet<CsId>) -> Census {
         if !self.leads() {
-            // Only the leader hears from chunk servers, so no other server can call a chunk healthy.
+            // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
             return Census { healthy: 0, ..Census::take(&self.state, &BTreeSet::new(), offline) };
         }
         let unreachable = self.servers.keys().copied().filter(|cs| !self.runs(*cs)).collect();
         Census::take(&self.state, &unreachable, offline)
     }
 
-    /// Sessions that are over, with what is left to do. Only the leader knows.
+    /// Returns the ended sessions whose fences are incomplete, with the remaining work. Empty on a follower.
     fn cleanups(&self) -> Vec<CleanupReport> {
         let fences = self.leader.iter().flat_map(|l| &l.fences);
         let report = |(session, f): (&SessionId, &SessionFence)| CleanupReport {
@@ -122,7 +123,7 @@ impl MetaServer {
             })
             .collect();
         let offline = self.offline();
-        // One that never came is there too until it is dropped.
+        // A released server that never registered is listed until it is dropped.
         let never = s.releasing().filter(|cs| !self.servers.contains_key(cs));
         let never: Vec<(CsId, Server)> = never.map(|cs| (cs, crate::server::unknown("", "", now))).collect();
         let cs = self

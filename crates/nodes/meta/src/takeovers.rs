@@ -1,4 +1,4 @@
-//! Takeovers as the leader runs them: begun, stepped, begun again; what they want done is sent or proposed.
+//! Runs takeovers on the leader: starts, steps and restarts them, and sends or proposes the actions that they request.
 
 use crate::MetaServer;
 use crate::leader::{Later, Running, ServersFor};
@@ -23,7 +23,7 @@ impl MetaServer {
             match a {
                 Action::Send(cs, m) => fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m))),
                 Action::Change { drop, add, loss } => {
-                    let Some(rec) = self.state.chunk(chunk) else { return }; // the next step clears up
+                    let Some(rec) = self.state.chunk(chunk) else { return }; // The next step cleans up.
                     let ver = rec.view.ver;
                     let time = self.wall();
                     let then = Then::Takeover { chunk, epoch };
@@ -32,8 +32,8 @@ impl MetaServer {
                         let epoch = if named { epoch } else { LeaseEpoch(written.0 + 1) };
                         let loss = Command::Loss { chunk, epoch, written, last, time };
                         let text = format!(
-                            "chunk {chunk} of inode {ino}: every server lost its memory; writes after record {last} that \
-                             were not flushed are lost"
+                            "chunk {chunk} of inode {ino}: all its servers lost their memory in a crash or \
+                             power loss; unflushed writes after record {last} are lost"
                         );
                         let event = Command::Event { time, text: events::line(Kind::Lost, "", text) };
                         let change = ViewChange::Crown { survivors: add };
@@ -41,9 +41,15 @@ impl MetaServer {
                         self.propose(&Command::Batch(vec![change, loss, event]), then);
                     } else {
                         for m in drop.iter().filter(|m| !add.iter().any(|a| a.cs == m.cs)) {
-                            self.note_drop(chunk, ver, m.cs, "it was silent or had lost them", SessionId::GROUP);
+                            self.note_drop(
+                                chunk,
+                                ver,
+                                m.cs,
+                                "the server was unresponsive or had lost the data",
+                                SessionId::GROUP,
+                            );
                         }
-                        // A copy that was being filled is given up, so that its server may take a whole one.
+                        // Cancel a partly resynced replica, so that its server can receive a complete one.
                         let joiner = rec.view.joiner.map(|j| (ver, ViewChange::JoinCancel(j)));
                         let next = if joiner.is_some() { ver.next() } else { ver };
                         let changes = joiner.into_iter().chain([(next, ViewChange::Replace { drop, add })]);
@@ -62,12 +68,12 @@ impl MetaServer {
                             if l.seals.len() >= SEALS_MAX {
                                 l.seals.retain(|c, _| self.state.chunk(*c).is_some());
                             }
-                            // Without what is remembered here a copy is filled again that lacks nothing, and that is all.
+                            // Omitting the seal is safe. It only causes a needless resync of an up-to-date replica.
                             if l.seals.len() < SEALS_MAX {
                                 l.seals.insert(chunk, s);
                             }
                         }
-                        // Who took part is clean, whatever its server said of the copy that stood there before.
+                        // Every participant is clean now, whatever its server reported about the previous replica.
                         let stay = !self.cfg.rules.doubts_end;
                         l.doubtful.retain(|(cs, c)| stay || *c != chunk || !r.takeover.answered(*cs));
                     }
@@ -91,11 +97,10 @@ impl MetaServer {
                     let (restarts, retry) = (r.restarts + 1, r.takeover.retry());
                     l.failures.takeover_failed(self.now, chunk, restarts, why);
                     if restarts % 20 == 0 {
-                        self.log
-                            .push(format!("takeover of chunk {chunk} starts again for the {restarts}th time: {why}"));
+                        self.log.push(format!("restarting takeover of chunk {chunk} (restart {restarts}): {why}"));
                     }
                     l.takeovers.remove(&chunk);
-                    // At once the first time, then with longer and longer pauses.
+                    // Restart immediately at first, then with increasing delays.
                     let wait = Nanos::from_millis(if restarts < 3 { 0 } else { u64::from(restarts.min(20)) * 50 });
                     l.takeovers_later.insert(chunk, Later { ino, at: self.now + wait, restarts, retry });
                     return;
@@ -142,7 +147,7 @@ impl MetaServer {
         let Some(r) = l.takeovers.get_mut(&chunk) else { return };
         let Some(rec) = self.state.chunk(chunk) else {
             mark!("views.cut-while-taken-over");
-            // Cut off meanwhile: nobody has a copy of it any more.
+            // The chunk was removed or truncated in the meantime.
             let ino = r.ino;
             l.takeovers.remove(&chunk);
             l.seals.remove(&chunk);
@@ -153,8 +158,8 @@ impl MetaServer {
         };
         let ino = r.ino;
         let gone = l.files.get(&ino).is_none_or(|f| f.holders.is_empty() && f.deposed.is_empty());
-        let heard = !self.cfg.rules.fences_heard_before_growth || l.may_grow(&rec.view, rec.min, now);
-        let holders_gone = gone && heard;
+        let fences_acked = !self.cfg.rules.fences_heard_before_growth || l.may_grow(&rec.view, rec.min, now);
+        let holders_gone = gone && fences_acked;
         let Some(r) = l.takeovers.get_mut(&chunk) else { return };
         let s = ServersFor { placing, rule, seed: r.takeover.epoch().0, holders_gone };
         let actions = r.takeover.step(now, &s);
@@ -162,7 +167,7 @@ impl MetaServer {
     }
 }
 
-/// Queues a takeover of a chunk that nobody holds.
+/// Queues a takeover of a chunk that has no lease holders.
 pub(crate) fn start_takeover(m: &mut MetaServer, chunk: ChunkId) {
     let Some(l) = &mut m.leader else { return };
     if !l.taking(chunk) {
@@ -180,16 +185,16 @@ fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32, retry: Retry) {
     };
     if l.changing.contains(&chunk) {
         mark!("takeover.waits-for-a-change");
-        // What is proposed is the view that it has to begin from.
+        // The takeover must start from the view that results from the pending change.
         l.takeovers_later.insert(chunk, Later { ino: rec.ino, at: now + TICK, restarts, retry });
         return;
     }
     l.joins.remove(&chunk);
     let epoch = l.mint();
     let view = rec.view.clone();
-    let deposed: Vec<SessionId> =
+    let revoked: Vec<SessionId> =
         l.files.get(&rec.ino).map(|f| f.deposed.iter().map(|d| d.session).collect()).unwrap_or_default();
-    let against = match deposed.as_slice() {
+    let against = match revoked.as_slice() {
         [one] => *one,
         _ => SessionId::NONE,
     };
@@ -199,12 +204,13 @@ fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32, retry: Retry) {
     l.takeovers.insert(chunk, Running { takeover, ino: rec.ino, restarts });
     m.next_sweep = m.next_sweep.min(now);
 }
-/// A fence was answered.
+/// Handles a server's reply to a chunk fence.
 pub(crate) fn fenced(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, report: CopyReport, fx: &mut Effects) {
     let chunk = report.chunk;
     let Some(l) = &mut m.leader else { return };
     let Some(r) = l.takeovers.get_mut(&chunk) else {
-        // The takeover did without it. Its server may have no trace of a copy that it lost, and so cannot name it either.
+        // The takeover finished without this server. A server may have no trace of a lost replica and so cannot list it
+        // in its inventory.
         let member = m.state.chunk(chunk).and_then(|c| c.view.on(cs));
         if report.unclean && member.is_some_and(|x| x.copy == report.copy) {
             mark!("takeover.answered-too-late");
@@ -216,7 +222,7 @@ pub(crate) fn fenced(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, report: Co
     r.takeover.fenced(cs, epoch, report);
     m.step(chunk, fx);
 }
-/// A copy that lost its memory is clean after all, or is not.
+/// Handles a server's reply to a request to mark an unclean replica as clean.
 pub(crate) fn cleared(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, ok: bool, report: CopyReport, fx: &mut Effects) {
     let chunk = report.chunk;
     let Some(r) = m.leader.as_mut().and_then(|l| l.takeovers.get_mut(&chunk)) else { return };
@@ -251,7 +257,7 @@ pub(crate) fn replaced(
     m.turn_takeover(chunk, actions, fx);
     m.step(chunk, fx);
 }
-/// What a takeover asked for has been applied.
+/// Passes the outcome of an applied command to the takeover that proposed it.
 pub(crate) fn takeover_committed(
     m: &mut MetaServer,
     chunk: ChunkId,

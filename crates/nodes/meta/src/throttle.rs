@@ -1,5 +1,6 @@
-//! How fast copies are made while clients are at work. Clients say with their renewals what the slowest hundredth of their
-//! operations takes; the leader compares that with what it took while no copy was made, and allows chunk servers more or less.
+//! Limits the recovery rate while clients are active. Clients report their 99th percentile latency with each renewal.
+//! The leader compares it with the baseline measured without recovery, and raises or lowers the chunk servers' rate
+//! limit.
 
 use crate::MetaServer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,28 +8,28 @@ use types::{CsId, Nanos, SessionId};
 use wire::load::{Load, RECENT};
 use wire::settings::LATENCY_GROWTH;
 
-/// Between decisions.
+/// Interval between adjustments.
 const STEP: Nanos = Nanos::from_secs(1);
-/// What clients say may be about something that ended so long ago.
+/// Maximum age of the activity that a client's report may reflect.
 const LAG: Nanos = Nanos::from_secs(RECENT + 2);
-/// Bytes a second for all servers together before anything is known, …
+/// Initial cluster-wide rate limit, in bytes per second.
 const FIRST: u64 = 96 << 20;
-/// … and whatever clients say: redundancy has to come back.
+/// Minimum cluster-wide rate limit, so that redundancy is restored regardless of client latency.
 const LEAST: u64 = 48 << 20;
 
-/// The controller.
+/// The feedback controller for the recovery rate.
 pub(crate) struct Throttle {
     rate: u64,
-    /// Some client is busy enough to tell.
+    /// True if some client is busy enough to report a latency, and a limit is configured.
     felt: bool,
-    /// The usual 99th percentile by session and kind of operation, µs.
+    /// Baseline 99th percentile latency in µs, by session and kind of operation.
     usual: BTreeMap<(SessionId, usize), u64>,
-    /// Until then what clients say is not usual.
+    /// Until this time, client reports are affected by recovery and do not represent the baseline.
     disturbed: Nanos,
     next: Nanos,
-    /// What was spent of it since the last decision.
+    /// Bytes used since the last adjustment.
     used: u64,
-    /// Servers that fill copies.
+    /// Number of servers that are resyncing replicas.
     filling: u64,
 }
 
@@ -47,37 +48,41 @@ impl Default for Throttle {
 }
 
 impl Throttle {
-    /// Bytes a second that all servers together may fetch; None = no limit.
+    /// Returns the cluster-wide rate limit in bytes per second, or `None` if there is no limit.
     pub fn allowance(&self) -> Option<u64> {
         self.felt.then_some(self.rate)
     }
-    /// The same for one of them.
+    /// Returns the rate limit for one server.
     pub fn share(&self) -> Option<u64> {
         self.allowance().map(|rate| rate / self.filling.max(1))
     }
-    /// So many bytes were fetched, or work was begun that counts as much.
+    /// Accounts for fetched bytes, or for started work of equivalent cost.
     pub fn spent(&mut self, bytes: u64) {
         self.used = self.used.saturating_add(bytes);
     }
-    /// One decision. `limit`: percent that latency may grow by, 0 = any.
+    /// Adjusts the rate once. `limit` is the permitted latency increase in percent, or 0 for no limit.
     fn step(&mut self, now: Nanos, limit: u64, clients: impl Iterator<Item = (SessionId, Load)>) {
         let (mut sum, mut weights) = (0u128, 0u128);
         for (session, load) in clients {
             let counts = [load.reads.saturating_add(load.writes), load.flushes];
             for (kind, p99) in load.p99.map(|p| p.min(u32::MAX.into())).into_iter().enumerate().filter(|p| p.1 > 0) {
                 let quiet = now >= self.disturbed;
-                // Who has known nothing else counts as disturbed as much as is aimed at.
+                // For a client first seen during recovery, assume that its latency is already raised by the target
+                // amount.
                 let first = if quiet { p99 } else { p99 * 100 / (100 + limit / 2) };
-                let usual = self.usual.entry((session, kind)).or_insert(first);
+                let baseline = self.usual.entry((session, kind)).or_insert(first);
                 if quiet {
-                    // A bad second is not to become the measure.
-                    *usual =
-                        if p99 < *usual { (*usual + p99) / 2 } else { (*usual * 7 + p99.min(*usual * 2)).div_ceil(8) };
+                    // Raise the baseline slowly, so that one bad second does not distort it.
+                    *baseline = if p99 < *baseline {
+                        (*baseline + p99) / 2
+                    } else {
+                        (*baseline * 7 + p99.min(*baseline * 2)).div_ceil(8)
+                    };
                 } else if self.rate == LEAST {
-                    // What is slow even so is slow for another reason, such as another load.
-                    *usual = (*usual * 63 + p99) / 64;
+                    // Latency that stays high at the minimum rate has another cause, such as other load.
+                    *baseline = (*baseline * 63 + p99) / 64;
                 }
-                let growth = (p99 * 100 / (*usual).max(1)).saturating_sub(100).min(4 * limit);
+                let growth = (p99 * 100 / (*baseline).max(1)).saturating_sub(100).min(4 * limit);
                 sum += u128::from(growth) * u128::from(counts[kind]);
                 weights += u128::from(counts[kind]);
             }
@@ -85,7 +90,8 @@ impl Throttle {
         self.felt = weights > 0 && limit > 0;
         let used = std::mem::take(&mut self.used);
         if self.felt && now < self.disturbed {
-            // Small steps, for the effect is heard of seconds later; none near the aim, so that times can be foretold.
+            // Take small steps, because the effect is reported seconds later. Hold the rate near the target to keep
+            // time estimates stable.
             match (sum / weights) as u64 * 100 / limit {
                 0..50 if used >= self.rate / 2 => self.rate += self.rate / 10,
                 90.. => self.rate = (self.rate - self.rate / 10).max(LEAST),
@@ -99,10 +105,10 @@ impl MetaServer {
     pub(crate) fn sweep_throttle(&mut self) {
         let (now, limit) = (self.now, self.number(&LATENCY_GROWTH));
         let Some(l) = &mut self.leader else { return };
-        let filling: BTreeSet<CsId> =
+        let resyncing: BTreeSet<CsId> =
             self.state.joining().filter_map(|c| Some(self.state.chunk(c)?.view.joiner?.cs)).collect();
-        l.throttle.filling = filling.len() as u64;
-        if !filling.is_empty() {
+        l.throttle.filling = resyncing.len() as u64;
+        if !resyncing.is_empty() {
             l.throttle.disturbed = now + LAG;
         }
         if now >= l.throttle.next {
@@ -118,7 +124,8 @@ impl MetaServer {
 mod tests {
     use super::*;
 
-    /// The allowance in MiB/s after a minute of recovery, where a client's 1,000 µs become `p99` of the rate in MiB/s.
+    /// Returns the rate limit in MiB/s after a minute of recovery. The client's baseline is 1,000 µs, and `p99` maps
+    /// the rate in MiB/s to its latency.
     fn settles(limit: u64, p99: impl Fn(u64) -> u64) -> Option<u64> {
         let mut t = Throttle::default();
         let client = |p99| [(SessionId(5), Load { writes: 9000, p99: [p99, 0], ..Load::default() })].into_iter();
@@ -134,12 +141,15 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_what_clients_can_bear() {
+    fn rate_adapts_to_client_latency() {
         assert!(matches!(settles(100, |rate| 1000 + 2 * rate), Some(200..=500)));
         assert!(matches!(settles(20, |rate| 1000 + 2 * rate), Some(40..=100)));
         assert!(matches!(settles(100, |rate| 1000 + 15 * rate), Some(48..=66)));
-        assert!(matches!(settles(100, |_| 1000), Some(2000..=5000)), "no further than twice what is used");
-        assert_eq!(settles(100, |_| 900_000), Some(LEAST >> 20), "recovery ends whatever clients say");
+        assert!(
+            matches!(settles(100, |_| 1000), Some(2000..=5000)),
+            "the limit grows to about twice the used rate at most"
+        );
+        assert_eq!(settles(100, |_| 900_000), Some(LEAST >> 20), "the rate never drops below the minimum");
         assert_eq!((settles(100, |_| 0), settles(0, |_| 5000)), (None, None));
     }
 }

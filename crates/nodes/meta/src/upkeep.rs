@@ -1,4 +1,5 @@
-//! The log of this metadata server on its disk: compared with what it should be, and begun anew behind what is damaged.
+//! Scrubs this metadata server's log on disk, and replaces corrupt files by writing a snapshot and purging the log
+//! behind it.
 
 use crate::MetaServer;
 use host::node::Effects;
@@ -7,21 +8,21 @@ use wire::Msg;
 use wire::events::{self, Kind};
 use wire::integrity::Care;
 
-/// All files of the log are compared once in this time; they are few and small beside the data of a chunk server.
+/// Interval between checks of all log files. They are few and small compared with a chunk server's data.
 const PERIOD: Nanos = Nanos::from_secs(86_400);
-/// The first time, so long after a start.
+/// Delay of the first check after startup.
 const FIRST: Nanos = Nanos::from_secs(600);
-/// Between attempts to begin the log anew.
+/// Interval between attempts to purge a corrupt log.
 const AGAIN: Nanos = Nanos::from_secs(2);
 
-/// When what is due.
+/// The schedule of log checks and purges.
 #[derive(Debug)]
 pub(crate) struct Upkeep {
     check: Nanos,
     purge: Nanos,
-    /// A damaged file is still part of the log.
+    /// True while a corrupt file is still part of the log.
     damaged: bool,
-    /// The newest look at everything that this server took part in.
+    /// The latest manual scrub that this server took part in.
     run: u64,
 }
 impl Upkeep {
@@ -31,7 +32,7 @@ impl Upkeep {
 }
 
 impl MetaServer {
-    /// Begins what is due. A look at everything that somebody asked for concerns the log too.
+    /// Starts a check or purge if one is due. A manual scrub also triggers a check.
     pub(crate) fn step_upkeep(&mut self) {
         let run = self.scrub_run();
         if run > self.upkeep.run || self.now >= self.upkeep.check {
@@ -42,14 +43,14 @@ impl MetaServer {
         if self.upkeep.damaged && self.now >= self.upkeep.purge {
             self.upkeep.purge = self.now + AGAIN;
             let applied = self.state.position().index;
-            // Refused while another one is under way or nothing new was applied: tried again.
+            // This fails while another snapshot is in progress or if nothing new was applied, and is then retried.
             if self.consensus.purge(applied, self.state.snapshot().into()).is_ok() {
                 self.last_snapshot = applied;
             }
             self.consensus.check_log();
         }
     }
-    /// A check of the log has ended.
+    /// Handles the result of a log check.
     pub(crate) fn log_checked(&mut self, found: &[consensus::Damage], fx: &mut Effects) {
         let new = !found.is_empty() && !self.upkeep.damaged;
         let over = found.is_empty() && self.upkeep.damaged;
@@ -59,7 +60,8 @@ impl MetaServer {
             self.log_news(
                 Kind::LogDamaged,
                 format!(
-                    "metadata server {me}: {} files of its log are damaged, first `{}` at byte {} ({}); its state is written anew",
+                    "metadata server {me}: {} log files are corrupt, starting with `{}` at byte {} ({}); \
+                     replacing them with a new snapshot",
                     found.len(),
                     d.file,
                     d.offset,
@@ -68,10 +70,10 @@ impl MetaServer {
                 fx,
             );
         } else if over {
-            self.log_news(Kind::LogWhole, format!("metadata server {me}: its log is whole again"), fx);
+            self.log_news(Kind::LogWhole, format!("metadata server {me}: log repaired"), fx);
         }
     }
-    /// Something that whoever runs this server has noticed, for the event log of the cluster.
+    /// Adds an event from the host process to the cluster's event log.
     pub fn notice(&mut self, kind: Kind, text: &str, fx: &mut Effects) {
         self.log_news(kind, format!("metadata server {}: {text}", self.cfg.id), fx);
     }

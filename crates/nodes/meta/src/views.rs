@@ -1,4 +1,5 @@
-//! Views: what holders wish, what is proposed, who is told (protocol section 5).
+//! View changes on the leader: evaluates requests from lease holders, proposes changes and announces the results. See
+//! `docs/internals/protocols/replication.md`.
 
 use crate::MetaServer;
 use crate::leader::{Accusation, GroupJoin, Recalled};
@@ -13,7 +14,7 @@ use wire::meta::{DropReason, ViewWish};
 use wire::{FromMds, Refusal};
 
 impl MetaServer {
-    /// A holder's wish about a view.
+    /// Handles a lease holder's request to change a view.
     #[allow(clippy::too_many_arguments)]
     pub(crate) fn view_wish(
         &mut self,
@@ -22,7 +23,7 @@ impl MetaServer {
         epoch: LeaseEpoch,
         chunk: ChunkId,
         ver: ViewVer,
-        wish: ViewWish,
+        request: ViewWish,
         fx: &mut Effects,
     ) {
         let Some(l) = &mut self.leader else { return };
@@ -38,7 +39,7 @@ impl MetaServer {
         if l.changing.contains(&chunk) {
             return;
         }
-        match wish {
+        match request {
             ViewWish::Add(m) if view.joiner == Some(m) && self.may_grow(chunk) => {
                 self.change(chunk, ver, ViewChange::JoinCommit(m));
             }
@@ -50,7 +51,8 @@ impl MetaServer {
             _ => {}
         }
     }
-    /// A holder asks to drop a member of the view. Proof is wanted, or a witness.
+    /// Handles a holder's request to drop a member. It requires an explicit refusal by the member, a dead server or
+    /// independent confirmation.
     fn accuse(&mut self, by: SessionId, chunk: ChunkId, m: Member, reason: DropReason, fx: &mut Effects) {
         let now = self.now;
         let Some(rec) = self.state.chunk(chunk) else { return };
@@ -68,21 +70,23 @@ impl MetaServer {
         }
         let Some(l) = &mut self.leader else { return };
         if !proof && alone && self.cfg.rules.somebody_stays {
-            // Who is silent as all others are may be the last good copy. It is dropped, or the lease taken back, when it can be
-            // known what the others are; until then the holder keeps what it has under way.
+            // If all members are unresponsive, this one may hold the last good replica. Wait until the state of the
+            // others is known before dropping it or revoking the lease. The holder keeps its in-flight writes
+            // meanwhile.
             mark!("views.all-silent");
             return;
         }
         l.accused.remove(&(chunk, m));
-        // A copy that lost its memory, or another id than the view's, may be all that is left of something only a
-        // fence can see. And who drops a silent member while another one is unclean may drop the last good copy.
+        // A replica that is unclean or has an unexpected id may hold the last of some data, which only a takeover can
+        // determine. Likewise, dropping an unresponsive member while another is unclean may drop the last good replica.
         let doubtful = others().any(|o| l.doubts(chunk, o));
         let lost = matches!(reason, DropReason::Refused(Refusal::Unclean | Refusal::NoCopy)) || doubtful;
         if view.members.len() > usize::from(rec.min) && !lost {
             self.note_drop(chunk, view.ver, m.cs, why(reason), by);
             self.change(chunk, view.ver, ViewChange::Drop(m));
         } else {
-            // At its smallest the lease is taken back, and the merge or a replacement makes the chunk whole.
+            // The member cannot simply be dropped. Revoke the lease, so that a takeover repairs the chunk by merging or
+            // replacing.
             mark!("views.at-its-smallest");
             l.unwanted.insert((chunk, m));
             l.file(ino).suspects.insert(chunk);
@@ -90,8 +94,8 @@ impl MetaServer {
             self.depose(ino, fx);
         }
     }
-    /// A holder finds a member late. That alone is nothing; together with what the server measures of its disk it is reason to go on
-    /// without it, where enough others are left that are whole.
+    /// Handles a holder's report that a member is slow. The member is dropped only if its server also measures a slow
+    /// disk and enough clean members remain.
     fn spare(&mut self, by: SessionId, chunk: ChunkId, m: Member) {
         let now = self.now;
         let (Some(l), Some(rec)) = (&self.leader, self.state.chunk(chunk)) else { return };
@@ -105,15 +109,16 @@ impl MetaServer {
             self.change(chunk, rec.view.ver, ViewChange::Drop(m));
         }
     }
-    /// A chunk goes on without its copy on `cs`. Each one is in this server's log; the event log sums them up.
+    /// Records that a chunk drops its replica on `cs`. Each drop goes to this server's log, and the event log gets a
+    /// summary.
     pub(crate) fn note_drop(&mut self, chunk: ChunkId, ver: ViewVer, cs: CsId, why: &'static str, by: SessionId) {
         let client = self.leader.as_ref().and_then(|l| l.attached.get(&by));
         let by = client.map_or("a takeover".into(), |a| format!("client {} ({})", by.0, a.about));
-        let detail = format!("view {} becomes {}, reported by {by}", ver.0, ver.next().0);
-        self.log.push(format!("chunk {chunk} drops chunk server {cs}: {why}; {detail}"));
+        let detail = format!("view {} -> {}, reported by {by}", ver.0, ver.next().0);
+        self.log.push(format!("dropping the replica of chunk {chunk} on chunk server {cs}: {why}; {detail}"));
         self.watch.seen.drops(self.now, cs, chunk, why, detail);
     }
-    /// May a further copy of this chunk count, for all that fenced sessions may still read?
+    /// Returns true if a replica may be added to the chunk's view, given that fenced sessions may still be reading.
     pub(crate) fn may_grow(&self, chunk: ChunkId) -> bool {
         if !self.cfg.rules.fences_heard_before_growth {
             return true;
@@ -125,7 +130,7 @@ impl MetaServer {
         }
         may
     }
-    /// What nobody has repeated is an old story.
+    /// Removes complaints that were not repeated in time.
     pub(crate) fn sweep_accusations(&mut self) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
@@ -143,7 +148,7 @@ impl MetaServer {
         }
     }
 
-    /// Tells every holder of the file what the view is.
+    /// Sends the chunk's current view to all holders of its file.
     pub(crate) fn tell_view(&mut self, chunk: ChunkId, fx: &mut Effects) {
         let Some(rec) = self.state.chunk(chunk) else { return };
         let (ino, view) = (rec.ino, rec.view.clone());
@@ -156,33 +161,33 @@ impl MetaServer {
         }
     }
 
-    /// Asks all holders of a file to give back, so that the leader can look after its chunks.
+    /// Recalls all leases on a file so that the leader can work on its chunks.
     pub(crate) fn recall_all(&mut self, ino: InodeId) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
         if let Some(f) = l.files.get_mut(&ino) {
             for h in f.holders.values_mut() {
-                // Sent with the next look at all leases.
+                // The next lease sweep sends the recall.
                 h.recalled.get_or_insert(Recalled { sent: Nanos::ZERO, ..Recalled::new(now) });
             }
         }
     }
 }
 
-/// Why a member goes, as people are told.
+/// Describes the reason for a drop in logs and events.
 fn why(reason: DropReason) -> &'static str {
     match reason {
-        DropReason::Silent => "it does not answer",
-        DropReason::Reset => "its connections break",
-        DropReason::Late => "its disk is slow",
-        DropReason::Refused(Refusal::NoSpace) => "it has no room",
-        DropReason::Refused(Refusal::Failed) => "its disk has failed",
-        DropReason::Refused(Refusal::Unclean | Refusal::NoCopy) => "it has lost them",
-        DropReason::Refused(_) => "it lacks what others have",
+        DropReason::Silent => "the server is not responding",
+        DropReason::Reset => "connections to the server are being reset",
+        DropReason::Late => "the server's disk is slow",
+        DropReason::Refused(Refusal::NoSpace) => "the server is out of space",
+        DropReason::Refused(Refusal::Failed) => "the server's disk has failed",
+        DropReason::Refused(Refusal::Unclean | Refusal::NoCopy) => "the server has lost the data",
+        DropReason::Refused(_) => "the server is missing data that other replicas have",
     }
 }
 
-/// A view change of a holder or of the leader's own has been applied.
+/// Handles the outcome of a view change requested by a holder or by the leader.
 pub(crate) fn view_changed(m: &mut MetaServer, chunk: ChunkId, outcome: Outcome, fx: &mut Effects) {
     let now = m.now;
     let rules = m.cfg.rules;
@@ -197,7 +202,7 @@ pub(crate) fn view_changed(m: &mut MetaServer, chunk: ChunkId, outcome: Outcome,
         }
         ViewResult::Stale(_) | ViewResult::BelowMin(_) | ViewResult::Refused(..) => {
             mark!("views.change-refused");
-            // A join goes on if the view is still the one that it is about.
+            // The join continues if the view has not changed.
             let now = m.state.chunk(chunk).map(|r| (r.view.ver, r.view.joiner));
             match l.joins.get_mut(&chunk) {
                 Some(j) if now == Some((j.seq.ver(), Some(j.member))) => j.committing = false,
@@ -211,11 +216,11 @@ pub(crate) fn view_changed(m: &mut MetaServer, chunk: ChunkId, outcome: Outcome,
     let written = l.files.get(&ino).is_some_and(|f| f.writer().is_some());
     match (l.joins.contains_key(&chunk), view.joiner) {
         (true, None) => {
-            l.joins.remove(&chunk); // committed or cancelled
+            l.joins.remove(&chunk); // The join was committed or cancelled.
             l.dirty.insert(ino);
         }
         (false, Some(member)) if !written => {
-            // Nobody writes: the leader drives the join under an epoch of its own.
+            // Without a writer, the leader drives the join under its own epoch.
             if let Some(last) = l.lasts.get(&chunk).copied() {
                 let epoch = l.mint();
                 let (norm, min) = (usize::from(rec.norm), usize::from(rec.min));

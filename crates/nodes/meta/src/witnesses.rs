@@ -1,5 +1,6 @@
-//! A holder misses an answer of a member whose server seems well. That may be the server, its disk, or the holder's own network:
-//! the member goes when somebody else bears witness, and on the holder's word alone only late and within a budget.
+//! Evaluates a lease holder's complaint that a member does not reply although its server appears healthy. The cause may
+//! be the server, its disk or the holder's own network. The member is dropped promptly if a second source confirms the
+//! complaint. On one holder's complaint alone, it is dropped only after a delay and within a budget.
 
 use crate::MetaServer;
 use crate::limits::{ACCUSATION_KEPT, ACCUSED, BUDGET, BUDGET_SPAN, HICCUP, PROBE};
@@ -8,28 +9,30 @@ use marks::mark;
 use types::{CsId, Nanos, NodeId, SessionId, View};
 use wire::{MdsToCs, Msg};
 
-/// What speaks against a server.
+/// Evidence that a server is unresponsive.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Charges {
-    /// For how long its disk has left a request unanswered, by its own word.
+    /// How long a disk request has been stalled, as reported by the server.
     pub stalled: Nanos,
-    /// When it said so last.
+    /// When the server last reported a stall.
     pub stalled_at: Option<Nanos>,
     probed: Nanos,
-    /// Who accused it last, and when.
+    /// The session that complained last, and when.
     accuser: (SessionId, Nanos),
-    /// Until then it counts as accused by two.
+    /// Until this time, the server counts as having complaints from two sessions.
     by_two: Nanos,
-    /// Copies dropped on one holder's word, and since when.
+    /// Number of replicas dropped on a single holder's complaint, and the start of that budget window.
     spent: (u64, Nanos),
 }
 
 impl MetaServer {
-    /// Is it to be believed that the member on `cs` is silent, as `by` has been saying since `first`?
+    /// Returns true if the member on `cs` should be treated as unresponsive. Session `by` has been complaining since
+    /// `first`.
     pub(crate) fn witnessed(&mut self, view: &View, cs: CsId, by: SessionId, first: Nanos, fx: &mut Effects) -> bool {
         let (now, rules) = (self.now, self.cfg.rules);
         let silent = self.probe(view, first, fx);
-        // While others are silent too it may be the leader who is cut off, or this may be the last good copy.
+        // If other members are unresponsive too, the leader itself may be partitioned, or this may be the last good
+        // replica.
         if silent == [cs] && now.since(first) >= PROBE && view.members.len() > 1 && rules.accused_are_probed {
             mark!("views.probe-failed");
             return true;
@@ -61,7 +64,7 @@ impl MetaServer {
         c.spent.0 += 1;
         true
     }
-    /// Asks the servers of a view that were not heard of after `since`, and says which they are.
+    /// Probes the servers of a view that have been silent since `since`, and returns them.
     fn probe(&mut self, view: &View, since: Nanos, fx: &mut Effects) -> Vec<CsId> {
         let mut silent = vec![];
         for m in &view.members {

@@ -1,4 +1,4 @@
-//! A takeover or a repair that keeps failing raises a warning, and the warning ends with the failures.
+//! A takeover or repair that keeps failing raises a warning, which clears when the failures stop.
 
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
@@ -25,13 +25,13 @@ struct Cluster {
     servers: Vec<CsId>,
     session: SessionId,
     seq: u32,
-    /// Replicas differ, and merging them fails.
+    /// If set, replicas differ and merging them fails.
     merges_fail: bool,
     failing: Vec<Failing>,
 }
 
 impl Cluster {
-    /// One file with one chunk, which wants three replicas and has two.
+    /// Creates a cluster with one file, whose only chunk has two of its three replicas.
     fn new() -> Cluster {
         let (cluster, me, mut disk) = (ClusterId(5), MdsId(1), MemoryDisk::new());
         consensus::format(&mut disk, &consensus::Config { cluster, me, voters: vec![me], segment_bytes: 1 << 20 })
@@ -130,7 +130,7 @@ impl Cluster {
         None
     }
 
-    /// Returns the tasks that are failing afterwards.
+    /// Advances time and returns the tasks that are failing afterwards.
     fn pass(&mut self, seconds: u32) -> Vec<Task> {
         for _ in 0..seconds * 20 {
             self.now = self.now + Nanos::from_millis(50);
@@ -154,7 +154,7 @@ impl Cluster {
         self.failing.iter().map(|f| f.task).collect()
     }
 
-    /// What the events of this kind are about.
+    /// Returns the subjects of the events of this kind.
     fn events(&self, kind: Kind) -> Vec<String> {
         let all = self.leader.state().events(usize::MAX);
         all.iter().map(|e| events::read(&e.text)).filter(|e| e.kind == kind).map(|e| e.about.into()).collect()

@@ -1,5 +1,5 @@
-//! A group of one, spoken to as clients and chunk servers do: what the leader checks and adds before an operation on names
-//! enters the log.
+//! Drives a single metadata server with scripted clients and chunk servers, to test the leader's handling of namespace
+//! operations, leases and failures.
 
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
@@ -40,12 +40,12 @@ struct Group {
     disk: MemoryDisk,
     server: MetaServer,
     now: Nanos,
-    /// What clients were told, oldest first.
+    /// Messages sent to each client, oldest first.
     told: BTreeMap<Incarnation, Vec<FromMds>>,
     sessions: BTreeMap<Incarnation, SessionId>,
-    /// Fences of sessions that chunk servers were told of, oldest first.
+    /// Session fences sent to chunk servers, oldest first.
     fences: Vec<(CsId, SessionId, LeaseEpoch)>,
-    /// Chunks whose copies were asked to take a fence.
+    /// Chunks for which a fence was sent.
     asked: BTreeSet<ChunkId>,
     seq: u32,
 }
@@ -67,28 +67,28 @@ impl Group {
         let server = open(&mut disk, 9, Some(found), now);
         let (told, sessions) = (BTreeMap::new(), BTreeMap::new());
         let mut g = Group { disk, server, now, told, sessions, fences: vec![], asked: BTreeSet::new(), seq: 0 };
-        g.pass(100);
+        g.advance(100);
         assert!(g.server.leads() && g.server.state().cluster().is_some());
         for c in [A, B, C] {
             g.attach(c, SessionId::NONE);
         }
         g
     }
-    /// The server dies and starts again: a new leader, which remembers what was committed.
+    /// Restarts the server. It becomes a new leader that knows only the committed state.
     fn restart(&mut self) {
         self.succeed();
-        self.pass(100);
+        self.advance(100);
     }
-    /// The same, at the moment in which it leads.
+    /// Like `restart`, but returns as soon as the server is the leader.
     fn succeed(&mut self) {
         self.server = open(&mut self.disk, 10, None, self.now);
         self.told.clear();
         self.fences.clear();
         let mut turns = 0;
         while !self.server.leads() {
-            self.pass(1);
+            self.advance(1);
             turns += 1;
-            assert!(turns < 100, "it never leads");
+            assert!(turns < 100, "the server did not become leader");
         }
     }
     fn attach(&mut self, c: Incarnation, session: SessionId) {
@@ -148,18 +148,19 @@ impl Group {
         };
         self.message(NodeId::Cs(cs), Msg::CsToMds(m));
     }
-    /// Lets seconds pass in which these chunk servers answer; what people were told since the group was founded.
+    /// Advances time while the listed chunk servers send heartbeats. Returns all events since the cluster was
+    /// initialized.
     fn watched(&mut self, seconds: u32, answer: &[u64]) -> Vec<(Kind, String)> {
         for _ in 0..seconds {
             answer.iter().for_each(|n| self.beat(*n));
-            self.pass(20);
+            self.advance(20);
             self.server.tell_people(self.now);
             self.turn();
         }
         let all = self.server.state().events(100);
         all.iter().map(|e| events::read(&e.text)).map(|e| (e.kind, e.about.to_string())).collect()
     }
-    /// It says what it holds: nothing.
+    /// Sends an empty inventory from server `n`.
     fn inventory(&mut self, n: u64) {
         let (cs, incarnation) = (CsId(1025 + n as u32), Incarnation(70 + n));
         let m = CsToMds::Inventory { cs, incarnation, part: 0, last: true, copies: vec![], doubtful: vec![] };
@@ -178,7 +179,7 @@ impl Group {
             _ => {}
         }
     }
-    /// Runs the server until nothing is left to do now.
+    /// Runs the server until it is idle, without advancing time.
     fn turn(&mut self) {
         loop {
             let mut fx = Effects::default();
@@ -198,8 +199,8 @@ impl Group {
             }
         }
     }
-    /// Lets `turns` times 50 ms pass.
-    fn pass(&mut self, turns: u32) {
+    /// Advances time by `turns` × 50 ms.
+    fn advance(&mut self, turns: u32) {
         for _ in 0..turns {
             self.now = self.now + Nanos::from_millis(50);
             let mut fx = Effects::default();
@@ -217,7 +218,7 @@ impl Group {
     fn say(&mut self, c: Incarnation, m: ToMds) {
         self.message(NodeId::Client(c), Msg::ToMds(m));
     }
-    /// Asks without waiting; returns the number of the question.
+    /// Sends a request without waiting for the reply, and returns its sequence number.
     fn begin(&mut self, c: Incarnation, op: MetaOp, want: LeaseKind) -> u32 {
         self.seq += 1;
         self.repeat(c, self.seq, op, want);
@@ -227,10 +228,10 @@ impl Group {
         let session = self.sessions[&c];
         self.say(c, ToMds::Meta { session, incarnation: c, slot: (seq % 64) as u16, seq, op, want });
     }
-    /// The newest answer to a question, and what the client holds since.
+    /// Returns the latest reply to a request, and the epoch of the lease granted with it.
     fn answer(&mut self, c: Incarnation, seq: u32) -> (Answer, LeaseEpoch) {
         self.turn();
-        self.answered(c, seq).expect("the question was answered")
+        self.answered(c, seq).expect("the request got no reply")
     }
     fn answered(&self, c: Incarnation, seq: u32) -> Option<(Answer, LeaseEpoch)> {
         let mut mine = self.told.get(&c).into_iter().flatten().rev();
@@ -245,18 +246,18 @@ impl Group {
         let seq = self.begin(c, op, LeaseKind::None);
         self.answer(c, seq).0
     }
-    /// Three chunk servers.
+    /// Registers three chunk servers.
     fn servers(&mut self) {
         for n in 0..3 {
             assert!(matches!(self.ask(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
             self.register(n, 0);
         }
     }
-    /// A new file with a body, and a lease on it.
+    /// Creates a file with inline data and requests a lease on it.
     fn create(&mut self, c: Incarnation, name: &str, want: LeaseKind) -> (InodeId, LeaseEpoch) {
         self.create_as(c, name, Some(vec![]), want)
     }
-    /// A new file with a chunk, and a lease to write it.
+    /// Creates a file with a chunk and requests a write lease on it.
     fn stored(&mut self, c: Incarnation) -> (InodeId, LeaseEpoch) {
         self.create_as(c, "f", None, LeaseKind::Write)
     }
@@ -273,7 +274,7 @@ impl Group {
         let (outcome, epoch) = self.answer(c, seq);
         (attr(outcome).ino, epoch)
     }
-    /// Inodes that this client was told it keeps, each time it was told; forgets that it was.
+    /// Drains the client's messages and returns the inodes of its orphan notifications.
     fn nameless(&mut self, c: Incarnation) -> Vec<InodeId> {
         let heard = self.told.get_mut(&c).map(std::mem::take).unwrap_or_default();
         heard.into_iter().filter_map(|m| if let FromMds::Nameless { ino } = m { Some(ino) } else { None }).collect()
@@ -308,7 +309,7 @@ fn rename(from: &str, to: &str) -> MetaOp {
 }
 
 #[test]
-fn only_the_holder_says_where_a_file_ends() {
+fn only_the_lease_holder_changes_the_size() {
     let mut g = Group::new();
     let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
     assert!(epoch.is_some());
@@ -323,27 +324,28 @@ fn only_the_holder_says_where_a_file_ends() {
     let seq = g.begin(A, op.clone(), LeaseKind::None);
     let (first, _) = g.answer(A, seq);
     assert_eq!((attr(first.clone()).size, attr(first.clone()).truncate_gen), (3, 1));
-    // An end of before the truncation comes along too late.
+    // A size report from before the truncation arrives late.
     let end = Some(FileEnd { ino, epoch, size: 5, mtime: 0, truncate_gen: 0, zeroed: false });
     let (session, keep, lasts) = (g.sessions[&A], LeaseKind::None, vec![]);
     g.say(A, ToMds::Return { session, incarnation: A, ino, epoch, keep, end, lasts });
     g.turn();
     g.repeat(A, seq, op, LeaseKind::None);
-    assert_eq!(g.answer(A, seq).0, first, "asked again, it is answered although the lease is back");
+    assert_eq!(g.answer(A, seq).0, first, "a retry gets the cached reply even after the lease was returned");
     assert_eq!(g.ask(A, cut(1, epoch)), Err(MetaError::NotHeld));
     let now = attr(g.ask(B, MetaOp::Getattr { ino }));
     assert_eq!((now.size, now.truncate_gen), (3, 1));
 }
 
-/// What a silent holder's kernel shows of a file is right as long as nobody writes it: readers do not wait for that, writers
-/// do, until it says that it has dropped it or its time is up. One that keeps nothing is taken for gone much sooner.
+/// An unresponsive holder's cached pages stay valid until another session writes. Readers therefore do not wait for
+/// them, but writers wait for an acknowledgement or for the pages to expire. A holder that does not cache times out
+/// much sooner.
 #[test]
-fn who_writes_next_waits_for_what_a_silent_holder_may_show() {
+fn next_writer_waits_for_an_unresponsive_holders_cached_pages() {
     let granted = |g: &Group, c| g.told.get(&c).into_iter().flatten().any(|m| matches!(m, FromMds::Grant(_)));
     let until_granted = |g: &mut Group, c| {
         (1..=200)
             .find(|_| {
-                g.pass(1);
+                g.advance(1);
                 granted(g, c)
             })
             .map(|n| n * 50)
@@ -371,29 +373,29 @@ fn who_writes_next_waits_for_what_a_silent_holder_may_show() {
         g.sessions.insert(holder, session);
         let (ino, epoch) = g.create(holder, "f", LeaseKind::Write);
         assert!(epoch.is_some());
-        // Heard of until it is asked to give the file back.
-        g.pass(20);
+        // The holder stays in contact until the lease is recalled.
+        g.advance(20);
         g.say(holder, ToMds::Renew { session, incarnation: holder, ends: vec![], load: Load::default(), stamp: 1 });
         g.begin(B, MetaOp::Open { ino }, want);
-        took.push(until_granted(&mut g, B).expect("it is granted in the end"));
+        took.push(until_granted(&mut g, B).expect("the lease was never granted"));
     }
     let [read, written, bare] = took[..] else { panic!("{took:?}") };
-    assert!((3_500..4_000).contains(&read), "it had 3 s, and half a second to say so: {took:?}");
-    assert_eq!(written, read, "by then it has lapsed: it was heard of last when it was asked: {took:?}");
+    assert!((3_500..4_000).contains(&read), "expected 3 s for the recall plus 0.5 s for the revocation: {took:?}");
+    assert_eq!(written, read, "the pages expire before then, counted from the last contact at the recall: {took:?}");
     assert!((800..1_200).contains(&bare), "{took:?}");
 }
 
-/// A cut waits until nobody keeps the file's attributes. When its lease has gone by then others may have written: it would take
-/// that away.
+/// A truncation waits until other sessions have invalidated the file's attributes. If its lease has ended by then, it
+/// must fail, because it could destroy data that others have written since.
 #[test]
-fn a_cut_that_waits_does_not_outlive_its_lease() {
+fn waiting_truncation_does_not_outlive_its_lease() {
     let mut g = Group::new();
-    let keeper = Incarnation(104);
+    let cacher = Incarnation(104);
     let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
     g.say(
-        keeper,
+        cacher,
         ToMds::Attach {
-            incarnation: keeper,
+            incarnation: cacher,
             session,
             held,
             ends,
@@ -407,7 +409,7 @@ fn a_cut_that_waits_does_not_outlive_its_lease() {
     let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
     let body = MetaOp::SetBody { ino, body: b"hello".to_vec(), mtime: None, epoch };
     assert_eq!(attr(g.ask(A, body)).size, 5);
-    // The next leader does not know what the keeper was told, and the keeper does not come.
+    // The next leader does not know what the caching client has cached, and that client never attaches.
     g.succeed();
     let (session, held) = (g.sessions[&A], vec![HeldLease { ino, kind: LeaseKind::Write, epoch }]);
     g.say(
@@ -427,9 +429,9 @@ fn a_cut_that_waits_does_not_outlive_its_lease() {
     let cut = MetaOp::Truncate { ino, size: 1, epoch, end: 5, zeroed: false };
     let seq = g.begin(A, cut.clone(), LeaseKind::None);
     g.turn();
-    assert_eq!(g.answered(A, seq), None, "it waits");
+    assert_eq!(g.answered(A, seq), None, "the truncation must wait");
     g.say(A, ToMds::GoneOk { session, incarnation: A, ino, epoch, end: None });
-    g.pass(30);
+    g.advance(30);
     assert_eq!(g.answer(A, seq).0, Err(MetaError::NotHeld));
     let size = |g: &Group| match g.server.state().query(&MetaOp::Getattr { ino }) {
         Ok(MetaOutcome::Attr { attr, .. }) => attr.size,
@@ -437,67 +439,68 @@ fn a_cut_that_waits_does_not_outlive_its_lease() {
     };
     assert_eq!(size(&g), 5);
     g.repeat(A, seq, cut, LeaseKind::None);
-    g.pass(30);
-    assert_eq!(size(&g), 5, "nor does it come back when it is repeated");
+    g.advance(30);
+    assert_eq!(size(&g), 5, "a retry must not apply the truncation either");
 }
 
-/// What its programs were told is lost with a lease that is taken: as long as a holder writes that out, it is waited for.
+/// Revoking a lease loses buffered writes that applications saw succeed, so the leader waits while write-back makes
+/// progress.
 #[test]
-fn a_holder_that_comes_further_is_waited_for() {
+fn recall_waits_while_the_holder_makes_progress() {
     const SILENT: u64 = u64::MAX;
     let taken = |g: &Group| g.told[&A].iter().any(|m| matches!(m, FromMds::Gone { .. }));
     let leaving = |g: &mut Group, ino, epoch, left| {
         let (session, incarnation) = (g.sessions[&A], A);
         g.say(A, ToMds::Leaving { session, incarnation, ino, epoch, left });
     };
-    // After every 2.5 s: how much is left to do; and for how many of these times it is waited for.
+    // Each case lists the remaining work reported every 2.5 s, and the number of such intervals that the leader waits.
     let halting = [9, 8, 7, 7, 7, 7, 7, 7];
     let endless: Vec<u64> = (0..20).rev().collect();
     let silent = [9, SILENT, SILENT, SILENT];
-    for (told, waited) in [(&halting[..], 6), (&endless[..], 11), (&silent[..], 2)] {
+    for (reports, waited) in [(&halting[..], 6), (&endless[..], 11), (&silent[..], 2)] {
         let mut g = Group::new();
         let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
         g.begin(B, MetaOp::Getattr { ino }, LeaseKind::None);
-        g.pass(2);
+        g.advance(2);
         assert!(g.told[&A].iter().any(|m| matches!(m, FromMds::Recall { .. })));
         leaving(&mut g, ino, epoch, 100);
-        let kept = told.iter().take_while(|left| {
-            g.pass(50);
+        let kept = reports.iter().take_while(|left| {
+            g.advance(50);
             if **left != SILENT {
                 leaving(&mut g, ino, epoch, **left);
             }
             !taken(&g)
         });
-        assert_eq!(kept.count(), waited, "{told:?}");
+        assert_eq!(kept.count(), waited, "{reports:?}");
     }
 }
 
-/// A lease for a session that is over would never come back, and whatever waits for nobody to hold the file would wait for
-/// ever: a copy that is missing, above all.
+/// A lease granted to an ended session would never be returned. That would block everything that needs the file without
+/// holders, most importantly repairs.
 #[test]
-fn a_session_that_ends_while_it_asks_gets_no_lease() {
+fn session_that_ends_during_its_request_gets_no_lease() {
     let mut g = Group::new();
     let (ino, _) = g.create(A, "f", LeaseKind::None);
     g.begin(B, MetaOp::Open { ino }, LeaseKind::Write);
     let (session, incarnation) = (g.sessions[&B], B);
     g.say(B, ToMds::Detach { session, incarnation });
-    g.pass(2);
+    g.advance(2);
     g.told.clear();
     let seq = g.begin(C, MetaOp::Open { ino }, LeaseKind::Write);
-    g.pass(2);
+    g.advance(2);
     let (answer, epoch) = g.answer(C, seq);
-    assert!(answer.is_ok() && epoch.is_some(), "nobody else holds it");
+    assert!(answer.is_ok() && epoch.is_some(), "the file must have no other holder");
 }
 
-/// Of hosts that died while they waited for a file each would cost the time after which a silent holder loses it.
+/// Otherwise each host that died while waiting for a file would delay the queue by a full recall timeout.
 #[test]
-fn nobody_waits_for_those_who_left_while_they_waited() {
+fn disconnected_waiters_are_skipped() {
     let mut g = Group::new();
     let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
     for c in [B, C] {
         g.begin(c, MetaOp::Open { ino }, LeaseKind::Write);
     }
-    g.pass(2);
+    g.advance(2);
     let mut fx = Effects::default();
     g.server.input(g.now, Input::Reset(NodeId::Client(B)), &mut fx);
     let (session, keep, lasts) = (g.sessions[&A], LeaseKind::None, vec![]);
@@ -508,7 +511,7 @@ fn nobody_waits_for_those_who_left_while_they_waited() {
 }
 
 #[test]
-fn what_others_have_open_is_kept_for_them() {
+fn file_open_in_another_session_becomes_its_orphan() {
     let mut g = Group::new();
     let (ino, _) = g.create(A, "f", LeaseKind::Read);
     assert_eq!(attr(g.ask(B, unlink("f"))).nlink, 0);
@@ -517,19 +520,24 @@ fn what_others_have_open_is_kept_for_them() {
     assert_eq!(attr(g.ask(A, MetaOp::Getattr { ino })).nlink, 0);
     g.say(A, ToMds::Renew { session: g.sessions[&A], incarnation: A, ends: vec![], load: Load::default(), stamp: 0 });
     g.turn();
-    assert_eq!(g.nameless(A), [ino], "told again");
+    assert_eq!(g.nameless(A), [ino], "a renewal repeats the notification");
     assert_eq!(g.ask(B, MetaOp::Forget { ino }), Ok(MetaOutcome::Done));
-    assert!(g.ask(B, MetaOp::Getattr { ino }).is_ok(), "it was never kept for this one");
+    assert!(g.ask(B, MetaOp::Getattr { ino }).is_ok(), "another session's Forget has no effect");
     assert_eq!(g.ask(A, MetaOp::Forget { ino }), Ok(MetaOutcome::Done));
     assert_eq!(g.ask(A, MetaOp::Getattr { ino }), Err(MetaError::NotFound));
     let (ino, _) = g.create(A, "g", LeaseKind::Read);
     assert_eq!(attr(g.ask(A, unlink("g"))).nlink, 0);
-    assert_eq!(g.ask(A, MetaOp::Getattr { ino }), Err(MetaError::NotFound), "the asker said that it is not open");
+    assert_eq!(
+        g.ask(A, MetaOp::Getattr { ino }),
+        Err(MetaError::NotFound),
+        "the unlinking session declared that the file is not open"
+    );
 }
 
-/// All of these are under way at once: which inode a name leads to is known only when the others are through.
+/// All operations are in flight at once, so the inode of an entry is known only after the earlier ones have been
+/// applied.
 #[test]
-fn a_name_on_the_move_is_waited_for() {
+fn operations_wait_for_pending_changes_to_their_entries() {
     let mut g = Group::new();
     let (x, _) = g.create(C, "x", LeaseKind::Read);
     let (z, _) = g.create(C, "z", LeaseKind::Read);
@@ -552,7 +560,7 @@ fn a_name_on_the_move_is_waited_for() {
 }
 
 #[test]
-fn what_a_session_leaves_behind_is_removed() {
+fn orphans_of_an_ended_session_are_removed() {
     let mut g = Group::new();
     for _ in 0..600 {
         let made = g.ask(A, MetaOp::Tmpfile { parent: ROOT, new: new(), layout: None });
@@ -560,13 +568,13 @@ fn what_a_session_leaves_behind_is_removed() {
     }
     assert_eq!(g.server.state().counts().files, 600);
     g.say(A, ToMds::Detach { session: g.sessions[&A], incarnation: A });
-    g.pass(3);
+    g.advance(3);
     assert_eq!(g.server.state().counts().files, 0);
     g.server.state().check().unwrap();
 }
 
 #[test]
-fn space_is_what_servers_report_and_copies_leave() {
+fn statfs_divides_reported_space_by_the_replica_count() {
     let mut g = Group::new();
     let ask = |g: &mut Group| match g.ask(A, MetaOp::Statfs) {
         Ok(MetaOutcome::Statfs { total, free, files }) => (total, free, files),
@@ -580,58 +588,61 @@ fn space_is_what_servers_report_and_copies_leave() {
     let copies = u64::from(LAYOUT.norm);
     let free: u64 = (0..4).map(|n| 95_000 - 15_000 * n).sum();
     assert_eq!(ask(&mut g), (380_000 / copies, free / copies, 1));
-    // None of them was heard of for some time: nothing can be placed.
-    g.pass(60);
+    // Once all servers have timed out, no space is available.
+    g.advance(60);
     assert_eq!(ask(&mut g), (0, 0, 1));
 }
 
-/// Of a copy that is gone without a trace its server cannot say anything, so all its chunks are looked at each time it says that it
-/// lost its memory, however short a time ago it did so before.
+/// A server cannot report a replica that vanished without a trace. All its chunks are therefore checked whenever it
+/// reports a memory loss, even right after an earlier one.
 #[test]
-fn every_loss_of_memory_is_looked_into() {
+fn every_memory_loss_triggers_a_check() {
     let mut g = Group::new();
     let space = Space { capacity: 100_000, ..Space::default() };
     g.servers();
     g.register_life(0, Incarnation(80), true, space);
     let (ino, epoch) = g.stored(A);
-    let (_, chunk, _) = g.server.state().all_chunks(ino).next().expect("created with a chunk");
+    let (_, chunk, _) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let (session, incarnation) = (g.sessions[&A], A);
     g.say(A, ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] });
-    g.pass(4);
-    assert!(g.asked.is_empty(), "an empty chunk that was given back");
+    g.advance(4);
+    assert!(g.asked.is_empty(), "a returned empty chunk needs no takeover");
     g.register_life(0, Incarnation(81), true, space);
-    g.pass(4);
-    assert!(g.asked.contains(&chunk), "it may have been written to, and lost");
+    g.advance(4);
+    assert!(g.asked.contains(&chunk), "the chunk may have had writes that were lost");
 }
 
-/// A takeover that did without a silent member has ended when that one says that it lost its copy: nobody else would ask it.
+/// A member may report a lost replica after a takeover has finished without it. Nothing else would detect that loss.
 #[test]
-fn a_loss_told_after_the_takeover_is_looked_into() {
+fn loss_reported_after_the_takeover_triggers_another() {
     let mut g = Group::new();
     g.servers();
     (0..3).for_each(|n| g.inventory(n));
     let (ino, epoch) = g.stored(A);
-    let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("created with a chunk");
+    let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let member = record.view.members[0];
     let (session, incarnation) = (g.sessions[&A], A);
     g.say(A, ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] });
-    g.pass(4);
+    g.advance(4);
     let late = |g: &mut Group, report: CopyReport| {
         let incarnation = Incarnation(70 + u64::from(member.cs.0) - 1025);
         let m = CsToMds::Fenced { cs: member.cs, incarnation, epoch, report };
         g.message(NodeId::Cs(member.cs), Msg::CsToMds(m));
-        g.pass(4);
+        g.advance(4);
         g.asked.contains(&chunk)
     };
-    assert!(!late(&mut g, CopyReport { unclean: false, absent: false, ..lost(chunk, member.copy) }), "it is clean");
-    assert!(!late(&mut g, lost(chunk, CopyId(member.copy.0 + 9))), "a copy that nobody counts on");
+    assert!(
+        !late(&mut g, CopyReport { unclean: false, absent: false, ..lost(chunk, member.copy) }),
+        "a clean replica needs no takeover"
+    );
+    assert!(!late(&mut g, lost(chunk, CopyId(member.copy.0 + 9))), "a replica outside the view needs no takeover");
     assert!(late(&mut g, lost(chunk, member.copy)));
 }
 
-/// A writer and the leader die. How far the writer had come stands in the copies alone: until they were asked, nobody is told
-/// the end that was committed last.
+/// A writer and the leader both die, so only the replicas know the file size. Queries must wait for the replicas
+/// instead of returning the last committed size.
 #[test]
-fn an_end_that_only_copies_know_is_waited_for() {
+fn query_waits_for_a_size_that_only_replicas_know() {
     let mut g = Group::new();
     g.servers();
     let (ino, epoch) = g.stored(A);
@@ -646,13 +657,14 @@ fn an_end_that_only_copies_know_is_waited_for() {
         other => panic!("{other:?}"),
     };
     let seq = g.begin(B, MetaOp::Getattr { ino }, LeaseKind::None);
-    g.pass(20);
-    assert_eq!(g.answered(B, seq), None, "a session has not said what it holds");
-    assert!(!listed(&mut g), "a list does not wait, and does not count");
-    g.pass(30);
-    let fence = g.fences.iter().find(|f| f.1 == dead).expect("it is fenced because somebody waits").2;
-    assert_eq!(g.answered(B, seq), None, "no copy has been asked yet");
-    let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("created with a chunk");
+    g.advance(20);
+    assert_eq!(g.answered(B, seq), None, "a session has not declared its leases yet");
+    assert!(!listed(&mut g), "readdir does not wait, but marks the entry as uncertain");
+    g.advance(30);
+    let fence =
+        g.fences.iter().find(|f| f.1 == dead).expect("a waiting query causes the absent session to be fenced").2;
+    assert_eq!(g.answered(B, seq), None, "no replica has reported yet");
+    let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let member = record.view.members[0];
     let report = CopyReport {
         unclean: false,
@@ -666,53 +678,54 @@ fn an_end_that_only_copies_know_is_waited_for() {
     let m = CsToMds::SessionFenced { cs: member.cs, session: dead, epoch: fence, reports: vec![report] };
     g.message(NodeId::Cs(member.cs), Msg::CsToMds(m));
     g.turn();
-    assert_eq!(attr(g.answer(B, seq).0).size, 8192, "one member has everything that was acknowledged");
+    assert_eq!(attr(g.answer(B, seq).0).size, 8192, "one member's report covers all acknowledged writes");
     assert!(listed(&mut g));
 }
 
-/// All three servers of a chunk die, one after the other. Which of them has lost its memory shows when they are back: whoever
-/// is dropped before may be the only one that has not.
+/// All three servers of a chunk die in turn. Which of them lost their memory is known only when they return, and a
+/// member dropped before then may be the only one that did not.
 #[test]
-fn nobody_is_dropped_while_all_are_silent() {
+fn no_member_is_dropped_while_all_are_down() {
     let dropped = |dead: u64| {
         let mut g = Group::new();
         g.servers();
         (0..3).for_each(|n| g.inventory(n));
         let (ino, epoch) = g.stored(A);
-        let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("created with a chunk");
+        let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
         let view = record.view;
         for m in view.members.iter().take(dead as usize) {
             g.say(C, ToMds::Death { node: NodeId::Cs(m.cs), incarnation: Incarnation::NONE });
         }
-        let wish = ViewWish::Drop(view.members[0], DropReason::Reset);
-        let (session, incarnation, changes) = (g.sessions[&A], A, vec![(chunk, view.ver, wish)]);
+        let request = ViewWish::Drop(view.members[0], DropReason::Reset);
+        let (session, incarnation, changes) = (g.sessions[&A], A, vec![(chunk, view.ver, request)]);
         g.say(A, ToMds::ViewChange { session, incarnation, ino, epoch, changes });
-        g.pass(3);
+        g.advance(3);
         let taken = |m: &FromMds| matches!(m, FromMds::Gone { .. } | FromMds::Recall { .. });
         let lost = g.told.get(&A).is_some_and(|t| t.iter().any(taken));
-        let now = g.server.state().chunk(chunk).expect("it is there").view.members.len();
+        let now = g.server.state().chunk(chunk).expect("the chunk exists").view.members.len();
         (now < view.members.len(), lost)
     };
-    assert_eq!((dropped(1), dropped(2)), ((true, false), (true, false)), "another one holds all that was acknowledged");
-    assert_eq!(dropped(3), (false, false), "and what is under way stays the holder's");
+    assert_eq!((dropped(1), dropped(2)), ((true, false), (true, false)), "another member has all acknowledged writes");
+    assert_eq!(dropped(3), (false, false), "the holder keeps its lease and its in-flight writes");
 }
 
-/// One member is late again and again. What a holder says counts once the server itself measures a slow disk, for seconds.
+/// A holder repeatedly reports a member as slow. That has an effect only after the server itself has measured a slow
+/// disk for several seconds.
 #[test]
-fn a_slow_disk_is_done_without_where_enough_are_left() {
+fn slow_member_is_dropped_if_enough_remain() {
     let mut g = Group::new();
     g.servers();
     (0..3).for_each(|n| g.inventory(n));
     let (ino, epoch) = g.stored(A);
-    let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("created with a chunk");
+    let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let (slow, before) = (record.view.members[0], record.view.members.len());
     let late = |g: &mut Group| {
-        let view = g.server.state().chunk(chunk).expect("it is there").view;
-        let wishes = view.members.iter().map(|m| (chunk, view.ver, ViewWish::Drop(*m, DropReason::Late)));
-        let (session, incarnation, changes) = (g.sessions[&A], A, wishes.collect());
+        let view = g.server.state().chunk(chunk).expect("the chunk exists").view;
+        let requests = view.members.iter().map(|m| (chunk, view.ver, ViewWish::Drop(*m, DropReason::Late)));
+        let (session, incarnation, changes) = (g.sessions[&A], A, requests.collect());
         g.say(A, ToMds::ViewChange { session, incarnation, ino, epoch, changes });
         g.turn();
-        g.server.state().chunk(chunk).expect("it is there").view.members
+        g.server.state().chunk(chunk).expect("the chunk exists").view.members
     };
     let measured = |g: &mut Group, seconds: u32| {
         for _ in 0..seconds {
@@ -720,18 +733,19 @@ fn a_slow_disk_is_done_without_where_enough_are_left() {
                 let recent = if CsId(1025 + n) == slow.cs { 200_000 } else { 1_000 };
                 g.beat_with(n.into(), Load { recent, ..Load::default() });
             }
-            g.pass(20);
+            g.advance(20);
         }
     };
-    assert_eq!(late(&mut g).len(), before, "nobody measures anything");
+    assert_eq!(late(&mut g).len(), before, "no server has measured a slow disk");
     measured(&mut g, 3);
-    assert_eq!(late(&mut g).len(), before, "it may be a hiccup");
+    assert_eq!(late(&mut g).len(), before, "a brief slowdown is tolerated");
     measured(&mut g, 4);
     let after = late(&mut g);
     assert!(after.len() == before - 1 && !after.contains(&slow), "{after:?} without {slow:?}");
 }
 
-/// Locks are free when the operator hears so, and a new leader does not end a session before its pages have lapsed (C5).
+/// The locks are free by the time the operator gets the reply, and a new leader does not end a session before its
+/// cached pages have expired (C5).
 #[test]
 fn an_operator_ends_the_session_that_holds_a_lock() {
     use wire::locks::{Family, Lock, LockKind, LockOwner};
@@ -752,7 +766,7 @@ fn an_operator_ends_the_session_that_holds_a_lock() {
     let seq = g.begin(B, end.clone(), LeaseKind::None);
     while g.answered(B, seq).is_none() {
         g.repeat(B, seq, end.clone(), LeaseKind::None);
-        g.pass(2);
+        g.advance(2);
     }
     assert!((2_800..3_500).contains(&g.now.since(begun).as_millis()), "{:?}", g.now.since(begun));
     assert_eq!(g.answer(B, seq).0, Ok(MetaOutcome::Done));
@@ -760,24 +774,24 @@ fn an_operator_ends_the_session_that_holds_a_lock() {
     assert_eq!(g.watched(0, &[]), [(Kind::Revoked, session.to_string())]);
 }
 
-/// Who comes and goes is told once, whoever leads meanwhile, and not before it has lasted.
+/// A server's outage and return are each reported once, even across leader changes, and only after a delay.
 #[test]
-fn people_are_told_once_who_is_away() {
+fn server_outage_is_reported_once() {
     let mut g = Group::new();
     g.servers();
     let of = |n: u64| (1025 + n).to_string();
-    let mut told = vec![(Kind::Leader, String::new())];
-    told.extend((0..3).map(|n| (Kind::CsStarted, of(n))));
-    assert_eq!(g.watched(3, &[0, 1, 2]), told);
-    assert_eq!(g.watched(5, &[0, 1]), told, "it may be a restart");
-    told.push((Kind::CsSilent, of(2)));
-    assert_eq!(g.watched(20, &[0, 1]), told);
+    let mut expected = vec![(Kind::Leader, String::new())];
+    expected.extend((0..3).map(|n| (Kind::CsStarted, of(n))));
+    assert_eq!(g.watched(3, &[0, 1, 2]), expected);
+    assert_eq!(g.watched(5, &[0, 1]), expected, "a short outage may be a restart");
+    expected.push((Kind::CsSilent, of(2)));
+    assert_eq!(g.watched(20, &[0, 1]), expected);
     g.restart();
     (0..2).for_each(|n| g.register(n, 0));
-    told.push((Kind::Leader, String::new()));
-    assert_eq!(g.watched(20, &[0, 1]), told, "the next leader has read that");
+    expected.push((Kind::Leader, String::new()));
+    assert_eq!(g.watched(20, &[0, 1]), expected, "the new leader must not repeat the event");
     g.register(2, 0);
-    told.push((Kind::CsBack, of(2)));
-    assert_eq!(g.watched(3, &[0, 1, 2]), told);
-    assert_eq!(g.watched(400, &[0, 1])[told.len() + 1..], [(Kind::CsOffline, of(2))]);
+    expected.push((Kind::CsBack, of(2)));
+    assert_eq!(g.watched(3, &[0, 1, 2]), expected);
+    assert_eq!(g.watched(400, &[0, 1])[expected.len() + 1..], [(Kind::CsOffline, of(2))]);
 }

@@ -1,4 +1,4 @@
-//! Metadata servers come and go while the group works: by what people ask for, with servers that never run, die, and lead.
+//! Adds and removes metadata servers in a running cluster, including servers that never start, die, or are the leader.
 
 use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
@@ -19,7 +19,7 @@ struct Member {
     server: MetaServer,
     ops: VecDeque<(Tag, DiskOp)>,
     fatal: Option<String>,
-    /// Where it was told that others are.
+    /// The peer addresses that the server has published.
     told: BTreeMap<NodeId, String>,
 }
 struct Group {
@@ -28,7 +28,7 @@ struct Group {
     net: VecDeque<(MdsId, NodeId, Msg)>,
     heard: Vec<(Incarnation, FromMds)>,
     clients: u64,
-    /// Longest time without a leader, in turns of 50 ms, while there should be one.
+    /// The longest period without a leader, in steps of 50 ms.
     gap: u32,
 }
 
@@ -52,7 +52,7 @@ fn address(m: MdsId) -> String {
 }
 
 impl Group {
-    /// A group of one.
+    /// Creates a cluster with one server.
     fn new() -> Group {
         let (me, now) = (MdsId(1), Nanos::from_secs(1));
         let mds = vec![(me, address(me))];
@@ -60,26 +60,26 @@ impl Group {
         let first = start(me, &mut format(me, &[me]), Some(found), now);
         let (members, net, heard) = (BTreeMap::from([(me, first)]), VecDeque::new(), vec![]);
         let mut g = Group { now, members, net, heard, clients: 100, gap: 0 };
-        g.pass(60);
+        g.advance(60);
         assert_eq!(g.leader(), Some(me));
         g.gap = 0;
         g
     }
-    /// A group of so many.
+    /// Creates a cluster with `n` servers.
     fn of(n: u32) -> Group {
         let mut g = Group::new();
         for _ in 1..n {
             let m = g.join().unwrap();
             g.run(m);
         }
-        g.pass(60);
+        g.advance(60);
         assert_eq!(g.voters(), (1..=n).collect::<Vec<_>>());
         g
     }
     fn leader(&self) -> Option<MdsId> {
         self.members.iter().find(|(_, m)| m.fatal.is_none() && m.server.leads()).map(|(id, _)| *id)
     }
-    fn give(&mut self, to: MdsId, input: Input) {
+    fn deliver(&mut self, to: MdsId, input: Input) {
         let Some(m) = self.members.get_mut(&to).filter(|m| m.fatal.is_none()) else { return };
         let mut fx = Effects::default();
         m.server.input(self.now, input, &mut fx);
@@ -105,31 +105,31 @@ impl Group {
     fn pump(&mut self) {
         loop {
             if let Some((to, from, m)) = self.net.pop_front() {
-                self.give(to, Input::Message(from, m));
+                self.deliver(to, Input::Message(from, m));
                 continue;
             }
             let ready =
                 self.members.iter_mut().find_map(|(id, m)| m.ops.pop_front().map(|op| (*id, m.disk.run(op.1), op.0)));
             let Some((id, done, tag)) = ready else { return };
-            self.give(id, Input::Disk(tag, done));
+            self.deliver(id, Input::Disk(tag, done));
         }
     }
-    /// Lets `turns` times 50 ms pass.
-    fn pass(&mut self, turns: u32) {
+    /// Advances time by `turns` × 50 ms.
+    fn advance(&mut self, turns: u32) {
         let mut without = 0;
         for _ in 0..turns {
             self.now = self.now + Nanos::from_millis(50);
             for id in self.members.keys().copied().collect::<Vec<_>>() {
-                self.give(id, Input::Time);
+                self.deliver(id, Input::Time);
             }
             self.pump();
             without = if self.leader().is_some() { 0 } else { without + 1 };
             self.gap = self.gap.max(without);
         }
     }
-    /// Asks whoever leads, as a client of its own.
-    fn ask(&mut self, op: MetaOp) -> Result<MetaOutcome, MetaError> {
-        let leader = self.leader().expect("somebody leads");
+    /// Sends an operation to the leader from a new client.
+    fn call(&mut self, op: MetaOp) -> Result<MetaOutcome, MetaError> {
+        let leader = self.leader().expect("no leader");
         self.clients += 1;
         let c = Incarnation(self.clients);
         let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
@@ -143,27 +143,27 @@ impl Group {
             about: String::new(),
             stamp: 0,
         };
-        self.give(leader, Input::Message(NodeId::Client(c), Msg::ToMds(attach)));
+        self.deliver(leader, Input::Message(NodeId::Client(c), Msg::ToMds(attach)));
         self.pump();
         let session = self.heard.iter().find_map(|(to, m)| match m {
             FromMds::AttachOk { session, .. } if *to == c => Some(*session),
             _ => None,
         });
-        let session = session.expect("attached");
+        let session = session.expect("the client failed to attach");
         let meta = ToMds::Meta { session, incarnation: c, slot: 1, seq: 1, op, want: LeaseKind::None };
-        self.give(leader, Input::Message(NodeId::Client(c), Msg::ToMds(meta)));
+        self.deliver(leader, Input::Message(NodeId::Client(c), Msg::ToMds(meta)));
         self.pump();
         let answer = self.heard.iter().find_map(|(to, m)| match m {
             FromMds::MetaOk { outcome, .. } if *to == c => Some(outcome.clone()),
             _ => None,
         });
-        answer.expect("answered")
+        answer.expect("the request got no reply")
     }
-    /// A further one asks for an id; it does not run yet.
+    /// Adds a server without starting it.
     fn join(&mut self) -> Result<MdsId, MetaError> {
         let n = self.clients;
         let next = MdsId(self.members.keys().last().map_or(1, |m| m.0) + 1);
-        match self.ask(MetaOp::NewMds { nonce: 1000 + n, addr: address(next) })? {
+        match self.call(MetaOp::NewMds { nonce: 1000 + n, addr: address(next) })? {
             MetaOutcome::Mds { id, cluster, born, group } => {
                 assert_eq!((cluster, born.as_slice()), (CLUSTER, &[MdsId(1)][..]));
                 assert!(group.contains(&(id, address(next))));
@@ -175,7 +175,7 @@ impl Group {
             other => panic!("{other:?}"),
         }
     }
-    /// It runs from now on, anew if it did before.
+    /// Starts or restarts a server.
     fn run(&mut self, who: MdsId) {
         let mut disk = self.members[&who].disk.clone();
         self.members.insert(who, start(who, &mut disk, None, self.now));
@@ -186,12 +186,12 @@ impl Group {
         m.ops.clear();
     }
     fn remove(&mut self, who: u32) -> Result<(), MetaError> {
-        self.ask(MetaOp::RmMds { mds: MdsId(who) }).map(drop)
+        self.call(MetaOp::RmMds { mds: MdsId(who) }).map(drop)
     }
     fn report(&mut self) -> Box<wire::status::ClusterReport> {
-        let leader = self.leader().expect("somebody leads");
+        let leader = self.leader().expect("no leader");
         let c = Incarnation(99);
-        self.give(leader, Input::Message(NodeId::Client(c), Msg::ToMds(ToMds::Status { id: 1 })));
+        self.deliver(leader, Input::Message(NodeId::Client(c), Msg::ToMds(ToMds::Status { id: 1 })));
         let (_, m) = self.heard.pop().unwrap();
         match m {
             FromMds::Status { report, .. } => report,
@@ -201,9 +201,9 @@ impl Group {
     fn voters(&mut self) -> Vec<u32> {
         self.report().mds.iter().filter(|m| m.voter).map(|m| m.id.0).collect()
     }
-    /// All that run have applied the same.
+    /// Asserts that all running servers have the same state.
     fn agree(&mut self) {
-        self.pass(40);
+        self.advance(40);
         let run: Vec<_> = self.members.values().filter(|m| m.fatal.is_none()).collect();
         let digests: Vec<u64> = run.iter().map(|m| m.server.state().digest()).collect();
         assert!(digests.iter().all(|d| *d == digests[0]), "{digests:?}");
@@ -216,32 +216,32 @@ fn one_three_five_and_back() {
     let mut g = Group::new();
     let two = g.join().unwrap();
     g.run(two);
-    g.pass(60);
-    assert_eq!(g.voters(), [1], "two would be lost with either");
+    g.advance(60);
+    assert_eq!(g.voters(), [1], "two voters would tolerate no failure");
     let three = g.join().unwrap();
     g.run(three);
-    g.pass(60);
+    g.advance(60);
     assert_eq!(g.voters(), [1, 2, 3]);
-    // Each knows where the others are, whoever was there when it was made.
+    // Every server knows all peer addresses, regardless of when it was added.
     for m in [1, 2, 3] {
         let others: Vec<u32> = (1..=3).filter(|o| *o != m).collect();
-        let told = &g.members[&MdsId(m)].told;
-        assert!(others.iter().all(|o| told[&NodeId::Mds(MdsId(*o))] == address(MdsId(*o))), "{m}: {told:?}");
+        let addresses = &g.members[&MdsId(m)].told;
+        assert!(others.iter().all(|o| addresses[&NodeId::Mds(MdsId(*o))] == address(MdsId(*o))), "{m}: {addresses:?}");
     }
     for _ in 0..2 {
         let m = g.join().unwrap();
         g.run(m);
     }
-    g.pass(60);
+    g.advance(60);
     assert_eq!(g.voters(), [1, 2, 3, 4, 5]);
     g.agree();
-    assert_eq!(g.gap, 0, "nobody waited for a leader");
-    // Any two die, the leader among them, and are replaced.
+    assert_eq!(g.gap, 0, "the cluster must always have had a leader");
+    // Kill and replace two servers, including the leader.
     let leader = g.leader().unwrap();
     let other = MdsId(leader.0 % 5 + 1);
     g.kill(leader);
     g.kill(other);
-    g.pass(40);
+    g.advance(40);
     for _ in 0..2 {
         let m = g.join().unwrap();
         g.run(m);
@@ -249,22 +249,22 @@ fn one_three_five_and_back() {
     for m in [leader, other] {
         g.remove(m.0).unwrap();
     }
-    g.pass(60);
+    g.advance(60);
     let five: Vec<u32> = (1..=7).filter(|m| *m != leader.0 && *m != other.0).collect();
     assert_eq!(g.voters(), five);
-    // Back to three, the leader among those that go.
+    // Shrink to three servers, removing the leader.
     let leader = g.leader().unwrap();
     g.remove(leader.0).unwrap();
-    g.pass(60);
+    g.advance(60);
     let last = *five.iter().rfind(|m| **m != leader.0).unwrap();
     g.remove(last).unwrap();
-    g.pass(60);
+    g.advance(60);
     let three: Vec<u32> = five.into_iter().filter(|m| *m != leader.0 && *m != last).collect();
     assert_eq!(g.voters(), three);
-    assert_eq!(g.report().mds.len(), 3, "who has left is forgotten");
-    let words = |m: MdsId| g.members[&m].fatal.clone().unwrap_or_default();
-    assert!(words(leader).contains("has left the group"), "{}", words(leader));
-    assert!(words(MdsId(last)).contains("has left the group"), "{}", words(MdsId(last)));
+    assert_eq!(g.report().mds.len(), 3, "removed servers are not listed");
+    let message = |m: MdsId| g.members[&m].fatal.clone().unwrap_or_default();
+    assert!(message(leader).contains("has left the group"), "{}", message(leader));
+    assert!(message(MdsId(last)).contains("has left the group"), "{}", message(MdsId(last)));
     g.agree();
     assert!(g.gap <= 30, "without a leader for {} ms", g.gap * 50);
 }
@@ -273,22 +273,22 @@ fn one_three_five_and_back() {
 fn one_that_is_never_started_costs_no_quorum() {
     let mut g = Group::of(3);
     let (a, b) = (g.join().unwrap(), g.join().unwrap());
-    g.pass(100);
+    g.advance(100);
     assert_eq!(g.voters(), [1, 2, 3]);
     let r = g.report();
     let new = |m: MdsId| r.mds.iter().find(|x| x.id == m).unwrap().clone();
     assert!(!new(a).alive && !new(b).voter);
-    // One of three may fail, as before.
+    // The cluster still tolerates one failure.
     let leader = g.leader().unwrap();
     g.kill(leader);
-    g.pass(60);
+    g.advance(60);
     assert!(g.leader().is_some());
     g.run(leader);
     g.run(a);
-    g.pass(60);
-    assert_eq!(g.voters(), [1, 2, 3], "a fourth helps nobody");
+    g.advance(60);
+    assert_eq!(g.voters(), [1, 2, 3], "a fourth voter adds no fault tolerance");
     g.run(b);
-    g.pass(60);
+    g.advance(60);
     assert_eq!(g.voters(), [1, 2, 3, 4, 5]);
     g.agree();
 }
@@ -299,18 +299,18 @@ fn steps_that_lose_the_quorum_are_refused() {
     assert_eq!(g.remove(9), Err(MetaError::NoMds));
     let dead = *g.members.keys().find(|m| Some(**m) != g.leader()).unwrap();
     g.kill(dead);
-    g.pass(40);
+    g.advance(40);
     for m in g.members.keys().copied().collect::<Vec<_>>() {
         if m != dead {
             assert_eq!(g.remove(m.0), Err(MetaError::Quorum));
         }
     }
     g.remove(dead.0).unwrap();
-    g.pass(60);
+    g.advance(60);
     assert_eq!(g.voters().len(), 2);
     let one = g.voters()[0];
     g.remove(one).unwrap();
-    g.pass(60);
+    g.advance(60);
     assert_eq!(g.voters().len(), 1);
     let last = g.voters()[0];
     assert_eq!(g.remove(last), Err(MetaError::Quorum));
@@ -318,20 +318,20 @@ fn steps_that_lose_the_quorum_are_refused() {
 }
 
 #[test]
-fn a_spare_stands_in_for_one_that_is_away_for_long() {
+fn learner_replaces_a_voter_after_a_long_outage() {
     let mut g = Group::of(3);
     let spare = g.join().unwrap();
     g.run(spare);
-    g.pass(60);
+    g.advance(60);
     let away = *g.members.keys().find(|m| Some(**m) != g.leader() && **m != spare).unwrap();
     g.kill(away);
-    g.pass(20 * 50);
-    assert!(g.voters().contains(&away.0), "it may come back soon");
-    g.pass(20 * 20);
+    g.advance(20 * 50);
+    assert!(g.voters().contains(&away.0), "a short outage does not replace the voter");
+    g.advance(20 * 20);
     assert!(!g.voters().contains(&away.0) && g.voters().contains(&spare.0));
     g.run(away);
-    g.pass(60);
-    assert_eq!(g.voters().len(), 3, "it follows now");
+    g.advance(60);
+    assert_eq!(g.voters().len(), 3, "the returning server is now a learner");
     g.agree();
 }
 
@@ -345,7 +345,7 @@ fn a_leader_hands_over_before_it_stops() {
     g.members.get_mut(&leader).unwrap().server.stop(now, &mut fx);
     g.carry_out(leader, fx);
     g.pump();
-    g.pass(3);
+    g.advance(3);
     assert!(g.members[&leader].server.stopped());
     assert!(g.leader().is_some_and(|l| l != leader));
     assert!(g.gap <= 2, "without a leader for {} ms", g.gap * 50);

@@ -1,4 +1,4 @@
-//! New chunks and new copy ids.
+//! Allocation of chunks and replica ids.
 
 use super::index::Chunks;
 use super::record::{ChunkRecord, MapRow, get, map_of, mapped};
@@ -8,10 +8,10 @@ use crate::outcome::AllocError;
 use crate::table::{self, COUNTER_END, system};
 use types::{ChunkId, CopyId, CsId, InodeId, Layout, LayoutKind, Member, View, ViewVer};
 
-/// Most copy ids minted by one command, and most of a chunk that wait to be used.
+/// Maximum number of replica ids that one command mints, and of unused minted ids per chunk.
 pub const MINT_MAX: u32 = 64;
 
-/// May a new chunk under this layout stand on these servers?
+/// Checks that a new chunk with this layout may be placed on these servers.
 pub fn place_fits<K: Kv>(kv: &K, layout: &Layout, place: &[CsId]) -> Result<(), AllocError> {
     let have = u32::try_from(place.len()).unwrap_or(u32::MAX);
     if have > layout.norm.into() {
@@ -32,7 +32,8 @@ pub fn place_fits<K: Kv>(kv: &K, layout: &Layout, place: &[CsId]) -> Result<(), 
 }
 
 impl Chunks {
-    /// Chunks of a file, made where they do not exist; all or nothing. `size_max` is the largest size a file may have.
+    /// Returns the requested chunks of a file, atomically creating those that do not exist. `size_max` is the maximum
+    /// file size.
     pub fn allocate<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -89,13 +90,14 @@ impl Chunks {
         Ok(list)
     }
 
-    /// Fresh copy ids of a chunk. None if there is no such chunk or its ids are used up.
+    /// Mints new replica ids for a chunk. Returns `None` if the chunk does not exist or its ids are exhausted.
     pub fn mint_copies<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, count: u32) -> Option<Vec<CopyId>> {
         let before = get(kv, chunk)?;
         let mut after = before.clone();
         let ids = (0..count).map(|_| mint(&mut after)).collect::<Option<Vec<_>>>()?;
         after.minted.extend(&ids);
-        // Those of replacements given up long ago: whoever still comes with one is refused and mints again.
+        // Drop the oldest ids, which belong to abandoned replacements. A view change that still uses one is rejected,
+        // and the leader mints a new id.
         let old = after.minted.len().saturating_sub(MINT_MAX as usize);
         after.minted.drain(..old);
         self.write(kv, chunk, Some(&before), &after);
@@ -103,7 +105,7 @@ impl Chunks {
     }
 }
 
-/// The next copy id of a chunk; None when they are used up.
+/// Takes the next replica id of a chunk. Returns `None` if the ids are exhausted.
 pub fn mint(c: &mut ChunkRecord) -> Option<CopyId> {
     let id = c.next_copy;
     c.next_copy = id.checked_add(1)?;

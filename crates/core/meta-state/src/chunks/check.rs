@@ -10,11 +10,11 @@ use std::collections::BTreeSet;
 use types::{ChunkId, CopyId, CsId, InodeId};
 
 impl Chunks {
-    /// Map and records name each other, views are sound, copy ids are unique, tombstones name copies that nobody needs,
-    /// indexes are what the tables say.
+    /// Checks that the chunk map and the chunk records refer to each other, views are valid, replica ids are unique,
+    /// tombstones refer only to unused replicas, and the indexes match the tables.
     pub fn check<K: Kv>(&self, kv: &K) -> Result<(), String> {
         if Chunks::open(kv).map_err(|e| e.to_string())? != *self {
-            return Err("index of chunks differs from the table".into());
+            return Err("chunk index differs from the table".into());
         }
         check_servers(kv)?;
         check_duties(kv)?;
@@ -25,34 +25,40 @@ impl Chunks {
             count += 1;
             let v = &c.view;
             if chunk.0 == 0 || chunk.0 >= next {
-                return Err(format!("chunk {chunk} was never handed out"));
+                return Err(format!("chunk {chunk} was never allocated"));
             }
             if mapped(kv, c.ino, c.index) != Some(chunk) {
                 return Err(format!("chunk {chunk} is not mapped at {}:{}", c.ino, c.index));
             }
             if v.members.len() < usize::from(c.min.max(1)) || c.min > c.norm || v.ver.0 == 0 {
-                return Err(format!("chunk {chunk}: view {v:?} below min {} of norm {}", c.min, c.norm));
+                return Err(format!("chunk {chunk}: view {v:?} is below min {} (norm {})", c.min, c.norm));
             }
             let copies: BTreeSet<CopyId> = c.copies().map(|m| m.copy).collect();
             let servers: BTreeSet<CsId> = c.copies().map(|m| m.cs).collect();
             let all = c.copies().count();
             if copies.len() != all || servers.len() != all {
-                return Err(format!("chunk {chunk}: a copy id or a server stands twice in {v:?}"));
+                return Err(format!("chunk {chunk}: a replica id or a server appears twice in {v:?}"));
             }
             if copies.contains(&CopyId::NONE) || copies.last().is_some_and(|x| x.0 >= c.next_copy) {
-                return Err(format!("chunk {chunk}: a copy of {v:?} was never handed out ({})", c.next_copy));
+                return Err(format!(
+                    "chunk {chunk}: a replica id in {v:?} was never allocated (next id {})",
+                    c.next_copy
+                ));
             }
-            let waits = &c.minted;
-            if waits.iter().any(|x| copies.contains(x) || x.0 <= c.initial || x.0 >= c.next_copy) || !waits.is_sorted()
+            let unused = &c.minted;
+            if unused.iter().any(|x| copies.contains(x) || x.0 <= c.initial || x.0 >= c.next_copy)
+                || !unused.is_sorted()
             {
-                return Err(format!("chunk {chunk}: minted ids {waits:?} against {v:?}"));
+                return Err(format!("chunk {chunk}: minted ids {unused:?} are inconsistent with {v:?}"));
             }
             if let Some(cs) = servers.iter().find(|cs| !is_known(kv, **cs)) {
-                return Err(format!("chunk {chunk} stands on server {cs}, which never registered or was dropped"));
+                return Err(format!(
+                    "chunk {chunk} has a replica on server {cs}, which never registered or was dropped"
+                ));
             }
         }
         if table::scan::<MapRow, K>(kv, &[MAP]).count() as u64 != count {
-            return Err("a place of a file is mapped to no chunk of its own".into());
+            return Err("a chunk map entry has no matching chunk record".into());
         }
         for (k, _) in table::scan::<Tombstone, K>(kv, &[TOMBSTONE]) {
             let mut r = KeyReader::new(&k);
@@ -61,10 +67,13 @@ impl Chunks {
             if let Some(c) = get(kv, chunk) {
                 let newer = c.view.on(cs).is_some();
                 if copy.0 >= c.next_copy || newer || c.copies().any(|m| m.copy == copy) {
-                    return Err(format!("tombstone of copy {copy} of chunk {chunk} on {cs}, against {:?}", c.view));
+                    return Err(format!(
+                        "tombstone for replica {copy} of chunk {chunk} on {cs} conflicts with {:?}",
+                        c.view
+                    ));
                 }
             } else if chunk.0 >= next {
-                return Err(format!("tombstone of chunk {chunk}, which was never handed out"));
+                return Err(format!("tombstone for chunk {chunk}, which was never allocated"));
             }
         }
         let mut last = None;
@@ -73,13 +82,13 @@ impl Chunks {
             if last.replace(ino) != Some(ino)
                 && let Some(l) = losses(kv, ino).find(|l| get(kv, l.chunk).is_none_or(|c| c.ino != ino))
             {
-                return Err(format!("loss of chunk {}, which is none of inode {ino}", l.chunk));
+                return Err(format!("loss recorded for chunk {}, which does not belong to inode {ino}", l.chunk));
             }
         }
         Ok(())
     }
 
-    /// Files that have chunks, by id.
+    /// Returns the files that have chunks, in id order.
     pub fn files<K: Kv>(kv: &K) -> impl Iterator<Item = InodeId> {
         let mut last = None;
         kv.range(&[MAP], prefix_end(&[MAP]).as_deref())

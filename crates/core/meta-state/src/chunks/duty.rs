@@ -1,4 +1,4 @@
-//! What is wanted of chunk servers: that they serve, that they give up their copies, or that they never come back.
+//! The administrative state of chunk servers: serving, being released, dropped or in maintenance.
 
 use super::servers::{Server, server, servers};
 use crate::kv::Kv;
@@ -8,28 +8,28 @@ use std::collections::BTreeMap;
 use types::CsId;
 use wire::names::MetaError;
 
-/// What a chunk server is there for.
+/// The administrative state of a chunk server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub enum Duty {
-    /// It holds copies and takes new ones.
+    /// The server stores replicas and accepts new ones.
     #[default]
     Serves,
-    /// Its copies are made anew elsewhere, then it is dropped.
+    /// The server's replicas are being rebuilt on other servers, after which it is dropped.
     Releasing,
-    /// It is out of the cluster for ever.
+    /// The server has been permanently removed from the cluster.
     Dropped,
-    /// It serves, and is waited for however long it is away.
+    /// The server is serving, but its replicas are not rebuilt elsewhere however long it is offline.
     Maintenance,
 }
 
 impl Duty {
-    /// It keeps its copies and takes new ones.
+    /// Returns true if the server keeps its replicas and accepts new ones.
     pub fn stays(self) -> bool {
         matches!(self, Duty::Serves | Duty::Maintenance)
     }
 }
 
-/// A server of which something else is wanted than that it serves.
+/// The row of a server whose state is not `Serving`.
 #[derive(Serialize, Deserialize)]
 struct DutyRow {
     duty: Duty,
@@ -41,23 +41,23 @@ fn key(cs: CsId) -> KeyBuf {
     KeyBuf::table(DUTY).u32(cs.0)
 }
 
-/// What is wanted of it.
+/// Returns the administrative state of a server.
 pub fn duty<K: Kv>(kv: &K, cs: CsId) -> Duty {
     table::get::<DutyRow, K>(kv, &key(cs)).map_or(Duty::Serves, |r| r.duty)
 }
 
-/// Servers that have registered and are to go on.
+/// Returns the servers that have registered and are in service.
 pub fn serving<K: Kv>(kv: &K) -> impl Iterator<Item = CsId> {
     let serves = |(cs, s): &(CsId, Server)| s.incarnation.is_some() && duty(kv, *cs).stays();
     servers(kv).filter(serves).map(|(cs, _)| cs)
 }
 
-/// Since when, in nanoseconds since 1970; None = it serves.
+/// Returns when the server entered its state, in nanoseconds since 1970, or `None` if it is `Serving`.
 pub fn since<K: Kv>(kv: &K, cs: CsId) -> Option<i64> {
     table::get::<DutyRow, K>(kv, &key(cs)).map(|r| r.since)
 }
 
-/// Writes the row of [`Chunks::set_duty`](super::Chunks::set_duty).
+/// Writes the row for [`Chunks::set_admin_state`](super::Chunks::set_admin_state).
 pub(super) fn put_duty<K: Kv>(kv: &mut K, cs: CsId, to: Duty, time: i64) -> Result<bool, MetaError> {
     server(kv, cs).ok_or(MetaError::NoCs)?;
     let now = duty(kv, cs);
@@ -73,7 +73,7 @@ pub(super) fn put_duty<K: Kv>(kv: &mut K, cs: CsId, to: Duty, time: i64) -> Resu
     Ok(true)
 }
 
-/// Reads every row.
+/// Reads and validates every row of the table.
 pub(super) fn open_duties<K: Kv>(kv: &K) -> Result<BTreeMap<CsId, Duty>, RowError> {
     let mut all = BTreeMap::new();
     table::read_all::<DutyRow, K>(kv, DUTY, |mut k, row| {
@@ -83,13 +83,11 @@ pub(super) fn open_duties<K: Kv>(kv: &K) -> Result<BTreeMap<CsId, Duty>, RowErro
     Ok(all)
 }
 
-/// Every row is about a server.
+/// Checks that every row refers to an existing server.
 pub(super) fn check_duties<K: Kv>(kv: &K) -> Result<(), String> {
     let mut all = table::scan::<DutyRow, K>(kv, &[DUTY]).filter_map(|(k, _)| KeyReader::new(&k).u32().map(CsId));
     match all.find(|cs| server(kv, *cs).is_none()) {
-        Some(cs) => {
-            Err(format!("chunk server {cs}, which was never handed out, is to do something else than to serve"))
-        }
+        Some(cs) => Err(format!("chunk server {cs} has an administrative state but its id was never allocated")),
         None => Ok(()),
     }
 }
@@ -114,10 +112,10 @@ mod tests {
     }
 
     #[test]
-    fn who_is_dropped_never_comes_back() {
+    fn dropped_server_cannot_return() {
         let mut kv = MemoryKv::default();
         let [a, b] = [1, 2].map(|nonce| new_server(&mut kv, nonce).unwrap());
-        assert_eq!(serving(&kv).count(), 0, "nobody has registered");
+        assert_eq!(serving(&kv).count(), 0, "no server has registered");
         for cs in [a, b] {
             register(&mut kv, cs, &life()).unwrap();
         }
@@ -126,7 +124,7 @@ mod tests {
         assert_eq!(put_duty(&mut kv, a, Duty::Releasing, 5), Ok(true));
         assert_eq!((duty(&kv, a), since(&kv, a), duty(&kv, b)), (Duty::Releasing, Some(5), Duty::Serves));
         assert_eq!(serving(&kv).collect::<Vec<_>>(), [b]);
-        assert!(register(&mut kv, a, &life()).is_some(), "it goes on until it holds nothing");
+        assert!(register(&mut kv, a, &life()).is_some(), "a server being released can still register");
         assert_eq!(put_duty(&mut kv, a, Duty::Serves, 6), Ok(true));
         assert_eq!((duty(&kv, a), since(&kv, a)), (Duty::Serves, None));
         put_duty(&mut kv, a, Duty::Dropped, 7).unwrap();
@@ -136,6 +134,6 @@ mod tests {
             assert_eq!(put_duty(&mut kv, a, to, 8), Err(MetaError::NoCs));
         }
         assert_eq!(register(&mut kv, a, &life()), None);
-        assert_eq!(new_server(&mut kv, 3), Some(CsId(b.0 + 1)), "its id is not given again");
+        assert_eq!(new_server(&mut kv, 3), Some(CsId(b.0 + 1)), "a dropped server's id is not reused");
     }
 }

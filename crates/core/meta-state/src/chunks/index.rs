@@ -1,4 +1,4 @@
-//! What is kept beside the tables of chunks so that questions need no walk over all of them.
+//! In-memory indexes over the chunk tables, so that queries do not scan all chunks.
 
 use super::duty::{Duty, open_duties, put_duty};
 use super::record::{
@@ -12,23 +12,23 @@ use std::ops::Bound;
 use types::{ChunkId, CsId, InodeId, Member};
 use wire::names::MetaError;
 
-/// Indexes over chunks, made from the tables when a state is opened.
+/// Indexes over chunks, built from the tables when the state is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Chunks {
     on: BTreeSet<(CsId, ChunkId)>,
     copies: BTreeMap<CsId, u64>,
-    /// With how many members more than they need, and which.
+    /// Degraded chunks, keyed by the number of members above `min`.
     degraded: BTreeSet<(usize, ChunkId)>,
     joining: BTreeSet<ChunkId>,
     surplus: BTreeSet<ChunkId>,
-    /// Servers of which something else is wanted than that they serve.
+    /// Servers whose state is not `Serving`.
     duties: BTreeMap<CsId, Duty>,
     total: u64,
     single: u64,
 }
 
 impl Chunks {
-    /// Reads every row of this module.
+    /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Chunks, RowError> {
         let mut x = Chunks::default();
         table::read_all::<ChunkRecord, K>(kv, CHUNK, |mut k, row| {
@@ -91,7 +91,7 @@ impl Chunks {
         }
     }
 
-    /// Writes a chunk that was `before`.
+    /// Writes a chunk record and updates the indexes. `before` is the previous record.
     pub(super) fn write<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -103,18 +103,19 @@ impl Chunks {
         table::put(kv, &chunk_key(chunk), after);
     }
 
-    /// A copy is to be deleted since log index `index`.
+    /// Records that a replica became obsolete at log index `index` and must be deleted.
     pub(super) fn bury<K: Kv>(&self, kv: &mut K, chunk: ChunkId, m: Member, index: u64) {
         table::put(kv, &tombstones_of(m.cs, chunk).u32(m.copy.0), &Tombstone { index });
     }
 
-    /// Removes the chunks of a file from place `first` on; their copies are to be deleted since log index `index`.
+    /// Removes a file's chunks from chunk index `first` on, and adds tombstones for their replicas at log index
+    /// `index`.
     pub fn cut<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, index: u64) {
         self.free_some(kv, ino, first, usize::MAX, index);
     }
 
-    /// Removes at most `count` chunks of a file from place `first` on; says how many there were. Their copies are to be
-    /// deleted since log index `index`.
+    /// Removes at most `count` chunks of a file from chunk index `first` on, and adds tombstones for their replicas at
+    /// log index `index`. Returns the number of chunks removed.
     pub fn free_some<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, count: usize, index: u64) -> usize {
         let chunks: Vec<(u32, ChunkId)> = file_chunks(kv, ino, first).take(count).collect();
         for (place, chunk) in &chunks {
@@ -134,53 +135,53 @@ impl Chunks {
         }
     }
 
-    /// Another duty for a server. True = it is another one. A dropped one stays dropped.
+    /// Sets the administrative state of a server and returns true if it changed. `Dropped` is final.
     pub fn set_duty<K: Kv>(&mut self, kv: &mut K, cs: CsId, to: Duty, time: i64) -> Result<bool, MetaError> {
-        let news = put_duty(kv, cs, to, time)?;
+        let changed = put_duty(kv, cs, to, time)?;
         match to {
             Duty::Serves => self.duties.remove(&cs),
             _ => self.duties.insert(cs, to),
         };
-        Ok(news)
+        Ok(changed)
     }
-    /// What is wanted of a server.
+    /// Returns the administrative state of a server.
     pub fn duty(&self, cs: CsId) -> Duty {
         self.duties.get(&cs).copied().unwrap_or_default()
     }
-    /// Servers that are to give up their copies.
+    /// Returns the servers that are being released.
     pub fn releasing(&self) -> impl Iterator<Item = CsId> + '_ {
         self.duties.iter().filter(|(_, d)| **d == Duty::Releasing).map(|(cs, _)| *cs)
     }
 
-    /// Chunks with a member or a joiner on this server, from `from` on, by id.
+    /// Returns the chunks with a member or a joining replica on this server, in id order starting at `from`.
     pub fn on_server(&self, cs: CsId, from: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
         self.on.range((cs, from)..=(cs, ChunkId(u64::MAX))).map(|(_, c)| *c)
     }
-    /// Members and joiners on this server.
+    /// Returns the number of members and joining replicas on this server.
     pub fn copies_on(&self, cs: CsId) -> u64 {
         self.copies.get(&cs).copied().unwrap_or(0)
     }
-    /// Chunks with fewer members than they want: those that are at their smallest first, then by id.
+    /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {
         self.degraded.iter().map(|(_, c)| *c)
     }
-    /// The same with the members that each has beyond those it needs, from behind `after` on.
+    /// Like [`Self::degraded`], but resumes after `after` and also yields each chunk's number of spare members.
     pub fn degraded_after(&self, after: (usize, ChunkId)) -> impl Iterator<Item = (usize, ChunkId)> + '_ {
         self.degraded.range((Bound::Excluded(after), Bound::Unbounded)).copied()
     }
-    /// Of these, chunks that are at their smallest.
+    /// Returns the number of degraded chunks that have only `min` members.
     pub fn urgent(&self) -> usize {
         self.degraded.range(..(1, ChunkId::NONE)).count()
     }
-    /// Chunks with a joiner, by id.
+    /// Returns the chunks with a joining replica, in id order.
     pub fn joining(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {
         self.joining.iter().copied()
     }
-    /// Chunks with more members than they want, by id.
+    /// Returns the chunks with more than `norm` members, in id order.
     pub fn surplus(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {
         self.surplus.iter().copied()
     }
-    /// The same from behind `after` on.
+    /// Like [`Self::surplus`], but resumes after `after`.
     pub fn surplus_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
         self.surplus.range((Bound::Excluded(after), Bound::Unbounded)).copied()
     }

@@ -1,4 +1,4 @@
-//! Chunks of files, their views, the servers that hold copies, and copies to be deleted.
+//! File chunks, their views, the chunk servers that store their replicas, and tombstones of obsolete replicas.
 
 mod alloc;
 mod check;

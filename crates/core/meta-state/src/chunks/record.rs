@@ -1,51 +1,52 @@
-//! Rows about chunks.
+//! Rows that describe chunks: records, the chunk map, tombstones and data losses.
 
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, KeyBuf, KeyReader, LOSS, MAP, Row, TOMBSTONE, prefix_end};
 use serde::{Deserialize, Serialize};
 use types::{ChunkId, CopyId, CsId, InodeId, LeaseEpoch, Member, Seq, View};
 
-/// A chunk.
+/// The stored record of a chunk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChunkRecord {
-    /// File it belongs to.
+    /// The file that the chunk belongs to.
     pub ino: InodeId,
-    /// Place in the file, counted in chunks.
+    /// Position in the file, in chunks.
     pub index: u32,
-    /// Copies wanted.
+    /// Target number of replicas.
     pub norm: u8,
-    /// Members without which nothing is acknowledged. What the file wants, or as many as there are where it came to want more
-    /// than that: it rises with them.
+    /// Minimum number of members needed to acknowledge a write. This is normally the `min` of the file's layout. If
+    /// that was raised above the member count, this value follows the member count up to it.
     pub min: u8,
-    /// Copies made with the chunk: ids 1 to this are initial ones.
+    /// Number of replicas created with the chunk. They have the ids 1 to `initial`.
     pub initial: u32,
-    /// Next copy id to be handed out.
+    /// The next replica id to allocate.
     pub next_copy: u32,
-    /// Ids minted for replacements and not used yet, rising, at most [`super::MINT_MAX`].
+    /// Ids minted for replacements but not yet used, in ascending order. At most [`super::MINT_MAX`].
     pub minted: Vec<CopyId>,
-    /// Who holds it.
+    /// The current view.
     pub view: View,
 }
 impl Row for ChunkRecord {}
 
 impl ChunkRecord {
-    /// Was this copy made with the chunk, so that it may be absent until the first write?
+    /// Returns true if the replica was created with the chunk, and so may be absent from its server until the first
+    /// write.
     pub fn is_initial(&self, copy: CopyId) -> bool {
         copy.is_some() && copy.0 <= self.initial
     }
-    /// Are there fewer members than copies are wanted?
+    /// Returns true if the chunk has fewer than `norm` members.
     pub fn short(&self) -> bool {
         self.view.members.len() < usize::from(self.norm)
     }
-    /// What this chunk can need of `min` with the members that it has.
+    /// Returns `min`, capped at the current number of members.
     pub(crate) fn reachable(&self, min: u8) -> u8 {
         min.min(u8::try_from(self.view.members.len()).unwrap_or(u8::MAX))
     }
-    /// Members beyond those that it needs.
+    /// Returns the number of members above `min`.
     pub fn spare(&self) -> usize {
         self.view.members.len().saturating_sub(self.min.into())
     }
-    /// Members and joiner.
+    /// Returns the members and the joining replica.
     pub fn copies(&self) -> impl Iterator<Item = Member> + '_ {
         self.view.members.iter().copied().chain(self.view.joiner)
     }
@@ -59,7 +60,7 @@ impl Row for MapRow {}
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Tombstone {
-    /// Index of the log at which the copy ceased to be needed.
+    /// Log index at which the replica became obsolete.
     pub index: u64,
 }
 impl Row for Tombstone {}
@@ -72,18 +73,18 @@ struct LossRow {
 }
 impl Row for LossRow {}
 
-/// Where a chunk went on after every member had lost its memory.
+/// A possible data loss: the point from which a chunk resumed after every member's host lost its memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Loss {
-    /// Which chunk.
+    /// The affected chunk.
     pub chunk: ChunkId,
-    /// Epoch of the takeover that found it: what was written under a higher one is not concerned.
+    /// Epoch of the takeover that detected the loss. Writes under a higher epoch are not affected.
     pub epoch: LeaseEpoch,
-    /// Epoch of the newest record left.
+    /// Epoch of the newest surviving record.
     pub written: LeaseEpoch,
-    /// The newest record left.
+    /// Sequence number of the newest surviving record.
     pub last: Seq,
-    /// When it was found, in nanoseconds since 1970.
+    /// Time of detection, in nanoseconds since 1970.
     pub time: i64,
 }
 
@@ -100,28 +101,28 @@ fn losses_of(ino: InodeId) -> KeyBuf {
     KeyBuf::table(LOSS).u64(ino.0)
 }
 
-/// A chunk's record.
+/// Returns the record of a chunk.
 pub fn get<K: Kv>(kv: &K, chunk: ChunkId) -> Option<ChunkRecord> {
     table::get(kv, &chunk_key(chunk))
 }
 
-/// Can this state have handed out that copy? If not, a newer state has.
+/// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
 pub fn handed_out<K: Kv>(kv: &K, chunk: ChunkId, copy: CopyId) -> bool {
     chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1) && get(kv, chunk).is_none_or(|c| copy.0 < c.next_copy)
 }
 
-/// All chunks by id, from behind `after` on.
+/// Returns all chunks with an id above `after`, in id order.
 pub fn all_after<K: Kv>(kv: &K, after: ChunkId) -> impl Iterator<Item = ChunkId> {
     let from = chunk_key(ChunkId(after.0.saturating_add(1)));
     kv.range(&from, prefix_end(&[CHUNK]).as_deref()).filter_map(|(k, _)| KeyReader::new(&k).u64().map(ChunkId))
 }
 
-/// The chunk at this place of a file.
+/// Returns the chunk at `index` in a file.
 pub fn mapped<K: Kv>(kv: &K, ino: InodeId, index: u32) -> Option<ChunkId> {
     table::get::<MapRow, K>(kv, &map_of(ino).u32(index)).map(|r| r.chunk)
 }
 
-/// Chunks of a file from place `first` on, in order: (index, chunk).
+/// Returns `(index, chunk)` for a file's chunks from index `first` on, in order.
 pub fn file_chunks<K: Kv>(kv: &K, ino: InodeId, first: u32) -> impl Iterator<Item = (u32, ChunkId)> {
     let prefix = map_of(ino);
     kv.range(&map_of(ino).u32(first), prefix_end(&prefix).as_deref()).filter_map(|(k, v)| {
@@ -131,7 +132,7 @@ pub fn file_chunks<K: Kv>(kv: &K, ino: InodeId, first: u32) -> impl Iterator<Ite
     })
 }
 
-/// Place of the last chunk of a file.
+/// Returns the index of a file's last chunk.
 pub fn last_index<K: Kv>(kv: &K, ino: InodeId) -> Option<u32> {
     let (key, _) = kv.range(&map_of(ino), prefix_end(&map_of(ino)).as_deref()).next_back()?;
     let mut r = KeyReader::new(&key);
@@ -139,12 +140,15 @@ pub fn last_index<K: Kv>(kv: &K, ino: InodeId) -> Option<u32> {
     r.u32()
 }
 
-/// A copy that left and this many less one that were to start from it are kept.
+/// Maximum number of tombstones per chunk and server for which a former replica is kept as a resync base. One belongs
+/// to the former member and the rest to failed joins.
 const REMNANT_TRIES: usize = 4;
 
-/// Copies that a server is to delete, with the index at which each ceased to be needed. One that stands behind a newer
-/// copy of the same chunk on that server waits: it may be what the newer one starts from, and goes with it. So does one of a
-/// chunk that lacks copies ([`remnant`]): its server may come back and need little.
+/// Returns the replicas that a server should delete, each with the log index at which it became obsolete.
+///
+/// A replica is left out if the server has a newer replica of the same chunk, which may use it as a resync base and
+/// will overwrite it. It is also left out while the chunk is degraded (see [`has_resync_base`]), because the server may
+/// return and need only a small resync.
 pub fn tombstones<K: Kv>(kv: &K, cs: CsId) -> impl Iterator<Item = (ChunkId, CopyId, u64)> {
     table::scan::<Tombstone, K>(kv, &KeyBuf::table(TOMBSTONE).u32(cs.0)).filter_map(move |(k, row)| {
         let mut r = KeyReader::new(&k);
@@ -155,24 +159,24 @@ pub fn tombstones<K: Kv>(kv: &K, cs: CsId) -> impl Iterator<Item = (ChunkId, Cop
     })
 }
 
-/// Is there a copy on that server that has left the view, from which a new one could start? Only while the chunk lacks copies,
-/// and not if that came to nothing several times: what stands there may be what is in the way.
+/// Returns true if the server has a former replica from which a new one could resync. This holds only while the chunk
+/// is degraded, and not after several failed joins, since the old replica may be what makes them fail.
 pub fn remnant<K: Kv>(kv: &K, cs: CsId, chunk: ChunkId) -> bool {
     let left = table::scan::<Tombstone, K>(kv, &tombstones_of(cs, chunk)).take(REMNANT_TRIES + 1).count();
     (1..=REMNANT_TRIES).contains(&left) && get(kv, chunk).is_some_and(|c| c.short())
 }
 
-/// Forgets all tombstones of a server that never comes back.
+/// Removes all tombstones of a server that has been dropped.
 pub fn forget_tombstones<K: Kv>(kv: &mut K, cs: CsId) {
     table::delete_prefix(kv, &KeyBuf::table(TOMBSTONE).u32(cs.0));
 }
 
-/// Forgets a tombstone; false if there was none.
+/// Removes a tombstone. Returns false if it did not exist.
 pub fn tombstone_gone<K: Kv>(kv: &mut K, cs: CsId, chunk: ChunkId, copy: CopyId) -> bool {
     kv.delete(&tombstones_of(cs, chunk).u32(copy.0))
 }
 
-/// Remembers a loss. False if there is no such chunk.
+/// Records a loss. Returns false if the chunk does not exist.
 pub fn record_loss<K: Kv>(kv: &mut K, loss: Loss) -> bool {
     let Some(c) = get(kv, loss.chunk) else { return false };
     let key = losses_of(c.ino).u64(loss.chunk.0).u64(loss.epoch.0);
@@ -180,7 +184,7 @@ pub fn record_loss<K: Kv>(kv: &mut K, loss: Loss) -> bool {
     true
 }
 
-/// Losses of a file by chunk, oldest epoch first.
+/// Returns the losses of a file, ordered by chunk and then by epoch.
 pub fn losses<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = Loss> {
     table::scan::<LossRow, K>(kv, &losses_of(ino)).filter_map(|(k, row)| {
         let mut r = KeyReader::new(&k);
@@ -194,7 +198,7 @@ pub(super) fn forget_losses<K: Kv>(kv: &mut K, ino: InodeId, chunk: ChunkId) {
     table::delete_prefix(kv, &losses_of(ino).u64(chunk.0));
 }
 
-/// Reads all losses when a state is opened.
+/// Validates every loss row when the state is opened.
 pub(super) fn open_losses<K: Kv>(kv: &K) -> Result<(), table::RowError> {
     table::read_all::<LossRow, K>(kv, LOSS, |mut k, _| {
         k.u64()?;

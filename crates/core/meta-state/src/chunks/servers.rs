@@ -6,28 +6,28 @@ use crate::table::{self, CS, KeyBuf, KeyReader, NONCE, Row, RowError, system};
 use serde::{Deserialize, Serialize};
 use types::{BootVerifier, ChunkId, CsId, Incarnation};
 
-/// The first chunk server of a cluster.
+/// Id of the first chunk server in a cluster.
 pub const FIRST_CS: u32 = 1025;
 const TEXT_MAX: usize = 255;
 
-/// A chunk server.
+/// The stored record of a chunk server.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Server {
-    /// What it asked for its id with.
+    /// The nonce with which the server requested its id.
     pub nonce: u64,
-    /// Its life that registered last; NONE = none yet.
+    /// The incarnation that registered last, or `NONE` if the server never registered.
     pub incarnation: Incarnation,
-    /// Memory of its host at that time.
+    /// Boot verifier of the host at that registration.
     pub boot: BootVerifier,
-    /// Absent initial copies of chunks up to here are lost, not empty.
+    /// If an initial replica of a chunk up to this id is absent, it was lost and must not be treated as empty.
     pub absent_mark: ChunkId,
-    /// Where it listens.
+    /// Listen address.
     pub addr: String,
-    /// Host it stands on.
+    /// Host name.
     pub host: String,
-    /// Bytes that data may take.
+    /// Capacity for data, in bytes.
     pub capacity: u64,
-    /// When it registered last, in nanoseconds since 1970.
+    /// Time of the last registration, in nanoseconds since 1970.
     pub registered: i64,
 }
 impl Row for Server {}
@@ -42,48 +42,48 @@ fn key(cs: CsId) -> KeyBuf {
     KeyBuf::table(CS).u32(cs.0)
 }
 
-/// What a server says of itself.
+/// The values that a chunk server reports when it registers.
 #[derive(Clone, Copy, Debug)]
 pub struct Registration<'a> {
-    /// This life.
+    /// The server's current incarnation.
     pub incarnation: Incarnation,
-    /// This memory.
+    /// Boot verifier of its host.
     pub boot: BootVerifier,
-    /// Memory was lost without a clean stop.
+    /// True if the host lost its memory without a clean stop.
     pub lost_memory: bool,
-    /// Where it listens.
+    /// Listen address.
     pub addr: &'a str,
-    /// Host it stands on.
+    /// Host name.
     pub host: &'a str,
-    /// Bytes that data may take.
+    /// Capacity for data, in bytes.
     pub capacity: u64,
-    /// When, in nanoseconds since 1970.
+    /// Time of the registration, in nanoseconds since 1970.
     pub time: i64,
 }
 
 impl Registration<'_> {
-    /// Within the limits of the registry?
+    /// Returns true if the incarnation is set and the address and host name are within the length limit.
     pub fn is_sound(&self) -> bool {
         self.incarnation.is_some() && self.addr.len() <= TEXT_MAX && self.host.len() <= TEXT_MAX
     }
 }
 
-/// A server.
+/// Returns the record of a server.
 pub fn server<K: Kv>(kv: &K, cs: CsId) -> Option<Server> {
     table::get(kv, &key(cs))
 }
 
-/// All servers by id.
+/// Returns all servers in id order.
 pub fn servers<K: Kv>(kv: &K) -> impl Iterator<Item = (CsId, Server)> {
     table::scan(kv, &[CS]).map(|(k, s)| (CsId(KeyReader::new(&k).u32().unwrap_or_default()), s))
 }
 
-/// Has this server registered and was never dropped, so that a chunk may be placed on it?
+/// Returns true if the server has registered and was not dropped, so that a chunk may be placed on it.
 pub(super) fn is_known<K: Kv>(kv: &K, cs: CsId) -> bool {
     server(kv, cs).is_some_and(|s| s.incarnation.is_some()) && duty(kv, cs) != Duty::Dropped
 }
 
-/// The id of the server that asks with `nonce`, a new one for a new nonce. None when ids are used up.
+/// Returns the server id for `nonce`, allocating one if the nonce is new. Returns `None` if the ids are exhausted.
 pub fn new_server<K: Kv>(kv: &mut K, nonce: u64) -> Option<CsId> {
     let by_nonce = KeyBuf::table(NONCE).u64(nonce);
     if let Some(row) = table::get::<NonceRow, K>(kv, &by_nonce) {
@@ -97,10 +97,11 @@ pub fn new_server<K: Kv>(kv: &mut K, nonce: u64) -> Option<CsId> {
     Some(cs)
 }
 
-/// A life of a server begins. Returns its absent mark; None if it is unknown or was dropped.
+/// Registers an incarnation of a server and returns its absent mark. Returns `None` if the server is unknown or
+/// dropped.
 pub fn register<K: Kv>(kv: &mut K, cs: CsId, r: &Registration<'_>) -> Option<ChunkId> {
     let mut s = server(kv, cs).filter(|_| duty(kv, cs) != Duty::Dropped)?;
-    // The same life asking again keeps its mark: chunks made since its first asking may well be absent.
+    // A repeated registration keeps the mark: chunks created since the first attempt may legitimately be absent.
     if s.incarnation != r.incarnation {
         if !s.incarnation.is_some() || s.boot != r.boot || r.lost_memory {
             s.absent_mark = ChunkId(table::counter(kv, system::NEXT_CHUNK, 1) - 1);
@@ -116,7 +117,7 @@ pub fn register<K: Kv>(kv: &mut K, cs: CsId, r: &Registration<'_>) -> Option<Chu
     Some(s.absent_mark)
 }
 
-/// Reads every row of the registry.
+/// Validates every row of the registry.
 pub(super) fn open_servers<K: Kv>(kv: &K) -> Result<(), RowError> {
     table::read_all::<Server, K>(kv, CS, |mut k, _| {
         k.u32()?;
@@ -128,7 +129,7 @@ pub(super) fn open_servers<K: Kv>(kv: &K) -> Result<(), RowError> {
     })
 }
 
-/// Every server stands under its nonce and every nonce under its server.
+/// Checks that the server table and the nonce table refer to each other.
 pub(super) fn check_servers<K: Kv>(kv: &K) -> Result<(), String> {
     let next_cs = table::counter(kv, system::NEXT_CS, FIRST_CS.into());
     let next_chunk = table::counter(kv, system::NEXT_CHUNK, 1);
@@ -136,18 +137,18 @@ pub(super) fn check_servers<K: Kv>(kv: &K) -> Result<(), String> {
     for (cs, s) in servers(kv) {
         count += 1;
         if cs.0 < FIRST_CS || u64::from(cs.0) >= next_cs {
-            return Err(format!("chunk server {cs} was never handed out"));
+            return Err(format!("chunk server id {cs} was never allocated"));
         }
         let row = table::get::<NonceRow, K>(kv, &KeyBuf::table(NONCE).u64(s.nonce));
         if row.map(|r| r.cs) != Some(cs) {
-            return Err(format!("chunk server {cs} does not stand under its nonce"));
+            return Err(format!("chunk server {cs} is missing from the nonce table"));
         }
         if s.absent_mark.0 >= next_chunk {
-            return Err(format!("chunk server {cs}: absent mark {} above every chunk", s.absent_mark));
+            return Err(format!("chunk server {cs}: absent mark {} is above the highest chunk id", s.absent_mark));
         }
     }
     if table::scan::<NonceRow, K>(kv, &[NONCE]).count() != count {
-        return Err("a nonce names no chunk server".into());
+        return Err("a nonce row has no matching chunk server".into());
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Chunks alone, without files.
+//! Tests of the chunk module in isolation from the namespace.
 
 use super::*;
 use crate::command::ViewChange;
@@ -58,7 +58,7 @@ impl Disks {
         let r = self.x.change_view(&mut self.kv, chunk, ViewVer(ver), &change, self.layout.min, self.index);
         self.x.check(&self.kv).unwrap();
         if !matches!(r, ViewResult::Ok(_)) {
-            assert_eq!(get(&self.kv, chunk), before, "refused means unchanged");
+            assert_eq!(get(&self.kv, chunk), before, "a rejected change must not modify the record");
         }
         r
     }
@@ -75,12 +75,12 @@ fn ok(r: ViewResult) -> View {
 }
 
 #[test]
-fn chunks_are_made_once() {
+fn allocation_is_idempotent() {
     let mut d = Disks::new();
     let (c, v) = d.alloc(7, &[0, 1, 2]).unwrap();
     assert_eq!((c, v.ver, v.joiner), (ChunkId(1), ViewVer(1), None));
     assert_eq!(v.members, [m(d.cs[0], 1), m(d.cs[1], 2), m(d.cs[2], 3)]);
-    assert_eq!(d.alloc(7, &[3, 4]), Ok((c, v)), "what exists is returned, whatever place is named");
+    assert_eq!(d.alloc(7, &[3, 4]), Ok((c, v)), "an existing chunk is returned regardless of the placement");
     let (c2, v2) = d.alloc(0, &[3, 4]).unwrap();
     assert_eq!((c2, v2.members.len()), (ChunkId(2), 2));
     assert_eq!(file_chunks(&d.kv, F, 0).collect::<Vec<_>>(), [(0, c2), (7, c)]);
@@ -93,14 +93,14 @@ fn chunks_are_made_once() {
 }
 
 #[test]
-fn what_a_file_comes_to_need_rises_with_its_members() {
+fn raised_min_follows_member_count() {
     let mut d = Disks::new();
     d.layout = Layout { norm: 1, min: 1, ..d.layout };
     let (c, _) = d.alloc(0, &[0]).unwrap();
     let wants = |d: &Disks| get(&d.kv, c).map(|r| (r.norm, r.min)).unwrap();
     d.layout = Layout { norm: 3, min: 2, ..d.layout };
     d.x.lay_out(&mut d.kv, F, &d.layout);
-    assert_eq!(wants(&d), (3, 1), "one member cannot be two");
+    assert_eq!(wants(&d), (3, 1), "min is capped at the member count");
     assert_eq!(d.x.degraded().collect::<Vec<_>>(), [c]);
     for (ver, cs) in [(1, 1), (3, 2)] {
         let joiner = ok(d.change(c, ver, ViewChange::JoinBegin(d.cs[cs]))).joiner.unwrap();
@@ -117,7 +117,7 @@ fn what_a_file_comes_to_need_rises_with_its_members() {
 }
 
 #[test]
-fn places_are_checked() {
+fn placement_is_validated() {
     let mut d = Disks::new();
     assert_eq!(d.alloc(0, &[0]), Err(AllocError::TooFew { have: 1, min: 2 }));
     assert_eq!(d.alloc(0, &[0, 1, 2, 3]), Err(AllocError::TooMany { have: 4, norm: 3 }));
@@ -126,13 +126,13 @@ fn places_are_checked() {
     assert_eq!(d.alloc(limit as u32, &[0, 1]), Err(AllocError::Index { index: limit as u32, limit }));
     let silent = new_server(&mut d.kv, 99).unwrap();
     d.cs.push(silent);
-    assert_eq!(d.alloc(0, &[0, 5]), Err(AllocError::UnknownServer(silent)), "it never registered");
+    assert_eq!(d.alloc(0, &[0, 5]), Err(AllocError::UnknownServer(silent)), "the server never registered");
     d.cs.push(CsId(4000));
     assert_eq!(d.alloc(0, &[0, 6]), Err(AllocError::UnknownServer(CsId(4000))));
     let both = [(0, vec![d.cs[0], d.cs[1]]), (1, vec![d.cs[0]])];
     let before = d.kv.rows();
     assert!(d.x.allocate(&mut d.kv, F, &d.layout, SIZE, &both).is_err());
-    assert_eq!((d.kv.rows(), d.x.total()), (before, 0), "all or nothing");
+    assert_eq!((d.kv.rows(), d.x.total()), (before, 0), "a failed allocation must change nothing");
     let coded = Layout { kind: types::LayoutKind::ErasureCoded, ..d.layout };
     assert_eq!(d.x.allocate(&mut d.kv, F, &coded, SIZE, &[]), Err(AllocError::NotReplicated));
     let twice = [(3, vec![d.cs[0], d.cs[1]]), (3, vec![d.cs[2], d.cs[3]])];
@@ -150,7 +150,7 @@ fn a_member_leaves_and_another_joins() {
     assert!(matches!(no, ViewResult::Refused(_, ViewRefusal::NotMember(_))));
     let v = ok(d.change(c, 1, ViewChange::Drop(m(a, 1))));
     assert_eq!((v.ver, v.members.clone()), (ViewVer(2), vec![m(b, 2), m(e, 3)]));
-    assert_eq!(d.graves(0), [], "it is kept while its place is free");
+    assert_eq!(d.graves(0), [], "the old replica is kept while the chunk is degraded");
     assert!(crate::chunks::remnant(&d.kv, a, c) && !crate::chunks::remnant(&d.kv, f, c));
     assert_eq!(d.change(c, 1, ViewChange::Drop(m(b, 2))), ViewResult::Stale(v.clone()));
     assert_eq!(d.change(c, 2, ViewChange::Drop(m(b, 2))), ViewResult::BelowMin(v));
@@ -161,27 +161,31 @@ fn a_member_leaves_and_another_joins() {
     ));
     let v = ok(d.change(c, 2, ViewChange::JoinBegin(a)));
     assert_eq!((v.ver, v.joiner), (ViewVer(3), Some(m(a, 4))));
-    assert_eq!(d.graves(0), [], "the old copy may be what the join starts from");
+    assert_eq!(d.graves(0), [], "the old replica may be the resync base");
     assert_eq!(d.x.joining().collect::<Vec<_>>(), [c]);
     assert!(matches!(d.change(c, 3, ViewChange::JoinBegin(f)), ViewResult::Refused(_, ViewRefusal::HasJoiner(_))));
     let v = ok(d.change(c, 3, ViewChange::JoinCancel(m(a, 4))));
     assert_eq!(v.joiner, None);
-    assert_eq!(d.graves(0), [], "whatever of them stands there, the next one starts from it");
+    assert_eq!(d.graves(0), [], "the next join can resync from whichever replica is there");
     for (ver, id) in [(4, 5), (6, 6), (8, 7)] {
         ok(d.change(c, ver, ViewChange::JoinBegin(a)));
         ok(d.change(c, ver + 1, ViewChange::JoinCancel(m(a, id))));
     }
-    assert_eq!(d.graves(0).iter().map(|g| g.1.0).collect::<Vec<_>>(), [1, 4, 5, 6, 7], "it may be what is in the way");
+    assert_eq!(
+        d.graves(0).iter().map(|g| g.1.0).collect::<Vec<_>>(),
+        [1, 4, 5, 6, 7],
+        "old replicas are deleted after repeated failed joins"
+    );
     assert!(!crate::chunks::remnant(&d.kv, a, c));
     let v = ok(d.change(c, 10, ViewChange::JoinBegin(a)));
-    assert_eq!(v.joiner, Some(m(a, 8)), "an id never comes twice");
+    assert_eq!(v.joiner, Some(m(a, 8)), "replica ids are never reused");
     assert!(matches!(
         d.change(c, 11, ViewChange::JoinCommit(m(a, 4))),
         ViewResult::Refused(_, ViewRefusal::NotJoiner(_))
     ));
     let v = ok(d.change(c, 11, ViewChange::JoinCommit(m(a, 8))));
     assert_eq!(v.members, [m(b, 2), m(e, 3), m(a, 8)]);
-    assert_eq!(d.graves(0), [], "the new copy has overwritten the old ones");
+    assert_eq!(d.graves(0), [], "the new replica has overwritten the old ones");
     assert_eq!((d.x.degraded().len(), d.x.joining().len(), d.x.copies_on(a)), (0, 0, 1));
 }
 
@@ -206,20 +210,20 @@ fn replacements_need_minted_ids() {
         d.change(c, 1, swap(&[m(a, 1)], &[m(b, 3)])),
         ViewResult::Refused(_, ViewRefusal::ServerTaken(_))
     ));
-    assert!(minted(d.change(c, 1, swap(&[m(a, 1)], &[m(e, 3), m(a, 3)]))), "one id for two copies");
+    assert!(minted(d.change(c, 1, swap(&[m(a, 1)], &[m(e, 3), m(a, 3)]))), "one id cannot be used for two replicas");
     let v = ok(d.change(c, 1, swap(&[m(a, 1)], &[m(e, 3), m(a, 4)])));
     assert_eq!(v.members, [m(b, 2), m(e, 3), m(a, 4)]);
-    assert_eq!(d.graves(0), [], "overwritten by the newer copy");
+    assert_eq!(d.graves(0), [], "the newer replica overwrote the old one");
     ok(d.change(c, 2, ViewChange::Drop(m(e, 3))));
     assert!(tombstone_gone(&mut d.kv, e, c, CopyId(3)) && !tombstone_gone(&mut d.kv, e, c, CopyId(3)));
-    assert!(minted(d.change(c, 3, swap(&[], &[m(e, 3)]))), "used once");
+    assert!(minted(d.change(c, 3, swap(&[], &[m(e, 3)]))), "a minted id can be used only once");
     let many = d.x.mint_copies(&mut d.kv, c, MINT_MAX).unwrap();
-    assert!(minted(d.change(c, 3, swap(&[], &[m(e, 5)]))), "given up long ago");
+    assert!(minted(d.change(c, 3, swap(&[], &[m(e, 5)]))), "old minted ids expire");
     ok(d.change(c, 3, swap(&[], &[m(e, many[9].0)])));
 }
 
 #[test]
-fn a_crown_replaces_the_whole_view() {
+fn reset_replaces_the_whole_view() {
     let mut d = Disks::new();
     let (c, _) = d.alloc(0, &[0, 1]).unwrap();
     let (a, b, e, f) = (d.cs[0], d.cs[1], d.cs[2], d.cs[3]);
@@ -230,16 +234,16 @@ fn a_crown_replaces_the_whole_view() {
     assert!(matches!(d.change(c, 2, crown(&[m(a, 4)])), ViewResult::BelowMin(_)));
     let v = ok(d.change(c, 2, crown(&[m(a, 4), m(f, 5)])));
     assert_eq!((v.members, v.joiner), (vec![m(a, 4), m(f, 5)], None));
-    assert_eq!((d.graves(1), d.graves(2)), (vec![], vec![]), "kept while a place is free");
+    assert_eq!((d.graves(1), d.graves(2)), (vec![], vec![]), "old replicas are kept while the chunk is degraded");
     let joiner = ok(d.change(c, 3, ViewChange::JoinBegin(b))).joiner.unwrap();
     ok(d.change(c, 4, ViewChange::JoinCommit(joiner)));
-    assert_eq!(d.graves(1), [], "overwritten by the newer copy");
-    assert_eq!(d.graves(2).iter().map(|g| g.1.0).collect::<Vec<_>>(), [3], "the joiner too");
+    assert_eq!(d.graves(1), [], "the newer replica overwrote the old one");
+    assert_eq!(d.graves(2).iter().map(|g| g.1.0).collect::<Vec<_>>(), [3], "the joining replica also gets a tombstone");
     assert_eq!(d.graves(0), []);
 }
 
 #[test]
-fn freeing_a_file_buries_every_copy() {
+fn freeing_a_file_adds_a_tombstone_for_every_replica() {
     let mut d = Disks::new();
     let (c, _) = d.alloc(0, &[0, 1, 2]).unwrap();
     d.alloc(5, &[1, 2]).unwrap();
@@ -249,14 +253,14 @@ fn freeing_a_file_buries_every_copy() {
     assert!(record_loss(&mut d.kv, loss(c, 5, 100)) && record_loss(&mut d.kv, loss(c, 5, 120)));
     assert!(record_loss(&mut d.kv, loss(c, 7, 130)) && !record_loss(&mut d.kv, loss(ChunkId(77), 7, 130)));
     let seen: Vec<_> = losses(&d.kv, F).map(|l| (l.epoch.0, l.last.0)).collect();
-    assert_eq!(seen, [(5, 120), (7, 130)], "one of each takeover");
+    assert_eq!(seen, [(5, 120), (7, 130)], "one loss is stored per takeover");
     d.x.check(&d.kv).unwrap();
     assert_eq!(d.x.free_some(&mut d.kv, F, 0, 9, 42), 2);
     d.x.check(&d.kv).unwrap();
     assert_eq!((0..4).map(|i| d.graves(i).len()).collect::<Vec<_>>(), [1, 2, 2, 1]);
     assert!(d.graves(3).iter().all(|g| g.2 == 42));
     assert_eq!((d.x.total(), losses(&d.kv, F).count(), get(&d.kv, c)), (0, 0, None));
-    assert_eq!(d.alloc(0, &[0, 1]).unwrap().0, ChunkId(3), "an id never comes twice");
+    assert_eq!(d.alloc(0, &[0, 1]).unwrap().0, ChunkId(3), "chunk ids are never reused");
 }
 
 #[test]
@@ -266,20 +270,20 @@ fn the_absent_mark_follows_lost_memory() {
     let mark = |d: &mut Disks, l: Registration<'_>| register(&mut d.kv, cs, &l).unwrap().0;
     assert_eq!(mark(&mut d, life(1, 1, false)), 0);
     d.alloc(0, &[0, 1]).unwrap();
-    assert_eq!(mark(&mut d, life(100, 1, false)), 0, "a new process in the same memory");
-    assert_eq!(mark(&mut d, life(101, 2, false)), 1, "another memory");
+    assert_eq!(mark(&mut d, life(100, 1, false)), 0, "a restart without a reboot keeps the mark");
+    assert_eq!(mark(&mut d, life(101, 2, false)), 1, "a reboot raises the mark");
     d.alloc(1, &[0, 1]).unwrap();
-    assert_eq!(mark(&mut d, life(101, 2, true)), 1, "the same life asks again");
+    assert_eq!(mark(&mut d, life(101, 2, true)), 1, "a repeated registration keeps the mark");
     assert_eq!(mark(&mut d, life(102, 2, true)), 2);
     assert_eq!(mark(&mut d, life(103, 2, false)), 2);
     assert_eq!(register(&mut d.kv, CsId(9), &life(1, 1, false)), None);
-    assert_eq!(new_server(&mut d.kv, 0), Some(cs), "the same nonce, the same id");
+    assert_eq!(new_server(&mut d.kv, 0), Some(cs), "the same nonce yields the same id");
     assert_eq!(servers(&d.kv).next().unwrap().0, CsId(1025));
     d.x.check(&d.kv).unwrap();
 }
 
 #[test]
-fn the_check_sees_damage() {
+fn check_detects_corruption() {
     let broken = |f: &dyn Fn(&mut Disks, ChunkId)| {
         let mut d = Disks::new();
         let (c, _) = d.alloc(0, &[0, 1, 2]).unwrap();
@@ -292,11 +296,11 @@ fn the_check_sees_damage() {
         crate::table::put(&mut d.kv, &record::chunk_key(c), &r);
     };
     assert!(broken(&|d, c| edit(d, c, &|r| r.view.members.truncate(1))).contains("below min"));
-    assert!(broken(&|d, c| edit(d, c, &|r| r.next_copy = 2)).contains("never handed out"));
+    assert!(broken(&|d, c| edit(d, c, &|r| r.next_copy = 2)).contains("never allocated"));
     assert!(broken(&|d, c| edit(d, c, &|r| r.view.members[0].copy = CopyId(2))).contains("twice"));
     assert!(broken(&|d, c| edit(d, c, &|r| r.index = 2)).contains("not mapped"));
     assert!(broken(&|d, c| d.x.bury(&mut d.kv, c, m(d.cs[0], 1), 1)).contains("tombstone"));
-    assert!(broken(&|d, c| assert!(d.kv.delete(&record::chunk_key(c)))).contains("mapped to no chunk"));
+    assert!(broken(&|d, c| assert!(d.kv.delete(&record::chunk_key(c)))).contains("no matching chunk record"));
     let mut d = Disks::new();
     d.alloc(0, &[0, 1]).unwrap();
     d.x = Chunks::default();

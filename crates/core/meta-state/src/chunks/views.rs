@@ -1,4 +1,4 @@
-//! Changes of views: every one raises the version, none leaves fewer than `min` members, no copy id comes twice.
+//! View changes. Each one increments the view version, leaves at least `min` members and never reuses a replica id.
 
 use super::alloc::mint;
 use super::index::Chunks;
@@ -15,18 +15,18 @@ enum No {
     Because(ViewRefusal),
 }
 
-/// What a change does besides the view itself.
+/// Side effects of a view change.
 #[derive(Default)]
 struct Effects {
-    /// Copies not needed any more.
+    /// Replicas that became obsolete.
     bury: Vec<Member>,
-    /// Servers whose older copies of the chunk were overwritten.
+    /// Servers on which older replicas of the chunk were overwritten.
     overwritten: Vec<CsId>,
 }
 
 impl Chunks {
-    /// Changes the view of a chunk at log index `index`, if its version is `ver` and the change fits. `min`: members without which
-    /// its file wants nothing acknowledged, as soon as there are so many.
+    /// Changes a chunk's view at log index `index`, if the view has version `ver` and the change is valid. `min` comes
+    /// from the file's layout; the chunk's own `min` rises towards it as members are added.
     pub fn change_view<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -57,8 +57,8 @@ impl Chunks {
         ViewResult::Ok(after.view)
     }
 
-    /// From now on the chunks of a file want as many copies as `layout` says. Only while nobody holds the file: whoever reads or
-    /// fences counts on the smallest number of members that it began with.
+    /// Applies the replica counts of `layout` to all chunks of a file. No client may hold a lease on the file, because
+    /// reads and fences rely on the `min` that they started with.
     pub fn lay_out<K: Kv>(&mut self, kv: &mut K, ino: InodeId, layout: &Layout) {
         let chunks: Vec<ChunkId> = file_chunks(kv, ino, 0).map(|(_, c)| c).collect();
         for chunk in chunks {
@@ -145,7 +145,7 @@ fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Ef
     Ok(effects)
 }
 
-/// `drop` are members, each once. Takes them out and `add` in.
+/// Replaces `drop` with `add`. The caller has checked that `drop` lists distinct members.
 fn swap<K: Kv>(kv: &K, c: &mut ChunkRecord, drop: &[Member], add: &[Member], effects: &mut Effects) -> Result<(), No> {
     let why = |x| Err(No::Because(x));
     let old: View = c.view.clone();
@@ -157,7 +157,7 @@ fn swap<K: Kv>(kv: &K, c: &mut ChunkRecord, drop: &[Member], add: &[Member], eff
         if c.view.on(m.cs).is_some() {
             return why(ViewRefusal::ServerTaken(m.cs));
         }
-        // A server never goes back to a lower copy id.
+        // A server never returns to a lower replica id.
         let had = old.on(m.cs).into_iter().chain(old.joiner.filter(|j| j.cs == m.cs)).map(|x| x.copy).max();
         match c.minted.iter().position(|x| *x == m.copy) {
             Some(at) if had.is_none_or(|x| x < m.copy) => c.minted.remove(at),
@@ -169,7 +169,7 @@ fn swap<K: Kv>(kv: &K, c: &mut ChunkRecord, drop: &[Member], add: &[Member], eff
     if c.view.members.len() < usize::from(c.min) {
         return Err(No::BelowMin);
     }
-    // A copy whose server got a newer one is overwritten by it.
+    // A replica needs no tombstone if its server received a newer one, which overwrites it.
     effects.bury.extend(drop.iter().filter(|m| c.view.on(m.cs).is_none()));
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Locks that programs hold on files, on all hosts: a lock outlives every metadata server, and ends with its session at the
-//! latest.
+//! Cluster-wide file locks held by applications. A lock survives the failure of any metadata server and is released at
+//! the latest when its session ends.
 
 mod ranges;
 mod rules;
@@ -15,7 +15,7 @@ use types::{InodeId, SessionId};
 use wire::locks::{Family, Lock, LockAnswer};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
-/// What is held and waited for of one file in one family.
+/// The held locks and the waiters of one lock family on one file.
 #[derive(Serialize, Deserialize)]
 struct FileRow {
     held: Vec<Lock>,
@@ -24,11 +24,11 @@ struct FileRow {
 }
 impl Row for FileRow {}
 
-/// All locks, as their rows say.
+/// In-memory view of all lock rows.
 #[derive(Clone, Default)]
 pub struct Locks {
     table: Table,
-    /// Who has what they waited for, since it was asked last.
+    /// Waiters that were granted their lock since the last call to `take_granted`.
     granted: Vec<Ticket>,
 }
 
@@ -37,7 +37,7 @@ fn key(ino: InodeId, family: Family) -> KeyBuf {
 }
 
 impl Locks {
-    /// Reads every row of this module.
+    /// Reads and validates every row of this module.
     pub fn open<K: Kv>(kv: &K) -> Result<Locks, RowError> {
         let mut x = Locks::default();
         rows::read_all::<FileRow, K>(kv, LOCK, |mut k, row| {
@@ -61,16 +61,16 @@ impl Locks {
         }
     }
 
-    /// For tests: goes on under these rules.
+    /// Replaces the rule switches. For tests only.
     pub fn set_rules(&mut self, rules: LockRules) {
         self.table.rules = rules;
     }
-    /// Which rules hold.
+    /// Returns the active rule switches.
     pub fn rules(&self) -> LockRules {
         self.table.rules
     }
 
-    /// Carries out an operation on locks of `session`.
+    /// Applies a lock operation from `session`.
     pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, session: SessionId) -> Result<MetaOutcome, MetaError> {
         let (ino, family, answer) = match op {
             MetaOp::Lock { ino, family, lock, wait } => {
@@ -98,7 +98,7 @@ impl Locks {
         self.write(kv, ino, family);
         Ok(answer.map_or(MetaOutcome::Done, MetaOutcome::Lock))
     }
-    /// Answers a question about locks. None: it is none.
+    /// Evaluates a lock query. Returns `None` if `op` is not a lock query.
     pub fn query(&self, op: &MetaOp) -> Option<Result<MetaOutcome, MetaError>> {
         match op {
             MetaOp::TestLock { ino, family, lock } => {
@@ -113,13 +113,13 @@ impl Locks {
             _ => None,
         }
     }
-    /// A session is over, and all it held and waited for.
+    /// Releases all locks of a session and cancels its waits.
     pub fn session_over<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
         for (ino, family) in self.table.end(session, &mut self.granted) {
             self.write(kv, ino, family);
         }
     }
-    /// An inode is gone.
+    /// Removes all locks and waits on a deleted inode.
     pub fn file_gone<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         for family in [Family::Bytes, Family::Whole] {
             if self.table.forget(ino, family) {
@@ -127,26 +127,26 @@ impl Locks {
             }
         }
     }
-    /// Who has what they waited for since this was asked last.
+    /// Returns the waiters that were granted their lock since the last call.
     pub fn granted(&mut self) -> Vec<Ticket> {
         std::mem::take(&mut self.granted)
     }
-    /// All of it.
+    /// Returns the lock table.
     pub fn table(&self) -> &Table {
         &self.table
     }
 
-    /// Are the rows what is known?
+    /// Checks that the in-memory table matches the rows and satisfies its invariants.
     pub fn check<K: Kv>(&self, kv: &K) -> Result<(), String> {
         let read = Locks::open(kv).map_err(|e| e.to_string())?;
         if read.table != self.table {
-            return Err("locks differ from their table".into());
+            return Err("in-memory locks differ from the lock rows".into());
         }
         self.table.check()
     }
 }
 
-/// Does it make sense, and is it the asker's own?
+/// Returns true if the lock has a valid range for its family and belongs to `session`.
 fn sound(lock: &Lock, family: Family, session: SessionId) -> bool {
     let whole = lock.start == 0 && lock.end == wire::locks::TO_END;
     lock.owner.session == session && lock.start < lock.end && (family == Family::Bytes || whole)

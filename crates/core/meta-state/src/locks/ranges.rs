@@ -1,34 +1,38 @@
-//! Locks on ranges of one file.
+//! Byte-range locks on one file.
 
 use marks::mark;
 use wire::locks::{Lock, LockOwner};
 
-/// All locks of one family on one file. Those of one owner never overlap, and never touch if they are of one kind.
+/// All locks of one family on one file. Locks of the same owner never overlap, and adjacent ones of the same kind are
+/// merged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ranges {
     held: Vec<Lock>,
 }
 
 impl Ranges {
-    /// Of locks that were held beside each other.
+    /// Builds the set from locks that do not conflict with each other.
     pub fn load(held: Vec<Lock>) -> Ranges {
         Ranges { held }
     }
-    /// Nobody holds anything.
+    /// Returns true if no lock is held.
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
-    /// All, in no order.
+    /// Returns all held locks in no particular order.
     pub fn held(&self) -> &[Lock] {
         &self.held
     }
-    /// Locks of others that `asked` cannot be held beside.
-    pub fn conflicts(&self, asked: &Lock) -> impl Iterator<Item = &Lock> {
-        let asked = *asked;
-        let meets = move |h: &&Lock| h.start < asked.end && asked.start < h.end;
-        self.held.iter().filter(move |h| h.owner != asked.owner && h.kind.conflicts(asked.kind)).filter(meets)
+    /// Returns the locks of other owners that conflict with `requested`.
+    pub fn conflicts(&self, requested: &Lock) -> impl Iterator<Item = &Lock> {
+        let requested = *requested;
+        let overlaps = move |h: &&Lock| h.start < requested.end && requested.start < h.end;
+        self.held
+            .iter()
+            .filter(move |h| h.owner != requested.owner && h.kind.conflicts(requested.kind))
+            .filter(overlaps)
     }
-    /// Holds `lock`, in the place of whatever its owner held within it.
+    /// Adds `lock`, replacing whatever its owner held in that range.
     pub fn set(&mut self, lock: &Lock) {
         self.clear(lock.owner, lock.start, lock.end);
         let mut whole = *lock;
@@ -43,7 +47,7 @@ impl Ranges {
         });
         self.held.push(whole);
     }
-    /// The owner holds nothing from `start` to `end` any more. True = it did.
+    /// Releases the owner's locks from `start` to `end`. Returns true if it held any.
     pub fn clear(&mut self, owner: LockOwner, start: u64, end: u64) -> bool {
         let mut rest = vec![];
         let before = self.held.len();
@@ -62,10 +66,10 @@ impl Ranges {
         self.held.append(&mut rest);
         changed
     }
-    /// Drops locks of owners that `gone` picks. True = there were some.
-    pub fn drop_of(&mut self, gone: impl Fn(&LockOwner) -> bool) -> bool {
+    /// Removes the locks of all owners that match `predicate`. Returns true if there were any.
+    pub fn drop_of(&mut self, predicate: impl Fn(&LockOwner) -> bool) -> bool {
         let before = self.held.len();
-        self.held.retain(|h| !gone(&h.owner));
+        self.held.retain(|h| !predicate(&h.owner));
         self.held.len() != before
     }
 }

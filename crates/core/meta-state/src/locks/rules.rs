@@ -1,25 +1,26 @@
-//! Switches for the rules of locks, all on in the product: the simulator turns one off at a time and must then notice.
+//! Switches for the locking rules. All are on in production; the simulator disables one at a time and must detect a
+//! failure.
 
 marks::switches! {
-    /// Which rules of locks hold in the state. [`LockRules::ALL`] is what ships.
+    /// The locking rules that the state enforces. Production uses [`LockRules::ALL`].
     LockRules {
-    /// Nobody holds a lock beside one of somebody else that it conflicts with (P2).
+    /// Different owners never hold conflicting locks (P2).
     locks_conflict,
-    /// Two owners of one session are two (P1).
+    /// Two owners in the same session are distinct (P1).
     owners_apart,
-    /// Who gives up a part of a range keeps the rest (P3).
+    /// Unlocking part of a range keeps the remainder locked (P3).
     rest_is_kept,
-    /// A lock on a whole file that has to wait for its change into the other kind is given up first (P3).
+    /// A whole-file lock is released first if its conversion to the other kind has to wait (P3).
     changes_let_go,
-    /// What is given up goes to those who wait for it (P4).
+    /// Releasing a lock grants it to the waiters (P4).
     waiters_served,
-    /// Who would wait for itself is refused (P5).
+    /// A wait that would deadlock is rejected (P5).
     circles_refused,
-    /// The end of a session is the end of its locks (P7).
+    /// Locks are released when their session ends (P7).
     locks_end_with_session,
-    /// … and of its waits (P7).
+    /// Waits are cancelled when their session ends (P7).
     waits_end_with_session,
-    /// A repeated operation on locks is carried out once.
+    /// A retried lock operation is applied only once.
     lock_retries_known,
     }
 }

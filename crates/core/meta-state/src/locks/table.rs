@@ -1,4 +1,4 @@
-//! Locks on all files, and who waits for which.
+//! The lock table: held locks and waiters for all files.
 
 use super::ranges::Ranges;
 use super::rules::LockRules;
@@ -8,24 +8,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, SessionId};
 use wire::locks::{Family, Lock, LockAnswer, LockOwner, TO_END};
 
-/// Locks and waits of one family on one file, at most: a row holds them all.
+/// Maximum number of locks and waiters of one family on one file, since they are all stored in one row.
 pub const LOCKS_MAX: usize = 4096;
 
-/// Names somebody who waits.
+/// Identifies a waiting lock request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Ticket {
-    /// Whose.
+    /// The waiting session.
     pub session: SessionId,
-    /// Chosen by the session.
+    /// Request number chosen by the session.
     pub number: u64,
 }
 
-/// Somebody who waits for a lock.
+/// A waiting lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Wait {
-    /// Chosen by the session that asks.
+    /// Request number chosen by the session.
     pub number: u64,
-    /// What for.
+    /// The requested lock.
     pub lock: Lock,
 }
 impl Wait {
@@ -42,21 +42,21 @@ struct File {
     waits: Vec<Wait>,
 }
 
-/// All locks.
+/// The held locks and waiters of all files.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
     files: BTreeMap<(InodeId, Family), File>,
     pub(super) rules: LockRules,
 }
 
-/// What is held and waited for, whatever the rules.
+/// Compares locks and waiters, ignoring the rule switches.
 impl PartialEq for Table {
     fn eq(&self, other: &Table) -> bool {
         self.files == other.files
     }
 }
 
-/// Locks of others that `lock` waits for.
+/// Returns the locks of other owners that block `lock`.
 fn before<'a>(ranges: &'a Ranges, lock: &Lock, rules: LockRules) -> impl Iterator<Item = &'a Lock> {
     let session = lock.owner.session;
     let counts = move |h: &&Lock| rules.locks_conflict && (rules.owners_apart || h.owner.session != session);
@@ -64,11 +64,11 @@ fn before<'a>(ranges: &'a Ranges, lock: &Lock, rules: LockRules) -> impl Iterato
 }
 
 impl Table {
-    /// Asks for a lock. `wait`: the number under which it is waited for if it cannot be had now. What others who wait may have
-    /// by it (a lock for writing that becomes one for reading) goes to `granted`.
+    /// Requests a lock. If it is unavailable and `wait` is set, the request waits under that number. Waiters that the
+    /// call unblocks, for example by downgrading a write lock, are appended to `granted`.
     ///
-    /// As on Linux, a lock of flock(2) that cannot be changed into the other kind is gone, and who asks for one that nobody
-    /// holds back gets it before those who wait for more.
+    /// As on Linux, a flock(2) lock is released if its conversion fails, and a request that conflicts with no held lock
+    /// is granted ahead of existing waiters.
     pub fn ask(
         &mut self,
         ino: InodeId,
@@ -89,7 +89,7 @@ impl Table {
             mark!("locks.change-let-go");
             self.serve(ino, family, granted);
         }
-        let asked = match wait {
+        let answer = match wait {
             None => LockAnswer::Busy(busy),
             Some(_) if family == Family::Bytes && rules.circles_refused && self.circle(ino, lock) => {
                 mark!("locks.circle");
@@ -102,9 +102,9 @@ impl Table {
             }
         };
         self.tidy(ino, family);
-        asked
+        answer
     }
-    /// The owner holds nothing of these bytes any more.
+    /// Releases the owner's locks in the byte range.
     pub fn unlock(
         &mut self,
         ino: InodeId,
@@ -120,12 +120,12 @@ impl Table {
         }
         self.tidy(ino, family);
     }
-    /// A lock that `lock` could not stand beside: F_GETLK.
+    /// Returns a lock that conflicts with `lock`, as `F_GETLK` does.
     pub fn test(&self, ino: InodeId, family: Family, lock: &Lock) -> Option<Lock> {
         let f = self.files.get(&(ino, family))?;
         before(&f.ranges, lock, self.rules).min_by_key(|h| (h.start, h.owner)).copied()
     }
-    /// Nobody waits under this ticket any more. True = somebody did.
+    /// Cancels a waiting request. Returns true if it was waiting.
     pub fn cancel(&mut self, ino: InodeId, family: Family, ticket: Ticket) -> bool {
         let Some(f) = self.files.get_mut(&(ino, family)) else { return false };
         let before = f.waits.len();
@@ -134,15 +134,15 @@ impl Table {
         self.tidy(ino, family);
         found
     }
-    /// Does somebody wait under this ticket?
+    /// Returns true if the request with this ticket is waiting.
     pub fn is_waiting(&self, ino: InodeId, family: Family, ticket: Ticket) -> bool {
         self.files.get(&(ino, family)).is_some_and(|f| f.waits.iter().any(|w| w.ticket() == ticket))
     }
-    /// There are as many as one row takes.
+    /// Returns true if the file has reached [`LOCKS_MAX`] for this family.
     pub fn is_full(&self, ino: InodeId, family: Family) -> bool {
         self.files.get(&(ino, family)).is_some_and(|f| f.ranges.held().len() + f.waits.len() >= LOCKS_MAX)
     }
-    /// Everything of a session is over; says what has changed by it.
+    /// Releases all locks of a session and cancels its waits. Returns the affected files and families.
     pub fn end(&mut self, over: SessionId, granted: &mut Vec<Ticket>) -> Vec<(InodeId, Family)> {
         let is = |o: &LockOwner| o.session == over;
         let of = |f: &File| f.waits.iter().any(|w| is(&w.lock.owner)) || f.ranges.held().iter().any(|h| is(&h.owner));
@@ -165,42 +165,42 @@ impl Table {
         }
         all
     }
-    /// Drops everything of one family on a file. True = there was something.
+    /// Removes all locks and waiters of one family on a file. Returns true if there were any.
     pub fn forget(&mut self, ino: InodeId, family: Family) -> bool {
         self.files.remove(&(ino, family)).is_some()
     }
-    /// What was held and waited for when it was written down.
+    /// Restores the locks and waiters of a file from its row.
     pub fn load(&mut self, ino: InodeId, family: Family, held: Vec<Lock>, waits: Vec<Wait>) {
         self.files.insert((ino, family), File { ranges: Ranges::load(held), waits });
     }
-    /// What is held and waited for of one file; None = nothing.
+    /// Returns the locks and waiters of a file, or `None` if it has neither.
     pub fn file(&self, ino: InodeId, family: Family) -> Option<(&[Lock], &[Wait])> {
         self.files.get(&(ino, family)).map(|f| (f.ranges.held(), &f.waits[..]))
     }
-    /// Does nothing stand beside what it cannot, and nobody wait for what could be had?
+    /// Checks that no held locks conflict and that every waiter is blocked by a held lock.
     pub fn check(&self) -> Result<(), String> {
         for ((ino, family), f) in &self.files {
             if f.ranges.is_empty() && f.waits.is_empty() {
-                return Err(format!("inode {ino} {family:?}: nothing is held, and it has a row"));
+                return Err(format!("inode {ino} {family:?}: lock row has no locks or waiters"));
             }
             if let Some(h) = f.ranges.held().iter().find(|h| f.ranges.conflicts(h).next().is_some()) {
-                return Err(format!("inode {ino} {family:?}: {h:?} is held beside what it keeps from"));
+                return Err(format!("inode {ino} {family:?}: {h:?} conflicts with another held lock"));
             }
             if let Some(w) = f.waits.iter().find(|w| f.ranges.conflicts(&w.lock).next().is_none()) {
-                return Err(format!("inode {ino} {family:?}: {w:?} waits for nobody"));
+                return Err(format!("inode {ino} {family:?}: {w:?} is waiting although no lock blocks it"));
             }
         }
         Ok(())
     }
-    /// (inode, family, lock) of all that is held.
+    /// Returns every held lock with its inode and family.
     pub fn held(&self) -> impl Iterator<Item = (InodeId, Family, &Lock)> {
         self.files.iter().flat_map(|((i, y), f)| f.ranges.held().iter().map(|h| (*i, *y, h)))
     }
-    /// (inode, family, who) of all who wait.
+    /// Returns every waiter with its inode and family.
     pub fn waits(&self) -> impl Iterator<Item = (InodeId, Family, &Wait)> {
         self.files.iter().flat_map(|((i, y), f)| f.waits.iter().map(|w| (*i, *y, w)))
     }
-    /// Sessions that hold something that somebody waits for, with the file.
+    /// Returns the sessions that hold a lock that blocks a waiter, each with the file.
     pub fn in_the_way(&self) -> BTreeSet<(SessionId, InodeId)> {
         let of = |(at, f): (&(InodeId, Family), &File)| -> Vec<(SessionId, InodeId)> {
             let held = f.waits.iter().flat_map(|w| f.ranges.conflicts(&w.lock));
@@ -209,7 +209,7 @@ impl Table {
         self.files.iter().flat_map(of).collect()
     }
 
-    /// Whoever waits for what can be had by now has it, the oldest first.
+    /// Grants the lock to every waiter that is no longer blocked, oldest first.
     fn serve(&mut self, ino: InodeId, family: Family, granted: &mut Vec<Ticket>) {
         let rules = self.rules;
         let Some(f) = self.files.get_mut(&(ino, family)).filter(|_| rules.waiters_served) else { return };
@@ -223,7 +223,7 @@ impl Table {
             f.waits.remove(i);
             f.ranges.set(&w.lock);
             granted.push(w.ticket());
-            // What its owner held before may have been more: others may go on by it.
+            // The grant may have downgraded an earlier lock of the same owner and unblocked other waiters.
             i = 0;
         }
     }
@@ -232,7 +232,7 @@ impl Table {
             self.files.remove(&(ino, family));
         }
     }
-    /// Would the owner wait for itself, through others who wait for locks on bytes?
+    /// Returns true if waiting for `lock` would close a cycle of owners waiting for byte-range locks.
     fn circle(&self, ino: InodeId, lock: &Lock) -> bool {
         let owners = |ino: InodeId, lock: &Lock| -> Vec<LockOwner> {
             let f = self.files.get(&(ino, Family::Bytes));

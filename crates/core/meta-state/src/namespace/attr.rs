@@ -1,4 +1,4 @@
-//! Changes of attributes.
+//! Attribute changes (`setattr`).
 
 use super::FILE_MAX;
 use super::ops::{Applied, SET_GID};
@@ -10,13 +10,14 @@ use wire::names::{FileKind, MetaError, SetAttr, SetTime};
 const SET_UID: u16 = 0o4000;
 const GROUP_EXECUTE: u16 = 0o010;
 
-/// A mode that comes along was chosen with the new owner in mind.
+/// Returns true if the change clears the set-id bits. An ownership change keeps them if it also sets the mode, because
+/// the caller chose that mode for the new owner.
 fn loses_privileges(set: &SetAttr) -> bool {
     set.clear_privileges || (set.mode.is_none() && (set.uid.is_some() || set.gid.is_some()))
 }
 
 impl Namespace {
-    /// Sets attributes. `mapped_end` is the first byte behind the last chunk of the file, 0 if it has none.
+    /// Sets attributes. `mapped_end` is the end offset of the file's last chunk, or 0 if it has no chunks.
     pub(super) fn setattr<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -36,7 +37,7 @@ impl Namespace {
             if size > FILE_MAX {
                 return Err(MetaError::TooLarge);
             }
-            // Bytes that stand in chunks behind the new end would come back with the next growth.
+            // Data left in chunks beyond the new size would reappear when the file grows again.
             if size < before && mapped_end > size {
                 return Err(MetaError::Unsupported);
             }

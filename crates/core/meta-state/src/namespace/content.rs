@@ -1,4 +1,4 @@
-//! Where files end, and content that stands in the inode.
+//! File sizes, truncation and inline data.
 
 use super::FILE_MAX;
 use super::ops::Applied;
@@ -10,18 +10,18 @@ use types::{INLINE_MAX, InodeId, LeaseEpoch};
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaError};
 
-/// What the keeper of chunks says of the file that an operation is about.
+/// Facts from the chunk module about the file that an operation targets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Stored {
-    /// First byte behind the last chunk; 0 if it has none.
+    /// End offset of the last chunk, or 0 if the file has no chunks.
     pub end: u64,
-    /// The file's first chunk exists.
+    /// True if chunk 0 exists.
     pub first: bool,
-    /// The chunk that holds the byte a truncation cuts at exists.
+    /// True if the chunk that contains the truncation offset exists.
     pub cut: bool,
 }
 
-/// What a truncation is about.
+/// The arguments of a truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Cut {
     pub size: u64,
@@ -29,16 +29,17 @@ pub(super) struct Cut {
     pub zeroed: bool,
 }
 
-/// What came of a word about a file's end.
+/// The result of applying a size report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EndTaken {
-    /// The size now.
+    /// The resulting file size.
     pub size: u64,
-    /// It was past the start of a pending zero range without saying that zeros stand there: not taken.
+    /// True if the report was ignored because it extends into a pending zero range without confirming that the range
+    /// was zeroed.
     pub unzeroed: bool,
 }
 
-/// A regular file that nobody removes.
+/// Returns the inode if it is a regular file that is not being removed.
 pub(super) fn file<K: Kv>(kv: &K, ino: InodeId) -> Result<Inode, MetaError> {
     let inode = live(kv, ino).ok_or(MetaError::NotFound)?;
     match inode.kind {
@@ -49,8 +50,8 @@ pub(super) fn file<K: Kv>(kv: &K, ino: InodeId) -> Result<Inode, MetaError> {
 }
 
 impl Namespace {
-    /// Sets where a file ends, in a new generation: no word about the old one counts any more. The answer says from which
-    /// chunk on its map is to be cut.
+    /// Sets the file size and starts a new truncation generation, which invalidates size reports from earlier ones. The
+    /// result names the first chunk index to remove.
     pub(super) fn truncate<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -70,7 +71,7 @@ impl Namespace {
         }
         let step = u32::from(self.rules.generations);
         inode.truncate_gen = inode.truncate_gen.checked_add(step).ok_or(MetaError::Unsupported)?;
-        // The holder may have written further than it told so far.
+        // The lease holder may have written beyond the size it has reported so far.
         let end = before.max(cut.end);
         inode.zero = match cut.size < end {
             true if stored.cut && self.rules.zero_ranges => inode.left_behind(cut.size, end, pending),
@@ -86,7 +87,7 @@ impl Namespace {
         Ok(Applied { cut: first.map(|f| (ino, f)), ..Applied::of(inode.outcome(ino)) })
     }
 
-    /// The whole content of a file without chunks.
+    /// Replaces the inline data of a file that has no chunks.
     pub(super) fn set_body<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -112,7 +113,7 @@ impl Namespace {
         Ok(Applied::of(inode.outcome(ino)))
     }
 
-    /// The content stands in chunks.
+    /// Drops the inline data of a file whose content has moved to chunks.
     pub(super) fn unbody<K: Kv>(&mut self, kv: &mut K, ino: InodeId, stored: Stored) -> Result<Applied, MetaError> {
         let inode = file(kv, ino)?;
         if inode.body.as_ref().is_some_and(|b| !b.0.is_empty()) && !stored.first {
@@ -122,8 +123,8 @@ impl Namespace {
         Ok(Applied::of(Inode { body: None, ..inode }.outcome(ino)))
     }
 
-    /// Takes over where somebody says that a file ends. Within a truncation generation the size only grows; a word about
-    /// another generation does not count.
+    /// Applies a size report. Within a truncation generation the size only grows. Reports from other generations are
+    /// ignored.
     pub fn set_end<K: Kv>(&mut self, kv: &mut K, end: &FileEnd, source: EndSource) -> Result<EndTaken, MetaError> {
         let before = file(kv, end.ino)?;
         if end.size > FILE_MAX {
@@ -137,7 +138,7 @@ impl Namespace {
         Ok(EndTaken { size: inode.size, unzeroed })
     }
 
-    /// From now on no lease below `epoch` counts, whoever declares it.
+    /// Invalidates all leases on the file below `epoch`, even if a client declares one later.
     pub fn raise_lease_floor<K: Kv>(&mut self, kv: &mut K, ino: InodeId, epoch: LeaseEpoch) -> Result<(), MetaError> {
         let mut inode = file(kv, ino)?;
         if epoch > inode.lease_floor {
@@ -147,7 +148,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// Forgets the body of a regular file. Err if there is no such file.
+    /// Removes the inline data of a regular file. Fails if there is no such file.
     pub fn drop_body<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Result<(), MetaError> {
         let mut inode = file(kv, ino)?;
         if inode.body.take().is_some() {
@@ -158,26 +159,27 @@ impl Namespace {
 }
 
 impl Inode {
-    /// Takes over the word about where a file ends, as [`Namespace::set_end`] says. True if it lies past the start of a
-    /// pending zero range without saying that zeros stand there: not taken then.
+    /// Applies a size report as described for [`Namespace::set_end`]. Returns true if the report was ignored because it
+    /// extends into a pending zero range without confirming that the range was zeroed.
     pub(crate) fn take_end(&mut self, end: &FileEnd, source: EndSource) -> bool {
-        // A body is the whole content. What others than its holder wrote to chunks was to replace it and was never answered.
-        let bodied = source != EndSource::Holder && self.body.as_ref().is_some_and(|b| !b.0.is_empty());
-        if end.truncate_gen != self.truncate_gen || bodied {
+        // Inline data is the whole content. Unless the current holder reports it, data in chunks is an unacknowledged
+        // attempt to replace the inline data.
+        let inline_wins = source != EndSource::Holder && self.body.as_ref().is_some_and(|b| !b.0.is_empty());
+        if end.truncate_gen != self.truncate_gen || inline_wins {
             return false;
         }
         let beyond = self.zero.is_some_and(|(start, _)| end.size > start);
-        // A holder writes past the range only after zeros, so a record there that survived says that they did.
+        // A holder zeroes the range before writing past it, so a surviving record there proves that it was zeroed.
         if end.zeroed || (beyond && source == EndSource::Fence) {
             self.zero = None;
         }
         if beyond && self.zero.is_some() {
             return true;
         }
-        // A body stays as it is: what was written stands in chunks until the body is dropped.
+        // Inline data is left unchanged: the new data is in chunks, and the inline data is dropped later.
         self.size = self.size.max(end.size);
-        // The holder's clock may lag; a file never becomes younger by that. What a fence finds says when a record was written,
-        // and not what somebody has made of the times since: those who copy trees set them after the last write.
+        // The holder's clock may lag, so the mtime never moves backwards. A fence reports when a record was written,
+        // which must not override a time set explicitly afterwards, as tools that copy trees do after the last write.
         let since = if source == EndSource::Fence { self.mtime.max(self.ctime) } else { self.mtime };
         if end.mtime > since {
             self.mtime = end.mtime;
@@ -186,7 +188,7 @@ impl Inode {
         false
     }
 
-    /// Cuts or lengthens; a body is filled with zeros as far as bodies go.
+    /// Sets the size. Inline data is truncated, or padded with zeros up to `INLINE_MAX`.
     pub(super) fn resize(&mut self, size: u64) {
         self.size = size;
         if let Some(Blob(body)) = &mut self.body {
@@ -195,8 +197,8 @@ impl Inode {
         }
     }
 
-    /// What stays behind a new end in the chunk that it lies in, where the file ended at `end` before and `pending` was
-    /// left behind already.
+    /// Returns the stale range after the new end `size` in the chunk that contains it. `end` is the previous size, and
+    /// `pending` is the existing pending zero range.
     fn left_behind(&self, size: u64, end: u64, pending: Option<(u64, u64)>) -> Option<(u64, u64)> {
         let log2 = self.layout.chunk_log2;
         let border = (size >> log2).saturating_add(1) << log2;

@@ -1,4 +1,4 @@
-//! Names that come and go: link, unlink, rmdir.
+//! Adding and removing directory entries: `link`, `unlink` and `rmdir`.
 
 use super::LINK_MAX;
 use super::ops::{Applied, Asked, check_name, dir, find};
@@ -14,10 +14,10 @@ impl Namespace {
         kv: &mut K,
         ino: InodeId,
         (parent, name): (InodeId, &[u8]),
-        asked: &Asked,
+        ctx: &Asked,
     ) -> Result<Applied, MetaError> {
         check_name(name)?;
-        let Asked { session, time, .. } = *asked;
+        let Asked { session, time, .. } = *ctx;
         let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
         if inode.nlink == 0 && !orphan_of(kv, session, ino) {
             return Err(MetaError::NotFound);
@@ -80,7 +80,8 @@ impl Namespace {
         Ok(Applied { removed: Some(ino), ..Applied::of(MetaOutcome::Done) })
     }
 
-    /// One name less for something that is no directory. Without any it stays for now: who keeps it is for the caller.
+    /// Decrements the link count of a non-directory. The inode remains even at zero links; the caller decides whether
+    /// it becomes an orphan or is removed.
     pub(super) fn lose_name<K: Kv>(&mut self, kv: &mut K, ino: InodeId, mut inode: Inode, time: i64) -> Applied {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = time;
@@ -89,7 +90,7 @@ impl Namespace {
         Applied { nameless, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
     }
 
-    /// A directory has changed: entries and subdirectories more or less.
+    /// Adjusts a directory's entry and link counts and updates its times.
     pub(super) fn touch<K: Kv>(&mut self, kv: &mut K, ino: InodeId, entries: i64, links: i32, time: i64) {
         let Some(mut d) = live(kv, ino) else { return };
         d.size = d.size.saturating_add_signed(entries);

@@ -1,4 +1,4 @@
-//! Names and inodes with the semantics of POSIX; what a file's bytes are kept in is not known here.
+//! Directory entries and inodes with POSIX semantics. This module does not know about chunks.
 
 mod attr;
 mod check;
@@ -21,17 +21,17 @@ pub use query::{query, view};
 pub use record::{Inode, Namespace, get, live};
 pub use rules::NAME_RULES;
 
-/// Most names an inode may have; for a directory, most subdirectories.
+/// Maximum link count of an inode. For a directory, this limits the number of subdirectories.
 pub const LINK_MAX: u32 = 1 << 20;
-/// Longest target of a symbolic link, in bytes.
+/// Maximum length of a symbolic link target, in bytes.
 pub const TARGET_MAX: usize = 4095;
-/// Largest file, in bytes.
+/// Maximum file size, in bytes.
 pub const FILE_MAX: u64 = 1 << 60;
-/// Most names one answer lists.
+/// Maximum number of entries in one readdir reply.
 pub const NAMES_MAX: u32 = 8192;
-/// Bytes after which an answer lists no more names.
+/// Size in bytes at which a readdir reply stops adding entries.
 pub const NAMES_BYTES: usize = 256 << 10;
-/// Most copies a layout may want.
+/// Maximum replica count of a layout.
 pub const NORM_MAX: u8 = 16;
 /// The root directory.
 pub const ROOT: types::InodeId = types::InodeId(1);

@@ -1,4 +1,4 @@
-//! Operations that change names and inodes.
+//! Operations that modify directory entries and inodes.
 
 use super::content::{Cut, Stored};
 use super::record::{Dirent, Inode, Namespace, entry, live, set_entry};
@@ -11,33 +11,35 @@ use types::{
 };
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, NewInode};
 
-/// What an operation did, for those who keep what hangs on inodes.
+/// The result of an operation, including the effects that other modules must act on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Applied {
-    /// For the client.
+    /// The reply to the client.
     pub outcome: MetaOutcome,
-    /// A regular file without a body was made.
+    /// A regular file that was created without inline data.
     pub created: Option<InodeId>,
-    /// A directory that was removed: nothing but its id is left.
+    /// A directory that was removed. Its inode is already deleted.
     pub removed: Option<InodeId>,
-    /// Has no name (any more) or is kept by nobody any more; its record still stands, and somebody has to decide about it.
+    /// An inode that lost its last link or its last orphan reference. Its record still exists, and the caller must keep
+    /// it as an orphan or remove it.
     pub nameless: Option<InodeId>,
-    /// Chunks of this file from this place on go.
+    /// A file whose chunks must be removed from this chunk index on.
     pub cut: Option<(InodeId, u32)>,
 }
 
-/// Who asks for an operation, when, and what is known of the content of the file it is about.
+/// The context of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Asked {
-    /// Who.
+    /// The requesting session.
     pub session: SessionId,
-    /// When.
+    /// Time of the command, in nanoseconds since 1970.
     pub time: i64,
-    /// What stands in chunks.
+    /// The chunks of the target file.
     pub stored: Stored,
 }
 
-/// Files take over the group of a directory with this bit, directories also the bit.
+/// The set-group-ID bit. New inodes inherit the group of a directory that has it, and subdirectories also inherit the
+/// bit.
 pub(super) const SET_GID: u16 = 0o2000;
 
 impl Applied {
@@ -46,20 +48,20 @@ impl Applied {
     }
 }
 
-/// Why this version does not keep files under `layout`.
+/// Returns an error if `layout` is invalid or not supported by this version.
 pub fn layout_error(layout: &Layout) -> Option<MetaError> {
     if layout.kind != LayoutKind::Replicated || layout.stripe_width != 1 || layout.ec != [0; 3] || layout.flags != 0 {
         return Some(MetaError::Unsupported);
     }
-    let sound = (CHUNK_LOG2_MIN..=CHUNK_LOG2_MAX).contains(&layout.chunk_log2)
+    let valid = (CHUNK_LOG2_MIN..=CHUNK_LOG2_MAX).contains(&layout.chunk_log2)
         && layout.stripe_log2 == layout.chunk_log2
         && (1..=layout.norm).contains(&layout.min)
         && layout.norm <= NORM_MAX
         && layout.domain <= 4;
-    (!sound).then_some(MetaError::Invalid)
+    (!valid).then_some(MetaError::Invalid)
 }
 
-/// May this be a name?
+/// Checks that `name` is a valid directory entry name.
 pub(super) fn check_name(name: &[u8]) -> Result<(), MetaError> {
     let bad = name.is_empty()
         || name.len() > NAME_MAX
@@ -76,7 +78,7 @@ pub(super) fn dir<K: Kv>(kv: &K, ino: InodeId) -> Result<Inode, MetaError> {
 
 pub(super) fn find<K: Kv>(kv: &K, parent: InodeId, name: &[u8]) -> Result<(InodeId, Inode), MetaError> {
     check_name(name)?;
-    // A name stands only in a directory, so its parent is looked at only to say why there is none.
+    // Entries exist only in directories, so the parent is read only to choose the error for a missing entry.
     let Some(e) = entry(kv, parent, name) else {
         dir(kv, parent)?;
         return Err(MetaError::NotFound);
@@ -99,7 +101,7 @@ impl<'a> Born<'a> {
 }
 
 impl Namespace {
-    /// Makes the root directory.
+    /// Creates the root directory.
     pub fn found<K: Kv>(&mut self, kv: &mut K, layout: Layout, time: i64) {
         let root = Inode {
             kind: FileKind::Dir,
@@ -125,9 +127,9 @@ impl Namespace {
         self.insert(kv, ROOT, &root);
     }
 
-    /// Applies an operation that changes something; all or nothing.
-    pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, asked: &Asked) -> Result<Applied, MetaError> {
-        let Asked { session, time, stored } = *asked;
+    /// Applies a modifying operation atomically.
+    pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, ctx: &Asked) -> Result<Applied, MetaError> {
+        let Asked { session, time, stored } = *ctx;
         let done = |()| Applied::of(MetaOutcome::Done);
         match op {
             MetaOp::Create { parent, name, new, body, layout, exclusive } => {
@@ -138,8 +140,8 @@ impl Namespace {
             }
             MetaOp::Mknod { parent, name, new, kind, rdev } => self.mknod(kv, (*parent, name), new, *kind, *rdev, time),
             MetaOp::Symlink { parent, name, new, target } => self.symlink(kv, (*parent, name), new, target, time),
-            MetaOp::Tmpfile { parent, new, layout } => self.tmpfile(kv, *parent, new, *layout, asked),
-            MetaOp::Link { ino, parent, name } => self.link(kv, *ino, (*parent, name), asked),
+            MetaOp::Tmpfile { parent, new, layout } => self.tmpfile(kv, *parent, new, *layout, ctx),
+            MetaOp::Link { ino, parent, name } => self.link(kv, *ino, (*parent, name), ctx),
             MetaOp::Unlink { parent, name, keep: _ } => self.unlink(kv, *parent, name, time),
             MetaOp::Forget { ino } => {
                 let nameless = self.forget_orphan(kv, session, *ino).then_some(*ino);
@@ -205,7 +207,7 @@ impl Namespace {
         if let Some(e) = layout_error(&layout) {
             return Err(e);
         }
-        // What is cut already stays cut like that.
+        // The chunk size cannot change once the file has chunks.
         if stored.end > 0 && layout.chunk_log2 != inode.layout.chunk_log2 {
             return Err(MetaError::Invalid);
         }
@@ -256,8 +258,8 @@ impl Namespace {
         if target.is_empty() || target.contains(&0) {
             return Err(MetaError::Invalid);
         }
-        let born = Born { body: Some(target.to_vec()), ..Born::of(FileKind::Symlink, new) };
-        self.make(kv, parent, name, born, time).map(|(_, o)| Applied::of(o))
+        let spec = Born { body: Some(target.to_vec()), ..Born::of(FileKind::Symlink, new) };
+        self.make(kv, parent, name, spec, time).map(|(_, o)| Applied::of(o))
     }
 
     fn tmpfile<K: Kv>(
@@ -266,20 +268,20 @@ impl Namespace {
         parent: InodeId,
         new: &NewInode,
         layout: Option<Layout>,
-        asked: &Asked,
+        ctx: &Asked,
     ) -> Result<Applied, MetaError> {
         if let Some(e) = layout.as_ref().and_then(layout_error) {
             return Err(e);
         }
-        let above = dir(kv, parent)?;
-        let born = Born { layout, ..Born::of(FileKind::File, new) };
-        let inode = Inode { nlink: 0, ..bear(born, parent, &self.giver(&above), asked.time) };
+        let parent_dir = dir(kv, parent)?;
+        let spec = Born { layout, ..Born::of(FileKind::File, new) };
+        let inode = Inode { nlink: 0, ..bear(spec, parent, &self.giver(&parent_dir), ctx.time) };
         let ino = self.enter(kv, &inode)?;
-        self.keep_orphan(kv, asked.session, ino);
+        self.keep_orphan(kv, ctx.session, ino);
         Ok(Applied::of(inode.outcome(ino)))
     }
 
-    #[expect(clippy::too_many_arguments, reason = "the fields of one operation")]
+    #[expect(clippy::too_many_arguments, reason = "the arguments are the fields of one operation")]
     fn create<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -306,8 +308,8 @@ impl Namespace {
         if body.is_some_and(|b| b.len() > INLINE_MAX) {
             return Err(MetaError::TooLarge);
         }
-        let born = Born { body: body.map(<[u8]>::to_vec), layout, ..Born::of(FileKind::File, new) };
-        let (ino, outcome) = self.make(kv, parent, name, born, time)?;
+        let spec = Born { body: body.map(<[u8]>::to_vec), layout, ..Born::of(FileKind::File, new) };
+        let (ino, outcome) = self.make(kv, parent, name, spec, time)?;
         Ok(Applied { created: body.is_none().then_some(ino), ..Applied::of(outcome) })
     }
 
@@ -316,36 +318,36 @@ impl Namespace {
         kv: &mut K,
         parent: InodeId,
         name: &[u8],
-        born: Born<'_>,
+        spec: Born<'_>,
         time: i64,
     ) -> Result<(InodeId, MetaOutcome), MetaError> {
         check_name(name)?;
-        let mut above = dir(kv, parent)?;
+        let mut parent_dir = dir(kv, parent)?;
         if entry(kv, parent, name).is_some() {
             return Err(MetaError::Exists);
         }
-        let is_dir = born.kind == FileKind::Dir;
-        if is_dir && above.nlink >= LINK_MAX {
+        let is_dir = spec.kind == FileKind::Dir;
+        if is_dir && parent_dir.nlink >= LINK_MAX {
             return Err(MetaError::TooManyLinks);
         }
-        let kind = born.kind;
-        let inode = bear(born, parent, &self.giver(&above), time);
+        let kind = spec.kind;
+        let inode = bear(spec, parent, &self.giver(&parent_dir), time);
         let ino = self.enter(kv, &inode)?;
         set_entry(kv, parent, name, Dirent { ino, kind });
-        above.size = above.size.saturating_add(1);
-        above.nlink += u32::from(is_dir);
-        above.mtime = time;
-        above.ctime = time;
-        self.rewrite(kv, parent, 0, &above);
+        parent_dir.size = parent_dir.size.saturating_add(1);
+        parent_dir.nlink += u32::from(is_dir);
+        parent_dir.mtime = time;
+        parent_dir.ctime = time;
+        self.rewrite(kv, parent, 0, &parent_dir);
         Ok((ino, inode.outcome(ino)))
     }
-    /// The directory that gives its group and layout to what is made in it.
-    fn giver(&self, above: &Inode) -> Inode {
-        let mode = if self.rules.groups { above.mode } else { above.mode & !SET_GID };
-        Inode { mode, ..above.clone() }
+    /// Returns the parent directory as new inodes see it when they inherit its group and layout.
+    fn giver(&self, parent_dir: &Inode) -> Inode {
+        let mode = if self.rules.groups { parent_dir.mode } else { parent_dir.mode & !SET_GID };
+        Inode { mode, ..parent_dir.clone() }
     }
 
-    /// Writes an inode under a number of its own.
+    /// Allocates an inode number and stores the inode under it.
     fn enter<K: Kv>(&mut self, kv: &mut K, inode: &Inode) -> Result<InodeId, MetaError> {
         let ino = table::counter(kv, system::NEXT_INODE, ROOT.0 + 1);
         if ino >= COUNTER_END {
@@ -358,29 +360,29 @@ impl Namespace {
     }
 }
 
-/// A new inode in the directory `above`.
-fn bear(born: Born<'_>, parent: InodeId, above: &Inode, time: i64) -> Inode {
-    let is_dir = born.kind == FileKind::Dir;
-    let inherits = above.mode & SET_GID != 0 && !born.new.exact;
+/// Builds a new inode in the directory `parent_dir`.
+fn bear(spec: Born<'_>, parent: InodeId, parent_dir: &Inode, time: i64) -> Inode {
+    let is_dir = spec.kind == FileKind::Dir;
+    let inherits = parent_dir.mode & SET_GID != 0 && !spec.new.exact;
     let bit = if inherits && is_dir { SET_GID } else { 0 };
     Inode {
-        kind: born.kind,
-        mode: if born.kind == FileKind::Symlink { 0o777 } else { born.new.mode & 0o7777 | bit },
-        uid: born.new.uid,
-        gid: if inherits { above.gid } else { born.new.gid },
+        kind: spec.kind,
+        mode: if spec.kind == FileKind::Symlink { 0o777 } else { spec.new.mode & 0o7777 | bit },
+        uid: spec.new.uid,
+        gid: if inherits { parent_dir.gid } else { spec.new.gid },
         nlink: if is_dir { 2 } else { 1 },
-        size: born.body.as_ref().map_or(0, |b| b.len() as u64),
-        rdev: born.rdev,
+        size: spec.body.as_ref().map_or(0, |b| b.len() as u64),
+        rdev: spec.rdev,
         atime: time,
-        mtime: born.new.mtime.unwrap_or(time),
+        mtime: spec.new.mtime.unwrap_or(time),
         ctime: time,
         btime: time,
         flags: 0,
         generation: 0,
         truncate_gen: 0,
         parent,
-        layout: born.layout.unwrap_or(above.layout),
-        body: born.body.map(Blob),
+        layout: spec.layout.unwrap_or(parent_dir.layout),
+        body: spec.body.map(Blob),
         zero: None,
         lease_floor: LeaseEpoch::NONE,
     }

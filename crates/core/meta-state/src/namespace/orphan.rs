@@ -1,4 +1,4 @@
-//! Inodes without a name: who keeps them, and those that are being removed.
+//! Inodes without links: orphans that sessions still have open, and inodes that are being removed.
 
 use super::record::{DYING, Inode, Namespace, get};
 use crate::kv::Kv;
@@ -6,7 +6,7 @@ use crate::table::{self, KeyBuf, KeyReader, ORPHAN, Row, prefix_end};
 use serde::{Deserialize, Serialize};
 use types::{InodeId, SessionId};
 
-/// An inode kept without a name.
+/// The row that ties an unlinked inode to a session.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Orphan {}
 impl Row for Orphan {}
@@ -15,17 +15,17 @@ fn orphans_of(session: SessionId) -> KeyBuf {
     KeyBuf::table(ORPHAN).u64(session.0)
 }
 
-/// Inodes kept without a name for `session`; of no session, those being removed.
+/// Returns the orphans of `session`. For `SessionId::NONE`, returns the inodes that are being removed.
 pub fn orphans<K: Kv>(kv: &K, session: SessionId) -> impl Iterator<Item = InodeId> {
     orphan_rows(kv, &orphans_of(session)).map(|(_, i)| i)
 }
 
-/// Is this inode kept for this session?
+/// Returns true if the inode is an orphan of this session.
 pub fn orphan_of<K: Kv>(kv: &K, session: SessionId, ino: InodeId) -> bool {
     session.is_some() && kv.get(&orphans_of(session).u64(ino.0)).is_some()
 }
 
-/// Sessions that inodes without a name are kept for, by id; one look-up each.
+/// Returns the sessions that have orphans, in id order, with one lookup per session.
 pub fn keepers<K: Kv>(kv: &K) -> impl Iterator<Item = SessionId> {
     let mut from = Some(orphans_of(SessionId(1)).to_vec());
     std::iter::from_fn(move || {
@@ -50,7 +50,7 @@ pub(super) fn orphan_rows<'a, K: Kv>(
 }
 
 impl Namespace {
-    /// Keeps an inode without a name for a session.
+    /// Keeps an unlinked inode as an orphan of a session.
     pub fn keep_orphan<K: Kv>(&mut self, kv: &mut K, session: SessionId, ino: InodeId) {
         if !self.rules.orphans {
             return;
@@ -59,19 +59,19 @@ impl Namespace {
         table::put(kv, &orphans_of(session).u64(ino.0), &Orphan {});
     }
 
-    /// Forgets that an inode is kept for a session. True: it was, and nobody else keeps it.
+    /// Drops a session's reference to an orphan. Returns true if that was the last reference.
     pub fn forget_orphan<K: Kv>(&mut self, kv: &mut K, session: SessionId, ino: InodeId) -> bool {
         let was = self.kept.remove(&(ino, session));
         kv.delete(&orphans_of(session).u64(ino.0));
         was && !self.is_kept(ino)
     }
 
-    /// Does anybody keep it?
+    /// Returns true if any session references the inode as an orphan.
     pub fn is_kept(&self, ino: InodeId) -> bool {
         self.sessions_of(ino).next().is_some()
     }
 
-    /// It has a name again: nobody has to keep it.
+    /// Drops all orphan references to an inode that has been linked again.
     pub(super) fn unkeep<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         let sessions: Vec<SessionId> = self.sessions_of(ino).collect();
         for s in sessions {
@@ -83,14 +83,14 @@ impl Namespace {
         self.kept.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|(_, s)| *s)
     }
 
-    /// Nobody can reach this inode from now on; what hangs on it goes in steps.
+    /// Makes the inode unreachable. Its chunks are then removed incrementally.
     pub fn begin_removal<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         let Some(inode) = get(kv, ino) else { return };
         self.rewrite(kv, ino, inode.size, &Inode { flags: inode.flags | DYING, ..inode });
         table::put(kv, &orphans_of(SessionId::NONE).u64(ino.0), &Orphan {});
     }
 
-    /// The last step.
+    /// Deletes the inode once its chunks have been removed.
     pub fn end_removal<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         kv.delete(&orphans_of(SessionId::NONE).u64(ino.0));
         self.remove(kv, ino);

@@ -1,4 +1,4 @@
-//! Questions about names and inodes.
+//! Read-only queries on directory entries and inodes.
 
 use super::ops::{dir, find};
 use super::record::{Dirent, Inode, live, names_of};
@@ -8,7 +8,7 @@ use crate::table::{self, prefix_end};
 use types::{InodeId, NAME_MAX};
 use wire::names::{DirEntry, FileKind, MetaError, MetaOp, MetaOutcome};
 
-/// Answers an operation that changes nothing; Info without its chunks.
+/// Evaluates a read-only operation. For `Info`, the caller fills in the chunks.
 pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
     match op {
         MetaOp::Lookup { parent, name } => find(kv, *parent, name).map(|(ino, inode)| inode.outcome(ino)),
@@ -34,7 +34,7 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         }
         MetaOp::Getxattr { ino, name } => xattr::value(kv, *ino, name).map(MetaOutcome::Body),
         MetaOp::Listxattr { ino } => xattr::list(kv, *ino).map(MetaOutcome::List),
-        // How full the servers are stands in no row.
+        // Disk usage of the chunk servers is not part of the replicated state.
         MetaOp::Statfs => Err(MetaError::Unsupported),
         MetaOp::Create { .. }
         | MetaOp::Mknod { .. }
@@ -74,7 +74,7 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
     }
 }
 
-/// What an entry takes besides its name, about.
+/// Approximate size of a readdir entry, excluding its name.
 const ENTRY_BYTES: usize = 64;
 
 fn readdir<K: Kv>(kv: &K, ino: InodeId, after: &[u8], limit: u32) -> Result<MetaOutcome, MetaError> {
@@ -86,7 +86,7 @@ fn readdir<K: Kv>(kv: &K, ino: InodeId, after: &[u8], limit: u32) -> Result<Meta
     let mut from = names.to_vec();
     from.extend_from_slice(after);
     if !after.is_empty() {
-        // The first key behind `after` itself.
+        // The smallest key greater than `after`.
         from.push(0);
     }
     let limit = limit.min(NAMES_MAX) as usize;
@@ -95,7 +95,7 @@ fn readdir<K: Kv>(kv: &K, ino: InodeId, after: &[u8], limit: u32) -> Result<Meta
     let mut bytes = 0;
     while entries.len() < limit && bytes < NAMES_BYTES {
         let Some((k, v)) = rows.next() else { return Ok(MetaOutcome::Names { entries, end: true }) };
-        // A name without an inode can stand only in a damaged state; the others are still worth listing.
+        // An entry without an inode occurs only in a corrupt state. Skip it and list the others.
         if let Ok(Dirent { ino, .. }) = table::decode::<Dirent>(&k, &v)
             && let Some(inode) = live(kv, ino)
         {
@@ -108,7 +108,7 @@ fn readdir<K: Kv>(kv: &K, ino: InodeId, after: &[u8], limit: u32) -> Result<Meta
     Ok(MetaOutcome::Names { entries, end })
 }
 
-/// An inode and whether it is a regular file.
+/// Returns an inode and whether it is a regular file.
 pub fn view<K: Kv>(kv: &K, ino: InodeId) -> Option<(Inode, bool)> {
     let inode = live(kv, ino)?;
     let regular = inode.kind == FileKind::File;

@@ -1,4 +1,4 @@
-//! Rows of the namespace, and the sums over them that are kept beside the table.
+//! The rows of the namespace, and in-memory totals over them.
 
 use super::orphan::Orphan;
 use super::rules::Rules;
@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use types::{InodeId, Layout, LeaseEpoch, NAME_MAX, SessionId};
 use wire::names::{Attr, FileKind, MetaOutcome};
 
-/// An inode.
+/// The stored record of an inode.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Inode {
-    /// What it is.
+    /// File type.
     pub kind: FileKind,
     /// Permission bits.
     pub mode: u16,
@@ -21,9 +21,9 @@ pub struct Inode {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// Names it has; of a directory 2 and one for each subdirectory.
+    /// Link count. For a directory, 2 plus the number of subdirectories.
     pub nlink: u32,
-    /// Bytes of a file or link target; entries of a directory.
+    /// Size in bytes of a file or symlink target, or the number of entries in a directory.
     pub size: u64,
     /// Device number.
     pub rdev: u64,
@@ -33,32 +33,33 @@ pub struct Inode {
     pub mtime: i64,
     /// Last change of the inode.
     pub ctime: i64,
-    /// Birth.
+    /// Creation time.
     pub btime: i64,
-    /// [`DYING`] or nothing.
+    /// [`DYING`] or 0.
     pub flags: u32,
-    /// For handles; ids are never reused, so it stays zero.
+    /// Generation for file handles. Always 0, because inode ids are never reused.
     pub generation: u32,
-    /// Truncations so far.
+    /// Number of truncations so far.
     pub truncate_gen: u32,
-    /// Directory of its newest name; exact for directories, a hint for rescue otherwise.
+    /// The directory of the newest link. Exact for directories; for other inodes only a hint for data recovery.
     pub parent: InodeId,
-    /// Its layout, or what is inherited from it.
+    /// The file's layout, or for a directory the layout that new entries inherit.
     pub layout: Layout,
-    /// Content of a small file, from its beginning (bytes behind it up to `size` are zeros), or target of a link.
+    /// Inline data of a small file, or the target of a symlink. Bytes between its end and `size` read as zeros.
     pub body: Option<Blob>,
-    /// Pending zero range, (start, end): what a truncation left behind the end in the last chunk; start is the size.
+    /// Pending zero range `(start, end)`: stale bytes that a truncation left in the last chunk. `start` equals the file
+    /// size.
     pub zero: Option<(u64, u64)>,
-    /// Leases below this epoch are over, whatever their holders say: they were taken from somebody who did not answer.
+    /// Leases below this epoch were revoked from unresponsive holders and are invalid even if a client declares them.
     pub lease_floor: LeaseEpoch,
 }
 impl Row for Inode {}
 
-/// Flag of an inode that is being removed step by step: nobody can reach it any more.
+/// Flag of an inode that is unreachable and being removed incrementally.
 pub const DYING: u32 = 1;
 
 impl Inode {
-    /// As clients see it.
+    /// Returns the attributes that clients see.
     pub fn attr(&self, ino: InodeId) -> Attr {
         Attr {
             ino,
@@ -77,7 +78,7 @@ impl Inode {
             generation: self.generation,
         }
     }
-    /// As an outcome.
+    /// Returns the inode as a reply to a client.
     pub fn outcome(&self, ino: InodeId) -> MetaOutcome {
         MetaOutcome::Attr { attr: self.attr(ino), layout: self.layout, inline: self.body.is_some(), zero: self.zero }
     }
@@ -86,7 +87,7 @@ impl Inode {
     }
 }
 
-/// What a name names.
+/// The target of a directory entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct Dirent {
     pub ino: InodeId,
@@ -94,16 +95,16 @@ pub(super) struct Dirent {
 }
 impl Row for Dirent {}
 
-/// Sums over all inodes.
+/// Totals over all inodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Totals {
-    /// Inodes of all kinds.
+    /// Number of inodes of all types.
     pub inodes: u64,
-    /// Of these, directories.
+    /// Number of directories.
     pub dirs: u64,
-    /// Of these, regular files.
+    /// Number of regular files.
     pub files: u64,
-    /// Bytes of all regular files; holes count.
+    /// Total size of all regular files, including holes.
     pub bytes: u128,
 }
 
@@ -122,11 +123,11 @@ impl Totals {
     }
 }
 
-/// What is kept beside the tables of names and inodes.
+/// In-memory indexes over the namespace tables.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Namespace {
     totals: Totals,
-    // Rows of inodes kept without a name, the other way round.
+    // Reverse index of the orphan table.
     pub(super) kept: BTreeSet<(InodeId, SessionId)>,
     pub(super) rules: Rules,
 }
@@ -138,17 +139,17 @@ pub(super) fn names_of(dir: InodeId) -> KeyBuf {
     KeyBuf::table(DIRENT).u64(dir.0)
 }
 
-/// An inode that is not being removed.
+/// Returns an inode unless it is being removed.
 pub fn live<K: Kv>(kv: &K, ino: InodeId) -> Option<Inode> {
     get(kv, ino).filter(|i| i.flags & DYING == 0)
 }
 
-/// An inode, also one that is being removed.
+/// Returns an inode even if it is being removed.
 pub fn get<K: Kv>(kv: &K, ino: InodeId) -> Option<Inode> {
     table::get(kv, &inode_key(ino))
 }
 
-/// What `name`, at most 255 bytes, names in `dir`.
+/// Looks up `name` (at most 255 bytes) in `dir`.
 pub(super) fn entry<K: Kv>(kv: &K, dir: InodeId, name: &[u8]) -> Option<Dirent> {
     table::get(kv, &names_of(dir).raw(name))
 }
@@ -162,7 +163,7 @@ pub(super) fn delete_entry<K: Kv>(kv: &mut K, dir: InodeId, name: &[u8]) {
 }
 
 impl Namespace {
-    /// Reads every row of this module.
+    /// Reads and validates every row of this module, and builds the indexes.
     pub fn open<K: Kv>(kv: &K) -> Result<Namespace, RowError> {
         let mut x = Namespace::default();
         table::read_all::<Inode, K>(kv, INODE, |mut k, row| {
@@ -186,12 +187,12 @@ impl Namespace {
         Ok(x)
     }
 
-    /// For tests: goes on without a rule. False: there is no such rule.
+    /// Disables a rule, for tests only. Returns false if the rule is unknown.
     pub fn switch_off(&mut self, rule: &str) -> bool {
         self.rules.switch_off(rule)
     }
 
-    /// Sums over all inodes.
+    /// Returns the totals over all inodes.
     pub fn totals(&self) -> Totals {
         self.totals
     }
@@ -201,7 +202,7 @@ impl Namespace {
         table::put(kv, &inode_key(ino), inode);
     }
 
-    /// Writes an inode whose size was `size` before.
+    /// Updates an inode whose previous size was `size`.
     pub(super) fn rewrite<K: Kv>(&mut self, kv: &mut K, ino: InodeId, size: u64, inode: &Inode) {
         if inode.kind == FileKind::File {
             self.totals.bytes = self.totals.bytes + u128::from(inode.size) - u128::from(size);
@@ -209,7 +210,7 @@ impl Namespace {
         table::put(kv, &inode_key(ino), inode);
     }
 
-    /// Removes an inode with its extended attributes; what it was, or None if there was none.
+    /// Removes an inode and its extended attributes. Returns the inode if it existed.
     pub fn remove<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Option<Inode> {
         let inode = get(kv, ino)?;
         self.totals.sub(&inode);

@@ -1,4 +1,4 @@
-//! Rename, the operation that touches up to four inodes at once.
+//! The `rename` operation, which modifies up to four inodes.
 
 use super::LINK_MAX;
 use super::ops::{Applied, check_name, dir, find};
@@ -14,8 +14,8 @@ fn nothing() -> Applied {
 }
 
 impl Namespace {
-    /// Moves a name, replacing what the new one named, or swaps two. Two names of one inode: nothing happens, as POSIX
-    /// wants it.
+    /// Moves an entry, replacing any existing target, or exchanges two entries. As POSIX requires, nothing happens if
+    /// both entries refer to the same inode.
     pub(super) fn rename<K: Kv>(
         &mut self,
         kv: &mut K,
@@ -47,7 +47,7 @@ impl Namespace {
         }
     }
 
-    /// No directory comes to stand below itself.
+    /// Checks that no directory would become its own descendant.
     fn check_tree<K: Kv>(
         &self,
         kv: &K,
@@ -59,7 +59,7 @@ impl Namespace {
             return Err(MetaError::Invalid);
         }
         match old {
-            // What stands above another name is not empty.
+            // The target is an ancestor of the source, so it is not empty.
             Some((old, record)) if record.kind == FileKind::Dir && self.is_below(kv, from, *old) => {
                 Err(if mode == RenameMode::Exchange { MetaError::Invalid } else { MetaError::NotEmpty })
             }
@@ -111,13 +111,13 @@ impl Namespace {
         time: i64,
     ) -> Result<Applied, MetaError> {
         let links = |i: &Inode| i32::from(i.kind == FileKind::Dir);
-        let comes = if from.0 == to.0 { 0 } else { links(&inode) - links(&record) };
-        let fuller = if comes > 0 { to.0 } else { from.0 };
-        if comes != 0 && dir(kv, fuller)?.nlink >= LINK_MAX {
+        let link_delta = if from.0 == to.0 { 0 } else { links(&inode) - links(&record) };
+        let gaining_dir = if link_delta > 0 { to.0 } else { from.0 };
+        if link_delta != 0 && dir(kv, gaining_dir)?.nlink >= LINK_MAX {
             return Err(MetaError::TooManyLinks);
         }
-        self.touch(kv, from.0, 0, -comes, time);
-        self.touch(kv, to.0, 0, comes, time);
+        self.touch(kv, from.0, 0, -link_delta, time);
+        self.touch(kv, to.0, 0, link_delta, time);
         self.settle(kv, to, ino, inode, time);
         let above = record.parent;
         self.settle(kv, from, other, record, time);
@@ -129,7 +129,7 @@ impl Namespace {
         Ok(nothing())
     }
 
-    /// Puts an inode under its new name.
+    /// Links an inode under its new name.
     fn settle<K: Kv>(&mut self, kv: &mut K, to: Place<'_>, ino: InodeId, mut inode: Inode, time: i64) {
         set_entry(kv, to.0, to.1, Dirent { ino, kind: inode.kind });
         inode.parent = to.0;
@@ -137,9 +137,9 @@ impl Namespace {
         self.rewrite(kv, ino, inode.size, &inode);
     }
 
-    /// Is directory `ino` equal to `top` or below it?
+    /// Returns true if directory `ino` is `top` or one of its descendants.
     fn is_below<K: Kv>(&self, kv: &K, mut ino: InodeId, top: InodeId) -> bool {
-        // As many steps as there are directories: a damaged state may hold a circle.
+        // Bound the walk by the number of directories, because a corrupt state may contain a cycle.
         for _ in 0..=self.totals().dirs {
             if ino == top {
                 return true;

@@ -1,7 +1,7 @@
-//! Switches for rules of the namespace, all on in the product. Tests turn one off at a time and must then find a
-//! difference: a rule that nobody misses is not tested.
+//! Switches for the namespace rules. All are on in production. Tests disable one at a time and must detect a
+//! difference, which shows that the rule is covered.
 
-/// Names of all rules, as [`crate::State::switch_off`] takes them.
+/// The names of all rules, as accepted by [`crate::State::switch_off`].
 pub const NAME_RULES: [&str; 11] = [
     "subdirectories count as links",
     "orphans are kept",
@@ -16,7 +16,7 @@ pub const NAME_RULES: [&str; 11] = [
     "two names of one inode stay two",
 ];
 
-/// Which rules hold, in the order of [`NAME_RULES`].
+/// The rule switches, in the order of [`NAME_RULES`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rules {
     pub subdirectories: bool,
@@ -51,7 +51,7 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// All but one; False: there is no such rule.
+    /// Disables one rule. Returns false if the rule is unknown.
     pub fn switch_off(&mut self, rule: &str) -> bool {
         let switches = [
             &mut self.subdirectories,

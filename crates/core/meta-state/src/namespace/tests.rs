@@ -1,4 +1,4 @@
-//! Names and inodes alone, without what hangs on them.
+//! Tests of the namespace in isolation from chunks and locks.
 
 use super::content::EndTaken;
 use super::ops::Applied;
@@ -96,12 +96,12 @@ fn names_have_limits() {
     assert_eq!(t.lookup(ROOT, &longest), Ok(f));
     let raw =
         MetaOp::Create { parent: ROOT, name: vec![0xff, 0xfe], new: new(), body: None, layout: None, exclusive: true };
-    assert!(t.apply(raw).is_ok(), "names are bytes");
+    assert!(t.apply(raw).is_ok(), "names need not be UTF-8");
     assert_eq!(t.rename((ROOT, &longest), (ROOT, "..")), Err(MetaError::BadName));
 }
 
 #[test]
-fn create_and_its_refusals() {
+fn create_and_its_errors() {
     let mut t = Tree::new();
     let d = t.mkdir(ROOT, "d").unwrap();
     let f = t.create(d, "f", Some(b"hello")).unwrap();
@@ -178,11 +178,11 @@ fn too_many_links() {
         keep: false,
     };
     assert_eq!(t.ns.apply(&mut t.kv, &move_to(b"y"), &asked(0, 0)), Err(MetaError::TooManyLinks));
-    assert!(t.ns.apply(&mut t.kv, &move_to(b"sub"), &asked(0, 0)).is_ok(), "replacing a directory adds none");
+    assert!(t.ns.apply(&mut t.kv, &move_to(b"sub"), &asked(0, 0)).is_ok(), "replacing a directory does not add a link");
 }
 
 #[test]
-fn directories_come_and_go() {
+fn mkdir_and_rmdir() {
     let mut t = Tree::new();
     let d = t.mkdir(ROOT, "d").unwrap();
     assert_eq!((t.attr(ROOT).nlink, t.attr(d).nlink), (3, 2));
@@ -204,7 +204,11 @@ fn rename_replaces_as_posix_says() {
     let b = t.mkdir(a, "b").unwrap();
     let f = t.create(a, "f", None).unwrap();
     let g = t.create(b, "g", None).unwrap();
-    assert_eq!(t.rename((ROOT, "a"), (b, "x")), Err(MetaError::Invalid), "not below itself");
+    assert_eq!(
+        t.rename((ROOT, "a"), (b, "x")),
+        Err(MetaError::Invalid),
+        "a directory cannot move into its own subtree"
+    );
     assert_eq!(t.rename((ROOT, "a"), (a, "x")), Err(MetaError::Invalid));
     assert_eq!(t.rename((a, "b"), (a, "f")), Err(MetaError::NotDir));
     assert_eq!(t.rename((a, "f"), (a, "b")), Err(MetaError::IsDir));
@@ -223,7 +227,11 @@ fn rename_replaces_as_posix_says() {
     assert_eq!((t.attr(full).nlink, get(&t.kv, b).unwrap().parent), (3, full));
     t.apply(MetaOp::Link { ino: f, parent: ROOT, name: b"h".to_vec() }).unwrap();
     let before = t.kv.range(&[], None).count();
-    assert_eq!(t.rename((ROOT, "h"), (b, "g")).unwrap().nameless, None, "two names of one inode stay");
+    assert_eq!(
+        t.rename((ROOT, "h"), (b, "g")).unwrap().nameless,
+        None,
+        "renaming between two links of one inode does nothing"
+    );
     assert_eq!(t.kv.range(&[], None).count(), before);
     t.rename((ROOT, "h"), (ROOT, "h")).unwrap();
     let keep = MetaOp::Rename {
@@ -255,11 +263,11 @@ fn attributes_and_sizes() {
     let a = t.setattr(f, size(8), 0).unwrap();
     assert_eq!((a.size, a.truncate_gen), (8, 1));
     let body = |t: &Tree| get(&t.kv, f).unwrap().body.unwrap().0;
-    assert_eq!(body(&t), b"0123\0\0\0\0", "what was cut off does not come back");
+    assert_eq!(body(&t), b"0123\0\0\0\0", "truncated data must not reappear");
     t.setattr(f, size(1 << 30), 0).unwrap();
     assert_eq!(body(&t).len(), INLINE_MAX);
     assert_eq!(t.ns.totals().bytes, 1 << 30);
-    assert_eq!(t.setattr(f, size(5), 1 << 26), Err(MetaError::Unsupported), "bytes in chunks behind the end");
+    assert_eq!(t.setattr(f, size(5), 1 << 26), Err(MetaError::Unsupported), "chunks extend beyond the new size");
     assert!(t.setattr(f, size(1 << 27), 1 << 26).is_ok());
     assert_eq!(t.setattr(f, size(FILE_MAX + 1), 0), Err(MetaError::TooLarge));
     assert_eq!(t.setattr(ROOT, size(1), 0), Err(MetaError::IsDir));
@@ -273,13 +281,17 @@ fn attributes_and_sizes() {
     };
     let generation = t.attr(f).truncate_gen;
     let taken = |size| Ok(EndTaken { size, unzeroed: false });
-    let mut say = |e: FileEnd| t.ns.set_end(&mut t.kv, &e, EndSource::Holder);
-    assert_eq!(say(end(1 << 28, generation, 5)), taken(1 << 28));
-    assert_eq!(say(end(7, generation, 0)), taken(1 << 28), "it only moves forward");
-    assert_eq!(say(end(1 << 40, generation - 1, 0)), taken(1 << 28), "before the truncation");
-    assert_eq!(say(end(9, generation + 1, i64::MAX)), taken(1 << 28), "only the group begins a generation");
-    assert_eq!(say(end(FILE_MAX + 1, 9, 0)), Err(MetaError::TooLarge));
-    assert!(t.attr(f).mtime > 5, "time does not fall");
+    let mut report = |e: FileEnd| t.ns.set_end(&mut t.kv, &e, EndSource::Holder);
+    assert_eq!(report(end(1 << 28, generation, 5)), taken(1 << 28));
+    assert_eq!(report(end(7, generation, 0)), taken(1 << 28), "the size only grows");
+    assert_eq!(report(end(1 << 40, generation - 1, 0)), taken(1 << 28), "a report from an older generation is ignored");
+    assert_eq!(
+        report(end(9, generation + 1, i64::MAX)),
+        taken(1 << 28),
+        "a report from a future generation is ignored"
+    );
+    assert_eq!(report(end(FILE_MAX + 1, 9, 0)), Err(MetaError::TooLarge));
+    assert!(t.attr(f).mtime > 5, "mtime must not move backwards");
     t.ns.check(&t.kv).unwrap();
     assert_eq!(t.ns.totals().bytes, 1 << 28);
 }
@@ -316,7 +328,7 @@ fn layouts_are_inherited() {
 }
 
 #[test]
-fn directories_are_listed_in_parts() {
+fn readdir_is_paginated() {
     let mut t = Tree::new();
     for n in ["b", "a", "c", "ab"] {
         t.create(ROOT, n, None).unwrap();
@@ -351,7 +363,7 @@ fn symlinks_keep_their_target() {
 }
 
 #[test]
-fn the_check_sees_damage() {
+fn check_detects_corruption() {
     let broken = |f: &dyn Fn(&mut Tree, InodeId, InodeId)| {
         let mut t = Tree::new();
         let d = t.mkdir(ROOT, "d").unwrap();
@@ -367,8 +379,8 @@ fn the_check_sees_damage() {
     };
     assert!(broken(&|t, d, _| edit(t, d, &|x| x.nlink = 5)).contains("links"));
     assert!(broken(&|t, d, _| edit(t, d, &|x| x.size = 5)).contains("entries"));
-    assert!(broken(&|t, d, e| edit(t, d, &|x| x.parent = e)).contains("says"));
-    assert!(broken(&|t, _, e| assert!(t.kv.delete(&inode_key(e)))).contains("no inode"));
+    assert!(broken(&|t, d, e| edit(t, d, &|x| x.parent = e)).contains("records parent"));
+    assert!(broken(&|t, _, e| assert!(t.kv.delete(&inode_key(e)))).contains("missing inode"));
     assert!(broken(&|t, d, _| t.ns.keep_orphan(&mut t.kv, SessionId(1), d)).contains("orphan"));
     assert!(
         broken(&|t, d, e| {
@@ -383,6 +395,6 @@ fn the_check_sees_damage() {
             edit(t, ROOT, &|x| (x.nlink, x.size) = (2, 0));
             edit(t, e, &|x| (x.nlink, x.size) = (3, 2));
         })
-        .contains("circle")
+        .contains("cycle")
     );
 }

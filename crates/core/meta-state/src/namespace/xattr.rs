@@ -1,4 +1,4 @@
-//! Extended attributes: rows of their own beside the inode, bounded per inode.
+//! Extended attributes. They are stored in separate rows, with size limits per inode.
 
 use super::record::{Namespace, live};
 use crate::kv::Kv;
@@ -19,35 +19,35 @@ fn sound(name: &[u8]) -> bool {
     (1..=XATTR_NAME_MAX).contains(&name.len()) && !name.contains(&0)
 }
 
-/// Key of an attribute of an inode that is there.
+/// Returns the key of an attribute, after checking that the inode exists and the name is valid.
 fn place<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<KeyBuf, MetaError> {
     live(kv, ino).ok_or(MetaError::NotFound)?;
     if sound(name) { Ok(attributes_of(ino).raw(name)) } else { Err(MetaError::Range) }
 }
 
-/// Names of an inode's attributes with the lengths of their values.
+/// Returns the name and value length of each attribute of an inode.
 pub(super) fn attributes<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = (Vec<u8>, usize)> {
     table::scan::<Value, K>(kv, &attributes_of(ino)).map(|(k, v)| {
         let mut r = KeyReader::new(&k);
-        // The number of the inode stands before the name.
+        // Skip the inode number that precedes the name.
         let _ = r.u64();
         (r.rest().to_vec(), v.0.0.len())
     })
 }
 
-/// The value of an attribute.
+/// Returns the value of an attribute.
 pub(super) fn value<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<Vec<u8>, MetaError> {
     let key = place(kv, ino, name)?;
     table::get::<Value, K>(kv, &key).map(|v| v.0.0).ok_or(MetaError::NoAttr)
 }
 
-/// All names, in byte order.
+/// Returns all attribute names in byte order.
 pub(super) fn list<K: Kv>(kv: &K, ino: InodeId) -> Result<Vec<Vec<u8>>, MetaError> {
     live(kv, ino).ok_or(MetaError::NotFound)?;
     Ok(attributes(kv, ino).map(|(name, _)| name).collect())
 }
 
-/// Inodes that have attributes, each as often as it has some.
+/// Returns the inode of every attribute row, so an inode appears once per attribute.
 pub(super) fn owners<K: Kv>(kv: &K) -> impl Iterator<Item = InodeId> {
     table::scan::<Value, K>(kv, &[XATTR]).map(|(k, _)| InodeId(KeyReader::new(&k).u64().unwrap_or_default()))
 }
@@ -56,7 +56,7 @@ pub(super) fn forget<K: Kv>(kv: &mut K, ino: InodeId) {
     table::delete_prefix(kv, &attributes_of(ino));
 }
 
-/// Reads every row when a state is opened.
+/// Validates every row when the state is opened.
 pub(super) fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     table::read_all::<Value, K>(kv, XATTR, |mut k, v| {
         k.u64()?;
@@ -64,7 +64,7 @@ pub(super) fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     })
 }
 
-/// Bytes of all names and values, and of the list of names.
+/// Returns the total size of all names and values, and the size of the name list, in bytes.
 pub(super) fn sizes<K: Kv>(kv: &K, ino: InodeId) -> (usize, usize) {
     attributes(kv, ino).fold((0, 0), |(all, list), (name, len)| (all + name.len() + len, list + name.len() + 1))
 }
@@ -117,7 +117,7 @@ impl Namespace {
         Ok(())
     }
 
-    /// The inode itself has changed.
+    /// Updates the inode's ctime.
     fn changed<K: Kv>(&mut self, kv: &mut K, ino: InodeId, time: i64) {
         let Some(mut inode) = live(kv, ino) else { return };
         inode.ctime = time;

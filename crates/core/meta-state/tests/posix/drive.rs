@@ -1,4 +1,4 @@
-//! Random operations of several sessions, to the state and to the model at once; the first difference is the answer.
+//! Applies random operations from several sessions to both the state and the model, and reports the first difference.
 
 use crate::model::{Answer, BODY, CHUNK, Errno, Model};
 use crate::world::{Rng, World};
@@ -8,7 +8,7 @@ use types::{InodeId, LeaseEpoch, OpId, SessionId};
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime, XattrMode};
 
-/// How often something happened, by name.
+/// Counts of events by name.
 pub type Tally = BTreeMap<String, u64>;
 
 pub struct Driver {
@@ -28,7 +28,7 @@ fn same<T: PartialEq + std::fmt::Debug>(what: &str, have: &T, want: &T) -> Verdi
 }
 
 impl Driver {
-    /// With every rule, or without one of them.
+    /// Creates a driver, optionally with the rule `without` disabled.
     pub fn new(seed: u64, without: Option<&str>) -> Driver {
         let mut w = World::new();
         if let Some(rule) = without {
@@ -54,10 +54,10 @@ impl Driver {
         self.lives += 1;
         let incarnation = types::Incarnation(self.lives);
         let c = Command::OpenSession { incarnation, may_cache: false, time: self.m.time };
-        let Outcome::Session(Ok(s)) = self.apply(&c) else { panic!("a session opens") };
+        let Outcome::Session(Ok(s)) = self.apply(&c) else { panic!("failed to open a session") };
         self.sessions.push(s.0);
     }
-    /// One session ends; what it left behind is cleaned up in steps of any size.
+    /// Ends a random session and reaps its orphans with a random step size.
     fn end_session(&mut self) -> Verdict {
         let at = self.r.below(self.sessions.len() as u64) as usize;
         let s = self.sessions.swap_remove(at);
@@ -77,7 +77,7 @@ impl Driver {
             }
             self.apply(&Command::Reap { steps });
         }
-        Err("no end of cleaning up".into())
+        Err("reaping did not finish".into())
     }
 
     fn ino(&mut self) -> InodeId {
@@ -103,11 +103,11 @@ impl Driver {
             _ => vec![b'a' + self.r.below(5) as u8],
         }
     }
-    /// A name that is there, mostly.
+    /// Picks a directory entry that usually exists.
     fn known(&mut self) -> (InodeId, Vec<u8>) {
         self.known_where(|_, _| true)
     }
-    /// The same, mostly of an inode that the operation is made for.
+    /// Like `known`, but usually picks an entry whose inode satisfies `fits`.
     fn known_where(&mut self, fits: impl Fn(&Model, u64) -> bool) -> (InodeId, Vec<u8>) {
         let any = self.r.one_in(8);
         let of = |(d, n): (&u64, &crate::model::Node)| {
@@ -142,7 +142,7 @@ impl Driver {
 
     fn op(&mut self) -> MetaOp {
         let (parent, name, new) = (self.dir(), self.name(), self.fresh());
-        // As many go as come.
+        // Once the tree is large, choose mostly removals to bound its size.
         let kind = if self.m.nodes.len() > 45 { 30 + self.r.below(16) } else { self.r.below(68) };
         match kind {
             0..=6 => {
@@ -217,7 +217,7 @@ impl Driver {
         }
     }
 
-    /// What happens besides operations of clients: chunks come, ends are reported, sessions end.
+    /// Performs a random action other than a client operation: allocates a chunk, reports a size or ends a session.
     fn beside(&mut self) -> Verdict {
         if self.r.one_in(20) {
             return self.end_session();
@@ -239,12 +239,12 @@ impl Driver {
         let source = *self.r.pick(&[EndSource::Holder, EndSource::Holder, EndSource::Former, EndSource::Fence]);
         let o = self.apply(&Command::SetEnds { ends: vec![end], source, time: self.m.time });
         let Outcome::Ends(list) = o else { return Err(format!("{o:?}")) };
-        same("an end", &list[0].map_err(Errno::from), &self.m.end(&end, source))?;
+        same("size report", &list[0].map_err(Errno::from), &self.m.end(&end, source))?;
         self.count("end");
         Ok(())
     }
 
-    /// One operation, compared.
+    /// Applies one operation and compares the results.
     pub fn step(&mut self) -> Verdict {
         self.m.time += 1 + self.r.below(20) as i64;
         if self.r.one_in(8) {
@@ -252,17 +252,17 @@ impl Driver {
         }
         let op = self.op();
         let session = *self.r.pick(&self.sessions.clone());
-        // Others that have something open; one of them may be over by now.
-        let anybody: Vec<u64> = self.sessions.iter().copied().chain([1]).collect();
+        // Pick other sessions that have the target open.
+        let candidates: Vec<u64> = self.sessions.iter().copied().chain([1]).collect();
         let count = if self.r.one_in(4) { 2 } else { 0 };
         let aimed = self.target(&op);
-        let others: Vec<(InodeId, u64)> = (0..count).map(|_| (aimed, *self.r.pick(&anybody))).collect();
+        let others: Vec<(InodeId, u64)> = (0..count).map(|_| (aimed, *self.r.pick(&candidates))).collect();
         self.seq += 1;
         let id = OpId { session: SessionId(session), slot: (self.seq % 64) as u16, seq: self.seq };
         let keepers = others.iter().map(|(i, s)| (*i, SessionId(*s))).collect();
         let c = Command::Op { id, time: self.m.time, op: op.clone(), place: None, keepers };
         let Outcome::Op { result, replayed: false, .. } = self.apply(&c) else { return Err("not applied".into()) };
-        // The world's own session lives as well: it keeps what it is said to keep.
+        // The fixture's own session is live too, so it can also hold orphans.
         let want = self.m.apply(session, &op, &others);
         let about = format!("{op:?} of session {session}");
         match (&result, &want) {
@@ -286,7 +286,7 @@ impl Driver {
         if self.seq.is_multiple_of(100) { self.compare_all() } else { Ok(()) }
     }
 
-    /// The inode that an operation may take the last name from.
+    /// Returns the inode that may lose its last link through `op`.
     fn target(&mut self, op: &MetaOp) -> InodeId {
         let found = match op {
             MetaOp::Unlink { parent, name, .. } => self.m.nodes.get(&parent.0).and_then(|n| n.entries.get(name)),
@@ -300,12 +300,16 @@ impl Driver {
 
     fn compare_inode(&self, ino: u64) -> Verdict {
         let (s, n) = (self.state(), &self.m.nodes[&ino]);
-        let have = s.inode(InodeId(ino)).ok_or_else(|| format!("inode {ino} is gone, the model has {n:?}"))?;
+        let have = s.inode(InodeId(ino)).ok_or_else(|| format!("inode {ino} is missing, but the model has {n:?}"))?;
         same("attributes", &(have.attr, have.zero), &(self.m.attr(ino), n.stale))?;
         let chunks: Vec<u64> = s.all_chunks(InodeId(ino)).map(|(i, ..)| i.into()).collect();
         same("chunks", &chunks, &n.chunks.iter().copied().collect())?;
         if let Some(body) = &n.body {
-            same("body", &s.query(&MetaOp::ReadBody { ino: InodeId(ino) }), &Ok(MetaOutcome::Body(body.clone())))?;
+            same(
+                "inline data",
+                &s.query(&MetaOp::ReadBody { ino: InodeId(ino) }),
+                &Ok(MetaOutcome::Body(body.clone())),
+            )?;
         }
         let list = n.xattrs.keys().cloned().collect();
         same("attributes", &s.query(&MetaOp::Listxattr { ino: InodeId(ino) }), &Ok(MetaOutcome::List(list)))?;
@@ -332,9 +336,9 @@ impl Driver {
         }
         same("the last entry", &want.next(), &None)?;
         let Ok(MetaOutcome::Attr { attr, .. }) = self.state().query(&MetaOp::Parent { ino: InodeId(ino) }) else {
-            return Err(format!("directory {ino} stands nowhere"));
+            return Err(format!("directory {ino} has no parent"));
         };
-        same("the directory above", &attr, &self.m.attr(self.m.above(ino)))
+        same("parent directory", &attr, &self.m.attr(self.m.above(ino)))
     }
     fn compare_some(&mut self) -> Verdict {
         let all: Vec<u64> = self.m.nodes.keys().copied().collect();
@@ -351,12 +355,12 @@ impl Driver {
         s.check()?;
         for (session, _) in s.sessions() {
             let want = self.m.nodes.iter().filter(|(_, n)| n.open.contains(&session.0)).map(|(i, _)| InodeId(*i));
-            same("kept", &s.orphans(session), &want.collect())?;
+            same("orphans", &s.orphans(session), &want.collect())?;
         }
         Ok(())
     }
 
-    /// A copy of the state that was written down and read again.
+    /// Replaces the state with one loaded from its own snapshot.
     pub fn reload(&mut self) -> Verdict {
         let bytes = self.state().snapshot();
         self.w.state = State::load(&bytes).map_err(|e| e.to_string())?;
@@ -364,7 +368,7 @@ impl Driver {
     }
 }
 
-/// The first difference within `steps` operations, if there is one.
+/// Runs `steps` operations and returns the first difference as an error.
 pub fn run(seed: u64, steps: u32, without: Option<&str>, tally: &mut Tally) -> Verdict {
     let mut d = Driver::new(seed, without);
     for step in 0..steps {

@@ -1,5 +1,4 @@
-//! The namespace against a file system as POSIX describes it: the same operations, step by step, and every rule missed when
-//! it is switched off.
+//! Compares the namespace with a POSIX model step by step, and checks that disabling any rule causes a difference.
 
 mod drive;
 mod model;
@@ -21,15 +20,15 @@ fn operations_agree_with_the_model() {
     println!("{tally:#?}");
     let rare = ["Rename ok", "Rename Inval", "Rename Notempty", "Link Noent", "Truncate ok", "Truncate Busy"];
     for what in rare.into_iter().chain(["Setxattr Nospc", "Forget ok", "Tmpfile ok", "Unbody Inval", "session ended"]) {
-        assert!(tally.get(what).is_some_and(|n| *n > 50), "{what} was hardly tried: {:?}", tally.get(what));
+        assert!(tally.get(what).is_some_and(|n| *n > 50), "{what} was exercised too rarely: {:?}", tally.get(what));
     }
 }
 
 #[test]
-fn every_rule_is_missed() {
+fn disabling_any_rule_is_detected() {
     for rule in NAME_RULES {
         let found = (1000..1010).find_map(|seed| run(seed, STEPS, Some(rule), &mut Tally::new()).err());
-        let found = found.unwrap_or_else(|| panic!("nobody misses the rule {rule}"));
+        let found = found.unwrap_or_else(|| panic!("disabling the rule `{rule}` was not detected"));
         println!("{rule}: {}\n", found.lines().take(4).collect::<Vec<_>>().join("\n  "));
     }
 }

@@ -1,6 +1,6 @@
-//! A file system as POSIX and Linux describe it, as simple as it gets: link counts are counted when asked for, parents are
-//! searched, and an inode is there as long as a name or a session holds it. It shares nothing with what it judges but the
-//! shape of questions and answers.
+//! A minimal model of a POSIX file system with Linux semantics. Link counts and parents are computed on demand, and an
+//! inode exists as long as a link or a session references it. The model shares only the request and reply types with
+//! the code under test.
 
 use meta_state::EndSource;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use types::InodeId;
 use wire::meta::FileEnd;
 use wire::names::{Attr, FileKind, MetaError, MetaOp, NewInode, RenameMode, SetAttr, SetTime, XattrMode};
 
-/// What a system call would say.
+/// The error that a system call would return.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Errno {
     Noent,
@@ -44,26 +44,26 @@ impl From<MetaError> for Errno {
             MetaError::TooLong => Errno::Toobig,
             MetaError::AttrsFull => Errno::Nospc,
             MetaError::TooLarge => Errno::Fbig,
-            other => panic!("{other:?} has no place here"),
+            other => panic!("unexpected error {other:?}"),
         }
     }
 }
 
-/// What came of an operation.
+/// The result of a successful operation.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Answer {
     Done,
-    /// This inode, as it stands now.
+    /// The current state of this inode.
     Inode(u64),
-    /// Which inode lost a name.
+    /// The inode that lost a link, if any.
     Gone(Option<Attr>),
 }
 
 type Result<T> = std::result::Result<T, Errno>;
 
-/// Bytes of a chunk.
+/// Chunk size in bytes.
 pub const CHUNK: u64 = 1 << 20;
-/// Most bytes kept in an inode.
+/// Maximum size of inline data in bytes.
 pub const BODY: u64 = 2048;
 
 #[derive(Clone, Debug)]
@@ -146,7 +146,7 @@ impl Model {
         };
         n as u32
     }
-    /// As `stat` would print it.
+    /// Returns the attributes that `stat` would report.
     pub fn attr(&self, ino: u64) -> Attr {
         let n = &self.nodes[&ino];
         Attr {
@@ -166,7 +166,7 @@ impl Model {
             generation: 0,
         }
     }
-    /// The directory that holds a directory.
+    /// Returns the parent of a directory.
     pub fn above(&self, ino: u64) -> u64 {
         self.nodes.iter().find(|(_, n)| n.entries.values().any(|i| *i == ino)).map_or(1, |(p, _)| *p)
     }
@@ -212,7 +212,7 @@ impl Model {
             self.nodes.remove(&ino);
         }
     }
-    /// A session is over: what only it had open goes.
+    /// Ends a session and removes the unlinked inodes that only it had open.
     pub fn end_session(&mut self, session: u64) {
         let all: Vec<u64> = self.nodes.keys().copied().collect();
         for ino in all {
@@ -245,7 +245,7 @@ impl Model {
         Ok(ino)
     }
 
-    /// Somebody takes a name from an inode; `holders` have it open.
+    /// Handles the removal of a link to `ino`, which the sessions in `holders` have open.
     fn lost(&mut self, ino: u64, holders: &[u64]) -> Answer {
         let was_dir = self.is_dir(ino);
         self.touch(ino, &[CTIME]);
@@ -388,7 +388,7 @@ impl Model {
         Ok(Answer::Inode(ino.0))
     }
 
-    /// Moves names; says which inode lost one for good.
+    /// Renames an entry and returns the inode that it replaced, if any.
     fn rename(&mut self, from: (InodeId, &[u8]), to: (InodeId, &[u8]), mode: RenameMode) -> Result<Option<u64>> {
         name_ok(to.1)?;
         let ino = self.find(from.0, from.1)?;
@@ -480,7 +480,7 @@ impl Model {
         let end = end.max(n.size);
         n.stale = stale;
         if size < end {
-            // Bytes that may hold something: up to the end, and what was stale before.
+            // Stale data may extend to the old size or to the end of the previous stale range.
             let reach = end.max(stale.map_or(0, |(_, to)| to));
             n.chunks = n.chunks.iter().copied().filter(|c| c * CHUNK < size).collect();
             let chunk_end = n.chunks.last().map_or(0, |c| (c + 1) * CHUNK);
@@ -492,12 +492,12 @@ impl Model {
         Ok(Answer::Inode(ino.0))
     }
 
-    /// Somebody says where a file ends; says how long it is then.
+    /// Applies a size report and returns the resulting size.
     pub fn end(&mut self, e: &FileEnd, source: EndSource) -> Result<u64> {
         let n = self.file(e.ino)?;
         let fenced = source == EndSource::Fence;
-        let bodied = source != EndSource::Holder && n.body.as_ref().is_some_and(|b| !b.is_empty());
-        if e.truncate_gen != n.generation || bodied {
+        let inline_wins = source != EndSource::Holder && n.body.as_ref().is_some_and(|b| !b.is_empty());
+        if e.truncate_gen != n.generation || inline_wins {
             return Ok(n.size);
         }
         let past = n.stale.is_some_and(|(from, _)| e.size > from);
@@ -508,7 +508,7 @@ impl Model {
             n.stale = None;
         }
         n.size = n.size.max(e.size);
-        // A record that a fence found may be older than what was made of the times since.
+        // A record found by a fence may be older than times that were set explicitly since.
         if e.mtime > n.times[MTIME] && (!fenced || e.mtime > n.times[CTIME]) {
             n.times[MTIME] = e.mtime;
             n.times[CTIME] = n.times[CTIME].max(e.mtime);
@@ -547,7 +547,7 @@ impl Node {
     }
 }
 
-/// Who has an inode open when it loses a name.
+/// Returns the sessions that have an inode open when it loses a link.
 fn holders(ino: u64, session: u64, keep: bool, others: &[(InodeId, u64)]) -> Vec<u64> {
     let others = others.iter().filter(|(i, _)| i.0 == ino).map(|(_, s)| *s);
     others.chain(keep.then_some(session)).collect()

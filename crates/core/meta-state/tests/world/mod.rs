@@ -1,11 +1,11 @@
-//! A founded cluster with servers and sessions, and a generator of numbers, for the tests of the whole state.
-#![allow(dead_code, reason = "every test takes what it needs")]
+//! Shared test fixture: an initialized cluster with chunk servers and a session, and a random number generator.
+#![allow(dead_code, reason = "each test uses only part of this module")]
 
 use meta_state::{Command, Outcome, RegisterResult, State};
 use types::{BootVerifier, ClusterId, CsId, Incarnation, InodeId, Layout, MdsId, OpId, SessionId};
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode};
 
-/// Numbers from a seed (splitmix64).
+/// A seeded random number generator (SplitMix64).
 pub struct Rng(pub u64);
 impl Rng {
     pub fn next(&mut self) -> u64 {
@@ -40,7 +40,7 @@ pub const LAYOUT_2: Layout = Layout {
     flags: 0,
 };
 
-/// A state and the index of its log.
+/// A state together with its last log index.
 pub struct World {
     pub state: State,
     pub index: u64,
@@ -65,7 +65,7 @@ impl World {
     pub fn apply(&mut self, c: Command) -> Outcome {
         self.index += 1;
         let bytes = c.encode();
-        let c = Command::decode(&bytes).expect("what was encoded can be decoded");
+        let c = Command::decode(&bytes).expect("an encoded command must decode");
         let o = self.state.apply(self.index, &c);
         self.state.check().unwrap_or_else(|e| panic!("{e}\nafter {c:?}"));
         assert_eq!(self.state.position().index, self.index);

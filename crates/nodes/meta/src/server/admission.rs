@@ -1,4 +1,4 @@
-//! Carries out what [`super::identity`] decides about chunk servers that register.
+//! Applies the decisions of [`super::identity`] to chunk servers that register.
 
 use super::identity::{Admission, Claim, Incumbent};
 use crate::MetaServer;
@@ -7,7 +7,8 @@ use types::{ChunkId, CsId, Incarnation, NodeId};
 use wire::events::Kind;
 use wire::{CsToMds, MdsToCs, Msg};
 
-/// Sees every message of a chunk server first. False = the message is dealt with and is no sign of life of that server.
+/// Filters every message from a chunk server. Returns false if the message was consumed and must not count as a sign
+/// that the server is alive.
 pub(crate) fn screen(m: &mut MetaServer, from: CsId, msg: &CsToMds, fx: &mut Effects) -> bool {
     if !m.servers.contains_key(&from) && m.state.server(from).is_none() {
         return true;

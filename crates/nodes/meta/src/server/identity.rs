@@ -1,5 +1,6 @@
-//! Decides whether a registering process may act as the chunk server whose id it names: its store must not be an older
-//! copy, and no other process may be running under that id. Pure; `docs/internals/protocols/replication-server.md` has the rules.
+//! Decides whether a registering process may act as the chunk server whose id it claims. Its store must not be an older
+//! copy, and no other process may be running under that id. Performs no I/O. See
+//! `docs/internals/protocols/replication-server.md` for the rules.
 
 use replica::lineage::is_tracked;
 use types::{Incarnation, Nanos};
@@ -10,15 +11,15 @@ const CONTEST: Nanos = Nanos::from_secs(3);
 /// Messages that arrive this soon after the newcomer's may have been sent by a process that has died since.
 const IN_FLIGHT: Nanos = Nanos::from_millis(200);
 
-/// What a process says about its store before each registration.
+/// What a process reports about its store before each registration.
 #[derive(Clone, Debug)]
 pub(crate) struct Claim {
     pub incarnation: Incarnation,
     pub lineage: Vec<Incarnation>,
     pub position: u64,
-    /// Rollbacks that this incarnation has handled.
+    /// Number of rollbacks that this incarnation has handled.
     pub round: u32,
-    /// It has marked every replica unclean and has not registered since.
+    /// True if the process has marked every replica unclean and has not registered since.
     pub distrusted: bool,
 }
 
@@ -26,7 +27,7 @@ pub(crate) struct Claim {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Incumbent {
     pub incarnation: Incarnation,
-    /// It is not known to be dead, and the newcomer does not listen at its address.
+    /// True if the incumbent is not known to be dead and the newcomer listens on a different address.
     pub may_run: bool,
 }
 
@@ -34,9 +35,9 @@ pub(crate) struct Incumbent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Admission {
     Admit,
-    /// Ignore it; the server repeats it.
+    /// Ignore the registration. The server will retry.
     Wait,
-    /// Another process runs under this id. `first` = this is the first refusal of the newcomer.
+    /// Another process is running under this id. `first` is true the first time that the newcomer is rejected.
     Duplicate {
         first: bool,
     },
@@ -67,22 +68,22 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Keeps the claim for the registration that follows it.
+    /// Stores the claim for the registration that follows it.
     pub fn claims(&mut self, claim: Claim) {
         self.claim = Some(claim);
     }
-    /// The registered incarnation has reached `position`.
+    /// Records that the registered incarnation has reached `position`.
     pub fn progressed(&mut self, incarnation: Incarnation, position: u64) {
         let before = if self.progress.0 == incarnation { self.progress.1 } else { 0 };
         self.progress = (incarnation, position.max(before));
     }
-    /// A heartbeat or registration of `incarnation` has arrived.
+    /// Records a heartbeat or registration from `incarnation`.
     pub fn heard(&mut self, now: Nanos, incarnation: Incarnation) {
         if let Some(c) = self.contest.as_mut().filter(|c| c.incumbent == incarnation && now >= c.since + IN_FLIGHT) {
             c.defended = Some(now);
         }
     }
-    /// Judges a registration of `newcomer`. `recorded` is the incarnation in the replicated state.
+    /// Decides on a registration of `newcomer`. `recorded` is the incarnation in the replicated state.
     pub fn admit(
         &mut self,
         now: Nanos,
@@ -95,7 +96,7 @@ impl Identity {
         other.and_then(|i| self.contest(now, newcomer, i)).unwrap_or_else(|| self.check_store(newcomer, recorded))
     }
 
-    /// None = the incumbent is gone.
+    /// Arbitrates between the newcomer and the incumbent. Returns `None` if the incumbent is no longer running.
     fn contest(&mut self, now: Nanos, newcomer: Incarnation, incumbent: Incumbent) -> Option<Admission> {
         let open = self.contest.filter(|c| (c.incumbent, c.newcomer) == (incumbent.incarnation, newcomer));
         let fresh = Contest { incumbent: incumbent.incarnation, newcomer, since: now, defended: None, refused: false };
@@ -149,8 +150,12 @@ mod tests {
         assert_eq!(register(id, &[1, 3], 9, false, 3), Admission::Admit);
         assert_eq!(register(id, &[1, 3], 7, false, 3), Admission::RolledBack { round: 0, position: Some(9) });
         let new = tracked(Incarnation(4));
-        assert_eq!(id.admit(Nanos::ZERO, new, new, None), Admission::Wait, "its claim was lost");
-        assert_eq!(id.admit(Nanos::ZERO, Incarnation(5), new, None), Admission::Admit, "the first release");
+        assert_eq!(id.admit(Nanos::ZERO, new, new, None), Admission::Wait, "the claim message was lost");
+        assert_eq!(
+            id.admit(Nanos::ZERO, Incarnation(5), new, None),
+            Admission::Admit,
+            "servers of the first release send no claim"
+        );
     }
 
     #[test]

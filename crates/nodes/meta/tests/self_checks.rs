@@ -1,4 +1,4 @@
-//! A group of three that looks after itself: digests of the state are compared, damaged logs are begun anew.
+//! Self-checks of a three-server metadata cluster: state digests are compared, and corrupt logs are repaired.
 
 use host::disk::{DiskOp, Folder, Tag};
 use host::memory::MemoryDisk;
@@ -24,8 +24,8 @@ struct Group {
     now: Nanos,
     members: BTreeMap<MdsId, Member>,
     net: VecDeque<(MdsId, NodeId, Msg)>,
-    told: Vec<FromMds>,
-    /// What this member says of its digests arrives changed.
+    replies: Vec<FromMds>,
+    /// The member whose digests are corrupted in transit.
     liar: Option<MdsId>,
 }
 
@@ -48,8 +48,8 @@ impl Group {
             (me, Member { disk, server, ops: VecDeque::new(), fatal: None })
         };
         let members = ids.iter().map(|m| member(*m)).collect();
-        let mut g = Group { now, members, net: VecDeque::new(), told: vec![], liar: None };
-        g.pass(200);
+        let mut g = Group { now, members, net: VecDeque::new(), replies: vec![], liar: None };
+        g.advance(200);
         assert!(g.leader().is_some());
         g
     }
@@ -60,7 +60,7 @@ impl Group {
         let leader = self.leader();
         *self.members.keys().find(|m| Some(**m) != leader).unwrap()
     }
-    fn give(&mut self, to: MdsId, input: Input) {
+    fn deliver(&mut self, to: MdsId, input: Input) {
         let Some(m) = self.members.get_mut(&to).filter(|m| m.fatal.is_none()) else { return };
         let mut fx = Effects::default();
         m.server.input(self.now, input, &mut fx);
@@ -69,7 +69,7 @@ impl Group {
         m.fatal = fx.fatal;
         for (node, msg) in fx.send {
             match (node, msg) {
-                (NodeId::Client(_), Msg::FromMds(m)) => self.told.push(m),
+                (NodeId::Client(_), Msg::FromMds(m)) => self.replies.push(m),
                 (NodeId::Mds(other), mut msg) => {
                     if let (Msg::Care(Care::State { digest, .. }), true) = (&mut msg, self.liar == Some(to)) {
                         *digest ^= 1;
@@ -84,27 +84,27 @@ impl Group {
     fn pump(&mut self) {
         loop {
             if let Some((to, from, m)) = self.net.pop_front() {
-                self.give(to, Input::Message(from, m));
+                self.deliver(to, Input::Message(from, m));
                 continue;
             }
             let ready =
                 self.members.iter_mut().find_map(|(id, m)| m.ops.pop_front().map(|op| (*id, m.disk.run(op.1), op.0)));
             let Some((id, done, tag)) = ready else { return };
-            self.give(id, Input::Disk(tag, done));
+            self.deliver(id, Input::Disk(tag, done));
         }
     }
-    /// Lets `turns` times 50 ms pass.
-    fn pass(&mut self, turns: u32) {
+    /// Advances time by `turns` × 50 ms.
+    fn advance(&mut self, turns: u32) {
         for _ in 0..turns {
             self.now = self.now + Nanos::from_millis(50);
             for id in self.members.keys().copied().collect::<Vec<_>>() {
-                self.give(id, Input::Time);
+                self.deliver(id, Input::Time);
             }
             self.pump();
         }
     }
     fn events(&self) -> Vec<String> {
-        let leader = self.leader().expect("somebody leads");
+        let leader = self.leader().expect("no leader");
         self.members[&leader]
             .server
             .state()
@@ -113,28 +113,28 @@ impl Group {
             .map(|e| wire::events::read(&e.text).text.to_owned())
             .collect()
     }
-    /// Somebody wants everything looked at: the number of the look.
+    /// Requests a manual scrub and returns its number.
     fn scrub(&mut self) -> u64 {
-        let leader = self.leader().expect("somebody leads");
-        self.told.clear();
-        self.give(leader, Input::Message(NodeId::Client(CLIENT), Msg::ToMds(ToMds::Scrub { id: 9 })));
+        let leader = self.leader().expect("no leader");
+        self.replies.clear();
+        self.deliver(leader, Input::Message(NodeId::Client(CLIENT), Msg::ToMds(ToMds::Scrub { id: 9 })));
         self.pump();
-        match self.told[..] {
+        match self.replies[..] {
             [FromMds::Scrubbing { id: 9, run }] => run,
             ref other => panic!("{other:?}"),
         }
     }
-    /// So much that a digest is due by the clock.
+    /// Commits an entry and advances time until a periodic digest is due.
     fn ten_minutes(&mut self) {
         self.scrub();
-        self.pass(20);
+        self.advance(20);
         self.now = self.now + Nanos::from_secs(600);
-        self.pass(400);
+        self.advance(400);
     }
 }
 
 #[test]
-fn members_that_agree_say_nothing() {
+fn matching_digests_raise_no_event() {
     let mut g = Group::new();
     g.ten_minutes();
     g.ten_minutes();
@@ -145,54 +145,54 @@ fn members_that_agree_say_nothing() {
 }
 
 #[test]
-fn a_member_that_says_something_else_is_a_critical_event() {
+fn differing_digest_raises_a_critical_event() {
     let mut g = Group::new();
     let odd = g.follower();
     g.liar = Some(odd);
     g.ten_minutes();
-    let words = format!("CRITICAL: metadata server {odd} holds another state");
-    assert!(g.events().iter().any(|e| e.starts_with(&words)), "{:?}", g.events());
-    // Its own state is what the majority has: only its words were changed, so it goes on.
+    let message = format!("CRITICAL: state of metadata server {odd} differs from the majority");
+    assert!(g.events().iter().any(|e| e.starts_with(&message)), "{:?}", g.events());
+    // Only the message was corrupted. The member's own state matches the majority, so it keeps running.
     assert!(g.members[&odd].fatal.is_none());
 }
 
 #[test]
-fn a_member_whose_state_differs_ends_and_says_how_to_go_on() {
+fn diverged_member_exits_with_instructions() {
     let mut g = Group::new();
     g.ten_minutes();
     let (leader, odd) = (g.leader().unwrap(), g.follower());
-    // The place of the last digest is the newest entry that it was made for; another digest for it is believed.
+    // The last digest was recorded at one of the newest entries. Claim a different majority digest for each of them.
     let newest = g.members[&odd].server.state().position().index;
     let right = g.members[&odd].server.state().digest();
     for index in newest.saturating_sub(20)..=newest {
         let other = Msg::Care(Care::Differs { index, digest: right ^ 1 });
-        // Nobody but the leader is listened to.
+        // The claim is ignored unless it comes from the leader.
         let third = *g.members.keys().find(|m| **m != leader && **m != odd).unwrap();
-        g.give(odd, Input::Message(NodeId::Mds(third), other.clone()));
+        g.deliver(odd, Input::Message(NodeId::Mds(third), other.clone()));
         assert!(g.members[&odd].fatal.is_none());
-        g.give(odd, Input::Message(NodeId::Mds(leader), other));
+        g.deliver(odd, Input::Message(NodeId::Mds(leader), other));
     }
-    let words = g.members[&odd].fatal.clone().expect("it has ended");
-    assert!(words.contains("differs from that of the majority") && words.contains("Start it again"), "{words}");
+    let message = g.members[&odd].fatal.clone().expect("the member did not exit");
+    assert!(message.contains("differs from the majority") && message.contains("Restart the server"), "{message}");
 }
 
 #[test]
-fn a_damaged_log_is_begun_anew_and_opens_again() {
+fn corrupt_log_is_repaired_and_reopens() {
     let mut g = Group::new();
     assert_eq!((g.scrub(), g.scrub()), (1, 2));
-    g.pass(40);
-    assert!(!g.events().iter().any(|e| e.contains("damaged")), "{:?}", g.events());
+    g.advance(40);
+    assert!(!g.events().iter().any(|e| e.contains("corrupt")), "{:?}", g.events());
     for id in [g.leader().unwrap(), g.follower()] {
         let disk = &g.members[&id].disk;
         let names: Vec<String> = disk.clone().list().unwrap().into_iter().map(|f| f.0).collect();
         let segment = names.iter().find(|n| n.starts_with("log-")).unwrap();
         disk.flip(segment, 4096 + 70, 2);
         g.scrub();
-        g.pass(400);
-        let whole = format!("metadata server {id}: its log is whole again");
+        g.advance(400);
+        let whole = format!("metadata server {id}: log repaired");
         assert!(g.events().contains(&whole), "{:?}", g.events());
         let left: Vec<String> = g.members[&id].disk.clone().list().unwrap().into_iter().map(|f| f.0).collect();
-        assert!(!left.contains(segment), "the damaged segment is gone: {left:?}");
+        assert!(!left.contains(segment), "the corrupt segment must be removed: {left:?}");
     }
     for m in g.members.values_mut() {
         let state = m.server.state().digest();
