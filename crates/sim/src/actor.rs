@@ -1,4 +1,4 @@
-//! What the simulator asks of a process beyond being a node: to be started, stopped, used by an application and looked into.
+//! The interface of a simulated process: starting and stopping it, submitting application operations and inspecting it.
 
 use crate::block::Seen;
 use crate::lock_op::{LockOp, LockSaid};
@@ -7,15 +7,15 @@ use host::node::{Effects, Node};
 use std::any::Any;
 use types::{BootVerifier, Incarnation, Nanos};
 
-/// A place for a process: it has a disk and outlives the processes that run in it one after the other.
+/// Identifies a slot. A slot owns a disk and runs one process at a time, across restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct SlotId(pub usize);
 
-/// A machine: its slots share clock and power.
+/// Identifies a host. All slots of a host share its clock and power supply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct HostId(pub usize);
 
-/// What kind of process a slot is for; faults choose by it.
+/// The kind of process a slot runs. Faults select their targets by role.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// Metadata server.
@@ -24,149 +24,149 @@ pub enum Role {
     Cs,
     /// Client.
     Client,
-    /// A client beside a chunk server, in its process.
+    /// The write proxy, a client that runs inside a chunk server's process.
     Steward,
 }
 
-/// What a process gets when it starts.
+/// The environment given to a process when it starts.
 pub struct Birth {
-    /// Where it runs.
+    /// The slot it runs in.
     pub slot: SlotId,
-    /// Which life of the slot, from 1.
+    /// The slot's generation, starting at 1.
     pub life: u32,
     /// The host's boot-time clock.
     pub now: Nanos,
-    /// The host's wall clock, nanoseconds since 1970.
+    /// The host's wall clock, in nanoseconds since the Unix epoch.
     pub wall: i64,
-    /// Drawn for this life.
+    /// A random incarnation id for this process.
     pub incarnation: Incarnation,
-    /// Randomness for this life.
+    /// The seed for this process's randomness.
     pub seed: u64,
-    /// This boot of the host.
+    /// Identifies the current boot of the host.
     pub boot: BootVerifier,
-    /// The slot's disk, as earlier lives left it; empty in the first.
+    /// The slot's disk as earlier processes left it. It is empty on the first start.
     pub disk: MemoryDisk,
-    /// Memory that outlives the process, zeroed by every power loss.
+    /// Shared memory that outlives the process and is zeroed by a power loss.
     pub ring: MemoryRing,
 }
 
-/// Starts a process, or says why it cannot start.
+/// Starts a process, or returns why it cannot start.
 pub type Maker = Box<dyn FnMut(Birth) -> Result<Box<dyn Actor>, String>>;
 
 /// A process under simulation.
 pub trait Actor: Node {
-    /// Its disk has no room for anything new in the turn that follows, or it has.
+    /// Sets whether the disk is out of free space during the next turn.
     fn disk_is_full(&mut self, _full: bool) {}
-    /// The side that applications use, if it has one.
+    /// Returns the application interface, if this process has one.
     fn app(&mut self) -> Option<&mut dyn App> {
         None
     }
-    /// Begins a clean stop. False: it knows none and is killed instead.
+    /// Begins a clean shutdown. Returns false if the process does not support one, in which case it is killed.
     fn stop(&mut self, _now: Nanos, _fx: &mut Effects) -> bool {
         false
     }
-    /// The clean stop is complete.
+    /// Returns true once the clean shutdown is complete.
     fn stopped(&self) -> bool {
         false
     }
-    /// For the system's own checks, which know the type.
+    /// Allows system-specific checks to downcast the process.
     fn as_any(&mut self) -> &mut dyn Any;
 }
 
-/// A process that applications use.
+/// A process that accepts application operations.
 pub trait App {
     /// Starts an operation; `ticket` is unique within the process.
     fn submit(&mut self, now: Nanos, ticket: u64, op: AppOp, fx: &mut Effects);
-    /// Operations that ended since the last call.
+    /// Returns the operations that completed since the last call.
     fn finished(&mut self) -> Vec<(u64, AppAnswer)>;
 }
 
-/// An operation of an application. Files are numbered; a block is 4 KiB.
+/// An application operation. Files are identified by number, and a block is 4 KiB.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AppOp {
-    /// Write blocks `block..` of a file, each filled from its value.
+    /// Writes consecutive blocks, each generated from one value.
     Write {
-        /// Which file.
+        /// The file number.
         file: u32,
         /// First block, counted from the file's start.
         block: u32,
         /// One value per block.
         values: Vec<u64>,
-        /// Answered from the client's memory.
+        /// Acknowledge the write from the client's buffer.
         buffered: bool,
     },
-    /// Write blocks where others stand, all or none.
+    /// Atomically writes blocks if they currently hold the expected values.
     CompareWrite {
-        /// Which file.
+        /// The file number.
         file: u32,
         /// First block.
         block: u32,
-        /// What must stand there, one value per block.
+        /// The expected values, one per block.
         expected: Vec<u64>,
-        /// What is written then.
+        /// The new values, one per block.
         values: Vec<u64>,
     },
-    /// Cut the file, or let it grow, to so many blocks.
+    /// Shrinks or extends the file.
     Truncate {
-        /// Which file.
+        /// The file number.
         file: u32,
-        /// Blocks left.
+        /// The new size in blocks.
         blocks: u32,
     },
-    /// Make blocks read as zeros.
+    /// Zeroes blocks.
     Zero {
-        /// Which file.
+        /// The file number.
         file: u32,
         /// First block.
         block: u32,
-        /// How many.
+        /// Number of blocks.
         count: u32,
-        /// Give the space back.
+        /// Also deallocate the blocks.
         discard: bool,
     },
-    /// Something about bytes, for scripts: no checker looks at it.
+    /// A byte-level operation for scenarios. The checkers ignore it.
     Bytes {
-        /// Which file.
+        /// The file number.
         file: u32,
-        /// What.
+        /// The operation.
         op: ByteOp,
     },
-    /// Read blocks.
+    /// Reads blocks.
     Read {
-        /// Which file.
+        /// The file number.
         file: u32,
         /// First block.
         block: u32,
-        /// How many.
+        /// Number of blocks.
         count: u32,
     },
-    /// Make everything of the file that this client was told is written durable.
+    /// Makes all writes to the file that were acknowledged to this client durable.
     Flush {
-        /// Which file.
+        /// The file number.
         file: u32,
     },
-    /// Give the file up.
+    /// Closes the file and returns its lease.
     Close {
-        /// Which file.
+        /// The file number.
         file: u32,
     },
-    /// Something about names.
+    /// A namespace operation.
     Name(NameOp),
-    /// What people ask of the system's servers: no checker looks at it.
+    /// An administrative command. The checkers ignore it.
     Operate(Operate),
-    /// Something about locks.
+    /// A lock operation.
     Lock {
-        /// Which file.
+        /// The file number.
         file: u32,
-        /// What the host calls the process or the open file.
+        /// The host's id for the process or open file that owns the lock.
         owner: u64,
-        /// What.
+        /// The operation.
         op: LockOp,
     },
 }
 
 impl AppOp {
-    /// The file it is about, if it is about one.
+    /// Returns the file that the operation targets, if any.
     pub fn file(&self) -> Option<u32> {
         match self {
             AppOp::Write { file, .. }
@@ -183,81 +183,81 @@ impl AppOp {
     }
 }
 
-/// What people ask of the servers of a system.
+/// An administrative command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operate {
-    /// This server is to give up what it holds and leave.
+    /// Drains this chunk server and removes it from the cluster.
     Release(u32),
-    /// It is to stay after all.
+    /// Cancels the drain of this chunk server.
     Keep(u32),
-    /// This inode, a file, is to have so many copies, and need so many.
+    /// Sets the target and minimum replica counts of this file.
     Copies(u64, (u8, u8)),
-    /// This inode belongs on that tier.
+    /// Assigns this inode to a tier.
     Tier(u64, u8),
-    /// This server is expected to be away.
+    /// Puts this chunk server into maintenance mode.
     Maintain(u32),
-    /// This metadata server is to leave the group.
+    /// Removes this metadata server from the Raft group.
     Retire(u32),
 }
 
 /// An operation on the bytes of a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ByteOp {
-    /// Write; `at` = None appends.
+    /// Writes `data`, or appends it if `at` is `None`.
     Write {
         /// First byte.
         at: Option<u64>,
-        /// Content.
+        /// The bytes to write.
         data: Vec<u8>,
-        /// Answered from memory.
+        /// Acknowledge the write from the client's buffer.
         buffered: bool,
     },
-    /// Read.
+    /// Reads a byte range.
     Read {
         /// First byte.
         at: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u32,
     },
-    /// Set the end.
+    /// Sets the file size.
     Truncate {
-        /// Bytes.
+        /// The new size in bytes.
         size: u64,
     },
-    /// Zeros.
+    /// Zeroes a byte range.
     Zero {
         /// First byte.
         at: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u64,
-        /// Give the space back.
+        /// Also deallocate the range.
         discard: bool,
-        /// Leave the end.
+        /// Do not extend the file.
         keep_size: bool,
     },
-    /// Where is data?
+    /// Lists the data and holes in a byte range.
     Extents {
         /// First byte.
         at: u64,
-        /// Bytes.
+        /// Length in bytes.
         length: u64,
     },
-    /// Write where something is expected to stand.
+    /// Writes `data` if the range currently holds `expected`.
     CompareWrite {
         /// First byte.
         at: u64,
-        /// What must stand there.
+        /// The expected bytes.
         expected: Vec<u8>,
-        /// What is written then.
+        /// The new bytes.
         data: Vec<u8>,
     },
-    /// Declare that content is cached.
+    /// Tells the client that its front end caches the file's data.
     Cached,
-    /// How long is the file?
+    /// Queries the file size.
     Length,
 }
 
-/// An operation on one directory; names are numbers.
+/// An operation on one directory. Directories and names are identified by number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum NameOp {
     /// Create a file; fails if the name exists.
@@ -283,14 +283,14 @@ pub enum NameOp {
         /// New name.
         to: u32,
     },
-    /// Is there such a file?
+    /// Looks a name up.
     Find {
         /// Directory.
         dir: u32,
         /// Name.
         name: u32,
     },
-    /// Rename a file within its directory; what the new name named loses it.
+    /// Renames a file within its directory, replacing any existing target.
     Replace {
         /// Directory.
         dir: u32,
@@ -299,29 +299,29 @@ pub enum NameOp {
         /// New name.
         to: u32,
     },
-    /// Two names of a directory swap what they name; fails if one of them does not exist.
+    /// Swaps two names of a directory; fails if either does not exist.
     Exchange {
         /// Directory.
         dir: u32,
         /// One name.
         name: u32,
-        /// The other.
+        /// The other name.
         to: u32,
     },
-    /// Make a file without a name, and leave it.
+    /// Creates an unlinked temporary file and leaves it open.
     Tmp {
         /// Directory whose layout it takes.
         dir: u32,
     },
-    /// Take the name of a numbered file away; it stays while somebody has it open.
+    /// Unlinks a numbered file. It remains as an orphan while a client has it open.
     Lose {
-        /// Which file.
+        /// The file number.
         file: u32,
     },
 }
 
 impl NameOp {
-    /// The directory it changes or looks at, unless that is the one of numbered files.
+    /// Returns the directory that the operation targets, or `None` for the root, which holds the numbered files.
     pub fn dir(&self) -> Option<u32> {
         match self {
             NameOp::Create { dir, .. }
@@ -336,10 +336,10 @@ impl NameOp {
     }
 }
 
-/// How an operation on names ended.
+/// The result of a namespace operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NameAnswer {
-    /// Done; a file that was created or found has this identity (0 where the operation tells none).
+    /// Success, with the identity of the file that was created or found, or 0 if the operation returns none.
     Done(u64),
     /// The name (for Rename: the new one) exists.
     Exists,
@@ -347,27 +347,27 @@ pub enum NameAnswer {
     Missing,
 }
 
-/// How an operation of an application ended.
+/// The result of an application operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AppAnswer {
-    /// Written, flushed or closed.
+    /// The operation succeeded and returns nothing.
     Done,
-    /// Something else stands there, from this byte on: nothing was written.
+    /// A compare-and-write found a mismatch at this byte offset and wrote nothing.
     Differs(u64),
-    /// One per block read.
+    /// The content of each block read.
     Blocks(Vec<Seen>),
     /// Bytes read.
     Bytes(Vec<u8>),
-    /// Where an append was placed.
+    /// The offset at which an append was placed.
     Placed(u64),
-    /// Bytes of a file.
+    /// The file size in bytes.
     Length(u64),
-    /// (offset, length, data?) of runs.
+    /// The offset and length of each extent, and whether it holds data rather than a hole.
     Extents(Vec<(u64, u64, bool)>),
     /// Outcome of a [`NameOp`].
     Name(NameAnswer),
     /// Outcome of a [`LockOp`].
     Lock(LockSaid),
-    /// It failed; a write may or may not have been carried out.
+    /// The operation failed. A failed write may or may not have taken effect.
     Failed(String),
 }

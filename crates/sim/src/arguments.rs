@@ -1,72 +1,146 @@
-//! Words of the command line: a command, `--name value` pairs and `--name` switches.
+//! The simulator's command line.
 
-use std::collections::BTreeMap;
+use clap::{Args, Parser, Subcommand};
 
-const VALUES: [&str; 10] = ["images", "clocks", "only", "count", "first", "jobs", "mutant", "seed", "limit", "system"];
-const SWITCHES: [&str; 6] = ["trace", "stop", "coverage", "json", "damage", "large"];
+/// The systems that this build can simulate. The first is the default.
+const SYSTEMS: &[&str] = if cfg!(feature = "cluster") { &["cluster", "quorum"] } else { &["quorum"] };
 
-/// A parsed command line.
-#[derive(Clone, PartialEq, Eq, Debug)]
+/// Deterministic simulator for pstorage.
+#[derive(Parser, Debug)]
+#[command(
+    name = "sim",
+    args_override_self = true,
+    after_help = "Exits with 0 if nothing failed (for `mutants`: if every mutant was detected), with 1 on a failure, \
+                  and with 2 on a usage error."
+)]
 pub struct Arguments {
-    /// What to do.
-    pub command: String,
-    values: BTreeMap<String, String>,
+    /// The system to simulate: the production cluster, or a quorum register that tests the simulator itself
+    #[arg(long, global = true, default_value = SYSTEMS[0], value_parser = SYSTEMS.to_vec())]
+    pub system: String,
+    #[command(subcommand)]
+    pub command: Command,
 }
 
-impl Arguments {
-    /// Reads the words after the program's name. The error names the word that is wrong.
-    pub fn parse(words: impl Iterator<Item = String>) -> Result<Arguments, String> {
-        let mut words = words.peekable();
-        let command = words.next().ok_or("no command")?;
-        let mut values = BTreeMap::new();
-        while let Some(word) = words.next() {
-            let name = word.strip_prefix("--").ok_or_else(|| format!("`{word}` is not an option"))?;
-            if SWITCHES.contains(&name) {
-                values.insert(name.to_string(), String::new());
-            } else if VALUES.contains(&name) {
-                let value = words.next().ok_or_else(|| format!("--{name} needs a value"))?;
-                values.insert(name.to_string(), value);
-            } else {
-                return Err(format!("unknown option `{word}`"));
-            }
-        }
-        Ok(Arguments { command, values })
-    }
-    /// A number, `default` when it is not given.
-    pub fn number(&self, name: &str, default: u64) -> Result<u64, String> {
-        match self.values.get(name) {
-            None => Ok(default),
-            Some(v) => v.parse().map_err(|_| format!("--{name} {v}: not a number")),
-        }
-    }
-    /// Text, if given.
-    pub fn text(&self, name: &str) -> Option<&str> {
-        self.values.get(name).map(String::as_str)
-    }
-    /// A switch, or any other option that was given.
-    pub fn has(&self, name: &str) -> bool {
-        self.values.contains_key(name)
-    }
+#[derive(Subcommand, Debug)]
+pub enum Command {
+    /// Run a range of seeds with random workloads and faults
+    Seeds(SeedsArgs),
+    /// Run one seed
+    Run {
+        /// The seed to run
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// Print every event
+        #[arg(long)]
+        trace: bool,
+        #[command(flatten)]
+        options: RunOptions,
+    },
+    /// Run the scripted scenarios
+    Scenarios {
+        /// Disable this protocol rule
+        #[arg(long, value_name = "NAME")]
+        mutant: Option<String>,
+        /// Run only this scenario
+        #[arg(long, value_name = "NAME")]
+        only: Option<String>,
+        /// Print every event
+        #[arg(long)]
+        trace: bool,
+    },
+    /// Disable each rule in turn and check that a scenario, seed or crash image detects it
+    Mutants {
+        /// Maximum seeds to try for a protocol rule that no scenario detects
+        #[arg(long, value_name = "SEEDS", default_value_t = 300)]
+        limit: u64,
+        /// Maximum crash images to try for a store's rule
+        #[arg(long, default_value_t = 40_000)]
+        images: u64,
+        /// Number of mutants to test in parallel
+        #[arg(long, default_value_t = 2)]
+        jobs: u64,
+        /// Test only this mutant
+        #[arg(long, value_name = "NAME")]
+        only: Option<String>,
+    },
+    /// Check that the chunk store and the metadata log recover from crash images
+    #[cfg(feature = "images")]
+    Images {
+        /// Number of images per store
+        #[arg(long, default_value_t = 5_000)]
+        count: u64,
+        /// The first seed
+        #[arg(long, value_name = "SEED", default_value_t = 1)]
+        first: u64,
+        /// Disable this rule, named store.RULE or log.RULE, and stop at the first failure
+        #[arg(long, value_name = "NAME")]
+        mutant: Option<String>,
+    },
+}
+
+#[derive(Args, Debug)]
+pub struct SeedsArgs {
+    /// Number of seeds to run
+    #[arg(long, default_value_t = 100)]
+    pub count: u64,
+    /// The first seed
+    #[arg(long, value_name = "SEED", default_value_t = 1)]
+    pub first: u64,
+    /// Number of threads
+    #[arg(long, default_value_t = 2)]
+    pub jobs: u64,
+    /// Stop at the first failure
+    #[arg(long)]
+    pub stop: bool,
+    /// Print a table of the messages, refusals and branches that were covered
+    #[arg(long)]
+    pub coverage: bool,
+    /// Print the coverage report as JSON
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub options: RunOptions,
+}
+
+/// The options that, together with the seed, determine a run.
+#[derive(Args, Debug, Default)]
+pub struct RunOptions {
+    /// Disable this protocol rule
+    #[arg(long, value_name = "NAME")]
+    pub mutant: Option<String>,
+    /// Let clocks drift by up to this much, which may make reads stale; 0 stays within the design's assumptions
+    #[arg(long, value_name = "PERCENT", default_value_t = 0)]
+    pub clocks: u64,
+    /// Inject disk corruption, including lost and misdirected writes
+    #[arg(long)]
+    pub damage: bool,
+    /// Use production sizes and add bursts of multi-megabyte operations
+    #[arg(long)]
+    pub large: bool,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::CommandFactory;
 
     fn parse(line: &str) -> Result<Arguments, String> {
-        Arguments::parse(line.split_whitespace().map(String::from))
+        Arguments::try_parse_from(line.split_whitespace()).map_err(|e| e.to_string())
     }
 
     #[test]
-    fn words_are_understood_or_named() {
-        let a = parse("run --seed 12 --trace").unwrap();
-        assert_eq!(
-            (a.command.as_str(), a.number("seed", 1), a.has("trace"), a.has("stop")),
-            ("run", Ok(12), true, false)
-        );
-        assert!(parse("run --seed").unwrap_err().contains("--seed"));
-        assert!(parse("run --sead 1").unwrap_err().contains("--sead"));
-        assert!(parse("run seed").unwrap_err().contains("seed"));
-        assert!(parse("run --seed x").unwrap().number("seed", 1).unwrap_err().contains('x'));
+    fn the_definition_is_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn options_are_parsed_and_errors_name_the_argument() {
+        let arguments = parse("sim run --seed 12 --trace --system quorum").unwrap();
+        assert_eq!(arguments.system, "quorum");
+        assert!(matches!(arguments.command, Command::Run { seed: 12, trace: true, .. }));
+        assert!(parse("sim run --seed").unwrap_err().contains("--seed"));
+        assert!(parse("sim run --sead 1").unwrap_err().contains("--sead"));
+        assert!(parse("sim run --seed x").unwrap_err().contains("'x'"));
+        assert!(parse("sim run --system other").unwrap_err().contains("'other'"));
     }
 }

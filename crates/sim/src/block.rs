@@ -1,13 +1,13 @@
-//! Content of a block that names the write it came from, so that torn, mixed and misplaced content is recognised.
+//! Self-identifying block content, from which torn, mixed and misplaced writes can be detected.
 
 use types::BLOCK;
 
-/// What a block was found to hold.
+/// The content found in a block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Seen {
-    /// The whole content of one write; 0 = never written (zeros).
+    /// The complete content of the write with this value. 0 means all zeros.
     Value(u64),
-    /// No write ever had this content: the byte offset at which it departs from the value its first word names.
+    /// Content that no write produced: the value in its first word, and the byte offset of the first mismatch.
     Torn(u64, usize),
 }
 
@@ -26,7 +26,7 @@ pub fn fill(value: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(words.as_flattened());
 }
 
-/// Which value a block holds. `data` may be shorter than a block at the end of a file: the rest counts as zeros.
+/// Decodes a block. At the end of a file `data` may be short; the rest counts as zeros.
 pub fn read(data: &[u8]) -> Seen {
     let (mut words, have) = ([[0; 8]; BLOCK as usize / 8], data.len().min(BLOCK as usize));
     words.as_flattened_mut()[..have].copy_from_slice(&data[..have]);
@@ -41,7 +41,7 @@ pub fn read(data: &[u8]) -> Seen {
     Seen::Value(value)
 }
 
-/// Blocks in `data`, `count` of them; what is missing at the end reads as zeros.
+/// Decodes `count` blocks. Bytes missing at the end count as zeros.
 pub fn read_all(data: &[u8], count: u32) -> Vec<Seen> {
     let piece = |i: u32| {
         let at = (i * BLOCK) as usize;
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whole_blocks_name_their_value_and_torn_ones_do_not() {
+    fn intact_blocks_decode_to_their_value_and_torn_blocks_do_not() {
         let mut b = Vec::new();
         fill(77, &mut b);
         fill(0, &mut b);

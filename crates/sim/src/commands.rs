@@ -1,6 +1,6 @@
-//! The commands: each runs many simulations, prints what it found and a line of totals.
+//! The subcommands. Each runs simulations, prints the failures, and ends with a summary line.
 
-use crate::arguments::Arguments;
+use crate::arguments::{Arguments, Command, RunOptions, SeedsArgs};
 use crate::mutants::{self, Limits};
 use sim::coverage::Coverage;
 use sim::quorum::{Bug, Quorum};
@@ -13,43 +13,31 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 thread_local! {
-    /// Seed that this thread runs, for the report of a panic.
+    /// The seed that this thread is running, for the panic report.
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Systems that this program can run; the first one is meant when none is named.
-#[cfg(feature = "cluster")]
-const SYSTEMS: &[&str] = &["cluster", "quorum"];
-/// Systems that this program can run; the first one is meant when none is named.
-#[cfg(not(feature = "cluster"))]
-const SYSTEMS: &[&str] = &["quorum"];
-
-/// Which system, with which mistake planted.
+/// The system to simulate, its mutant if any, and the options of its runs.
 #[derive(Clone)]
-struct Choice {
+struct Target {
     system: String,
     mutant: Option<String>,
     plan: Plan,
 }
 
-impl Choice {
-    fn of(a: &Arguments) -> Result<Choice, String> {
-        let choice = Choice {
-            system: a.text("system").unwrap_or(SYSTEMS[0]).to_string(),
-            mutant: a.text("mutant").map(String::from),
-            plan: match a.number("clocks", 0)? {
-                0 => Plan::default(),
-                percent => Plan { rates: percent * 10_000, ..Plan::default() },
-            },
-        };
-        let choice = Choice { plan: Plan { damage: a.has("damage"), large: a.has("large"), ..choice.plan }, ..choice };
-        if a.command != "images" {
-            choice.make(0)?;
+impl Target {
+    /// Fails if the system has no such mutant.
+    fn new(system: String, options: &RunOptions) -> Result<Target, String> {
+        let mut plan = Plan { damage: options.damage, large: options.large, ..Plan::default() };
+        if options.clocks > 0 {
+            plan.rates = options.clocks * 10_000;
         }
-        Ok(choice)
+        let target = Target { system, mutant: options.mutant.clone(), plan };
+        target.make(0)?;
+        Ok(target)
     }
     fn make(&self, seed: u64) -> Result<Box<dyn System>, String> {
-        let unknown = |m: &str| format!("no mutant `{m}`; there are {:?}", self.mutants());
+        let unknown = |m: &str| format!("unknown mutant `{m}`; expected one of {:?}", self.mutants());
         match (self.system.as_str(), self.mutant.as_deref()) {
             ("quorum", None) => Ok(Box::new(Quorum::new(None))),
             ("quorum", Some(m)) => {
@@ -62,13 +50,13 @@ impl Choice {
                 let switches = Switches::without(m).ok_or_else(|| unknown(m.unwrap_or_default()))?;
                 // Every third run has three clients.
                 let clients = if seed.is_multiple_of(3) { 3 } else { 2 };
-                // In every fourth nobody keeps pages, so all of them share.
+                // In every fourth run no client has a page cache, so all of them can use write proxies.
                 let pages = seed % 4 != 1;
-                // In two of five servers that are away are waited for.
+                // In two of five runs, re-replication waits for offline servers to restart.
                 let patient = seed % 5 < 2;
-                // In two of seven metadata servers are replaced, and one chunk server is of another tier.
+                // In two of seven runs, metadata servers are replaced and one chunk server is in another tier.
                 let changing = seed % 7 < 2;
-                // In about half records are relayed, and in another half servers keep what they read.
+                // Relaying and the servers' read caches are each enabled in about half of the runs.
                 let (relays, caches) = (seed % 11 < 6, seed % 13 < 6);
                 let damage = self.plan.damage;
                 let sizes = if self.plan.large { Sizes::LARGE } else { Sizes::SMALL };
@@ -86,7 +74,7 @@ impl Choice {
                 };
                 Ok(Box::new(sim::cluster::Cluster::new(shape)))
             }
-            (other, _) => Err(format!("no system `{other}`; there are {SYSTEMS:?}")),
+            (other, _) => Err(format!("unknown system `{other}`")),
         }
     }
     fn mutants(&self) -> Vec<&'static str> {
@@ -102,75 +90,52 @@ impl Choice {
     }
 }
 
-/// Carries a command out. True: nothing is wrong. Err: the command line makes no sense.
-pub fn carry_out(a: &Arguments) -> Result<bool, String> {
-    // A failed assertion inside a node is a finding: the line is what `mutants` looks for in its children's output.
-    let usual = std::panic::take_hook();
+/// Runs the subcommand. Returns true if nothing failed, or an error if it could not be started.
+pub fn execute(Arguments { system, command }: Arguments) -> Result<bool, String> {
+    // A panic in a node is a test failure. `mutants` looks for this line in the output of its child processes.
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         println!("FAIL seed {}: panic: {info}", SEED.get());
-        usual(info);
+        default_hook(info);
     }));
-    let choice = Choice::of(a)?;
-    match a.command.as_str() {
-        "seeds" => {
-            let (first, count) = (a.number("first", 1)?, a.number("count", 100)?);
-            let (jobs, wish) = (a.number("jobs", 2)?.max(1), Wish::of(a));
-            seeds(&choice, first, count, jobs, a.has("stop"), wish)
+    match command {
+        Command::Seeds(args) => Ok(seeds(&Target::new(system, &args.options)?, &args)),
+        Command::Run { seed, trace, options } => single(&Target::new(system, &options)?, seed, trace),
+        Command::Mutants { limit, images, jobs, only } => {
+            let target = Target::new(system, &RunOptions::default())?;
+            let limits = Limits { seeds: limit, images };
+            mutants::look(&target.system, target.mutants(), limits, jobs.max(1), only.as_deref())
         }
-        "run" => single(&choice, a.number("seed", 1)?, a.has("trace")),
-        "mutants" => {
-            let limits = Limits { seeds: a.number("limit", 300)?, images: a.number("images", 40_000)? };
-            mutants::look(&choice.system, choice.mutants(), limits, a.number("jobs", 2)?.max(1), a.text("only"))
-        }
-        "scenarios" => {
-            if a.has("trace") {
+        Command::Scenarios { mutant, only, trace } => {
+            let target = Target::new(system, &RunOptions { mutant, ..RunOptions::default() })?;
+            if trace {
                 sim::scenario::print_traces();
             }
-            Ok(scenarios(&choice, a.text("only")))
+            Ok(scenarios(&target, only.as_deref()))
         }
         #[cfg(feature = "images")]
-        "images" => images(a.number("count", 5_000)?, a.number("first", 1)?, a.text("mutant")),
-        other => Err(format!("unknown command `{other}`")),
+        Command::Images { count, first, mutant } => images(count, first, mutant.as_deref()),
     }
 }
 
-/// What is told about coverage.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Wish {
-    Nothing,
-    Table,
-    Json,
-}
-
-impl Wish {
-    fn of(a: &Arguments) -> Wish {
-        match (a.has("coverage"), a.has("json")) {
-            (_, true) => Wish::Json,
-            (true, false) => Wish::Table,
-            (false, false) => Wish::Nothing,
-        }
+/// Prints the coverage of the seeds next to that of the scenarios, which are run for this purpose.
+fn print_coverage(target: &Target, runs: &Coverage, json: bool) {
+    // Discard this thread's earlier coverage marks, which are already in the totals.
+    Coverage::default().marks();
+    let mut scripted = Coverage::default();
+    for (_, _, script) in sim::kept::scenarios(&target.system) {
+        // Only coverage matters here. The `scenarios` subcommand reports failures.
+        let _ = script(target.mutant.as_deref());
     }
-    /// Tells what the runs came by, beside what the steered scenarios pass.
-    fn tell(self, choice: &Choice, runs: &Coverage) {
-        if self == Wish::Nothing {
-            return;
-        }
-        // What this thread has passed so far is in the sums already.
-        Coverage::default().marks();
-        let mut steered = Coverage::default();
-        for (_, _, script) in sim::kept::scenarios(&choice.system) {
-            // Whether it holds is for `scenarios` to say.
-            let _ = script(choice.mutant.as_deref());
-        }
-        steered.marks();
-        match self {
-            Wish::Json => println!("{}", runs.json(&steered)),
-            _ => print!("{}", runs.table(&steered)),
-        }
+    scripted.marks();
+    if json {
+        println!("{}", runs.json(&scripted));
+    } else {
+        print!("{}", runs.table(&scripted));
     }
 }
 
-/// Sums over runs.
+/// Totals over all runs.
 #[derive(Default)]
 struct Totals {
     runs: u64,
@@ -178,17 +143,18 @@ struct Totals {
     first_failed: Option<u64>,
     acknowledged: u64,
     faults: u64,
-    damage: u64,
+    corruptions: u64,
     frames: u64,
     losses: u64,
     time: u64,
-    /// Runs in which every chunk had enough clean copies when the faults ended, and the longest that it took then.
-    whole: u64,
+    /// Runs in which every chunk had enough clean replicas when the faults ended.
+    available: u64,
+    /// The longest time until operations resumed in those runs.
     resumed: u64,
-    /// … and the longest that it took until every client had a lock, where nobody who was gone held one.
+    /// The longest time until every client had acquired a lock, in runs where no dead client held one.
     locked: u64,
-    /// Runs that ended with a chunk that only an operator can give up.
-    forsaken: u64,
+    /// Runs that ended with a chunk that cannot recover without an operator.
+    needs_operator: u64,
     stale: u64,
     coverage: Coverage,
 }
@@ -198,14 +164,14 @@ impl Totals {
         self.runs += 1;
         self.acknowledged += o.stats.acknowledged;
         self.faults += o.stats.faults.values().sum::<u64>();
-        self.damage += o.stats.faults.get(&sim::faults::Fault::Damage).copied().unwrap_or(0);
+        self.corruptions += o.stats.faults.get(&sim::faults::Fault::Damage).copied().unwrap_or(0);
         self.frames += o.stats.net.sent;
         self.losses += o.stats.losses;
         self.time += o.stats.time / 1_000_000_000;
-        self.whole += u64::from(o.stats.resumed.is_some());
+        self.available += u64::from(o.stats.resumed.is_some());
         self.resumed = self.resumed.max(o.stats.resumed.unwrap_or(0));
         self.locked = self.locked.max(o.stats.locked.unwrap_or(0));
-        self.forsaken += u64::from(o.stats.forsaken);
+        self.needs_operator += u64::from(o.stats.forsaken);
         self.stale += o.stats.stale;
         self.coverage.add(&o.stats.coverage);
         if let Some(f) = &o.failure {
@@ -216,49 +182,52 @@ impl Totals {
     }
 }
 
-fn seeds(choice: &Choice, first: u64, count: u64, jobs: u64, stop: bool, wish: Wish) -> Result<bool, String> {
+fn seeds(target: &Target, args: &SeedsArgs) -> bool {
+    let SeedsArgs { first, count, jobs, stop, coverage, json, .. } = *args;
     let start = Instant::now();
-    let (next, over) = (AtomicU64::new(first), AtomicBool::new(false));
+    let (next, stopped) = (AtomicU64::new(first), AtomicBool::new(false));
     let totals = Mutex::new(Totals::default());
     std::thread::scope(|scope| {
-        for _ in 0..jobs {
+        for _ in 0..jobs.max(1) {
             scope.spawn(|| {
-                while !over.load(Ordering::Relaxed) {
+                while !stopped.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= first + count {
                         return;
                     }
-                    let o = choice.run(seed).expect("the choice was made before the threads began");
+                    let o = target.run(seed).expect("the options were validated before the threads started");
                     if stop && o.failure.is_some() {
-                        over.store(true, Ordering::Relaxed);
+                        stopped.store(true, Ordering::Relaxed);
                     }
-                    totals.lock().expect("no thread panics while it adds").add(&o);
+                    totals.lock().expect("no thread panics while holding the lock").add(&o);
                 }
             });
         }
     });
-    let t = totals.into_inner().expect("all threads have ended");
-    wish.tell(choice, &t.coverage);
+    let t = totals.into_inner().expect("no thread panics while holding the lock");
+    if coverage || json {
+        print_coverage(target, &t.coverage, json);
+    }
     if let Some(s) = t.first_failed {
         println!("first failing seed: {s}");
     }
     println!(
-        "enough clean copies at the end of the faults: {} seeds, longest pause {} ms, of locks {} ms",
-        t.whole,
+        "{} seeds had enough clean replicas after the last fault; slowest recovery: I/O {} ms, locks {} ms",
+        t.available,
         t.resumed / MS,
         t.locked / MS
     );
-    if t.forsaken > 0 {
-        println!("a disk gone for good and no clean copy of a chunk beside it: {} seeds ended there", t.forsaken);
+    if t.needs_operator > 0 {
+        println!("{} seeds ended early because a disk failed and a chunk had no other clean replica", t.needs_operator);
     }
-    if choice.plan.rates > ASSUMED {
-        println!("clocks beyond what is assumed: {} stale reads", t.stale);
+    if target.plan.rates > ASSUMED {
+        println!("{} stale reads with clock drift beyond the design's assumptions", t.stale);
     }
-    if choice.plan.damage {
-        println!("disks were damaged {} times", t.damage);
+    if target.plan.damage {
+        println!("{} disk corruptions injected", t.corruptions);
     }
     println!(
-        "{} seeds, {} failed; {} simulated s, {} operations acknowledged, {} faults, {} losses of all memory, {} frames; {:.1} s",
+        "{} seeds, {} failed; {} simulated s, {} operations acknowledged, {} faults, {} total power losses, {} frames; {:.1} s",
         t.runs,
         t.failed,
         t.time,
@@ -268,26 +237,26 @@ fn seeds(choice: &Choice, first: u64, count: u64, jobs: u64, stop: bool, wish: W
         t.frames,
         start.elapsed().as_secs_f64()
     );
-    Ok(t.failed == 0)
+    t.failed == 0
 }
 
-fn single(choice: &Choice, seed: u64, trace: bool) -> Result<bool, String> {
+fn single(target: &Target, seed: u64, trace: bool) -> Result<bool, String> {
     let start = Instant::now();
     SEED.set(seed);
     let sink = |now: u64, line: &str| println!("{:>12.6} {line}", now as f64 / 1e9);
     let listen = trace.then(|| Box::new(sink) as sim::trace::Sink);
-    let o = run(seed, choice.make(seed)?.as_mut(), choice.plan, listen);
+    let o = run(seed, target.make(seed)?.as_mut(), target.plan, listen);
     let s = &o.stats;
     let [w, r, f, n, l] = s.kinds;
     println!("acknowledged {} (writes {w}, reads {r}, flushes {f}, names {n}, locks {l})", s.acknowledged);
-    println!("failed {}, never ended {}, losses of all memory {}", s.failed, s.open, s.losses);
+    println!("failed {}, incomplete {}, total power losses {}", s.failed, s.open, s.losses);
     println!("faults {:?}", s.faults);
     println!("network {:?}", s.net);
     for (name, n) in &s.counts {
         println!("  {name}: {n}");
     }
     if s.forsaken {
-        println!("ended where a disk is gone for good and no clean copy of a chunk beside it");
+        println!("ended early because a disk failed and a chunk had no other clean replica");
     }
     let mut totals = Totals::default();
     totals.add(&o);
@@ -301,17 +270,17 @@ fn single(choice: &Choice, seed: u64, trace: bool) -> Result<bool, String> {
     Ok(o.failure.is_none())
 }
 
-/// How the line begins that says why a scenario failed.
+/// Prefix of the line that gives the reason for a scenario's failure.
 pub const WHY: &str = "    because: ";
 
-fn scenarios(choice: &Choice, only: Option<&str>) -> bool {
+fn scenarios(target: &Target, only: Option<&str>) -> bool {
     let (mut all, mut failed) = (0, 0);
-    for (name, what, script) in sim::kept::scenarios(&choice.system) {
+    for (name, what, script) in sim::kept::scenarios(&target.system) {
         if only.is_some_and(|o| o != name) {
             continue;
         }
         let start = Instant::now();
-        let result = script(choice.mutant.as_deref());
+        let result = script(target.mutant.as_deref());
         all += 1;
         failed += u64::from(result.is_err());
         println!("{name:<32} {:>5.1} s  {}", start.elapsed().as_secs_f64(), if result.is_ok() { "ok" } else { "FAIL" });
@@ -323,8 +292,8 @@ fn scenarios(choice: &Choice, only: Option<&str>) -> bool {
     failed == 0 && all > 0
 }
 
-/// Crash images of both stores. A mutant is named `store.RULE` or `log.RULE`; then only that one is explored, up to the
-/// first failure.
+/// Checks crash images of both stores. With a mutant, named `store.RULE` or `log.RULE`, only that store is checked,
+/// up to the first failure.
 #[cfg(feature = "images")]
 fn images(count: u64, seed: u64, mutant: Option<&str>) -> Result<bool, String> {
     let start = Instant::now();
@@ -335,14 +304,14 @@ fn images(count: u64, seed: u64, mutant: Option<&str>) -> Result<bool, String> {
             log = raft_log::crash::explore(seed, count);
         }
         Some((m, Some(("store", rule)))) => {
-            let rules = chunk_store::StoreRules::without(rule).ok_or_else(|| format!("no mutant `{m}`"))?;
+            let rules = chunk_store::StoreRules::without(rule).ok_or_else(|| format!("unknown mutant `{m}`"))?;
             chunks = chunk_store::crash::explore_with(rules, 1, seed, count);
         }
         Some((m, Some(("log", rule)))) => {
-            let rules = raft_log::LogRules::without(rule).ok_or_else(|| format!("no mutant `{m}`"))?;
+            let rules = raft_log::LogRules::without(rule).ok_or_else(|| format!("unknown mutant `{m}`"))?;
             log = raft_log::crash::explore_with(rules, 1, seed, count);
         }
-        Some((m, _)) => return Err(format!("no mutant `{m}`: one of images is called store.RULE or log.RULE")),
+        Some((m, _)) => return Err(format!("invalid mutant `{m}`: expected store.RULE or log.RULE")),
     }
     println!("chunk store: {chunks:?}");
     println!("metadata log: {log:?}");

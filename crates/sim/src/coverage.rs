@@ -1,5 +1,5 @@
-//! What runs have come by: messages by kind and fate, refusals by reason, rare branches by name. What was never hit is
-//! named, because a rule that no run needs is not tested.
+//! Coverage counters: messages by kind and fate, refusals by reason, and coverage marks by name. The report lists
+//! everything that was never hit, because a rule that no run exercises is untested.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ macro_rules! kinds {
     ($($pattern:pat => $name:literal,)+) => {
         /// Names of all kinds of messages.
         pub const KINDS: &[&str] = &[$($name,)+];
-        /// The kind of a message.
+        /// Returns the kind of a message.
         pub fn kind(msg: &Msg) -> &'static str {
             match msg {
                 $($pattern => $name,)+
@@ -21,7 +21,7 @@ macro_rules! kinds {
 }
 
 kinds! {
-    // What links say among themselves, below the nodes.
+    // Connection-level messages, which nodes never see.
     Msg::Hello(_) | Msg::Trust(_) => "Hello",
     Msg::Write(_) => "Write",
     Msg::Relay(_) => "Relay",
@@ -141,13 +141,13 @@ kinds! {
     Msg::CsToMds(CsToMds::Vouched { .. }) => "Vouched",
 }
 
-/// What never happened, with the reason if there is one.
+/// Pairs an uncovered item with its known reason, or with an empty string.
 fn reasoned(what: String) -> (String, String) {
     let why = OUTSIDE.iter().find(|o| o.0 == what).map_or("", |o| o.1);
     (what, why.to_string())
 }
 
-/// All reasons of refusals.
+/// All refusal reasons.
 const REFUSALS: [Refusal; 10] = [
     Refusal::NoCopy,
     Refusal::Fenced,
@@ -161,59 +161,56 @@ const REFUSALS: [Refusal; 10] = [
     Refusal::Failed,
 ];
 
-/// What can become of a message.
+/// What can happen to a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Fate {
-    /// Given to the network.
+    /// Handed to the network.
     Sent,
     /// Read by its receiver.
     Received,
-    /// Lost, by chance or by a cut.
+    /// Dropped at random or by a partition.
     Lost,
-    /// On its way for more than a millisecond, or overtaken.
+    /// In transit for more than a millisecond, or overtaken.
     Late,
     /// Delivered twice.
     Twice,
-    /// Arrived where nobody was any more.
+    /// Arrived after its receiver had exited.
     Void,
 }
 const FATES: [&str; 6] = ["sent", "received", "lost", "late", "twice", "void"];
 
-/// What no run of the simulator comes by, or hardly any, and why.
+/// Items that simulator runs never or rarely cover, with the reason.
 const OUTSIDE: &[(&str, &str)] = &[
-    ("message Hello", "connections greet each other below the simulated network"),
-    ("message Status", "asked by people, not by the load"),
-    ("message Status (answer)", "asked by people, not by the load"),
-    ("message Inspect (care)", "asked by people, not by the load; tests of the chunk server and stories do"),
-    ("message Inspected (care)", "asked by people, not by the load; tests of the chunk server and stories do"),
-    ("message Detach", "applications of the simulator die, they do not leave; the stories do"),
-    ("message Death", "a parent certifies it; the simulator has no parents, the stories do"),
-    ("message Down", "told of deaths that a parent certifies"),
-    ("message RolledBack", "no seed restores a store; the scenarios restored-* do"),
+    ("message Hello", "the connection handshake is below the simulated network"),
+    ("message Status", "sent by administrators, not by the workload"),
+    ("message Status (answer)", "requested by administrators, not by the workload"),
+    ("message Inspect (care)", "sent by administrators; covered by chunk server and end-to-end tests"),
+    ("message Inspected (care)", "requested by administrators; covered by chunk server and end-to-end tests"),
+    ("message Detach", "simulated clients crash instead of detaching; covered by end-to-end tests"),
+    ("message Death", "sent by a supervising parent process, which is not simulated; covered by end-to-end tests"),
+    ("message Down", "follows a crash report from a parent process, which is not simulated"),
+    ("message RolledBack", "no seed restores a store; covered by the restored-* scenarios"),
     ("message Duplicate", "the simulator runs one process per server; an end-to-end test runs two"),
-    ("message Unknown", "every server of the simulator is known to the group"),
-    ("message Allocation", "asked by programs that look for holes; the scenario zeros-and-extents does"),
-    ("message Allocated", "asked by programs that look for holes; the scenario zeros-and-extents does"),
-    (
-        "refusal StaleView",
-        "a hint: who has an old view has an old epoch or names another copy, which is looked at first",
-    ),
-    ("refusal Failed", "a server whose disk fails ends"),
+    ("message Unknown", "every simulated server is registered with the metadata cluster"),
+    ("message Allocation", "sent only for extent queries; covered by the zeros-and-extents scenario"),
+    ("message Allocated", "sent only for extent queries; covered by the zeros-and-extents scenario"),
+    ("refusal StaleView", "a client with an old view also has an old epoch or replica id, and those are checked first"),
+    ("refusal Failed", "a server exits when its disk fails"),
     ("branch member.refuse.stale-view", "see the refusal StaleView"),
-    ("branch pull.no-room", "journals of the simulator hardly ever fill up"),
-    ("branch pull.mark-not-taken", "journals of the simulator hardly ever fill up"),
-    ("branch sequencer.server-down", "told of deaths that a parent certifies"),
-    ("branch sequencer.joiner-far-behind", "32 MiB are more than a run writes"),
-    ("branch session.detach-while-holding", "applications of the simulator die, they do not leave"),
-    ("branch merge.foreign-ranges", "a leader that sends ranges no record has is a mistake in the leader"),
-    ("branch member.append.too-many", "a holder that has too much outstanding is a mistake in the holder"),
-    ("branch takeover.below-stable", "no clean copy ends there: a guard behind other rules"),
-    ("branch converge.half-filled", "a copy that is being filled is not asked to merge: a guard behind other rules"),
-    ("branch sequencer.old-view", "the client compares versions before: a guard behind it"),
-    ("branch takeover.older-copy", "the server says that the named copy is lost: a guard behind it"),
-    ("branch client.loss-by-number", "the mark of the loss comes with the same grant: a guard behind it"),
-    ("branch client.other-session", "a session is given up before another one is asked for: a guard behind it"),
-    ("branch replace.heir-half-filled", "a copy that is being filled is not crowned: a guard behind other rules"),
+    ("branch pull.no-room", "simulated journals rarely fill up"),
+    ("branch pull.mark-not-taken", "simulated journals rarely fill up"),
+    ("branch sequencer.server-down", "follows a crash report from a parent process, which is not simulated"),
+    ("branch sequencer.joiner-far-behind", "a run writes less than 32 MiB"),
+    ("branch session.detach-while-holding", "simulated clients crash instead of detaching"),
+    ("branch merge.foreign-ranges", "reachable only if a faulty leader sends ranges that no record covers"),
+    ("branch member.append.too-many", "reachable only if a faulty lease holder has too many writes in flight"),
+    ("branch takeover.below-stable", "defensive check: no clean replica ends below the stable record"),
+    ("branch converge.half-filled", "defensive check: a resyncing replica is never asked to merge"),
+    ("branch sequencer.old-view", "defensive check: the client compares view versions first"),
+    ("branch takeover.older-copy", "defensive check: the server reports the named replica as lost first"),
+    ("branch client.loss-by-number", "defensive check: the same grant already reports the loss"),
+    ("branch client.other-session", "defensive check: a session is abandoned before another one is requested"),
+    ("branch replace.heir-half-filled", "defensive check: a resyncing replica is never chosen as authoritative"),
 ];
 
 /// Counts of one run, or sums over runs.
@@ -230,7 +227,7 @@ impl Default for Coverage {
     }
 }
 
-/// Answers of copies that a message carries.
+/// Returns the replica replies contained in a message.
 fn answers(msg: &Msg) -> Vec<&CopyAns> {
     match msg {
         Msg::Read(d) | Msg::Copy(d) => vec![&d.ans],
@@ -247,7 +244,7 @@ fn answers(msg: &Msg) -> Vec<&CopyAns> {
 }
 
 impl Coverage {
-    /// Counts what became of a message.
+    /// Counts a message's fate.
     pub fn message(&mut self, kind: &'static str, fate: Fate) {
         self.messages.entry(kind).or_default()[fate as usize] += 1;
     }
@@ -257,7 +254,7 @@ impl Coverage {
             *self.refusals.entry(format!("{r:?}")).or_default() += 1;
         }
     }
-    /// Takes over the marks that this thread has passed since the last call.
+    /// Adds the coverage marks that this thread has hit since the last call.
     pub fn marks(&mut self) {
         self.marks.iter_mut().zip(marks::take()).for_each(|(sum, n)| *sum += n);
     }
@@ -276,7 +273,7 @@ impl Coverage {
     fn count(&self, kind: &str, fate: Fate) -> u64 {
         self.messages.get(kind).map_or(0, |c| c[fate as usize])
     }
-    /// Everything that never happened: (what, whether there is a reason that it cannot, or a count elsewhere).
+    /// Returns everything that the seeds never hit, each with its known reason or its count in the scenarios.
     fn never(&self, elsewhere: &Coverage) -> Vec<(String, String)> {
         let mut out = Vec::new();
         for kind in KINDS.iter().filter(|k| self.count(k, Fate::Received) == 0) {
@@ -288,38 +285,41 @@ impl Coverage {
         for (i, name) in marks::NAMES.iter().enumerate().filter(|(i, _)| self.marks[*i] == 0) {
             match elsewhere.marks[i] {
                 0 => out.push(reasoned(format!("branch {name}"))),
-                n => out.push((format!("branch {name}"), format!("{n} times by scenarios"))),
+                n => out.push((format!("branch {name}"), format!("hit {n} times by scenarios"))),
             }
         }
         out
     }
 
-    /// The table for people; `scenarios` are the marks that the steered scenarios passed.
+    /// Formats a human-readable table. `scenarios` holds the coverage marks hit by the scenarios.
     pub fn table(&self, scenarios: &Coverage) -> String {
         let mut out = format!("{:<22}", "message");
-        FATES.iter().for_each(|f| write!(out, "{f:>12}").expect("text grows"));
+        FATES.iter().for_each(|f| write!(out, "{f:>12}").expect("writing to a String cannot fail"));
         out.push('\n');
         for kind in KINDS.iter().filter(|k| self.messages.contains_key(*k)) {
-            write!(out, "{kind:<22}").expect("text grows");
-            self.messages[kind].iter().for_each(|n| write!(out, "{n:>12}").expect("text grows"));
+            write!(out, "{kind:<22}").expect("writing to a String cannot fail");
+            self.messages[kind].iter().for_each(|n| write!(out, "{n:>12}").expect("writing to a String cannot fail"));
             out.push('\n');
         }
         for (reason, n) in &self.refusals {
-            writeln!(out, "refusal {reason:<14}{n:>12}").expect("text grows");
+            writeln!(out, "refusal {reason:<14}{n:>12}").expect("writing to a String cannot fail");
         }
-        writeln!(out, "{:<36}{:>12}{:>12}", "branch", "seeds", "scenarios").expect("text grows");
+        writeln!(out, "{:<36}{:>12}{:>12}", "branch", "seeds", "scenarios").expect("writing to a String cannot fail");
         for (i, name) in marks::NAMES.iter().enumerate() {
-            writeln!(out, "{name:<36}{:>12}{:>12}", self.marks[i], scenarios.marks[i]).expect("text grows");
+            writeln!(out, "{name:<36}{:>12}{:>12}", self.marks[i], scenarios.marks[i])
+                .expect("writing to a String cannot fail");
         }
         let never = self.never(scenarios);
         let open = never.iter().filter(|n| n.1.is_empty()).count();
-        writeln!(out, "never by seeds: {}; of these {open} by nothing at all", never.len()).expect("text grows");
+        writeln!(out, "not covered by seeds: {}; {open} of these have no scenario or known reason", never.len())
+            .expect("writing to a String cannot fail");
         for (what, why) in never {
-            writeln!(out, "  {what}{}{why}", if why.is_empty() { "" } else { ": " }).expect("text grows");
+            writeln!(out, "  {what}{}{why}", if why.is_empty() { "" } else { ": " })
+                .expect("writing to a String cannot fail");
         }
         out
     }
-    /// The same as one line of JSON.
+    /// Formats the same report as one line of JSON.
     pub fn json(&self, scenarios: &Coverage) -> String {
         let pairs = |items: Vec<String>| items.join(",");
         let messages = self.messages.iter().map(|(k, c)| {
@@ -347,7 +347,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_never_hit_is_named() {
+    fn uncovered_items_are_listed() {
         let mut c = Coverage::default();
         let msg = Msg::ToMds(ToMds::Status { id: 1 });
         c.message(kind(&msg), Fate::Sent);
@@ -359,7 +359,7 @@ mod tests {
         assert_eq!(c.count("Write", Fate::Received), 2);
         let none = Coverage::default();
         let table = c.table(&none);
-        assert!(table.contains("  message Status: asked by people"), "{table}");
+        assert!(table.contains("  message Status: sent by administrators"), "{table}");
         assert!(table.contains("  refusal Diverged\n"), "{table}");
         assert!(table.contains(&format!("  branch {}\n", marks::NAMES[0])), "{table}");
         assert!(!table.contains(&format!("  branch {}\n", marks::NAMES[2])), "{table}");

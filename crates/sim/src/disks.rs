@@ -1,5 +1,5 @@
-//! The simulated disk under a process: operations that take time, end in any order, fail, and are caught half done when
-//! the process or the power goes.
+//! The simulated disk. Operations take time, complete in any order, can fail, and can be interrupted by a crash or
+//! power loss.
 
 use crate::rng::Rng;
 use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Tag};
@@ -8,25 +8,25 @@ use std::collections::BTreeMap;
 
 const US: u64 = 1_000;
 
-/// How much of what was not flushed survives a power cut.
+/// How much unflushed data survives a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tear {
     /// Nothing.
     None,
     /// Everything.
     All,
-    /// Each sector by itself, with this many percent.
+    /// Each sector survives independently, with this probability in percent.
     Sectors(u32),
-    /// Each block by itself, with this many percent.
+    /// Each block survives independently, with this probability in percent.
     Blocks(u32),
 }
 
-/// What a disk does with a write instead of what it says.
+/// A silent write fault: the disk reports success but does not store the data where it belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lie {
-    /// Nothing.
+    /// The write is dropped.
     Lost,
-    /// It puts it so many bytes into the file.
+    /// The write goes to this offset instead.
     Misplaced(u64),
 }
 
@@ -37,21 +37,21 @@ struct InFlight {
     covers: u64,
 }
 
-/// A slot's disk and the operations on their way to it.
+/// A slot's disk and its in-flight operations.
 pub struct Disk {
-    /// The contents; they survive processes.
+    /// The contents, which outlive processes.
     pub memory: MemoryDisk,
     in_flight: BTreeMap<u64, InFlight>,
     next: u64,
-    /// Times are multiplied by this.
+    /// Multiplier for operation latency.
     pub slowness: u64,
     /// Every write and flush fails from now on.
     pub failing: bool,
-    /// It has no room for anything new until then.
+    /// The disk has no free space until this time.
     pub full_until: u64,
-    /// What is asked of it before then begins then.
+    /// Operations submitted before this time are delayed until then.
     pub stuck_until: u64,
-    /// What becomes of the next write of this file.
+    /// A fault to apply to the next write to this file.
     pub lie: Option<(FileId, Lie)>,
 }
 
@@ -70,7 +70,8 @@ impl Disk {
         }
     }
 
-    /// Starts an operation: returns its number and how long it will take, or what is wrong with submitting it now.
+    /// Starts an operation and returns its number and latency. Fails if the submission violates the disk interface's
+    /// rules.
     pub fn submit(&mut self, tag: Tag, op: DiskOp, rng: &mut Rng) -> Result<(u64, u64), String> {
         self.conflict(tag, &op)?;
         let covers = if let DiskOp::Flush { file } = op { self.memory.completed(file) } else { 0 };
@@ -87,7 +88,8 @@ impl Disk {
         Ok((self.next, time * self.slowness))
     }
 
-    /// Stores promise never to submit overlapping writes, or a read over a write, at once, nor the same tag twice.
+    /// Checks the rules that stores must follow: no write may overlap another in-flight read or write, and no tag may
+    /// be in flight twice.
     fn conflict(&self, tag: Tag, op: &DiskOp) -> Result<(), String> {
         let Some((file, from, to, writes)) = range(op) else { return Ok(()) };
         for f in self.in_flight.values() {
@@ -109,7 +111,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Ends operation `number`: its effect takes place now. None: the process that started it is gone.
+    /// Completes operation `number` and applies its effect. Returns `None` if the process that submitted it has exited.
     pub fn complete(&mut self, number: u64) -> Option<(Tag, DiskDone)> {
         let f = self.in_flight.remove(&number)?;
         if self.failing && !matches!(f.op, DiskOp::Read { .. }) {
@@ -138,8 +140,8 @@ impl Disk {
         }
     }
 
-    /// The process dies: what it had in flight is carried out or not, removals last (nothing else may touch a file that
-    /// is being removed, so their order among the others tells nothing).
+    /// Handles a process crash: each in-flight operation takes effect or not at random. Removals run last; no other
+    /// operation may touch a file that is being removed, so their order does not matter.
     pub fn kill(&mut self, rng: &mut Rng) {
         let ops = std::mem::take(&mut self.in_flight);
         let (removals, others): (Vec<_>, Vec<_>) =
@@ -151,7 +153,7 @@ impl Disk {
         }
     }
 
-    /// The power goes: as [`Self::kill`], and then what was not flushed survives as `tear` says.
+    /// Handles a power loss: as [`Self::kill`], after which unflushed data survives according to `tear`.
     pub fn power_cut(&mut self, tear: Tear, rng: &mut Rng) {
         self.kill(rng);
         match tear {
@@ -229,12 +231,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lie_concerns_one_write() {
+    fn a_write_fault_affects_only_one_write() {
         let mut rng = Rng::new(1);
         let mut d = Disk::new();
         let file = d.memory.clone().create("f", 16384).unwrap();
-        for (i, lie) in [Lie::Lost, Lie::Misplaced(8192)].into_iter().enumerate() {
-            d.lie = Some((file, lie));
+        for (i, fault) in [Lie::Lost, Lie::Misplaced(8192)].into_iter().enumerate() {
+            d.lie = Some((file, fault));
             for byte in [1, 2] {
                 let offset = 4096 * (byte - 1);
                 let (n, _) = d.submit(Tag(byte), write(file, offset, byte as u8 + 10 * i as u8), &mut rng).unwrap();

@@ -1,4 +1,4 @@
-//! Faults at random moments, of random kinds, within what the system's design promises to survive.
+//! Injects random faults at random times, limited to those the system is designed to survive.
 
 use crate::actor::{AppOp, HostId, Role, SlotId};
 use crate::disks::Tear;
@@ -15,41 +15,42 @@ pub enum Fault {
     Kill,
     /// kill -9 of several servers at once.
     KillMany,
-    /// A clean stop and start.
+    /// A clean shutdown and restart.
     Stop,
-    /// A server that does nothing for a while.
+    /// A server is paused for a while.
     FreezeServer,
-    /// A client that does nothing for a while.
+    /// A client is paused for a while.
     FreezeClient,
-    /// A client dies.
+    /// kill -9 of a client.
     KillClient,
     /// A host loses power.
     Power,
     /// All server hosts lose power at once.
     PowerAll,
-    /// One direction of one link.
+    /// One direction of one link is cut.
     CutOneWay,
-    /// One link.
+    /// One link is cut in both directions.
     CutLink,
-    /// One process is cut off.
+    /// One process is partitioned from all others.
     Isolate,
-    /// The network falls into two sides.
+    /// The network is partitioned into two sides.
     Split,
-    /// Frames are lost everywhere.
+    /// All links drop frames for a while.
     Loss,
     /// A connection is reset.
     Reset,
     /// A disk is slow.
     SlowDisk,
-    /// A disk is so slow for so long that it is found out.
+    /// A disk is slow enough, for long enough, to be detected as slow.
     SickDisk,
-    /// Some disks, or all, have no room for a while.
+    /// Some or all disks have no free space for a while.
     FullDisks,
-    /// A disk fails for ever.
+    /// A disk fails permanently.
     LoseDisk,
-    /// People ask a server to leave, to stay after all or to be waited for, or change how a file is kept.
+    /// An administrative command: drain a server, cancel a drain, start maintenance, or change a file's replica count
+    /// or tier.
     Release,
-    /// A disk holds something else than it was given, or lies about its next write.
+    /// Data on a disk is corrupted, or its next write is lost or misdirected.
     Damage,
 }
 
@@ -75,25 +76,25 @@ const WEIGHTS: [(Fault, u64); 19] = [
     (Fault::Release, 8),
 ];
 
-/// Tickets of what people ask; those of applications lie below.
+/// First ticket for administrative commands. Application tickets are lower.
 const FROM_PEOPLE: u64 = 1 << 47;
 
-/// Chooses and carries out the faults of a run.
+/// Chooses and injects the faults of a run.
 pub struct Faults {
     rng: Rng,
     weights: Vec<(Fault, u64)>,
     /// Longest time between two faults.
     gap: u64,
-    /// Questions of people so far.
+    /// Number of administrative commands submitted so far.
     asked: u64,
-    /// How many of each kind took place.
+    /// Number of faults injected, by kind.
     pub counts: BTreeMap<Fault, u64>,
 }
 
 impl Faults {
-    /// A mix of faults of random character: every kind is left out in some seeds and frequent in others. With `damage`
-    /// every fourth one is damage.
-    pub fn new(mut rng: Rng, damage: bool) -> Faults {
+    /// Draws a random fault mix, so that each kind is absent in some seeds and frequent in others. With `corruption`, a
+    /// quarter of the faults corrupt a disk.
+    pub fn new(mut rng: Rng, corruption: bool) -> Faults {
         let mut weights: Vec<(Fault, u64)> = WEIGHTS
             .iter()
             .map(|(f, w)| match rng.below(4) {
@@ -102,18 +103,18 @@ impl Faults {
                 _ => (*f, *w),
             })
             .collect();
-        if damage {
+        if corruption {
             let others: u64 = weights.iter().map(|w| w.1).sum();
             weights.push((Fault::Damage, others / 3 + 1));
         }
         Faults { gap: rng.range(1_500, 4_000) * MS, weights, rng, asked: 0, counts: BTreeMap::new() }
     }
-    /// Faults so far.
+    /// Returns the number of faults injected so far.
     pub fn total(&self) -> u64 {
         self.counts.values().sum()
     }
 
-    /// One fault, or none if the one drawn is not possible now. Returns when the next one is due.
+    /// Draws a fault and injects it if it is allowed now. Returns when the next fault is due.
     pub fn strike(&mut self, world: &mut World, system: &mut dyn System, history: &mut History) -> u64 {
         let all: u64 = self.weights.iter().map(|w| w.1).sum();
         let mut dice = self.rng.below(all);
@@ -126,7 +127,7 @@ impl Faults {
             }
             dice -= w;
         }
-        // Now and then faults come in quick succession: the second one meets the repair of the first.
+        // Sometimes inject faults in quick succession, so that the second interrupts the recovery from the first.
         world.now() + if self.rng.percent(25) { self.rng.below(400 * MS) } else { self.rng.range(200 * MS, self.gap) }
     }
 
@@ -162,7 +163,8 @@ impl Faults {
             Fault::Stop => {
                 let Some(slot) = self.rng.pick(&servers).copied() else { return false };
                 world.stop(slot);
-                // If it is not down by then, starting does nothing, so there is a second attempt after the kill.
+                // The first start does nothing if the server is still stopping, so try again after the shutdown timeout
+                // has killed it.
                 world.start_later(slot, 3 * S);
                 world.start_later(slot, 6 * S);
             }

@@ -1,96 +1,99 @@
-//! What the applications did and saw, in true time, and what the checkers may forgive.
+//! The history of application operations in global time, and the power losses that checkers must allow for.
 
 use crate::actor::{AppAnswer, AppOp, SlotId};
 use crate::block::Seen;
 use crate::check::register::{NEVER, RegisterOp};
 use std::collections::BTreeMap;
 
-/// One operation of an application.
+/// One application operation.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Whose.
+    /// The client that ran it.
     pub slot: SlotId,
-    /// In which life.
+    /// The generation of that client's slot.
     pub life: u32,
-    /// What.
+    /// The operation.
     pub op: AppOp,
     /// When it was handed to the client.
     pub start: u64,
-    /// When it ended, and how; None = it never did.
+    /// The completion time and result, or `None` if it never completed.
     pub end: Option<(u64, AppAnswer)>,
 }
 
-/// A moment from which on unflushed writes of some blocks may be gone: every copy lost its memory.
+/// A moment at which all replicas of some blocks lost their memory, so that unflushed writes to them may be lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loss {
-    /// When.
+    /// The time of the loss.
     pub at: u64,
-    /// (file, first block, number of blocks).
+    /// The affected ranges, as (file, first block, block count).
     pub regions: Vec<(u32, u32, u32)>,
 }
 
-/// A program looked at a counter, and perhaps moved it on, under a lock or by comparing: numbers of its operations.
+/// One access to a counter, under a lock or by compare-and-write. The fields are indexes into the history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Section {
     /// The read.
     pub read: usize,
-    /// The write that rests on it.
+    /// The write based on that read, if any.
     pub write: Option<usize>,
-    /// A flush of that.
+    /// The flush of that write, if any.
     pub flush: Option<usize>,
 }
 
 /// All operations of a run.
 #[derive(Default)]
 pub struct History {
-    /// In order of start.
+    /// The operations, in order of submission.
     pub records: Vec<Record>,
-    /// In order of time.
+    /// The losses, in chronological order.
     pub losses: Vec<Loss>,
-    /// What was done to counters, in order of start.
+    /// The counter accesses, in order of submission.
     pub sections: Vec<Section>,
-    /// Sessions that were over at a time at which something was answered about locks, by number: since when at the latest.
+    /// Maps each ended session to a time by which it had ended. It is updated whenever a lock operation completes.
     pub over: BTreeMap<u64, u64>,
 }
 
-/// A flush: start, end, ended well.
+/// A flush: start time, end time, and whether it succeeded.
 type FlushSpan = (u64, u64, bool);
-/// Operations on a block and the moments at which its copies all lost their memory.
+/// The operations on a block, and the times at which all its replicas lost their memory.
 type Register = (Vec<RegisterOp>, Vec<u64>);
 
 impl History {
-    /// Operations that ended well.
+    /// Counts the operations that succeeded.
     pub fn acknowledged(&self) -> usize {
         self.records.iter().filter(|r| matches!(&r.end, Some((_, a)) if !matches!(a, AppAnswer::Failed(_)))).count()
     }
-    /// Operations of one kind that ended well after `from`.
+    /// Counts the operations matching `which` that succeeded after `from`.
     pub fn since(&self, from: u64, which: impl Fn(&Record) -> bool) -> usize {
-        let well = |r: &&Record| matches!(&r.end, Some((t, a)) if *t > from && !matches!(a, AppAnswer::Failed(_)));
-        self.records.iter().filter(well).filter(|r| which(r)).count()
+        let succeeded = |r: &&Record| matches!(&r.end, Some((t, a)) if *t > from && !matches!(a, AppAnswer::Failed(_)));
+        self.records.iter().filter(succeeded).filter(|r| which(r)).count()
     }
 
-    /// When all copies of a block lost their memory.
+    /// Returns the times at which all replicas of a block lost their memory.
     pub fn losses_of(&self, file: u32, block: u32) -> Vec<u64> {
         let hit = |l: &&Loss| l.regions.iter().any(|(f, b, n)| *f == file && (*b..b + n).contains(&block));
         self.losses.iter().filter(hit).map(|l| l.at).collect()
     }
 
-    /// From when on a write acknowledged at `end` must survive everything: a flush of the same client answered after it.
-    /// A loss between the two is reported once: by a flush that was under way and failed, or by the first one after it. So
-    /// success of that first one, with no failure before it, counts for the time before the loss as well, unless somebody
-    /// has cut the block off in between: what was lost is then gone by that, and nobody has to tell.
-    fn durable_at(end: u64, flushes: &[FlushSpan], losses: &[u64], cuts: &[u64]) -> u64 {
+    /// Returns the time from which a write acknowledged at `end` must be durable: the completion of a later flush by
+    /// the same client.
+    ///
+    /// A loss between the write and the flush is reported exactly once, by a flush that was in flight or by the first
+    /// flush after the loss. If that first flush succeeds with no earlier failure, the write must therefore have
+    /// survived the loss. The exception is a block truncated in between: the lost data is gone anyway, and no flush has
+    /// to report it.
+    fn durable_at(end: u64, flushes: &[FlushSpan], losses: &[u64], truncations: &[u64]) -> u64 {
         let loss = losses.iter().copied().find(|t| *t > end).unwrap_or(NEVER);
         let before = flushes.iter().find(|f| f.2 && f.0 >= end && f.0 < loss);
         if let Some((_, done, _)) = before {
             return *done;
         }
         match flushes.iter().find(|f| f.0 > loss || (f.1 > loss && !f.2)) {
-            Some((start, done, true)) if !cuts.iter().any(|c| *c < *done && *c > loss.min(*start)) => end,
+            Some((start, done, true)) if !truncations.iter().any(|c| *c < *done && *c > loss.min(*start)) => end,
             _ => NEVER,
         }
     }
-    /// When cuts of this block began.
+    /// Returns the start times of the truncations that removed this block.
     fn cuts_of(&self, file: u32, block: u32) -> Vec<u64> {
         let hit = |r: &&Record| matches!(r.op, AppOp::Truncate { file: f, blocks } if f == file && blocks <= block);
         self.records.iter().filter(hit).map(|r| r.start).collect()
@@ -106,37 +109,37 @@ impl History {
         index: usize,
     ) {
         let entry = all.entry(at).or_insert_with(|| (Vec::new(), self.losses_of(at.0, at.1)));
-        let cuts = if entry.1.iter().any(|l| *l > end) { self.cuts_of(at.0, at.1) } else { Vec::new() };
-        let durable = if end == NEVER { NEVER } else { Self::durable_at(end, mine, &entry.1, &cuts) };
+        let truncations = if entry.1.iter().any(|l| *l > end) { self.cuts_of(at.0, at.1) } else { Vec::new() };
+        let durable = if end == NEVER { NEVER } else { Self::durable_at(end, mine, &entry.1, &truncations) };
         entry.0.push(RegisterOp { write: true, value: Seen::Value(value), start, end, durable, index });
     }
-    /// A write that was answered from memory at `end` counts as done if a later flush went well, and none that may have
-    /// told of its failure went wrong before.
+    /// Returns true if a buffered write acknowledged at `end` is known to have reached the servers: a later flush
+    /// succeeded, and no flush that could have reported its loss failed before that.
     fn written_out(start: u64, end: u64, flushes: &[FlushSpan]) -> bool {
         match flushes.iter().find(|f| f.2 && f.0 >= end) {
             Some(good) => !flushes.iter().any(|f| !f.2 && f.1 > start && f.0 < good.1),
             None => false,
         }
     }
-    /// Did this read see what its own client had only in memory, and never was known to write out? It tells nothing to
-    /// others.
+    /// Returns true if the read saw its own client's buffered write that is not known to have been written out. Such a
+    /// read says nothing about what other clients can see.
     fn own_memory(read: &Record, written: Option<&Record>, mine: &[FlushSpan]) -> bool {
         let Some(w) = written else { return false };
         let own = w.slot == read.slot && w.life == read.life;
         own && !matches!(&w.end, Some((t, AppAnswer::Done)) if Self::written_out(w.start, *t, mine))
     }
 
-    /// Per (file, block): its operations and the moments of loss. Indexes refer to `records`.
+    /// Returns the operations and loss times for each (file, block). Indexes refer to `records`.
     pub fn registers(&self) -> BTreeMap<(u32, u32), Register> {
-        // Per (slot, life, file).
+        // Keyed by (slot, generation, file).
         let mut flushes: BTreeMap<(SlotId, u32, u32), Vec<FlushSpan>> = BTreeMap::new();
         for r in &self.records {
             if let AppOp::Flush { file } = r.op {
-                let (done, well) = match &r.end {
+                let (done, succeeded) = match &r.end {
                     Some((t, a)) => (*t, *a == AppAnswer::Done),
                     None => (NEVER, false),
                 };
-                flushes.entry((r.slot, r.life, file)).or_default().push((r.start, done, well));
+                flushes.entry((r.slot, r.life, file)).or_default().push((r.start, done, succeeded));
             }
         }
         let mut buffered: BTreeMap<u64, &Record> = BTreeMap::new();
@@ -182,7 +185,7 @@ impl History {
                 _ => {}
             }
         }
-        // A cut is a write of zeros to everything behind it, and as durable as the group's records.
+        // A truncation writes zeros to every block after the new end, and is durable as soon as it commits.
         for (index, r) in self.records.iter().enumerate() {
             let AppOp::Truncate { file, blocks } = r.op else { continue };
             let end = if let Some((t, AppAnswer::Done)) = r.end { t } else { NEVER };
@@ -193,7 +196,7 @@ impl History {
         all
     }
 
-    /// The operations on one block as lines for people.
+    /// Formats the operations on one block for a failure report.
     pub fn print(&self, file: u32, block: u32) -> String {
         let mut out = format!("history of file {file} block {block} (microseconds):\n");
         let touches = |b: u32, n: usize| (b..b + n as u32).contains(&block);
@@ -201,7 +204,7 @@ impl History {
             .losses
             .iter()
             .filter(|l| self.losses_of(file, block).contains(&l.at))
-            .map(|l| (l.at, "    every copy lost its memory".into()))
+            .map(|l| (l.at, "    all replicas lost their memory".into()))
             .collect();
         for (i, r) in self.records.iter().enumerate() {
             let what = match (&r.op, &r.end) {
@@ -212,10 +215,10 @@ impl History {
                     if *f == file && touches(*b, values.len()) =>
                 {
                     let i = (block - b) as usize;
-                    format!("write {} where {} stands", values[i], expected[i])
+                    format!("write {} if the block holds {}", values[i], expected[i])
                 }
                 (AppOp::Truncate { file: f, blocks }, _) if *f == file && *blocks <= block => {
-                    format!("cut to {blocks} blocks")
+                    format!("truncate to {blocks} blocks")
                 }
                 (AppOp::Zero { file: f, block: b, count, .. }, _) if *f == file && touches(*b, *count as usize) => {
                     "zeros".into()
@@ -236,7 +239,7 @@ impl History {
             };
             lines.push((
                 r.start,
-                format!("    #{i} slot {} life {} {what}: {} to {end}", r.slot.0, r.life, r.start / 1_000),
+                format!("    #{i} slot {} generation {} {what}: {} to {end}", r.slot.0, r.life, r.start / 1_000),
             ));
         }
         lines.sort();

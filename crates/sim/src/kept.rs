@@ -1,19 +1,19 @@
-//! Scenarios that are kept because a wording of the rules, or a mistake in the code, once fell over them.
+//! The catalog of scenarios. Each one reproduces a case that a protocol rule or the code must handle.
 
 use crate::actor::Role;
 use crate::quorum::{Bug, Quorum};
 use crate::scenario::Stage;
 use crate::world::{MS, Verdict};
 
-/// A script: runs with this mutant (None = the shipped rules) and says what went wrong.
+/// A scenario script. It runs with the given rule disabled, or with all rules for `None`, and returns what went wrong.
 pub type Script = fn(Option<&str>) -> Result<(), String>;
 
-/// (name, what happens in it, script) of every scenario for a system.
+/// Returns the name, description and script of every scenario for a system.
 pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
     match system {
         "quorum" => vec![(
             "quorum-new-then-old",
-            "a value that only one server has is read, then the older one from the others",
+            "a client reads a value that only one server has, then reads from the other servers",
             quorum_new_then_old as Script,
         )],
         #[cfg(feature = "cluster")]
@@ -22,7 +22,7 @@ pub fn scenarios(system: &str) -> Vec<(&'static str, &'static str, Script)> {
     }
 }
 
-/// Scenarios that must fail without this rule: where to look first.
+/// Returns the scenarios that must fail when this rule is disabled. The mutant search tries them first.
 pub fn finds(system: &str, mutant: &str) -> Vec<&'static str> {
     #[cfg(feature = "cluster")]
     if system == "cluster" {
@@ -35,7 +35,7 @@ pub fn finds(system: &str, mutant: &str) -> Vec<&'static str> {
 fn quorum_new_then_old(mutant: Option<&str>) -> Result<(), String> {
     let bug = match mutant {
         None => None,
-        Some(m) => Some(Bug::ALL.iter().find(|b| b.0 == m).ok_or_else(|| format!("no mutant `{m}`"))?.1),
+        Some(m) => Some(Bug::ALL.iter().find(|b| b.0 == m).ok_or_else(|| format!("unknown mutant `{m}`"))?.1),
     };
     let mut s = Stage::new(Quorum::new(bug), 1);
     s.run_for(100 * MS);
@@ -54,7 +54,7 @@ fn quorum_new_then_old(mutant: Option<&str>) -> Result<(), String> {
     s.cut(clients[1], servers[0]);
     s.read(clients[1], 0, 0)?;
     if s.world.held() == 0 {
-        return Err("the rule held nothing: the scenario does not do what it says".into());
+        return Err("scenario precondition failed: no message was held".into());
     }
     s.world.remove_rule(rule);
     s.world.release(true, |_, _, _| true);

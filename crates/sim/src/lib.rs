@@ -1,5 +1,6 @@
-//! Simulated network, disks, clocks and faults under the shipped cores; checkers. One thread, one seed, one run: the same
-//! seed gives the same run, event by event.
+//! A deterministic simulator that runs the production state machines on a simulated network, disks and clocks, injects
+//! faults, and checks the resulting history. Each run is single-threaded, and the same seed reproduces it event by
+//! event.
 #![forbid(unsafe_code)]
 
 pub mod actor;

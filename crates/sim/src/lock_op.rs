@@ -1,61 +1,61 @@
-//! Locks as programs ask for them: byte ranges for processes and open files, and whole files.
+//! Lock operations as applications issue them: byte-range locks and whole-file locks.
 
 use wire::locks::{Family, LockKind};
 
-/// What a program wants of the locks of a file.
+/// A lock operation on a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockOp {
-    /// To hold bytes.
+    /// Acquires a lock.
     Set {
-        /// What sort of lock.
+        /// The lock family.
         family: Family,
-        /// For what.
+        /// Read or write.
         kind: LockKind,
         /// First byte.
         start: u64,
-        /// The byte behind the last one.
+        /// Exclusive end of the range.
         end: u64,
-        /// As soon as it can be had; otherwise at once or not at all.
+        /// Wait for the lock instead of failing on a conflict.
         wait: bool,
     },
-    /// To know whether that could be held.
+    /// Tests whether a lock could be acquired.
     Test {
-        /// What sort of lock.
+        /// The lock family.
         family: Family,
-        /// For what.
+        /// Read or write.
         kind: LockKind,
         /// First byte.
         start: u64,
-        /// The byte behind the last one.
+        /// Exclusive end of the range.
         end: u64,
     },
-    /// To hold nothing of these bytes.
+    /// Unlocks a range.
     Clear {
-        /// What sort of lock.
+        /// The lock family.
         family: Family,
         /// First byte.
         start: u64,
-        /// The byte behind the last one.
+        /// Exclusive end of the range.
         end: u64,
     },
-    /// To wait no longer, as after a signal.
+    /// Cancels a wait, as a signal does.
     GiveUp,
-    /// To close the file, with which all its locks end.
+    /// Closes the file, which releases all of the owner's locks.
     Close,
 }
 
-/// How a [`LockOp`] ended.
+/// The result of a [`LockOp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LockSaid {
-    /// It is held; of a mere question: it could be had.
+    /// The lock was granted or, for a test, is available.
     Held {
-        /// Under which session, by number; 0 = under one that is over by now.
+        /// The session that holds it, or 0 if that session has already ended.
         session: u64,
     },
-    /// Somebody else is in the way.
+    /// Another owner holds a conflicting lock.
     Busy,
-    /// The wait was given up.
+    /// The wait was cancelled.
     GivenUp,
-    /// Whoever is in the way waits, in the end, for the one who asks.
+    /// Waiting would deadlock.
     Circle,
 }

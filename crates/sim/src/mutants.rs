@@ -1,5 +1,5 @@
-//! Looking for mutants: who notices when a rule is off? Each is run in processes of its own, because it may end in a failed
-//! assertion.
+//! Mutation testing: checks that disabling any one rule makes some scenario, seed or crash image fail. Each mutant runs
+//! in child processes, because it may trigger an assertion.
 
 use crate::commands::WHY;
 use std::path::Path;
@@ -7,16 +7,16 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// How far is looked.
+/// Limits on the search for each mutant.
 #[derive(Clone, Copy)]
 pub struct Limits {
-    /// Random seeds for a rule of the protocol that no scenario misses.
+    /// Maximum seeds to try for a protocol rule that no scenario detects.
     pub seeds: u64,
-    /// Crash images for an order of a store.
+    /// Maximum crash images to try for a store's write-ordering rule.
     pub images: u64,
 }
 
-/// Names of the switches of the stores, as `images --mutant` takes them.
+/// Returns the names of the stores' rule switches, as accepted by `images --mutant`.
 #[cfg(feature = "images")]
 fn of_stores(system: &str) -> Vec<String> {
     if system == "quorum" {
@@ -30,8 +30,8 @@ fn of_stores(_system: &str) -> Vec<String> {
     Vec::new()
 }
 
-/// Looks for mutants: the first kept scenario, or else the first seed, that fails with the mutant and passes without it. One
-/// that the shipped rules fail as well says nothing about the mutant and is passed over. True: all were found.
+/// Searches for the first scenario, or else the first seed, that fails with each mutant and passes without it. One that
+/// also fails with all rules enabled proves nothing and is skipped. Returns true if all mutants were detected.
 pub fn look(
     system: &str,
     names: Vec<&'static str>,
@@ -39,18 +39,18 @@ pub fn look(
     jobs: u64,
     only: Option<&str>,
 ) -> Result<bool, String> {
-    let program = std::env::current_exe().map_err(|e| format!("own program: {e}"))?;
-    // Those of the stores take longest: begun last, one of them would keep a single processor busy at the end.
+    let program = std::env::current_exe().map_err(|e| format!("failed to locate the sim executable: {e}"))?;
+    // Start with the store mutants. They take longest, and would otherwise leave a single CPU busy at the end.
     let mut names: Vec<String> = of_stores(system).into_iter().chain(names.into_iter().map(String::from)).collect();
     names.retain(|n| only.is_none_or(|o| o == n));
     let mut scripts = Vec::new();
     for (name, ..) in sim::kept::scenarios(system) {
         match scenario_failure(&program, system, None, name)? {
             None => scripts.push(name),
-            Some(why) => println!("scenario {name} fails without a mutant and is passed over: {why}"),
+            Some(why) => println!("skipping scenario {name}, which fails without a mutant: {why}"),
         }
     }
-    println!("{:<32} {:>8}  first find", "mutant", "time");
+    println!("{:<32} {:>8}  first detected by", "mutant", "time");
     let (next, found) = (AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         for _ in 0..jobs {
@@ -58,11 +58,11 @@ pub fn look(
                 while let Some(name) = names.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
                     let start = Instant::now();
                     let what = match look_for(&program, system, name, &scripts, limits) {
-                        Ok((Some(find), passed_over)) => {
+                        Ok((Some(find), skipped)) => {
                             found.fetch_add(1, Ordering::Relaxed);
-                            if passed_over > 0 { format!("{find} ({passed_over} seeds passed over)") } else { find }
+                            if skipped > 0 { format!("{find} ({skipped} seeds skipped)") } else { find }
                         }
-                        Ok((None, n)) => format!("NOT FOUND ({n} seeds passed over)"),
+                        Ok((None, n)) => format!("NOT FOUND ({n} seeds skipped)"),
                         Err(e) => format!("NOT FOUND: {e}"),
                     };
                     let what: String = what.chars().take(160).collect();
@@ -81,8 +81,8 @@ pub fn look(
     Ok(found == all)
 }
 
-/// What only the mutant fails: the first of `scripts`, else the first seed up to `limit`; and how many seeds failed without
-/// the mutant as well.
+/// Returns the first scenario or seed that fails only with the mutant, and the number of seeds skipped because they
+/// also fail without it.
 fn look_for(
     program: &Path,
     system: &str,
@@ -101,26 +101,26 @@ fn look_for(
             return Ok((Some(format!("scenario {name}: {why}")), 0));
         }
     }
-    let (mut first, mut passed_over) = (1, 0);
+    let (mut first, mut skipped) = (1, 0);
     while first <= limit {
         let Some((seed, line)) = first_failure(program, system, Some(mutant), first, limit + 1 - first)? else { break };
         if first_failure(program, system, None, seed, 1)?.is_none() {
-            return Ok((Some(line.trim_start_matches("FAIL ").to_string()), passed_over));
+            return Ok((Some(line.trim_start_matches("FAIL ").to_string()), skipped));
         }
-        passed_over += 1;
+        skipped += 1;
         first = seed + 1;
     }
-    Ok((None, passed_over))
+    Ok((None, skipped))
 }
 
-/// Why a scenario fails, if it does; in a process of its own, because a mutant may end in a failed assertion.
+/// Runs a scenario in a child process and returns why it failed, if it did.
 fn scenario_failure(program: &Path, system: &str, mutant: Option<&str>, name: &str) -> Result<Option<String>, String> {
     let mut command = Command::new(program);
     command.args(["scenarios", "--system", system, "--only", name]);
     if let Some(m) = mutant {
         command.args(["--mutant", m]);
     }
-    let out = command.output().map_err(|e| format!("cannot run `{}`: {e}", program.display()))?;
+    let out = command.output().map_err(|e| format!("failed to run `{}`: {e}", program.display()))?;
     if out.status.success() {
         return Ok(None);
     }
@@ -128,11 +128,11 @@ fn scenario_failure(program: &Path, system: &str, mutant: Option<&str>, name: &s
     let why = text.lines().find_map(|l| l.strip_prefix(WHY).or(l.find("panic: ").map(|at| &l[at..])));
     match why {
         Some(why) => Ok(Some(why.to_string())),
-        None => Err(format!("`scenarios --only {name}` ended with {} and said nothing", out.status)),
+        None => Err(format!("`scenarios --only {name}` exited with {} without reporting a failure", out.status)),
     }
 }
 
-/// The first seed from `first` on that fails, in a process of its own, because a mutant may end in a failed assertion.
+/// Runs seeds from `first` in a child process and returns the first one that fails.
 fn first_failure(
     program: &Path,
     system: &str,
@@ -146,27 +146,31 @@ fn first_failure(
     if let Some(m) = mutant {
         command.args(["--mutant", m]);
     }
-    let out = command.output().map_err(|e| format!("cannot run `{}`: {e}", program.display()))?;
+    let out = command.output().map_err(|e| format!("failed to run `{}`: {e}", program.display()))?;
     let text = String::from_utf8_lossy(&out.stdout);
     let Some(line) = text.lines().find(|l| l.starts_with("FAIL seed ")) else {
-        return if out.status.success() { Ok(None) } else { Err(format!("`seeds` ended with {}", out.status)) };
+        return if out.status.success() {
+            Ok(None)
+        } else {
+            Err(format!("`seeds` exited with {} without reporting a failure", out.status))
+        };
     };
     let seed = line["FAIL seed ".len()..].split(':').next().and_then(|s| s.parse().ok());
-    Ok(Some((seed.ok_or_else(|| format!("no seed in `{line}`"))?, line.to_string())))
+    Ok(Some((seed.ok_or_else(|| format!("failed to parse the seed in `{line}`"))?, line.to_string())))
 }
 
-/// The first crash image that shows the mutant of a store.
+/// Returns the first crash image that detects a store mutant.
 fn image_failure(program: &Path, mutant: &str, images: u64) -> Result<Option<String>, String> {
     let mut command = Command::new(program);
-    // Seeds with which none of them takes long.
+    // These starting seeds detect every store mutant quickly.
     let first = if mutant.starts_with("store.") { "4" } else { "7" };
     command.args(["images", "--mutant", mutant, "--first", first, "--count", &images.to_string()]);
-    let out = command.output().map_err(|e| format!("cannot run `{}`: {e}", program.display()))?;
+    let out = command.output().map_err(|e| format!("failed to run `{}`: {e}", program.display()))?;
     let text = String::from_utf8_lossy(&out.stdout);
     let why = text.lines().find_map(|l| l.strip_prefix("FAIL ").map(|l| format!("image: {l}")));
     match why {
         None if out.status.success() => Ok(None),
-        None => Err(format!("`images --mutant {mutant}` ended with {} and said nothing", out.status)),
+        None => Err(format!("`images --mutant {mutant}` exited with {} without reporting a failure", out.status)),
         why => Ok(why),
     }
 }

@@ -1,4 +1,4 @@
-//! The simulated network: when, how often and whether a frame arrives.
+//! The simulated network, which delays, drops, duplicates and reorders frames.
 
 use crate::actor::SlotId;
 use crate::rng::Rng;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 const US: u64 = 1_000;
 const MS: u64 = 1_000_000;
 
-/// How the network behaves when nothing in particular is wrong.
+/// The network's baseline behaviour, apart from injected faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetConfig {
     /// Frames lost, per million.
@@ -20,15 +20,15 @@ pub struct NetConfig {
     pub late: u32,
     /// Longest delay of a late frame, nanoseconds.
     pub late_max: u64,
-    /// Frames in which one bit changes on the way, per million.
+    /// Frames with one flipped bit, per million.
     pub damage: u32,
 }
 
 impl NetConfig {
-    /// Delays only.
+    /// A network that only delays frames.
     pub const CALM: NetConfig = NetConfig { loss: 0, twice: 0, overtake: 0, late: 0, late_max: 0, damage: 0 };
 
-    /// One of many kinds of network, drawn.
+    /// Draws a random configuration.
     pub fn draw(rng: &mut Rng) -> NetConfig {
         let some =
             |rng: &mut Rng, percent: u32, max: u64| if rng.percent(percent) { rng.skewed(max) as u32 } else { 0 };
@@ -43,14 +43,14 @@ impl NetConfig {
     }
 }
 
-/// What became of the frames so far.
+/// Frame counters.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct NetStats {
     /// Frames sent.
     pub sent: u64,
-    /// Frames that will arrive, counted once for each time.
+    /// Deliveries scheduled, counting duplicates.
     pub arriving: u64,
-    /// Lost by chance.
+    /// Dropped at random.
     pub lost: u64,
     /// Lost because the link was cut.
     pub cut: u64,
@@ -62,16 +62,16 @@ pub struct NetStats {
 pub struct Network {
     /// Behaviour of all links between hosts.
     pub config: NetConfig,
-    /// Loss of all links until a moment: (per million, until).
+    /// A burst of loss on all links: frames per million, and its end time.
     burst: (u32, u64),
     cuts: BTreeMap<(SlotId, SlotId), u64>,
     last: BTreeMap<(SlotId, SlotId), u64>,
-    /// Counts.
+    /// Frame counters.
     pub stats: NetStats,
 }
 
 impl Network {
-    /// A network that behaves as `config` says.
+    /// Creates a network with this configuration.
     pub fn new(config: NetConfig) -> Network {
         Network { config, burst: (0, 0), cuts: BTreeMap::new(), last: BTreeMap::new(), stats: NetStats::default() }
     }
@@ -80,25 +80,26 @@ impl Network {
         let u = self.cuts.entry((from, to)).or_default();
         *u = until.max(*u);
     }
-    /// Mends one direction.
+    /// Restores one direction.
     pub fn mend(&mut self, from: SlotId, to: SlotId) {
         self.cuts.remove(&(from, to));
     }
-    /// Mends everything and ends a burst of loss.
+    /// Restores all links and ends any burst of loss.
     pub fn mend_all(&mut self) {
         self.cuts.clear();
         self.burst = (0, 0);
     }
-    /// Loses `ppm` of a million frames until `until`.
+    /// Drops `ppm` frames per million until `until`.
     pub fn burst(&mut self, ppm: u32, until: u64) {
         self.burst = (ppm, until);
     }
-    /// Is this direction cut at `now`?
+    /// Returns true if this direction is cut at `now`.
     pub fn is_cut(&self, now: u64, from: SlotId, to: SlotId) -> bool {
         self.cuts.get(&(from, to)).is_some_and(|u| *u > now)
     }
 
-    /// Times at which a frame sent at `now` arrives: none, one or two. Frames within a host (`local`) only take time.
+    /// Returns the zero, one or two arrival times of a frame sent at `now`. Frames within a host (`local`) are only
+    /// delayed.
     pub fn route(&mut self, now: u64, from: SlotId, to: SlotId, local: bool, rng: &mut Rng) -> [Option<u64>; 2] {
         self.stats.sent += 1;
         if self.is_cut(now, from, to) {

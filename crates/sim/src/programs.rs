@@ -1,5 +1,5 @@
-//! Programs that use locks, some on every client: they move counters on under locks of ranges, or by comparing, and take, change, test and
-//! give up locks at random, of their own and in each other's way.
+//! The lock workload. Simulated applications on every client update counters under byte-range locks or by
+//! compare-and-write, and also acquire, convert, test and release conflicting locks at random.
 
 use crate::actor::{AppAnswer, AppOp, SlotId};
 use crate::block::Seen;
@@ -10,100 +10,100 @@ use crate::workload::Workload;
 use crate::world::{MS, World};
 use wire::locks::{Family, LockKind, TO_END};
 
-/// Counters that locks guard: each in a block of its own, behind those of [`COMPARED`], guarded by a byte of its own.
+/// Number of lock-protected counters. Each has its own block, after the [`CAS_COUNTERS`], and its own guard byte.
 const COUNTERS: u32 = 2;
-/// Counters that are moved on where they stand as they were read, without a lock.
+/// Number of counters updated by compare-and-write, without a lock.
 const COMPARED: u32 = 2;
 /// Blocks of the file that hold counters.
 pub const BLOCKS: u32 = COMPARED + COUNTERS;
-/// The byte that guards the first one; ranges that are locked for it begin at [`FIRST`] or later and end before [`END`].
+/// The guard byte of the first counter. Ranges locked for a counter lie between [`FIRST`] and [`END`].
 const GUARD: u64 = 8;
 const FIRST: u64 = 4;
 const END: u64 = 16;
-/// Bytes below are locked by programs that only play.
+/// Random lock operations use only the bytes below this offset.
 const PLAYGROUND: u64 = 4;
 
-/// A program that looks at a counter.
+/// One access to a counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Look {
     counter: u32,
     start: u64,
     end: u64,
-    /// It moves the counter on.
+    /// The access updates the counter.
     writes: bool,
     waits: bool,
-    /// Number of its section, once it reads.
+    /// Index of its [`Section`] in the history, once the read is submitted.
     section: usize,
 }
 
-/// What a program does next.
+/// The next step of an application.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Next {
     Idle,
-    /// Locks the range around a counter, …
+    /// Lock a range that includes the counter's guard byte.
     Lock(Look),
-    /// … gives up what it does not need, …
+    /// Unlock a part of that range that is not needed.
     Trim(Look),
     Read(Look),
     Write(Look),
-    /// Reads a counter without a lock, and writes where this value stands.
+    /// Read a counter without a lock, to be followed by a compare-and-write.
     Peek(Look),
     Compare(Look, u64),
     Flush(Look),
-    /// Does something with locks of a family, so many times more.
+    /// Perform this many more random lock operations of one family.
     Play(Family, u32),
-    /// Gives everything of the family up.
+    /// Release all locks of the family.
     Leave(Family),
     Close,
 }
 
-/// A program.
+/// One simulated application.
 struct Program {
     owner: u64,
     life: u32,
     next: Next,
-    /// Its operation under way.
+    /// The history index of its pending operation.
     busy: Option<usize>,
-    /// When it gives a wait up; once it has, never.
+    /// When to cancel the current wait, or `u64::MAX` for never.
     patience: u64,
 }
 
-/// All programs of a run.
+/// All lock-using applications of a run.
 pub struct Programs {
     rng: Rng,
     file: u32,
-    /// Percent of turns in which one begins something.
+    /// Probability in percent that an idle application starts something in a turn.
     zeal: u32,
     all: Vec<(SlotId, Vec<Program>)>,
 }
 
 impl Programs {
-    /// Programs that lock `file`.
+    /// Creates a workload that locks `file`.
     pub fn new(file: u32, mut rng: Rng) -> Programs {
         Programs { file, zeal: rng.range(1, 3) as u32, rng, all: Vec::new() }
     }
-    /// Programs of a client that wait for an operation.
+    /// Counts the applications on a client that have a pending operation.
     pub fn busy(&self, slot: SlotId) -> usize {
         let of = self.all.iter().find(|(s, _)| *s == slot);
         of.map_or(0, |(_, p)| p.iter().filter(|p| p.busy.is_some()).count())
     }
-    /// Programs that are not done.
+    /// Counts the applications that are not idle.
     pub fn at_work(&self) -> usize {
         self.all.iter().flat_map(|(_, p)| p).filter(|p| p.next != Next::Idle || p.busy.is_some()).count()
     }
 
-    /// The turn of one client: each of its programs goes on if it can.
+    /// Advances each application on one client, if it can proceed.
     pub fn turn(&mut self, work: &mut Workload, world: &mut World, slot: SlotId) {
-        let life = world.slot(slot).life;
+        let generation = world.slot(slot).life;
         if !self.all.iter().any(|(s, _)| *s == slot) {
-            let program = |owner| Program { owner, life, next: Next::Idle, busy: None, patience: u64::MAX };
+            let program = |owner| Program { owner, life: generation, next: Next::Idle, busy: None, patience: u64::MAX };
             self.all.push((slot, (1..=2).map(program).collect()));
         }
         let mut all = std::mem::take(&mut self.all);
         for (_, programs) in all.iter_mut().filter(|(s, _)| *s == slot) {
             for p in programs {
-                if p.life != life || !world.is_up(slot) {
-                    *p = Program { owner: p.owner, life, next: Next::Idle, busy: None, patience: u64::MAX };
+                if p.life != generation || !world.is_up(slot) {
+                    *p = Program { owner: p.owner, life: generation, next: Next::Idle, busy: None, patience: u64::MAX };
                 }
                 if world.is_up(slot) {
                     self.go_on(p, work, world, slot);
@@ -135,14 +135,14 @@ impl Programs {
         let Some(op) = self.operation(p, work, world.now()) else { return };
         p.busy = work.submit(world, slot, op);
         match (&mut p.next, p.busy) {
-            (Next::Read(look) | Next::Peek(look), Some(read)) => {
-                look.section = work.history.sections.len();
+            (Next::Read(access) | Next::Peek(access), Some(read)) => {
+                access.section = work.history.sections.len();
                 work.history.sections.push(Section { read, write: None, flush: None });
             }
-            (Next::Write(look) | Next::Compare(look, _), Some(i)) => {
-                work.history.sections[look.section].write = Some(i)
+            (Next::Write(access) | Next::Compare(access, _), Some(i)) => {
+                work.history.sections[access.section].write = Some(i)
             }
-            (Next::Flush(look), Some(i)) => work.history.sections[look.section].flush = Some(i),
+            (Next::Flush(access), Some(i)) => work.history.sections[access.section].flush = Some(i),
             _ => {}
         }
     }
@@ -169,24 +169,26 @@ impl Programs {
         }
     }
 
-    /// What a program goes on with when what it was at has ended.
+    /// Returns the step that follows `at`, given its result.
     fn after(&mut self, at: Next, answer: &AppAnswer) -> Next {
         let failed = matches!(answer, AppAnswer::Failed(_));
         match (at, answer) {
             (Next::Close, _) => Next::Idle,
-            // A program that is told of lost locks closes the file; what it held is not there any more.
+            // After an error its locks may be lost, so the application closes the file.
             _ if failed => Next::Close,
-            (Next::Lock(look), AppAnswer::Lock(LockSaid::Held { .. })) if self.rng.percent(30) => Next::Trim(look),
-            (Next::Lock(look), AppAnswer::Lock(LockSaid::Held { .. })) | (Next::Trim(look), _) => Next::Read(look),
-            (Next::Read(look), AppAnswer::Blocks(_)) if look.writes => Next::Write(look),
-            (Next::Peek(look), AppAnswer::Blocks(seen)) => match seen[..] {
-                [Seen::Value(v)] => Next::Compare(look, v),
+            (Next::Lock(access), AppAnswer::Lock(LockSaid::Held { .. })) if self.rng.percent(30) => Next::Trim(access),
+            (Next::Lock(access), AppAnswer::Lock(LockSaid::Held { .. })) | (Next::Trim(access), _) => {
+                Next::Read(access)
+            }
+            (Next::Read(access), AppAnswer::Blocks(_)) if access.writes => Next::Write(access),
+            (Next::Peek(access), AppAnswer::Blocks(seen)) => match seen[..] {
+                [Seen::Value(v)] => Next::Compare(access, v),
                 _ => Next::Idle,
             },
-            (Next::Compare(look, _), AppAnswer::Done) if self.rng.percent(30) => Next::Flush(look),
-            (Next::Compare(look, _), _) if self.rng.percent(60) => Next::Peek(look),
+            (Next::Compare(access, _), AppAnswer::Done) if self.rng.percent(30) => Next::Flush(access),
+            (Next::Compare(access, _), _) if self.rng.percent(60) => Next::Peek(access),
             (Next::Compare(..), _) => Next::Idle,
-            (Next::Write(look), AppAnswer::Done) if self.rng.percent(40) => Next::Flush(look),
+            (Next::Write(access), AppAnswer::Done) if self.rng.percent(40) => Next::Flush(access),
             (Next::Play(family, 0), _) | (Next::Play(family, _), AppAnswer::Lock(LockSaid::Circle)) => {
                 Next::Leave(family)
             }
@@ -202,31 +204,36 @@ impl Programs {
         let file = self.file;
         let op = match p.next {
             Next::Idle => return None,
-            Next::Lock(look) => {
-                let kind = if look.writes { LockKind::Write } else { LockKind::Read };
-                if look.waits && rng.percent(15) {
+            Next::Lock(access) => {
+                let kind = if access.writes { LockKind::Write } else { LockKind::Read };
+                if access.waits && rng.percent(15) {
                     p.patience = now + rng.range(20 * MS, 600 * MS);
                 }
-                LockOp::Set { family: Family::Bytes, kind, start: look.start, end: look.end, wait: look.waits }
+                LockOp::Set { family: Family::Bytes, kind, start: access.start, end: access.end, wait: access.waits }
             }
-            Next::Trim(look) => {
-                let guard = GUARD + u64::from(look.counter);
-                let parts = [(look.start, guard), (guard + 1, look.end)];
+            Next::Trim(access) => {
+                let guard = GUARD + u64::from(access.counter);
+                let parts = [(access.start, guard), (guard + 1, access.end)];
                 let sides: Vec<(u64, u64)> = parts.into_iter().filter(|(a, b)| a < b).collect();
                 let (from, to) = rng.pick(&sides).copied().unwrap_or((END, END + 1));
                 let start = rng.range(from, to);
                 let end = rng.range(start + 1, to + 1);
                 LockOp::Clear { family: Family::Bytes, start, end }
             }
-            Next::Read(look) => return Some(AppOp::Read { file, block: COMPARED + look.counter, count: 1 }),
-            Next::Peek(look) => return Some(AppOp::Read { file, block: look.counter, count: 1 }),
-            Next::Compare(look, v) => {
+            Next::Read(access) => return Some(AppOp::Read { file, block: COMPARED + access.counter, count: 1 }),
+            Next::Peek(access) => return Some(AppOp::Read { file, block: access.counter, count: 1 }),
+            Next::Compare(access, v) => {
                 let (expected, values) = (vec![v], vec![work.value()]);
-                return Some(AppOp::CompareWrite { file, block: look.counter, expected, values });
+                return Some(AppOp::CompareWrite { file, block: access.counter, expected, values });
             }
-            Next::Write(look) => {
+            Next::Write(access) => {
                 let values = vec![work.value()];
-                return Some(AppOp::Write { file, block: COMPARED + look.counter, values, buffered: rng.percent(25) });
+                return Some(AppOp::Write {
+                    file,
+                    block: COMPARED + access.counter,
+                    values,
+                    buffered: rng.percent(25),
+                });
             }
             Next::Flush(_) => return Some(AppOp::Flush { file }),
             Next::Play(family, _) => {
@@ -238,7 +245,7 @@ impl Programs {
                     1..3 => LockOp::Clear { family, start, end },
                     n => {
                         let wait = n < 8;
-                        // Nobody finds circles of those who wait for whole files.
+                        // Deadlocks among whole-file locks are not detected, so such waits always get a timeout.
                         if wait && (family == Family::Whole || rng.percent(30)) {
                             p.patience = now + rng.range(20 * MS, 600 * MS);
                         }

@@ -1,15 +1,16 @@
-//! Seeded randomness (splitmix64): the only source of chance in a run, so that a seed names exactly one run.
+//! A seeded random number generator (splitmix64). It is the only source of randomness, so a seed determines the whole
+//! run.
 
 /// A stream of pseudo-random numbers. Equal seeds give equal streams on every machine.
 #[derive(Clone, Debug)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// The stream named by `seed`.
+    /// Creates the stream for `seed`.
     pub fn new(seed: u64) -> Rng {
         Rng(seed ^ 0x5851_f42d_4c95_7f2d)
     }
-    /// An independent stream; `salt` tells the uses of one seed apart.
+    /// Derives an independent stream. `salt` distinguishes the uses of one seed.
     pub fn fork(&mut self, salt: u64) -> Rng {
         Rng::new(self.next().wrapping_add(salt.wrapping_mul(0xa076_1d64_78bd_642f)))
     }
@@ -29,19 +30,19 @@ impl Rng {
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high.saturating_sub(low))
     }
-    /// True in `ppm` of a million cases.
+    /// Returns true with a probability of `ppm` per million.
     pub fn ppm(&mut self, ppm: u32) -> bool {
         self.below(1_000_000) < u64::from(ppm)
     }
-    /// True in `percent` of a hundred cases.
+    /// Returns true with a probability of `percent` percent.
     pub fn percent(&mut self, percent: u32) -> bool {
         self.ppm(percent * 10_000)
     }
-    /// One of `items`; None when there are none.
+    /// Returns a random item, or `None` if `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
         items.get(self.below(items.len() as u64) as usize)
     }
-    /// A number that is small most of the time and now and then near `max`: uniform in magnitude.
+    /// Returns a number up to `max` with a log-uniform distribution: usually small, occasionally near `max`.
     pub fn skewed(&mut self, max: u64) -> u64 {
         let bits = 64 - max.leading_zeros();
         let top = self.below(u64::from(bits) + 1);

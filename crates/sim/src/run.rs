@@ -1,4 +1,5 @@
-//! One seed: build, load and break the system for a minute, then let it settle and judge.
+//! Runs one seed: builds the system, applies a workload and faults for a simulated minute, lets it recover, and checks
+//! the result.
 
 use crate::actor::{AppAnswer, AppOp, Role, SlotId};
 use crate::check;
@@ -16,20 +17,21 @@ use crate::world::{MS, S, World};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Lengths of the phases in simulated nanoseconds.
+/// The options of a run. Durations are in simulated nanoseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Load and faults.
+    /// Duration of the phase with workload and faults.
     pub storm: u64,
-    /// After the last fault: everything must flow again within this.
+    /// Time limit for operations to resume after the last fault.
     pub recover: u64,
-    /// After the last operation: everything must be repaired within this.
+    /// Time limit for all repairs to finish after the workload stops.
     pub settle: u64,
-    /// Largest departure of clock rates, parts per million. Beyond [`ASSUMED`] reads may be stale, and nothing else.
+    /// Maximum clock drift in parts per million. Above [`MAX_ASSUMED_DRIFT`], reads may be stale, but all other
+    /// guarantees still hold.
     pub rates: u64,
-    /// Disks change what they hold, and lie about writes.
+    /// Inject disk corruption, including lost and misdirected writes.
     pub damage: bool,
-    /// The system has production sizes, and the load includes bursts of large operations.
+    /// Use production sizes, and add bursts of large operations to the workload.
     pub large: bool,
 }
 
@@ -39,66 +41,66 @@ impl Default for Plan {
     }
 }
 
-/// Clock rates up to which everything is promised, parts per million: two of them differ by 5 %.
+/// Maximum clock drift under which all guarantees hold, in parts per million. Two clocks then differ by up to 5%.
 pub const ASSUMED: u64 = 25_000;
-/// Within this after the last fault operations must flow again, if every chunk has enough clean copies then.
+/// Operations must resume within this time after the last fault, provided every chunk has enough clean replicas.
 const RESUME: u64 = 5 * S;
 
-/// Reads and writes that each client must get acknowledged after the last fault.
+/// Number of reads and of writes that each client must complete after the last fault.
 const FLOW: usize = 5;
 
-/// What a run found wrong.
+/// The reason a run failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
-    /// In a line.
+    /// A one-line summary.
     pub reason: String,
-    /// The history that shows it, or what else helps.
+    /// The relevant history or other diagnostics.
     pub detail: String,
 }
 
-/// Figures of a run.
+/// Statistics of a run.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 pub struct Stats {
-    /// Operations that ended well.
+    /// Operations that succeeded.
     pub acknowledged: u64,
-    /// Of these: writes, reads, flushes, operations on names, on locks.
+    /// Successful writes, reads, flushes, namespace operations and lock operations, in that order.
     pub kinds: [u64; 5],
-    /// Operations that ended with an error.
+    /// Operations that failed.
     pub failed: u64,
-    /// Operations that never ended.
+    /// Operations that never completed.
     pub open: u64,
-    /// Losses of all memory that the checkers took into account.
+    /// Power losses that affected all replicas of a chunk.
     pub losses: u64,
     /// Faults by kind.
     pub faults: BTreeMap<Fault, u64>,
-    /// Frames.
+    /// Network frame counters.
     pub net: NetStats,
-    /// Counters of world and nodes.
+    /// Named counters of the simulator and the nodes.
     pub counts: BTreeMap<String, u64>,
     /// Simulated nanoseconds.
     pub time: u64,
-    /// From the last fault until operations flowed again, where every chunk had enough clean copies.
+    /// Time from the last fault until operations resumed, if every chunk had enough clean replicas.
     pub resumed: Option<u64>,
-    /// From the last fault until every client had a lock, where nobody who was gone held one.
+    /// Time from the last fault until every client had acquired a lock, if no dead client held one.
     pub locked: Option<u64>,
-    /// It ended with a chunk that only an operator can give up.
+    /// The run ended with a chunk that cannot recover without an operator accepting data loss.
     pub forsaken: bool,
-    /// Reads that were stale and are excused by clocks beyond what is assumed.
+    /// Stale reads that were excused by excessive clock drift.
     pub stale: u64,
-    /// What was passed on the way.
+    /// Coverage counters.
     pub coverage: Coverage,
 }
 
-/// The end of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Outcome {
-    /// Which run.
+    /// The seed of the run.
     pub seed: u64,
-    /// None = all well.
+    /// The failure, or `None` if the run passed.
     pub failure: Option<Failure>,
-    /// Figures.
+    /// Statistics of the run.
     pub stats: Stats,
-    /// Hash of everything that happened.
+    /// Hash of all events in the run.
     pub hash: u64,
 }
 
@@ -121,7 +123,7 @@ struct Run<'a> {
     rates: u64,
 }
 
-/// Runs one seed. `listen` gets the trace's lines.
+/// Runs one seed. `listen` receives the trace lines.
 pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>) -> Outcome {
     let mut rng = Rng::new(seed);
     let config = NetConfig::draw(&mut rng.fork(1));
@@ -162,50 +164,49 @@ impl Run<'_> {
         self.until(plan.storm, |_| false)?;
 
         self.calm = true;
-        self.world.note(|| "CALM".into());
+        self.world.note(|| "FAULTS ENDED".into());
         self.world.calm();
         let from = self.world.now();
         self.calm_at = from;
         self.work.eager = true;
-        // Where a chunk has too few clean copies somebody has to be waited for first, and where a lock is held by somebody who
-        // is not there any more.
-        let whole = self.system.whole(&mut self.world);
-        let theirs = self.system.locks_alive(&mut self.world);
+        // The tight limit applies only if no chunk lacks clean replicas and no dead client holds a lock. Otherwise
+        // recovery has to wait for a server or a timeout.
+        let available = self.system.whole(&mut self.world);
+        let owners_alive = self.system.locks_alive(&mut self.world);
         if !self.until(from + plan.recover, |run| run.flows(from))? {
             self.judge()?;
-            // Nothing that was promised is broken then, and nothing can go on.
+            // If recovery needs an operator, a stall violates no guarantee.
             self.forsaken = self.system.forsaken(&mut self.world);
             if self.forsaken {
                 return Ok(());
             }
-            return Err(self.stalled("operations do not flow after the last fault", plan.recover));
+            return Err(self.stalled("operations did not resume after the last fault", plan.recover));
         }
         let took = self.world.now() - from;
-        self.resumed = whole.then_some(took);
-        // Being late fails a run at its end: whatever else is wrong with it matters more.
+        self.resumed = available.then_some(took);
+        // Report a slow recovery only at the end, because any other failure is more important.
         let mut late = None;
-        if whole && took > RESUME {
+        if available && took > RESUME {
             let ms = took / MS;
-            let what = format!("every chunk had enough clean copies, and operations flowed again only after {ms} ms");
+            let what = format!("every chunk had enough clean replicas, but operations resumed only after {ms} ms");
             late = Some(self.stalled(&what, RESUME));
         }
         if !self.until(from + plan.recover, |run| run.locks_flow(from))? {
             self.judge()?;
-            return Err(self.stalled("locks are not granted after the last fault", plan.recover));
+            return Err(self.stalled("locks were not granted after the last fault", plan.recover));
         }
         let took = self.world.now() - from;
-        if whole && theirs && took > RESUME && late.is_none() {
-            let what =
-                format!("no lock was held by anybody who is gone, and they were granted only after {} ms", took / MS);
+        if available && owners_alive && took > RESUME && late.is_none() {
+            let what = format!("no dead client held a lock, but locks were granted only after {} ms", took / MS);
             late = Some(self.stalled(&what, RESUME));
         }
-        self.locked = (whole && theirs).then_some(took);
+        self.locked = (available && owners_alive).then_some(took);
         self.work.quiet = true;
-        self.world.note(|| "QUIET".into());
+        self.world.note(|| "WORKLOAD STOPPED".into());
         let from = self.world.now();
         if !self.until(from + plan.settle, |run| run.work.outstanding() == 0)? {
             self.judge()?;
-            return Err(self.stalled("an operation does not end", plan.settle));
+            return Err(self.stalled("an operation did not complete", plan.settle));
         }
         self.judge()?;
         let mut last = String::new();
@@ -223,7 +224,8 @@ impl Run<'_> {
         late.map_or(Ok(()), Err)
     }
 
-    /// Runs until `done` or until `at`; says whether `done`. `done` is asked every 50 ms.
+    /// Runs until `done` returns true or time reaches `at`, and returns whether `done` was reached. `done` is polled
+    /// every 50 ms.
     fn until(&mut self, at: u64, mut done: impl FnMut(&mut Self) -> bool) -> Result<bool, Failure> {
         self.world.mark(self.world.now() + 50 * MS, MARK_PHASE);
         while self.world.next_event().is_some_and(|t| t <= at) {
@@ -255,7 +257,7 @@ impl Run<'_> {
         Ok(false)
     }
 
-    /// Every client has had reads and writes acknowledged that began after `from`.
+    /// Returns true if every client has completed enough reads and writes that began after `from`.
     fn flows(&self, from: u64) -> bool {
         let files = self.system.load().files;
         let enough = |slot: SlotId, which: fn(&AppOp) -> bool| {
@@ -268,7 +270,7 @@ impl Run<'_> {
             .all(|s| enough(s, |o| matches!(o, AppOp::Write { .. })) && enough(s, |o| matches!(o, AppOp::Read { .. })))
     }
 
-    /// Every client has had a lock that it asked for after `from`.
+    /// Returns true if every client has acquired a lock that it requested after `from`.
     fn locks_flow(&self, from: u64) -> bool {
         let granted = |r: &&Record| {
             let held = matches!(r.end, Some((_, AppAnswer::Lock(LockSaid::Held { .. }))));
@@ -282,11 +284,15 @@ impl Run<'_> {
 
     fn stalled(&mut self, what: &str, limit: u64) -> Failure {
         let mut detail = String::new();
-        if let Some(Record { slot, life, op, start, .. }) = self.work.oldest() {
-            detail = format!("oldest open operation: slot {} life {life} {op:?} since {} us\n", slot.0, start / 1_000);
+        if let Some(Record { slot, life: generation, op, start, .. }) = self.work.oldest() {
+            detail = format!(
+                "oldest pending operation: slot {} generation {generation} {op:?} since {} us\n",
+                slot.0,
+                start / 1_000
+            );
         }
         if let Err(left) = self.system.settled(&mut self.world) {
-            detail.push_str(&format!("left to repair: {left}\n"));
+            detail.push_str(&format!("outstanding repair: {left}\n"));
         }
         Failure { reason: format!("stall: {what} (within {} s)", limit / S), detail }
     }
@@ -339,7 +345,8 @@ fn anomaly(history: &History, (file, block): (u32, u32), a: &check::register::An
     Failure { reason, detail: history.print(file, block) }
 }
 
-/// Judges what applications saw: every block a register, every directory exact, locks exclusive and worth something.
+/// Checks the history: each block is linearizable, namespace operations ran exactly once, locks are exclusive, and no
+/// counter update is lost.
 pub fn judge(history: &History) -> Result<(), Failure> {
     for (at, (ops, losses)) in history.registers() {
         check::register::check(&ops, &losses).map_err(|a| anomaly(history, at, &a))?;
@@ -348,7 +355,7 @@ pub fn judge(history: &History) -> Result<(), Failure> {
     judge_names(history)
 }
 
-/// Judges as [`judge`] does, except that reads which began before `before` may be stale; returns how many were.
+/// Like [`check_history`], but reads that began before `before` may be stale. Returns the number of stale reads.
 pub fn judge_loosely(history: &History, before: u64) -> Result<u64, Failure> {
     let mut stale = 0;
     for (at, (ops, losses)) in history.registers() {
@@ -360,7 +367,7 @@ pub fn judge_loosely(history: &History, before: u64) -> Result<u64, Failure> {
     Ok(stale)
 }
 
-/// Nobody holds what somebody else holds, and what was done under locks is there. Not `strict`: mere reads may be stale.
+/// Checks that locks are exclusive and that no counter update is lost. Unless `strict`, plain reads may be stale.
 fn judge_locks(history: &History, strict: bool) -> Result<(), Failure> {
     let file = |i: &usize| history.records[*i].op.file().unwrap_or_default();
     check::exclusion::check(&history.records, &history.over).map_err(|(indexes, text)| Failure {

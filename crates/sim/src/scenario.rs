@@ -1,4 +1,5 @@
-//! Steered scenarios: a stage on which a script decides what is lost, held, killed and read, and when.
+//! The driver for scenarios, in which a script controls exactly which messages are lost or delayed and when processes
+//! fail.
 
 use crate::actor::{AppAnswer, AppOp, ByteOp, HostId, SlotId};
 use crate::block::Seen;
@@ -13,34 +14,34 @@ use crate::world::{Envelope, MS, S, Verdict, World};
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// How long an operation may take before a script gives it up.
+/// How long a script waits for an operation.
 pub const PATIENCE: u64 = 60 * S;
 
-/// How long nothing must be left to repair before a script is judged: processes that were just started have not yet said
-/// what they know, and until then it looks as if all were well.
+/// How long the system must stay settled before the final checks. Newly started processes have not reported their state
+/// yet, so at first it only appears settled.
 const QUIET: u64 = 2 * S;
 
 thread_local! {
     static PRINT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// From now on stages made on this thread print every event.
+/// Makes all drivers later created on this thread print every event.
 pub fn print_traces() {
     PRINT.set(true);
 }
 
-/// A system on a quiet network, and what applications did on it.
+/// A system on a reliable network, with the history of its application operations.
 pub struct Stage<Sys: System> {
-    /// The world, for whatever the methods below do not do.
+    /// The simulated world, for anything the methods below do not cover.
     pub world: World,
-    /// The system.
+    /// The system under test.
     pub system: Sys,
-    /// Applications' operations.
+    /// Submits and records application operations.
     pub work: Workload,
 }
 
 impl<Sys: System> Stage<Sys> {
-    /// Builds and starts everything; delays are drawn from `seed`, nothing is lost.
+    /// Builds and starts the system. Delays are drawn from `seed`, and no frame is lost.
     pub fn new(mut system: Sys, seed: u64) -> Stage<Sys> {
         let mut world = World::new(seed, NetConfig::CALM);
         if PRINT.get() {
@@ -54,7 +55,7 @@ impl<Sys: System> Stage<Sys> {
         Stage { world, system, work }
     }
 
-    /// Lets time pass.
+    /// Advances simulated time by `time` nanoseconds.
     pub fn run_for(&mut self, time: u64) {
         let at = self.world.now() + time;
         while self.world.next_event().is_some_and(|t| t <= at) {
@@ -63,12 +64,12 @@ impl<Sys: System> Stage<Sys> {
         }
         self.world.run_until(at);
     }
-    /// Lets time pass until `done`, at most `limit`. The error names what was waited for.
+    /// Runs until `done` returns true, for at most `limit`. `what` describes the condition in the timeout error.
     pub fn run_until(&mut self, what: &str, limit: u64, mut done: impl FnMut(&mut Self) -> bool) -> Result<(), String> {
         let at = self.world.now() + limit;
         while !done(self) {
             if self.world.next_event().is_none_or(|t| t > at) {
-                return Err(format!("waited {} ms in vain for: {what}", limit / MS));
+                return Err(format!("timed out after {} ms waiting for {what}", limit / MS));
             }
             self.world.step();
             self.work.collect(&mut self.world, &mut self.system);
@@ -76,11 +77,11 @@ impl<Sys: System> Stage<Sys> {
         Ok(())
     }
 
-    /// Starts an operation; its number is what [`Self::wait`] takes.
+    /// Starts an operation and returns its index for [`Self::wait`].
     pub fn begin(&mut self, slot: SlotId, op: AppOp) -> Result<usize, String> {
-        // What follows in a script also follows in time: equal times would count as concurrent.
+        // Advance the clock, because operations with equal times would count as concurrent.
         self.run_for(1);
-        self.work.submit(&mut self.world, slot, op).ok_or_else(|| format!("no process runs in slot {}", slot.0))
+        self.work.submit(&mut self.world, slot, op).ok_or_else(|| format!("no process is running in slot {}", slot.0))
     }
     /// Waits for an operation.
     pub fn wait(&mut self, index: usize) -> Result<AppAnswer, String> {
@@ -88,7 +89,7 @@ impl<Sys: System> Stage<Sys> {
         self.run_until(&what, PATIENCE, |s| s.work.history.records[index].end.is_some())?;
         self.answer(index).ok_or(what)
     }
-    /// How an operation ended, if it has.
+    /// Returns an operation's result if it has completed.
     pub fn answer(&self, index: usize) -> Option<AppAnswer> {
         self.work.history.records[index].end.as_ref().map(|e| e.1.clone())
     }
@@ -97,7 +98,7 @@ impl<Sys: System> Stage<Sys> {
         let value = self.work.value();
         Ok((self.begin(slot, AppOp::Write { file, block, values: vec![value], buffered: false })?, value))
     }
-    /// A value that was not used yet.
+    /// Returns a unique value to write.
     pub fn value(&mut self) -> u64 {
         self.work.value()
     }
@@ -117,7 +118,7 @@ impl<Sys: System> Stage<Sys> {
             other => Err(format!("read of file {file} block {block}: {other:?}")),
         }
     }
-    /// Writes a fresh value to one block in the client's memory; returns the value.
+    /// Performs a buffered write of a fresh value to one block and returns the value.
     pub fn buffer(&mut self, slot: SlotId, file: u32, block: u32) -> Result<u64, String> {
         let value = self.work.value();
         let index = self.begin(slot, AppOp::Write { file, block, values: vec![value], buffered: true })?;
@@ -126,7 +127,7 @@ impl<Sys: System> Stage<Sys> {
             other => Err(format!("buffered write of file {file} block {block}: {other:?}")),
         }
     }
-    /// Sets the end of a file and waits.
+    /// Truncates a file and waits.
     pub fn truncate(&mut self, slot: SlotId, file: u32, blocks: u32) -> Result<(), String> {
         let index = self.begin(slot, AppOp::Truncate { file, blocks })?;
         match self.wait(index)? {
@@ -134,7 +135,7 @@ impl<Sys: System> Stage<Sys> {
             other => Err(format!("truncation of file {file} to {blocks} blocks: {other:?}")),
         }
     }
-    /// Does something about bytes and waits.
+    /// Performs a byte-level operation and waits.
     pub fn bytes(&mut self, slot: SlotId, file: u32, op: ByteOp) -> Result<AppAnswer, String> {
         let index = self.begin(slot, AppOp::Bytes { file, op: op.clone() })?;
         match self.wait(index)? {
@@ -151,7 +152,7 @@ impl<Sys: System> Stage<Sys> {
         }
     }
 
-    /// Cuts both directions until [`Self::mend`].
+    /// Cuts both directions until [`Self::heal`].
     pub fn cut(&mut self, a: SlotId, b: SlotId) {
         self.cut_one_way(a, b);
         self.cut_one_way(b, a);
@@ -160,16 +161,17 @@ impl<Sys: System> Stage<Sys> {
     pub fn cut_one_way(&mut self, from: SlotId, to: SlotId) {
         self.world.network.cut(from, to, u64::MAX);
     }
-    /// Mends both directions.
+    /// Restores both directions.
     pub fn mend(&mut self, a: SlotId, b: SlotId) {
         self.world.network.mend(a, b);
         self.world.network.mend(b, a);
     }
-    /// From now on messages go through `rule`; the number ends it ([`World::remove_rule`]).
+    /// Passes all future messages through `rule`. Returns an id for [`World::remove_rule`].
     pub fn rule(&mut self, rule: impl FnMut(&Envelope<'_>) -> Verdict + 'static) -> u32 {
         self.world.add_rule(Box::new(rule))
     }
-    /// Counts, from now on, the messages that `which` picks and no earlier rule took; it changes nothing.
+    /// Counts future messages that match `which` and that no earlier rule has intercepted. The messages are not
+    /// affected.
     pub fn rule_count(&mut self, which: impl Fn(&Envelope<'_>) -> bool + 'static) -> Rc<Cell<u32>> {
         let count = Rc::new(Cell::new(0));
         let counted = Rc::clone(&count);
@@ -179,7 +181,8 @@ impl<Sys: System> Stage<Sys> {
         });
         count
     }
-    /// Power loss of these hosts at one moment; blocks whose copies all lose their memory are noted for the judgement.
+    /// Powers these hosts off simultaneously. Blocks whose replicas all lose their memory are recorded for the
+    /// checkers.
     pub fn power_off(&mut self, hosts: &[HostId], tear: Tear) {
         let regions = self.system.losses(&mut self.world, hosts);
         if !regions.is_empty() {
@@ -190,18 +193,18 @@ impl<Sys: System> Stage<Sys> {
         }
     }
 
-    /// Ends every fault, waits until nothing is left to repair, and judges everything that applications saw.
+    /// Clears all faults, waits for repairs to finish, and checks the history and the final state.
     pub fn finish(mut self) -> Result<(), String> {
         self.world.calm();
         self.work.refresh_all(&self.world);
         let (mut last, mut next, mut since) = (String::new(), 0, None);
-        let done = self.run_until("repair", 2 * PATIENCE, |s| {
+        let done = self.run_until("repairs to finish", 2 * PATIENCE, |s| {
             let now = s.world.now();
             if now < next {
                 return false;
             }
             next = now + 50 * MS;
-            // Where nothing happens any more, time passes all the same.
+            // Schedule an event so that time advances even if the system is idle.
             s.world.mark(next, 0);
             match s.system.settled(&mut s.world) {
                 Ok(()) if s.work.outstanding() == 0 => now - *since.get_or_insert(now) >= QUIET,

@@ -1,4 +1,4 @@
-//! A slot with the process that runs in it, and the host it stands on with its clocks.
+//! Slots, which run processes, and the hosts whose clocks they use.
 
 use crate::actor::{Actor, AppOp, HostId, Maker, Role, SlotId};
 use crate::disks::Disk;
@@ -8,15 +8,15 @@ use host::node::Input;
 use std::collections::BTreeMap;
 use types::{Nanos, NodeId};
 
-/// Largest departure of a host's clock rate from the true one, parts per million, unless a run wants another: two clocks
-/// then differ by less than the 5 % that the design assumes.
+/// Default maximum clock drift of a host, in parts per million. Two clocks then differ by less than the 5% that the
+/// design assumes.
 pub const RATE_MAX: u64 = 24_000;
 
-/// A machine.
+/// A simulated machine.
 pub struct Host {
-    /// It runs.
+    /// The host is powered on.
     pub power: bool,
-    /// Names this boot.
+    /// Identifies the current boot.
     pub boot: u64,
     born: u64,
     offset: u64,
@@ -25,7 +25,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A machine that boots now, with clocks of its own, off by up to `rate_max` parts per million in rate.
+    /// Boots a host with random clocks that drift by up to `rate_max` parts per million.
     pub fn draw(now: u64, rate_max: u64, rng: &mut Rng) -> Host {
         Host {
             power: true,
@@ -36,12 +36,12 @@ impl Host {
             skew: rng.below(10_000_000_000) as i64 - 5_000_000_000,
         }
     }
-    /// Its boot-time clock at true time `now`.
+    /// Returns the host's boot-time clock at global time `now`.
     pub fn local(&self, now: u64) -> Nanos {
         let t = i128::from(now - self.born);
         Nanos(self.offset + (t + t * i128::from(self.rate) / 1_000_000) as u64)
     }
-    /// The first true time at which its clock shows `at` or more; never = `u64::MAX`.
+    /// Returns the first global time at which the host's clock reaches `at`, or `u64::MAX` for never.
     pub fn real(&self, at: Nanos) -> u64 {
         if at == Nanos::NEVER {
             return u64::MAX;
@@ -55,68 +55,68 @@ impl Host {
         }
         t
     }
-    /// Its wall clock, nanoseconds since 1970.
+    /// Returns the host's wall clock, in nanoseconds since the Unix epoch.
     pub fn wall(&self, now: u64) -> i64 {
         1_800_000_000_000_000_000 + now as i64 + self.skew
     }
 }
 
-/// What waits in a process's inbox.
+/// An item in a process's inbox.
 pub enum Work {
-    /// For the node.
+    /// An input for the node.
     Input(Box<Input>),
     /// An application's operation.
     Submit(u64, AppOp),
-    /// A clean stop is wanted.
+    /// A request for a clean shutdown.
     Stop,
 }
 
-/// A place for a process.
+/// A place for one process at a time, with a disk that persists across restarts.
 pub struct Slot {
-    /// For people.
+    /// The name shown in traces and errors.
     pub name: String,
     /// Kind of process.
     pub role: Role,
-    /// Where it stands.
+    /// The host it belongs to.
     pub host: HostId,
     /// Starts its processes.
     pub maker: Maker,
-    /// The process.
+    /// The running process, if any.
     pub node: Option<Box<dyn Actor>>,
-    /// The present or last process's name.
+    /// The node id of the current or most recent process.
     pub id: Option<NodeId>,
-    /// Counts starts and power cuts: events of earlier lives are void.
+    /// Incremented by every start and power loss. Events from earlier generations are ignored.
     pub life: u32,
-    /// Waits for the next turn.
+    /// Work for the next turn.
     pub inbox: Vec<Work>,
-    /// When the next turn takes place; `u64::MAX` = none is due.
+    /// When the next turn runs, or `u64::MAX` if none is scheduled.
     pub turn_at: u64,
-    /// When the timer fires; `u64::MAX` = never.
+    /// When the timer fires, or `u64::MAX` if it is not set.
     pub timer_at: u64,
-    /// No turn before this.
+    /// The process is paused until this time.
     pub frozen_until: u64,
-    /// A clean stop has begun.
+    /// A clean shutdown has begun.
     pub stopping: bool,
-    /// Its disk has failed: no process starts here any more.
+    /// The disk has failed permanently, so no process starts here again.
     pub gone: bool,
     /// Its disk.
     pub disk: Disk,
     /// Its shared memory.
     pub ring: MemoryRing,
-    /// Bytes of it.
+    /// Size of the shared memory in bytes.
     pub ring_size: usize,
-    /// A slot whose process is a part of this one's: they start, freeze and die together.
+    /// A slot that models another part of the same OS process. The two start, pause and die together.
     pub part: Option<SlotId>,
-    /// It is such a part.
+    /// This slot is the `part` of another slot.
     pub is_part: bool,
-    /// May its process end by itself, for this reason?
+    /// Decides whether a voluntary exit with the given message is expected.
     pub leaves: Option<Box<dyn FnMut(&str) -> bool>>,
-    /// Whom the process exchanged messages with, and when last.
+    /// The nodes this process has exchanged messages with, and the time of the last exchange.
     pub talked: BTreeMap<NodeId, u64>,
 }
 
 impl Slot {
-    /// A slot that has not run anything yet.
+    /// Creates a slot that has not run a process yet.
     pub fn new(name: &str, role: Role, host: HostId, ring_size: usize, maker: Maker) -> Slot {
         Slot {
             name: name.into(),
@@ -141,7 +141,7 @@ impl Slot {
             talked: BTreeMap::new(),
         }
     }
-    /// A process begins here.
+    /// Installs a newly started process.
     pub fn begin(&mut self, node: Box<dyn Actor>) {
         self.id = Some(node.id());
         self.node = Some(node);
@@ -151,7 +151,7 @@ impl Slot {
         self.frozen_until = 0;
         self.stopping = false;
     }
-    /// The process is gone; returns whom it talked to.
+    /// Removes the process and returns its peers.
     pub fn end(&mut self) -> BTreeMap<NodeId, u64> {
         self.node = None;
         self.inbox.clear();

@@ -1,26 +1,26 @@
-//! What a run needs to know about the system it exercises: how to build it, what it stores, which faults its own design
-//! excuses, and what it must look like in the end.
+//! The interface of a system under test: how to build it, which faults its design tolerates, and what its final state
+//! must be.
 
 use crate::actor::{HostId, Operate, SlotId};
 use crate::rng::Rng;
 use crate::world::World;
 
-/// The places an application may touch.
+/// The files, ranges and operations that the workload may use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Load {
-    /// Files 0..files.
+    /// Number of files, numbered from 0.
     pub files: u32,
     /// Ranges of blocks (first, length) that are used, in every file. Operations stay within one range.
     pub ranges: Vec<(u32, u32)>,
     /// Ranges of file 0 for bursts of multi-megabyte reads and writes; may be empty.
     pub bulk: Vec<(u32, u32)>,
-    /// Operations on names are part of the load.
+    /// Include namespace operations.
     pub names: bool,
-    /// Truncations, zeros and buffered writes are part of the load.
+    /// Include truncations, zero writes and buffered writes.
     pub cuts: bool,
-    /// Clients; where there are more than two, each does less, so that a run costs the same.
+    /// Number of clients. With more than two, each does less, so that the cost of a run stays the same.
     pub clients: u32,
-    /// The file whose blocks are counters under its locks; locks are part of the load.
+    /// The file that holds the counters. If set, the workload includes lock operations.
     pub guarded: Option<u32>,
 }
 
@@ -28,45 +28,47 @@ pub struct Load {
 pub trait System {
     /// Adds hosts and slots; the run starts them.
     fn build(&mut self, world: &mut World);
-    /// What applications may touch.
+    /// Returns what the workload may use.
     fn load(&self) -> Load;
-    /// May these hosts lose power now, without a promise that the design itself withdraws (writes wait for an operator)?
+    /// Returns true if these hosts can lose power now without the system needing an operator to recover.
     fn may_cut(&mut self, world: &mut World, hosts: &[HostId]) -> bool;
-    /// May the disk of this slot fail for ever now?
+    /// Returns true if the disk of this slot may fail permanently now.
     fn may_lose_disk(&mut self, world: &mut World, slot: SlotId) -> bool;
-    /// May a disk be so slow now that the system does without it for minutes?
+    /// Returns true if a disk may now become so slow that the system avoids it for minutes.
     fn may_sicken(&mut self, _world: &mut World) -> bool {
         false
     }
-    /// Damages what a disk holds, so that a good copy of everything remains. False = not possible now.
+    /// Corrupts a disk so that an intact replica of everything remains. Returns false if that is not possible now.
     fn damage(&mut self, _world: &mut World, _rng: &mut Rng) -> bool {
         false
     }
-    /// Something that people may ask of its servers now.
+    /// Returns a random administrative command that is safe to run now.
     fn operate(&mut self, _world: &mut World, _rng: &mut Rng) -> Option<Operate> {
         None
     }
-    /// A fault is about to strike: what only running processes can tell is noted now, for the next fault may find them dead.
+    /// Called before each fault to record state that only running processes can provide, since a later fault may find
+    /// them dead.
     fn look(&mut self, _world: &mut World) {}
-    /// These hosts are about to lose power: regions (file, first block, blocks) all of whose copies thereby lose their
-    /// memory, so that unflushed writes may be lost.
+    /// Called before these hosts lose power. Returns the regions (file, first block, block count) whose replicas all
+    /// lose their memory, so that unflushed writes may be lost.
     fn losses(&mut self, world: &mut World, hosts: &[HostId]) -> Vec<(u32, u32, u32)>;
-    /// Has everything stored enough sound copies on running servers, so that nobody has to be waited for?
+    /// Returns true if all data has enough healthy replicas on running servers to make progress without waiting.
     fn whole(&mut self, world: &mut World) -> bool;
-    /// Is there something that only an operator can give up: a disk is gone for good, and all that is left forgot?
+    /// Returns true if recovery needs an operator: a disk has failed permanently and all remaining replicas are
+    /// unclean.
     fn forsaken(&mut self, _world: &mut World) -> bool {
         false
     }
-    /// Sessions that ended since this was asked last, by number.
+    /// Returns the sessions that have ended since the last call.
     fn sessions_over(&mut self) -> Vec<u64> {
         Vec::new()
     }
-    /// Does everybody who holds or waits for a lock live?
+    /// Returns true if every client that holds or waits for a lock is alive.
     fn locks_alive(&mut self, _world: &mut World) -> bool {
         true
     }
-    /// Nothing is left to repair. The error says what is.
+    /// Checks that no repair is outstanding. The error describes one that is.
     fn settled(&mut self, world: &mut World) -> Result<(), String>;
-    /// After settling, with nothing outstanding: copies are equal, records agree, nothing leaks.
+    /// Checks the final state after settling: replicas are identical, metadata agrees, and nothing has leaked.
     fn inspect(&mut self, world: &mut World) -> Result<(), String>;
 }

@@ -1,39 +1,39 @@
-//! The trace of a run: a hash of everything that happened, and on demand the lines for people to read.
+//! The trace of a run: a hash of all events and, on request, human-readable lines.
 
 use wire::Encoded;
 
-/// Takes the lines of a trace: true time in nanoseconds, text.
+/// Receives trace lines with their global time in nanoseconds.
 pub type Sink = Box<dyn FnMut(u64, &str)>;
 
-/// Collects what happens.
+/// Hashes events and forwards trace lines.
 #[derive(Default)]
 pub struct Trace {
     hash: u64,
-    /// Where lines go; None = nowhere.
+    /// The receiver of trace lines, if tracing is enabled.
     sink: Option<Sink>,
 }
 
 impl Trace {
-    /// Hash of everything so far: equal runs have equal hashes.
+    /// Returns the hash of all events so far. Identical runs have identical hashes.
     pub fn value(&self) -> u64 {
         self.hash
     }
-    /// Sends lines (true time in nanoseconds, text) to `sink` from now on.
+    /// Sends all future trace lines to `sink`.
     pub fn listen(&mut self, sink: Sink) {
         self.sink = Some(sink);
     }
-    /// Takes one event into the hash.
+    /// Adds an event to the hash.
     pub fn hash(&mut self, now: u64, kind: u64, what: u64) {
         let x = self.hash ^ now.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ kind.rotate_left(32) ^ what;
         self.hash = x.wrapping_mul(0xff51_afd7_ed55_8ccd).rotate_left(29);
     }
-    /// Takes a delivered frame into the hash.
+    /// Adds a delivered frame to the hash.
     pub fn frame(&mut self, now: u64, to: u64, frame: &Encoded) {
-        // The frame header holds the checksum of the body; payloads are told apart by their length.
+        // The frame header contains the checksum of the body. Payloads contribute only their length.
         let head = checksum::crc32c(&frame.head[..frame.head.len().min(wire::frame::FRAME_HEADER_LEN)]);
         self.hash(now, 1 + (to << 8), u64::from(head) << 24 | frame.payload.len() as u64);
     }
-    /// A line, made only if somebody listens.
+    /// Emits a trace line. It is formatted only if tracing is enabled.
     pub fn line(&mut self, now: u64, line: impl FnOnce() -> String) {
         if let Some(sink) = &mut self.sink {
             sink(now, &line());

@@ -1,4 +1,5 @@
-//! Applications: every client slot reads, writes, flushes and renames at random, and everything is written down.
+//! The random workload. Every client reads, writes, flushes and changes the namespace, and all operations are recorded
+//! in the history.
 
 use crate::actor::{AppAnswer, AppOp, NameAnswer, NameOp, Role, SlotId};
 use crate::history::{History, Record};
@@ -8,7 +9,8 @@ use crate::system::{Load, System};
 use crate::world::{Finished, MS, World};
 use std::collections::BTreeMap;
 
-/// Directories that all clients use, one operation after the other; any other one belongs to one client.
+/// Directories shared by all clients, which use them one operation at a time. Every other directory belongs to one
+/// client.
 const SHARED: std::ops::Range<u32> = 1000..1002;
 
 /// Mean time between two bursts of a client, in nanoseconds.
@@ -17,52 +19,53 @@ const BURST_INTERVAL: u64 = 15_000 * MS;
 #[derive(Default)]
 struct Application {
     life: u32,
-    /// Ticket → record.
+    /// Maps the tickets of pending operations to their history indexes.
     open: BTreeMap<u64, usize>,
-    /// File it is busy with for a while.
+    /// The file that most operations currently target.
     focus: u32,
-    /// The directory of its operation on names.
+    /// The directory of the pending namespace operation, if any.
     naming: Option<u32>,
 }
 
-/// The applications of a run.
+/// Generates and records the application operations of a run.
 pub struct Workload {
     rng: Rng,
     load: Load,
-    /// Operations a client has outstanding at most.
+    /// Maximum pending operations per client.
     depth: u64,
     /// Longest pause between two operations of a client, nanoseconds.
     pause: u64,
-    /// Percent of writes, of flushes, of operations on names; the rest reads.
+    /// Percentages of writes, flushes and namespace operations. The remainder are reads.
     mix: (u64, u64, u64),
-    /// Percent of writes that are truncations or zeros, and of the others those answered from memory.
+    /// Percentage of writes that are truncations or zero writes. `buffered` is the percentage of the others that are
+    /// buffered.
     cuts: u64,
     buffered: u64,
-    /// Draws what an operation on names is turned into, apart from the rest.
+    /// A separate generator for choosing namespace operations.
     turns: Rng,
     apps: BTreeMap<SlotId, Application>,
     programs: Option<Programs>,
     next_value: u64,
     next_ticket: u64,
-    /// No new operations.
+    /// Stop submitting new operations.
     pub quiet: bool,
-    /// Programs that use locks do nothing else, and all the time.
+    /// Lock-using applications do nothing but update locked counters, without pausing.
     pub eager: bool,
-    /// What happened.
+    /// The recorded history.
     pub history: History,
 }
 
 impl Workload {
-    /// A load of random character.
+    /// Creates a workload with randomly drawn parameters.
     pub fn new(load: Load, mut rng: Rng) -> Workload {
         let depth = 1 + rng.skewed(7);
         let names = if load.names { rng.range(2, 10) } else { 0 };
         let mix = (rng.range(25, 60), rng.range(1, 8), names);
-        // Drawn from a generator of their own, so that the rest of a run does not depend on them.
+        // Use a separate generator so that the rest of the run does not depend on these draws.
         let mut more = rng.fork(17);
         let cuts = if load.cuts { more.below(3) * 6 } else { 0 };
         let buffered = if load.cuts && more.percent(50) { more.range(20, 80) } else { 0 };
-        let programs = load.guarded.map(|file| Programs::new(file, more.fork(19)));
+        let lockers = load.guarded.map(|file| Programs::new(file, more.fork(19)));
         Workload {
             depth,
             pause: rng.range(20, 60) * MS * u64::from(load.clients.max(2)) / 2,
@@ -73,7 +76,7 @@ impl Workload {
             load,
             rng,
             apps: BTreeMap::new(),
-            programs,
+            programs: lockers,
             next_value: 0,
             next_ticket: 0,
             quiet: false,
@@ -82,45 +85,45 @@ impl Workload {
         }
     }
 
-    /// Operations that may still end: those of lives that are not over.
+    /// Counts the operations that can still complete, which excludes those of dead clients.
     pub fn outstanding(&self) -> usize {
-        let programs = self.programs.as_ref().map_or(0, Programs::at_work);
-        self.apps.values().map(|a| a.open.len()).sum::<usize>() + programs
+        let lockers = self.programs.as_ref().map_or(0, Programs::at_work);
+        self.apps.values().map(|a| a.open.len()).sum::<usize>() + lockers
     }
-    /// The oldest of them, for a report.
+    /// Returns the oldest pending operation, for failure reports.
     pub fn oldest(&self) -> Option<&Record> {
         let first = self.apps.values().filter_map(|a| a.open.values().next()).min()?;
         self.history.records.get(*first)
     }
 
-    /// A value never written before.
+    /// Returns a value that has not been written before.
     pub fn value(&mut self) -> u64 {
         self.next_value += 1;
         self.next_value
     }
 
-    /// Hands one operation to a client and writes it down. None: no process runs there.
+    /// Submits an operation to a client and records it. Returns `None` if the client is not running.
     pub fn submit(&mut self, world: &mut World, slot: SlotId, op: AppOp) -> Option<usize> {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
-        let life = world.slot(slot).life;
+        let generation = world.slot(slot).life;
         if !world.submit(slot, ticket, op.clone()) {
             return None;
         }
         let app = self.apps.entry(slot).or_default();
-        if app.life != life {
-            // What an earlier life left open stays open for ever.
-            *app = Application { life, ..Application::default() };
+        if app.life != generation {
+            // Operations left pending by an earlier process never complete.
+            *app = Application { life: generation, ..Application::default() };
         }
         if let AppOp::Name(op) = op {
             app.naming = Some(op.dir().unwrap_or(slot.0 as u32));
         }
         app.open.insert(ticket, self.history.records.len());
-        self.history.records.push(Record { slot, life, op, start: world.now(), end: None });
+        self.history.records.push(Record { slot, life: generation, op, start: world.now(), end: None });
         Some(self.history.records.len() - 1)
     }
 
-    /// Takes note of an operation that ended.
+    /// Records the completion of an operation.
     pub fn finished(&mut self, now: u64, f: Finished) {
         let Some(app) = self.apps.get_mut(&f.slot).filter(|a| a.life == f.life) else { return };
         let Some(index) = app.open.remove(&f.ticket) else { return };
@@ -130,7 +133,7 @@ impl Workload {
         }
         r.end = Some((now, f.answer));
     }
-    /// Takes note of everything that ended.
+    /// Records all completed operations.
     pub fn collect(&mut self, world: &mut World, system: &mut dyn System) {
         let mut locks = false;
         for f in world.take_finished() {
@@ -144,35 +147,35 @@ impl Workload {
         }
     }
 
-    /// A client that may have lost a process: forgets what its dead lives left open.
+    /// Discards the pending operations of a client that has died or restarted.
     fn refresh(&mut self, world: &World, slot: SlotId) {
-        let life = world.slot(slot).life;
+        let generation = world.slot(slot).life;
         let up = world.is_up(slot);
         if let Some(app) = self.apps.get_mut(&slot)
-            && (app.life != life || !up)
+            && (app.life != generation || !up)
         {
             app.open.clear();
             app.naming = None;
         }
     }
-    /// Forgets what dead clients left open.
+    /// Discards the pending operations of all dead clients.
     pub fn refresh_all(&mut self, world: &World) {
         for slot in world.slots_of(Role::Client) {
             self.refresh(world, slot);
         }
     }
 
-    /// The turn of one client's application: starts an operation, perhaps. Returns when to be called next.
+    /// Runs one client's turn, which may start an operation. Returns the time of its next turn.
     pub fn turn(&mut self, world: &mut World, slot: SlotId) -> u64 {
-        // When it is measured how soon everybody goes on, that is not to be the time which the load takes to ask.
+        // Shorten the pauses while recovery time is measured, so that the workload's own delays do not count.
         let pause = MS + self.rng.below(if self.eager && !self.quiet { self.pause.min(10 * MS) } else { self.pause });
         self.refresh(world, slot);
-        let mut programs = self.programs.take();
-        if let Some(p) = &mut programs {
+        let mut lockers = self.programs.take();
+        if let Some(p) = &mut lockers {
             p.turn(self, world, slot);
         }
-        let theirs = programs.as_ref().map_or(0, |p| p.busy(slot));
-        self.programs = programs;
+        let theirs = lockers.as_ref().map_or(0, |p| p.busy(slot));
+        self.programs = lockers;
         let open = self.apps.get(&slot).map_or(0, |a| a.open.len().saturating_sub(theirs) as u64);
         if !self.quiet && open < self.depth && world.is_up(slot) {
             let op = self.choose(slot);
@@ -242,7 +245,8 @@ impl Workload {
             _ => AppOp::Truncate { file, blocks: if self.rng.percent(15) { 0 } else { block + count - 1 } },
         }
     }
-    /// In the client's own directory or a shared one. None: somebody is busy in that.
+    /// Picks an operation in the client's own directory or a shared one. Returns `None` if the shared directory is in
+    /// use.
     fn name_op(&mut self, own: u32) -> Option<NameOp> {
         if !self.turns.percent(50) {
             return Some(self.name_op_in(own));
@@ -251,7 +255,7 @@ impl Workload {
         if self.apps.values().any(|a| a.naming == Some(dir)) {
             return None;
         }
-        // Few names, found often: what one client keeps is what another one changes.
+        // Use few names and many lookups, so that clients often change what others have cached.
         let name = self.turns.below(2) as u32;
         Some(match self.turns.below(10) {
             0..2 => NameOp::Create { dir, name },
@@ -280,7 +284,7 @@ impl Workload {
     }
 }
 
-/// Did it end well, as far as an application can tell?
+/// Returns true if the application sees this result as a success.
 pub fn well(answer: &AppAnswer) -> bool {
     !matches!(answer, AppAnswer::Failed(_) | AppAnswer::Name(NameAnswer::Exists | NameAnswer::Missing))
 }

@@ -1,5 +1,5 @@
-//! The simulated world: hosts, slots with processes and disks, one queue of events, one clock. Whatever happens, happens
-//! in [`World::step`], in an order that the seed decides.
+//! The simulated world: hosts, slots, one event queue and one global clock. All events happen in [`World::step`], in an
+//! order determined by the seed.
 
 mod messages;
 
@@ -25,7 +25,7 @@ pub const MS: u64 = 1_000_000;
 /// A second.
 pub const S: u64 = 1_000_000_000;
 
-/// How long a connection is remembered after the last message over it.
+/// How long a connection counts as open after its last message.
 const CONNECTED: u64 = 10 * S;
 
 enum Event {
@@ -41,20 +41,20 @@ enum Event {
     Mark(u64),
 }
 
-/// An operation of an application that ended.
+/// A completed application operation.
 #[derive(Debug)]
 pub struct Finished {
-    /// Where.
+    /// The client that ran it.
     pub slot: SlotId,
-    /// In which life of the slot.
+    /// The generation of that client's slot.
     pub life: u32,
     /// Its ticket.
     pub ticket: u64,
-    /// What came of it.
+    /// Its result.
     pub answer: AppAnswer,
 }
 
-/// The world.
+/// All simulated hosts, processes and pending events.
 pub struct World {
     now: u64,
     sequence: u64,
@@ -64,29 +64,29 @@ pub struct World {
     slots: Vec<Slot>,
     /// Every node id ever used and the slot that used it.
     names: BTreeMap<NodeId, SlotId>,
-    /// Links.
+    /// The simulated network.
     pub network: Network,
     rules: Vec<(u32, Rule)>,
     next_rule: u32,
-    /// Refused connections: (sender's slot, receiver) → (no attempt before, next wait).
+    /// Reconnect backoff by (sender's slot, receiver): the time of the next attempt, and the next delay.
     refused: BTreeMap<(SlotId, NodeId), (u64, u64)>,
-    /// Frames sent in the present second: (second, how many).
+    /// The current simulated second and the number of frames sent in it.
     rate: (u64, u64),
     held: Vec<(SlotId, SlotId, NodeId, NodeId, Msg)>,
     finished: Vec<Finished>,
     violations: Vec<String>,
-    /// Counters by name: what nodes covered, and what the world did.
+    /// Named counters of the nodes and the simulator.
     pub counts: BTreeMap<String, u64>,
     /// Messages by kind and fate, refusals by reason.
     pub coverage: Coverage,
-    /// Largest departure of the clock rates of hosts that boot from now on, parts per million.
+    /// Maximum clock drift of hosts that boot from now on, in parts per million.
     pub rate_max: u64,
-    /// What happened, hashed and, when asked for, printed.
+    /// The event trace.
     pub trace: Trace,
 }
 
 impl World {
-    /// An empty world whose every choice follows from `seed`.
+    /// Creates an empty world whose random choices are determined by `seed`.
     pub fn new(seed: u64, config: NetConfig) -> World {
         World {
             now: 0,
@@ -113,7 +113,7 @@ impl World {
 
     // ---- building ----
 
-    /// Adds a machine with a clock that is off in rate by up to [`Self::rate_max`].
+    /// Adds a host whose clock drifts by up to [`Self::rate_max`].
     pub fn add_host(&mut self) -> HostId {
         let host = Host::draw(self.now, self.rate_max, &mut self.rng);
         self.hosts.push(host);
@@ -125,13 +125,13 @@ impl World {
         SlotId(self.slots.len() - 1)
     }
 
-    // ---- looking ----
+    // ---- inspection ----
 
-    /// True time in nanoseconds since the beginning.
+    /// Returns the global time in nanoseconds since the start of the run.
     pub fn now(&self) -> u64 {
         self.now
     }
-    /// Slots of a kind.
+    /// Returns the slots with this role.
     pub fn slots_of(&self, role: Role) -> Vec<SlotId> {
         self.all_slots().into_iter().filter(|s| self.slot(*s).role == role).collect()
     }
@@ -139,41 +139,41 @@ impl World {
     pub fn all_slots(&self) -> Vec<SlotId> {
         (0..self.slots.len()).map(SlotId).collect()
     }
-    /// All hosts that carry a server.
+    /// Returns the hosts that run a server.
     pub fn server_hosts(&self) -> Vec<HostId> {
         let carries = |h: &HostId| self.slots.iter().any(|s| s.host == *h && s.role != Role::Client);
         (0..self.hosts.len()).map(HostId).filter(carries).collect()
     }
-    /// A slot.
+    /// Returns a slot.
     pub fn slot(&self, slot: SlotId) -> &Slot {
         &self.slots[slot.0]
     }
-    /// A slot, to be changed.
+    /// Returns a slot mutably.
     pub fn slot_mut(&mut self, slot: SlotId) -> &mut Slot {
         &mut self.slots[slot.0]
     }
-    /// A process runs there.
+    /// Returns true if a process is running in the slot.
     pub fn is_up(&self, slot: SlotId) -> bool {
         self.slot(slot).node.is_some()
     }
-    /// The process of a slot as its own type, if it runs and is of that type.
+    /// Returns the slot's process if it is running and of type `T`.
     pub fn node<T: 'static>(&mut self, slot: SlotId) -> Option<&mut T> {
         self.slots[slot.0].node.as_mut()?.as_any().downcast_mut()
     }
-    /// The host has power.
+    /// Returns true if the host is powered on.
     pub fn has_power(&self, host: HostId) -> bool {
         self.hosts[host.0].power
     }
-    /// Operations that ended since the last call.
+    /// Returns the operations that completed since the last call.
     pub fn take_finished(&mut self) -> Vec<Finished> {
         std::mem::take(&mut self.finished)
     }
-    /// What must never happen and did, as far as the world itself can tell: a process ended by itself, a store broke the
-    /// rules of the disk interface, a message could not be read back.
+    /// Returns the invariant violations that the world itself detected, such as an unexpected process exit, a misuse of
+    /// the disk interface, or an undecodable message.
     pub fn violations(&self) -> &[String] {
         &self.violations
     }
-    /// Reports something that must never happen.
+    /// Records an invariant violation.
     pub fn violation(&mut self, what: String) {
         self.note(|| format!("VIOLATION {what}"));
         self.violations.push(what);
@@ -187,7 +187,7 @@ impl World {
             }
         }
     }
-    /// A line for the trace.
+    /// Emits a trace line.
     pub fn note(&mut self, line: impl FnOnce() -> String) {
         self.trace.line(self.now, line);
     }
@@ -198,15 +198,15 @@ impl World {
         self.sequence += 1;
         self.queue.insert((at.max(self.now), self.sequence), event);
     }
-    /// Asks for [`Self::step`] to return `mark` at time `at`.
+    /// Makes [`Self::step`] return `mark` at time `at`.
     pub fn mark(&mut self, at: u64, mark: u64) {
         self.push(at, Event::Mark(mark));
     }
-    /// When the next event takes place.
+    /// Returns the time of the next event.
     pub fn next_event(&self) -> Option<u64> {
         self.queue.keys().next().map(|k| k.0)
     }
-    /// Lets the next event happen. Some: it was a mark. Nothing happens when the queue is empty.
+    /// Processes the next event, if there is one. Returns `Some` if it was a mark.
     pub fn step(&mut self) -> Option<u64> {
         let ((at, _), event) = self.queue.pop_first()?;
         self.now = at;
@@ -218,18 +218,18 @@ impl World {
                 self.note(|| format!("{to} <- reset of {from}"));
                 self.give(to, Input::Reset(from));
             }
-            Event::Disk { slot, life, number } => {
-                if self.slots[slot.0].life == life
+            Event::Disk { slot, life: generation, number } => {
+                if self.slots[slot.0].life == generation
                     && let Some((tag, done)) = self.slots[slot.0].disk.complete(number)
                 {
                     self.trace.hash(at, 3, tag.0);
                     self.work(slot, Work::Input(Box::new(Input::Disk(tag, done))));
                 }
             }
-            Event::Turn { slot, life } => self.turn(slot, life),
-            Event::Timer { slot, life } => {
+            Event::Turn { slot, life: generation } => self.turn(slot, generation),
+            Event::Timer { slot, life: generation } => {
                 let s = &mut self.slots[slot.0];
-                if s.life == life && s.timer_at == at {
+                if s.life == generation && s.timer_at == at {
                     s.timer_at = u64::MAX;
                     self.work(slot, Work::Input(Box::new(Input::Time)));
                 }
@@ -237,16 +237,16 @@ impl World {
             Event::Start { slot } => self.start(slot),
             Event::PowerOn { host } => self.power_on(host),
             Event::DiskSpeed { slot } => self.slots[slot.0].disk.slowness = 1,
-            Event::KillUnlessStopped { slot, life } => {
-                if self.slots[slot.0].life == life && self.is_up(slot) {
-                    self.count("stop.took too long");
+            Event::KillUnlessStopped { slot, life: generation } => {
+                if self.slots[slot.0].life == generation && self.is_up(slot) {
+                    self.count("stop.timeout");
                     self.kill(slot);
                 }
             }
         }
         None
     }
-    /// Runs until `at`, which becomes the present. Marks on the way are lost: drivers that use marks call `step`.
+    /// Advances the clock to `at`. Marks on the way are discarded, so drivers that use marks must call `step` instead.
     pub fn run_until(&mut self, at: u64) {
         while self.next_event().is_some_and(|t| t <= at) {
             self.step();
@@ -263,7 +263,7 @@ impl World {
             self.work(slot, Work::Input(Box::new(input)));
         }
     }
-    /// Puts something into a process's inbox; its event loop turns soon afterwards, or when it thaws.
+    /// Queues work for a process. Its event loop runs shortly afterwards, or when it is resumed.
     fn work(&mut self, slot: SlotId, work: Work) {
         let delay = self.rng.range(US, 15 * US);
         let now = self.now;
@@ -274,21 +274,21 @@ impl World {
         s.inbox.push(work);
         if s.turn_at == u64::MAX {
             s.turn_at = (now + delay).max(s.frozen_until);
-            let (at, life) = (s.turn_at, s.life);
-            self.push(at, Event::Turn { slot, life });
+            let (at, generation) = (s.turn_at, s.life);
+            self.push(at, Event::Turn { slot, life: generation });
         }
     }
 
-    fn turn(&mut self, slot: SlotId, life: u32) {
+    fn turn(&mut self, slot: SlotId, generation: u32) {
         let now = self.now;
         let s = &mut self.slots[slot.0];
-        if s.life != life || s.node.is_none() {
+        if s.life != generation || s.node.is_none() {
             return;
         }
         if s.frozen_until > now {
             s.turn_at = s.frozen_until;
             let at = s.turn_at;
-            return self.push(at, Event::Turn { slot, life });
+            return self.push(at, Event::Turn { slot, life: generation });
         }
         s.turn_at = u64::MAX;
         let local = self.hosts[s.host.0].local(now);
@@ -321,7 +321,12 @@ impl World {
         }
         if let Some(app) = node.app() {
             let done = app.finished();
-            self.finished.extend(done.into_iter().map(|(ticket, answer)| Finished { slot, life, ticket, answer }));
+            self.finished.extend(done.into_iter().map(|(ticket, answer)| Finished {
+                slot,
+                life: generation,
+                ticket,
+                answer,
+            }));
         }
         self.carry_out(slot, fx);
         if stopping == Some(false) {
@@ -335,28 +340,28 @@ impl World {
             if let Some(name) = line.strip_prefix("cover ") {
                 self.count(name);
             } else {
-                self.trace.line(self.now, || format!("{} says {line}", self.slots[slot.0].name));
+                self.trace.line(self.now, || format!("{} logs: {line}", self.slots[slot.0].name));
             }
         }
         if let Some(why) = fx.fatal {
             let name = self.slots[slot.0].name.clone();
-            self.note(|| format!("{name} ends: {why}"));
+            self.note(|| format!("{name} exits: {why}"));
             if self.slots[slot.0].disk.failing {
-                self.count("ended after a disk error");
+                self.count("exited after a disk error");
             } else if self.slots[slot.0].leaves.as_mut().is_some_and(|leaves| leaves(&why)) {
                 return self.renew(slot);
             } else {
-                self.violation(format!("{name} ended by itself: {why}"));
+                self.violation(format!("{name} exited unexpectedly: {why}"));
             }
             return self.kill(slot);
         }
         for (to, msg) in fx.send {
             self.send(slot, to, msg);
         }
-        let (life, begins) = (self.slots[slot.0].life, self.slots[slot.0].disk.stuck_until.max(self.now));
+        let (generation, begins) = (self.slots[slot.0].life, self.slots[slot.0].disk.stuck_until.max(self.now));
         for (tag, op) in fx.disk {
             match self.slots[slot.0].disk.submit(tag, op, &mut self.rng) {
-                Ok((number, time)) => self.push(begins + time, Event::Disk { slot, life, number }),
+                Ok((number, time)) => self.push(begins + time, Event::Disk { slot, life: generation, number }),
                 Err(what) => {
                     let name = self.slots[slot.0].name.clone();
                     return self.violation(format!("{name}: {what}"));
@@ -365,7 +370,7 @@ impl World {
         }
     }
 
-    /// Its process has ended for good: another one begins there soon, on a new disk.
+    /// Replaces a server that has left the cluster with a new one on an empty disk.
     fn renew(&mut self, slot: SlotId) {
         self.count("left");
         self.kill(slot);
@@ -378,12 +383,12 @@ impl World {
         let after = 10 * MS + self.rng.skewed(3 * S);
         self.start_later(slot, after);
     }
-    /// Says whether a process of this slot may end by itself, for this reason; if so a new one takes its place.
+    /// Sets the callback that decides whether a voluntary exit is expected. If it is, a new server takes the slot.
     pub fn may_leave(&mut self, slot: SlotId, leaves: Box<dyn FnMut(&str) -> bool>) {
         self.slots[slot.0].leaves = Some(leaves);
     }
 
-    /// After a turn: the next deadline, and the end of a clean stop.
+    /// Reschedules the process's timer after a turn, or ends the process if its clean shutdown is complete.
     fn look_after(&mut self, slot: SlotId) {
         let s = &mut self.slots[slot.0];
         let Some(node) = &s.node else { return };
@@ -395,13 +400,13 @@ impl World {
         if at != s.timer_at {
             s.timer_at = at;
             if at != u64::MAX {
-                let life = s.life;
-                self.push(at, Event::Timer { slot, life });
+                let generation = s.life;
+                self.push(at, Event::Timer { slot, life: generation });
             }
         }
     }
 
-    /// Makes the process of `part` a part of the one of `slot`, on the same host.
+    /// Makes `part` run inside the OS process of `slot`, on the same host.
     pub fn join(&mut self, slot: SlotId, part: SlotId) {
         self.slots[slot.0].part = Some(part);
         self.slots[part.0].is_part = true;
@@ -426,28 +431,28 @@ impl World {
         let s = &mut self.slots[slot.0];
         s.life += 1;
         let (disk, ring) = (s.disk.memory.clone(), s.ring.clone());
-        let birth = Birth { slot, life: s.life, now: local, wall, incarnation, seed, boot, disk, ring };
-        match (s.maker)(birth) {
+        let ctx = Birth { slot, life: s.life, now: local, wall, incarnation, seed, boot, disk, ring };
+        match (s.maker)(ctx) {
             Ok(node) => {
-                let (id, life) = (node.id(), s.life);
+                let (id, generation) = (node.id(), s.life);
                 s.begin(node);
                 self.names.insert(id, slot);
                 self.trace.hash(now, 4, slot.0 as u64);
-                self.note(|| format!("{id} starts, life {life}"));
+                self.note(|| format!("{id} starts, generation {generation}"));
                 self.work(slot, Work::Input(Box::new(Input::Time)));
             }
             Err(why) => {
                 let name = s.name.clone();
-                self.violation(format!("{name} cannot start: {why}"));
+                self.violation(format!("{name} failed to start: {why}"));
             }
         }
     }
-    /// Starts it after a while.
+    /// Starts a process in the slot after a delay.
     pub fn start_later(&mut self, slot: SlotId, after: u64) {
         self.push(self.now + after, Event::Start { slot });
     }
 
-    /// The process ends at once (kill -9). Those that talked to it lately are told soon, most of them.
+    /// Kills the process immediately (kill -9). Most of its recent peers soon see a connection reset.
     pub fn kill(&mut self, slot: SlotId) {
         if let Some(part) = self.slots[slot.0].part {
             self.kill(part);
@@ -470,24 +475,25 @@ impl World {
             }
         }
     }
-    /// Begins a clean stop; kills after 5 s if it does not end.
+    /// Begins a clean shutdown, and kills the process if that takes more than 5 s.
     pub fn stop(&mut self, slot: SlotId) {
         let s = &mut self.slots[slot.0];
         if s.node.is_some() && !s.stopping {
             s.stopping = true;
-            let life = s.life;
+            let generation = s.life;
             self.work(slot, Work::Stop);
-            self.push(self.now + 5 * S, Event::KillUnlessStopped { slot, life });
+            self.push(self.now + 5 * S, Event::KillUnlessStopped { slot, life: generation });
         }
     }
-    /// The process does nothing for a while; then everything that came for it is there at once.
+    /// Pauses the process for `time`. It then receives all queued input at once.
     pub fn freeze(&mut self, slot: SlotId, time: u64) {
         for slot in [Some(slot), self.slots[slot.0].part].into_iter().flatten() {
             let s = &mut self.slots[slot.0];
             s.frozen_until = s.frozen_until.max(self.now + time);
         }
     }
-    /// The host loses power: its processes die without a word, rings are gone, disks keep what `tear` says.
+    /// Cuts a host's power. Its processes die without resetting connections, its rings are lost, and unflushed data
+    /// survives according to `tear`.
     pub fn power_off(&mut self, host: HostId, tear: Tear) {
         self.hosts[host.0].power = false;
         self.trace.hash(self.now, 6, host.0 as u64);
@@ -499,7 +505,7 @@ impl World {
             s.life += 1;
         }
     }
-    /// Power is back: a new boot with a new clock; its processes start within half a second.
+    /// Boots a host with a new clock. Its processes start within half a second.
     pub fn power_on(&mut self, host: HostId) {
         if !self.hosts[host.0].power {
             self.hosts[host.0] = Host::draw(self.now, self.rate_max, &mut self.rng);
@@ -510,16 +516,17 @@ impl World {
             }
         }
     }
-    /// Power comes back after a while.
+    /// Powers a host on after a delay.
     pub fn power_on_later(&mut self, host: HostId, after: u64) {
         self.push(self.now + after, Event::PowerOn { host });
     }
-    /// The disk of a slot takes `factor` times as long for a while.
+    /// Multiplies the latency of a slot's disk by `factor` for `time`.
     pub fn slow_disk(&mut self, slot: SlotId, factor: u64, time: u64) {
         self.slots[slot.0].disk.slowness = factor;
         self.push(self.now + time, Event::DiskSpeed { slot });
     }
-    /// Ends all faults: power and processes are back, nothing is cut, lost, slow or frozen. Failed disks stay failed.
+    /// Clears all faults: restores power, restarts processes, heals the network, and ends slowdowns and pauses. Failed
+    /// disks stay failed.
     pub fn calm(&mut self) {
         self.network.config = NetConfig::CALM;
         self.network.mend_all();
@@ -536,8 +543,8 @@ impl World {
             s.frozen_until = 0;
             if frozen && s.turn_at != u64::MAX {
                 s.turn_at = now + MS;
-                let life = s.life;
-                self.push(now + MS, Event::Turn { slot, life });
+                let generation = s.life;
+                self.push(now + MS, Event::Turn { slot, life: generation });
             }
             if !self.is_up(slot) {
                 self.start_later(slot, MS);
@@ -555,7 +562,7 @@ impl World {
         s.gone = true;
     }
 
-    /// Hands an operation to the process of a slot. False: none runs there.
+    /// Submits an operation to the slot's process. Returns false if none is running.
     pub fn submit(&mut self, slot: SlotId, ticket: u64, op: AppOp) -> bool {
         let up = self.is_up(slot);
         if up {

@@ -1,4 +1,4 @@
-//! The shipped cluster in the world: kept scenarios, and runs that repeat event by event.
+//! Tests that the simulated cluster passes all scenarios and that its runs are deterministic.
 #![cfg(feature = "cluster")]
 
 use sim::cluster::{Cluster, Shape};
@@ -6,7 +6,7 @@ use sim::run::{Plan, run};
 use sim::world::S;
 
 #[test]
-fn kept_scenarios_pass_with_all_rules() {
+fn scenarios_pass_with_all_rules() {
     let all = sim::kept::scenarios("cluster");
     assert!(all.len() >= 6);
     for (name, what, script) in all {

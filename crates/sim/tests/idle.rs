@@ -1,4 +1,4 @@
-//! What mounts that do nothing cost the one that works: not a message.
+//! Tests that idle mounts add no messages for an active one.
 #![cfg(feature = "cluster")]
 
 use sim::actor::{AppAnswer, AppOp, NameOp, Role};
@@ -12,11 +12,11 @@ use std::rc::Rc;
 
 type Counts = BTreeMap<&'static str, u32>;
 
-/// Messages that keep a session, and with it nothing else, alive.
+/// Messages that only keep a session alive.
 const SESSION: [&str; 2] = ["Renew", "RenewOk"];
 
-/// Messages of the first client while it works on files of its own, by kind, and those of all others at the same time. Each
-/// of the others has written a file before, and keeps it.
+/// Counts messages by kind, for the first client while it works on its own files and for all other clients during that
+/// time. Each other client has written a file earlier and still holds its lease.
 fn messages(clients: u32) -> Result<(Counts, Counts), String> {
     let shape = Shape { clients, files: clients, ..Shape::default() };
     let mut stage = Stage::new(Cluster::new(shape), 7);
@@ -49,7 +49,7 @@ fn messages(clients: u32) -> Result<(Counts, Counts), String> {
             if let AppAnswer::Failed(why) = stage.wait(index)? {
                 return Err(format!("{op:?}: {why}"));
             }
-            // What follows an operation goes out before the next one.
+            // Let follow-up messages go out before the next operation.
             stage.run_for(100 * MS);
         }
     }
@@ -62,10 +62,10 @@ fn messages(clients: u32) -> Result<(Counts, Counts), String> {
 
 #[test]
 fn ten_idle_mounts_cost_no_message() {
-    let (alone, nobody) = messages(1).unwrap();
+    let (alone, no_others) = messages(1).unwrap();
     let (beside, idle) = messages(11).unwrap();
     println!("{alone:?}");
-    assert_eq!((nobody, idle), (Counts::new(), Counts::new()), "who does nothing hears nothing");
-    assert_eq!(alone, beside, "who works sends and hears the same");
+    assert_eq!((no_others, idle), (Counts::new(), Counts::new()), "idle clients must exchange no messages");
+    assert_eq!(alone, beside, "the active client must exchange the same messages");
     assert!(alone.values().sum::<u32>() > 400, "{alone:?}");
 }

@@ -1,4 +1,4 @@
-//! The simulator against a system that is known to be right, and against its planted bugs.
+//! Tests the simulator against a system known to be correct, and against its planted bugs.
 
 use sim::quorum::{Bug, Quorum};
 use sim::run::{Plan, run};
@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 #[test]
-fn the_sound_register_passes_and_the_runs_are_what_they_claim() {
+fn the_correct_register_passes_under_substantial_load_and_faults() {
     let (mut acknowledged, mut faults) = (0, std::collections::BTreeMap::new());
     for seed in 1..=4 {
         let o = run(seed, &mut Quorum::new(None), Plan::default(), None);
@@ -21,17 +21,17 @@ fn the_sound_register_passes_and_the_runs_are_what_they_claim() {
             *faults.entry(f).or_insert(0) += n;
         }
     }
-    assert!(faults.len() >= 10, "kinds of fault that took place: {faults:?}");
+    assert!(faults.len() >= 10, "too few kinds of fault were injected: {faults:?}");
     println!("{acknowledged} operations, faults {faults:?}");
 }
 
 #[test]
-fn the_same_seed_is_the_same_run_and_another_is_another() {
+fn runs_are_determined_by_their_seed() {
     let once = |seed| run(seed, &mut Quorum::new(None), Plan { storm: 10 * S, ..Plan::default() }, None);
     let (a, b, c) = (once(5), once(5), once(6));
     assert_eq!((a.hash, &a.stats), (b.hash, &b.stats));
     assert_ne!(a.hash, c.hash);
-    // Watching does not change what is watched.
+    // Tracing must not change the run.
     let lines = Rc::new(Cell::new(0));
     let counter = lines.clone();
     let sink = Box::new(move |_: u64, _: &str| counter.set(counter.get() + 1));

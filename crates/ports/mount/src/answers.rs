@@ -1,4 +1,4 @@
-//! What the cluster's answers become.
+//! Turns the results of client operations into FUSE replies or follow-up operations.
 
 use crate::attributes as attr;
 use crate::errors;
@@ -14,9 +14,9 @@ use types::InodeId;
 use wire::locks::LockAnswer;
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
-/// Bytes of a block in what statfs tells.
+/// Block size reported by statfs, in bytes.
 const BLOCK: u64 = 4096;
-/// Inodes that may still be made: there is no limit of their own.
+/// Free inode count reported by statfs. The cluster has no separate inode limit.
 const INODES_FREE: u64 = 1 << 40;
 
 type Answer = Result<ClientAnswer, ClientError>;
@@ -26,7 +26,8 @@ impl FileSystem {
         match (then, answer) {
             (Then::Synced(call), answer) => self.synced(unique, call, answer, sh),
             (Then::Clearing(step, change), answer) => self.step_answered(unique, step, *change, answer, sh),
-            // An unlock fails only when the session or the file is gone, and the locks with it.
+            // An unlock fails only if the session or the file no longer exists, in which case the locks are already
+            // released.
             (Then::Unlocked { ino, fh }, _) => self.sync(unique, SyncCall::Close { ino, fh }, sh),
             (then, Ok(a)) => self.succeeded(unique, then, a, sh),
             (then, Err(e)) => self.failed(unique, then, e, sh),
@@ -56,8 +57,9 @@ impl FileSystem {
             (Then::Written { ino, size, sync, believed: Some(offset) }, a) => {
                 let shown = self.pages.get(&ino).is_some_and(|p| p.holds(offset, u64::from(size)));
                 if a != ClientAnswer::Placed(offset) && shown {
-                    // The kernel has put the bytes into its pages where they are not. One that has no content yet may be locked
-                    // by the program's next append, and stays without.
+                    // The append landed at another offset than the kernel assumed, so its page cache holds the bytes in
+                    // the wrong place. Unpopulated pages are skipped: the application's next append may have them
+                    // locked, and they stay unpopulated.
                     let (offset, len) = (i64::try_from(offset).unwrap_or(0), i64::from(size));
                     sh.notify(Notice::InvalInode { node: ino.0, offset, len }, After::Nothing);
                 }
@@ -190,13 +192,12 @@ impl FileSystem {
                 let op = MetaOp::Lookup { parent, name: name.clone() };
                 self.ask_meta(sh, unique, op, Then::Found { parent, name, flags, new });
             }
-            // The other host has removed its file again.
+            // The host that won the race to create the file has removed it again.
             (Then::Found { parent, name, flags, new }, ClientError::Meta(MetaError::NotFound)) => {
                 self.create(unique, parent, name, flags, new, sh);
             }
-            // Whoever asks for an inode has it from a name. It has become another one's meanwhile: on another host the name
-            // was removed, or given to another file. The kernel looks the name up again then, and does not where it hears
-            // that there is nothing.
+            // The kernel found this inode through a name that another host has since removed or replaced. ESTALE makes
+            // the kernel repeat the lookup; ENOENT would not.
             (
                 Then::Opened { .. }
                 | Then::Cut { .. }
@@ -206,7 +207,7 @@ impl FileSystem {
                 | Then::AttrAfter(..),
                 ClientError::Meta(MetaError::NotFound),
             ) => sh.reply(unique, Reply::error(Errno::STALE)),
-            // Directories have one name.
+            // Directories cannot be hard-linked.
             (Then::Linked { .. }, ClientError::Meta(MetaError::IsDir)) => sh.reply(unique, Reply::error(Errno::PERM)),
             (Then::CopyRead(c) | Then::CopyWritten(c, _), e) => self.copy_failed(unique, &c, e, sh),
             (_, e) => sh.reply(unique, Reply::error(errors::of(e))),
@@ -219,8 +220,8 @@ impl FileSystem {
         sh.reply(unique, Reply::entry(&entry));
     }
 
-    /// What becomes of an answer that nobody waits for any more: what was to be opened stays closed, and what was begun
-    /// goes on where it has to be finished.
+    /// Returns the continuation for an operation whose kernel request was abandoned. Pending opens are cancelled;
+    /// operations that must be finished keep their continuation.
     pub(crate) fn undo(&mut self, then: Then) -> Then {
         match then {
             Then::Opened { .. }
@@ -247,17 +248,18 @@ impl FileSystem {
         }
     }
 
-    /// An inode has lost a name. If it was the last one and no program has it open, nothing keeps it.
-    fn lost_name(&mut self, gone: &Attr, kept: bool, sh: &mut impl Shell) {
-        if gone.kind == FileKind::Dir {
-            return self.directory_goes(gone, sh);
+    /// Handles an inode that was unlinked. After its last link, the inode is released unless an application has it
+    /// open.
+    fn lost_name(&mut self, unlinked: &Attr, kept: bool, sh: &mut impl Shell) {
+        if unlinked.kind == FileKind::Dir {
+            return self.directory_goes(unlinked, sh);
         }
-        if gone.nlink > 0 {
+        if unlinked.nlink > 0 {
             return;
         }
-        match self.open.get_mut(&gone.ino) {
+        match self.open.get_mut(&unlinked.ino) {
             Some(f) => f.nameless = true,
-            None => self.let_go(gone.ino, kept, sh),
+            None => self.let_go(unlinked.ino, kept, sh),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Attributes: reading and changing them, extended ones, and the space that is left.
+//! Requests for attributes, extended attributes and free space.
 
 use crate::offline::ROOT;
 use crate::privileges::{CAPABILITY, has_set_id};
@@ -12,13 +12,13 @@ use std::time::Duration;
 use types::InodeId;
 use wire::names::{self, FileKind, MetaOp, XattrMode};
 
-/// Block size that programs should read and write in.
+/// Preferred I/O size reported to applications (`st_blksize`).
 const BLOCK_SIZE: u32 = 64 << 10;
 
 const XATTR_CREATE: u32 = 1;
 const XATTR_REPLACE: u32 = 2;
 
-/// The type bits of a mode.
+/// Returns the file type bits of `st_mode`.
 pub(crate) fn kind_bits(kind: FileKind) -> u32 {
     match kind {
         FileKind::File => 0o100_000,
@@ -31,12 +31,12 @@ pub(crate) fn kind_bits(kind: FileKind) -> u32 {
     }
 }
 
-/// Nanoseconds since 1970 as the kernel wants them.
+/// Converts nanoseconds since the Unix epoch to a FUSE timestamp.
 fn time(ns: i64) -> Time {
     const SECOND: i64 = 1_000_000_000;
     Time { secs: ns.div_euclid(SECOND), nanos: ns.rem_euclid(SECOND) as u32 }
 }
-/// And back; what lies beyond the year 2262 becomes the last moment that can be told.
+/// Converts a FUSE timestamp to nanoseconds since the Unix epoch, saturating in the year 2262.
 fn nanoseconds(t: Time) -> i64 {
     t.secs.saturating_mul(1_000_000_000).saturating_add(i64::from(t.nanos))
 }
@@ -47,14 +47,14 @@ fn set_time(t: SetTime) -> names::SetTime {
     }
 }
 
-/// Attributes as the kernel gets them; `view` is newer where there is one.
+/// Converts attributes to their FUSE form. `view`, if present, is more recent and takes precedence.
 pub(crate) fn kernel(a: &names::Attr, view: Option<FileView>) -> Attr {
     let mut a = a.clone();
     view.inspect(|v| v.correct(&mut a));
     Attr {
         ino: a.ino.0,
         size: a.size,
-        // How much of it is holes only the chunk servers know.
+        // Only the chunk servers know about holes, so the file is reported as fully allocated.
         blocks: a.size.div_ceil(512),
         atime: time(a.atime),
         mtime: time(a.mtime),
@@ -70,7 +70,8 @@ pub(crate) fn kernel(a: &names::Attr, view: Option<FileView>) -> Attr {
 }
 
 impl FileSystem {
-    /// An entry for what `attr` tells of. The caller passes it to [`Self::note_entry`] if the kernel gets it under a name.
+    /// Builds a FUSE entry from `attr`. If the kernel receives it under a name, the caller must pass it to
+    /// [`Self::note_entry`].
     pub(crate) fn entry(&self, attr: &names::Attr, sh: &impl Shell) -> Entry {
         Entry {
             nodeid: attr.ino.0,
@@ -80,7 +81,7 @@ impl FileSystem {
             attr_valid: self.attr_valid(attr, sh),
         }
     }
-    /// The kernel has got `entry` under this name.
+    /// Records that the kernel received `entry` under this name.
     pub(crate) fn note_entry(&mut self, parent: InodeId, name: &[u8], entry: &Entry) {
         let ino = InodeId(entry.nodeid);
         self.recent.learn(parent, name, ino);
@@ -88,12 +89,12 @@ impl FileSystem {
             self.dentries.cached(self.now, (parent, name.to_vec()), ino);
         }
     }
-    /// How long the kernel may cache `attr`. Never with set-user-ID or set-group-ID: the reply to the write that clears them
-    /// cannot tell the kernel so.
+    /// Returns how long the kernel may cache `attr`. Attributes with set-user-ID or set-group-ID are never cached,
+    /// because the reply to the write that clears those bits cannot report the change.
     pub(crate) fn attr_valid(&self, attr: &names::Attr, sh: &impl Shell) -> Duration {
         if has_set_id(attr) { Duration::ZERO } else { self.valid(attr.ino, sh) }
     }
-    /// The cluster has reported these attributes, for whatever request.
+    /// Records attributes returned by the cluster, regardless of which request fetched them.
     pub(crate) fn note_attributes(&mut self, attr: &names::Attr) {
         if attr.ino == ROOT {
             self.last_known.root = Some(attr.clone());
@@ -178,7 +179,7 @@ impl FileSystem {
         }
     }
 
-    /// Is it known to have no extended attributes?
+    /// Returns true if the inode is known to have no extended attributes.
     pub(crate) fn bare(&mut self, ino: InodeId, sh: &impl Shell) -> bool {
         !self.valid(ino, sh).is_zero() && self.known.of(sh.spell()).bare(ino)
     }
@@ -189,8 +190,8 @@ impl FileSystem {
     }
 }
 
-/// Name spaces of extended attributes that are kept. Access control lists are not among them, because nobody would heed
-/// them.
+/// Returns true if the extended attribute is in a supported namespace. Access control lists are not supported, because
+/// nothing would enforce them.
 fn kept(name: &[u8]) -> bool {
     [&b"user."[..], b"trusted.", b"security."].iter().any(|p| name.starts_with(p) && name.len() > p.len())
 }
@@ -200,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_before_1970_have_their_nanoseconds_forwards() {
+    fn times_before_1970_have_positive_nanoseconds() {
         assert_eq!(time(-1), Time { secs: -1, nanos: 999_999_999 });
         for ns in [-1_500_000_000, -1, 0, 1, 1_700_000_000_123_456_789] {
             assert_eq!(nanoseconds(time(ns)), ns);
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_access_control_are_refused() {
+    fn acl_xattrs_are_rejected() {
         assert!(kept(b"user.x") && kept(b"security.capability") && kept(b"trusted.overlay.opaque"));
         assert!(!kept(b"system.posix_acl_access") && !kept(b"user.") && !kept(b"x"));
     }

@@ -1,4 +1,5 @@
-//! What this mount is changing. What the cluster tells meanwhile of the same inodes and names may be of before or of after.
+//! Tracks the metadata changes this mount has in flight. A reply that overlaps a change of the same inode or name may
+//! reflect the state before or after it, and so must not be cached.
 
 use client::ClientOp;
 use std::collections::BTreeMap;
@@ -9,16 +10,16 @@ use wire::names::MetaOp;
 /// A name within its directory.
 pub(crate) type Name = (InodeId, Vec<u8>);
 
-/// Marks kept; of more, all count as changed.
+/// Maximum number of tracked inodes and names. Beyond it, everything is treated as changed.
 const MOST: usize = 1 << 14;
 
-/// What an operation changes, as far as attributes and names tell it. Opening and closing count as well, because leases and late
-/// writes go with them.
+/// The inodes and names that an operation changes. Open and close count as changes, because they involve leases and
+/// delayed writes.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Touch {
-    /// Perhaps inodes that are not listed.
+    /// The operation may also change inodes that are not listed.
     pub anything: bool,
-    /// Only size and times of what this mount writes.
+    /// The operation changes only the size and times of a file that this mount writes.
     pub content: bool,
     pub inodes: Vec<InodeId>,
     pub names: Vec<Name>,
@@ -30,19 +31,20 @@ impl Touch {
     fn one(ino: InodeId) -> Touch {
         Touch { inodes: vec![ino], ..Touch::default() }
     }
-    /// Is this inode new by it?
+    /// Returns true if the operation creates `ino`.
     pub fn makes(&self, ino: InodeId) -> bool {
         !self.names.is_empty() && !self.inodes.contains(&ino)
     }
-    /// A name of `parent` comes or goes, and with it `others` change.
+    /// A name is added to or removed from `parent`, which also changes the inodes in `others`.
     fn name(parent: InodeId, name: &[u8], others: &[InodeId]) -> Touch {
         let inodes = [&[parent], others].concat();
         Touch { inodes, names: vec![(parent, name.to_vec())], ..Touch::default() }
     }
 }
 
-/// What `op` changes; None = nothing. `leads`: what a name led to when it was last seen.
-pub(crate) fn touch(op: &ClientOp, leads: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<Touch> {
+/// Returns what `op` changes, or `None` if it changes nothing. `resolve` returns the inode a name was last seen to
+/// refer to.
+pub(crate) fn touch(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<Touch> {
     match op {
         ClientOp::Read { .. }
         | ClientOp::Extents { .. }
@@ -61,11 +63,11 @@ pub(crate) fn touch(op: &ClientOp, leads: impl Fn(InodeId, &[u8]) -> Option<Inod
         | ClientOp::Close { ino }
         | ClientOp::Drop { ino }
         | ClientOp::Revoked { ino, .. } => Some(Touch::one(*ino)),
-        ClientOp::Meta { op, want } => meta(op, *want, leads),
+        ClientOp::Meta { op, want } => meta(op, *want, resolve),
         _ => Some(Touch::anything(vec![])),
     }
 }
-fn meta(op: &MetaOp, want: LeaseKind, leads: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<Touch> {
+fn meta(op: &MetaOp, want: LeaseKind, resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<Touch> {
     if !op.is_write() && want == LeaseKind::None {
         return None;
     }
@@ -75,7 +77,7 @@ fn meta(op: &MetaOp, want: LeaseKind, leads: impl Fn(InodeId, &[u8]) -> Option<I
         | MetaOp::Mknod { parent, name, .. }
         | MetaOp::Symlink { parent, name, .. } => Touch::name(*parent, name, &[]),
         MetaOp::Link { ino, parent, name } => Touch::name(*parent, name, &[*ino]),
-        MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => match leads(*parent, name) {
+        MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => match resolve(*parent, name) {
             Some(ino) => Touch::name(*parent, name, &[ino]),
             None => Touch::anything(vec![(*parent, name.clone())]),
         },
@@ -91,12 +93,12 @@ fn meta(op: &MetaOp, want: LeaseKind, leads: impl Fn(InodeId, &[u8]) -> Option<I
     })
 }
 
-/// Since when something has stood still.
+/// Change activity on one inode or name.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
-    /// Changes under way.
+    /// Number of changes in flight.
     open: u32,
-    /// When the last one began or ended.
+    /// Logical time at which a change last began or ended.
     last: u64,
 }
 impl Mark {
@@ -111,7 +113,7 @@ impl Mark {
     }
 }
 
-/// All changes under way and lately. Its time counts beginnings and ends.
+/// In-flight and recent changes. The logical clock advances whenever a change begins or ends.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     now: u64,
@@ -123,7 +125,7 @@ impl Changes {
     pub fn now(&self) -> u64 {
         self.now
     }
-    /// A change begins; returns when.
+    /// Records the start of a change and returns its logical time.
     pub fn begin(&mut self, t: &Touch) -> u64 {
         self.tidy();
         self.now += 1;
@@ -134,7 +136,8 @@ impl Changes {
         t.names.iter().for_each(|n| self.names.entry(n.clone()).or_default().begin(self.now));
         self.now
     }
-    /// One that began at `begun` ends. True: nothing else has changed its names, or the first inode, since it began.
+    /// Records the end of the change that started at `begun`. Returns true if no other change has touched its names or
+    /// its first inode since then.
     pub fn end(&mut self, t: &Touch, begun: u64) -> bool {
         let alone = |m: Option<&Mark>| m.is_some_and(|m| m.open == 1 && m.last == begun);
         let alone = !t.anything
@@ -150,11 +153,11 @@ impl Changes {
         t.names.iter().filter_map(|n| self.names.get_mut(n).map(|m| m.end(now))).for_each(drop);
         alone
     }
-    /// Has nothing changed this inode since then?
+    /// Returns true if no change has touched the inode since the logical time `since`.
     pub fn is_still(&self, ino: InodeId, since: u64) -> bool {
         self.anything.is_still(since) && self.inodes.get(&ino).is_none_or(|m| m.is_still(since))
     }
-    /// Names of a directory that were changed since then.
+    /// Returns the names in `directory` that have changed since the logical time `since`.
     pub fn names(&self, directory: InodeId, since: u64) -> impl Iterator<Item = &[u8]> {
         let all = self.names.range((directory, vec![])..).take_while(move |((d, _), _)| *d == directory);
         all.filter(move |(_, m)| !m.is_still(since)).map(|((_, name), _)| &name[..])
@@ -166,7 +169,7 @@ impl Changes {
             self.anything.last = self.now;
         }
     }
-    /// Has so much changed since then that single names are not remembered?
+    /// Returns true if changes since `since` are not known individually, so that any name may have changed.
     pub fn forgot(&self, since: u64) -> bool {
         !self.anything.is_still(since)
     }
@@ -178,13 +181,13 @@ mod tests {
 
     const D: InodeId = InodeId(1);
     const F: InodeId = InodeId(2);
-    fn unlink(name: &str, leads: Option<InodeId>) -> Touch {
+    fn unlink(name: &str, resolve: Option<InodeId>) -> Touch {
         let op = MetaOp::Unlink { parent: D, name: name.into(), keep: false };
-        touch(&ClientOp::Meta { op, want: LeaseKind::None }, |_, _| leads).expect("it is a change")
+        touch(&ClientOp::Meta { op, want: LeaseKind::None }, |_, _| resolve).expect("unlink is a change")
     }
 
     #[test]
-    fn what_was_asked_before_or_during_a_change_is_not_believed() {
+    fn replies_that_overlap_a_change_are_not_trusted() {
         let mut c = Changes::default();
         let t = unlink("x", Some(F));
         let before = c.now();
@@ -192,14 +195,14 @@ mod tests {
         let during = c.now();
         assert!(!c.is_still(F, before) && !c.is_still(D, during) && c.is_still(InodeId(9), before));
         assert!(c.end(&t, begun));
-        assert!(!c.is_still(F, during), "it may have been answered before the end");
+        assert!(!c.is_still(F, during), "the reply may predate the end of the change");
         assert!(c.is_still(F, c.now()));
         assert_eq!(c.names(D, during).collect::<Vec<_>>(), [b"x"]);
         assert_eq!(c.names(D, c.now()).count() + c.names(F, before).count(), 0);
     }
 
     #[test]
-    fn two_changes_of_one_directory_are_not_alone_and_an_unknown_one_touches_all() {
+    fn changes_in_one_directory_conflict_and_an_unknown_change_affects_everything() {
         let mut c = Changes::default();
         let (a, b) = (unlink("a", Some(F)), unlink("b", Some(InodeId(3))));
         let (first, second) = (c.begin(&a), c.begin(&b));
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn stays_bounded_and_then_believes_less() {
+    fn stays_bounded_by_treating_everything_as_changed() {
         let mut c = Changes::default();
         let since = c.now();
         for i in 0..MOST as u64 {

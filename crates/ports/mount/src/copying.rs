@@ -1,4 +1,4 @@
-//! Copying within the file system: the bytes pass through this host's client but not through the program.
+//! copy_file_range(2). The data passes through this host's client but not through the application.
 
 use crate::errors;
 use crate::files::unprivileged;
@@ -11,12 +11,12 @@ use fuse::reply::Reply;
 use fuse::request::{CopyRange, Request};
 use types::InodeId;
 
-/// Bytes read at once.
+/// Bytes per read.
 const PIECE: u64 = 1 << 20;
-/// Bytes copied for one request; the program asks again for more.
+/// Maximum bytes copied per request. The application repeats the call for the rest.
 const MOST: u64 = 64 << 20;
 
-/// A copy under way.
+/// State of a copy in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Copying {
     from: InodeId,
@@ -29,7 +29,7 @@ pub(crate) struct Copying {
 }
 
 impl Copying {
-    /// What is to be read next; None = all is done.
+    /// Returns the next read, or `None` if the copy is complete.
     fn next(&self) -> Option<(ClientOp, Then)> {
         let op = ClientOp::Read { ino: self.from, offset: self.offset_in, length: self.left.min(PIECE) as u32 };
         (self.left > 0).then(|| (op, Then::CopyRead(Box::new(self.clone()))))
@@ -79,7 +79,7 @@ impl FileSystem {
         c.done += n;
         self.copy_read(unique, c, sh);
     }
-    /// What was copied before counts; the error comes when the program asks for the rest.
+    /// Reports a partial copy as a success. The application sees the error when it retries the rest.
     pub(crate) fn copy_failed(&mut self, unique: u64, c: &Copying, e: ClientError, sh: &mut impl Shell) {
         if c.done > 0 { copied(unique, c, sh) } else { sh.reply(unique, Reply::error(errors::of(e))) }
     }

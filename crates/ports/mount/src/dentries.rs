@@ -1,8 +1,8 @@
-//! Directory entries that the kernel has cached, and their expiry before another host changes the inode they lead to.
+//! Tracks the directory entries the kernel has cached, and expires them before another host changes their inode.
 //!
-//! Entries are expired one by one, never invalidated: invalidating an entry detaches whatever is mounted on or below it.
-//! An expiry takes the directory's lock, which a request waiting for the other host may hold. The wait is bounded because
-//! everything the kernel has cached times out by itself.
+//! Entries are expired one by one, never invalidated: invalidating an entry detaches whatever is mounted on or below
+//! it. An expiry takes the directory's lock, which a request waiting for the other host may hold. The wait is bounded
+//! because everything the kernel has cached times out by itself.
 
 use crate::changes::Name;
 use crate::privileges::Unprivileged;
@@ -19,7 +19,7 @@ const TIMEOUT: Nanos = Nanos(KEPT.0 + 50_000_000);
 /// expiry that overtook it. Entries are therefore expired no sooner than this after the reply.
 const SETTLE: Nanos = Nanos::from_millis(10);
 
-/// A leader's demand to drop cached attributes.
+/// A request from the metadata leader to invalidate cached attributes.
 #[derive(Debug)]
 struct Demand {
     number: u64,
@@ -31,13 +31,13 @@ struct Demand {
     timeout: Nanos,
 }
 
-/// Entries given to the kernel within the last [`TIMEOUT`], and the demands in progress.
+/// Entries given to the kernel within the last [`TIMEOUT`], and the invalidations in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Dentries {
     by_inode: BTreeMap<InodeId, BTreeSet<Name>>,
     by_name: BTreeMap<Name, (InodeId, Nanos)>,
     by_age: VecDeque<(Nanos, Name)>,
-    /// Confirmed in order: a later demand may rely on an earlier one's notifications.
+    /// Confirmed in order, because a later invalidation may rely on an earlier one's notifications.
     demands: BTreeMap<u64, Demand>,
     next_demand: u64,
 }
@@ -81,7 +81,7 @@ impl Dentries {
 }
 
 impl FileSystem {
-    /// Another host is about to change these inodes.
+    /// Invalidates the kernel's attributes and entries for inodes that another host is about to change.
     pub(crate) fn invalidate(&mut self, number: u64, inos: &[InodeId], sh: &mut impl Shell) {
         let d = &mut self.dentries;
         let id = d.next_demand;
@@ -89,7 +89,7 @@ impl FileSystem {
         let (mut unsent, mut send_at) = (Vec::new(), self.now);
         for ino in inos {
             sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Forgotten(id));
-            // They stay recorded: a rename in progress may yet move them.
+            // The entries stay recorded, because a rename in progress may still move them.
             for name in d.by_inode.get(ino).into_iter().flatten() {
                 send_at = send_at.max(d.by_name.get(name).map_or(Nanos::ZERO, |(_, at)| *at + SETTLE));
                 unsent.push(name.clone());
@@ -104,20 +104,20 @@ impl FileSystem {
         d.demands.insert(id, Demand { number, unsent, send_at, pending: inos.len(), timeout: self.now + TIMEOUT });
         self.advance_demands(sh);
     }
-    /// The kernel has completed one notification of demand `id`.
+    /// Handles the kernel's completion of one notification of invalidation `id`.
     pub(crate) fn invalidated(&mut self, id: u64, sh: &mut impl Shell) {
-        if let Some(demand) = self.dentries.demands.get_mut(&id) {
-            demand.pending = demand.pending.saturating_sub(1);
+        if let Some(invalidation) = self.dentries.demands.get_mut(&id) {
+            invalidation.pending = invalidation.pending.saturating_sub(1);
         }
         self.advance_demands(sh);
     }
-    /// Sends the expiries that are due and confirms the demands that are complete.
+    /// Sends the expiries that are due and confirms the invalidations that are complete.
     pub(crate) fn advance_demands(&mut self, sh: &mut impl Shell) {
         let now = self.now;
         self.dentries.prune(now);
-        for (id, demand) in self.dentries.demands.iter_mut().filter(|(_, d)| d.send_at <= now) {
-            for (parent, name) in demand.unsent.drain(..) {
-                demand.pending += 1;
+        for (id, invalidation) in self.dentries.demands.iter_mut().filter(|(_, d)| d.send_at <= now) {
+            for (parent, name) in invalidation.unsent.drain(..) {
+                invalidation.pending += 1;
                 sh.notify(
                     Notice::InvalEntry { parent: parent.0, name: name.into(), expire: true },
                     After::Forgotten(*id),
@@ -132,7 +132,7 @@ impl FileSystem {
     }
 }
 
-/// If one of a rename's two names is among `names`, the other one.
+/// If exactly one of a rename's two names is in `names`, returns the other one.
 fn other_name(names: &[Name], a: &Name, b: &Name) -> Option<Name> {
     match (names.contains(a), names.contains(b)) {
         (true, false) => Some(b.clone()),

@@ -1,4 +1,4 @@
-//! Listing directories: pages of names fetched as they are read, one page kept per open directory.
+//! Directory listings. Entries are fetched in pages on demand, and each open directory caches one page.
 
 use crate::attributes::{self, kind_bits};
 use crate::system::{FileSystem, Shell};
@@ -10,37 +10,37 @@ use fuse::request::{Op, Request};
 use types::InodeId;
 use wire::names::{self, DirEntry, MetaOp};
 
-/// Names asked for at once.
+/// Entries requested per page.
 const PAGE: u32 = 4096;
-/// Positions before the first name: none, ".", "..".
+/// Number of offsets taken by "." and "..".
 const DOTS: u64 = 2;
 
-/// An open directory. A name's position is its index in the listing plus three: behind ".", behind "..", behind the first
-/// name and so on. Pages begin behind a name and not at an index, so names that come and go while a program lists move
-/// nothing that it has still to see.
+/// An open directory. The readdir offset that follows an entry is its index in the listing plus three, which leaves
+/// room for the start, "." and "..". Pages are requested by the preceding name rather than by index, so concurrent
+/// creates and unlinks do not shift entries that the application has yet to see.
 #[derive(Debug)]
 pub(crate) struct Directory {
     ino: InodeId,
-    /// It is removed; this is what it was last.
+    /// The last attributes of the directory, if it has been removed.
     last: Option<Attr>,
     /// Index of the first name of the page.
     first: u64,
     page: Vec<DirEntry>,
-    /// The spell in which it came: in a later one its attributes may be old.
+    /// Cache generation in which the page was fetched. In a later generation its attributes may be stale.
     spell: u64,
-    /// Nothing follows the page.
+    /// This is the last page.
     end: bool,
-    /// Pages so far: index of the first name, and the name before it.
+    /// For each page fetched so far, the index of its first entry and the name that precedes it.
     marks: Vec<(u64, Vec<u8>)>,
 }
 
-/// Where a listing can go on.
+/// Where a listing resumes.
 enum Place {
-    /// At this index of the page.
+    /// At this index of the cached page.
     Here(usize),
     /// The listing has ended.
     End,
-    /// Behind this name, from where a page has to be fetched.
+    /// After this name, in a page that has to be fetched.
     Behind(Vec<u8>),
 }
 
@@ -48,7 +48,6 @@ impl Directory {
     fn new(ino: InodeId) -> Directory {
         Directory { ino, last: None, first: 0, page: Vec::new(), spell: 0, end: false, marks: Vec::new() }
     }
-    /// Which one it is.
     pub fn ino(&self) -> InodeId {
         self.ino
     }
@@ -67,7 +66,7 @@ impl Directory {
         {
             return Place::Behind(last.name.clone());
         }
-        // Back to a page that is gone: to its beginning, and from there on.
+        // The application seeked back to a page that is no longer cached, so fetch again from the start of that page.
         let mark = self.marks.iter().rev().find(|m| m.0 <= index);
         Place::Behind(mark.map_or(Vec::new(), |m| m.1.clone()))
     }
@@ -86,7 +85,7 @@ impl FileSystem {
                 self.directories.remove(&fh);
                 sh.reply(r.unique, Reply::empty());
             }
-            // What a directory says is durable when the operation that made it so has ended.
+            // Directory changes are already durable when the operation that made them completes.
             Op::FSyncDir { .. } => sh.reply(r.unique, Reply::empty()),
             Op::ReadDir(read) | Op::ReadDirPlus(read) => {
                 let plus = matches!(r.op, Op::ReadDirPlus(_));
@@ -101,7 +100,7 @@ impl FileSystem {
         }
     }
 
-    /// Lists from position `offset` on, after fetching a page if that is needed.
+    /// Lists entries starting at `offset`, fetching a page first if necessary.
     pub(crate) fn list(&mut self, unique: u64, handle: u64, plus: bool, offset: u64, size: u32, sh: &mut impl Shell) {
         let Some(d) = self.directories.get(&handle) else { return sh.reply(unique, Reply::error(Errno::BADF)) };
         let start = match d.find(offset.saturating_sub(DOTS)) {
@@ -124,7 +123,8 @@ impl FileSystem {
         for (i, e) in d.page.iter().enumerate().skip(start) {
             let next = d.first + i as u64 + 1 + DOTS;
             let name = Name { ino: e.attr.ino.0, next, mode: kind_bits(e.attr.kind), name: &e.name };
-            // A size that may be old would stand in the kernel for as long as attributes do: it asks for that file then.
+            // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
+            // that it looks the file up itself.
             let known = (e.certain && d.spell == sh.spell()) || sh.view(e.attr.ino).is_some();
             let entry = (plus && known).then(|| self.entry(&e.attr, sh));
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
@@ -137,26 +137,33 @@ impl FileSystem {
         sh.reply(unique, out.reply());
     }
 
-    /// Has a program this directory open?
+    /// Returns true if an application has this directory open.
     pub(crate) fn is_listed(&self, ino: InodeId) -> bool {
         self.directories.values().any(|d| d.ino == ino)
     }
-    /// A directory is about to be removed, or is already: programs that have it open may still ask what it is.
+    /// Saves the attributes of a directory that is being or has been removed, for applications that still have it open.
     pub(crate) fn directory_goes(&mut self, attr: &names::Attr, sh: &impl Shell) {
         let last = Attr { nlink: 0, ..attributes::kernel(attr, sh.view(attr.ino)) };
         self.directories.values_mut().filter(|d| d.ino == attr.ino).for_each(|d| d.last = Some(last));
     }
-    /// It could not be removed.
+    /// Reverts [`Self::mark_directory_removed`] after a failed rmdir.
     pub(crate) fn directory_stays(&mut self, ino: InodeId) {
         self.directories.values_mut().filter(|d| d.ino == ino).for_each(|d| d.last = None);
     }
-    /// What a removed directory was that a program still has open.
+    /// Returns the last attributes of a removed directory that is still open.
     pub(crate) fn removed_directory(&self, ino: InodeId) -> Option<&Attr> {
         self.directories.values().find(|d| d.ino == ino).and_then(|d| d.last.as_ref())
     }
 
-    /// A page has come.
-    pub(crate) fn page_came(&mut self, handle: u64, after: Vec<u8>, page: Vec<DirEntry>, end: bool, spell: u64) {
+    /// Stores a fetched page in the open directory `handle`.
+    pub(crate) fn page_came(
+        &mut self,
+        handle: u64,
+        after: Vec<u8>,
+        page: Vec<DirEntry>,
+        end: bool,
+        cache_generation: u64,
+    ) {
         let Some(d) = self.directories.get_mut(&handle) else { return };
         let first = match d.marks.iter().find(|m| m.1 == after) {
             Some(m) => m.0,
@@ -165,8 +172,8 @@ impl FileSystem {
         if !d.marks.iter().any(|m| m.1 == after) {
             d.marks.push((first, after));
         }
-        // A page without names is an end, whatever it says: otherwise it would be asked for again and again.
+        // Treat an empty page as the end regardless of `end`; otherwise it would be requested forever.
         d.end = end || page.is_empty();
-        (d.first, d.page, d.spell) = (first, page, spell);
+        (d.first, d.page, d.spell) = (first, page, cache_generation);
     }
 }

@@ -1,10 +1,10 @@
-//! Which error number a program sees for what came of an operation.
+//! Maps client errors to the errno values that applications see.
 
 use client::ClientError;
 use fuse::Errno;
 use wire::names::MetaError;
 
-/// For a refusal of the metadata group.
+/// Returns the errno for an error from the metadata cluster.
 pub(crate) fn of_meta(e: MetaError) -> Errno {
     match e {
         MetaError::NotFound => Errno::NOENT,
@@ -31,12 +31,12 @@ pub(crate) fn of_meta(e: MetaError) -> Errno {
         | MetaError::Changing
         | MetaError::Changed
         | MetaError::RevokedFull => Errno::INVAL,
-        // These tell of leases and sessions, which programs know nothing of.
+        // These concern leases and sessions, which applications know nothing about.
         MetaError::NotHeld | MetaError::SessionGone | MetaError::Unzeroed => Errno::IO,
     }
 }
 
-/// For any error of the client.
+/// Returns the errno for any client error.
 pub(crate) fn of(e: ClientError) -> Errno {
     match e {
         ClientError::Meta(e) => of_meta(e),
@@ -46,7 +46,7 @@ pub(crate) fn of(e: ClientError) -> Errno {
     }
 }
 
-/// Would the same operation, asked again, do what the program wanted? Only of those that may happen twice.
+/// Returns true if retrying the operation may succeed. Only idempotent operations may be retried.
 pub(crate) fn passes(e: ClientError) -> bool {
     matches!(
         e,
@@ -56,7 +56,8 @@ pub(crate) fn passes(e: ClientError) -> bool {
     )
 }
 
-/// For a buffered write that failed later. Programs expect only these numbers from close and fsync.
+/// Returns the errno for a buffered write that failed later. Applications expect only ENOSPC or EIO from close and
+/// fsync.
 pub(crate) fn of_lost_write(e: ClientError) -> Errno {
     if of(e) == Errno::NOSPC { Errno::NOSPC } else { Errno::IO }
 }

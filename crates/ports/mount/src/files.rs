@@ -1,4 +1,4 @@
-//! Open files: opening, reading, writing, making durable, letting go.
+//! Requests on regular files: open, read, write, fsync, fallocate, lseek and release.
 
 use crate::appends::PAST_PAGES;
 use crate::changes::Name;
@@ -25,18 +25,18 @@ const PUNCH_HOLE: u32 = 2;
 const ZERO_RANGE: u32 = 16;
 const SEEK_DATA: u32 = 3;
 const SEEK_HOLE: u32 = 4;
-/// Longest file in bytes that system calls can address.
+/// Largest file size that system calls can address, in bytes.
 const FILE_MAX: u64 = i64::MAX as u64;
-/// The lease of a file that nobody has open is given back after this.
+/// How long the lease of a closed file is retained before it is returned.
 const IDLE: Nanos = Nanos::from_secs(30);
-/// Files that nobody has open and whose leases are held.
+/// Maximum number of closed files whose leases are retained.
 const IDLE_MAX: usize = 50_000;
 
-/// A file that programs have open.
+/// A file that at least one application has open.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OpenFile {
     count: u32,
-    /// It has no name any more.
+    /// The file's last link has been removed.
     pub nameless: bool,
     pub unprivileged: Unprivileged,
 }
@@ -67,28 +67,29 @@ impl FileSystem {
                 let sync = (w.flags & DSYNC != 0).then_some(w.fh);
                 let direct = w.flags & DIRECT != 0 && !w.from_cache;
                 let buffered = self.settings.cache != Cache::None && !direct && sync.is_none();
-                // Also where the kernel is right about the end: until its turn comes another host may have written there.
+                // Use Append even if the kernel's size is current, because another host may extend the file before this
+                // write runs.
                 let appends = w.flags & APPEND != 0 && !w.from_cache;
-                let believed = appends.then_some(w.offset);
+                let assumed_offset = appends.then_some(w.offset);
                 let op = match appends {
                     true => ClientOp::Append { ino, data: payload, buffered },
                     false if w.from_cache && buffered => ClientOp::WritePage { ino, offset: w.offset, data: payload },
                     false => ClientOp::Write { ino, offset: w.offset, data: payload, buffered },
                 };
-                let past_pages = w.fh & PAST_PAGES != 0 && !w.from_cache;
-                let then = if past_pages {
+                let direct_append = w.fh & PAST_PAGES != 0 && !w.from_cache;
+                let then = if direct_append {
                     self.append_begins(ino, sh);
                     Then::Appended { ino, at: w.offset, size: w.size, sync }
                 } else {
-                    Then::Written { ino, size: w.size, sync, believed }
+                    Then::Written { ino, size: w.size, sync, believed: assumed_offset }
                 };
                 if w.from_cache {
-                    // Stores through a mapping leave privileges alone, as on local file systems.
+                    // Writes through a memory mapping do not clear privileges, as on local file systems.
                     self.ask(sh, unique, op, then);
                 } else {
                     self.ask_cleared(unique, ino, w.kill_suidgid, op, then, sh);
                 }
-                if !direct && !past_pages {
+                if !direct && !direct_append {
                     self.pages_written(ino, w.offset, w.size, sh);
                 }
             }
@@ -116,7 +117,8 @@ impl FileSystem {
         new: NewInode,
         sh: &mut impl Shell,
     ) {
-        // With neither a body nor a first chunk, as Create would give it: where the content stands, its first writes decide.
+        // Unlike Create, Mknod allocates neither inline data nor a first chunk, so the first writes decide where the
+        // data is stored.
         let op = MetaOp::Mknod { parent, name: name.clone(), new: new.clone(), kind: FileKind::File, rdev: 0 };
         self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, Then::Created { parent, name, flags, new });
     }
@@ -139,12 +141,12 @@ impl FileSystem {
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
     }
-    /// A program has the file open.
+    /// Registers a new handle and replies to OPEN.
     pub(crate) fn opened(&mut self, unique: u64, ino: InodeId, flags: u32, sh: &mut impl Shell) {
         let opened = self.hold(ino, flags, sh);
         sh.reply(unique, Reply::opened(opened));
     }
-    /// Answers CREATE or TMPFILE; returns the entry that the kernel got.
+    /// Replies to CREATE or TMPFILE and returns the entry sent to the kernel.
     pub(crate) fn created(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) -> Entry {
         let opened = self.hold(attr.ino, flags, sh);
         if let Some(f) = self.open.get_mut(&attr.ino) {
@@ -154,9 +156,10 @@ impl FileSystem {
         sh.reply(unique, Reply::created(&entry, opened));
         entry
     }
-    /// Another host has created the name first. The kernel checks no permissions on a file that it takes for new, so ESTALE
-    /// makes it look the name up and open it the ordinary way. It retries only once, though: the plain case of a user's own
-    /// file is opened here, so that hosts which create and remove one name in turn never see ESTALE.
+    /// Handles a create that lost the race against another host. The kernel checks no permissions on a file it believes
+    /// to be new, so ESTALE is returned to make it look the name up and open it normally. The kernel retries only once,
+    /// though, so the simple case of the user's own file is opened here. Hosts that take turns creating and removing
+    /// one name then never see ESTALE.
     pub(crate) fn found_instead(
         &mut self,
         unique: u64,
@@ -179,7 +182,8 @@ impl FileSystem {
         let entry = self.created(unique, attr, flags, sh);
         self.note_entry(name.0, &name.1, &entry);
     }
-    /// Counts one opening more; what the kernel is told of it. It says when a process closes the file, because of locks.
+    /// Allocates a file handle and chooses its open flags. FLUSH requests stay enabled, because closing a file releases
+    /// locks.
     fn hold(&mut self, ino: InodeId, flags: u32, sh: &mut impl Shell) -> Opened {
         self.stop_idling(ino);
         let fh = self.next_handle;
@@ -188,7 +192,7 @@ impl FileSystem {
         let file = self.open.entry(ino).or_default();
         file.count += 1;
         if file.count == 1 && self.settings.cache != Cache::None && flags & APPEND == 0 {
-            // The kernel looks for capabilities itself before the first write through its page cache.
+            // The kernel checks for file capabilities itself before the first write through its page cache.
             file.unprivileged.capabilities = Some(self.now);
         } else if flags & ACCESS != READ_ONLY {
             file.unprivileged.capabilities = None;
@@ -207,8 +211,8 @@ impl FileSystem {
         Opened { fh, flags: keep | open::PARALLEL_DIRECT_WRITES }
     }
 
-    /// The kernel keeps pages of what it reads and writes, also when that happens under another lease than the one under
-    /// which the file was opened: so that is told anew once a lease has gone.
+    /// Returns the file's cached page ranges. The kernel also caches pages under leases acquired after the open, so the
+    /// client is told again that the file is cached after each revocation.
     fn kept_pages(&mut self, ino: InodeId, sh: &mut impl Shell) -> Option<&mut Pages> {
         if self.settings.cache == Cache::None {
             return None;
@@ -218,7 +222,8 @@ impl FileSystem {
         }
         Some(self.pages.entry(ino).or_default())
     }
-    /// Pages are filled by the answer to a read. Before that the kernel has them locked, perhaps for long.
+    /// Records the pages populated by a read reply. Until that reply the kernel keeps them locked, possibly for a long
+    /// time.
     pub(crate) fn pages_read(&mut self, ino: InodeId, offset: u64, size: u32, sh: &mut impl Shell) {
         if let Some(pages) = self.kept_pages(ino, sh) {
             pages.read(offset, u64::from(size));
@@ -229,7 +234,7 @@ impl FileSystem {
             pages.written(offset, u64::from(size));
         }
     }
-    /// Has the kernel drop all pages of a file that may have content, and its attributes.
+    /// Makes the kernel drop the file's attributes and all pages that may be populated.
     fn drop_pages(&mut self, ino: InodeId, after: After, sh: &mut impl Shell) {
         self.cached.remove(&ino);
         for (offset, len) in self.pages.remove(&ino).unwrap_or_default().ranges() {
@@ -252,7 +257,7 @@ impl FileSystem {
             return self.let_go(ino, true, sh);
         }
         if sh.view(ino).is_some_and(|v| v.dirty) {
-            // Written through a mapping that outlived the last close.
+            // The file was written through a mapping that outlived the last close.
             self.sync(0, SyncCall::Background { ino }, sh);
         }
         self.start_idling(ino);
@@ -263,14 +268,15 @@ impl FileSystem {
             self.background(sh, ClientOp::Close { ino: oldest });
         }
     }
-    /// Nothing keeps a file without a name any more. `kept`: the group may keep it for this session.
-    pub(crate) fn let_go(&mut self, ino: InodeId, kept: bool, sh: &mut impl Shell) {
+    /// Releases an unlinked file that is no longer open. `orphaned` is true if the metadata cluster may be retaining it
+    /// as an orphan for this session.
+    pub(crate) fn let_go(&mut self, ino: InodeId, orphaned: bool, sh: &mut impl Shell) {
         self.cached.remove(&ino);
         self.pages.remove(&ino);
         self.stop_idling(ino);
         self.write_errors.discarded(ino);
         self.background(sh, ClientOp::Drop { ino });
-        if !kept {
+        if !orphaned {
             return;
         }
         let op = ClientOp::Meta { op: MetaOp::Forget { ino }, want: LeaseKind::None };
@@ -291,7 +297,8 @@ impl FileSystem {
         }
     }
 
-    /// The client is about to give the file's lease back, or has lost it: the kernel's pages are not right any more.
+    /// Handles a client event. When a lease is about to be returned or has been lost, the kernel's pages are
+    /// invalidated.
     pub fn event(&mut self, now: Nanos, event: Event, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         let (ino, after) = match event {
@@ -308,12 +315,12 @@ impl FileSystem {
         self.drop_pages(ino, after, sh);
     }
 
-    /// The kernel has dropped what it was told to drop.
+    /// Handles the kernel's completion of a notification.
     pub fn dropped(&mut self, now: Nanos, after: After, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         match after {
             After::Nothing => {}
-            // Somebody has read or written in the meantime, so there may be pages again.
+            // An application has read or written in the meantime, so pages may be cached again.
             After::Revoked(ino, _) if self.cached.contains(&ino) => self.drop_pages(ino, after, sh),
             After::Revoked(ino, epoch) => self.background(sh, ClientOp::Revoked { ino, epoch }),
             After::Appended { unique, ino, outcome } => self.append_ends(unique, ino, outcome, sh),
@@ -321,8 +328,8 @@ impl FileSystem {
         }
     }
 
-    /// The group keeps a file without a name for this session, which may not have it open at all. It says so again and
-    /// again, so what is not certain now is looked at then.
+    /// Handles a report that the metadata cluster retains an orphan for this session, which may not have it open. The
+    /// report is repeated, so a file that a pending request may still open is left for the next one.
     fn kept_without_name(&mut self, ino: InodeId, sh: &mut impl Shell) {
         match self.open.get_mut(&ino) {
             Some(f) => f.nameless = true,
@@ -338,7 +345,7 @@ impl FileSystem {
         };
         let keep_size = mode & KEEP_SIZE != 0;
         let op = match mode & !KEEP_SIZE {
-            // There is no space to be set aside for one file; what the call promises of the end is kept.
+            // Space cannot be reserved for a file. Only the call's effect on the file size is implemented.
             0 if keep_size => return sh.reply(unique, Reply::empty()),
             0 => {
                 let op = ClientOp::Meta { op: MetaOp::Open { ino }, want: LeaseKind::Write };
@@ -351,7 +358,7 @@ impl FileSystem {
         self.ask_cleared(unique, ino, unprivileged(r), op, Then::Done, sh);
     }
 
-    /// A file of `size` bytes ends at `end` at least.
+    /// Extends a file of `size` bytes to at least `end`.
     pub(crate) fn grow(&mut self, unique: u64, ino: InodeId, end: u64, size: u64, sh: &mut impl Shell) {
         if end <= size {
             return sh.reply(unique, Reply::empty());
@@ -368,18 +375,19 @@ impl FileSystem {
     }
 }
 
-/// Does somebody without privileges ask? The kernel says so itself with writes, but not with other changes of content.
+/// Returns true if the caller is not root. The kernel reports missing privileges with writes, but not with other data
+/// changes.
 pub(crate) fn unprivileged(r: &Request<'_>) -> bool {
     r.uid != 0
 }
 
-/// Answers SEEK_DATA or SEEK_HOLE from `offset` on: `runs` reach from there to the end of the file.
+/// Builds the reply to SEEK_DATA or SEEK_HOLE. `runs` cover the file from `offset` to its end.
 pub(crate) fn found(runs: &[Extent], offset: u64, data: bool) -> Reply<'static> {
     let Some(last) = runs.last().filter(|l| l.offset + l.length > offset) else { return Reply::error(Errno::NXIO) };
     match runs.iter().find(|r| r.data == data && r.offset + r.length > offset) {
         Some(r) => Reply::position(r.offset.max(offset)),
         None if data => Reply::error(Errno::NXIO),
-        // Behind its end every file is a hole.
+        // Every file has an implicit hole at its end.
         None => Reply::position(last.offset + last.length),
     }
 }

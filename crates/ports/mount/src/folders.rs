@@ -1,39 +1,39 @@
-//! Names of directories as far as they are known: what a name leads to, and that it leads nowhere.
+//! A cache of directory contents that serves both positive and negative lookups.
 //!
-//! Programs go through directories in the order of names (a listing, an index, a tree that is unpacked or removed). Who asks
-//! for a few names one after the other gets the next ones along, more each time.
+//! Applications often visit a directory in name order (a listing, an index, a tree being unpacked or removed). After a
+//! few misses the following names are prefetched, in pages of growing size.
 
 use std::collections::BTreeMap;
 use types::InodeId;
 
-/// Names of one directory that are kept; of more, the first ones go.
+/// Maximum cached names per directory. Beyond it, the lowest names are evicted.
 const MOST: usize = 1 << 13;
-/// Directories; of more, all are forgotten at once.
+/// Maximum number of cached directories. Beyond it, the whole cache is cleared.
 const FOLDERS: usize = 1 << 10;
-/// Names asked for that were not known, before the next ones are fetched.
+/// Number of cache misses in a directory that triggers a prefetch.
 const MISSES: usize = 3;
-/// Names fetched at first, and at most.
+/// Initial and maximum number of names per prefetch.
 const PAGE: (u32, u32) = (64, 4096);
 
-/// What is known of a name.
+/// The result of looking a name up in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Led {
-    /// It led to this inode.
+    /// The name refers to this inode.
     To(InodeId),
-    /// There is none.
+    /// The name does not exist.
     Nowhere,
-    /// Nothing.
+    /// The cache has no information about the name.
     Unknown,
 }
 
-/// Names behind `from`, up to `to`; None = to the end.
+/// The names after `from`, up to and including `to`. A `to` of `None` means the end of the directory.
 #[derive(Debug, Default)]
 struct Folder {
     from: Vec<u8>,
     to: Option<Vec<u8>>,
-    /// None = it is being changed, or was, and nobody knows how that ended.
+    /// `None` marks a name whose change is in flight or had an unknown outcome.
     names: BTreeMap<Vec<u8>, Option<InodeId>>,
-    /// Whoever comes to this name wants the next page soon.
+    /// A lookup at or after this name triggers the prefetch of the next page.
     next_at: Vec<u8>,
 }
 impl Folder {
@@ -49,7 +49,7 @@ impl Folder {
     }
 }
 
-/// What is being fetched, and what was asked for in vain.
+/// Recent misses and prefetch progress for one directory.
 #[derive(Debug, Default)]
 struct Appetite {
     missed: Vec<Vec<u8>>,
@@ -57,14 +57,14 @@ struct Appetite {
     page: u32,
 }
 
-/// Names that are to be fetched: those behind `after`.
+/// A request to prefetch up to `limit` names following `after`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Fetch {
     pub after: Vec<u8>,
     pub limit: u32,
 }
 
-/// All of them.
+/// Cached name ranges and prefetch state, by directory.
 #[derive(Debug, Default)]
 pub(crate) struct Folders {
     known: BTreeMap<InodeId, Folder>,
@@ -72,12 +72,11 @@ pub(crate) struct Folders {
 }
 
 impl Folders {
-    /// Nothing counts any more.
+    /// Drops all cached names.
     pub fn forget(&mut self) {
         self.known.clear();
         self.appetites.retain(|_, a| a.fetching);
     }
-    /// What a name leads to.
     pub fn find(&self, directory: InodeId, name: &[u8]) -> Led {
         let Some(f) = self.known.get(&directory).filter(|f| f.covers(name)) else { return Led::Unknown };
         match f.names.get(name) {
@@ -86,13 +85,13 @@ impl Folders {
             Some(None) => Led::Unknown,
         }
     }
-    /// A program has asked for a name; what should be fetched now, if anything. It has to be fetched.
+    /// Records a lookup and returns the prefetch it triggers, if any. The caller must issue that prefetch.
     pub fn asked(&mut self, directory: InodeId, name: &[u8]) -> Option<Fetch> {
-        let folder = self.known.get(&directory).filter(|f| f.covers(name));
-        if folder.is_some_and(|f| f.to.is_none() || name < &f.next_at[..]) {
+        let range = self.known.get(&directory).filter(|f| f.covers(name));
+        if range.is_some_and(|f| f.to.is_none() || name < &f.next_at[..]) {
             return None;
         }
-        let after = folder.and_then(|f| f.to.clone());
+        let after = range.and_then(|f| f.to.clone());
         if self.appetites.len() >= FOLDERS {
             self.appetites.retain(|_, a| a.fetching);
         }
@@ -108,7 +107,7 @@ impl Folders {
                 if a.missed.len() < MISSES {
                     return None;
                 }
-                // Several programs may be at it, each a little ahead of the other.
+                // Several processes may be scanning at slightly different positions, so start at the lowest miss.
                 std::mem::take(&mut a.missed).into_iter().min().unwrap_or_default()
             }
         };
@@ -116,17 +115,18 @@ impl Folders {
         a.fetching = true;
         Some(Fetch { after, limit: a.page })
     }
-    /// Nothing has come of a fetch.
+    /// Records that a prefetch has ended, successfully or not.
     pub fn fetched(&mut self, directory: InodeId) {
         self.appetites.entry(directory).or_default().fetching = false;
     }
 
-    /// It has no names.
+    /// Records that the directory is empty.
     pub fn is_empty(&mut self, directory: InodeId) {
         self.make_room();
         self.known.insert(directory, Folder::default());
     }
-    /// These are its names behind `after`; `end`: all of them. `unsure` are those that have been changed since.
+    /// Caches the names that follow `after`. `end` marks the last page, and `unsure` lists names changed since the page
+    /// was requested.
     pub fn page<'a>(
         &mut self,
         directory: InodeId,
@@ -150,17 +150,17 @@ impl Folders {
             _ => drop(self.known.insert(directory, Folder { from: after.to_vec(), to, names: page, next_at })),
         }
     }
-    /// A name is being changed.
+    /// Marks a name as unknown while it is being changed.
     pub fn changing(&mut self, directory: InodeId, name: &[u8]) {
         if let Some(f) = self.known.get_mut(&directory).filter(|f| f.covers(name)) {
             f.names.insert(name.to_vec(), None);
             f.trim();
         }
     }
-    /// Nobody else has changed a name, and now it leads to this, or nowhere.
-    pub fn changed(&mut self, directory: InodeId, name: &[u8], leads: Option<InodeId>) {
+    /// Records the outcome of a change that no other change overlapped: the name now refers to `target`, or is absent.
+    pub fn changed(&mut self, directory: InodeId, name: &[u8], target: Option<InodeId>) {
         let Some(f) = self.known.get_mut(&directory).filter(|f| f.covers(name)) else { return };
-        match leads {
+        match target {
             Some(ino) => f.names.insert(name.to_vec(), Some(ino)),
             None => f.names.remove(name),
         };
@@ -186,26 +186,30 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_in_order_gets_the_next_names_along_and_ever_more() {
+    fn sequential_lookups_prefetch_growing_pages() {
         let mut f = Folders::default();
         assert_eq!((f.asked(D, &name(2)), f.asked(D, &name(1))), (None, None));
         assert_eq!(f.asked(D, &name(3)), Some(Fetch { after: name(1), limit: 64 }));
-        assert_eq!(f.asked(D, &name(4)), None, "it is on its way");
+        assert_eq!(f.asked(D, &name(4)), None, "a prefetch is in flight");
         f.fetched(D);
         page(&mut f, &name(1), 2..66, false, &[]);
         assert_eq!(f.find(D, &name(5)), Led::To(InodeId(105)));
         assert_eq!(f.find(D, b"f00005x"), Led::Nowhere);
-        assert_eq!((f.find(D, &name(1)), f.find(D, &name(66))), (Led::Unknown, Led::Unknown), "outside");
+        assert_eq!(
+            (f.find(D, &name(1)), f.find(D, &name(66))),
+            (Led::Unknown, Led::Unknown),
+            "outside the cached range"
+        );
         assert_eq!(f.asked(D, &name(5)), None);
         assert_eq!(f.asked(D, &name(50)), Some(Fetch { after: name(65), limit: 256 }));
         f.fetched(D);
         page(&mut f, &name(65), 66..70, true, &[]);
         assert_eq!((f.find(D, &name(3)), f.find(D, b"z")), (Led::To(InodeId(103)), Led::Nowhere));
-        assert_eq!(f.asked(D, &name(69)), None, "that was all");
+        assert_eq!(f.asked(D, &name(69)), None, "the last page is cached");
     }
 
     #[test]
-    fn names_that_change_are_known_again_when_it_is_clear_how_that_ended() {
+    fn a_changed_name_is_cached_again_once_the_outcome_is_known() {
         let mut f = Folders::default();
         f.is_empty(D);
         assert_eq!(f.find(D, b"x"), Led::Nowhere);

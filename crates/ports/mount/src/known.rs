@@ -1,9 +1,9 @@
-//! What the cluster told of names and attributes, to answer the kernel without asking again. A listing tells the kernel all
-//! attributes but the time of creation and the extended ones, and it forgets names when memory is short: programs ask for
-//! them file by file.
+//! Caches names and attributes so that the kernel can be served without a round trip. Applications request them file by
+//! file: a listing gives the kernel neither birth times nor extended attributes, and the kernel drops names under
+//! memory pressure.
 //!
-//! Whether something may still be believed is for [`crate::Shell::kept`] to say: the cluster asks before anything of it changes
-//! elsewhere. What changes here is in [`crate::changes`].
+//! [`crate::Shell::attr_ttl`] decides whether a cached value is still valid; the cluster invalidates it before another
+//! host changes it. Local changes are tracked in [`crate::changes`].
 
 use crate::changes::{Changes, Touch};
 use crate::folders::{Fetch, Folders, Led};
@@ -11,19 +11,19 @@ use std::collections::BTreeMap;
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind};
 
-/// Inodes kept; of more, all are forgotten at once.
+/// Maximum number of cached inodes. Beyond it, all cached attributes are dropped.
 const MOST: usize = 1 << 15;
 
 #[derive(Clone, Debug)]
 struct Row {
     attr: Attr,
-    /// It has no extended attributes.
+    /// The inode has no extended attributes.
     bare: bool,
-    /// Of size and times only this mount knew, which writes it: without its word they are old.
+    /// This mount was writing the file, so the size and times are stale unless corrected from its lease.
     written: bool,
 }
 
-/// What was told in one [spell](crate::Shell::spell).
+/// The metadata cached during one [cache generation](crate::Shell::cache_generation).
 #[derive(Debug, Default)]
 pub(crate) struct Known {
     spell: u64,
@@ -31,21 +31,21 @@ pub(crate) struct Known {
     folders: Folders,
 }
 
-/// A directory as it was before a change of its names, if that was known, and in which spell.
+/// The cache generation and the attributes of a directory before one of its names changed, if they were cached.
 pub(crate) type Before = Option<(u64, Attr)>;
 
 impl Known {
-    /// What was told in another spell counts for nothing.
-    pub fn of(&mut self, spell: u64) -> &mut Known {
-        if self.spell != spell {
-            self.spell = spell;
+    /// Returns the cache, cleared first if the generation has changed.
+    pub fn of(&mut self, generation: u64) -> &mut Known {
+        if self.spell != generation {
+            self.spell = generation;
             self.rows.clear();
             self.folders.forget();
         }
         self
     }
 
-    /// Attributes of one inode. `written`: this mount writes it.
+    /// Caches the attributes of one inode. `written` is true if this mount is writing it.
     pub fn learn(&mut self, attr: &Attr, bare: bool, written: bool) {
         if self.rows.len() >= MOST {
             self.rows.clear();
@@ -55,8 +55,9 @@ impl Known {
         }
         self.rows.insert(attr.ino, Row { attr: attr.clone(), bare, written });
     }
-    /// Names of a directory behind `after`, of which the cluster was asked at `since`. Of files that others write only their
-    /// writers know. `written`: this mount writes it; None = what was told of it may not be kept.
+    /// Caches a page of directory entries following `after`, requested at the logical time `since`. Attributes of files
+    /// that other hosts write are skipped, because only the writer knows them. `written` returns whether this mount
+    /// writes an inode, or `None` if the inode must not be cached.
     pub fn learn_page(
         &mut self,
         (directory, after): (InodeId, &[u8]),
@@ -75,28 +76,28 @@ impl Known {
         }
     }
 
-    /// What was told of an inode. `written`: this mount writes it.
+    /// Returns the cached attributes of an inode. `written` is true if this mount is writing it.
     pub fn attributes(&self, ino: InodeId, written: bool) -> Option<&Attr> {
         self.rows.get(&ino).filter(|row| row.written == written).map(|row| &row.attr)
     }
-    /// Is it known to have no extended attributes?
+    /// Returns true if the inode is known to have no extended attributes.
     pub fn bare(&self, ino: InodeId) -> bool {
         self.rows.get(&ino).is_some_and(|row| row.bare)
     }
-    /// What a name leads to.
+    /// Looks a name up in the cache.
     pub fn find(&self, directory: InodeId, name: &[u8]) -> Led {
         self.folders.find(directory, name)
     }
-    /// A program has asked for a name: names that should be fetched now.
+    /// Records a lookup and returns the prefetch it triggers, if any.
     pub fn asked(&mut self, directory: InodeId, name: &[u8]) -> Option<Fetch> {
         self.folders.asked(directory, name)
     }
-    /// They have come, or will not.
+    /// Records that a prefetch has ended, successfully or not.
     pub fn fetched(&mut self, directory: InodeId) {
         self.folders.fetched(directory);
     }
 
-    /// This mount begins to change something.
+    /// Invalidates what a local change is about to affect.
     pub fn begin(&mut self, t: &Touch) -> Before {
         let before =
             t.names.first().and_then(|(parent, _)| Some((self.spell, self.attributes(*parent, false)?.clone())));
@@ -104,7 +105,7 @@ impl Known {
             self.rows.clear();
         }
         for ino in &t.inodes {
-            // What content does to attributes is known under the lease.
+            // Size and times after a data write are tracked under the lease, so the entry can stay.
             if !(t.content && self.rows.get(ino).is_some_and(|row| row.written)) {
                 self.rows.remove(ino);
             }
@@ -112,13 +113,13 @@ impl Known {
         t.names.iter().for_each(|(directory, name)| self.folders.changing(*directory, name));
         before
     }
-    /// Nobody else has changed the directory since, and now this name of it leads to `made`, or it has lost it and `gone` is
-    /// what is left.
+    /// Applies a create or unlink that no other change overlapped. The name now refers to `made`, or it was removed and
+    /// `gone` holds the unlinked inode's attributes.
     pub fn changed(&mut self, t: &Touch, before: Before, made: Option<&Attr>, gone: Option<&Attr>) {
         let ([(directory, name)], Some(file)) = (&t.names[..], made.or(gone)) else { return };
         self.folders.changed(*directory, name, made.map(|a| a.ino));
-        if let Some((_, mut d)) = before.filter(|(spell, _)| *spell == self.spell) {
-            // As the cluster does it.
+        if let Some((_, mut d)) = before.filter(|(generation, _)| *generation == self.spell) {
+            // Update the directory exactly as the metadata server does.
             (d.mtime, d.ctime) = (file.ctime, file.ctime);
             d.size = d.size.saturating_add_signed(if made.is_some() { 1 } else { -1 });
             d.nlink += u32::from(made.is_some_and(|a| a.kind == FileKind::Dir));
@@ -140,14 +141,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_counts_for_a_spell_and_until_it_changes() {
+    fn entries_are_valid_for_one_generation_and_until_they_change() {
         let (mut k, mut c) = (Known::default(), Changes::default());
         let page = [entry(1, true, true), entry(2, true, false), entry(3, false, true)];
         k.of(1).learn_page((D, b""), (&page, true), (&c, 0), |ino| Some(ino == InodeId(2)));
         assert_eq!(k.attributes(InodeId(1), false), Some(&attr(1)));
         assert!(k.bare(InodeId(1)) && !k.bare(InodeId(2)));
         assert_eq!((k.attributes(InodeId(2), false), k.attributes(InodeId(2), true)), (None, Some(&attr(2))));
-        assert_eq!(k.attributes(InodeId(3), false), None, "somebody may be writing it");
+        assert_eq!(k.attributes(InodeId(3), false), None, "another host may be writing it");
         assert_eq!((k.find(D, b"b"), k.find(D, b"x")), (Led::To(InodeId(1)), Led::Nowhere));
 
         let t = Touch { inodes: vec![D, InodeId(1)], names: vec![(D, b"b".to_vec())], ..Touch::default() };
@@ -155,17 +156,21 @@ mod tests {
         c.begin(&t);
         assert_eq!((k.attributes(InodeId(1), false), k.find(D, b"b")), (None, Led::Unknown));
         k.learn_page((D, b""), (&page, true), (&c, 0), |_| Some(false));
-        assert_eq!((k.attributes(InodeId(1), false), k.find(D, b"b")), (None, Led::Unknown), "of before or after");
+        assert_eq!(
+            (k.attributes(InodeId(1), false), k.find(D, b"b")),
+            (None, Led::Unknown),
+            "the page overlaps the change"
+        );
         assert_eq!(k.find(D, b"c"), Led::To(InodeId(2)));
-        assert_eq!(k.of(2).find(D, b"c"), Led::Unknown, "something was to be forgotten");
+        assert_eq!(k.of(2).find(D, b"c"), Led::Unknown, "the generation has changed");
     }
 
     #[test]
-    fn a_directory_is_known_after_its_names_have_changed() {
+    fn directory_attributes_stay_cached_across_create_and_unlink() {
         let mut k = Known::default();
         let dir = |size, time| Attr { size, mtime: time, ctime: time, ..Attr::new(D, FileKind::Dir, 0o755) };
         k.learn(&dir(0, 5), true, false);
-        assert_eq!(k.find(D, b"x"), Led::Nowhere, "it is empty");
+        assert_eq!(k.find(D, b"x"), Led::Nowhere, "the directory is empty");
         let t = Touch { inodes: vec![D], names: vec![(D, b"x".to_vec())], ..Touch::default() };
         let before = k.begin(&t);
         let file = Attr { ctime: 9, ..attr(4) };

@@ -1,10 +1,10 @@
-//! A cluster as a file system of this host: requests of the kernel become operations of the client library.
+//! Exposes a cluster as a local file system by translating FUSE requests into client library operations.
 //!
-//! [`FileSystem`] decides: it is handed requests and answers and says what to reply and what to ask, without clock,
-//! socket or device. [`serve`] is the loop around it: one thread with the client, its sockets and the kernel's queue.
+//! [`FileSystem`] holds the logic and does no I/O: it receives kernel requests and client results, and decides what to
+//! reply and what to submit. [`serve`] is the single-threaded event loop that drives it, the client and the FUSE queue.
 //!
-//! Node ids are inode numbers of the cluster, so nothing has to be remembered about what the kernel has looked up. The
-//! root's is 1 on both sides.
+//! FUSE node ids are the cluster's inode numbers, so the mount does not have to track kernel lookups. The root is 1 on
+//! both sides.
 #![forbid(unsafe_code)]
 
 mod answers;

@@ -1,7 +1,7 @@
-//! Locks of programs, fcntl(2) and flock(2), kept by the group for all hosts.
+//! fcntl(2) and flock(2) locks, which the metadata cluster manages for all hosts.
 //!
-//! The kernel says when a process closes a file (FLUSH, with the owner of its locks) and when an open file is gone (RELEASE);
-//! it does not say which locks there are to be given up, so the owners that may hold some are remembered here.
+//! The kernel reports when a process closes a file (FLUSH, with the lock owner) and when an open file description is
+//! released (RELEASE), but not which locks to release. This module therefore tracks the owners that may hold locks.
 
 use crate::sync::SyncCall;
 use crate::system::{FileSystem, Shell};
@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
 use wire::locks::{Family, LockAnswer, TO_END};
 
-/// The kernel's last byte of a file.
+/// The offset the kernel uses for a lock that extends to the end of the file.
 const LAST: u64 = i64::MAX as u64;
 
-/// A file, a family of locks, and the kernel's id of a process or an open file.
+/// A file, a lock family, and the kernel's id of a process or an open file description.
 type Owner = (InodeId, Family, u64);
 
 /// A request to set or clear a lock.
@@ -38,14 +38,14 @@ impl LockRequest {
     }
 }
 
-/// Who may hold locks through this mount.
+/// The owners that may hold locks through this mount.
 #[derive(Default)]
 pub(crate) struct Locks {
     /// The handles through which each owner has locked since it last closed the file.
     owners: BTreeMap<Owner, BTreeSet<u64>>,
-    /// The same by handle: locks of an open file end with it, and nothing else says so.
+    /// The owners by handle. Locks of an open file description end with it, and RELEASE is the only notice of that.
     through: BTreeMap<u64, BTreeSet<Owner>>,
-    /// Files on which locks were held when the session ended. Their programs believe that nobody else is there.
+    /// Files whose locks were lost with the session. Their applications still assume that they hold the locks.
     lost: BTreeSet<InodeId>,
 }
 
@@ -54,8 +54,8 @@ impl Locks {
         self.owners.entry(owner).or_default().insert(fh);
         self.through.entry(fh).or_default().insert(owner);
     }
-    /// The owner holds nothing on this file any more. True = it may have. Its handles can live on in other processes, and
-    /// their release must not touch the locks it takes later.
+    /// Removes an owner that no longer holds locks on this file, and returns true if it may have held any. Its handles
+    /// can live on in other processes, and their release must not affect the locks it takes later.
     fn forget(&mut self, owner: Owner) -> bool {
         let Some(handles) = self.owners.remove(&owner) else { return false };
         for fh in handles {
@@ -63,8 +63,8 @@ impl Locks {
         }
         true
     }
-    /// A handle is gone; returns the owners whose locks end with it. The kernel reuses the id of an open file and does not
-    /// wait for RELEASE, so the same id may already have locked through a newer handle.
+    /// Removes a released handle and returns the owners whose locks end with it. The kernel reuses the id of an open
+    /// file without waiting for RELEASE, so the same id may already hold locks through a newer handle.
     fn released(&mut self, fh: u64) -> Vec<Owner> {
         let mut ended = Vec::new();
         for owner in self.through.remove(&fh).unwrap_or_default() {
@@ -75,15 +75,16 @@ impl Locks {
         }
         ended
     }
-    /// Reading and writing go on as if a lock were held that is not.
+    /// Returns true if the file's locks were lost, so that further I/O would run without the protection the application
+    /// expects.
     pub fn are_lost(&self, ino: InodeId) -> bool {
         self.lost.contains(&ino)
     }
-    /// No program has the file open any more.
+    /// Clears the lost state once no application has the file open.
     pub fn closed(&mut self, ino: InodeId) {
         self.lost.remove(&ino);
     }
-    /// All locks are gone.
+    /// Marks all locks as lost.
     pub fn session_lost(&mut self) {
         self.lost.extend(std::mem::take(&mut self.owners).into_keys().map(|(ino, ..)| ino));
         self.through.clear();
@@ -98,7 +99,7 @@ fn call(ino: InodeId, l: &Lock, wait: bool, test: bool) -> LockCall {
         (true, kind) => LockWish::Test { kind },
         (false, kind) => LockWish::Set { kind, wait },
     };
-    let wish = match l.kind {
+    let action = match l.kind {
         LockKind::Unlock => LockWish::Clear,
         LockKind::Read => kind(wire::locks::LockKind::Read),
         LockKind::Write => kind(wire::locks::LockKind::Write),
@@ -107,7 +108,7 @@ fn call(ino: InodeId, l: &Lock, wait: bool, test: bool) -> LockCall {
         true => (0, TO_END),
         false => (l.start, if l.end >= LAST { TO_END } else { l.end + 1 }),
     };
-    LockCall { ino, family: family(l), key: l.owner, pid: l.pid, start, end, wish }
+    LockCall { ino, family: family(l), key: l.owner, pid: l.pid, start, end, wish: action }
 }
 fn clear(ino: InodeId, family: Family, key: u64) -> LockCall {
     LockCall { ino, family, key, pid: 0, start: 0, end: TO_END, wish: LockWish::Clear }
@@ -151,20 +152,20 @@ impl FileSystem {
         }
     }
     pub(crate) fn lock_tested(&mut self, unique: u64, call: &LockCall, answer: LockAnswer, sh: &mut impl Shell) {
-        let told = match answer {
+        let conflict = match answer {
             LockAnswer::Busy(l) => {
                 let kind = match l.kind {
                     wire::locks::LockKind::Read => LockKind::Read,
                     wire::locks::LockKind::Write => LockKind::Write,
                 };
                 let end = if l.end == TO_END { LAST } else { l.end - 1 };
-                // A process of another host has no number here.
+                // The PID of a process on another host is meaningless here.
                 let pid = if sh.session() == l.owner.session { l.pid } else { 0 };
                 Lock { fh: 0, owner: 0, flock: false, kind, start: l.start, end, pid }
             }
             _ => Lock { fh: 0, owner: 0, flock: false, kind: LockKind::Unlock, start: call.start, end: LAST, pid: 0 },
         };
-        sh.reply(unique, Reply::lock(&told));
+        sh.reply(unique, Reply::lock(&conflict));
     }
     /// A lock was granted after its request was abandoned. If it may overlap one that the owner still relies on, it stays until
     /// the owner unlocks or closes the file.
@@ -173,14 +174,14 @@ impl FileSystem {
             self.background(sh, ClientOp::Lock(LockCall { wish: LockWish::Clear, ..request.call }));
         }
     }
-    /// A process closes the file: its locks on ranges end, through whichever open file they were set.
+    /// Handles close(2), which releases all byte-range locks of the process on the file, whichever handle set them.
     pub(crate) fn close(&mut self, unique: u64, ino: InodeId, fh: u64, owner: u64, sh: &mut impl Shell) {
         if !self.locks.forget((ino, Family::Bytes, owner)) {
             return self.sync(unique, SyncCall::Close { ino, fh }, sh);
         }
         self.ask(sh, unique, ClientOp::Lock(clear(ino, Family::Bytes, owner)), Then::Unlocked { ino, fh });
     }
-    /// An open file is gone, and all that was locked through it.
+    /// Releases all locks that were set through a released handle.
     pub(crate) fn unlock_all(&mut self, fh: u64, sh: &mut impl Shell) {
         for (ino, family, key) in self.locks.released(fh) {
             self.background(sh, ClientOp::Lock(clear(ino, family, key)));

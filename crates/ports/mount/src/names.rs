@@ -1,4 +1,4 @@
-//! Names: finding, making, removing and changing them.
+//! Namespace requests: lookup, create, link, unlink and rename.
 
 use crate::folders::{Fetch, Led};
 use crate::system::{FileSystem, Shell};
@@ -11,17 +11,17 @@ use types::InodeId;
 use wire::LeaseKind;
 use wire::names::{FileKind, MetaOp, NewInode, RenameMode};
 
-/// Longest name in bytes.
+/// Maximum length of a name, in bytes.
 const NAME_MAX: usize = 255;
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
 
-/// What a new inode gets of the request that makes it.
+/// Returns the mode and ownership of an inode created by this request.
 pub(crate) fn new_inode(r: &Request<'_>, mode: u32) -> NewInode {
     NewInode { mode: (mode & 0o7777) as u16, uid: r.uid, gid: r.gid, mtime: None, exact: false }
 }
 
-/// The type that a mode tells; None = none that can be made with mknod(2).
+/// Returns the file type in `mode`, or `None` if mknod(2) cannot create that type.
 fn kind(mode: u32) -> Option<FileKind> {
     match mode & 0o170_000 {
         0 | 0o100_000 => Some(FileKind::File),
@@ -99,7 +99,7 @@ impl FileSystem {
     }
 
     fn look_up(&mut self, unique: u64, parent: InodeId, name: &[u8], sh: &mut impl Shell) {
-        // Servers that export the mount look these two up; they are no entries.
+        // Servers that export the mount look up "." and "..", which are not stored as directory entries.
         let dots = name == b"." || name == b"..";
         if !dots && !self.valid(parent, sh).is_zero() {
             let known = self.known.of(sh.spell());
@@ -121,13 +121,13 @@ impl FileSystem {
         self.ask_meta(sh, unique, MetaOp::Lookup { parent, name: name.to_vec() }, then);
     }
 
-    /// May this name lead to a file that a program here has open? Yes, unless it is known better.
+    /// Returns true unless the name is known to refer to a file that is not open on this mount.
     fn may_be_open(&self, parent: InodeId, name: &[u8]) -> bool {
         self.recent.get(parent, name).is_none_or(|ino| self.open.contains_key(&ino))
     }
 }
 
-/// Names that a request wants to find or make.
+/// Returns the names that a request refers to.
 fn names<'a>(op: &Op<'a>) -> [&'a [u8]; 2] {
     match *op {
         Op::Lookup { name }

@@ -52,7 +52,7 @@ impl LastKnown {
 }
 
 impl FileSystem {
-    /// Fetches what an unmount needs, in case the cluster goes down before any program has asked for it.
+    /// Prefetches what an unmount needs, in case the cluster goes down before any application has requested it.
     pub fn start(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         self.ask_meta(sh, 0, MetaOp::Getattr { ino: ROOT }, Then::Nothing);

@@ -1,34 +1,34 @@
-//! Which pages of a file the kernel may hold with content.
+//! Tracks which pages of a file may be populated in the kernel's page cache.
 //!
-//! When a lease goes back the kernel has to drop them, and it waits for the lock of each page it drops. A write to a part of
-//! a page without content keeps that page locked until it is answered, and it may have to wait for another lease, for which
-//! this one must go. So does a read until it is answered. So pages that cannot have content are left alone: a page gets
-//! content by the answer to a read that covers any of it, or by a write that covers all of it. Only if the kernel has dropped
-//! a page by itself meanwhile is a lock met.
+//! Before a lease is returned the kernel must drop these pages, and it waits for the lock of each one. A read, or a
+//! partial write to an unpopulated page, holds the page lock until its reply, and that reply may need a new lease,
+//! which in turn requires returning this one. To avoid this deadlock, pages that cannot be populated are never
+//! invalidated. A page is populated by the reply to a read that overlaps it, or by a write that covers all of it.
+//! Invalidation can then hit a locked page only if the kernel has evicted that page by itself in the meantime.
 
 use std::collections::BTreeMap;
 
-/// Runs that are told apart; with more, everything between the first and the last counts.
+/// Maximum number of separate page ranges. Beyond it, they are merged into one range that spans them all.
 const RUNS_MAX: usize = 64;
 
-/// Bytes in a page of the kernel.
+/// Returns the kernel's page size in bytes.
 fn page() -> u64 {
     rustix::param::page_size() as u64
 }
 
-/// Pages of one file; never fewer than have content.
+/// A superset of the populated pages of one file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pages {
-    /// First page to the page behind the last one.
+    /// Maps the first page of each range to its exclusive end.
     runs: BTreeMap<u64, u64>,
 }
 
 impl Pages {
-    /// These bytes are told.
+    /// Records a read reply, which populates every page it overlaps.
     pub fn read(&mut self, offset: u64, bytes: u64) {
         self.add(offset / page(), offset.saturating_add(bytes).div_ceil(page()));
     }
-    /// These bytes were written: pages covered in part stay as they were.
+    /// Records a write, which populates only the pages it covers completely.
     pub fn written(&mut self, offset: u64, bytes: u64) {
         self.add(offset.div_ceil(page()), offset.saturating_add(bytes) / page());
     }
@@ -47,12 +47,12 @@ impl Pages {
             self.runs = BTreeMap::from([(first, last)]);
         }
     }
-    /// May any of the pages of these bytes have content?
+    /// Returns true if any page overlapping these bytes may be populated.
     pub fn holds(&self, offset: u64, bytes: u64) -> bool {
         let end = offset.saturating_add(bytes).div_ceil(page());
         self.runs.range(..end).next_back().is_some_and(|(_, e)| *e > offset / page())
     }
-    /// The pages of these bytes are dropped. False: none of them had content.
+    /// Removes the pages overlapping these bytes. Returns false if none of them was populated.
     pub fn take(&mut self, offset: u64, bytes: u64) -> bool {
         let (first, end) = (offset / page(), offset.saturating_add(bytes).div_ceil(page()));
         let met: Vec<(u64, u64)> = self.runs.extract_if(..end, |_, e| *e > first).collect();
@@ -62,7 +62,7 @@ impl Pages {
         }
         !met.is_empty()
     }
-    /// (first byte, bytes) of each run.
+    /// Returns the offset and length of each range, in bytes.
     pub fn ranges(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
         self.runs.iter().map(|(f, e)| (f * page(), (e - f) * page()))
     }
@@ -91,14 +91,14 @@ mod tests {
         assert!(p.holds(8191, 1) && p.holds(0, 4097) && p.holds(8192, 9000));
         assert!(!p.holds(0, 4096) && !p.holds(8192, 8192) && !p.holds(20_480, 1));
         p.read(8192, 8192);
-        assert_eq!(runs(&p), [(1, 4)], "what touches is one run");
+        assert_eq!(runs(&p), [(1, 4)], "adjacent ranges are merged");
         p.read(0, 100_000);
         p.read(u64::MAX - 5, 100);
         assert_eq!(runs(&p)[0], (0, 25));
     }
 
     #[test]
-    fn too_many_runs_are_one() {
+    fn too_many_ranges_are_merged() {
         let mut p = Pages::default();
         (0..=RUNS_MAX as u64).for_each(|n| p.read(n * 3 * PAGE, 1));
         assert_eq!(runs(&p), [(0, RUNS_MAX as u64 * 3 + 1)]);

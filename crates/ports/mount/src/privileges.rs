@@ -11,19 +11,19 @@ use wire::names::{Attr, FileKind, KEPT, MetaError, MetaOp, MetaOutcome, SetAttr}
 
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
-/// Is it a file with set-user-ID or set-group-ID?
+/// Returns true for a regular file with the set-user-ID or set-group-ID bit.
 pub(crate) fn has_set_id(attr: &Attr) -> bool {
     attr.kind == FileKind::File && attr.mode & 0o6000 != 0
 }
 
-/// When an open file was last known to have no privileges of each kind; None = it may have them.
+/// When an open file was last known to have no privileges of each kind. `None` means it may have them.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Unprivileged {
     pub mode: Option<Nanos>,
     pub capabilities: Option<Nanos>,
 }
 
-/// What a change is waiting for, in this order.
+/// The steps of clearing privileges, in order.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     GetCapabilities,
@@ -32,7 +32,7 @@ pub(crate) enum Step {
     ClearMode,
 }
 
-/// A change of content that waits until the privileges are gone.
+/// A data change that is deferred until the file's privileges are cleared.
 #[derive(Clone, Debug)]
 pub(crate) struct Deferred {
     pub ino: InodeId,
@@ -43,7 +43,7 @@ pub(crate) struct Deferred {
 }
 
 impl FileSystem {
-    /// Submits a change of content once the file has lost its privileges.
+    /// Submits a data change after clearing the file's privileges.
     pub(crate) fn ask_cleared(
         &mut self,
         unique: u64,
@@ -61,7 +61,8 @@ impl FileSystem {
         }
         self.clear_mode(unique, change, sh);
     }
-    /// Writes need no metadata leader, so during an election the last knowledge stays in use.
+    /// Returns true if an observation made at `known` is still valid. Writes need no metadata leader, so the last
+    /// observation stays in use during an election.
     fn is_current(&self, known: Option<Nanos>, sh: &impl Shell) -> bool {
         known.is_some_and(|at| self.now.since(at) < KEPT || !sh.is_connected())
     }

@@ -1,9 +1,10 @@
-//! A read cache in a local file, between the file system and the client: it sees every operation and every answer.
+//! A read cache in a local file. It sits between the file system and the client and sees every operation and result.
 //!
-//! Blocks count as pages of the kernel do: under the lease under which they were read, and while the cluster answers. Both are
-//! looked at again when the bytes have come from the file. A change through this mount removes its blocks when it begins, and a
-//! read that overlaps a change in place and time is neither answered from the cache nor kept. Whatever goes wrong, the read goes
-//! to the cluster. This part decides and knows no file or clock; `index` knows what stands where, `file` carries it there.
+//! Like pages in the kernel, blocks are valid only under the lease they were read under and while the cluster is
+//! reachable. Both conditions are checked again after the data has been loaded from the file. A local change evicts its
+//! blocks when it begins, and a read that overlaps a change in range and time is neither served from the cache nor
+//! admitted. On any failure the read falls back to the cluster. This module holds the policy and does no I/O; `index`
+//! maps blocks to file offsets and `file` performs the I/O.
 
 mod file;
 mod index;
@@ -22,19 +23,19 @@ use std::ops::Range;
 use types::{InodeId, LeaseEpoch, Nanos};
 
 const BLOCK: u64 = types::BLOCK as u64;
-/// A read waits so long for the cache's device.
+/// How long a read waits for the cache device.
 const PATIENCE: Nanos = Nanos::from_secs(2);
-/// A device that failed or was late is left alone for so long.
+/// How long the cache is bypassed after its device failed or timed out.
 const REST: Nanos = Nanos::from_secs(30);
-/// Bytes on their way to the device at most; beyond it nothing is admitted.
+/// Maximum bytes queued for writing to the device. Beyond it, no blocks are admitted.
 const BACKLOG: usize = 32 << 20;
 
-/// What becomes of a read that the cache had taken.
+/// The result of a read that the cache intercepted.
 #[derive(Debug)]
 pub(crate) enum Outcome {
-    /// Its answer.
+    /// The read was served from the cache.
     Hit(u64, Bytes),
-    /// It goes to the client after all.
+    /// The read must be submitted to the client after all.
     Miss(u64, ClientOp),
 }
 
@@ -52,14 +53,14 @@ impl Span {
     }
 }
 
-/// A read under way, here or in the client.
+/// A read in flight, in the cache or in the client.
 struct Reading {
     span: Span,
     offset: u64,
     length: u32,
-    /// The lease at its beginning; None = something has crossed it since.
+    /// The lease epoch when the read began, or `None` if it has been invalidated since.
     under: Option<LeaseEpoch>,
-    /// It may see buffered writes, which can still be lost.
+    /// The read may see buffered writes, which can still be lost.
     dirty: bool,
 }
 impl Reading {
@@ -71,13 +72,14 @@ impl Reading {
     }
 }
 
-/// The pieces of a read that come from the file.
+/// The parts of a read that are being loaded from the cache file.
 struct Loading {
     due: Nanos,
     parts: Vec<Option<Bytes>>,
 }
 
-/// The cache. Where a method takes `lease`, that tells what the client holds of a file now, and nothing while it is out of contact.
+/// The read cache. The `lease` argument of its methods returns the client's current lease on a file, or `None` while
+/// the client is out of contact with the cluster.
 pub(crate) struct ReadCache {
     index: Index,
     reads: BTreeMap<u64, Reading>,
@@ -88,14 +90,14 @@ pub(crate) struct ReadCache {
     asked: u64,
     hits: u64,
     damaged: u64,
-    /// What the file is to do, in this order.
+    /// I/O to perform on the cache file, in order.
     pub jobs: Vec<Job>,
-    /// Lines for the log.
+    /// Messages for the caller to log.
     pub notes: Vec<String>,
 }
 
 impl ReadCache {
-    /// An empty one with room for `bytes`; `key` makes its checksums unforeseeable.
+    /// Creates an empty cache with a capacity of `bytes`. `key` makes its checksums unpredictable.
     pub fn new(bytes: u64, key: u64) -> ReadCache {
         ReadCache {
             index: Index::new(bytes, key),
@@ -111,12 +113,13 @@ impl ReadCache {
             notes: Vec::new(),
         }
     }
-    /// What it was good for.
+    /// Returns hit and corruption statistics for the log.
     pub fn summary(&self) -> String {
-        format!("{} of {} reads answered, {} found damaged", self.hits, self.asked, self.damaged)
+        format!("{} of {} reads served from the cache, {} hit corrupt blocks", self.hits, self.asked, self.damaged)
     }
 
-    /// An operation is on its way to the client. True: the cache takes it, and an [`Outcome`] follows.
+    /// Inspects an operation before it is submitted to the client. Returns true if the cache serves it; an [`Outcome`]
+    /// follows.
     pub fn takes(
         &mut self,
         now: Nanos,
@@ -132,7 +135,7 @@ impl ReadCache {
             ClientOp::Zero { ino, offset, length, .. } => Span::around(ino, offset, length),
             ClientOp::Truncate { ino, size } => Span::around(ino, size, u64::MAX),
             ClientOp::Drop { ino } => Span::around(ino, 0, u64::MAX),
-            // It changes no block that was whole, but a read beside it may see bytes that never reach the servers.
+            // An append changes no complete block, but a concurrent read may see bytes that never reach the servers.
             ClientOp::Append { ino, .. } => Span::around(ino, lease(ino).map_or(0, |v| v.size), u64::MAX),
             _ => return false,
         };
@@ -170,7 +173,7 @@ impl ReadCache {
         self.reads.values_mut().filter(|r| r.span.meets(span)).for_each(|r| r.under = None);
     }
 
-    /// The client has answered an operation.
+    /// Handles the client's result for an operation, and admits the data of a read that is still valid.
     pub fn answered(
         &mut self,
         ticket: u64,
@@ -191,7 +194,7 @@ impl ReadCache {
         }
     }
 
-    /// The client tells what the kernel has to drop; the same goes here.
+    /// Invalidates whatever the client event invalidates in the kernel's page cache.
     pub fn event(&mut self, event: &Event) {
         match *event {
             Event::Revoke { ino, .. } | Event::Lost { ino } => self.forget(&Span::around(ino, 0, u64::MAX)),
@@ -203,13 +206,14 @@ impl ReadCache {
         }
     }
 
-    /// A job has ended. A hit is true at this moment only: hand it on before anything else happens.
+    /// Handles a completed job. A hit is valid only at this moment, so the caller must deliver it before doing anything
+    /// else.
     pub fn done(&mut self, now: Nanos, done: Done, lease: impl Fn(InodeId) -> Option<FileView>) -> Option<Outcome> {
         let (ticket, part, loaded) = match done {
             Done::Loaded { ticket, part, data } => (ticket, part, data),
             Done::Stored { bytes, result } => {
                 self.backlog -= bytes;
-                result.unwrap_or_else(|e| self.rest(now, &format!("a write failed ({e})")));
+                result.unwrap_or_else(|e| self.rest(now, &format!("failed to write to the cache file: {e}")));
                 return None;
             }
         };
@@ -233,14 +237,15 @@ impl ReadCache {
     }
     fn failed(&mut self, now: Nanos, ticket: u64, fault: Fault) -> Option<Outcome> {
         match fault {
-            Fault::Device(e) => self.rest(now, &format!("a read failed ({e})")),
+            Fault::Device(e) => self.rest(now, &format!("failed to read from the cache file: {e}")),
             Fault::Damaged => {
                 self.damaged += 1;
-                // Often enough to show that it goes on, and never a flood.
+                // Log at powers of two, which shows that corruption continues without flooding the log.
                 if self.damaged.is_power_of_two() {
                     let n = self.damaged;
                     self.notes.push(format!(
-                        "damaged blocks in {n} reads so far, which went to the cluster; check the device"
+                        "checksum mismatch in {n} reads so far, which were served from the cluster instead; \
+                         check the cache device"
                     ));
                 }
             }
@@ -250,14 +255,14 @@ impl ReadCache {
         self.index.remove(read.span.ino, read.span.blocks.clone());
         Some(read.miss(ticket))
     }
-    /// A read that has waited too long for the device.
+    /// Fails a read that has timed out on the cache device, if there is one.
     pub fn overdue(&mut self, now: Nanos) -> Option<Outcome> {
         let (&ticket, _) = self.loads.first_key_value().filter(|(_, load)| load.due <= now)?;
         self.failed(now, ticket, Fault::Device(std::io::ErrorKind::TimedOut.into()))
     }
     fn rest(&mut self, now: Nanos, why: &str) {
         if now >= self.rests_until {
-            self.notes.push(format!("{why}; reads go to the cluster for a while; check the device"));
+            self.notes.push(format!("{why}; bypassing the cache temporarily; check the cache device"));
             self.rests_until = now + REST;
         }
     }

@@ -1,10 +1,10 @@
-//! Names that were looked up a short while ago, and what they led to: enough to know, mostly, whether a name that is
-//! removed leads to a file that is open.
+//! Recently looked-up names and their inodes. In most cases this shows whether a name being unlinked refers to an open
+//! file.
 
 use std::collections::BTreeMap;
 use types::InodeId;
 
-/// Names kept; of more, all are forgotten at once.
+/// Maximum number of names. Beyond it, all are dropped.
 const MOST: usize = 1 << 16;
 
 #[derive(Debug, Default)]
@@ -21,7 +21,7 @@ impl Recent {
     pub fn forget(&mut self, parent: InodeId, name: &[u8]) {
         self.names.remove(&(parent, name.to_vec()));
     }
-    /// What it led to when it was last seen; None = not known.
+    /// Returns the inode the name referred to when it was last seen.
     pub fn get(&self, parent: InodeId, name: &[u8]) -> Option<InodeId> {
         self.names.get(&(parent, name.to_vec())).copied()
     }

@@ -1,4 +1,4 @@
-//! The loop around the file system: one thread with the client, its sockets and the kernel's queue.
+//! The mount's event loop: one thread that drives the file system, the client's sockets and the FUSE queue.
 
 use crate::caller::Caller;
 use crate::read_cache::{CacheFile, Outcome, ReadCache, Workers};
@@ -20,102 +20,75 @@ use net::{Loop, LoopError};
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::configure_io_flusher_behavior;
 use std::collections::{BTreeMap, HashMap};
-use std::fmt;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use types::{InodeId, Nanos, SessionId};
 
-/// Requests taken in one turn, so that answers of the cluster are not kept waiting.
+/// Maximum kernel requests handled per loop iteration, so that replies from the cluster are not delayed.
 const TURN: usize = 64;
-/// Longest sleep: the stop flag is looked at so often.
+/// Maximum sleep, which bounds how often the stop flag is checked.
 const NAP: Duration = Duration::from_millis(200);
-/// Writes up to this length are copied out of the kernel's buffer, of which there are few.
+/// Writes up to this length are copied out of the FUSE receive buffer, because those buffers are scarce.
 const COPIED: usize = 64 << 10;
-/// How long the kernel has to begin.
+/// How long to wait for the kernel's INIT request.
 const GREETING: Duration = Duration::from_secs(10);
-/// After an unmount: how long what is in memory may take to reach the servers before the process says what is the matter.
+/// Interval between log messages while the final flush after an unmount is waiting for the servers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Acknowledged writes are flushed to the servers' disks this often, like the commit interval of ext4.
 const FLUSH_INTERVAL: Nanos = Nanos::from_secs(5);
 
-/// Why a mount ended, or never began.
-#[derive(Debug)]
+/// An error that prevented or ended a mount.
+#[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// It could not be mounted.
+    /// Mounting failed.
+    #[error(transparent)]
     Mount(fuse::mount::MountError),
-    /// The kernel and this program did not agree.
+    /// The FUSE INIT handshake failed.
+    #[error(transparent)]
     Init(InitError),
-    /// The kernel's queue failed.
-    Queue(QueueError),
-    /// The client's loop failed.
-    Loop(LoopError),
-    /// The system refused something.
-    System(std::io::Error),
+    /// The FUSE queue failed.
+    #[error(transparent)]
+    Queue(#[from] QueueError),
+    /// The client's event loop failed.
+    #[error(transparent)]
+    Loop(#[from] LoopError),
+    /// A system call failed.
+    #[error(transparent)]
+    System(#[from] std::io::Error),
     /// The last writes could not be made durable.
+    #[error("unmounted, but failed to write out data that had not been fsynced: {0}")]
     Unwritten(client::ClientError),
 }
-impl fmt::Display for ServeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ServeError::Mount(e) => e.fmt(f),
-            ServeError::Init(e) => e.fmt(f),
-            ServeError::Queue(e) => e.fmt(f),
-            ServeError::Loop(e) => e.fmt(f),
-            ServeError::System(e) => e.fmt(f),
-            ServeError::Unwritten(e) => {
-                write!(
-                    f,
-                    "unmounted, but writes that nobody had made durable with fsync did not reach the cluster: {e}"
-                )
-            }
-        }
-    }
-}
-impl std::error::Error for ServeError {}
-impl From<QueueError> for ServeError {
-    fn from(e: QueueError) -> Self {
-        ServeError::Queue(e)
-    }
-}
-impl From<LoopError> for ServeError {
-    fn from(e: LoopError) -> Self {
-        ServeError::Loop(e)
-    }
-}
-impl From<std::io::Error> for ServeError {
-    fn from(e: std::io::Error) -> Self {
-        ServeError::System(e)
-    }
-}
 
-/// What is mounted where.
+/// The mount point, options and callbacks of a mount.
 pub struct Plan<'a> {
     /// Mount point.
     pub point: &'a Path,
     /// Mount options.
     pub options: &'a Options,
-    /// How the file system behaves.
+    /// File system settings.
     pub settings: Settings,
-    /// Requests come by io_uring where the kernel offers it.
+    /// Use FUSE over io_uring if the kernel supports it.
     pub over_io_uring: bool,
-    /// Where what is read is kept; not with [`crate::Cache::None`], whose leases are taken without waiting.
+    /// The read cache file. Must not be used with [`crate::Cache::None`], whose leases are revoked without waiting.
     pub read_cache: Option<CacheFile>,
-    /// Shall the mount end?
+    /// Returns true when the file system should be unmounted.
     pub stop: &'a dyn Fn() -> bool,
-    /// Takes lines for the log.
+    /// Receives log messages.
     pub log: &'a mut dyn FnMut(&str),
-    /// Looks at the client after each turn: for what it has learnt of the cluster, and what people want to know of it.
+    /// Called after each loop iteration, to read what the client has learned about the cluster and to serve status
+    /// queries.
     pub look: &'a mut dyn FnMut(&mut Loop<Client>),
 }
 
-/// Mounts, serves until somebody unmounts or `stop` says so, writes out what is in memory and ends the session.
-/// `ready` is called once the mount can be used.
+/// Mounts the file system and serves it until it is unmounted or `stop` returns true, then flushes buffered writes and
+/// ends the session. `ready` is called once the mount is usable.
 pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> Result<(), ServeError> {
     let begun = match begin(&mut plan) {
         Err(ServeError::Queue(QueueError::System { what, errno })) if plan.over_io_uring => {
-            (plan.log)(&format!("{what}: {errno}; without io_uring then"));
+            (plan.log)(&format!("{what}: {errno}; retrying without io_uring"));
             plan.over_io_uring = false;
             begin(&mut plan)
         }
@@ -153,7 +126,7 @@ pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce())
     ended.and(finished)
 }
 
-/// A mount, and what its requests come by.
+/// A mounted file system and its request queue.
 struct Begun {
     mounted: Mount,
     device: Device,
@@ -165,24 +138,27 @@ fn begin(plan: &mut Plan<'_>) -> Result<Begun, ServeError> {
     let (mounted, device) = mount(plan.point, plan.options, plan.log).map_err(ServeError::Mount)?;
     let mut queue = DeviceQueue::new(device.clone(), &QueueConfig::default())?;
     let ring = if plan.over_io_uring { Ring::new() } else { None };
-    let wishes = Wishes {
+    let requested = Wishes {
         max_readahead: 4 << 20,
         posix_locks: true,
         flock_locks: true,
         over_io_uring: ring.is_some(),
         ..Wishes::default()
     };
-    let features = handshake(&mut queue, &wishes, GREETING).map_err(ServeError::Init)?;
+    let features = handshake(&mut queue, &requested, GREETING).map_err(ServeError::Init)?;
     let queue = RingQueue::over(queue, ring, &features)?;
     Ok(Begun { mounted, device, queue, features })
 }
 
-/// Dirty pages of other programs are cleaned through this process when memory is short: it must not wait for memory
-/// itself.
+/// Locks this process's memory and marks it as an I/O flusher. Under memory pressure, other processes' dirty pages are
+/// written back through this process, so it must not block on memory itself.
 fn protect_memory(log: &mut dyn FnMut(&str)) {
     let locked = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
     if let Err(e) = locked.and_then(|()| configure_io_flusher_behavior(true)) {
-        log(&format!("memory is not protected ({e}): under memory pressure this mount may be slow; run it as root"));
+        log(&format!(
+            "failed to lock memory and set PR_SET_IO_FLUSHER: {e}; this mount may be slow under memory \
+             pressure; run it as root"
+        ));
     }
 }
 
@@ -191,20 +167,20 @@ struct Server {
     kernel: Kernel,
 }
 
-/// Both sides of the file system: the kernel above and the client below.
+/// The real [`Shell`]: connects the file system to the kernel and to the client.
 struct Kernel {
     client: Loop<Client>,
     queue: Box<dyn Queue>,
-    /// Stands in front of the client.
+    /// The read cache, which sees operations before the client does.
     cache: Option<(ReadCache, Workers)>,
     /// The kernel has FUSE_EXPIRE_ONLY.
     expires_entries: bool,
-    /// Rights to answer, by request.
+    /// Reply tickets, by the request's unique id.
     tickets: HashMap<u64, (Ticket, Caller)>,
     notifier: Notifier,
     /// Expiring an entry can wait for a directory's lock, which must not delay the return of a lease.
     entry_notifier: Notifier,
-    /// What follows a notification.
+    /// The action to take when a notification completes, by tag.
     after: BTreeMap<u64, After>,
     next: u64,
 }
@@ -218,7 +194,8 @@ impl Kernel {
     }
 }
 
-/// The lease under which content of a file may be shown. By the clock itself: this process may have stood still since its turn.
+/// Returns a lookup for the lease under which a file's data may be served. It reads the clock directly, because this
+/// process may have been paused since the loop iteration began.
 fn lease(client: &Loop<Client>) -> impl Fn(InodeId) -> Option<FileView> {
     |ino| client.node().view_of(ino).filter(|_| client.node().in_contact(host::clock::now()))
 }
@@ -226,7 +203,7 @@ fn lease(client: &Loop<Client>) -> impl Fn(InodeId) -> Option<FileView> {
 impl Shell for Kernel {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
         let Some((ticket, _)) = self.tickets.remove(&unique) else { return };
-        // Whether the mount still stands comes out with the next request.
+        // If the file system was unmounted, the next receive reports it.
         let _ = self.queue.reply(ticket, &reply);
     }
     fn submit(&mut self, ticket: u64, op: ClientOp) {
@@ -280,7 +257,7 @@ impl Server {
     fn run(
         &mut self,
         stop: &dyn Fn() -> bool,
-        look: &mut dyn FnMut(&mut Loop<Client>),
+        on_turn: &mut dyn FnMut(&mut Loop<Client>),
         log: &mut dyn FnMut(&str),
         mounted: Mount,
     ) -> Result<(), ServeError> {
@@ -288,23 +265,24 @@ impl Server {
         loop {
             self.turn(NAP)?;
             self.loaded(log);
-            look(&mut self.kernel.client);
+            on_turn(&mut self.kernel.client);
             if stop()
                 && let Some(mut m) = mounted.take()
             {
-                // The kernel asks for more while it unmounts, so another thread has to wait for it.
+                // The kernel sends more requests during the unmount, so it must run on another thread.
                 std::thread::Builder::new().name("unmount".into()).spawn(move || {
                     let _ = m.unmount();
                 })?;
             }
-            // First what the kernel has dropped: what it asks for from then on waits for the next lease.
+            // Handle completed notifications first, so that requests arriving after an invalidation wait for the next
+            // lease.
             self.notified();
             if self.requests()? || self.files.ended() {
                 return Ok(());
             }
         }
     }
-    /// One turn of the client, and what comes of it.
+    /// Runs one iteration of the client's loop and handles its results, events and timers.
     fn turn(&mut self, limit: Duration) -> Result<(), ServeError> {
         let now = self.kernel.client.now();
         let wait = Duration::from_nanos(self.files.deadline().since(now).0).min(limit);
@@ -315,7 +293,7 @@ impl Server {
         self.files.tick(now, &mut self.kernel);
         Ok(())
     }
-    /// What the client wants of the kernel, and what comes of it.
+    /// Passes client events to the read cache and the file system.
     fn events(&mut self) {
         for event in self.kernel.client.node_mut().events() {
             let now = self.kernel.client.now();
@@ -326,7 +304,7 @@ impl Server {
             self.answers();
         }
     }
-    /// Hands on answers of the client until there are none.
+    /// Passes completed client operations to the file system until none are left.
     fn answers(&mut self) {
         loop {
             let answers = self.kernel.client.node_mut().finished();
@@ -343,7 +321,7 @@ impl Server {
             }
         }
     }
-    /// Hands on what has come of reads that the cache took.
+    /// Passes on the outcomes of reads that the read cache intercepted.
     fn loaded(&mut self, log: &mut dyn FnMut(&str)) {
         let Some((_, workers)) = &self.kernel.cache else { return };
         let (now, mut ended) = (self.kernel.client.now(), workers.reap().into_iter());
@@ -359,7 +337,7 @@ impl Server {
             self.answers();
         }
     }
-    /// Takes requests. True: there is no mount any more.
+    /// Handles a batch of kernel requests. Returns true if the file system has been unmounted.
     fn requests(&mut self) -> Result<bool, ServeError> {
         for _ in 0..TURN {
             match self.kernel.queue.receive() {
@@ -370,10 +348,10 @@ impl Server {
             }
             self.answers();
         }
-        // Servers first: they work while the kernel copies replies.
+        // Send to the servers first, so that they work while the kernel copies replies.
         self.kernel.client.settle()?;
         self.answers();
-        // Requests, too, lead to events: nothing would wake this thread for them.
+        // Requests can also produce events, and nothing else would wake this thread to handle them.
         self.events();
         self.kernel.queue.commit()?;
         Ok(false)
@@ -406,11 +384,11 @@ impl Server {
         }
         self.files.request(now, &request, Bytes::new(), &mut self.kernel);
         if interrupt {
-            // Only one that comes too late or too early is answered.
+            // An INTERRUPT gets a reply only if it arrives too early or too late.
             self.kernel.tickets.remove(&request.unique);
         }
     }
-    /// Notifications that are done.
+    /// Handles the notifications that the kernel has completed.
     fn notified(&mut self) {
         let mut done = Vec::new();
         self.kernel.notifier.reap(&mut done);
@@ -422,9 +400,9 @@ impl Server {
         }
     }
 
-    /// After the unmount: what is in memory goes to the servers and becomes durable, then the session ends.
+    /// Flushes buffered writes after the unmount, then ends the session.
     fn finish(&mut self, log: &mut dyn FnMut(&str)) -> Result<(), ServeError> {
-        // A queue without a mount is readable for ever.
+        // After an unmount the queue stays readable forever.
         self.kernel.client.unwatch(self.kernel.queue.as_fd())?;
         self.kernel.client.unwatch(self.kernel.notifier.bell().as_fd())?;
         self.kernel.client.unwatch(self.kernel.entry_notifier.bell().as_fd())?;
@@ -438,7 +416,8 @@ impl Server {
         let loss = flushed.and_then(Result::err).or(self.files.unreported_loss());
         loss.map_or(Ok(()), |e| Err(ServeError::Unwritten(e)))
     }
-    /// Carries out one operation; None if it has no answer in time.
+    /// Runs one operation. Returns `None` if it does not complete within `limit`; a flush logs a message and keeps
+    /// waiting instead.
     fn wait(
         &mut self,
         op: ClientOp,
@@ -446,7 +425,7 @@ impl Server {
         log: &mut dyn FnMut(&str),
     ) -> Result<Option<Result<client::ClientAnswer, client::ClientError>>, ServeError> {
         let ticket = u64::MAX >> 1;
-        let patient = matches!(op, ClientOp::Flush { .. });
+        let waits_forever = matches!(op, ClientOp::Flush { .. });
         self.kernel.submit(ticket, op);
         let mut begun = Instant::now();
         loop {
@@ -461,19 +440,18 @@ impl Server {
                 return Ok(Some(answer));
             }
             if begun.elapsed() > limit {
-                if !patient {
+                if !waits_forever {
                     return Ok(None);
                 }
-                log(
-                    "unmounted; waiting for the cluster to take the last writes (too few servers answer; ended twice by a signal they are lost)",
-                );
+                log("unmounted; waiting for the cluster to accept the remaining writes (too few servers are \
+                     responding; a second termination signal discards the writes)");
                 begun = Instant::now();
             }
         }
     }
 }
 
-/// The request of a write without its bytes, which leave the kernel's buffer by themselves.
+/// Returns a WRITE request without its data, which is taken from the receive buffer separately.
 fn without_data(r: &Request<'_>, w: fuse::request::Write) -> Request<'static> {
     let Request { unique, nodeid, uid, gid, pid, supp_group, .. } = *r;
     Request { unique, nodeid, uid, gid, pid, supp_group, op: Op::Write(w, &[]) }

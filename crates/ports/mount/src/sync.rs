@@ -1,7 +1,8 @@
-//! close, fsync and syncfs, and which of them reports a buffered write that failed.
+//! close, fsync and syncfs, and which of them reports a failed buffered write.
 //!
-//! The client reports a loss once, to whichever operation comes first. That may be a `sync` or the close of an inherited
-//! descriptor in a child, neither of which tells the writer. So the loss is recorded here for every open handle of the file.
+//! The client reports a loss once, to whichever operation comes first. That may be a `sync` or a child closing an
+//! inherited descriptor, neither of which informs the writer. The loss is therefore recorded here for every open handle
+//! of the file.
 
 use crate::errors;
 use crate::system::{FileSystem, Shell};
@@ -19,15 +20,15 @@ struct Handle {
     loss: Option<ClientError>,
 }
 
-/// Lost writes, by who has yet to hear of them.
+/// Lost writes that have yet to be reported.
 #[derive(Debug, Default)]
 pub(crate) struct WriteErrors {
     handles: BTreeMap<(InodeId, u64), Handle>,
-    /// Not reported by an fsync yet: one through a handle opened later reports them too.
+    /// Losses that no fsync has reported yet. An fsync through a handle opened later reports them too.
     files: BTreeMap<InodeId, ClientError>,
-    /// For the next syncfs.
+    /// The loss that the next syncfs reports.
     any: Option<ClientError>,
-    /// Not reported to any program: for the log at unmount.
+    /// Losses not reported to any application, which are logged at unmount.
     unreported: BTreeMap<InodeId, ClientError>,
 }
 
@@ -38,7 +39,7 @@ impl WriteErrors {
     pub fn released(&mut self, ino: InodeId, fh: u64) {
         self.handles.remove(&(ino, fh));
     }
-    /// The file was deleted or emptied, so what it lost does not concern later opens.
+    /// Clears the losses of a file that was deleted or truncated to zero, since they do not affect later opens.
     pub fn discarded(&mut self, ino: InodeId) {
         self.files.remove(&ino);
         self.unreported.remove(&ino);
@@ -75,14 +76,14 @@ pub(crate) enum SyncCall {
         ino: InodeId,
         fh: u64,
     },
-    /// A write with O_SYNC or O_DSYNC, which is then answered by `then`.
+    /// A write with O_SYNC or O_DSYNC. `then` builds its reply after the flush.
     Write {
         ino: InodeId,
         fh: u64,
         then: Box<Then>,
     },
     SyncFs,
-    /// No program waits.
+    /// A write-out that no application waits for.
     Background {
         ino: InodeId,
     },
@@ -101,7 +102,7 @@ impl SyncCall {
 }
 
 impl FileSystem {
-    /// A loss of buffered writes that no program has been told of.
+    /// Returns a loss of buffered writes that has not been reported to any application.
     pub fn unreported_loss(&self) -> Option<ClientError> {
         self.write_errors.unreported.values().next().copied()
     }
@@ -130,7 +131,7 @@ impl FileSystem {
             (Err(e), Some(ino)) => errors.record(ino, e),
             (Err(e), None) => errors.any = Some(e),
         }
-        // A request that was given up must leave the loss for the next one.
+        // An abandoned request must leave the loss for the next one to report.
         let loss = match call {
             _ if unique == 0 => None,
             SyncCall::Close { ino, fh } => errors.for_close(ino, fh),
@@ -140,7 +141,7 @@ impl FileSystem {
         };
         match call {
             SyncCall::Write { ino, then, .. } => {
-                // Through `finished`, which holds the reply to a write back while the cluster is out of contact.
+                // Go through `finished`, which defers the reply to a write while the cluster is unreachable.
                 let flush = ClientOp::Flush { ino: Some(ino) };
                 let ticket = self.waits.begin(self.now, unique, &flush, *then, sh.spell(), None);
                 self.finished(self.now, ticket, loss.map_or(Ok(ClientAnswer::Done), Err), sh);

@@ -1,4 +1,4 @@
-//! The file system as a whole: what it is told at its start, what it keeps, which request goes where.
+//! The file system's settings, state and request dispatch.
 
 use crate::changes;
 use crate::dentries::Dentries;
@@ -25,101 +25,103 @@ use types::{InodeId, LeaseEpoch, Nanos, SessionId};
 use wire::LeaseKind;
 use wire::names::{Attr, MetaOp};
 
-/// What the kernel may keep.
+/// What the kernel may cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Cache {
-    /// Pages while the file is leased; names and attributes while the cluster says before they change, a second at most.
+    /// Pages while the file is leased. Names and attributes for up to a second, while the cluster guarantees to
+    /// invalidate them before a change.
     #[default]
     Auto,
-    /// Pages while the file is leased; names and attributes never.
+    /// Pages while the file is leased, but never names or attributes.
     Strict,
-    /// Nothing; writes go to the servers before they return.
+    /// Nothing. Writes reach the servers before they return.
     None,
 }
 
-/// What a file system is told at its start.
+/// File system settings, fixed at mount time.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Settings {
-    /// What the kernel may keep.
+    /// What the kernel may cache.
     pub cache: Cache,
-    /// No changes.
+    /// Reject all changes with EROFS.
     pub read_only: bool,
-    /// An operation that has no answer after this time fails with EIO; None = it waits for the cluster.
+    /// Operations fail with EIO after this timeout. With `None`, they wait for the cluster indefinitely.
     pub soft: Option<Nanos>,
 }
 
-/// What follows once the kernel has dropped what a notice names.
+/// The action to take once the kernel has completed an invalidation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum After {
-    /// Nothing.
+    /// No action.
     Nothing,
-    /// The lease on this file may go back.
+    /// Return the lease on this file.
     Revoked(InodeId, LeaseEpoch),
     /// One notification of the invalidation with this id is complete.
     Forgotten(u64),
-    /// A write that went past the pages is answered.
+    /// Reply to a direct append.
     Appended {
-        /// The request.
+        /// The request's unique id.
         unique: u64,
-        /// The file.
+        /// The file appended to.
         ino: InodeId,
-        /// Bytes written, or why it has failed.
+        /// The number of bytes written, or the error.
         outcome: Result<u32, Errno>,
     },
 }
 
-/// What the file system needs of whoever runs it.
+/// The file system's interface to the kernel and the client.
 pub trait Shell {
-    /// Answers the kernel.
+    /// Replies to a kernel request.
     fn reply(&mut self, unique: u64, reply: Reply<'_>);
-    /// Begins an operation of the client; its answer comes to [`FileSystem::finished`] with this ticket.
+    /// Submits a client operation. Its result is passed to [`FileSystem::finished`] with the same ticket.
     fn submit(&mut self, ticket: u64, op: ClientOp);
-    /// A file as the client knows it under its lease, with what it has written itself.
+    /// Returns the file's state under the client's lease, including the client's own writes.
     fn view(&self, ino: InodeId) -> Option<FileView>;
-    /// The session under which this mount is known; NONE = none now.
+    /// Returns this mount's session, or `NONE` if it currently has none.
     fn session(&self) -> SessionId;
-    /// How long the attributes of an inode may be kept from `now` on without asking.
+    /// Returns how long from `now` the inode's attributes may be cached.
     fn kept(&self, ino: InodeId, now: Nanos) -> Duration;
-    /// May the kernel show, and be given, content of files that it keeps?
+    /// Returns true if the cluster has replied recently enough for the kernel to cache and serve file data.
     fn in_contact(&self) -> bool;
-    /// Something waits until it may.
+    /// Asks the client to re-establish contact, because a reply is waiting for it.
     fn seek_contact(&mut self);
-    /// A number that is another one whenever something may not be kept any more that might be before.
+    /// Returns a number that changes whenever previously cacheable metadata may have become invalid.
     fn spell(&self) -> u64;
-    /// Tells the kernel to drop what it keeps; [`FileSystem::dropped`] hears when it has, if anything follows. Notices about
-    /// inodes are carried out in the order of the calls, and never wait for those about names.
+    /// Sends an invalidation to the kernel. Unless `after` is [`After::Nothing`], it is passed to
+    /// [`FileSystem::on_notified`] on completion. Inode notifications run in call order and never wait for entry
+    /// notifications.
     fn notify(&mut self, notice: Notice, after: After);
-    /// Can the kernel expire a directory entry without detaching the mounts below it?
+    /// Returns true if the kernel can expire a directory entry without detaching the mounts below it.
     fn can_expire_entries(&self) -> bool {
         true
     }
-    /// Is the session attached to a metadata leader?
+    /// Returns true if the session is attached to a metadata leader.
     fn is_connected(&self) -> bool {
         true
     }
-    /// Is the process behind this request being killed or exiting, so that it will never see the reply?
+    /// Returns true if the process behind this request is being killed or exiting, so that it will never see the reply.
     fn is_caller_dying(&self, _unique: u64) -> bool {
         false
     }
 }
 
-/// The file system.
+/// The state machine that serves FUSE requests. It does no I/O itself; see [`Shell`].
 pub struct FileSystem {
     pub(crate) settings: Settings,
     pub(crate) now: Nanos,
     pub(crate) waits: Waits,
-    /// What came while the cluster did not answer.
+    /// Replies deferred while the cluster is unreachable.
     pub(crate) held: Vec<Held>,
-    /// Files that programs have open.
+    /// Files that applications have open.
     pub(crate) open: BTreeMap<InodeId, OpenFile>,
-    /// Files closed a while ago whose leases are still held, by the time at which they are given back.
+    /// Closed files whose leases are still held, ordered by the time at which the lease is returned.
     pub(crate) idle: BTreeSet<(Nanos, InodeId)>,
     pub(crate) idle_since: BTreeMap<InodeId, Nanos>,
-    /// Files of which the kernel may hold pages that are right.
+    /// Files for which the kernel may have valid pages cached.
     pub(crate) cached: BTreeSet<InodeId>,
-    /// Which pages.
+    /// The pages that may be cached for each file.
     pub(crate) pages: BTreeMap<InodeId, Pages>,
-    /// Files that are being written past the pages, as they were before.
+    /// Files with a direct append in flight, and their state before it.
     pub(crate) appending: BTreeMap<InodeId, FileView>,
     pub(crate) locks: Locks,
     pub(crate) directories: BTreeMap<u64, Directory>,
@@ -133,7 +135,7 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    /// One that nobody uses yet.
+    /// Creates a file system with no open files.
     pub fn new(settings: Settings) -> FileSystem {
         FileSystem {
             settings,
@@ -157,25 +159,25 @@ impl FileSystem {
             ended: false,
         }
     }
-    /// The kernel has said that it asks nothing more.
+    /// Returns true once the kernel has sent DESTROY.
     pub fn ended(&self) -> bool {
         self.ended
     }
-    /// Files that programs have open.
+    /// Returns the number of open files.
     pub fn open_files(&self) -> usize {
         self.open.len()
     }
-    /// Requests that have no answer yet.
+    /// Returns the number of kernel requests that await a reply.
     pub fn unanswered(&self) -> usize {
         self.waits.len()
     }
 
-    /// How long the kernel may believe attributes of this inode, and the name under which they were found, without asking:
-    /// who changes what a name leads to changes the inode as well.
+    /// Returns how long the kernel may cache this inode's attributes and the entry that led to it. One timeout covers
+    /// both, because changing what a name refers to also changes the inode.
     pub(crate) fn valid(&self, ino: InodeId, sh: &impl Shell) -> Duration {
         if self.settings.cache == Cache::Auto { sh.kept(ino, self.now) } else { Duration::ZERO }
     }
-    /// Asks the client for something on behalf of request `unique`.
+    /// Submits a client operation on behalf of kernel request `unique`.
     pub(crate) fn ask(&mut self, sh: &mut impl Shell, unique: u64, op: ClientOp, then: Then) {
         let ticket = self.begin(sh, unique, &op, then);
         sh.submit(ticket, op);
@@ -183,7 +185,7 @@ impl FileSystem {
     pub(crate) fn ask_meta(&mut self, sh: &mut impl Shell, unique: u64, op: MetaOp, then: Then) {
         self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::None }, then);
     }
-    /// Something that nobody waits for.
+    /// Submits a client operation that no kernel request waits for.
     pub(crate) fn background(&mut self, sh: &mut impl Shell, op: ClientOp) {
         let ticket = self.begin(sh, 0, &op, Then::Nothing);
         sh.submit(ticket, op);
@@ -200,14 +202,14 @@ impl FileSystem {
         });
         self.waits.begin(self.now, unique, op, then, sh.spell(), change)
     }
-    /// Attributes that may still be believed, as they are told.
+    /// Returns the inode's cached attributes if they are still valid.
     pub(crate) fn told_of(&mut self, ino: InodeId, sh: &impl Shell) -> Option<Attr> {
         let view = sh.view(ino);
-        let believed = !self.valid(ino, sh).is_zero();
-        self.known.of(sh.spell()).attributes(ino, view.is_some()).filter(|_| believed).cloned()
+        let valid = !self.valid(ino, sh).is_zero();
+        self.known.of(sh.spell()).attributes(ino, view.is_some()).filter(|_| valid).cloned()
     }
 
-    /// Takes a request of the kernel. `payload`: the bytes of a write, which the request borrows as well.
+    /// Handles a kernel request. `payload` holds the data of a write.
     pub fn request(&mut self, now: Nanos, r: &Request<'_>, payload: Bytes, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         if self.settings.read_only && is_change(&r.op) {
@@ -257,7 +259,7 @@ impl FileSystem {
             Op::CopyFileRange(c) => self.copy_range(r, c, sh),
             Op::SetLk { lock, wait } => self.set_lock(r.unique, InodeId(r.nodeid), &lock, wait, sh),
             Op::GetLk(lock) => self.test_lock(r.unique, InodeId(r.nodeid), &lock, sh),
-            // The kernel does these itself once it knows that we do not.
+            // After ENOSYS, the kernel handles these itself.
             Op::Access { .. } | Op::BMap { .. } | Op::Poll { .. } | Op::Init(_) | Op::Unknown { .. } => {
                 sh.reply(r.unique, Reply::error(Errno::NOSYS))
             }
@@ -265,7 +267,7 @@ impl FileSystem {
         }
     }
 
-    /// Time has passed. Also to be called at least once a second while requests are unanswered.
+    /// Runs timers. Call it at [`Self::deadline`], and at least once a second while requests are pending.
     pub fn tick(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         self.give_up(sh);
@@ -279,14 +281,14 @@ impl FileSystem {
             self.background(sh, ClientOp::Close { ino });
         }
     }
-    /// When [`Self::tick`] is wanted next.
+    /// Returns when [`Self::tick`] must next be called.
     pub fn deadline(&self) -> Nanos {
         let idle = self.idle.first().map_or(Nanos::NEVER, |i| i.0);
         idle.min(self.waits.deadline(self.settings.soft)).min(self.dentries.deadline())
     }
 }
 
-/// Would it change something?
+/// Returns true if the request would modify the file system.
 fn is_change(op: &Op<'_>) -> bool {
     match op {
         Op::Symlink { .. }
@@ -309,7 +311,7 @@ fn is_change(op: &Op<'_>) -> bool {
     }
 }
 
-/// Files whose content it reads or changes.
+/// Returns the files whose data the request reads or changes.
 fn content_of(r: &Request<'_>) -> [Option<InodeId>; 2] {
     let file = InodeId(r.nodeid);
     match &r.op {

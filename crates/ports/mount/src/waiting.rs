@@ -1,4 +1,4 @@
-//! Requests that wait for the cluster: what their answers will be made of, and when they are given up.
+//! Kernel requests that are waiting for the cluster: their continuations, retries, interrupts and timeouts.
 
 use crate::changes::{Changes, Name, Touch};
 use crate::errors;
@@ -16,101 +16,101 @@ use std::ops::Range;
 use types::{InodeId, Nanos};
 use wire::names::{MetaOp, MetaOutcome, NewInode};
 
-/// A request that was interrupted is answered EINTR when it has waited for so long: signals are common and most programs
-/// do not expect a read of a file to be interrupted, but a cluster that is away must not keep processes from being ended.
+/// An interrupted request fails with EINTR only after waiting this long. Signals are common and most applications do
+/// not expect a file read to be interrupted, but an unreachable cluster must not make processes unkillable.
 const INTERRUPTIBLE: Nanos = Nanos::from_secs(5);
 /// Interval between scans of the requests that have waited long.
 const SCAN: Nanos = Nanos::from_millis(500);
 
-/// What an answer is made of.
+/// What to do with the result of a client operation.
 #[derive(Clone, Debug)]
 pub(crate) enum Then {
-    /// An entry, as LOOKUP and its like are answered; the name is remembered.
+    /// Reply with an entry, as for LOOKUP, and record the name.
     Entry { parent: InodeId, name: Vec<u8> },
-    /// Attributes.
+    /// Reply with attributes.
     Attr,
-    /// Attributes with the time of creation.
+    /// Reply with attributes including the birth time.
     Statx,
-    /// Attributes, after this has been changed too.
+    /// Apply these further attribute changes, then reply with attributes.
     AttrAfter(InodeId, Box<wire::names::SetAttr>),
-    /// An opened file.
+    /// Reply to OPEN.
     Opened { ino: InodeId, flags: u32 },
-    /// An opened file that was cut to nothing.
+    /// Reply to an OPEN that truncated the file.
     Cut { ino: InodeId, flags: u32 },
-    /// A created file.
+    /// Reply to CREATE.
     Created { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode },
-    /// A file that was to be created and exists: it is opened.
+    /// CREATE found an existing file; open it instead.
     Found { parent: InodeId, name: Vec<u8>, flags: u32, new: NewInode },
-    /// It was to be cut to nothing as well.
+    /// Like `Found`, after truncating the file.
     FoundCut { name: Name, flags: u32 },
-    /// A file without a name.
+    /// Reply to TMPFILE.
     Nameless { flags: u32 },
-    /// An entry for another name of a file.
+    /// Reply with the entry for a new hard link.
     Linked { ino: InodeId, parent: InodeId, name: Vec<u8> },
-    /// Nothing to tell.
+    /// Send an empty reply.
     Done,
-    /// A name is gone. `keep`: what it named is kept for this session if that was its last one.
+    /// Reply to UNLINK. With `keep`, an inode that lost its last link is retained as an orphan for this session.
     Removed { keep: bool },
-    /// An entry has moved; as `Removed` for the one it replaced.
+    /// Reply to RENAME, and treat a replaced entry as in `Removed`.
     Renamed { from: Name, to: Name, exchange: bool, keep: bool },
-    /// Attributes of an open directory that is about to be removed; then it is.
+    /// Save the attributes of an open directory, then remove it with `op`.
     LastLook { directory: InodeId, op: Box<ClientOp> },
-    /// A directory that is open is gone.
+    /// Reply to the RMDIR of an open directory.
     RemovedDir { directory: InodeId },
-    /// A step of removing the privileges of a file.
+    /// Continue clearing the privileges of a file.
     Clearing(Step, Box<Deferred>),
-    /// A write-out or a flush.
+    /// Complete a write-out or a flush.
     Synced(SyncCall),
-    /// The locks of a process that closes this handle are released; the write-out follows.
+    /// The closing process's locks are released; start the write-out.
     Unlocked { ino: InodeId, fh: u64 },
-    /// Bytes of a file.
+    /// Reply with file data.
     Data { ino: InodeId, offset: u64, size: u32 },
-    /// So many bytes are written. `believed`: they were to go to the end, which the kernel believes to be there.
-    /// `sync`: the handle, if it has O_SYNC or O_DSYNC.
+    /// Reply to a write of `size` bytes. For an append, `believed` is where the kernel assumes the file ends. `sync` is
+    /// the handle if it has O_SYNC or O_DSYNC.
     Written { ino: InodeId, size: u32, sync: Option<u64>, believed: Option<u64> },
-    /// So many bytes are written past the kernel's pages: `at` this offset, unless the answer names another.
+    /// Reply to a direct append of `size` bytes, placed at offset `at` unless the result names another offset.
     Appended { ino: InodeId, at: u64, size: u32, sync: Option<u64> },
-    /// Target of a symbolic link.
+    /// Reply with the target of a symbolic link.
     Target,
-    /// Value of an extended attribute, for so many bytes of room.
+    /// Reply with the value of an extended attribute, for a buffer of `size` bytes.
     Xattr { size: u32 },
-    /// Names of extended attributes, for so many bytes of room.
+    /// Reply with the names of extended attributes, for a buffer of `size` bytes.
     Xattrs { size: u32 },
-    /// Space.
+    /// Reply to STATFS.
     StatFs,
-    /// Names of a directory that will be asked for soon.
+    /// Cache a prefetched page of directory entries.
     Fetched { directory: InodeId, after: Vec<u8> },
-    /// Names of a directory, for a handle.
+    /// Store a page of entries in an open directory and continue the listing.
     Names { handle: u64, after: Vec<u8>, plus: bool, offset: u64, size: u32 },
-    /// Where data or a hole begins.
+    /// Reply to SEEK_DATA or SEEK_HOLE.
     Seek { offset: u64, data: bool },
-    /// The file, which is then made to end at `end` at least.
+    /// Extend the file to at least `end`.
     Grow { ino: InodeId, end: u64 },
-    /// Bytes that are copied.
+    /// Write the data that copy_file_range has read.
     CopyRead(Box<crate::copying::Copying>),
-    /// Bytes that have been copied.
+    /// Continue copy_file_range after a write.
     CopyWritten(Box<crate::copying::Copying>, u32),
-    /// A lock.
+    /// Reply to SETLK.
     Locked(Box<LockRequest>),
-    /// Who has locked it.
+    /// Reply to GETLK.
     LockTested(Box<LockCall>),
-    /// Nobody waits for this lock any more: if it comes it goes.
+    /// The lock request was abandoned; release the lock if it is granted.
     LockUnwanted(Box<LockRequest>),
-    /// Somebody wanted to open it and waits no more: its lease goes back in time.
+    /// The open was abandoned; return its lease after the idle timeout.
     NotOpened,
-    /// Somebody wanted a file without a name and waits no more.
+    /// The TMPFILE request was abandoned; release the new file.
     Unwanted,
-    /// Nobody waits.
+    /// Ignore the result.
     Nothing,
 }
 
 impl Then {
-    /// Does the kernel have pages with content by this answer?
+    /// Returns true if the reply may populate pages in the kernel's page cache.
     fn fills_pages(&self) -> bool {
         matches!(self, Then::Data { .. } | Then::Written { .. } | Then::Appended { .. })
     }
-    /// May the request that waits for `op` fail with EINTR? Programs repeat such a call, so it must have had no effect and
-    /// have none later. close is excluded because programs take its EINTR for success.
+    /// Returns true if the request waiting for `op` may fail with EINTR. Applications repeat such a call, so it must
+    /// have no effect now or later. close is excluded because applications treat its EINTR as success.
     fn is_interruptible(&self, op: &ClientOp) -> bool {
         match self {
             Then::Entry { .. } => matches!(op, ClientOp::Meta { op: MetaOp::Lookup { .. }, .. }),
@@ -145,34 +145,34 @@ impl Then {
     }
 }
 
-/// A request whose answer is held back.
+/// A reply that is deferred until the cluster is reachable again.
 #[derive(Debug)]
 pub(crate) struct Held {
     ticket: u64,
-    /// None = it is asked again.
+    /// `None` if the operation is to be resubmitted instead.
     answer: Option<Result<ClientAnswer, ClientError>>,
 }
 
 #[derive(Debug)]
 struct Wait {
-    /// 0 = nobody.
+    /// The kernel request's unique id, or 0 if no request is waiting.
     unique: u64,
     since: Nanos,
     interruptible: bool,
     /// A signal has arrived, and the request is interruptible.
     interrupted: bool,
-    /// How it is answered while the cluster is unreachable.
+    /// How to reply while the cluster is unreachable.
     offline: Option<RootQuery>,
-    /// What was asked, if it may be asked again.
+    /// The operation, if it may be retried.
     again: Option<ClientOp>,
-    /// When it was asked: as [`Changes`] count, and in which [spell](Shell::spell).
+    /// The logical time of [`Changes`] and the [cache generation](Shell::cache_generation) at submission.
     asked: (u64, u64),
-    /// What it changes.
+    /// What the operation changes.
     change: Option<Change>,
     then: Then,
 }
 
-/// A change under way.
+/// A metadata change in flight.
 #[derive(Debug)]
 struct Change {
     touch: Touch,
@@ -180,7 +180,7 @@ struct Change {
     before: Before,
 }
 
-/// All of them, by ticket.
+/// All pending operations, by ticket.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     next: u64,
@@ -195,7 +195,7 @@ impl Waits {
     pub fn len(&self) -> usize {
         self.tickets.len()
     }
-    /// May an answer to come open this file?
+    /// Returns true if a pending operation may open this file.
     pub fn may_open(&self, ino: InodeId) -> bool {
         self.waits.values().any(|w| w.then.may_open(ino))
     }
@@ -205,7 +205,7 @@ impl Waits {
             .values()
             .filter_map(|w| if let Then::Renamed { from, to, .. } = &w.then { Some((from, to)) } else { None })
     }
-    /// May an answer to come fill pages with any of these bytes?
+    /// Returns true if a pending read overlaps these bytes.
     pub fn reads(&self, file: InodeId, bytes: Range<u64>) -> bool {
         self.waits.values().any(|w| match w.then {
             Then::Data { ino, offset, size } => {
@@ -214,23 +214,25 @@ impl Waits {
             _ => false,
         })
     }
-    /// `change`: what it touches, and the directory of that name before.
+    /// Registers an operation and returns its ticket. `change` holds what it modifies and the parent directory's prior
+    /// state.
     pub fn begin(
         &mut self,
         now: Nanos,
         unique: u64,
         op: &ClientOp,
         then: Then,
-        spell: u64,
+        generation: u64,
         change: Option<(Touch, Before)>,
     ) -> u64 {
         self.next += 1;
-        let again = repeatable(op).then(|| op.clone());
-        let asked = (self.changes.now(), spell);
+        let retry = repeatable(op).then(|| op.clone());
+        let asked = (self.changes.now(), generation);
         let change = change.map(|(touch, before)| Change { begun: self.changes.begin(&touch), touch, before });
         let interruptible = then.is_interruptible(op);
         let offline = if let ClientOp::Meta { op, .. } = op { RootQuery::of(op, &then) } else { None };
-        let w = Wait { unique, since: now, interruptible, interrupted: false, offline, again, asked, change, then };
+        let w =
+            Wait { unique, since: now, interruptible, interrupted: false, offline, again: retry, asked, change, then };
         self.insert(self.next, w);
         self.next
     }
@@ -249,9 +251,9 @@ impl Waits {
         self.interrupted -= usize::from(w.interrupted);
         Some(w)
     }
-    /// When the oldest one may have to be given up.
+    /// Returns the earliest time at which a request may time out.
     pub fn deadline(&self, soft: Option<Nanos>) -> Nanos {
-        // Tickets rise with time, so the first one that somebody waits for is the oldest.
+        // Tickets increase over time, so the first operation with a waiting request is the oldest.
         let oldest = || self.waits.values().find(|w| w.unique != 0).map(|w| w.since);
         let soft = soft.and_then(|s| Some(oldest()? + s)).unwrap_or(Nanos::NEVER);
         if self.interrupted == 0 {
@@ -262,7 +264,8 @@ impl Waits {
     }
 }
 
-/// May it happen twice? Not what changes content: somebody else may have read and overwritten it in between.
+/// Returns true if the operation may run twice. Data changes may not, because another client may have read and
+/// overwritten the data in between.
 fn repeatable(op: &ClientOp) -> bool {
     match op {
         ClientOp::Read { .. } | ClientOp::Extents { .. } => true,
@@ -274,7 +277,7 @@ fn repeatable(op: &ClientOp) -> bool {
 }
 
 impl FileSystem {
-    /// The client's answer to an operation.
+    /// Handles the result of a client operation.
     pub fn finished(
         &mut self,
         now: Nanos,
@@ -308,16 +311,17 @@ impl FileSystem {
         }
         self.answered(w.unique, w.then, answer, sh);
     }
-    /// The kernel would keep and show it, and could not be told to drop it in time.
+    /// Defers a reply while out of contact, because the kernel would cache its data and could not be made to drop it in
+    /// time.
     fn hold_back(&mut self, mut w: Wait, answer: Result<ClientAnswer, ClientError>) {
-        // What was read may be another by then; what was written is not written twice.
-        let again = w.again.take().filter(|_| matches!(w.then, Then::Data { .. }));
+        // A read is repeated, since the data may have changed by then. A write is never repeated.
+        let retry = w.again.take().filter(|_| matches!(w.then, Then::Data { .. }));
         self.waits.next += 1;
         let ticket = self.waits.next;
-        self.held.push(Held { ticket, answer: again.is_none().then_some(answer) });
-        self.waits.insert(ticket, Wait { again, ..w });
+        self.held.push(Held { ticket, answer: retry.is_none().then_some(answer) });
+        self.waits.insert(ticket, Wait { again: retry, ..w });
     }
-    /// The cluster answers again: what was held back goes on.
+    /// Sends or retries the deferred replies once the cluster is reachable again.
     pub(crate) fn let_out(&mut self, sh: &mut impl Shell) {
         if self.held.is_empty() || !sh.in_contact() {
             return;
@@ -331,26 +335,26 @@ impl FileSystem {
                     }
                 }
                 (None, Some(op)) => sh.submit(ticket, op),
-                (None, None) => {} // given up meanwhile
+                (None, None) => {} // Abandoned in the meantime.
             }
         }
     }
-    /// Remembers what was told and may be kept, and what has become of a directory by a `change` that nothing else has
-    /// interfered with.
+    /// Caches the cacheable parts of a result, and applies `change` to the cached directory if no other change
+    /// overlapped it.
     fn learn(
         &mut self,
-        (asked, spell): (u64, u64),
+        (asked, generation): (u64, u64),
         then: &Then,
         change: Option<Change>,
         outcome: &MetaOutcome,
         sh: &impl Shell,
     ) {
-        if self.settings.cache != Cache::Auto || spell != sh.spell() {
+        if self.settings.cache != Cache::Auto || generation != sh.spell() {
             return;
         }
-        let (known, changes, now) = (self.known.of(spell), &self.waits.changes, self.now);
-        let kept = |ino| !sh.kept(ino, now).is_zero();
-        let written = |ino| kept(ino).then(|| sh.view(ino).is_some());
+        let (known, changes, now) = (self.known.of(generation), &self.waits.changes, self.now);
+        let cacheable = |ino| !sh.kept(ino, now).is_zero();
+        let written = |ino| cacheable(ino).then(|| sh.view(ino).is_some());
         match outcome {
             MetaOutcome::Names { entries, end } => {
                 let place = match then {
@@ -358,7 +362,7 @@ impl FileSystem {
                     Then::Fetched { directory, after } => Some((*directory, &after[..])),
                     _ => None,
                 };
-                if let Some(place) = place.filter(|p| kept(p.0)) {
+                if let Some(place) = place.filter(|p| cacheable(p.0)) {
                     known.learn_page(place, (entries, *end), (changes, asked), written);
                 }
             }
@@ -366,7 +370,7 @@ impl FileSystem {
                 if let Some(written) = written(attr.ino)
                     && (change.is_some() || changes.is_still(attr.ino, asked))
                 {
-                    // What has just been made has no extended attributes.
+                    // A newly created inode has no extended attributes.
                     let made = change.as_ref().is_some_and(|c| c.touch.makes(attr.ino));
                     known.learn(attr, made, written);
                 }
@@ -383,14 +387,15 @@ impl FileSystem {
         }
     }
 
-    /// Whoever waits for `unique` would rather not.
+    /// Handles INTERRUPT for request `unique`.
     pub(crate) fn interrupt(&mut self, own: u64, unique: u64, sh: &mut impl Shell) {
         let Some(w) = self.waits.tickets.get(&unique).and_then(|t| self.waits.waits.get_mut(t)) else {
-            // Answered in the meantime, or not read yet: the kernel asks again if it still cares.
+            // The request is already complete or has not been read yet. On EAGAIN the kernel resends the interrupt if
+            // it is still needed.
             return sh.reply(own, Reply::error(Errno::AGAIN));
         };
         if matches!(&w.then, Then::Locked(r) if r.waits()) {
-            // The cluster decides: the wait ends with the lock or with EINTR.
+            // The cluster decides whether the wait ends with the lock or with EINTR.
             let ticket = self.waits.tickets.get(&unique).copied().unwrap_or_default();
             self.background(sh, ClientOp::Unwait { ticket });
         } else if w.interruptible && !w.interrupted {
@@ -400,7 +405,7 @@ impl FileSystem {
         self.give_up(sh);
     }
 
-    /// Answers requests that have waited too long. After EIO, what they asked for may still happen.
+    /// Fails requests that have timed out or were interrupted. After EIO, the operation may still take effect.
     pub(crate) fn give_up(&mut self, sh: &mut impl Shell) {
         if self.waits.deadline(self.settings.soft) > self.now {
             return;
@@ -417,8 +422,8 @@ impl FileSystem {
         }
         over.into_iter().for_each(|(ticket, e)| self.abandon(ticket, Reply::error(e), sh));
     }
-    /// Answers requests that must not wait for an unreachable cluster: those an unmount needs, and those of dying processes,
-    /// which the kernel cannot end before they have a reply.
+    /// Replies to requests that must not wait for an unreachable cluster: those an unmount needs, and those of dying
+    /// processes, which the kernel cannot terminate before they have a reply.
     pub(crate) fn give_up_slow(&mut self, sh: &mut impl Shell) {
         let now = self.now;
         if now < self.waits.next_scan {
@@ -437,11 +442,11 @@ impl FileSystem {
         }
         over.into_iter().for_each(|(ticket, reply)| self.abandon(ticket, reply, sh));
     }
-    /// Answers a request while its operation goes on.
+    /// Replies to a request while its operation continues in the background.
     fn abandon(&mut self, ticket: u64, reply: Reply<'_>, sh: &mut impl Shell) {
         if let Some(w) = self.waits.take(ticket) {
             sh.reply(w.unique, reply);
-            // What was opened or made by it in the end must not stay open.
+            // A file that the operation eventually opens or creates must not stay open.
             let then = self.undo(w.then);
             self.waits.insert(ticket, Wait { unique: 0, interrupted: false, then, ..w });
         }

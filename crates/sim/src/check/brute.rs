@@ -1,12 +1,12 @@
-//! The same question as [`super::register`], answered by trying every order: for small histories, to check the checker.
+//! A brute-force linearizability checker for small histories, used to validate [`super::register`].
 
 use super::register::{NEVER, RegisterOp};
 use crate::block::Seen;
 
-/// Is there an order of these operations that respects time and in which every read sees the newest write? At most 20
-/// operations; writes without an end may be left out.
+/// Returns true if some order of the operations respects real time and makes every read see the latest write. At most
+/// 20 operations are supported. Writes that never completed may be omitted from the order.
 pub fn linearizable(ops: &[RegisterOp]) -> bool {
-    assert!(ops.len() <= 20, "too many operations to try every order");
+    assert!(ops.len() <= 20, "too many operations for a brute-force search");
     let mut dead = std::collections::BTreeSet::new();
     search(ops, 0, 0, &mut dead)
 }
@@ -70,31 +70,31 @@ mod tests {
     }
 
     #[test]
-    fn loss_forgives_what_was_not_flushed_and_nothing_else() {
+    fn a_loss_excuses_only_unflushed_writes() {
         let w = |v, s, e, d| RegisterOp { durable: d, ..op(true, v, s, e) };
         let r = |v, s, e| op(false, v, s, e);
-        // Acknowledged, not flushed, lost: fine. Without a loss: not.
+        // An acknowledged but unflushed write may disappear only if there was a loss.
         let ops = [w(1, 1, 2, 4), w(2, 5, 6, NEVER), r(1, 11, 12)];
         assert!(check(&ops, &[10]).is_ok());
         assert!(check(&ops, &[]).is_err());
-        // The flushed one is lost.
+        // A flushed write must not be lost.
         assert!(check(&[w(1, 1, 2, 4), w(2, 5, 6, 8), r(1, 11, 12)], &[10]).is_err());
         assert!(check(&[w(1, 1, 2, 4), r(0, 11, 12)], &[10]).is_err());
-        // Flushed only after the loss: nothing promised.
+        // A flush that completes only after the loss guarantees nothing.
         assert!(check(&[w(1, 1, 2, 14), r(0, 11, 12)], &[10]).is_ok());
-        // Within the new era the rules hold again, and it has one beginning.
+        // After the loss, the history must be linearizable again, from a single initial value.
         assert!(check(&[w(1, 1, 2, 4), w(2, 5, 6, NEVER), r(1, 11, 12), r(2, 13, 14)], &[10]).is_err());
         assert!(
             check(&[w(1, 1, 2, 4), w(2, 5, 6, NEVER), r(1, 11, 12), w(3, 13, 14, NEVER), r(1, 15, 16)], &[10]).is_err()
         );
         // A write in flight at the moment of loss may take effect afterwards.
         assert!(check(&[w(1, 1, 2, 4), w(2, 9, 13, NEVER), r(1, 11, 12), r(2, 15, 16)], &[10]).is_ok());
-        // What survived the first loss is on disk and survives the second.
+        // A value that survived the first loss is on disk and must survive the second.
         assert!(check(&[w(1, 1, 2, NEVER), r(1, 11, 12), r(0, 21, 22)], &[10, 20]).is_err());
     }
 
     #[test]
-    fn torn_and_foreign_values_are_named() {
+    fn torn_and_unwritten_values_are_reported() {
         let torn = RegisterOp { value: Seen::Torn(3, 512), ..op(false, 0, 1, 2) };
         assert!(check(&[torn], &[]).unwrap_err().text.contains("torn"));
         assert!(check(&[op(false, 9, 1, 2)], &[]).unwrap_err().text.contains("never written"));

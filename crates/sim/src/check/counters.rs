@@ -1,38 +1,41 @@
-//! Is no step of a counter lost? Programs move counters on under locks: lock, read, write what rests on it, unlock; others
-//! by comparing: read, write what rests on that where it still stands. Each value names the one it rests on, so every read must rest, in the end, on every step that was acknowledged before it
-//! began: a host that lost its lock without knowing must not have written any more.
+//! Checks that no counter update is lost.
+//!
+//! Applications update counters by read-modify-write, either under a lock or with compare-and-write. The history
+//! records which value each write was based on, so every read must derive from every update that was acknowledged
+//! before the read began. This catches a host that keeps writing after it has unknowingly lost its lock.
 
 use crate::actor::{AppAnswer, AppOp};
 use crate::block::Seen;
 use crate::history::{History, Section};
 use std::collections::BTreeMap;
 
-/// A step that was acknowledged.
+/// An acknowledged counter update.
 #[derive(Clone, Copy)]
 struct Step {
     value: u64,
     write: usize,
-    /// When it began, and from when on it must be there.
+    /// When the write began. From `done` on, it must be visible.
     began: u64,
     done: u64,
-    /// When it was durable.
+    /// When it became durable.
     durable: Option<u64>,
 }
 
-/// What is known of one counter.
+/// The history of one counter.
 #[derive(Default)]
 struct Counter {
-    /// Value → the one it rests on.
+    /// Maps each value to the value it was based on.
     rests: BTreeMap<u64, u64>,
-    /// In order of `done`.
+    /// Sorted by `done`.
     steps: Vec<Step>,
-    /// What the newest read rests on, oldest first, and where each value stands in it.
+    /// The ancestry of the most recently read value, oldest first. `positions` indexes it by value.
     chain: Vec<u64>,
     places: BTreeMap<u64, usize>,
 }
 
 impl Counter {
-    /// A read saw `value`, before which all of which `must` is true had been acknowledged. Returns a step that is missing.
+    /// Checks a read of `value` that began at `start`. Returns an earlier update for which `must` holds and from which
+    /// the value does not derive.
     fn look(&mut self, value: u64, start: u64, must: impl Fn(&Step) -> bool) -> Option<Step> {
         let mut path = Vec::new();
         let mut at = value;
@@ -61,7 +64,7 @@ impl Counter {
 fn well(history: &History, index: usize) -> Option<u64> {
     history.records[index].end.as_ref().filter(|e| e.1 == AppAnswer::Done).map(|e| e.0)
 }
-/// The value that a read saw, with when it began and ended.
+/// Returns the value that a read saw, and its start and end times.
 fn seen(history: &History, read: usize) -> Option<(u64, u64, u64)> {
     let r = &history.records[read];
     match &r.end {
@@ -94,9 +97,9 @@ fn counters(history: &History) -> BTreeMap<(u32, u32), Counter> {
         let (Some(value), counter) = (values.first().copied(), all.entry(at).or_default()) else { continue };
         counter.rests.insert(value, base);
         let durable = s.flush.and_then(|f| well(history, f));
-        let told = well(history, write);
-        // What stands in a client's memory only may go with it.
-        let done = if buffered { told.and(durable) } else { told };
+        let acknowledged = well(history, write);
+        // A buffered write may be lost with its client, so it counts only once it is flushed.
+        let done = if buffered { acknowledged.and(durable) } else { acknowledged };
         if let Some(done) = done {
             counter.steps.push(Step { value, write, began: r.start, done, durable });
         }
@@ -105,8 +108,8 @@ fn counters(history: &History) -> BTreeMap<(u32, u32), Counter> {
     all
 }
 
-/// Checks every counter; the error names the step that is missing and the read that misses it. Not `strict`: reads on which
-/// no acknowledged step rests may be stale.
+/// Checks every counter. The error identifies the lost update and the read that missed it. Unless `strict`, a read on
+/// which no acknowledged update is based may be stale.
 pub fn check(history: &History, strict: bool) -> Result<(), (Vec<usize>, String)> {
     let mut all = counters(history);
     for s in &history.sections {
@@ -122,7 +125,8 @@ pub fn check(history: &History, strict: bool) -> Result<(), (Vec<usize>, String)
         };
         if let Some(missing) = all.entry(at).or_default().look(value, start, must) {
             let text = format!(
-                "file {} block {}: {value} is read and does not rest on {}, by which the counter had moved on",
+                "file {} block {}: lost update: the value read, {value}, does not derive from the \
+                 acknowledged value {}",
                 at.0, at.1, missing.value
             );
             return Err((vec![missing.write, s.read], text));
@@ -151,7 +155,7 @@ mod tests {
             self.0.sections.push(Section { read, write: None, flush: None });
             self.0.sections.len() - 1
         }
-        /// Reads `base` and writes `value`; `acked` = it heard of that.
+        /// Reads `base` and writes `value`. `acked` says whether the write was acknowledged.
         fn step(&mut self, time: u64, base: u64, value: u64, acked: bool) -> usize {
             let s = self.look(time, base);
             let op = AppOp::Write { file: 3, block: 0, values: vec![value], buffered: false };
@@ -169,37 +173,37 @@ mod tests {
     }
 
     #[test]
-    fn steps_that_rest_on_each_other_are_all_there() {
+    fn a_chain_of_updates_is_valid() {
         let mut s = Story::default();
         s.step(10, 0, 1, true);
         s.step(20, 1, 2, true);
         s.look(30, 2);
         assert!(!s.wrong());
         s.look(40, 1);
-        assert!(s.wrong(), "an older one is read");
+        assert!(s.wrong(), "a stale value is read");
     }
     #[test]
-    fn two_steps_that_rest_on_the_same_value_lose_one() {
+    fn two_updates_of_the_same_value_lose_one() {
         let mut s = Story::default();
         s.step(10, 0, 1, true);
         s.step(11, 0, 2, true);
-        assert!(!s.wrong(), "nobody has looked since");
+        assert!(!s.wrong(), "no read has observed the conflict yet");
         s.look(20, 2);
         assert!(s.wrong());
         let mut s = Story::default();
         s.step(10, 0, 1, true);
         s.step(20, 0, 2, true);
-        assert!(s.wrong(), "it should have seen the first");
+        assert!(s.wrong(), "the second update must see the first");
     }
     #[test]
-    fn a_step_that_nobody_heard_of_may_have_happened_in_its_turn_only() {
+    fn an_unacknowledged_update_may_take_effect_only_in_order() {
         let mut s = Story::default();
         s.step(10, 0, 1, false);
         s.step(20, 0, 2, true);
         s.look(30, 2);
         assert!(!s.wrong());
         s.look(40, 1);
-        assert!(s.wrong(), "it overtook one that was acknowledged");
+        assert!(s.wrong(), "it overwrote an acknowledged update");
         let mut s = Story::default();
         s.step(10, 0, 1, false);
         s.step(20, 1, 2, true);
@@ -207,8 +211,8 @@ mod tests {
         assert!(!s.wrong());
     }
     #[test]
-    fn a_loss_of_all_memory_takes_what_was_not_flushed() {
-        let story = |flushed: bool, seen: u64| {
+    fn a_total_power_loss_may_lose_unflushed_updates() {
+        let history = |flushed: bool, seen: u64| {
             let mut s = Story::default();
             s.step(10, 0, 1, true);
             let second = s.step(20, 1, 2, true);
@@ -219,16 +223,16 @@ mod tests {
             s.look(40, seen);
             s
         };
-        assert!(!story(false, 1).wrong());
-        assert!(!story(true, 2).wrong());
-        assert!(story(true, 1).wrong());
-        let mut late = story(false, 1);
+        assert!(!history(false, 1).wrong());
+        assert!(!history(true, 2).wrong());
+        assert!(history(true, 1).wrong());
+        let mut late = history(false, 1);
         late.step(50, 1, 3, true);
         late.look(60, 1);
-        assert!(late.wrong(), "what was written since stays");
+        assert!(late.wrong(), "updates after the loss must persist");
     }
     #[test]
-    fn reads_alone_may_be_stale_where_clocks_are_not_trusted() {
+    fn plain_reads_may_be_stale_under_clock_drift() {
         let mut s = Story::default();
         s.step(10, 0, 1, true);
         s.look(20, 0);

@@ -1,6 +1,8 @@
-//! Does nobody hold a lock beside another one that it conflicts with? A program holds from the moment at which it hears so
-//! until it *asks* for something that gives the lock up, or the group has ended its session: from then on its host may
-//! not know, and the [counters](super::counters) tell whether that does harm.
+//! Checks that no two owners hold conflicting locks at the same time.
+//!
+//! An application holds a lock from the moment it receives the grant until it *submits* an operation that releases it,
+//! or until the metadata cluster ends its session. In the latter case its host may not know yet; the [counter
+//! checker](super::counters) verifies that this does no harm.
 
 use crate::actor::{AppAnswer, AppOp, SlotId};
 use crate::history::Record;
@@ -8,7 +10,7 @@ use crate::lock_op::{LockOp, LockSaid};
 use std::collections::BTreeMap;
 use wire::locks::{Family, LockKind, TO_END};
 
-/// A program in one life of its client.
+/// A lock owner: the client's slot, its generation, and the owner id.
 type Holder = (SlotId, u32, u64);
 type Bytes = (u64, u64);
 
@@ -18,17 +20,17 @@ struct Held {
     kind: LockKind,
     bytes: Bytes,
     session: u64,
-    /// When it was heard of, and the operation.
+    /// When the grant was received. `index` is the granting operation.
     since: u64,
     index: usize,
 }
 
-/// What is held of one family on one file.
+/// The locks of one family held on one file.
 #[derive(Default)]
 struct Table(Vec<Held>);
 
 impl Table {
-    /// Takes `bytes` out of what `by` holds; what `keep` makes of each part stays.
+    /// Removes `bytes` from the locks of `by`. `keep` returns the lock kind that remains on the removed range, if any.
     fn carve(&mut self, by: Holder, bytes: Bytes, keep: impl Fn(LockKind) -> Option<LockKind>) {
         let mut rest = Vec::new();
         self.0.retain(|h| {
@@ -44,26 +46,27 @@ impl Table {
         });
         self.0.append(&mut rest);
     }
-    /// What somebody else holds that `kind` cannot stand beside.
+    /// Returns other owners' locks that conflict with `kind` on `bytes`.
     fn against(&self, by: Holder, kind: LockKind, bytes: Bytes) -> impl Iterator<Item = &Held> {
         let meets = move |h: &&Held| h.by != by && h.bytes.0 < bytes.1 && bytes.0 < h.bytes.1;
         self.0.iter().filter(meets).filter(move |h| h.kind.conflicts(kind))
     }
 }
 
-/// What is left of a lock while a program asks for `wanted` in its place.
+/// Returns what remains of a held lock while its conversion to `wanted` is pending.
 fn while_asked(family: Family, wanted: LockKind) -> impl Fn(LockKind) -> Option<LockKind> {
     move |held| match (held, wanted) {
         (_, LockKind::Read) => Some(LockKind::Read),
         (LockKind::Write, LockKind::Write) => Some(LockKind::Write),
-        // A lock on the whole is given up before its change is waited for.
+        // A whole-file lock is released before waiting for its upgrade.
         (LockKind::Read, LockKind::Write) => (family == Family::Bytes).then_some(LockKind::Read),
     }
 }
 
-/// The error names two operations that cannot both have been answered so. `over`: since when sessions are known to be over.
+/// Checks mutual exclusion. The error identifies two operations whose results contradict each other. `over` maps each
+/// ended session to the time by which it had ended.
 pub fn check(records: &[Record], over: &BTreeMap<u64, u64>) -> Result<(), (Vec<usize>, String)> {
-    // What is heard comes before what is asked at the same time: an answer takes its time.
+    // At equal times, completions sort before submissions, because a reply takes time to arrive.
     let mut moments = Vec::new();
     for (i, r) in records.iter().enumerate().filter(|(_, r)| matches!(r.op, AppOp::Lock { .. })) {
         moments.push((r.start, true, i));
@@ -71,12 +74,12 @@ pub fn check(records: &[Record], over: &BTreeMap<u64, u64>) -> Result<(), (Vec<u
     }
     moments.sort_unstable();
     let mut tables: BTreeMap<(u32, Family), Table> = BTreeMap::new();
-    for (at, asked, i) in moments {
+    for (at, submitted, i) in moments {
         let r = &records[i];
         let AppOp::Lock { file, owner, op } = r.op else { continue };
         let by = (r.slot, r.life, owner);
         let alive = |h: &&Held| over.get(&h.session).is_none_or(|t| *t > at);
-        match (op, asked, r.end.as_ref().map(|e| &e.1)) {
+        match (op, submitted, r.end.as_ref().map(|e| &e.1)) {
             (LockOp::Set { family, kind, start, end, .. }, true, _) => {
                 let table = tables.entry((file, family)).or_default();
                 table.carve(by, (start, end), while_asked(family, kind));
@@ -111,8 +114,7 @@ pub fn check(records: &[Record], over: &BTreeMap<u64, u64>) -> Result<(), (Vec<u
                 let table = tables.entry((file, family)).or_default();
                 let throughout = |h: &&Held| h.since <= r.start && alive(h);
                 if let Some(h) = table.against(by, kind, (start, end)).find(throughout) {
-                    let text =
-                        format!("file {file} {family:?}: {kind:?} {start}..{end} is said to be free while {h:?}");
+                    let text = format!("file {file} {family:?}: {kind:?} {start}..{end} reported as free while {h:?}");
                     return Err((vec![h.index, i], text));
                 }
             }
@@ -122,14 +124,14 @@ pub fn check(records: &[Record], over: &BTreeMap<u64, u64>) -> Result<(), (Vec<u
     Ok(())
 }
 
-/// Operations on locks of a file as lines for people: those that were under way within a second before `index` ended.
+/// Formats the operations on `file` that were in flight during the second before operation `index` completed.
 pub fn print(records: &[Record], file: u32, index: usize) -> String {
     let at = records[index].end.as_ref().map_or(records[index].start, |e| e.0);
     let from = at.saturating_sub(1_000_000_000);
     let near = |r: &&Record| r.op.file() == Some(file) && r.start <= at && r.end.as_ref().is_none_or(|e| e.0 >= from);
     let line = |r: &Record| {
         let end = r.end.as_ref().map(|(t, a)| (t / 1_000, a));
-        format!("    slot {} life {} {:?}: {} to {end:?}\n", r.slot.0, r.life, r.op, r.start / 1_000)
+        format!("    slot {} generation {} {:?}: {} to {end:?}\n", r.slot.0, r.life, r.op, r.start / 1_000)
     };
     records.iter().filter(near).map(line).collect()
 }
@@ -141,10 +143,10 @@ mod tests {
     const HELD: LockSaid = LockSaid::Held { session: 7 };
 
     /// Slot 1 has session 7, slot 2 session 8.
-    fn set(slot: usize, owner: u64, kind: LockKind, bytes: Bytes, time: (u64, u64), said: LockSaid) -> Record {
+    fn set(slot: usize, owner: u64, kind: LockKind, bytes: Bytes, time: (u64, u64), result: LockSaid) -> Record {
         let op = LockOp::Set { family: Family::Bytes, kind, start: bytes.0, end: bytes.1, wait: true };
-        let said = if said == HELD { LockSaid::Held { session: 6 + slot as u64 } } else { said };
-        record(slot, owner, op, time.0, Some((time.1, AppAnswer::Lock(said))))
+        let result = if result == HELD { LockSaid::Held { session: 6 + slot as u64 } } else { result };
+        record(slot, owner, op, time.0, Some((time.1, AppAnswer::Lock(result))))
     }
     fn clear(slot: usize, owner: u64, bytes: Bytes, at: u64) -> Record {
         record(slot, owner, LockOp::Clear { family: Family::Bytes, start: bytes.0, end: bytes.1 }, at, None)
@@ -158,22 +160,22 @@ mod tests {
     use LockKind::{Read, Write};
 
     #[test]
-    fn a_lock_is_held_from_the_answer_until_it_is_asked_to_be_given_up() {
+    fn a_lock_is_held_from_its_grant_until_its_release_is_submitted() {
         let a = set(1, 1, Write, (0, 8), (10, 20), HELD);
         let b = |at| set(2, 1, Write, (4, 5), (10, at), HELD);
         assert!(!wrong(&[a.clone(), b(40), clear(1, 1, (0, 8), 30)]));
-        assert!(wrong(&[a.clone(), b(29), clear(1, 1, (0, 8), 30)]), "before it was asked to be given up");
+        assert!(wrong(&[a.clone(), b(29), clear(1, 1, (0, 8), 30)]), "granted before the release was submitted");
         assert!(wrong(&[a.clone(), b(40)]));
-        assert!(!wrong(&[a.clone(), set(2, 1, Write, (8, 9), (10, 40), HELD)]), "beside it");
+        assert!(!wrong(&[a.clone(), set(2, 1, Write, (8, 9), (10, 40), HELD)]), "an adjacent range");
         assert!(wrong(&[a.clone(), set(1, 2, Read, (7, 9), (10, 40), HELD)]), "another process of that host");
-        assert!(!wrong(&[a.clone(), set(1, 1, Read, (0, 4), (30, 40), HELD)]), "its own");
+        assert!(!wrong(&[a.clone(), set(1, 1, Read, (0, 4), (30, 40), HELD)]), "the owner's own lock");
         assert!(!wrong(&[a.clone(), set(2, 1, Write, (4, 5), (10, 40), LockSaid::Busy)]));
-        // What is heard at the moment at which the next thing is asked comes first.
+        // A grant precedes a request submitted at the same instant.
         let again = clear(1, 1, (0, 8), 20);
         assert!(!wrong(&[a, again, b(30)]));
     }
     #[test]
-    fn a_part_that_is_given_up_leaves_the_rest() {
+    fn a_partial_unlock_leaves_the_rest() {
         let a = set(1, 1, Write, (0, 8), (10, 20), HELD);
         let part = clear(1, 1, (2, 4), 25);
         let b = |from| set(2, 1, Write, (from, from + 1), (26, 40), HELD);
@@ -182,25 +184,25 @@ mod tests {
         }
     }
     #[test]
-    fn readers_stand_beside_each_other_and_changes_count_from_when_they_are_asked() {
+    fn read_locks_are_shared_and_conversions_count_from_submission() {
         let a = set(1, 1, Read, (0, 8), (10, 20), HELD);
         assert!(!wrong(&[a.clone(), set(2, 1, Read, (0, 8), (10, 30), HELD)]));
         let other = set(2, 1, Read, (0, 8), (21, 30), HELD);
-        let more = |said| set(1, 1, Write, (0, 8), (25, 40), said);
+        let more = |result| set(1, 1, Write, (0, 8), (25, 40), result);
         assert!(wrong(&[a.clone(), other.clone(), more(HELD)]));
         assert!(!wrong(&[a.clone(), other.clone(), more(LockSaid::Circle)]));
         let writer = set(2, 1, Write, (0, 8), (41, 50), HELD);
-        assert!(wrong(&[a.clone(), more(LockSaid::Circle), writer]), "what could not be changed stays");
+        assert!(wrong(&[a.clone(), more(LockSaid::Circle), writer]), "a failed upgrade keeps the read lock");
         let less = set(1, 1, Read, (0, 8), (25, 40), HELD);
         let first = set(1, 1, Write, (0, 8), (10, 20), HELD);
-        assert!(!wrong(&[first.clone(), less, other.clone()]), "between question and answer it may have happened");
+        assert!(!wrong(&[first.clone(), less, other.clone()]), "the downgrade may take effect before its reply");
         assert!(wrong(&[first, set(2, 1, Read, (0, 8), (10, 24), HELD)]));
     }
     #[test]
-    fn a_lock_on_the_whole_is_given_up_before_its_change_is_waited_for() {
-        let whole = |slot: usize, kind, time: (u64, u64), said| {
+    fn a_whole_file_lock_is_released_before_waiting_for_an_upgrade() {
+        let whole = |slot: usize, kind, time: (u64, u64), result| {
             let op = LockOp::Set { family: Family::Whole, kind, start: 0, end: TO_END, wait: true };
-            record(slot, 1, op, time.0, Some((time.1, AppAnswer::Lock(said))))
+            record(slot, 1, op, time.0, Some((time.1, AppAnswer::Lock(result))))
         };
         let a = whole(1, Read, (10, 20), HELD);
         let b = whole(2, Write, (10, 30), LockSaid::Held { session: 8 });
@@ -210,28 +212,28 @@ mod tests {
         assert!(!wrong(&[whole(1, Write, (10, 20), HELD), bytes]), "the other family");
     }
     #[test]
-    fn a_session_that_is_over_holds_nothing() {
+    fn an_ended_session_holds_no_locks() {
         let (a, b) = (set(1, 1, Write, (0, 8), (10, 20), HELD), set(2, 1, Write, (0, 8), (10, 40), HELD));
         for (when, is_wrong) in [(30, false), (40, false), (41, true)] {
             let over = BTreeMap::from([(7, when)]);
             assert_eq!(check(&[a.clone(), b.clone()], &over).is_err(), is_wrong, "{when}");
         }
         let over = BTreeMap::from([(8, 35)]);
-        assert!(check(&[a.clone(), b.clone()], &over).is_ok(), "an answer that comes too late");
+        assert!(check(&[a.clone(), b.clone()], &over).is_ok(), "the grant arrived after its session ended");
         let mut closed = vec![a, record(1, 1, LockOp::Close, 30, None), b];
         assert!(!wrong(&closed));
         closed[1].life = 2;
-        assert!(wrong(&closed), "another life gives nothing back");
+        assert!(wrong(&closed), "a restarted client does not release its predecessor's locks");
     }
     #[test]
-    fn what_is_held_throughout_is_not_free() {
+    fn a_lock_held_throughout_a_test_is_not_reported_free() {
         let test = |start, end| {
             let op = LockOp::Test { family: Family::Bytes, kind: Read, start: 0, end: 1 };
             record(2, 1, op, start, Some((end, AppAnswer::Lock(LockSaid::Held { session: 8 }))))
         };
         let a = set(1, 1, Write, (0, 8), (10, 20), HELD);
         assert!(wrong(&[a.clone(), test(20, 30)]));
-        assert!(!wrong(&[a.clone(), test(19, 30)]), "asked before it was held");
+        assert!(!wrong(&[a.clone(), test(19, 30)]), "the test began before the grant");
         assert!(!wrong(&[a, test(20, 30), clear(1, 1, (0, 1), 29)]));
     }
 }

@@ -1,4 +1,4 @@
-//! Judgement about a finished run, one question a file.
+//! Checkers for the history of a finished run, one property per module.
 
 pub mod brute;
 pub mod counters;

@@ -1,15 +1,18 @@
-//! Are namespace operations carried out exactly once? One directory is used by one client at a time, one operation after
-//! the other, so a model knows every outcome, except for operations cut off by the client's death: those may take effect
-//! at any later time or never, and the model follows all possibilities.
+//! Checks that namespace operations take effect exactly once.
+//!
+//! Operations on one directory are issued one at a time, so a model can predict every result. The exception is an
+//! operation interrupted by a client crash, which may take effect at any later time or never; the model tracks all
+//! possibilities.
 
 use crate::actor::{AppAnswer, AppOp, NameAnswer, NameOp};
 use crate::history::History;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Possibilities followed at most; beyond it nothing more is said about a directory.
+/// Maximum number of possible states tracked. Beyond it, the directory is no longer checked.
 const STATES_MAX: usize = 4_096;
 
-/// One possible state: names with their identities (0 = not known yet) and unanswered operations that may still happen.
+/// One possible directory state: names with their file identities (0 if not yet known), and incomplete operations that
+/// may still take effect.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 struct State {
     names: BTreeMap<u32, u64>,
@@ -17,7 +20,7 @@ struct State {
 }
 
 impl State {
-    /// Carries `op` out; identity 0 for a created file.
+    /// Applies `op`. A created file gets identity 0.
     fn apply(&mut self, op: NameOp) -> NameAnswer {
         match op {
             NameOp::Create { name, .. } => match self.names.contains_key(&name) {
@@ -61,22 +64,22 @@ impl State {
             NameOp::Tmp { .. } | NameOp::Lose { .. } => NameAnswer::Done(0),
         }
     }
-    /// Carries `op` out and compares with the answer; false = it cannot have been given in this state.
+    /// Applies `op` and returns true if `answer` is a possible result in this state.
     fn agrees(&mut self, op: NameOp, answer: NameAnswer) -> bool {
         match (self.apply(op), answer) {
-            (NameAnswer::Done(known), NameAnswer::Done(told)) => {
+            (NameAnswer::Done(known), NameAnswer::Done(reported)) => {
                 let (NameOp::Create { name, .. } | NameOp::Find { name, .. }) = op else { return true };
-                if told != 0 && known == 0 {
-                    self.names.insert(name, told);
+                if reported != 0 && known == 0 {
+                    self.names.insert(name, reported);
                 }
-                known == 0 || told == 0 || known == told
+                known == 0 || reported == 0 || known == reported
             }
             (a, b) => a == b,
         }
     }
 }
 
-/// Every state that unanswered operations may lead to from these.
+/// Returns every state reachable from `states` by applying incomplete operations.
 fn with_late(states: BTreeSet<State>) -> BTreeSet<State> {
     let mut all = states.clone();
     let mut work: Vec<State> = states.into_iter().collect();
@@ -93,7 +96,7 @@ fn with_late(states: BTreeSet<State>) -> BTreeSet<State> {
     all
 }
 
-/// Checks every directory; the error names the first operation whose answer no possibility explains, and its number.
+/// Checks every directory. The error identifies the first operation whose result no possible state explains.
 pub fn check(history: &History) -> Result<(), (usize, String)> {
     let mut dirs: BTreeMap<u32, Option<BTreeSet<State>>> = BTreeMap::new();
     for (index, r) in history.records.iter().enumerate() {
@@ -106,11 +109,14 @@ pub fn check(history: &History) -> Result<(), (usize, String)> {
                 let now: BTreeSet<State> =
                     with_late(states).into_iter().filter_map(|mut s| s.agrees(op, *answer).then_some(s)).collect();
                 if now.is_empty() {
-                    return Err((index, format!("{op:?} was answered {answer:?}, which nothing explains")));
+                    return Err((
+                        index,
+                        format!("{op:?} returned {answer:?}, which no possible directory state explains"),
+                    ));
                 }
                 now
             }
-            // Finding a name changes none, and a file without one has none.
+            // Lookups and temporary files change no names.
             _ if matches!(op, NameOp::Find { .. } | NameOp::Tmp { .. }) => states,
             _ => states
                 .into_iter()
@@ -143,18 +149,21 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_create_and_a_lost_one_are_found() {
+    fn duplicated_and_lost_creates_are_detected() {
         use NameAnswer::{Done, Exists, Missing};
         let create = NameOp::Create { dir: 1, name: 5 };
         let find = NameOp::Find { dir: 1, name: 5 };
         let remove = NameOp::Remove { dir: 1, name: 5 };
         let ok = |ops: &[_]| check(&history(ops)).is_ok();
         assert!(ok(&[(create, Some(Done(7))), (find, Some(Done(7))), (remove, Some(Done(0))), (find, Some(Missing))]));
-        assert!(!ok(&[(create, Some(Exists))]), "carried out twice, the second time answered");
+        assert!(!ok(&[(create, Some(Exists))]), "executed twice, returning the second result");
         assert!(!ok(&[(create, Some(Done(7))), (find, Some(Missing))]), "lost");
         assert!(!ok(&[(create, Some(Done(7))), (find, Some(Done(8)))]), "another file");
         assert!(ok(&[(create, None), (find, Some(Missing)), (find, Some(Done(9))), (find, Some(Done(9)))]));
-        assert!(!ok(&[(create, None), (find, Some(Done(9))), (find, Some(Missing))]), "happened and is gone");
+        assert!(
+            !ok(&[(create, None), (find, Some(Done(9))), (find, Some(Missing))]),
+            "took effect and then disappeared"
+        );
         let rename = NameOp::Rename { dir: 1, name: 5, to: 6 };
         assert!(ok(&[(create, Some(Done(7))), (rename, None), (find, Some(Missing)), (create, Some(Done(8)))]));
         assert!(!ok(&[(rename, Some(Done(0)))]));

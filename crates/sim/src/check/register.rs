@@ -1,36 +1,38 @@
-//! Is the history of one block that of a register? Every write has its own value, so the exact test of Gibbons and Korach
-//! applies: a value with its reads is a cluster, and no two clusters may each have to precede the other. A loss of all
-//! memory begins a new era, whose first value is any that may have been the newest durable one.
+//! Checks that the history of one block is that of a linearizable register.
+//!
+//! Every write has a unique value, so the exact test of Gibbons and Korach applies: a write and its reads form a
+//! cluster, and no two clusters may each have to precede the other. When all replicas lose their memory a new era
+//! begins, whose initial value may be any that could have been the latest durable one.
 
 use crate::block::Seen;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Later than everything.
+/// A time later than any other.
 pub const NEVER: u64 = u64::MAX;
 
-/// One operation on one block. Times are true times, above 0.
+/// One operation on one block. Times are global simulation times, greater than 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegisterOp {
-    /// Write or read.
+    /// True for a write, false for a read.
     pub write: bool,
-    /// Written or seen.
+    /// The value written or read.
     pub value: Seen,
-    /// When it was asked for.
+    /// When the operation was submitted.
     pub start: u64,
-    /// When it was answered; [`NEVER`] for writes whose outcome is unknown.
+    /// When it completed, or [`NEVER`] for a write with an unknown outcome.
     pub end: u64,
-    /// For writes: from when on it must survive a loss of all memory.
+    /// For a write, the time from which it must survive a power loss of all replicas.
     pub durable: u64,
-    /// For the report.
+    /// The operation's index in the history.
     pub index: usize,
 }
 
-/// Why a history is none of a register.
+/// A violation of linearizability.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Anomaly {
-    /// What is wrong.
+    /// A description of the violation.
     pub text: String,
-    /// Operations concerned.
+    /// The history indexes of the operations involved.
     pub indexes: Vec<usize>,
 }
 
@@ -38,18 +40,18 @@ pub struct Anomaly {
 #[derive(Clone, Copy, Debug)]
 struct Cluster {
     value: u64,
-    /// First end of an operation on it: it was there at the latest then.
+    /// The earliest completion of an operation in the cluster. The value was written by then.
     first_end: u64,
-    /// Last start of an operation on it: it was there at that time or later.
+    /// The latest start of an operation in the cluster. The value was current then or later.
     last_start: u64,
     /// Operations that set the two times.
     from: (usize, usize),
     durable: u64,
 }
 
-/// Checks the operations on one block; `losses` are the moments at which unflushed writes may have been lost, ascending.
-/// Zeros may be written many times: such a write counts with a name of its own, and reads of zeros are tested by themselves,
-/// each for whether there is a moment at which it can have been zero.
+/// Checks the operations on one block. `losses` are the times, in ascending order, at which unflushed writes may have
+/// been lost. Zeros can be written many times, so each zero write gets a synthetic unique value, and each read of zeros
+/// is checked separately for a moment at which the block could have been zero.
 pub fn check(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
     let zero = |o: &RegisterOp| o.value == Seen::Value(0);
     if !ops.iter().any(|o| o.write && zero(o)) {
@@ -66,24 +68,23 @@ pub fn check(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
     check_named(&named, losses)
 }
 
-/// Names of writes of zeros.
+/// Flag bit of the synthetic values given to zero writes.
 const ZERO: u64 = 1 << 62;
 
-/// Is there a write of zeros, or the beginning, before the end of this read, such that nothing surely shows another value
-/// between the two?
+/// Checks that the initial state or a zero write can explain this read, with no other value known to lie in between.
 fn zero_possible(read: &RegisterOp, ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
     let shows = |o: &&RegisterOp| {
         let lost = losses.iter().any(|l| *l >= o.start && *l <= read.end);
         o.value != Seen::Value(0) && o.end < read.start && !lost
     };
-    // The value after the last of these is not zero unless a write of zeros could come later.
+    // After the last nonzero observation, zeros are possible only if a zero write could have followed it.
     let last = ops.iter().filter(shows).max_by_key(|o| o.start);
     let Some(last) = last else { return Ok(()) };
     let later = |o: &RegisterOp| o.write && o.value == Seen::Value(0) && o.start < read.end && o.end >= last.start;
     if ops.iter().any(later) {
         return Ok(());
     }
-    let text = format!("zeros were seen after {:?}, and nobody wrote zeros since", last.value);
+    let text = format!("read zeros after {:?}, but no zeros were written since", last.value);
     Err(Anomaly { text, indexes: vec![last.index, read.index] })
 }
 
@@ -94,7 +95,7 @@ fn check_named(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
             && let Some(other) = written.insert(v, *o)
         {
             return Err(Anomaly {
-                text: format!("value {v} was written twice: the workload is broken"),
+                text: format!("invalid workload: value {v} was written twice"),
                 indexes: vec![other.index, o.index],
             });
         }
@@ -102,7 +103,7 @@ fn check_named(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
     for o in ops.iter().filter(|o| !o.write) {
         let bad = |text: String| Err(Anomaly { text, indexes: vec![o.index] });
         match o.value {
-            Seen::Torn(v, at) => return bad(format!("torn block: begins like value {v}, differs at byte {at}")),
+            Seen::Torn(v, at) => return bad(format!("torn block: starts as value {v} but differs at byte {at}")),
             Seen::Value(0) => {}
             Seen::Value(v) => match written.get(&v) {
                 None => return bad(format!("value {v} was never written to this block")),
@@ -119,12 +120,13 @@ fn check_named(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
     Ok(())
 }
 
-/// One era from `from` to `to`, which begins with one of the values `first`. Returns what the next one may begin with.
+/// Checks the era from `from` to `to`, whose initial value is one of `first`. Returns the possible initial values of
+/// the next era.
 fn check_era(ops: &[RegisterOp], from: u64, to: u64, first: &BTreeSet<u64>) -> Result<BTreeSet<u64>, Anomaly> {
     let mut clusters: BTreeMap<u64, Cluster> = BTreeMap::new();
     for o in ops.iter().filter(|o| o.write && o.start < to && o.end > from) {
         let Seen::Value(value) = o.value else { continue };
-        // Unanswered when an era ends, a write may count in the one, in the other, or in none.
+        // A write in flight at an era boundary may take effect in either era, or not at all.
         let end = if o.start < from || o.end >= to { NEVER } else { o.end };
         let start = o.start.max(from);
         let durable = if o.start < from { NEVER } else { o.durable };
@@ -132,7 +134,7 @@ fn check_era(ops: &[RegisterOp], from: u64, to: u64, first: &BTreeSet<u64>) -> R
         clusters.insert(value, c);
     }
     let mut initial: Option<Cluster> = None;
-    // A read that spans a loss may have seen either side: it says nothing here.
+    // A read that spans a loss may have seen either era, so it is ignored.
     for o in ops.iter().filter(|o| !o.write && o.start >= from && o.end < to) {
         let Seen::Value(value) = o.value else { continue };
         let c = match clusters.get_mut(&value) {
@@ -147,15 +149,16 @@ fn check_era(ops: &[RegisterOp], from: u64, to: u64, first: &BTreeSet<u64>) -> R
                     durable: NEVER,
                 });
                 if c.value != value {
-                    let text = format!("value {value} is back after {} was what this era began with", c.value);
+                    let text = format!("value {value} reappeared, but this era began with value {}", c.value);
                     return Err(Anomaly { text, indexes: vec![c.from.1, o.index] });
                 }
                 if fresh && !first.contains(&value) {
                     let text = if from == 0 {
-                        format!("value {value} was seen and nobody wrote it in time")
+                        format!("value {value} was read, but no write of it precedes the read")
                     } else {
                         format!(
-                            "value {value} was seen after a loss that it cannot have been the outcome of (possible: {first:?})"
+                            "value {value} was read after a power loss that it cannot have survived \
+                             (possible values: {first:?})"
                         )
                     };
                     return Err(Anomaly { text, indexes: vec![o.index] });
@@ -179,8 +182,8 @@ fn check_era(ops: &[RegisterOp], from: u64, to: u64, first: &BTreeSet<u64>) -> R
     Ok(outcomes(&clusters, begun, first, to))
 }
 
-/// Two clusters of which each has to precede the other, if there are any, in O(n log n): "forward" clusters (surely the
-/// register's value from `first_end` to `last_start`) may not overlap, and no other cluster may lie within one.
+/// Finds two clusters that must each precede the other, in O(n log n). "Forward" clusters, which certainly held the
+/// register's value from `first_end` to `last_start`, must not overlap, and no other cluster may lie within one.
 fn conflict(all: &[Cluster]) -> Option<(Cluster, Cluster)> {
     let mut forward: Vec<&Cluster> = all.iter().filter(|c| c.first_end < c.last_start).collect();
     forward.sort_by_key(|c| c.first_end);
@@ -198,7 +201,7 @@ fn conflict(all: &[Cluster]) -> Option<(Cluster, Cluster)> {
     None
 }
 
-/// What may be left after a loss at `to`: every value that no durable one is known to have replaced.
+/// Returns the values that may survive a loss at `to`: all that no durable value is known to have overwritten.
 fn outcomes(clusters: &BTreeMap<u64, Cluster>, begun: Option<u64>, first: &BTreeSet<u64>, to: u64) -> BTreeSet<u64> {
     if to == NEVER {
         return BTreeSet::new();

@@ -1,12 +1,14 @@
-//! The judgement for clocks that run further apart than is assumed: a read may then show what was true a moment before,
-//! and nothing else may be wrong. A read is excused only while somebody else, not its own client, knows better.
+//! The relaxed register check for runs in which clocks drift more than the design assumes.
+//!
+//! A read may then return a stale value, but nothing else may go wrong. A stale read is excused only if the newer value
+//! was written or observed by another client and not by its own.
 
 use super::register::{self, Anomaly, RegisterOp};
 use crate::actor::SlotId;
 use crate::block::Seen;
 
-/// Checks the operations on one block; reads that began before `before` may be left out to make a register of them. Returns
-/// how many had to be.
+/// Checks the operations on one block. Reads that began before `before` may be discarded as stale to make the history
+/// linearizable. Returns the number discarded.
 pub fn check(
     mut ops: Vec<RegisterOp>,
     losses: &[u64],
@@ -22,8 +24,8 @@ pub fn check(
     }
 }
 
-/// The read among those named by the anomaly that may have been stale: it shows a whole value that was written, and an
-/// operation of another client that ended before it shows a different one.
+/// Returns a read in the anomaly that can be excused as stale: it returned an intact value that was written, and an
+/// earlier operation of another client saw a different one.
 fn excused(ops: &[RegisterOp], a: &Anomaly, before: u64, slot: &impl Fn(usize) -> SlotId) -> Option<usize> {
     let named = |o: &&RegisterOp| a.indexes.contains(&o.index);
     let written = |o: &RegisterOp| match o.value {
@@ -46,7 +48,7 @@ mod tests {
     use super::*;
     use crate::check::register::NEVER;
 
-    /// (write, value, start, end, slot).
+    /// Checks operations given as (write, value, start, end, slot).
     fn run(ops: &[(bool, u64, u64, u64, usize)], before: u64) -> Result<u64, String> {
         let make = |(index, o): (usize, &(bool, u64, u64, u64, usize))| RegisterOp {
             write: o.0,
@@ -65,14 +67,14 @@ mod tests {
     fn a_stale_read_is_counted_and_a_lost_write_is_not() {
         let write = |v, at, s| (true, v, at, at + 1, s);
         let read = |v, at, s| (false, v, at, at + 1, s);
-        // The other client reads on for a moment.
+        // The other client briefly keeps reading the old value.
         assert_eq!(run(&[write(1, 10, 0), write(2, 20, 1), read(1, 30, 0), read(2, 40, 0)], 100), Ok(1));
         assert!(run(&[write(1, 10, 0), write(2, 20, 1), read(1, 30, 0), read(2, 40, 0)], 25).is_err(), "too late");
-        // Its own write is gone: no clock explains that.
+        // Clock drift cannot explain a client missing its own write.
         assert!(run(&[write(1, 10, 0), write(2, 20, 1), read(1, 30, 1), read(2, 40, 0)], 100).is_err());
-        // Seen, and gone again.
+        // A client must not read an older value after a newer one.
         assert!(run(&[write(1, 10, 0), write(2, 20, 1), read(2, 30, 0), read(1, 40, 0)], 100).is_err());
-        // Never written.
+        // The value was never written.
         assert!(run(&[write(1, 10, 0), read(7, 30, 1)], 100).is_err());
         assert_eq!(run(&[write(1, 10, 0), read(1, 30, 1)], 100), Ok(0));
     }

@@ -1,4 +1,4 @@
-//! A client as an actor: numbered files and directories become names under the root, blocks become bytes.
+//! Wraps the client as an actor. Numbered files and directories map to names under the root, and blocks to byte ranges.
 
 use super::locking::{Asks, Locking};
 use super::pages::Pages;
@@ -18,13 +18,13 @@ use wire::LeaseKind;
 use wire::locks::LockAnswer;
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 
-/// Tickets of this module's own calls; those of applications lie below.
+/// First ticket for this module's internal operations. Application tickets are lower.
 const OWN: u64 = 1 << 48;
 
-/// What a program hears that read, writes or locks where it had a lock in a session that is over.
-const LOST: &str = "the locks on the file are lost";
+/// The error for reading, writing or locking a file whose locks were lost with their session.
+const LOST: &str = "the locks on this file were lost";
 
-/// A name under the root that operations wait for.
+/// An entry under the root, which must be resolved to an inode before operations on it can run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Place {
     File(u32),
@@ -37,51 +37,52 @@ struct Known {
     waiting: Vec<(u64, AppOp)>,
 }
 
-/// The actor.
+/// A simulated client process, including the parts of a mount that affect correctness.
 pub struct Application {
-    /// The client.
+    /// The production client.
     pub client: Client,
     known: BTreeMap<Place, Known>,
-    /// Own calls: what they look for, and whether it was a Mkdir (a Lookup follows if the name exists).
+    /// Internal operations that resolve a root entry, by ticket. A Mkdir that finds the name taken is followed by a
+    /// Lookup.
     calls: BTreeMap<u64, Place>,
-    /// What applications asked for, by ticket.
+    /// Pending application operations, by ticket.
     asked: BTreeMap<u64, AppOp>,
     next: u64,
     finished: Vec<(u64, AppAnswer)>,
-    /// What names led to when they were looked up, in which spell of the client: as a mount keeps it.
+    /// Cached lookup results with their cache generation, as a mount caches them.
     found: BTreeMap<(u32, u32), (InodeId, u64)>,
-    /// What a front end heard besides.
+    /// Client events that were not handled here, for scenarios to inspect.
     heard: Vec<Event>,
-    /// A kernel above keeps what it read.
+    /// The simulated kernel page cache, if this client has one.
     pages: Option<Pages>,
-    /// Reads by ticket: in which calm they were asked.
+    /// Pending reads and writes by ticket. A read carries the page cache version at its submission.
     reads: BTreeMap<u64, (InodeId, Option<u64>)>,
-    /// Reads that were answered while no leader did: they are asked again.
+    /// Reads that completed while the client was out of contact with the leader. They are resubmitted.
     held: Vec<(u64, InodeId, AppOp)>,
     locking: Locking,
 }
 
-/// Starts a client. `keeps`: attributes; `pages`: with a kernel above it that keeps what it reads; `relays`: records of
-/// more than one block.
+/// Starts a client. `caches_attrs` enables attribute caching, `pages` adds a simulated kernel page cache, and `relays`
+/// relays records longer than one block.
 pub fn open(
-    birth: Birth,
+    ctx: Birth,
     mds: Vec<MdsId>,
     rules: Rules,
-    (keeps, pages): (bool, bool),
+    (caches_attrs, pages): (bool, bool),
     relays: bool,
     sizes: Sizes,
 ) -> Result<Box<dyn Actor>, String> {
-    let wall_base = birth.wall.saturating_sub_unsigned(birth.now.0);
+    let wall_base = ctx.wall.saturating_sub_unsigned(ctx.now.0);
     let cfg = ClientConfig {
         rules,
         record_max: sizes.record,
         relay_min: relays.then_some(2 * types::BLOCK),
-        may_cache: keeps,
+        may_cache: caches_attrs,
         keeps_pages: pages,
         shares: !pages,
-        ..ClientConfig::new(mds, birth.incarnation, wall_base)
+        ..ClientConfig::new(mds, ctx.incarnation, wall_base)
     };
-    let mut client = Client::new(cfg, birth.now);
+    let mut client = Client::new(cfg, ctx.now);
     if pages {
         // A client with a page cache stands for a mount, which also flushes in the background.
         client.flush_every(types::Nanos::from_secs(5));
@@ -102,7 +103,7 @@ pub fn open(
     }))
 }
 
-/// Name of a numbered file under the root.
+/// Returns the name of a numbered file under the root.
 pub fn file_name(file: u32) -> Vec<u8> {
     format!("f{file}").into_bytes()
 }
@@ -124,7 +125,7 @@ fn place(op: &AppOp) -> Place {
     }
 }
 
-/// The client's operation for an application's one on the inode it is about.
+/// Translates an application operation on `ino` into a client operation.
 fn translate(op: &AppOp, ino: InodeId) -> ClientOp {
     let meta = |op| ClientOp::Meta { op, want: LeaseKind::None };
     let filled = |values: &[u64]| {
@@ -157,7 +158,7 @@ fn translate(op: &AppOp, ino: InodeId) -> ClientOp {
         AppOp::Flush { .. } => ClientOp::Flush { ino: Some(ino) },
         AppOp::Close { .. } => ClientOp::Close { ino },
         AppOp::Name(op) => meta(on_names(op, ino)),
-        AppOp::Operate(_) => unreachable!("handed on without a file"),
+        AppOp::Operate(_) => unreachable!("administrative commands are submitted without a file"),
         AppOp::Lock { owner, op, .. } => ClientOp::Lock(super::locking::call(ino, *owner, *op)),
     }
 }
@@ -210,7 +211,7 @@ fn translate_bytes(op: &ByteOp, ino: InodeId) -> ClientOp {
     }
 }
 
-/// Does an application behave as if it had open what this name of its directory names?
+/// Returns true if the application pretends to have the file with this name open.
 fn is_open(name: u32) -> bool {
     name.is_multiple_of(2)
 }
@@ -224,7 +225,7 @@ fn said(answer: LockAnswer, session: u64) -> LockSaid {
     }
 }
 
-/// `session`: the client's own by now.
+/// Translates a client result. `session` is the client's current session.
 fn answer(op: &AppOp, result: Result<ClientAnswer, ClientError>, session: u64) -> AppAnswer {
     match (op, result) {
         (AppOp::Lock { .. }, Ok(ClientAnswer::Meta(MetaOutcome::Lock(a)))) => AppAnswer::Lock(said(a, session)),
@@ -248,7 +249,7 @@ fn answer(op: &AppOp, result: Result<ClientAnswer, ClientError>, session: u64) -
 }
 
 impl Application {
-    /// Every other file that has lost its last name is not open any more; the rest stays until this process ends.
+    /// Releases every second orphan. The others stay open until this process exits.
     fn let_go(&mut self, now: Nanos, result: &Result<ClientAnswer, ClientError>, fx: &mut Effects) {
         let Ok(ClientAnswer::Meta(MetaOutcome::Removed { gone: Some(attr) })) = result else { return };
         if attr.nlink == 0 && attr.ino.0.is_multiple_of(2) {
@@ -265,7 +266,7 @@ impl Application {
                 parent: ROOT,
                 name: file_name(f),
                 new: new_inode(),
-                // Those of some scripts begin in the inode.
+                // Files numbered 10 and above, which only scenarios use, start with inline data.
                 body: (f >= 10).then(Vec::new),
                 layout: None,
                 exclusive: false,
@@ -284,8 +285,8 @@ impl Application {
                 self.found.retain(|(d, _), _| *d != dir);
             }
         }
-        if let AppOp::Lock { owner, op: wish, .. } = op {
-            return self.lock(now, ticket, ino, owner, wish, op, fx);
+        if let AppOp::Lock { owner, op: lock_op, .. } = op {
+            return self.lock(now, ticket, ino, owner, lock_op, op, fx);
         }
         if matches!(op, AppOp::Read { .. } | AppOp::Write { .. }) && self.locking.are_lost(ino) {
             return self.finished.push((ticket, AppAnswer::Failed(LOST.into())));
@@ -297,8 +298,17 @@ impl Application {
         self.client.submit(now, ticket, translate(&op, ino), fx);
         self.asked.insert(ticket, op);
     }
-    fn lock(&mut self, now: Nanos, ticket: u64, ino: InodeId, owner: u64, wish: LockOp, op: AppOp, fx: &mut Effects) {
-        match self.locking.ask(ticket, ino, owner, wish) {
+    fn lock(
+        &mut self,
+        now: Nanos,
+        ticket: u64,
+        ino: InodeId,
+        owner: u64,
+        lock_op: LockOp,
+        op: AppOp,
+        fx: &mut Effects,
+    ) {
+        match self.locking.ask(ticket, ino, owner, lock_op) {
             Asks::Nothing => self.finished.push((ticket, AppAnswer::Done)),
             Asks::Lost => self.finished.push((ticket, AppAnswer::Failed(LOST.into()))),
             Asks::Unwait(waits) => {
@@ -307,7 +317,7 @@ impl Application {
                 self.finished.push((ticket, AppAnswer::Done));
             }
             Asks::Group(calls) => {
-                // The first is waited for; others are on their way when the program goes on.
+                // The application waits only for the first call. The others complete in the background.
                 for (i, call) in calls.into_iter().enumerate() {
                     self.next += 1;
                     let number = if i == 0 { ticket } else { self.next };
@@ -317,13 +327,13 @@ impl Application {
             }
         }
     }
-    /// What the kernel shows without asking.
+    /// Serves a read from the simulated page cache, if possible.
     fn shown(&self, now: Nanos, ino: InodeId, op: &AppOp) -> Option<AppAnswer> {
         let AppOp::Read { block, count, .. } = op else { return None };
         let pages = self.pages.as_ref().filter(|_| self.client.in_contact(now))?;
         pages.show(ino, *block, *count).map(AppAnswer::Blocks)
     }
-    /// Reads fill pages, changes take them away.
+    /// Registers an operation with the page cache. Reads will populate it, and changes invalidate it.
     fn declare(&mut self, ticket: u64, ino: InodeId, op: &AppOp) {
         let Some(pages) = &mut self.pages else { return };
         match op {
@@ -337,9 +347,9 @@ impl Application {
             }
         }
     }
-    /// An answer goes out: false = not now.
+    /// Updates the page cache with a result. Returns false if the result must be deferred.
     fn fill(&mut self, now: Nanos, ticket: u64, op: &AppOp, result: &Result<ClientAnswer, ClientError>) -> bool {
-        let Some((ino, calm)) = self.reads.remove(&ticket) else { return true };
+        let Some((ino, version)) = self.reads.remove(&ticket) else { return true };
         let Some(pages) = &mut self.pages else { return true };
         let AppOp::Read { block, count, .. } = op else {
             pages.change(ino, false);
@@ -351,10 +361,10 @@ impl Application {
             self.client.seek_contact();
             return false;
         }
-        pages.keep(ino, calm, *block, &block::read_all(data, *count));
+        pages.keep(ino, version, *block, &block::read_all(data, *count));
         true
     }
-    /// Does what a kernel has done by now, and asks again what was held back.
+    /// Completes the page invalidations that are due, and resubmits deferred reads.
     fn tend(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(pages) = &mut self.pages else { return };
         for (ino, epoch) in pages.dropped(now) {
@@ -367,28 +377,30 @@ impl Application {
             }
         }
     }
-    /// The kernel above, for scripts.
+    /// Returns the simulated page cache, for scenarios.
     pub fn pages(&mut self) -> Option<&mut Pages> {
         self.pages.as_mut()
     }
-    /// What a name leads to, if the group would have said so before that changed.
+    /// Returns the cached result of a lookup, if it is still valid.
     fn kept(&self, op: NameOp, now: Nanos) -> Option<InodeId> {
         let NameOp::Find { dir, name } = op else { return None };
-        let (ino, spell) = self.found.get(&(dir, name))?;
-        (*spell == self.client.spell() && self.client.kept(*ino, now) > Nanos::ZERO).then_some(*ino)
+        let (ino, generation) = self.found.get(&(dir, name))?;
+        (*generation == self.client.spell() && self.client.kept(*ino, now) > Nanos::ZERO).then_some(*ino)
     }
     fn learn(&mut self, now: Nanos, op: &AppOp, result: &Result<ClientAnswer, ClientError>) {
         if let AppOp::Name(NameOp::Find { dir, name }) = op
             && let Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) = result
         {
-            // What may not be kept when it is told is not known later either, when something else tells of the inode.
+            // A result that is not cacheable now must not become valid later, when another reply makes the inode
+            // cacheable.
             self.found.remove(&(*dir, *name));
             if self.client.kept(attr.ino, now) > Nanos::ZERO {
                 self.found.insert((*dir, *name), (attr.ino, self.client.spell()));
             }
         }
     }
-    /// What is to be forgotten is: names of it are not believed in another spell.
+    /// Handles client events. Attribute invalidations are confirmed at once, because cached lookups expire with the
+    /// cache generation.
     fn forget(&mut self, now: Nanos, fx: &mut Effects) {
         for event in self.client.events() {
             match (event, &mut self.pages) {
@@ -407,11 +419,11 @@ impl Application {
             }
         }
     }
-    /// What a front end heard of leases and files since the last call.
+    /// Returns the unhandled client events since the last call.
     pub fn events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.heard)
     }
-    /// Takes what the client has finished; what waited for an own call goes on.
+    /// Collects completed client operations, and submits those that were waiting for a name to be resolved.
     fn collect(&mut self, now: Nanos, fx: &mut Effects) {
         loop {
             let done = self.client.finished();

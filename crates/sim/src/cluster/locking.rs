@@ -1,5 +1,5 @@
-//! What a mount does about locks besides asking the group: it remembers who may hold some, gives them up when a program
-//! closes the file, and when the session is lost it lets nobody go on who believes that there is a lock.
+//! Models a mount's local lock handling. It tracks which owners may hold locks, releases their locks at close, and
+//! fails further I/O on a file whose locks were lost with the session.
 
 use crate::lock_op::LockOp;
 use client::{LockCall, LockWish};
@@ -7,33 +7,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
 use wire::locks::{Family, TO_END};
 
-/// What is to be done for a program.
+/// The action to take for a lock operation.
 pub enum Asks {
-    /// Nothing: it has what it wants.
+    /// Complete the operation immediately.
     Nothing,
-    /// The file's locks are lost: it is not to go on.
+    /// Fail the operation, because the file's locks were lost.
     Lost,
-    /// The wait under this ticket is given up.
+    /// Cancel the wait with this ticket.
     Unwait(u64),
-    /// The group is asked; the program waits for the first answer.
+    /// Submit these calls to the metadata cluster. The application waits for the first.
     Group(Vec<LockCall>),
 }
 
-/// What is known of the programs of a client.
+/// The lock state of one client's applications.
 #[derive(Default)]
 pub struct Locking {
-    /// Programs that have the file open.
+    /// The owners that have each file open.
     open: BTreeMap<InodeId, BTreeSet<u64>>,
-    /// Who may hold locks.
+    /// The owners that may hold locks.
     holders: BTreeSet<(InodeId, Family, u64)>,
-    /// Tickets of those who wait.
+    /// The ticket of each waiting owner's request.
     waits: BTreeMap<u64, u64>,
     /// Files on which locks were held when a session ended.
     lost: BTreeSet<InodeId>,
 }
 
 impl Locking {
-    /// A program asks for something.
+    /// Records a lock operation and returns the action to take.
     pub fn ask(&mut self, ticket: u64, ino: InodeId, owner: u64, op: LockOp) -> Asks {
         self.open.entry(ino).or_default().insert(owner);
         match op {
@@ -62,30 +62,30 @@ impl Locking {
         let calls: Vec<LockCall> = families.map(clear).collect();
         if calls.is_empty() { Asks::Nothing } else { Asks::Group(calls) }
     }
-    /// A question was answered.
+    /// Records that a lock operation has completed.
     pub fn ended(&mut self, owner: u64, ticket: u64) {
         if self.waits.get(&owner) == Some(&ticket) {
             self.waits.remove(&owner);
         }
     }
-    /// Would reading and writing go on as if a lock were held that is not?
+    /// Returns true if the file's locks were lost, so that further I/O would be unprotected.
     pub fn are_lost(&self, ino: InodeId) -> bool {
         self.lost.contains(&ino)
     }
-    /// All locks are gone.
+    /// Marks all locks as lost.
     pub fn session_lost(&mut self) {
         self.lost.extend(std::mem::take(&mut self.holders).into_iter().map(|(ino, ..)| ino));
     }
 }
 
-/// The client's operation for a program's.
+/// Translates an application's lock operation into a client call.
 pub fn call(ino: InodeId, owner: u64, op: LockOp) -> LockCall {
     let whole = (Family::Bytes, 0, TO_END, LockWish::Clear);
-    let (family, start, end, wish) = match op {
+    let (family, start, end, action) = match op {
         LockOp::Set { family, kind, start, end, wait } => (family, start, end, LockWish::Set { kind, wait }),
         LockOp::Test { family, kind, start, end } => (family, start, end, LockWish::Test { kind }),
         LockOp::Clear { family, start, end } => (family, start, end, LockWish::Clear),
         LockOp::GiveUp | LockOp::Close => whole,
     };
-    LockCall { ino, family, key: owner, pid: owner as u32, start, end, wish }
+    LockCall { ino, family, key: owner, pid: owner as u32, start, end, wish: action }
 }

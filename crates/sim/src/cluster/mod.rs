@@ -1,5 +1,5 @@
-//! The shipped cluster in the world: three metadata servers and four chunk servers on four hosts, clients on hosts of
-//! their own.
+//! The production cluster under simulation: three metadata servers and four chunk servers on four hosts, with each
+//! client on its own host.
 
 mod application;
 mod locking;
@@ -30,35 +30,35 @@ pub use switches::Switches;
 /// Blocks of a chunk in the default sizes.
 const CHUNK_BLOCKS: u32 = Sizes::SMALL.chunk_blocks();
 const METADATA: u32 = 3;
-/// Metadata servers that are made beyond these where the group changes. The first follows from the beginning; each other one is
-/// started when somebody has left.
+/// Number of extra metadata servers registered for runs with membership changes. The first runs as a follower from the
+/// start; each of the others starts when a server has left.
 const SUCCESSORS: u32 = 3;
 const CHUNK_SERVERS: u32 = 4;
 
-/// What a cluster is like.
+/// The configuration of a simulated cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shape {
-    /// Copies wanted.
+    /// Target number of replicas.
     pub norm: u8,
-    /// Copies without which nothing is acknowledged.
+    /// Minimum number of replicas needed to acknowledge a write.
     pub min: u8,
-    /// What an answer promises.
+    /// The durability guarantee of an acknowledged write.
     pub durability: Durability,
-    /// Files used by the load.
+    /// Number of files that the workload uses.
     pub files: u32,
-    /// Clients.
+    /// Number of clients.
     pub clients: u32,
-    /// Rules in force.
+    /// The protocol rules that are enabled.
     pub switches: Switches,
-    /// Disks may be damaged, and are looked through all the time.
+    /// Disks may be corrupted, and are scrubbed continuously.
     pub damage: bool,
-    /// Clients keep attributes that they were told.
+    /// Clients cache attributes.
     pub keeps: bool,
-    /// Kernels above every other client keep what they read.
+    /// Every second client has a simulated kernel page cache.
     pub pages: bool,
-    /// A server that is away is waited for before others get whole copies for it.
+    /// Wait for an offline server to restart before re-replicating its chunks elsewhere.
     pub patient: bool,
-    /// Metadata servers leave and others take their places; the last chunk server is of tier 1, and files change tiers.
+    /// Metadata servers are replaced, the last chunk server is in tier 1, and files move between tiers.
     pub changing: bool,
     /// Records of more than one block are relayed.
     pub relays: bool,
@@ -89,43 +89,50 @@ impl Default for Shape {
     }
 }
 
-/// Chunk servers that stand in the slots for them, by slot, and ids of those that come after them.
+/// The current server ids by slot, and spare ids for replacement chunk servers.
 #[derive(Default)]
 pub struct Crew {
     ids: Vec<CsId>,
     spare: Vec<CsId>,
-    /// Slots in which another one stands since this was looked at.
+    /// Slots whose chunk server has been replaced since the last survey.
     renewed: Vec<usize>,
     /// Metadata servers, by slot.
     mds: Vec<MdsId>,
 }
 type Staff = Rc<RefCell<Crew>>;
 
-/// Ids of chunk servers that come when others have left.
+/// Number of ids reserved for replacement chunk servers.
 const SPARE: u32 = 12;
 
-/// The cluster.
+/// A simulated pstorage cluster.
 pub struct Cluster {
     shape: Shape,
     survey: Survey,
-    /// Sessions whose end some metadata server has applied since it was asked for.
+    /// Sessions whose end a metadata server has applied since the last call of `take_ended_sessions`.
     over: Over,
-    /// Somebody has asked a server to leave.
+    /// An administrative command has removed a server or changed its state.
     operated: bool,
-    /// A disk was so slow that it takes no copies for the rest of the run.
+    /// A disk has been so slow that it gets no new replicas for the rest of the run.
     sick: bool,
-    /// How often a metadata server was asked to leave.
+    /// Number of requests to remove a metadata server so far.
     retired: u32,
 }
-/// Where metadata servers say so.
+/// The set to which metadata servers add ended sessions.
 type Over = Rc<RefCell<BTreeSet<u64>>>;
 
 impl Cluster {
-    /// A cluster of this shape.
-    pub fn new(shape: Shape) -> Cluster {
-        Cluster { shape, survey: Survey::default(), over: Over::default(), operated: false, sick: false, retired: 0 }
+    /// Creates a cluster with this configuration.
+    pub fn new(config: Shape) -> Cluster {
+        Cluster {
+            shape: config,
+            survey: Survey::default(),
+            over: Over::default(),
+            operated: false,
+            sick: false,
+            retired: 0,
+        }
     }
-    /// Files that the load uses: those that all write to, and the one of counters.
+    /// Returns the number of workload files: the shared data files plus the counter file.
     fn files(&self) -> u32 {
         self.shape.files + 1
     }
@@ -146,24 +153,24 @@ impl System for Cluster {
         let mds: Vec<MdsId> = (1..=METADATA + u32::from(self.shape.changing)).map(MdsId).collect();
         let state = servers::founded(self.layout(), CHUNK_SERVERS + SPARE, &self.shape);
         let id = |i: u32| CsId(servers::FIRST_CS + i);
-        let staff = self.survey.staff.clone();
+        let shared_roster = self.survey.staff.clone();
         let spare = (CHUNK_SERVERS..CHUNK_SERVERS + SPARE).rev().map(id).collect();
-        *staff.borrow_mut() =
+        *shared_roster.borrow_mut() =
             Crew { ids: (0..CHUNK_SERVERS).map(id).collect(), spare, renewed: vec![], mds: mds.clone() };
         let rules = self.shape.switches.rules;
         for i in 0..CHUNK_SERVERS {
             let host = world.add_host();
             if let Some(id) = mds.get(i as usize).copied() {
-                let (crew, state, over) = (staff.clone(), state.clone(), self.over.clone());
+                let (roster, state, over) = (shared_roster.clone(), state.clone(), self.over.clone());
                 let switches = self.shape.switches;
-                let maker = move |birth| {
-                    let all = &crew.borrow().mds;
-                    servers::metadata(birth, all[i as usize], all, &state, switches, over.clone())
+                let maker = move |ctx| {
+                    let all = &roster.borrow().mds;
+                    servers::metadata(ctx, all[i as usize], all, &state, switches, over.clone())
                 };
                 let slot = world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 4096, Box::new(maker));
-                let crew = staff.clone();
+                let roster = shared_roster.clone();
                 let leaves = move |why: &str| {
-                    let all = &mut crew.borrow_mut().mds;
+                    let all = &mut roster.borrow_mut().mds;
                     all[i as usize] = MdsId(all.iter().map(|m| m.0).max().unwrap_or(0) + 1);
                     why.contains("has left the group")
                 };
@@ -171,49 +178,49 @@ impl System for Cluster {
             }
             let (cs, site) = (id(i), (i, u8::from(self.shape.changing && i + 1 == CHUNK_SERVERS)));
             let shape = self.shape;
-            let steward = Rc::new(Cell::new(Incarnation::NONE));
-            let (told, peers) = (steward.clone(), staff.clone());
-            let crew = staff.clone();
-            let maker = move |birth| {
-                let crew = crew.borrow();
-                servers::chunks(birth, crew.ids[i as usize], site, &crew.mds, rules, &shape, steward.get())
+            let proxy_incarnation = Rc::new(Cell::new(Incarnation::NONE));
+            let (proxy_id, peers) = (proxy_incarnation.clone(), shared_roster.clone());
+            let roster = shared_roster.clone();
+            let maker = move |ctx| {
+                let roster = roster.borrow();
+                servers::chunks(ctx, roster.ids[i as usize], site, &roster.mds, rules, &shape, proxy_incarnation.get())
             };
             let slot = world.add_slot(&format!("cs {}", cs.0), Role::Cs, host, shape.sizes.ring, Box::new(maker));
-            let maker = move |birth| servers::steward(birth, &peers.borrow().mds, rules, shape.sizes, &told);
-            let part = world.add_slot(&format!("steward {}", cs.0), Role::Steward, host, 4096, Box::new(maker));
+            let maker = move |ctx| servers::steward(ctx, &peers.borrow().mds, rules, shape.sizes, &proxy_id);
+            let part = world.add_slot(&format!("write proxy {}", cs.0), Role::Steward, host, 4096, Box::new(maker));
             world.join(slot, part);
-            let crew = staff.clone();
+            let roster = shared_roster.clone();
             let leaves = move |why: &str| {
-                let mut crew = crew.borrow_mut();
-                let next = if why.contains("was dropped") { crew.spare.pop() } else { None };
+                let mut roster = roster.borrow_mut();
+                let next = if why.contains("was dropped") { roster.spare.pop() } else { None };
                 next.into_iter().for_each(|cs| {
-                    crew.ids[i as usize] = cs;
-                    crew.renewed.push(i as usize);
+                    roster.ids[i as usize] = cs;
+                    roster.renewed.push(i as usize);
                 });
                 next.is_some()
             };
             world.may_leave(slot, Box::new(leaves));
         }
         for i in 0..self.shape.clients {
-            let (host, crew) = (world.add_host(), staff.clone());
+            let (host, roster) = (world.add_host(), shared_roster.clone());
             let (relays, sizes) = (self.shape.relays, self.shape.sizes);
-            let keeps = (self.shape.keeps, self.shape.pages && i % 2 == 1);
-            let maker = move |birth| application::open(birth, crew.borrow().mds.clone(), rules, keeps, relays, sizes);
+            let caching = (self.shape.keeps, self.shape.pages && i % 2 == 1);
+            let maker = move |ctx| application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes);
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }
 
     fn load(&self) -> Load {
         let Shape { files, clients, sizes, .. } = self.shape;
-        // Two chunks of each file; single blocks, a range across a unit's edge, a whole unit, and the chunks' border.
+        // The ranges span two chunks: single blocks, a unit boundary, a whole unit, and the chunk boundary.
         let ranges = vec![(0, 3), (14, 4), (32, 16), (sizes.chunk_blocks() - 2, 4)];
         Load { files, ranges, bulk: sizes.bulk_ranges(), names: true, cuts: true, clients, guarded: Some(files) }
     }
 
     fn may_cut(&mut self, world: &mut World, hosts: &[HostId]) -> bool {
         self.survey.refresh(world, self.files());
-        // With every copy unclean the best one is chosen, but only among all of them: a disk that will never answer
-        // leaves the choice to an operator.
+        // When all replicas are unclean, the best one is chosen only after all have responded. A permanently failed
+        // disk therefore leaves the choice to an operator.
         self.survey.chunks().iter().all(|c| {
             c.members.iter().any(|m| self.survey.level(world, c, *m, hosts))
                 || c.members.iter().all(|m| {
@@ -225,7 +232,7 @@ impl System for Cluster {
 
     fn operate(&mut self, world: &mut World, rng: &mut Rng) -> Option<Operate> {
         self.survey.refresh(world, self.files());
-        // One disk less, and the others are as many as copies are wanted.
+        // After losing one disk, the remaining servers are only just enough for the replica count.
         if self.sick || world.all_slots().iter().any(|s| world.slot(*s).gone) {
             return None;
         }
@@ -238,28 +245,28 @@ impl System for Cluster {
             return rng.pick(self.survey.chunks()).map(|c| Operate::Tier(c.ino.0, tier));
         }
         if rng.percent(50) {
-            // One server may be leaving while another one is away.
+            // One server may be draining while another is offline.
             let norm = rng.range(1, 4) as u8;
             let min = rng.range(1, u64::from(norm.min(2)) + 1) as u8;
-            // Nothing can mend the only copy, and damage is bounded to what can be mended.
+            // A sole replica cannot be repaired, and only repairable corruption is injected.
             let least = if self.shape.damage { 2 } else { 1 };
             let replicas = (norm.max(least), min.max(least));
             return rng.pick(self.survey.chunks()).map(|c| Operate::Copies(c.ino.0, replicas));
         }
-        let crew = self.survey.staff.borrow();
-        if crew.spare.len() < 2 {
+        let roster = self.survey.staff.borrow();
+        if roster.spare.len() < 2 {
             return None;
         }
         self.operated = true;
         if rng.percent(15) {
-            return rng.pick(&crew.ids).map(|cs| Operate::Maintain(cs.0));
+            return rng.pick(&roster.ids).map(|cs| Operate::Maintain(cs.0));
         }
         let leaving = self.survey.leaving.first().filter(|_| rng.percent(60));
-        leaving.map(|cs| Operate::Keep(cs.0)).or_else(|| rng.pick(&crew.ids).map(|cs| Operate::Release(cs.0)))
+        leaving.map(|cs| Operate::Keep(cs.0)).or_else(|| rng.pick(&roster.ids).map(|cs| Operate::Release(cs.0)))
     }
 
     fn may_sicken(&mut self, world: &mut World) -> bool {
-        // One disk of four can be done without.
+        // The cluster can do without one of its four disks.
         let may = !self.operated && !self.sick && !world.all_slots().iter().any(|s| world.slot(*s).gone);
         self.sick |= may;
         may
@@ -305,7 +312,8 @@ impl System for Cluster {
         }
         self.survey.lost_power(world, hosts);
         if !lost.is_empty() {
-            // Kernels may go on showing what was read before and is lost; a reader cannot tell that from the time before.
+            // Page caches may keep serving data that was lost, and a reader cannot tell that from a read before the
+            // loss. Clear them.
             for slot in world.slots_of(Role::Client) {
                 world.node::<Application>(slot).and_then(Application::pages).into_iter().for_each(Pages::forget);
             }

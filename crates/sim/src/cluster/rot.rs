@@ -1,5 +1,5 @@
-//! Damage to the disks of chunk servers, bounded: one server at a time holds damage, and only while every other member of
-//! its chunks is sound.
+//! Injects corruption into chunk server disks. Only one server is corrupt at a time, and only while all other members
+//! of its chunks are healthy.
 
 use super::servers::Chunks;
 use super::survey::Survey;
@@ -11,21 +11,23 @@ use chunk_store::Survey as Disk;
 use host::disk::Folder;
 use types::BLOCK;
 
-/// It must look whole for so long: what is on its way to a place that it never reaches is seen in memory for a while.
+/// How long a disk must appear intact to count as repaired. A write that will be lost or misdirected is still visible
+/// in memory for a while.
 const SURE: u64 = 2 * S;
 
-/// Damage that may still be there.
+/// Injected corruption that may not have been repaired yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Hit {
-    /// What a start must not need any more of the journal, in the life in which it was damaged: a later one has read it.
+    /// The journal position that the checkpoint must pass before a restart no longer reads the corrupt part. It applies
+    /// only within `generation`, because a later process has already replayed the journal.
     journal: u64,
     life: u32,
-    /// Since when everything looks whole.
+    /// Since when the disk has appeared intact.
     whole: Option<u64>,
 }
 
 impl Survey {
-    /// Damages one disk, if that is possible now.
+    /// Corrupts one disk. Returns false if that is not allowed now.
     pub fn damage(&mut self, world: &mut World, rng: &mut Rng) -> bool {
         let up = |s: &SlotId| world.is_up(*s) && (self.hit.is_empty() || self.hit.contains_key(s));
         let slots: Vec<SlotId> = world.slots_of(Role::Cs).into_iter().filter(up).collect();
@@ -48,7 +50,7 @@ impl Survey {
         })
     }
 
-    /// Disks on which nothing that counts is damaged any more.
+    /// Stops tracking disks that no longer hold any relevant corruption.
     pub(super) fn forget_healed(&mut self, world: &mut World) {
         let now = world.now();
         for (slot, hit) in self.hit.clone() {
@@ -56,7 +58,7 @@ impl Survey {
             let whole = if self.healed(world, slot, &hit) { Some(hit.whole.unwrap_or(now)) } else { None };
             if gone || whole.is_some_and(|since| now - since >= SURE) {
                 self.hit.remove(&slot);
-                world.note(|| format!("the disk of slot {} is whole", slot.0));
+                world.note(|| format!("the disk of slot {} is repaired", slot.0));
             } else {
                 self.hit.insert(slot, Hit { whole, ..hit });
             }
@@ -64,13 +66,13 @@ impl Survey {
     }
     fn healed(&self, world: &mut World, slot: SlotId, hit: &Hit) -> bool {
         let s = world.slot(slot);
-        let (mut disk, same_life) = (s.disk.memory.clone(), s.life == hit.life);
+        let (mut disk, same_generation) = (s.disk.memory.clone(), s.life == hit.life);
         if s.disk.lie.is_some() {
             return false;
         }
-        // A leaf that cannot be read is an error here.
+        // The survey fails if a leaf of the page map is unreadable.
         let Ok(found) = chunk_store::survey(&mut disk) else { return false };
-        if same_life && found.journal.0 < hit.journal {
+        if same_generation && found.journal.0 < hit.journal {
             return false;
         }
         let Some(s) = world.node::<Chunks>(slot).filter(|s| s.0.ready()) else { return false };
@@ -87,7 +89,7 @@ impl Survey {
     }
 }
 
-/// Does something to the disk of `slot`.
+/// Applies one random kind of corruption to the disk of `slot`.
 fn strike(world: &mut World, slot: SlotId, found: &Disk, rng: &mut Rng) -> bool {
     let memory = world.slot(slot).disk.memory.clone();
     let flip = |name: &str, offset: u64, rng: &mut Rng| {
@@ -100,8 +102,12 @@ fn strike(world: &mut World, slot: SlotId, found: &Disk, rng: &mut Rng) -> bool 
             for _ in 0..1 + rng.below(3) {
                 let Some(b) = rng.pick(&found.blocks) else { return false };
                 flip(&format!("seg-{:05}", b.segment), b.offset, rng);
-                world
-                    .note(|| format!("bits of chunk {} block {} at {} of slot {}", b.chunk, b.block, b.offset, slot.0));
+                world.note(|| {
+                    format!(
+                        "flipped a bit in chunk {} block {} at offset {} of slot {}",
+                        b.chunk, b.block, b.offset, slot.0
+                    )
+                });
             }
         }
         3 => {
@@ -117,16 +123,16 @@ fn strike(world: &mut World, slot: SlotId, found: &Disk, rng: &mut Rng) -> bool 
             flip(name, *offset, rng);
         }
         _ => {
-            let mut folder = memory.clone();
-            let Ok(file) = folder.open("seg-00000") else { return false };
-            let blocks = folder.size(file).map_or(0, |n| n / u64::from(BLOCK));
-            // As far into the file as what it may hit is in use.
+            let mut dir = memory.clone();
+            let Ok(file) = dir.open("seg-00000") else { return false };
+            let blocks = dir.size(file).map_or(0, |n| n / u64::from(BLOCK));
+            // Choose an offset within the part of the segment that is likely to be in use.
             let at = (1 + rng.below(blocks.min(256) - 1)) * u64::from(BLOCK);
             let lie = if rng.percent(50) { Lie::Lost } else { Lie::Misplaced(at) };
             world.slot_mut(slot).disk.lie = Some((file, lie));
             world.note(|| format!("{lie:?} for slot {}", slot.0));
         }
     }
-    world.note(|| format!("DAMAGE {kind} to the disk of slot {}", slot.0));
+    world.note(|| format!("CORRUPTION of kind {kind} on the disk of slot {}", slot.0));
     true
 }

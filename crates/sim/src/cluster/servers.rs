@@ -1,4 +1,4 @@
-//! Metadata and chunk servers as actors, and the state a group is founded with.
+//! Metadata servers and chunk servers as actors, and the initial state of the metadata cluster.
 
 use super::{METADATA, Over, SUCCESSORS, Shape, Sizes, Switches};
 use crate::actor::{Actor, Birth};
@@ -21,72 +21,75 @@ pub const FIRST_CS: u32 = 1025;
 const CLUSTER: ClusterId = ClusterId(0x5157_0001);
 const LOG_SEGMENT: u64 = 1 << 20;
 
-/// The state, encoded, that every member of the group starts with: founded, with ids for `servers` chunk servers.
-pub fn founded(layout: Layout, servers: u32, shape: &Shape) -> Vec<u8> {
+/// Returns the encoded initial state of every metadata server: an initialized cluster with ids for `servers` chunk
+/// servers.
+pub fn founded(layout: Layout, servers: u32, cluster_config: &Shape) -> Vec<u8> {
     let time = 1_800_000_000_000_000_000;
     let open = || State::open(MemoryKv::default()).expect("an empty table can be read");
     let mds = (1..=METADATA).map(|m| (MdsId(m), format!("mds{m}"))).collect();
     let found = Command::Init { cluster: CLUSTER, name: "sim".into(), layout, mds, time };
     let session = Command::OpenSession { incarnation: Incarnation(1), may_cache: false, time };
     let Outcome::Batch(outcomes) = open().apply(1, &Command::Batch(vec![found.clone(), session.clone()])) else {
-        panic!("a batch has a batch of outcomes")
+        panic!("a batch command must return a batch of outcomes")
     };
-    let Some(Outcome::Session(Ok(id))) = outcomes.last() else { panic!("a new cluster opens sessions: {outcomes:?}") };
+    let Some(Outcome::Session(Ok(id))) = outcomes.last() else {
+        panic!("failed to open a session in a new cluster: {outcomes:?}")
+    };
     let id: SessionId = *id;
     let mut all = vec![found, session];
-    let successors = (METADATA + 1..=METADATA + SUCCESSORS).filter(|_| shape.changing);
+    let successors = (METADATA + 1..=METADATA + SUCCESSORS).filter(|_| cluster_config.changing);
     let successors = successors.map(|m| MetaOp::NewMds { nonce: m.into(), addr: format!("mds{m}") });
     for (op, i) in (1..=servers).map(|i| MetaOp::NewCs { nonce: i.into() }).chain(successors).zip(1..) {
         let op_id = OpId { session: id, slot: 0, seq: i };
         all.push(Command::Op { id: op_id, time, op, place: None, keepers: vec![] });
     }
     all.push(Command::CloseSession { session: id, time });
-    // Within a run some servers are away for longer.
+    // Use a timeout short enough that some servers exceed it within a run.
     all.push(Command::SetSetting { key: "mds.wd.offline_tout".into(), value: "8000".into() });
-    let restart = if shape.patient { "5000" } else { "0" };
+    let restart = if cluster_config.patient { "5000" } else { "0" };
     all.push(Command::SetSetting { key: "mds.wd.restart_tout".into(), value: restart.into() });
     let mut state = open();
-    // One command, because the members' logs hand out their entries from index 2 on.
+    // Apply everything as one command, because the Raft logs start delivering entries at index 2.
     state.apply(1, &Command::Batch(all));
     state.snapshot()
 }
 
-/// A metadata server, where it says which sessions are over, and how many it has said so of.
+/// A metadata server, the set to which it reports ended sessions, and the number of ended sessions at its last report.
 pub struct Metadata(pub MetaServer, Over, usize);
 
-/// Starts a metadata server, formatting its folder in the slot's first life.
+/// Starts a metadata server, formatting its disk if it is empty.
 pub fn metadata(
-    birth: Birth,
+    ctx: Birth,
     id: MdsId,
     all: &[MdsId],
-    founded: &[u8],
+    initial: &[u8],
     switches: Switches,
     over: Over,
 ) -> Result<Box<dyn Actor>, String> {
-    let mut disk = birth.disk;
+    let mut disk = ctx.disk;
     if empty(&mut disk)? {
         let voters = (1..=METADATA).map(MdsId).collect();
         let config = consensus::Config { cluster: CLUSTER, me: id, voters, segment_bytes: LOG_SEGMENT };
         consensus::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
     let options =
-        consensus::OpenOptions { cluster: Some(CLUSTER), seed: birth.seed, ..consensus::OpenOptions::default() };
+        consensus::OpenOptions { cluster: Some(CLUSTER), seed: ctx.seed, ..consensus::OpenOptions::default() };
     let (log, recovered) = consensus::open(&mut disk, &options).map_err(|e| e.to_string())?;
-    let bytes = recovered.snapshot.as_ref().map_or(founded, |s| &s.data);
+    let bytes = recovered.snapshot.as_ref().map_or(initial, |s| &s.data);
     let mut state = State::load(bytes).map_err(|e| e.to_string())?;
     state.set_lock_rules(switches.locks);
     let cfg = MetaConfig {
         id,
         peers: all.iter().map(|m| (*m, format!("mds{}", m.0))).collect(),
-        wall_base: birth.wall.saturating_sub_unsigned(birth.now.0),
-        nonce: birth.incarnation.0,
+        wall_base: ctx.wall.saturating_sub_unsigned(ctx.now.0),
+        nonce: ctx.incarnation.0,
         rules: switches.rules,
         found: None,
     };
-    Ok(Box::new(Metadata(MetaServer::new(cfg, log, state, birth.now), over, 0)))
+    Ok(Box::new(Metadata(MetaServer::new(cfg, log, state, ctx.now), over, 0)))
 }
 
-/// Looks at everything every few seconds, and compares copies as often.
+/// A pace that runs a deep scrub and a light scrub every few seconds.
 const RESTLESS: Pace = Pace {
     period: Nanos::from_secs(10),
     compare: Nanos::from_secs(10),
@@ -97,27 +100,27 @@ const RESTLESS: Pace = Pace {
     rest: Nanos::from_secs(1),
 };
 
-/// A chunk server, what it asks of its disk, and when it was told that last.
+/// A chunk server, its disk load meter, and the time at which the load was last passed to it.
 pub struct Chunks(pub ChunkServer, DiskLoad, Nanos);
 
-/// Starts a chunk server, formatting its folder in the slot's first life.
+/// Starts a chunk server, formatting its disk if it is empty.
 pub fn chunks(
-    birth: Birth,
+    ctx: Birth,
     cs: CsId,
     (host, tier): (u32, u8),
     mds: &[MdsId],
     rules: Rules,
-    shape: &Shape,
-    steward: Incarnation,
+    cluster_config: &Shape,
+    proxy: Incarnation,
 ) -> Result<Box<dyn Actor>, String> {
-    let mut disk = birth.disk;
+    let mut disk = ctx.disk;
     if empty(&mut disk)? {
         let config = chunk_store::StoreConfig {
             cluster: CLUSTER,
             cs,
-            journal_bytes: shape.sizes.journal,
-            segment_bytes: shape.sizes.segment,
-            max_segments: Some(shape.sizes.segments),
+            journal_bytes: cluster_config.sizes.journal,
+            segment_bytes: cluster_config.sizes.segment,
+            max_segments: Some(cluster_config.sizes.segments),
         };
         chunk_store::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
@@ -125,32 +128,32 @@ pub fn chunks(
         addr: format!("cs{}", cs.0),
         host: format!("host{host}"),
         site: wire::server::Site { tier, ..Default::default() },
-        wall_base: birth.wall.saturating_sub_unsigned(birth.now.0),
+        wall_base: ctx.wall.saturating_sub_unsigned(ctx.now.0),
         mds: mds.to_vec(),
         rules,
         overlay_bytes: 1 << 20,
-        cache_bytes: if shape.caches { 256 << 10 } else { 0 },
-        pace: if shape.damage { RESTLESS } else { Pace::default() },
-        steward: (steward, String::new()),
-        ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(birth.incarnation), birth.boot, birth.now)
+        cache_bytes: if cluster_config.caches { 256 << 10 } else { 0 },
+        pace: if cluster_config.damage { RESTLESS } else { Pace::default() },
+        steward: (proxy, String::new()),
+        ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)
     };
-    let server = ChunkServer::open(&mut disk, Some(Box::new(birth.ring)), cfg).map_err(|e| e.to_string())?;
-    Ok(Box::new(Chunks(server, DiskLoad::new(birth.now), birth.now)))
+    let server = ChunkServer::open(&mut disk, Some(Box::new(ctx.ring)), cfg).map_err(|e| e.to_string())?;
+    Ok(Box::new(Chunks(server, DiskLoad::new(ctx.now), ctx.now)))
 }
 
-/// Starts the client that writes files for others, the steward, beside a chunk server, which says in `told` who it is.
+/// Starts the write proxy of a chunk server and stores its incarnation in `proxy_id`.
 pub fn steward(
-    birth: Birth,
+    ctx: Birth,
     mds: &[MdsId],
     rules: Rules,
     sizes: Sizes,
-    told: &Cell<Incarnation>,
+    proxy_id: &Cell<Incarnation>,
 ) -> Result<Box<dyn Actor>, String> {
-    let wall_base = birth.wall.saturating_sub_unsigned(birth.now.0);
-    let usual = ClientConfig::new(mds.to_vec(), birth.incarnation, wall_base);
+    let wall_base = ctx.wall.saturating_sub_unsigned(ctx.now.0);
+    let usual = ClientConfig::new(mds.to_vec(), ctx.incarnation, wall_base);
     let cfg = ClientConfig { rules, record_max: sizes.record, steward: true, ..usual };
-    told.set(birth.incarnation);
-    Ok(Box::new(Client::new(cfg, birth.now)))
+    proxy_id.set(ctx.incarnation);
+    Ok(Box::new(Client::new(cfg, ctx.now)))
 }
 
 fn empty(disk: &mut MemoryDisk) -> Result<bool, String> {

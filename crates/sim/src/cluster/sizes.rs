@@ -15,14 +15,14 @@ pub struct Sizes {
     pub ring: usize,
     /// Data segment.
     pub segment: u64,
-    /// Most segments of a chunk server.
+    /// Maximum number of segments per chunk server.
     pub segments: u32,
-    /// One operation of a burst; 0 = the load has no bursts.
+    /// Size of one operation in a burst, or 0 if the workload has no bursts.
     pub bulk: u32,
 }
 
 impl Sizes {
-    /// The smallest chunks there are.
+    /// The smallest supported chunk size.
     pub const SMALL: Sizes = Sizes {
         chunk_log2: types::CHUNK_LOG2_MIN,
         record: 64 << 10,
@@ -32,7 +32,7 @@ impl Sizes {
         segments: 8,
         bulk: 0,
     };
-    /// The product's chunks and records, with its smallest journal.
+    /// The production chunk and record sizes, with the smallest production journal.
     pub const LARGE: Sizes = Sizes {
         chunk_log2: types::CHUNK_LOG2_DEFAULT,
         record: 1 << 20,
@@ -47,7 +47,8 @@ impl Sizes {
     pub const fn chunk_blocks(&self) -> u32 {
         (1 << self.chunk_log2) / BLOCK
     }
-    /// (first block, blocks) of the operations in bursts: 48 MiB of the first chunk, and a range across each of six chunk borders.
+    /// Returns the (first block, block count) ranges used by bursts: 48 MiB of the first chunk, and a range across each
+    /// of six chunk boundaries.
     pub fn bulk_ranges(&self) -> Vec<(u32, u32)> {
         let blocks = self.bulk / BLOCK;
         let sequential = (0..16).map(|i| 256 + i * blocks);

@@ -1,4 +1,5 @@
-//! What stands where, read out of the processes behind the protocol's back: the newest committed views and the copies.
+//! Inspects the simulated processes directly, bypassing the protocol, to find the latest committed views and the state
+//! of each replica.
 
 use super::application::file_name;
 use super::rot::Hit;
@@ -12,55 +13,55 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, ChunkId, CsId, InodeId, Member, Seq};
 use wire::names::{MetaOp, MetaOutcome};
 
-/// A chunk by the group's records.
+/// A chunk as recorded by the metadata cluster.
 #[derive(Clone, Debug)]
 pub struct Chunk {
     pub(super) id: ChunkId,
-    /// Number of the file it belongs to, if the load knows that file.
+    /// The number of its file, if that is a workload file.
     pub file: Option<u32>,
     /// Its inode.
     pub ino: InodeId,
-    /// Place in the file.
+    /// Its index within the file.
     pub index: u32,
-    /// Members without which nothing is acknowledged.
+    /// Minimum number of members needed to acknowledge a write.
     pub min: u8,
     /// Members of its view.
     pub members: Vec<Member>,
 }
 
-/// The newest survey.
+/// The most recently observed state of the cluster.
 #[derive(Default)]
 pub struct Survey {
     applied: u64,
     chunks: Vec<Chunk>,
     /// Slots of chunk servers.
     servers: Vec<SlotId>,
-    /// Who stands there.
+    /// The server id in each slot.
     pub(super) staff: Staff,
-    /// Of those some are to leave.
+    /// Chunk servers that are being drained.
     pub(super) leaving: Vec<CsId>,
-    /// Members found clean, at the last look at their server.
+    /// Whether each member was clean when its server was last observed.
     clean: BTreeMap<(u32, ChunkId), bool>,
-    /// The last record that members had, at the last look at their server.
+    /// Each member's last record when its server was last observed.
     last: BTreeMap<(u32, ChunkId), Seq>,
     /// Slots whose host lost power since their server was last seen.
     dark: BTreeSet<SlotId>,
-    /// Slots whose disk was damaged and is not yet whole.
+    /// Slots whose disk has unrepaired corruption.
     pub(super) hit: BTreeMap<SlotId, Hit>,
 }
 
 impl Survey {
-    /// Chunks of the load's files.
+    /// Returns the chunks of the workload's files.
     pub fn chunks(&self) -> &[Chunk] {
         &self.chunks
     }
-    /// Where a member stands.
+    /// Returns the slot of a member's server.
     pub fn slot(&self, m: Member) -> Option<SlotId> {
         let at = self.staff.borrow().ids.iter().position(|cs| *cs == m.cs)?;
         self.servers.get(at).copied()
     }
 
-    /// Looks again; servers that are down are remembered as they were.
+    /// Updates the survey. Servers that are down keep their last observed state.
     pub fn refresh(&mut self, world: &mut World, files: u32) {
         self.servers = world.slots_of(Role::Cs);
         for at in std::mem::take(&mut self.staff.borrow_mut().renewed) {
@@ -95,11 +96,11 @@ impl Survey {
             for c in &self.chunks {
                 for m in c.members.iter().filter(|m| ids.get(i) == Some(&m.cs)) {
                     let clean = match s.0.copy(c.id) {
-                        // A member of a committed view that has copied everything learns of its membership only
-                        // from the next request that names it as one.
+                        // A fully resynced member of a committed view learns of its membership only from the next
+                        // request that names it as a member.
                         Some(copy) => copy.copy == m.copy && !copy.unclean && copy.joining.is_none_or(|j| j.copied),
-                        // Nothing was written to it yet, unless the power went: then it may have been lost whole, and
-                        // the server says so until the copy is made again.
+                        // A missing replica has simply not been written yet, unless the host lost power. In that case
+                        // it may have been lost entirely, and the server reports it so until it is recreated.
                         None => !self.dark.contains(&slot) && c.id > s.0.store().server().absent_mark,
                     };
                     self.clean.insert((m.cs.0, c.id), clean);
@@ -112,22 +113,22 @@ impl Survey {
         }
         self.forget_healed(world);
     }
-    /// Does this server count it among its copies, and the copy as clean?
+    /// Returns true if the server held a clean replica of the chunk when last observed.
     pub(super) fn holds(&self, chunk: ChunkId, m: Member) -> bool {
         self.clean.get(&(m.cs.0, chunk)) == Some(&true)
     }
 
-    /// These hosts lose power: their servers' copies are not sound until seen again.
+    /// Records that these hosts lose power. Their replicas count as unhealthy until they are observed again.
     pub fn lost_power(&mut self, world: &World, hosts: &[HostId]) {
         let dark = self.servers.iter().filter(|s| hosts.contains(&world.slot(**s).host));
         self.dark.extend(dark.copied().collect::<Vec<_>>());
     }
 
-    /// Does a process run where this member stands?
+    /// Returns true if the member's server is running.
     pub fn running(&self, world: &World, m: Member) -> bool {
         self.slot(m).is_some_and(|s| world.is_up(s))
     }
-    /// Would this member still hold everything acknowledged after `hosts` lost power?
+    /// Returns true if this member would still hold all acknowledged writes after `hosts` lost power.
     pub fn sound(&self, world: &World, chunk: &Chunk, m: Member, hosts: &[HostId]) -> bool {
         let Some(slot) = self.slot(m) else { return false };
         let s = world.slot(slot);
@@ -138,14 +139,14 @@ impl Survey {
             && !hosts.contains(&s.host)
             && (world.is_up(slot) || !self.dark.contains(&slot))
     }
-    /// … and everything that is acknowledged without it, because it is silent and its writer has it dropped: it has every
-    /// record that another member has.
+    /// Returns true if the member is healthy and has every record that any other member has. A lagging member is not
+    /// enough, because the writer may drop it as unresponsive and acknowledge writes without it.
     pub fn level(&self, world: &World, chunk: &Chunk, m: Member, hosts: &[HostId]) -> bool {
         let last = |m: &Member| self.last.get(&(m.cs.0, chunk.id)).copied();
         self.sound(world, chunk, m, hosts) && chunk.members.iter().all(|o| last(o) <= last(&m))
     }
 
-    /// Nothing is left to repair.
+    /// Checks that no repair or cleanup is outstanding.
     pub fn settled(&self, world: &mut World, clients: u64) -> Result<(), String> {
         let mut leader = None;
         for slot in world.slots_of(Role::Mds) {
@@ -155,54 +156,59 @@ impl Survey {
                 leader = Some(slot);
             }
         }
-        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("no metadata server leads")?;
+        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("there is no metadata leader")?;
         if m.0.busy() > 0 {
-            return Err(format!("{} takeovers and joins are under way", m.0.busy()));
+            return Err(format!("{} takeovers and joins are in progress", m.0.busy()));
         }
         if let Some(slot) = self.hit.keys().next() {
-            return Err(format!("what was damaged on the disk of {} is not whole", world.slot(*slot).name));
+            return Err(format!("the corruption on the disk of {} is not repaired", world.slot(*slot).name));
         }
-        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("no metadata server leads")?;
+        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("there is no metadata leader")?;
         let counts = m.0.state().counts();
         if counts.degraded > 0 || counts.joining > 0 {
-            return Err(format!("{} chunks have too few copies, {} joins", counts.degraded, counts.joining));
+            return Err(format!(
+                "{} chunks are under-replicated and {} joins are in progress",
+                counts.degraded, counts.joining
+            ));
         }
         if let Some((id, _)) = m.0.state().members().find(|(_, member)| member.leaving) {
             return Err(format!("metadata server {id} has not left"));
         }
         if let Some(c) = m.0.state().surplus().next() {
-            return Err(format!("chunk {c} has a copy too many"));
+            return Err(format!("chunk {c} is over-replicated"));
         }
         let gone = |slot: &SlotId| world.slot(*slot).gone;
         let away: Vec<CsId> =
             self.servers.iter().zip(&self.staff.borrow().ids).filter(|(s, _)| gone(s)).map(|x| *x.1).collect();
-        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("no metadata server leads")?;
-        for (cs, why) in
-            away.iter().map(|cs| (cs, "is gone for good")).chain(self.leaving.iter().map(|cs| (cs, "is to leave")))
+        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("there is no metadata leader")?;
+        for (cs, why) in away
+            .iter()
+            .map(|cs| (cs, "has failed permanently"))
+            .chain(self.leaving.iter().map(|cs| (cs, "is being drained")))
         {
             let copies = m.0.state().copies_on(*cs);
             if copies > 0 {
-                return Err(format!("{copies} copies stand on chunk server {cs}, which {why}"));
+                return Err(format!("{copies} replicas remain on chunk server {cs}, which {why}"));
             }
         }
         if let Some((ino, _, lock)) = m.0.state().locks().held().next() {
-            return Err(format!("inode {ino}: {lock:?} is held, and by no program"));
+            return Err(format!("inode {ino}: {lock:?} is still held, but no application owns it"));
         }
         if m.0.state().locks().waits().next().is_some() {
-            return Err("somebody waits for a lock".into());
+            return Err("a lock request is still waiting".into());
         }
         if m.0.state().reap_due() {
-            return Err("what sessions left behind is not removed".into());
+            return Err("the state of ended sessions has not been cleaned up".into());
         }
         if counts.sessions > clients {
-            return Err(format!("{} sessions of {clients} clients", counts.sessions));
+            return Err(format!("{} sessions exist for {clients} clients", counts.sessions));
         }
         for slot in self.servers.clone() {
             let name = world.slot(slot).name.clone();
             if let Some(s) = world.node::<Chunks>(slot)
                 && !(s.0.ready() && s.0.quiet())
             {
-                return Err(format!("{name} is not ready or not quiet"));
+                return Err(format!("{name} is not ready or not idle"));
             }
         }
         for c in &self.chunks {
@@ -215,7 +221,7 @@ impl Survey {
                 return Err(format!("members of {:?} {:?} differ: {records:?}", c.id, c.members));
             }
         }
-        // A server whose disk died for good may never have been seen with a chunk that was made shortly before.
+        // A server whose disk failed permanently may never have been observed with a chunk created shortly before.
         let gone = |m: &Member| self.slot(*m).is_some_and(|s| world.slot(s).gone);
         let clean = |m: &Member, c: &Chunk| self.clean.get(&(m.cs.0, c.id)).copied().unwrap_or_else(|| gone(m));
         let unclean = |c: &&Chunk| !c.members.iter().all(|m| clean(m, c));
@@ -225,13 +231,14 @@ impl Survey {
         }
     }
 
-    /// Members are equal and whole, states of metadata servers agree and are consistent.
+    /// Checks that all members of each chunk are identical and intact, and that the metadata servers' states agree and
+    /// are consistent.
     pub fn inspect(&self, world: &mut World, ranges: &[(u32, u32)], chunk_blocks: u32) -> Result<(), String> {
         for c in &self.chunks {
             let mut first: Option<(Member, Vec<u8>)> = None;
             let mut gone = 0;
             for m in &c.members {
-                // A server whose disk died for good stays a member of chunks that nobody has written since.
+                // A server whose disk failed permanently stays a member of chunks that have not been written since.
                 if self.slot(*m).is_some_and(|s| world.node::<Chunks>(s).is_none()) && gone == 0 {
                     gone = 1;
                     continue;
@@ -242,7 +249,7 @@ impl Survey {
                     Some((other, d)) if *d != data => {
                         let at = d.iter().zip(&data).position(|(a, b)| a != b).unwrap_or(0);
                         return Err(format!(
-                            "{:?}: copies {other:?} and {m:?} differ at byte {at} of what is used",
+                            "{:?}: replicas {other:?} and {m:?} differ at byte {at} of the used ranges",
                             c.id
                         ));
                     }
@@ -261,12 +268,12 @@ impl Survey {
             }
         }
         if hashes.is_empty() {
-            return Err(format!("none of {METADATA} metadata servers runs"));
+            return Err(format!("none of the {METADATA} metadata servers is running"));
         }
         Ok(())
     }
 
-    /// Content of the used ranges of a member, read from its disk.
+    /// Reads the used ranges of a member directly from its disk.
     fn content(
         &self,
         world: &mut World,
@@ -275,7 +282,7 @@ impl Survey {
         ranges: &[(u32, u32)],
         chunk_blocks: u32,
     ) -> Result<Vec<u8>, String> {
-        let Some(slot) = self.slot(m) else { return Err(format!("{m:?} stands on no known server")) };
+        let Some(slot) = self.slot(m) else { return Err(format!("{m:?} is on an unknown server")) };
         let mut disk = world.slot(slot).disk.memory.clone();
         let Some(s) = world.node::<Chunks>(slot) else { return Err(format!("the server of {m:?} is down")) };
         let written = s.0.copy(c.id).is_some();

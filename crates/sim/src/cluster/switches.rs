@@ -1,9 +1,10 @@
-//! All switches of the protocol by name: the rules of replicas, sessions and leases, and those of locks in the state.
+//! All protocol rule switches by name: the rules for replicas, sessions and leases, and the lock rules of the metadata
+//! state.
 
 use meta_state::LockRules;
 use replica::rules::Rules;
 
-/// Which rules hold.
+/// The set of enabled rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Switches {
     /// Rules of the nodes.
@@ -13,16 +14,16 @@ pub struct Switches {
 }
 
 impl Switches {
-    /// What ships.
+    /// All rules enabled, as in production.
     pub const ALL: Switches = Switches { rules: Rules::ALL, locks: LockRules::ALL };
 
-    /// All but one, or all; None if there is no such rule.
+    /// Returns all rules except `mutant`, or `None` if there is no rule of that name.
     pub fn without(mutant: Option<&str>) -> Option<Switches> {
         let Some(name) = mutant else { return Some(Switches::ALL) };
         let rules = Rules::without(name).map(|rules| Switches { rules, ..Switches::ALL });
         rules.or_else(|| LockRules::without(name).map(|locks| Switches { locks, ..Switches::ALL }))
     }
-    /// Names of all.
+    /// Returns the names of all rules.
     pub fn names() -> Vec<&'static str> {
         Rules::NAMES.iter().chain(LockRules::NAMES).copied().collect()
     }
@@ -34,7 +35,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn each_name_switches_something_else_off() {
+    fn each_name_disables_a_different_rule() {
         let names = Switches::names();
         let all: BTreeSet<String> =
             names.iter().map(|n| format!("{:?}", Switches::without(Some(n)).unwrap())).collect();

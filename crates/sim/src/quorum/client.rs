@@ -1,5 +1,5 @@
-//! A client of the quorum register: asks a majority for the newest version, then gives a majority a newer one, or what it
-//! read.
+//! A client of the quorum register. It queries a majority for the latest version, then stores on a majority either a
+//! newer version or the value it read.
 
 use super::Bug;
 use crate::actor::{Actor, App, AppAnswer, AppOp, Birth};
@@ -16,16 +16,16 @@ const REPEAT: Nanos = Nanos::from_millis(100);
 
 type Version = (u64, u64);
 
-/// Work on one block.
+/// The state of an operation on one block.
 struct Task {
     ticket: u64,
-    /// Place of the block within the operation.
+    /// Index of the block within the operation.
     part: usize,
     chunk: ChunkId,
     offset: u32,
-    /// What to write; None = a read.
+    /// The value to write, or `None` for a read.
     value: Option<Bytes>,
-    /// Newest seen in the first phase; what the second phase spreads.
+    /// The latest version seen in the query phase, then the version that the store phase writes.
     version: Version,
     data: Bytes,
     spreading: bool,
@@ -39,7 +39,7 @@ struct Operation {
     seen: Vec<block::Seen>,
 }
 
-/// The client.
+/// A quorum register client.
 pub struct Client {
     me: Incarnation,
     servers: Vec<CsId>,
@@ -51,10 +51,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that has not spoken to anybody yet.
-    pub fn open(birth: Birth, servers: Vec<CsId>, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
+    /// Starts a client.
+    pub fn open(ctx: Birth, servers: Vec<CsId>, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
         Ok(Box::new(Client {
-            me: birth.incarnation,
+            me: ctx.incarnation,
             servers,
             tasks: BTreeMap::new(),
             operations: BTreeMap::new(),
@@ -89,7 +89,7 @@ impl Client {
             self.ask(self.next, fx);
         }
     }
-    /// Sends what the task's phase asks for to every server that has not answered.
+    /// Sends the current phase's request to every server that has not replied.
     fn ask(&self, id: u64, fx: &mut Effects) {
         let Some(t) = self.tasks.get(&id) else { return };
         for cs in self.servers.iter().filter(|cs| !t.answered.contains(cs)) {
@@ -139,7 +139,7 @@ impl Client {
         t.sent = now;
         match &t.value {
             Some(value) => {
-                // The writer's part differs between all writes of all clients, so no two versions are equal.
+                // The second component is unique across all writes of all clients, so no two versions are equal.
                 t.version = (t.version.0 + 1, self.me.0 << 24 | id & 0xff_ffff);
                 t.data = value.clone();
             }
@@ -185,14 +185,18 @@ impl App for Client {
             }
             AppOp::Flush { .. } | AppOp::Close { .. } => self.finished.push((ticket, AppAnswer::Done)),
             AppOp::CompareWrite { .. } => {
-                self.finished.push((ticket, AppAnswer::Failed("nothing is compared here".into())))
+                self.finished.push((ticket, AppAnswer::Failed("compare-and-write is not supported".into())))
             }
-            AppOp::Truncate { .. } | AppOp::Zero { .. } | AppOp::Bytes { .. } => {
-                self.finished.push((ticket, AppAnswer::Failed("a register has no length here".into())))
+            AppOp::Truncate { .. } | AppOp::Zero { .. } | AppOp::Bytes { .. } => self
+                .finished
+                .push((ticket, AppAnswer::Failed("truncate, zero and byte operations are not supported".into()))),
+            AppOp::Operate(_) => {
+                self.finished.push((ticket, AppAnswer::Failed("administrative commands are not supported".into())))
             }
-            AppOp::Operate(_) => self.finished.push((ticket, AppAnswer::Failed("servers stay here".into()))),
-            AppOp::Name(_) => self.finished.push((ticket, AppAnswer::Failed("there are no names here".into()))),
-            AppOp::Lock { .. } => self.finished.push((ticket, AppAnswer::Failed("there are no locks here".into()))),
+            AppOp::Name(_) => {
+                self.finished.push((ticket, AppAnswer::Failed("namespace operations are not supported".into())))
+            }
+            AppOp::Lock { .. } => self.finished.push((ticket, AppAnswer::Failed("locks are not supported".into()))),
         }
     }
     fn finished(&mut self) -> Vec<(u64, AppAnswer)> {

@@ -1,5 +1,5 @@
-//! A register kept by three servers and majorities (Attiya, Bar-Noy and Dolev), small enough to be right at sight. It runs
-//! in the world to test the simulator itself: the sound form must pass every seed, each planted bug must be found.
+//! A majority-quorum register on three servers (Attiya, Bar-Noy and Dolev), small enough to verify by inspection. It
+//! tests the simulator itself: the correct version must pass every seed, and each planted bug must be detected.
 
 mod client;
 mod server;
@@ -14,25 +14,25 @@ pub const BLOCKS: u32 = 32;
 const FILES: u32 = 2;
 const SERVERS: u32 = 3;
 
-/// Mistakes that can be planted.
+/// Bugs that can be planted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Bug {
-    /// A server answers a write before it is durable.
+    /// A server acknowledges a write before it is durable.
     NoFlush,
-    /// A reader does not write back what it found.
+    /// A reader does not write back the value it read.
     NoWriteBack,
-    /// A writer is content with one server.
+    /// A writer waits for only one server.
     OneAnswer,
-    /// A server takes an older value over a newer one.
+    /// A server overwrites a newer value with an older one.
     OlderWins,
-    /// A server writes its only copy of a block in place, unflushed, and believes what it finds after a crash.
+    /// A server overwrites a block in place without flushing, and trusts whatever it finds after a crash.
     InPlace,
-    /// A client never repeats a request.
+    /// A client never retransmits a request.
     NoRepeat,
 }
 
 impl Bug {
-    /// All of them, by name.
+    /// All bugs, by name.
     pub const ALL: [(&'static str, Bug); 6] = [
         ("no-flush", Bug::NoFlush),
         ("no-write-back", Bug::NoWriteBack),
@@ -43,13 +43,13 @@ impl Bug {
     ];
 }
 
-/// Three servers and two clients, perhaps with a planted bug.
+/// Three servers and two clients, optionally with a planted bug.
 pub struct Quorum {
     bug: Option<Bug>,
 }
 
 impl Quorum {
-    /// The system; `None` = sound.
+    /// Creates the system with `bug` planted, or a correct one for `None`.
     pub fn new(bug: Option<Bug>) -> Quorum {
         Quorum { bug }
     }
@@ -60,12 +60,12 @@ impl System for Quorum {
         let bug = self.bug;
         for i in 1..=SERVERS {
             let host = world.add_host();
-            let maker = move |birth: crate::actor::Birth| server::Server::open(CsId(i), birth, bug);
+            let maker = move |ctx: crate::actor::Birth| server::Server::open(CsId(i), ctx, bug);
             world.add_slot(&format!("server {i}"), Role::Cs, host, 4096, Box::new(maker));
         }
         for i in 0..2 {
             let host = world.add_host();
-            let maker = move |birth| client::Client::open(birth, (1..=SERVERS).map(CsId).collect(), bug);
+            let maker = move |ctx| client::Client::open(ctx, (1..=SERVERS).map(CsId).collect(), bug);
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }
@@ -87,7 +87,7 @@ impl System for Quorum {
         true
     }
     fn losses(&mut self, _: &mut World, _: &[HostId]) -> Vec<(u32, u32, u32)> {
-        // Every answer is durable.
+        // Every acknowledged write is durable.
         Vec::new()
     }
     fn whole(&mut self, _world: &mut World) -> bool {

@@ -1,4 +1,5 @@
-//! A server of the quorum register: per block the newest (number, writer) and its content, durable before it is answered.
+//! A server of the quorum register. It stores the latest version and content of each block, and makes a write durable
+//! before acknowledging it.
 
 use super::{BLOCKS, Bug, FILES};
 use crate::actor::{Actor, Birth};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use types::{BLOCK, BootVerifier, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, Seq};
 use wire::{CopyAns, DataCtl, DataMsg, Msg, WriteMsg};
 
-/// Bytes of one of a block's two places on disk: a block that describes, and the content.
+/// Size of each of a register's two on-disk locations: a header block and a data block.
 const PLACE: u64 = 2 * BLOCK as u64;
 
 type Version = (u64, u64);
@@ -20,7 +21,7 @@ type Version = (u64, u64);
 struct Register {
     version: Version,
     data: Bytes,
-    /// Which of the two places holds it.
+    /// The location, 0 or 1, that holds the current value.
     place: u64,
     busy: bool,
     waiting: VecDeque<(NodeId, WriteMsg)>,
@@ -31,7 +32,7 @@ enum Step {
     Flush(usize, NodeId, WriteMsg),
 }
 
-/// The server.
+/// A quorum register server.
 pub struct Server {
     me: CsId,
     incarnation: Incarnation,
@@ -59,18 +60,18 @@ fn number(b: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(w)
 }
 
-/// Version and content of a place, if it is whole.
-fn parse(place: &Bytes, believe: bool) -> Option<(Version, Bytes)> {
+/// Parses an on-disk location. Returns `None` if it is empty or, unless `skip_checksum` is set, corrupt.
+fn parse(place: &Bytes, skip_checksum: bool) -> Option<(Version, Bytes)> {
     let version = (number(place, 0), number(place, 8));
     let data = place.slice(BLOCK as usize..);
     let whole = describe(version, &data)[..24] == place[..24];
-    ((whole || believe) && version.0 > 0).then_some((version, data))
+    ((whole || skip_checksum) && version.0 > 0).then_some((version, data))
 }
 
 impl Server {
-    /// Starts on the slot's disk, formatting it in its first life.
-    pub fn open(me: CsId, birth: Birth, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
-        let mut disk = birth.disk;
+    /// Starts a server on the slot's disk, formatting it on the first start.
+    pub fn open(me: CsId, ctx: Birth, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
+        let mut disk = ctx.disk;
         let count = u64::from(FILES * BLOCKS);
         let file = match disk.open("registers") {
             Ok(f) => f,
@@ -96,15 +97,15 @@ impl Server {
             }
             registers.push(best);
         }
-        let (incarnation, boot) = (birth.incarnation, birth.boot);
+        let (incarnation, boot) = (ctx.incarnation, ctx.boot);
         Ok(Box::new(Server { me, incarnation, boot, file, registers, steps: BTreeMap::new(), next: 0, bug }))
     }
 
-    /// Every content is that of one write.
+    /// Checks that no stored block is torn.
     pub fn inspect(&self) -> Result<(), String> {
         for (i, r) in self.registers.iter().enumerate() {
             if let Seen::Torn(v, at) = block::read(&r.data) {
-                return Err(format!("{} keeps a torn block {i}: value {v} up to byte {at}", self.me));
+                return Err(format!("{} stores a torn block {i}: value {v} up to byte {at}", self.me));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Messages of the simulated world: what becomes of one between its sender and its receiver.
+//! Message delivery in the simulated world, and the rules with which scenarios intercept messages.
 
 use super::{Event, MS, S, US, World};
 use crate::actor::SlotId;
@@ -9,13 +9,13 @@ use host::node::Input;
 use types::NodeId;
 use wire::{Encoded, Msg};
 
-/// After a refused connection the next attempt waits this long, twice as long each time up to the second value; what is
-/// sent meanwhile is dropped.
+/// Initial and maximum reconnect delay after a refused connection. The delay doubles each time, and messages sent
+/// meanwhile are dropped.
 const BACKOFF: (u64, u64) = (10 * MS, 500 * MS);
-/// Frames sent within one simulated second beyond which processes are taken to chase each other for ever.
+/// Number of frames in one simulated second at which the run is reported as a livelock.
 const RUNAWAY: u64 = 400_000;
 
-/// A message on its way, as a scenario's rule sees it.
+/// A message in transit, as seen by a scenario's rule.
 pub struct Envelope<'a> {
     /// When it was sent.
     pub now: u64,
@@ -23,18 +23,18 @@ pub struct Envelope<'a> {
     pub from: SlotId,
     /// Receiver's slot.
     pub to: SlotId,
-    /// Content.
+    /// The message.
     pub msg: &'a Msg,
 }
 
 /// What a scenario's rule does with a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Nothing: the next rule decides, then the network.
+    /// Leaves it to the next rule, or to the network.
     Pass,
-    /// Loses it.
+    /// Drops it.
     Drop,
-    /// Keeps it until [`World::release`].
+    /// Holds it until [`World::release`].
     Hold,
     /// Delivers it now and once more after this many nanoseconds.
     Double(u64),
@@ -42,17 +42,17 @@ pub enum Verdict {
     Delay(u64),
 }
 
-/// A scenario's rule about messages.
+/// A scenario's message filter.
 pub type Rule = Box<dyn FnMut(&Envelope<'_>) -> Verdict>;
 
 impl World {
-    /// Adds a rule about messages, after the present ones; returns what [`Self::remove_rule`] takes.
+    /// Appends a rule and returns an id for [`Self::remove_rule`].
     pub fn add_rule(&mut self, rule: Rule) -> u32 {
         self.next_rule += 1;
         self.rules.push((self.next_rule, rule));
         self.next_rule
     }
-    /// Ends a rule. What it held stays held.
+    /// Removes a rule. Messages that it held stay held.
     pub fn remove_rule(&mut self, rule: u32) {
         self.rules.retain(|r| r.0 != rule);
     }
@@ -65,8 +65,7 @@ impl World {
         }
         self.rate.1 += 1;
         if self.rate.1 == RUNAWAY {
-            return self
-                .violation(format!("runaway: {RUNAWAY} frames within a second, the last one from {me} to {to}"));
+            return self.violation(format!("livelock: {RUNAWAY} frames within one second, the last from {me} to {to}"));
         }
         self.slots[from.0].talked.insert(to, now);
         let kind = kind(&msg);
@@ -106,15 +105,15 @@ impl World {
                 let times = self.network.route(now, from, to_slot, local, &mut self.rng);
                 self.fate(kind, times);
                 for at in times.into_iter().flatten() {
-                    let damage = !local && self.rng.ppm(self.network.config.damage);
-                    let frame = if damage { flip(&frame, &mut self.rng) } else { frame.clone() };
+                    let corrupt = !local && self.rng.ppm(self.network.config.damage);
+                    let frame = if corrupt { flip(&frame, &mut self.rng) } else { frame.clone() };
                     self.push(at, Event::Deliver { from: me, to, frame });
                 }
             }
         }
     }
 
-    /// Counts what the network does with a message.
+    /// Records the fate of a message in the coverage counters.
     fn fate(&mut self, kind: &'static str, times: [Option<u64>; 2]) {
         match times {
             [None, _] => self.coverage.message(kind, Fate::Lost),
@@ -137,7 +136,7 @@ impl World {
                 self.coverage.message(kind(&msg), Fate::Void);
             }
             let s = &self.slots[b.0];
-            // A host without power says nothing; a live one refuses the connection.
+            // A powered-off host does not respond, whereas a running host refuses the connection.
             let there = self.hosts[s.host.0].power;
             let (until, wait) = self.refused.get(&(a, to)).copied().unwrap_or((0, BACKOFF.0));
             if there && self.now >= until && !self.network.is_cut(self.now, b, a) && self.rng.percent(90) {
@@ -157,10 +156,10 @@ impl World {
                 self.work(b, Work::Input(Box::new(Input::Message(from, msg))));
             }
             Err(e) if self.network.config.damage == 0 => {
-                self.violation(format!("a message of {from} to {to} cannot be read back: {e}"));
+                self.violation(format!("failed to decode a message from {from} to {to}: {e}"));
             }
             Err(_) => {
-                // A damaged frame ends the connection on both sides.
+                // A corrupt frame resets the connection on both sides.
                 self.count("frame refused");
                 self.push(self.now, Event::Reset { to, from });
                 let at = self.now + self.rng.range(50 * US, 2 * MS);
@@ -169,11 +168,12 @@ impl World {
         }
     }
 
-    /// How many messages rules hold back.
+    /// Returns the number of held messages.
     pub fn held(&self) -> usize {
         self.held.len()
     }
-    /// Delivers held messages that `which` picks, oldest first, or loses them (`deliver` false). Returns how many.
+    /// Delivers the held messages that match `which`, oldest first, or drops them if `deliver` is false. Returns their
+    /// number.
     pub fn release(&mut self, deliver: bool, mut which: impl FnMut(SlotId, SlotId, &Msg) -> bool) -> usize {
         let (go, stay): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.held).into_iter().partition(|h| which(h.0, h.1, &h.4));
@@ -187,7 +187,7 @@ impl World {
         }
         n
     }
-    /// Breaks the connection between two running processes: both sides are told, what is in flight still arrives.
+    /// Resets the connection between two processes. Both are notified, and frames in flight still arrive.
     pub fn reset(&mut self, a: SlotId, b: SlotId) {
         if let (Some(x), Some(y)) = (self.slots[a.0].id, self.slots[b.0].id) {
             let at = self.now + self.rng.range(50 * US, 2 * MS);
@@ -197,7 +197,7 @@ impl World {
     }
 }
 
-/// One bit of the frame changes on the way.
+/// Flips one random bit of the frame.
 fn flip(frame: &Encoded, rng: &mut Rng) -> Encoded {
     let (mut head, mut payload) = (frame.head.to_vec(), frame.payload.to_vec());
     let at = rng.below((head.len() + payload.len()) as u64) as usize;
@@ -211,7 +211,7 @@ fn flip(frame: &Encoded, rng: &mut Rng) -> Encoded {
     Encoded { head: head.into(), payload: payload.into() }
 }
 
-/// Name of a message's kind, for trace lines about its arrival (its content stands in the line about its sending).
+/// Abbreviates a message for the trace line of its arrival. The line for its sending has the full content.
 fn brief(msg: &Msg) -> String {
     let text = format!("{msg:?}");
     text.chars().take(160).collect()

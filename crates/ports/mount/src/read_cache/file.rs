@@ -1,4 +1,5 @@
-//! The cache's file, and the threads that read and write it: a device that hangs must not stop the mount, nor its end.
+//! The cache file and its I/O threads. Threads are used so that a hung device can block neither the mount nor an
+//! unmount.
 
 use super::index::{LINE, Run};
 use super::{BLOCK, ReadCache};
@@ -8,40 +9,32 @@ use host::wake::Waker;
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 use rustix::io::Errno;
 use std::fs::{File, Permissions, TryLockError};
+use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
-/// What the file begins with, so that a wrong path destroys nothing. Lines follow from the second block on.
+/// Magic string at the start of the file, which keeps a mistyped path from destroying data. Cache lines start at the
+/// second block.
 const MARK: &[u8] = b"pstorage read cache: may be removed at any time\n";
 const THREADS: u64 = 8;
-/// How long the process of an earlier mount may take to end after umount(8) has returned.
+/// How long to wait for the file lock. The process of a previous mount may outlive umount(8) by this long.
 const ENDING: Duration = Duration::from_secs(2);
 
-/// Why a file cannot be a cache.
-#[derive(Debug)]
+/// An error opening the cache file.
+#[derive(Debug, thiserror::Error)]
 pub enum CacheError {
-    /// It holds something else, or is somebody else's.
+    /// The file is not a read cache, or it belongs to another user.
+    #[error("the file is not a read cache owned by this user; remove it or specify a new file")]
     Foreign,
-    /// Another mount has it.
+    /// Another mount is using the file.
+    #[error("the file is in use by another mount; give each mount its own cache file")]
     InUse,
-    /// The system refused.
+    /// A system call failed.
+    #[error("{0}; specify a file in a writable directory on a mounted device with enough free space")]
     System(io::Error),
 }
-impl fmt::Display for CacheError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CacheError::Foreign => f.write_str("it is no read cache of this user; remove it, or name a new file"),
-            CacheError::InUse => f.write_str("another mount uses it; give each mount a file of its own"),
-            CacheError::System(e) => {
-                write!(f, "{e}; name a file in a writable folder of a mounted device with enough room")
-            }
-        }
-    }
-}
-impl std::error::Error for CacheError {}
 impl From<io::Error> for CacheError {
     fn from(e: io::Error) -> Self {
         CacheError::System(e)
@@ -55,49 +48,51 @@ pub struct CacheFile {
 }
 
 impl CacheFile {
-    /// Makes the file, or takes over that of an earlier mount, with room for `bytes`.
+    /// Creates the file, or reuses that of an earlier mount, with a capacity of `bytes`.
     pub fn open(path: &Path, bytes: u64) -> Result<CacheFile, CacheError> {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR).map_err(io::Error::from)?);
         lock(&file)?;
-        let (meta, mut mark) = (file.metadata()?, [0; MARK.len()]);
+        let (meta, mut magic) = (file.metadata()?, [0; MARK.len()]);
         let ours = meta.is_file() && meta.uid() == rustix::process::geteuid().as_raw();
-        if !ours || meta.len() > 0 && (file.read_at(&mut mark, 0)? < MARK.len() || mark != MARK) {
+        if !ours || meta.len() > 0 && (file.read_at(&mut magic, 0)? < MARK.len() || magic != MARK) {
             return Err(CacheError::Foreign);
         }
-        // Everybody's files pass through it.
+        // The cache holds data from all users' files.
         file.set_permissions(Permissions::from_mode(0o600))?;
-        // The mark is durable before the file grows: after a power cut it is empty or known.
+        // Sync the magic string before growing the file, so that after a power loss the file is either empty or
+        // recognizable.
         file.write_all_at(MARK, 0)?;
         file.sync_all()?;
         file.set_len(BLOCK + bytes)?;
         match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, BLOCK + bytes) {
             Ok(()) | Err(Errno::OPNOTSUPP) => {}
             Err(e) => {
-                // Journals may share the device: give back what was had.
+                // Journals may share the device, so free whatever was allocated.
                 file.set_len(BLOCK)?;
                 return Err(CacheError::System(e.into()));
             }
         }
-        // Where the file system refuses, it works all the same, and memory holds a second copy.
+        // If the file system does not support O_DIRECT, the cache still works, but its data also occupies the page
+        // cache.
         let _ = rustix::fs::fcntl_setfl(&file, OFlags::DIRECT);
         Ok(CacheFile { file, bytes })
     }
 
-    /// An empty cache in it, and those who do its jobs.
+    /// Starts the I/O threads and returns them with an empty cache.
     pub(crate) fn start(self) -> io::Result<(ReadCache, Workers)> {
-        let (bell, (tell, done), mut queues) = (Waker::new()?, channel(), Vec::new());
+        let (waker, (results, done), mut queues) = (Waker::new()?, channel(), Vec::new());
         for i in 0..THREADS {
             let (queue, jobs) = channel::<Job>();
-            let (file, tell, bell) = (self.file.try_clone()?, tell.clone(), bell.clone());
+            let (file, results, waker) = (self.file.try_clone()?, results.clone(), waker.clone());
             std::thread::Builder::new().name(format!("cache-{i}")).spawn(move || {
-                while jobs.recv().is_ok_and(|job| tell.send(job.run(&file)).is_ok()) {
-                    bell.wake();
+                while jobs.recv().is_ok_and(|job| results.send(job.run(&file)).is_ok()) {
+                    waker.wake();
                 }
             })?;
             queues.push(queue);
         }
-        Ok((ReadCache::new(self.bytes, host::random::nonzero_u64()?), Workers { queues, done, bell }))
+        Ok((ReadCache::new(self.bytes, host::random::nonzero_u64()?), Workers { queues, done, bell: waker }))
     }
 }
 
@@ -113,17 +108,17 @@ fn lock(file: &File) -> Result<(), CacheError> {
     }
 }
 
-/// Work on the file, within one line.
+/// A read or write within one cache line.
 pub(crate) enum Job {
     Load { ticket: u64, part: usize, run: Run },
     Store { at: u64, data: Bytes },
 }
-/// How it ended.
+/// The result of a [`Job`].
 pub(crate) enum Done {
     Loaded { ticket: u64, part: usize, data: Result<Bytes, Fault> },
     Stored { bytes: usize, result: io::Result<()> },
 }
-/// Why blocks did not come.
+/// The reason a load failed.
 pub(crate) enum Fault {
     Damaged,
     Device(io::Error),
@@ -149,23 +144,26 @@ impl Job {
     }
 }
 
-/// The threads. They end when this is dropped, and nobody waits for them.
+/// The I/O threads. They exit when this is dropped and are not joined.
 pub(crate) struct Workers {
     queues: Vec<Sender<Job>>,
     done: Receiver<Done>,
-    /// Rings when a job has ended.
+    /// Signalled when a job completes.
     pub bell: Waker,
 }
 
 impl Workers {
-    /// Jobs of one line go to one thread, so a load finds what was stored before it and nothing later.
+    /// Dispatches jobs. All jobs for one cache line go to the same thread, so a load sees earlier stores and no later
+    /// ones.
     pub fn begin(&self, jobs: &mut Vec<Job>) {
         for job in jobs.drain(..) {
             let (Job::Store { at, .. } | Job::Load { run: Run { at, .. }, .. }) = job;
-            self.queues[(at / LINE % THREADS) as usize].send(job).expect("a thread lives as long as its queue");
+            self.queues[(at / LINE % THREADS) as usize]
+                .send(job)
+                .expect("an I/O thread runs until its queue is dropped");
         }
     }
-    /// Jobs that have ended.
+    /// Returns the completed jobs.
     pub fn reap(&self) -> Vec<Done> {
         self.bell.drain();
         self.done.try_iter().collect()

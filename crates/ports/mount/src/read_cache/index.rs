@@ -1,8 +1,9 @@
-//! What stands where in the cache's file, and what deserves to. All of it is in memory, so nothing in the file is ever believed.
+//! The index and admission policy of the read cache. The index lives only in memory, so the file's contents are never
+//! trusted.
 //!
-//! Room is given in lines of 16 blocks, of which only those that were read are filled. Free room goes to whatever is read. Once
-//! there is none, a line enters only when a block of it is read again, and the least recently used one leaves: a backup that reads
-//! everything once pushes nothing out.
+//! Space is allocated in lines of 16 blocks, of which only the blocks that were read are filled. While there is free
+//! space, every read is admitted. After that, a line is admitted only when one of its blocks is read a second time, and
+//! it evicts the least recently used line. A backup that reads everything once therefore evicts nothing.
 
 use super::BLOCK;
 use bytes::Bytes;
@@ -12,9 +13,9 @@ use std::ops::Range;
 use twox_hash::XxHash64;
 use types::{InodeId, LeaseEpoch};
 
-/// Blocks of a line.
+/// Blocks per line.
 const BLOCKS: u64 = u16::BITS as u64;
-/// Bytes of a line.
+/// Bytes per line.
 pub(super) const LINE: u64 = BLOCKS * BLOCK;
 
 /// A file, and the number of a line in it.
@@ -22,7 +23,7 @@ type Key = (InodeId, u64);
 
 struct Line {
     slot: u64,
-    /// Blocks that are filled, a bit each.
+    /// Bitmap of the filled blocks.
     filled: u16,
     sums: [u64; BLOCKS as usize],
 }
@@ -33,33 +34,33 @@ struct Kept {
     lines: BTreeSet<u64>,
 }
 
-/// Blocks within one line, and what they have to hold.
+/// Consecutive blocks within one line, with their expected checksums.
 pub(crate) struct Run {
-    /// Byte of the cache at which they begin.
+    /// Byte offset of the first block in the cache.
     pub at: u64,
     key: u64,
     sums: Vec<u64>,
 }
 impl Run {
-    /// Their length.
+    /// Returns the length in bytes.
     pub fn bytes(&self) -> usize {
         self.sums.len() * BLOCK as usize
     }
-    /// Is this what was put there?
+    /// Returns true if `data` matches the checksums.
     pub fn matches(&self, data: &[u8]) -> bool {
         sums(self.key, data).eq(self.sums.iter().copied())
     }
 }
 
-/// Not CRC32C: all blocks that end in their own CRC32C, as those of many file systems do, have the same one, and a write that
-/// the device lost would pass.
+/// Computes a checksum per block. CRC32C is unsuitable: blocks that end in their own CRC32C, as those of many file
+/// systems do, all have the same CRC32C, so a write lost by the device would go undetected.
 fn sums(key: u64, data: &[u8]) -> impl Iterator<Item = u64> {
     data.chunks(BLOCK as usize).map(move |block| XxHash64::oneshot(key, block))
 }
 fn lines_of(blocks: &Range<u64>) -> Range<u64> {
     blocks.start / BLOCKS..blocks.end.div_ceil(BLOCKS)
 }
-/// Those of `blocks` that lie in a line: counted from its beginning, and as bits.
+/// Returns the part of `blocks` that lies in `line`, as a range relative to the line and as a bitmap.
 fn within(line: u64, blocks: &Range<u64>) -> (Range<usize>, u16) {
     let [first, end] = [blocks.start, blocks.end].map(|b| b.saturating_sub(line * BLOCKS).min(BLOCKS) as usize);
     (first..end, ((1u32 << end) - (1 << first)) as u16)
@@ -68,12 +69,12 @@ fn within(line: u64, blocks: &Range<u64>) -> (Range<usize>, u16) {
 pub(super) struct Index {
     key: u64,
     slots: u64,
-    /// Slots that were never used, and such that were given back.
+    /// Slots that have never been used. Slots that were released are in `free`.
     fresh: Range<u64>,
     free: Vec<u64>,
     lines: LruCache<Key, Line>,
     files: BTreeMap<InodeId, Kept>,
-    /// Blocks that were read lately and found no room.
+    /// Blocks that were read recently but not admitted, because the cache was full.
     seen: LruCache<Key, u16>,
 }
 
@@ -87,9 +88,9 @@ impl Index {
         *self = Index::new(self.slots * LINE, self.key);
     }
 
-    /// Where these blocks stand, if all of them do.
+    /// Returns the location of these blocks if all of them are cached.
     pub fn find(&mut self, ino: InodeId, epoch: LeaseEpoch, blocks: Range<u64>) -> Option<Vec<Run>> {
-        self.files.get(&ino).filter(|kept| kept.epoch == epoch)?;
+        self.files.get(&ino).filter(|cached| cached.epoch == epoch)?;
         let run = |n| {
             let (part, bits) = within(n, &blocks);
             let line = self.lines.get(&(ino, n)).filter(|line| line.filled & bits == bits)?;
@@ -102,9 +103,10 @@ impl Index {
         lines_of(&blocks).map(run).collect()
     }
 
-    /// `data` was read at `offset`. Returns the whole blocks of it that are admitted, with the bytes of the cache to put them at.
+    /// Offers `data`, read at `offset`, to the cache. Returns the whole blocks that are admitted, with their cache
+    /// offsets.
     pub fn offer(&mut self, ino: InodeId, epoch: LeaseEpoch, offset: u64, data: &Bytes) -> Vec<(u64, Bytes)> {
-        if self.files.get(&ino).is_some_and(|kept| kept.epoch != epoch) {
+        if self.files.get(&ino).is_some_and(|cached| cached.epoch != epoch) {
             self.remove(ino, 0..u64::MAX);
         }
         let blocks = offset.div_ceil(BLOCK)..(offset + data.len() as u64) / BLOCK;
@@ -117,7 +119,7 @@ impl Index {
             let inside = part.start as u64 * BLOCK;
             let from = (n * LINE + inside - offset) as usize;
             let piece = data.slice(from..from + part.len() * BLOCK as usize);
-            line.sums[part].iter_mut().zip(sums(key, &piece)).for_each(|(kept, sum)| *kept = sum);
+            line.sums[part].iter_mut().zip(sums(key, &piece)).for_each(|(cached, sum)| *cached = sum);
             line.filled |= bits;
             stores.push((line.slot * LINE + inside, piece));
         }
@@ -147,10 +149,10 @@ impl Index {
         false
     }
 
-    /// These blocks are not to be found any more.
+    /// Evicts these blocks.
     pub fn remove(&mut self, ino: InodeId, blocks: Range<u64>) {
-        let Some(kept) = self.files.get(&ino) else { return };
-        for n in kept.lines.range(lines_of(&blocks)).copied().collect::<Vec<_>>() {
+        let Some(cached) = self.files.get(&ino) else { return };
+        for n in cached.lines.range(lines_of(&blocks)).copied().collect::<Vec<_>>() {
             let Some(line) = self.lines.peek_mut(&(ino, n)) else { continue };
             line.filled &= !within(n, &blocks).1;
             if line.filled == 0 {
@@ -160,9 +162,9 @@ impl Index {
     }
     fn release(&mut self, (ino, n): Key) {
         self.free.extend(self.lines.pop(&(ino, n)).map(|line| line.slot));
-        let Some(kept) = self.files.get_mut(&ino) else { return };
-        kept.lines.remove(&n);
-        if kept.lines.is_empty() {
+        let Some(cached) = self.files.get_mut(&ino) else { return };
+        cached.lines.remove(&n);
+        if cached.lines.is_empty() {
             self.files.remove(&ino);
         }
     }

@@ -1,4 +1,4 @@
-//! The cache beside a model of a file, on a device in memory.
+//! Tests the read cache against a model of the file, on an in-memory device.
 
 use super::index::LINE;
 use super::*;
@@ -46,7 +46,7 @@ impl Bench {
         let ticket = self.begin(op);
         self.cache.answered(ticket, &Ok(ClientAnswer::Done), |_| self.view);
     }
-    /// Was it a hit? `meanwhile` happens between the question and the answer.
+    /// Performs a read and returns true on a hit. `meanwhile` runs while the read is in flight.
     fn read_while(&mut self, offset: u64, length: u64, meanwhile: impl FnOnce(&mut Bench)) -> bool {
         let right = Bytes::copy_from_slice(&self.content[offset as usize..][..length as usize]);
         let ticket = self.begin(ClientOp::Read { ino: INO, offset, length: length as u32 });
@@ -71,16 +71,19 @@ fn write(offset: u64, length: u64) -> ClientOp {
 #[test]
 fn a_full_cache_admits_only_what_is_read_again() {
     let mut b = Bench::new();
-    assert!(!b.read(0, LINES * LINE) && b.read(0, LINES * LINE), "free room is taken at once");
+    assert!(
+        !b.read(0, LINES * LINE) && b.read(0, LINES * LINE),
+        "reads are admitted immediately while there is free space"
+    );
     assert!((LINES * LINE..16 * LINE).step_by(BLOCK as usize).all(|at| !b.read(at, BLOCK)));
-    assert!(b.read(0, LINES * LINE), "a scan has pushed something out");
+    assert!(b.read(0, LINES * LINE), "a scan must not evict anything");
     assert_eq!([(); 3].map(|()| b.read(5 * LINE, BLOCK)), [false, false, true]);
-    assert!(!b.read(0, BLOCK) && b.read(LINE, 3 * LINE), "the least recently used line leaves");
+    assert!(!b.read(0, BLOCK) && b.read(LINE, 3 * LINE), "the least recently used line is evicted");
 }
 
 #[test]
-fn what_may_have_changed_is_neither_served_nor_kept() {
-    let dangers: [fn(&mut Bench); 10] = [
+fn possibly_changed_blocks_are_neither_served_nor_admitted() {
+    let hazards: [fn(&mut Bench); 10] = [
         |b| b.change(write(100, 1)),
         |b| _ = b.begin(write(100, 1)),
         |b| b.change(ClientOp::Truncate { ino: INO, size: 100 }),
@@ -92,30 +95,30 @@ fn what_may_have_changed_is_neither_served_nor_kept() {
         |b| b.view = None,
         |b| b.view.as_mut().unwrap().epoch = LeaseEpoch(2),
     ];
-    for (n, danger) in dangers.into_iter().enumerate() {
+    for (n, hazard) in hazards.into_iter().enumerate() {
         let [mut before, mut loading, mut filling] = [(); 3].map(|()| Bench::new());
         before.read(0, BLOCK);
-        danger(&mut before);
-        assert!(!before.read(0, BLOCK), "danger {n} before a read");
+        hazard(&mut before);
+        assert!(!before.read(0, BLOCK), "hazard {n} before a read");
         loading.read(0, BLOCK);
-        assert!(!loading.read_while(0, BLOCK, danger), "danger {n} during a load");
-        filling.read_while(0, BLOCK, danger);
-        assert!(!filling.read(0, BLOCK), "danger {n} during a read of the cluster");
+        assert!(!loading.read_while(0, BLOCK, hazard), "hazard {n} during a load");
+        filling.read_while(0, BLOCK, hazard);
+        assert!(!filling.read(0, BLOCK), "hazard {n} during a read from the cluster");
     }
 }
 
 #[test]
-fn nothing_is_kept_beside_a_write_under_way_or_in_memory() {
+fn nothing_is_admitted_during_in_flight_or_buffered_writes() {
     let mut b = Bench::new();
     b.begin(write(0, 1));
     assert!(!b.read(0, BLOCK) && !b.read(0, BLOCK));
-    assert!(!b.read(BLOCK, BLOCK) && b.read(BLOCK, BLOCK), "other blocks are not concerned");
+    assert!(!b.read(BLOCK, BLOCK) && b.read(BLOCK, BLOCK), "other blocks are unaffected");
     b.view.as_mut().unwrap().dirty = true;
     assert!(!b.read(LINE, BLOCK) && !b.read(LINE, BLOCK));
 }
 
 #[test]
-fn a_device_that_hangs_is_done_without_for_a_while() {
+fn a_hung_device_is_bypassed_temporarily() {
     let mut b = Bench::new();
     b.read(0, BLOCK);
     let late = |b: &mut Bench| {
@@ -123,14 +126,14 @@ fn a_device_that_hangs_is_done_without_for_a_while() {
         b.now = PATIENCE;
         assert!(matches!(b.cache.overdue(b.now), Some(Outcome::Miss(..))));
     };
-    assert!(!b.read_while(0, BLOCK, late), "answered twice");
+    assert!(!b.read_while(0, BLOCK, late), "the read completed twice");
     assert!(!b.read(0, BLOCK));
     b.now = b.now + REST;
     assert!(b.read(0, BLOCK));
 }
 
 #[test]
-fn no_wrong_byte_under_random_reads_writes_and_damage() {
+fn no_wrong_byte_under_random_reads_writes_and_corruption() {
     let (mut b, mut drawn) = (Bench::new(), 0);
     let mut below = |n: u64| {
         drawn += 1;

@@ -1,4 +1,4 @@
-//! A file system without a kernel and without a cluster: what it replies and asks is written down.
+//! A test harness that runs the file system without a kernel or a cluster, and records its replies and operations.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -12,21 +12,21 @@ use std::time::Duration;
 use types::{InodeId, Layout, Nanos, SessionId};
 use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
-/// What the file system said, in order.
+/// A [`Shell`] that records the file system's output in order.
 #[derive(Default)]
 pub struct Record {
-    /// Whole messages by request.
+    /// Encoded replies, with the unique id of their request.
     pub replies: Vec<(u64, Vec<u8>)>,
-    /// Operations that have no answer yet.
+    /// Submitted operations that have not completed.
     pub asked: Vec<(u64, ClientOp)>,
     pub notices: Vec<(Notice, After)>,
-    /// How long attributes may be kept.
+    /// How long attributes may be cached.
     pub kept: Duration,
     pub spell: u64,
     pub views: BTreeMap<InodeId, FileView>,
-    /// The cluster does not answer.
+    /// The cluster is unreachable.
     pub cut_off: bool,
-    /// Something waits for that.
+    /// The file system has asked to re-establish contact.
     pub sought: bool,
     /// The kernel lacks FUSE_EXPIRE_ONLY.
     pub old_kernel: bool,
@@ -64,7 +64,7 @@ impl Shell for Record {
     }
 }
 
-/// A file system and its record.
+/// A file system and its recorder.
 pub struct Bench {
     pub fs: FileSystem,
     pub record: Record,
@@ -76,7 +76,7 @@ impl Bench {
     pub fn new(settings: Settings) -> Bench {
         Bench { fs: FileSystem::new(settings), record: Record::default(), now: Nanos::from_secs(1), next: 0 }
     }
-    /// The kernel asks; the number of the request.
+    /// Sends a kernel request and returns its unique id.
     pub fn ask(&mut self, nodeid: u64, op: Op<'_>) -> u64 {
         self.ask_as(0, nodeid, op, &[])
     }
@@ -86,17 +86,17 @@ impl Bench {
         self.fs.request(self.now, &r, Bytes::from_static(data), &mut self.record);
         self.next
     }
-    /// The oldest operation without an answer.
+    /// Returns the oldest pending operation.
     pub fn op(&mut self) -> ClientOp {
-        self.record.asked.first().map(|a| a.1.clone()).expect("nothing was asked")
+        self.record.asked.first().map(|a| a.1.clone()).expect("an operation is pending")
     }
     pub fn meta(&mut self) -> MetaOp {
         match self.op() {
             ClientOp::Meta { op, .. } => op,
-            other => panic!("no question of names: {other:?}"),
+            other => panic!("expected a metadata operation, got {other:?}"),
         }
     }
-    /// Answers the oldest operation.
+    /// Completes the oldest pending operation.
     pub fn answer(&mut self, answer: Result<ClientAnswer, ClientError>) {
         let (ticket, _) = self.record.asked.remove(0);
         self.fs.finished(self.now, ticket, answer, &mut self.record);
@@ -111,16 +111,18 @@ impl Bench {
     pub fn refuse(&mut self, e: MetaError) {
         self.answer(Err(ClientError::Meta(e)));
     }
-    /// Answers everything that nobody waits for.
+    /// Completes all pending operations successfully.
     pub fn settle(&mut self) {
         while !self.record.asked.is_empty() {
             self.done();
         }
     }
-    /// The reply to a request: 0 and the body, or the error number. Panics unless there is exactly one.
+    /// Returns the body or errno of the reply to a request. Panics unless there is exactly one reply.
     pub fn reply(&self, unique: u64) -> Result<Vec<u8>, i32> {
         let mut all = self.record.replies.iter().filter(|r| r.0 == unique);
-        let (Some(one), None) = (all.next(), all.next()) else { panic!("not one reply to {unique}") };
+        let (Some(one), None) = (all.next(), all.next()) else {
+            panic!("expected exactly one reply to request {unique}")
+        };
         let error = i32::from_le_bytes(one.1[4..8].try_into().expect("four bytes"));
         if error == 0 { Ok(one.1[16..].to_vec()) } else { Err(-error) }
     }
@@ -131,7 +133,7 @@ impl Bench {
         self.now = self.now + Nanos::from_secs(seconds);
         self.fs.tick(self.now, &mut self.record);
     }
-    /// Opens a file that exists.
+    /// Opens an existing file.
     pub fn open(&mut self, ino: u64) {
         let u = self.ask(ino, Op::Open { flags: 2, kill_suidgid: false });
         self.answer_attr(file(ino));
@@ -142,7 +144,7 @@ impl Bench {
         let u = self.ask(ino, Op::Release { fh: 0, flags: 0, flush: false, flock_owner: None });
         assert!(self.reply(u).is_ok());
     }
-    /// Forgets among the operations without an answer.
+    /// Counts the pending `Forget` operations, which release orphans.
     pub fn forgets(&self) -> usize {
         let is = |o: &ClientOp| matches!(o, ClientOp::Meta { op: MetaOp::Forget { .. }, .. });
         self.record.asked.iter().filter(|a| is(&a.1)).count()

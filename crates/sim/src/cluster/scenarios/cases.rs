@@ -1,4 +1,4 @@
-//! Cases about copies: what they may hold by mistake, and which of them is believed.
+//! Scenarios in which replicas diverge and recovery must decide which one to trust.
 
 use super::cast::{cast, same};
 use crate::actor::{AppOp, ByteOp, SlotId};
@@ -9,79 +9,83 @@ use std::cell::Cell;
 use std::rc::Rc;
 use wire::{CsToMds, DataCtl, FromMds, MdsToCs, Msg, ToMds};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
-            "case-03-joiner-forgets",
-            "a joiner loses its power right after its join was committed, then so do the others",
+            "case-03-power-loss-after-join",
+            "a joining replica loses power right after its join is committed",
             joiner_forgets as Script,
         ),
         (
-            "all-forget-a-new-chunk",
-            "all hosts lose power before anything of a new chunk is on any disk, and somebody else writes it first",
+            "new-chunk-lost-everywhere",
+            "all hosts lose power before a new chunk reaches any disk, and another client writes it first \
+             afterwards",
             all_forget_a_new_chunk as Script,
         ),
         (
             "case-06-append-flushed-not-renewed",
-            "a client appends, flushes and dies before it reports the size; nobody asks until its session is over",
+            "a client appends, flushes and dies before reporting the size; the file is not read until its \
+             session has expired",
             append_found_by_the_fence as Script,
         ),
         (
             "case-09-one-number-two-records",
-            "two holders left different records of one number; the leader dies in the merge and the next one knows of neither",
+            "two lease holders leave different records with the same number, and the leader dies during the merge",
             one_number_two_records as Script,
         ),
         (
             "silent-member-with-the-same-number",
-            "a silent member has another record of the number at which a merge ends",
+            "an unreachable member has a different record with the number at which a merge ends",
             silent_with_the_same_number as Script,
         ),
         (
             "case-10-one-id-twice",
-            "a leader dies after its replacement was made and before the commit; the next one makes one at the same place",
+            "a leader dies before committing a replacement replica, and the next leader creates one on the \
+             same server",
             one_id_twice as Script,
         ),
         (
             "case-13-merge-in-parts",
-            "the winner dies when only a part of what it has to give has arrived",
+            "the source of a merge dies after only part of its data has arrived",
             merge_in_parts as Script,
         ),
         (
-            "case-16-killed-while-it-comes-back",
-            "a host loses power, and its server is killed at every moment of its first start",
+            "case-16-killed-during-recovery",
+            "a host loses power, and its server is killed at successive points of its first restart",
             killed_while_it_comes_back as Script,
         ),
         (
             "case-17-clean-but-silent",
-            "two members lost their memory, and the third, which did not, says nothing for a while",
+            "two members lose their memory while the only clean member is unreachable",
             clean_but_silent as Script,
         ),
         (
-            "case-18-filled-twice",
-            "a server that has a record nobody else has is dropped and filled anew",
+            "case-18-resync-over-diverged-tail",
+            "a member with a record that no other member has is dropped and then resynced",
             filled_twice as Script,
         ),
         (
             "case-19-half-a-block-in-a-join",
-            "a write of half a block meets a joiner that does not have that block yet",
+            "a half-block write reaches a joining replica that does not have the block yet",
             half_a_block as Script,
         ),
         (
             "gap-in-one-member",
-            "one record is lost on the way to one member, the next one is not",
+            "one record is lost on its way to one member, but the next one arrives",
             gap_in_one_member as Script,
         ),
         (
             "older-join-begins-again",
-            "the beginning of a join that was given up arrives once more when the next one is done",
+            "the start message of an abandoned join is delivered again after the next join has completed",
             older_join_begins_again as Script,
         ),
-        ("older-view-arrives-late", "word of a view arrives once more after a newer one", older_view as Script),
+        ("older-view-arrives-late", "a view update is delivered again after a newer one", older_view as Script),
     ]
 }
 
-/// What a joiner fetched is on its disk before it says that all is there. If it forgets all the same, it knows that.
+/// A joining replica makes its resynced data durable before it reports completion. If it then loses later writes, it
+/// knows that it is unclean.
 fn joiner_forgets(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -93,7 +97,7 @@ fn joiner_forgets(mutant: Option<&str>) -> Result<(), String> {
     let [a, b, dead] = members;
     c.kill(&[dead]);
     let last = c.settled_write(writer, 2)?;
-    c.until_three("the join", 20 * S)?;
+    c.until_three("the join to complete", 20 * S)?;
     let host = c.stage.world.slot(joiner).host;
     c.stage.power_off(&[host], Tear::None);
     c.kill(&[writer]);
@@ -102,18 +106,18 @@ fn joiner_forgets(mutant: Option<&str>) -> Result<(), String> {
     let _ = (a, b);
     for (block, value) in [(0, value), (1, newer), (2, last)] {
         let seen = c.stage.read(reader, 0, block)?;
-        same("what two servers still remember", seen, value)?;
+        same("read of data that two servers still hold", seen, value)?;
     }
     c.start(&[dead]);
     c.stage.finish()
 }
 
-/// A chunk of which nothing is left anywhere looks like one that was never written. The flush of its writer must hear of
-/// the loss, also when somebody else has used the same numbers since.
+/// A chunk lost on all members looks as if it had never been written. Its writer's flush must still report the loss,
+/// even if another client has reused the same record numbers since.
 fn all_forget_a_new_chunk(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
-    // The second chunk: the first one is made with the file, and asked about before it is written.
+    // Use the second chunk, because the first is created with the file and queried before it is written.
     c.stage.write(writer, 0, 256)?;
     c.power_of_all();
     c.stage.run_for(5 * S);
@@ -121,13 +125,14 @@ fn all_forget_a_new_chunk(mutant: Option<&str>) -> Result<(), String> {
         c.settled_write(other, 257)?;
     }
     match c.stage.flush(writer, 0) {
-        Ok(()) => Err("what was written before the loss was flushed without a word".into()),
+        Ok(()) => Err("the flush succeeded although the write before the power loss was lost".into()),
         Err(why) if why.contains("lost") => c.stage.finish(),
-        Err(why) => Err(format!("the flush says something else: {why}")),
+        Err(why) => Err(format!("the flush failed with an unexpected error: {why}")),
     }
 }
 
-/// No copy has a tail and nobody waits, so no chunk is taken over: only the session's fence tells how far the file goes.
+/// No replica has a tail and no client is waiting, so no chunk is taken over. Only the session fence reveals the file
+/// size.
 fn append_found_by_the_fence(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -142,12 +147,13 @@ fn append_found_by_the_fence(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&[writer]);
     c.stage.run_for(45 * S);
     let seen = c.stage.read(reader, 0, 20)?;
-    same("an append that was flushed", seen, value)?;
+    same("read of a flushed append", seen, value)?;
     c.stage.finish()
 }
 
-/// Records of one number on different members, neither acknowledged, and every member has answered the same fence. The
-/// next holder must find out that they differ, and that takes both the written epoch and the word of all.
+/// Different members hold different unacknowledged records with the same number, and all have replied to the same
+/// fence. Detecting the difference requires both the epoch in which each record was written and a reply from every
+/// member.
 fn one_number_two_records(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (one, two) = (c.clients[0], c.clients[1]);
@@ -168,7 +174,7 @@ fn one_number_two_records(mutant: Option<&str>) -> Result<(), String> {
     });
     let sent = c.stage.rule_count(move |m| matches!(m.msg, Msg::Write(_)) && m.from == two);
     c.stage.begin_write(two, 0, 0)?;
-    c.stage.run_until("the second holder's record", 20 * S, |_| sent.get() > 0)?;
+    c.stage.run_until("the second holder's record to be sent", 20 * S, |_| sent.get() > 0)?;
     c.stage.run_for(5 * MS);
     c.mend_off(a, &mds);
     c.mend_off(one, &mds);
@@ -191,7 +197,8 @@ fn one_number_two_records(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// What a silent member has by itself may have the number at which the others end after the merge: it must not stay.
+/// An unreachable member's private record may have the same number as the others' last record after the merge. It must
+/// be discarded.
 fn silent_with_the_same_number(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (one, two) = (c.clients[0], c.clients[1]);
@@ -201,13 +208,13 @@ fn silent_with_the_same_number(mutant: Option<&str>) -> Result<(), String> {
     let rule = c.lose_writes(one, &[b, d]);
     c.stage.begin_write(one, 0, 0)?;
     c.stage.run_for(5 * MS);
-    let everybody: Vec<SlotId> = c.stage.world.all_slots().into_iter().filter(|s| *s != silent).collect();
-    c.cut_off(silent, &everybody);
+    let all_others: Vec<SlotId> = c.stage.world.all_slots().into_iter().filter(|s| *s != silent).collect();
+    c.cut_off(silent, &all_others);
     c.kill(&[one]);
     c.stage.world.remove_rule(rule);
     let sent = c.stage.rule_count(move |m| matches!(m.msg, Msg::Write(_)) && m.from == two && m.to == b);
     c.stage.begin_write(two, 0, 0)?;
-    c.stage.run_until("the second writer's record", 20 * S, |_| sent.get() > 0)?;
+    c.stage.run_until("the second writer's record to be sent", 20 * S, |_| sent.get() > 0)?;
     c.stage.run_for(5 * MS);
     c.kill(&[two]);
     c.mend_off(silent, &[one]);
@@ -222,29 +229,29 @@ fn silent_with_the_same_number(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A copy made for a commit that never came must not be taken for one that is made later under the same id.
+/// A replica whose creation was never committed must not be mistaken for a later one created under the same id.
 fn one_id_twice(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
     c.stage.flush(writer, 0)?;
-    // Not flushed, so who loses its memory lacks it and cannot be taken for clean.
+    // This write is not flushed, so a member that loses power lacks it and cannot pass as clean.
     let value = c.settled_write(writer, 0)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("after the hand-over", seen, value)?;
+    same("read after the lease handover", seen, value)?;
     let members = c.three()?;
-    let [a, b, forgets] = members;
+    let [a, b, loses_power] = members;
     let outside = c.outsider(&members)?;
     c.kill(&[a, outside]);
-    let host = c.stage.world.slot(forgets).host;
+    let host = c.stage.world.slot(loses_power).host;
     c.stage.power_off(&[host], Tear::None);
     c.stage.world.power_on(host);
     let made = c.hold(|_, _, m| matches!(m, Msg::CsToMds(CsToMds::Replaced { .. })));
-    c.stage.run_until("a replacement", 30 * S, |s| s.world.held() > 0)?;
+    c.stage.run_until("a replacement replica", 30 * S, |s| s.world.held() > 0)?;
     let leader = c.leader()?;
-    // The replacement stays behind; the chunk goes on without it.
-    let everybody: Vec<SlotId> = c.stage.world.all_slots().into_iter().filter(|s| *s != forgets).collect();
-    c.cut_off(forgets, &everybody);
+    // The replacement is isolated, and the chunk continues without it.
+    let all_others: Vec<SlotId> = c.stage.world.all_slots().into_iter().filter(|s| *s != loses_power).collect();
+    c.cut_off(loses_power, &all_others);
     c.kill(&[leader]);
     c.start(&[leader, a]);
     c.stage.world.remove_rule(made);
@@ -253,10 +260,10 @@ fn one_id_twice(mutant: Option<&str>) -> Result<(), String> {
     let newer = c.stage.write(writer, 0, 0)?;
     c.stage.run_for(S);
     let seen = c.stage.read(reader, 0, 0)?;
-    same("before the next replacement", seen, newer)?;
-    // Now the next one is made at the same place: nobody else is left.
+    same("read before the next replacement", seen, newer)?;
+    // No other server is left, so the next replacement is created on the same one.
     c.kill(&[a]);
-    c.mend_off(forgets, &everybody);
+    c.mend_off(loses_power, &all_others);
     let index = c.stage.begin(writer, AppOp::Write { file: 0, block: 1, values: vec![900_002], buffered: false })?;
     c.stage.wait(index)?;
     c.stage.run_for(3 * S);
@@ -270,7 +277,7 @@ fn one_id_twice(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A part of a merge that no tail names is a write that nobody knows of.
+/// A partially applied merge that no tail records would be a write that recovery cannot detect.
 fn merge_in_parts(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -282,7 +289,7 @@ fn merge_in_parts(mutant: Option<&str>) -> Result<(), String> {
     c.stage.begin_write(writer, 0, 32)?;
     c.stage.run_for(5 * MS);
     c.kill(&[writer]);
-    // One piece reaches one member.
+    // Let exactly one piece reach one member.
     let pieces = Rc::new(Cell::new(0));
     let passed = pieces.clone();
     let rule = c.stage.rule(move |m| match m.msg {
@@ -296,8 +303,8 @@ fn merge_in_parts(mutant: Option<&str>) -> Result<(), String> {
     let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
     c.stage.run_until("a piece of the merge", 10 * S, |_| pieces.get() > 0)?;
     c.stage.run_for(50 * MS);
-    let everybody: Vec<SlotId> = c.stage.world.all_slots().into_iter().filter(|s| *s != winner).collect();
-    c.cut_off(winner, &everybody);
+    let all_others: Vec<SlotId> = c.stage.world.all_slots().into_iter().filter(|s| *s != winner).collect();
+    c.cut_off(winner, &all_others);
     c.kill(&[winner]);
     c.stage.wait(index)?;
     c.stage.world.remove_rule(rule);
@@ -310,7 +317,7 @@ fn merge_in_parts(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// That memory was lost is written down before anything exists that would let the next start believe otherwise.
+/// The power loss must be recorded durably before anything is created that would hide it from the next start.
 fn killed_while_it_comes_back(mutant: Option<&str>) -> Result<(), String> {
     for moment in 0..10 {
         let mut c = cast(mutant)?;
@@ -323,12 +330,12 @@ fn killed_while_it_comes_back(mutant: Option<&str>) -> Result<(), String> {
         c.stage.power_off(&[host], Tear::None);
         c.kill(&[writer]);
         c.stage.world.power_on(host);
-        c.stage.run_until("its first start", 2 * S, |s| s.world.is_up(first))?;
+        c.stage.run_until("the server's first restart", 2 * S, |s| s.world.is_up(first))?;
         c.stage.run_for(moment * 150_000);
         c.kill(&[first]);
         c.start(&[first]);
         c.stage.run_for(S);
-        // Asked for by the server that forgot, if it believes in itself.
+        // Force reads toward the server that lost power, in case it wrongly considers itself clean.
         for away in [b, d] {
             c.cut_off(reader, &[away]);
             let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
@@ -337,13 +344,13 @@ fn killed_while_it_comes_back(mutant: Option<&str>) -> Result<(), String> {
             c.stage.wait(index)?;
         }
         let seen = c.stage.read(reader, 0, 0)?;
-        same("what two hosts remember", seen, value)?;
+        same("read of data that two hosts still hold", seen, value)?;
         c.stage.finish()?;
     }
     Ok(())
 }
 
-/// As long as one member has said nothing it may be the one that remembers.
+/// Recovery must wait for an unreachable member, because it may be the only one with all acknowledged writes.
 fn clean_but_silent(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -357,9 +364,9 @@ fn clean_but_silent(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&[writer]);
     hosts.into_iter().for_each(|h| c.stage.world.power_on(h));
     let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
-    // Cut off when the copies are looked at, before it is known dead.
+    // Partition the clean member as the fence goes out, before it is declared dead.
     let fence = c.hold(|_, _, m| matches!(m, Msg::MdsToCs(MdsToCs::FenceChunk { .. })));
-    c.stage.run_until("the look at the copies", 20 * S, |s| s.world.held() > 0)?;
+    c.stage.run_until("the chunk fence", 20 * S, |s| s.world.held() > 0)?;
     c.cut_off(silent, &mds);
     c.stage.world.remove_rule(fence);
     c.stage.world.release(false, |_, _, _| true);
@@ -367,12 +374,12 @@ fn clean_but_silent(mutant: Option<&str>) -> Result<(), String> {
     c.mend_off(silent, &mds);
     c.stage.wait(index)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("what one member remembers", seen, value)?;
+    same("read of data that only one member still holds", seen, value)?;
     c.stage.finish()
 }
 
-/// A join that starts from a copy which has left takes nothing of its tail for granted: that holds a record which nobody else
-/// has, and which came to nothing.
+/// A resync based on a former member must not trust that replica's tail, which may hold a discarded record that no
+/// other member has.
 fn filled_twice(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
@@ -383,7 +390,7 @@ fn filled_twice(mutant: Option<&str>) -> Result<(), String> {
     c.lose_writes(writer, &[a, b]);
     c.stage.begin_write(writer, 0, 32)?;
     c.stage.run_for(5 * MS);
-    // What is to forget the copy when it is dropped comes too late.
+    // Suppress the request to delete the dropped replica.
     c.stage.rule(move |m| match m.msg {
         Msg::MdsToCs(MdsToCs::Delete { .. }) if m.to == has => Verdict::Drop,
         _ => Verdict::Pass,
@@ -392,12 +399,12 @@ fn filled_twice(mutant: Option<&str>) -> Result<(), String> {
     c.cut_off(has, &mds);
     c.kill(&[writer, outside]);
     c.stage.run_for(3 * S);
-    // Found diverged, dropped, and filled again as soon as it can be.
+    // The replica is found to have diverged, is dropped, and is resynced as soon as possible.
     c.settled_write(other, 0)?;
     c.settled_write(other, 1)?;
     c.mend_off(has, &mds);
     // The dead writer's session has to end first.
-    c.until_three("the join", 45 * S)?;
+    c.until_three("the join to complete", 45 * S)?;
     c.settled_write(other, 17)?;
     for away in [a, b, has] {
         c.cut_off(other, &[away]);
@@ -407,7 +414,7 @@ fn filled_twice(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// Records are of whole blocks: what a joiner gets of a block is all of it, or it has none of it.
+/// Records consist of whole blocks, so a joining replica either has all of a block or none of it.
 fn half_a_block(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let writer = c.clients[0];
@@ -419,8 +426,8 @@ fn half_a_block(mutant: Option<&str>) -> Result<(), String> {
     let held = c.hold(move |_, to, m| matches!(m, Msg::Copy(_)) && to == joiner);
     c.kill(&[dead]);
     c.stage.write(writer, 0, 2)?;
-    c.until_held("the joiner to copy", 20 * S)?;
-    // The same block in two halves; together they are one value again.
+    c.until_held("the resync to start", 20 * S)?;
+    // Write one block in two halves, which together form one value.
     let value = c.stage.work.value();
     let mut block = Vec::new();
     crate::block::fill(value, &mut block);
@@ -431,11 +438,11 @@ fn half_a_block(mutant: Option<&str>) -> Result<(), String> {
     c.stage.run_for(50 * MS);
     c.stage.world.remove_rule(held);
     c.stage.world.release(true, |_, to, _| to == joiner);
-    c.until_three("the join", 10 * S)?;
+    c.until_three("the join to complete", 10 * S)?;
     c.stage.finish()
 }
 
-/// A copy that takes a record behind a gap answers for one that it does not have.
+/// A replica that accepted a record after a gap would acknowledge a record that it does not have.
 fn gap_in_one_member(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -456,11 +463,12 @@ fn gap_in_one_member(mutant: Option<&str>) -> Result<(), String> {
     c.stage.wait(one)?;
     c.stage.wait(two)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("a record that was lost on the way to one member", seen, value)?;
+    same("read of a record that was lost on its way to one member", seen, value)?;
     c.stage.finish()
 }
 
-/// Two joins at one place under one lease. What began the first must not begin it again in the place of the second.
+/// Two joins run on the same server under one lease. A duplicate of the first start message must not replace the second
+/// join.
 fn older_join_begins_again(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -481,26 +489,27 @@ fn older_join_begins_again(mutant: Option<&str>) -> Result<(), String> {
     let held = c.hold(move |_, to, m| matches!(m, Msg::Copy(_)) && to == joiner);
     c.kill(&[dead]);
     let value = c.stage.write(writer, 0, 0)?;
-    c.until_held("the joiner to copy", 20 * S)?;
+    c.until_held("the resync to start", 20 * S)?;
     c.kill(&[joiner]);
     c.start(&[joiner]);
     c.stage.world.remove_rule(held);
     c.stage.world.release(false, |_, _, _| true);
     c.until_three("the second join", 7 * S)?;
     c.stage.run_for(8 * S);
-    // Now it is the only one that remembers. Where it does not, nothing excuses the loss.
+    // Make the joined replica the only one with the write. The power loss is not recorded, so the checker excuses no
+    // data loss.
     let hosts: Vec<_> = [a, b].iter().map(|s| c.stage.world.slot(*s).host).collect();
     hosts.iter().for_each(|h| c.stage.world.power_off(*h, Tear::None));
     c.kill(&[writer]);
     c.stage.run_for(S);
     hosts.into_iter().for_each(|h| c.stage.world.power_on(h));
     let seen = c.stage.read(reader, 0, 0)?;
-    same("a write that one member remembers", seen, value)?;
+    same("read of a write that only one member still holds", seen, value)?;
     c.start(&[dead]);
     c.stage.finish()
 }
 
-/// A holder that goes back to a smaller view acknowledges what the member that joined since does not have.
+/// A lease holder that reverted to the smaller view would acknowledge writes that the new member lacks.
 fn older_view(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -511,13 +520,13 @@ fn older_view(mutant: Option<&str>) -> Result<(), String> {
         Msg::FromMds(FromMds::Record { view, .. }) if view.members.len() == 2 && view.joiner.is_some() => {
             Verdict::Double(5 * S)
         }
-        // Members would hear of the newer version, and refuse the older one.
+        // Otherwise the members would learn the newer view version and reject the older one.
         Msg::Data(DataCtl::Stable(_)) if m.from == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
     c.kill(&[dead]);
     c.stage.write(writer, 0, 1)?;
-    c.until_three("the join", 4 * S)?;
+    c.until_three("the join to complete", 4 * S)?;
     c.stage.run_for(8 * S);
     let value = c.stage.write(writer, 0, 0)?;
     c.kill(&[writer, a, b]);
@@ -527,6 +536,6 @@ fn older_view(mutant: Option<&str>) -> Result<(), String> {
     c.start(&[a, b]);
     c.stage.wait(index)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("a write acknowledged after a join", seen, value)?;
+    same("read of a write acknowledged after a join", seen, value)?;
     c.stage.finish()
 }

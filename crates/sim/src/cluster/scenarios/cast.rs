@@ -1,4 +1,4 @@
-//! Who plays in a scenario: the cluster of the standard shape, and questions that scripts ask about it.
+//! The fixture for cluster scenarios, with helpers for common steps and assertions.
 
 use super::super::survey::Chunk;
 use super::super::{Cluster, Metadata, Shape, Switches};
@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use types::{CsId, Member};
 use wire::Msg;
 
-/// The stage and everybody on it.
+/// A running cluster and the slots of its processes.
 pub struct Cast {
-    /// Where it plays.
+    /// The scenario driver.
     pub stage: Stage<Cluster>,
     /// Metadata servers.
     pub mds: Vec<SlotId>,
@@ -21,19 +21,19 @@ pub struct Cast {
     pub cs: Vec<SlotId>,
     /// Clients.
     pub clients: Vec<SlotId>,
-    /// Which chunk servers were asked to leave, and where they were.
+    /// The chunk servers that were told to drain, by slot.
     pub left: BTreeMap<SlotId, CsId>,
 }
 
-/// The cluster of the standard shape, up and with both clients attached: each has read block 0 of file 0 once.
+/// Starts the default cluster with both clients attached. Each has read block 0 of file 0 once.
 pub fn cast(mutant: Option<&str>) -> Result<Cast, String> {
     cast_as(Shape::default(), mutant)
 }
-/// As [`cast`], in another shape.
-pub fn cast_as(shape: Shape, mutant: Option<&str>) -> Result<Cast, String> {
-    let unknown = || format!("no mutant `{}`", mutant.unwrap_or_default());
+/// Like [`setup`], with a custom configuration.
+pub fn cast_as(config: Shape, mutant: Option<&str>) -> Result<Cast, String> {
+    let unknown = || format!("unknown mutant `{}`", mutant.unwrap_or_default());
     let switches = Switches::without(mutant).ok_or_else(unknown)?;
-    let mut stage = Stage::new(Cluster::new(Shape { switches, ..shape }), 1);
+    let mut stage = Stage::new(Cluster::new(Shape { switches, ..config }), 1);
     stage.run_for(5 * S);
     let w = &stage.world;
     let (mds, cs, clients) = (w.slots_of(Role::Mds), w.slots_of(Role::Cs), w.slots_of(Role::Client));
@@ -43,15 +43,15 @@ pub fn cast_as(shape: Shape, mutant: Option<&str>) -> Result<Cast, String> {
     Ok(Cast { stage, mds, cs, clients, left: BTreeMap::new() })
 }
 
-/// Was this value seen?
+/// Fails unless a block holds `value`.
 pub fn same(what: &str, seen: Seen, value: u64) -> Result<(), String> {
-    if seen == Seen::Value(value) { Ok(()) } else { Err(format!("{what}: {seen:?} instead of value {value}")) }
+    if seen == Seen::Value(value) { Ok(()) } else { Err(format!("{what}: expected value {value}, got {seen:?}")) }
 }
-/// Err with `wrong` unless it holds.
-pub fn must(holds: bool, wrong: impl Into<String>) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(wrong.into()) }
+/// Fails with `message` unless the condition holds.
+pub fn must(holds: bool, message: impl Into<String>) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message.into()) }
 }
-/// The first chunk of file 0, by the newest records.
+/// Returns the first chunk of file 0, from the latest metadata state.
 pub fn first_chunk(stage: &mut Stage<Cluster>) -> Option<Chunk> {
     let survey = &mut stage.system.survey;
     survey.refresh(&mut stage.world, 1);
@@ -59,41 +59,40 @@ pub fn first_chunk(stage: &mut Stage<Cluster>) -> Option<Chunk> {
 }
 
 impl Cast {
-    /// The servers of the members of file 0's first chunk, in the order of the view. A reader of its first blocks asks
-    /// the first one.
+    /// Returns the servers of the members of file 0's first chunk, in view order. Reads of the first blocks go to the
+    /// first one.
     pub fn members(&mut self) -> Result<Vec<SlotId>, String> {
         let members = self.first_chunk()?.members;
-        let slot =
-            |m: Member| self.stage.system.survey.slot(m).ok_or_else(|| format!("{m:?} stands on no known server"));
+        let slot = |m: Member| self.stage.system.survey.slot(m).ok_or_else(|| format!("{m:?} is on an unknown server"));
         members.into_iter().map(slot).collect()
     }
-    /// The first chunk of file 0, by the newest records.
+    /// Returns the first chunk of file 0, from the latest metadata state.
     pub fn first_chunk(&mut self) -> Result<Chunk, String> {
         first_chunk(&mut self.stage).ok_or_else(|| "file 0 has no first chunk yet".into())
     }
-    /// [`Self::members`] of a chunk with all three copies.
+    /// Like [`Self::members`], but requires exactly three members.
     pub fn three(&mut self) -> Result<[SlotId; 3], String> {
         let m = self.members()?;
         <[SlotId; 3]>::try_from(m).map_err(|m| format!("the first chunk has {} members instead of 3", m.len()))
     }
-    /// The server outside of `members`.
+    /// Returns a chunk server that is not in `members`.
     pub fn outsider(&self, members: &[SlotId]) -> Result<SlotId, String> {
         self.cs.iter().copied().find(|s| !members.contains(s)).ok_or_else(|| "every server is a member".into())
     }
-    /// The metadata server that leads.
+    /// Returns the metadata leader.
     pub fn leader(&mut self) -> Result<SlotId, String> {
         let world = &mut self.stage.world;
         let leads = |s: &SlotId| world.node::<Metadata>(*s).is_some_and(|m| m.0.leads());
-        self.mds.iter().copied().find(leads).ok_or_else(|| "no metadata server leads".into())
+        self.mds.iter().copied().find(leads).ok_or_else(|| "there is no metadata leader".into())
     }
 
-    /// Writes a value that reaches all members and is known to be everywhere: no tail is left.
+    /// Writes a fresh value and waits until all members know that it is stable, so that no tail remains.
     pub fn settled_write(&mut self, client: SlotId, block: u32) -> Result<u64, String> {
         let value = self.stage.write(client, 0, block)?;
         self.stage.run_for(200 * MS);
         Ok(value)
     }
-    /// From now on writes of `from` reach none of `lacks`; they are lost.
+    /// Drops all future writes from `from` to the servers in `lacks`. Returns the rule's id.
     pub fn lose_writes(&mut self, from: SlotId, lacks: &[SlotId]) -> u32 {
         let lacks = lacks.to_vec();
         self.stage.rule(move |m| match m.msg {
@@ -101,42 +100,42 @@ impl Cast {
             _ => Verdict::Pass,
         })
     }
-    /// From now on messages that `which` picks are held; returns the rule.
+    /// Holds all future messages that match `which`. Returns the rule's id.
     pub fn hold(&mut self, which: impl Fn(SlotId, SlotId, &Msg) -> bool + 'static) -> u32 {
         self.stage.rule(move |m| if which(m.from, m.to, m.msg) { Verdict::Hold } else { Verdict::Pass })
     }
-    /// Waits until a rule has held something that was not held before. Err: the script does not do what it says.
+    /// Waits until one more message is held. A timeout means that the scenario did not reach the intended state.
     pub fn until_held(&mut self, what: &str, limit: u64) -> Result<(), String> {
         let before = self.stage.world.held();
         self.stage.run_until(what, limit, |s| s.world.held() > before)
     }
-    /// Delivers held messages from `from` to `to`; there must be some.
+    /// Delivers the held messages from `from` to `to`. Fails if there are none.
     pub fn deliver(&mut self, what: &str, from: SlotId, to: SlotId) -> Result<(), String> {
         match self.stage.world.release(true, |a, b, _| a == from && b == to) {
-            0 => Err(format!("nothing was held to be delivered late: {what}")),
+            0 => Err(format!("scenario precondition failed: no message was held: {what}")),
             _ => Ok(()),
         }
     }
-    /// Waits until the group counts three members of file 0's first chunk.
+    /// Waits until the committed view of file 0's first chunk has three members.
     pub fn until_three(&mut self, what: &str, limit: u64) -> Result<(), String> {
         self.stage.run_until(what, limit, |s| first_chunk(s).is_some_and(|c| c.members.len() == 3))
     }
-    /// Cuts `slot` off from all of `others`.
+    /// Partitions `slot` from all of `others`.
     pub fn cut_off(&mut self, slot: SlotId, others: &[SlotId]) {
         others.iter().for_each(|o| self.stage.cut(slot, *o));
     }
-    /// Mends what [`Self::cut_off`] cut.
+    /// Reverts [`Self::partition`].
     pub fn mend_off(&mut self, slot: SlotId, others: &[SlotId]) {
         others.iter().for_each(|o| self.stage.mend(slot, *o));
     }
-    /// All servers lose power, for a second.
+    /// Powers all server hosts off for one second.
     pub fn power_of_all(&mut self) {
         let hosts = self.stage.world.server_hosts();
         self.stage.power_off(&hosts, Tear::None);
         self.stage.run_for(S);
         hosts.into_iter().for_each(|h| self.stage.world.power_on(h));
     }
-    /// Ends the processes at once.
+    /// Kills the processes in these slots.
     pub fn kill(&mut self, slots: &[SlotId]) {
         slots.iter().for_each(|s| self.stage.world.kill(*s));
     }

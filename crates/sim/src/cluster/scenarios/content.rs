@@ -1,4 +1,4 @@
-//! Scenarios about content: ends that are cut, zeros, writes answered from memory, small files, and what a front end hears.
+//! Scenarios about file content: truncation, zero writes, buffered writes, inline data and front-end notifications.
 
 use super::super::Application;
 use super::cast::{Cast, cast, same};
@@ -12,63 +12,79 @@ use std::rc::Rc;
 use wire::names::MetaOp;
 use wire::{DataCtl, FromMds, Msg, ToMds};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
-        ("cut-then-grown", "what was cut off stays away when the file grows again", cut_then_grown as Script),
-        ("cut-by-the-dead", "a client cuts a file and dies; another one lets it grow", cut_by_the_dead as Script),
-        ("cut-and-all-power", "a file is cut and grows; all hosts lose power at once", cut_and_all_power as Script),
         (
-            "write-queued-over-a-cut",
-            "a write waits in pieces while another client cuts the file: zeros come before it, not after",
+            "truncate-then-extend",
+            "truncated data does not reappear when the file grows again",
+            cut_then_grown as Script,
+        ),
+        (
+            "truncate-then-client-crash",
+            "a client truncates a file and dies, and another client extends it",
+            cut_by_the_dead as Script,
+        ),
+        (
+            "truncate-then-total-power-loss",
+            "a file is truncated and extended, then all hosts lose power",
+            cut_and_all_power as Script,
+        ),
+        (
+            "write-queued-during-truncate",
+            "a write is queued while another client truncates the file; the zeroing must precede the write",
             write_queued_over_a_cut as Script,
         ),
         (
-            "write-queued-over-a-body",
-            "a write waits in pieces while another client puts small content into the inode",
+            "write-queued-during-inline-write",
+            "a write is queued while another client stores inline data in the inode",
             write_queued_over_a_body as Script,
         ),
-        ("cut-and-leader-change", "the leader dies while a file is cut", cut_and_leader_change as Script),
         (
-            "cut-within-a-block",
-            "ends within blocks: bytes behind them read as zeros afterwards",
+            "truncate-during-leader-change",
+            "the leader dies while a file is being truncated",
+            cut_and_leader_change as Script,
+        ),
+        (
+            "truncate-within-a-block",
+            "after an unaligned truncation, the rest of the block reads as zeros",
             cut_within_a_block as Script,
         ),
         (
             "zeros-and-extents",
-            "zeros over parts of blocks, blocks and holes; where data stands",
+            "zero writes cover partial blocks, whole blocks and holes, and the extents are reported correctly",
             zeros_and_extents as Script,
         ),
         (
             "buffered-becomes-records",
-            "small buffered writes leave as large records",
+            "small buffered writes are coalesced into large records",
             buffered_becomes_records as Script,
         ),
-        ("buffered-and-recalled", "another client reads what was buffered", buffered_and_recalled as Script),
+        ("buffered-and-recalled", "another client reads data that is still buffered", buffered_and_recalled as Script),
         (
-            "buffered-and-deposed",
-            "a client with dirty bytes is cut off: its next flush says so, once",
+            "buffered-and-revoked",
+            "a client with buffered writes is partitioned, and its next flush reports the loss exactly once",
             buffered_and_deposed as Script,
         ),
         (
-            "recalled-while-filling-a-block",
-            "a lease is recalled while a block is read to be filled, and more of the file is dirty by then",
+            "recall-during-read-modify-write",
+            "a lease is recalled during the read for a partial block write, after more data has been buffered",
             recalled_while_filling_a_block as Script,
         ),
         (
             "buffered-over-leader-change",
-            "dirty bytes outlive a change of the leader",
+            "buffered writes survive a leader change",
             buffered_over_leader_change as Script,
         ),
-        ("small-files", "small files stay in the inode and leave it when they grow", small_files as Script),
-        ("small-file-power", "a small file leaves the inode while all hosts lose power", small_file_power as Script),
-        ("appends-of-two", "two clients append in turn: nothing overlaps", appends_of_two as Script),
+        ("small-files", "small files are stored inline and move to chunks when they grow", small_files as Script),
+        ("small-file-power", "all hosts lose power while inline data is moving to a chunk", small_file_power as Script),
+        ("appends-of-two", "appends from two clients do not overlap", appends_of_two as Script),
         (
-            "length-behind-own-writes",
-            "a client asks how long a file is that it writes, and gives it back before the answer comes",
+            "size-includes-own-writes",
+            "a writer queries the file size and returns its lease before the reply arrives",
             length_behind_own_writes as Script,
         ),
-        ("front-end-cache", "a front end hears before its lease goes back", front_end_cache as Script),
+        ("front-end-cache", "a caching front end is notified before its lease is returned", front_end_cache as Script),
     ]
 }
 
@@ -86,7 +102,7 @@ impl Cast {
             AppAnswer::Bytes(b) if b == want => Ok(()),
             AppAnswer::Bytes(b) => {
                 let place = b.iter().zip(want).position(|(a, b)| a != b);
-                Err(format!("read {} bytes at {at}, wanted {}; they differ at {place:?}", b.len(), want.len()))
+                Err(format!("read {} bytes at {at}, expected {}; first mismatch at {place:?}", b.len(), want.len()))
             }
             other => Err(format!("read at {at}: {other:?}")),
         }
@@ -95,14 +111,14 @@ impl Cast {
         for b in blocks {
             match self.stage.read(slot, 0, *b)? {
                 Seen::Value(0) => {}
-                other => return Err(format!("block {b} was cut off and reads as {other:?}")),
+                other => return Err(format!("truncated block {b} reads as {other:?}")),
             }
         }
         Ok(())
     }
-    fn expect_flush(&mut self, slot: SlotId, file: u32, well: bool) -> Result<(), String> {
+    fn expect_flush(&mut self, slot: SlotId, file: u32, should_succeed: bool) -> Result<(), String> {
         let index = self.stage.begin(slot, AppOp::Flush { file })?;
-        match (self.stage.wait(index)?, well) {
+        match (self.stage.wait(index)?, should_succeed) {
             (AppAnswer::Done, true) | (AppAnswer::Failed(_), false) => Ok(()),
             (other, _) => Err(format!("flush of file {file}: {other:?}")),
         }
@@ -112,18 +128,18 @@ impl Cast {
 fn cut_then_grown(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    for (cutter, grower) in [(a, a), (a, b), (b, a)] {
+    for (truncater, grower) in [(a, a), (a, b), (b, a)] {
         for block in 0..4 {
             c.stage.write(a, 0, block)?;
         }
-        c.stage.truncate(cutter, 0, 1)?;
+        c.stage.truncate(truncater, 0, 1)?;
         c.expect_zero(b, &[1, 2, 3])?;
         let value = c.stage.write(grower, 0, 3)?;
         c.expect_zero(b, &[1, 2])?;
-        same("behind the hole", c.stage.read(a, 0, 3)?, value)?;
+        same("read after the hole", c.stage.read(a, 0, 3)?, value)?;
         c.expect_zero(a, &[1, 2])?;
     }
-    // Growth without a write.
+    // Extend the file without writing.
     c.stage.truncate(a, 0, 2)?;
     c.stage.truncate(a, 0, 4)?;
     c.expect_zero(b, &[2, 3])?;
@@ -155,7 +171,7 @@ fn cut_and_all_power(mutant: Option<&str>) -> Result<(), String> {
     c.stage.write(a, 0, 255)?;
     c.stage.flush(a, 0)?;
     c.stage.truncate(a, 0, 1)?;
-    // Behind the first chunk: the other chunk's records survive by themselves.
+    // Extend into the second chunk, whose records survive independently of the first.
     c.stage.write(a, 0, 256)?;
     c.power_of_all();
     c.stage.run_for(20 * S);
@@ -177,7 +193,7 @@ fn cut_and_leader_change(mutant: Option<&str>) -> Result<(), String> {
         let leader = c.leader()?;
         c.kill(&[leader]);
         if c.stage.wait(index)? != AppAnswer::Done {
-            return Err(format!("a cut failed at a change of the leader: {:?}", c.stage.answer(index)));
+            return Err(format!("a truncation failed during a leader change: {:?}", c.stage.answer(index)));
         }
         c.start(&[leader]);
         let writer = if round == 1 { b } else { a };
@@ -221,7 +237,7 @@ fn zeros_and_extents(mutant: Option<&str>) -> Result<(), String> {
         model[at as usize..(at + length) as usize].fill(0);
         c.expect_bytes(b, 7, 0, &model)?;
     }
-    // Past the end: nothing is stored; the size grows if it may.
+    // Zeroing past the end stores nothing, and extends the file unless `keep_size` is set.
     c.stage.bytes(a, 7, zero(60 << 10, 3 << 20, true, true))?;
     model[60 << 10..].fill(0);
     c.expect_bytes(b, 7, 0, &model)?;
@@ -229,22 +245,22 @@ fn zeros_and_extents(mutant: Option<&str>) -> Result<(), String> {
     let end = (62u64 << 10) + (3 << 20);
     match c.stage.bytes(b, 7, ByteOp::Extents { at: 0, length: 1 << 30 })? {
         AppAnswer::Extents(e) => {
-            let told: u64 = e.iter().map(|x| x.1).sum();
+            let total: u64 = e.iter().map(|x| x.1).sum();
             let data: u64 = e.iter().filter(|x| x.2).map(|x| x.1).sum();
             let holes = e.iter().filter(|x| !x.2).map(|x| (x.0, x.1));
-            if told != end || data > 60 << 10 || !holes.clone().any(|h| h == (16384, 8192)) {
-                return Err(format!("extents of {end} bytes: {e:?}"));
+            if total != end || data > 60 << 10 || !holes.clone().any(|h| h == (16384, 8192)) {
+                return Err(format!("unexpected extents for a file of {end} bytes: {e:?}"));
             }
         }
         other => return Err(format!("extents: {other:?}")),
     }
-    // A place without a chunk gets none.
+    // Zeroing a hole must not allocate a chunk.
     c.stage.bytes(a, 7, zero(1 << 20, 1 << 20, false, true))?;
     let survey = &mut c.stage.system.survey;
     survey.refresh(&mut c.stage.world, 8);
     let chunks = survey.chunks().iter().filter(|x| x.file == Some(7)).count();
     if chunks != 1 {
-        return Err(format!("zeros made chunks: {chunks} instead of 1"));
+        return Err(format!("zeroing allocated chunks: expected 1, found {chunks}"));
     }
     c.stage.finish()
 }
@@ -263,7 +279,7 @@ fn buffered_becomes_records(mutant: Option<&str>) -> Result<(), String> {
         model[at as usize..at as usize + 3500].fill(i as u8);
     }
     if writes.get() > 0 {
-        return Err(format!("{} records left before anybody asked", writes.get()));
+        return Err(format!("{} records were sent before the flush", writes.get()));
     }
     let tail = model.len() - 9000;
     c.expect_bytes(a, 7, tail as u64, &model[tail..])?;
@@ -273,12 +289,12 @@ fn buffered_becomes_records(mutant: Option<&str>) -> Result<(), String> {
         return Err(format!("{} messages for 17 records", writes.get()));
     }
     c.expect_bytes(b, 7, 0, &model)?;
-    // By age, without anybody asking.
+    // Buffered data is also written out by age, without a flush.
     c.stage.bytes(a, 7, write(0, &[8; 100], true))?;
     let before = writes.get();
     c.stage.run_for(2 * S);
     if writes.get() == before {
-        return Err("what was dirty for two seconds is still in memory only".into());
+        return Err("buffered data was not written out within two seconds".into());
     }
     c.stage.finish()
 }
@@ -289,8 +305,8 @@ fn buffered_and_recalled(mutant: Option<&str>) -> Result<(), String> {
     for round in 0..6u32 {
         let (writer, reader) = if round % 2 == 0 { (a, b) } else { (b, a) };
         let value = c.stage.buffer(writer, 0, round % 3)?;
-        same("own memory", c.stage.read(writer, 0, round % 3)?, value)?;
-        same("after the recall", c.stage.read(reader, 0, round % 3)?, value)?;
+        same("read of the client's own buffer", c.stage.read(writer, 0, round % 3)?, value)?;
+        same("read after the recall", c.stage.read(reader, 0, round % 3)?, value)?;
     }
     c.stage.flush(a, 0)?;
     c.stage.flush(b, 0)?;
@@ -309,7 +325,7 @@ fn buffered_and_deposed(mutant: Option<&str>) -> Result<(), String> {
     c.mend_off(a, &servers);
     c.expect_flush(a, 0, false)?;
     c.expect_flush(a, 0, true)?;
-    same("what the other client wrote", c.stage.read(a, 0, 1)?, value)?;
+    same("read of the other client's write", c.stage.read(a, 0, 1)?, value)?;
     c.stage.finish()
 }
 
@@ -321,7 +337,7 @@ fn recalled_while_filling_a_block(mutant: Option<&str>) -> Result<(), String> {
     c.stage.bytes(a, 7, append(&[2; 100], true))?;
     let rule = c.hold(move |from, _, m| from == a && matches!(m, Msg::Data(DataCtl::Read { .. })));
     let flush = c.stage.begin(a, AppOp::Flush { file: 7 })?;
-    c.until_held("the last block is read", S)?;
+    c.until_held("the read of the last block", S)?;
     c.stage.bytes(a, 7, append(&[3; 100], true))?;
     let read = c.stage.begin(b, AppOp::Bytes { file: 7, op: ByteOp::Read { at: 0, length: 8192 } })?;
     c.stage.run_for(300 * MS);
@@ -329,7 +345,7 @@ fn recalled_while_filling_a_block(mutant: Option<&str>) -> Result<(), String> {
     c.stage.world.release(true, |_, _, _| true);
     match c.stage.wait(flush)? {
         AppAnswer::Done => {}
-        other => return Err(format!("what a living client had told its program was lost: {other:?}")),
+        other => return Err(format!("a live client lost buffered writes that it had acknowledged: {other:?}")),
     }
     model.extend([[2; 100], [3; 100]].concat());
     match c.stage.wait(read)? {
@@ -349,7 +365,7 @@ fn buffered_over_leader_change(mutant: Option<&str>) -> Result<(), String> {
         c.kill(&[leader]);
         c.stage.flush(a, 0)?;
         c.start(&[leader]);
-        same("after the change", c.stage.read(b, 0, 1)?, value)?;
+        same("read after the leader change", c.stage.read(b, 0, 1)?, value)?;
         c.stage.run_for(3 * S);
     }
     c.stage.finish()
@@ -365,14 +381,18 @@ fn small_files(mutant: Option<&str>) -> Result<(), String> {
     c.expect_bytes(a, 11, 0, b"hello world")?;
     c.stage.flush(a, 11)?;
     if (data.get(), bodies.get()) != (0, 1) {
-        return Err(format!("{} records and {} bodies for a small file", data.get(), bodies.get()));
+        return Err(format!(
+            "a small file caused {} records and {} inline writes, expected 0 and 1",
+            data.get(),
+            bodies.get()
+        ));
     }
     c.expect_bytes(b, 11, 0, b"hello world")?;
     c.stage.bytes(b, 11, write(0, b"J", true))?;
     c.expect_bytes(a, 11, 0, b"Jello world")?;
     c.stage.bytes(a, 11, ByteOp::Truncate { size: 5 })?;
     c.expect_bytes(b, 11, 0, b"Jello")?;
-    // It grows out of the inode, by a buffered write and by another one.
+    // The files outgrow inline storage, one by a buffered write and one by an unbuffered write.
     c.stage.bytes(b, 11, write(3000, b"far", true))?;
     let mut model = b"Jello".to_vec();
     model.resize(3000, 0);
@@ -399,7 +419,9 @@ fn small_file_power(mutant: Option<&str>) -> Result<(), String> {
         c.stage.run_for(20 * S);
         match c.stage.bytes(b, 11, ByteOp::Read { at: 0, length: 8 })? {
             AppAnswer::Bytes(x) if x == b"precious" => {}
-            other => return Err(format!("after a power loss {at} moments into the move: {other:?}")),
+            other => {
+                return Err(format!("wrong data after a power loss at step {at} of moving inline data: {other:?}"));
+            }
         }
         c.stage.finish()?;
     }
@@ -420,7 +442,7 @@ fn appends_of_two(mutant: Option<&str>) -> Result<(), String> {
     }
     c.expect_bytes(a, 7, 0, &model)?;
     c.expect_bytes(b, 7, 0, &model)?;
-    // Both at once.
+    // Both clients append concurrently.
     let mut open = Vec::new();
     for i in 0..20u8 {
         for slot in [a, b] {
@@ -432,29 +454,29 @@ fn appends_of_two(mutant: Option<&str>) -> Result<(), String> {
     for index in open {
         match c.stage.wait(index)? {
             AppAnswer::Placed(at) => places.push(at),
-            other => return Err(format!("an append of many: {other:?}")),
+            other => return Err(format!("a concurrent append failed: {other:?}")),
         }
     }
     places.sort_unstable();
     let base = model.len() as u64;
     if places.iter().enumerate().any(|(i, at)| *at != base + 1000 * i as u64) {
-        return Err(format!("appends overlap or leave gaps behind {base}: {places:?}"));
+        return Err(format!("appends after offset {base} overlap or leave gaps: {places:?}"));
     }
     c.stage.finish()
 }
 
-/// The leader answers a writer by what it knows itself: the writer knows better. When the lease has gone back meanwhile, or is on
-/// its way, that must still be so.
+/// The leader's reply has an outdated size, which the writer corrects from its own state. That must still work if the
+/// lease has been returned, or is being returned, when the reply arrives.
 fn length_behind_own_writes(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
     let leader = c.leader()?;
-    for (blocks, which) in [(1, "the answer"), (2, "the word that the lease is back")] {
+    for (blocks, which) in [(1, "the size reply"), (2, "the lease return acknowledgement")] {
         c.stage.read(b, 0, 0)?;
         c.stage.write(a, 0, blocks)?;
         let held = c.hold(move |from, to, m| {
             let late = match which {
-                "the answer" => matches!(m, Msg::FromMds(FromMds::MetaOk { .. })),
+                "the size reply" => matches!(m, Msg::FromMds(FromMds::MetaOk { .. })),
                 _ => matches!(m, Msg::FromMds(FromMds::ReturnOk { .. })),
             };
             late && from == leader && to == a
@@ -464,7 +486,7 @@ fn length_behind_own_writes(mutant: Option<&str>) -> Result<(), String> {
         c.stage.begin(b, AppOp::Read { file: 0, block: 0, count: 1 })?;
         c.until_held(which, S)?;
         c.stage.run_for(100 * MS);
-        if which != "the answer" {
+        if which != "the size reply" {
             index = asked(&mut c)?;
             c.stage.run_for(100 * MS);
         }
@@ -473,7 +495,7 @@ fn length_behind_own_writes(mutant: Option<&str>) -> Result<(), String> {
         let want = u64::from(blocks + 1) * u64::from(types::BLOCK);
         match c.stage.wait(index)? {
             AppAnswer::Length(n) if n == want => {}
-            other => return Err(format!("{which} came late: {other:?}, and the file has {want} bytes")),
+            other => return Err(format!("{which} was delayed: got {other:?}, but the file has {want} bytes")),
         }
     }
     c.stage.finish()
@@ -487,20 +509,20 @@ fn front_end_cache(mutant: Option<&str>) -> Result<(), String> {
     let index = c.stage.begin(b, AppOp::Read { file: 0, block: 0, count: 1 })?;
     c.stage.run_for(200 * MS);
     if c.stage.answer(index).is_some() {
-        return Err("the lease went back before the front end was heard".into());
+        return Err("the lease was returned before the front end confirmed the invalidation".into());
     }
-    let app = c.stage.world.node::<Application>(a).ok_or("no client")?;
+    let app = c.stage.world.node::<Application>(a).ok_or("the client is not running")?;
     let events = app.events();
     let Some(&Event::Revoke { ino, .. }) = events.first() else {
-        return Err(format!("the front end heard {events:?}"));
+        return Err(format!("expected a Revoke event, got {events:?}"));
     };
-    // It says nothing: the lease goes back all the same, in time.
+    // The front end never confirms, but the lease is still returned after a timeout.
     c.stage.wait(index)?;
-    let app = c.stage.world.node::<Application>(a).ok_or("no client")?;
+    let app = c.stage.world.node::<Application>(a).ok_or("the client is not running")?;
     if app.client.view_of(ino).is_some() {
-        return Err("a view of a file without a lease".into());
+        return Err("the client has a view of a file without a lease".into());
     }
-    // Taken by force: the leader waits for the front end's word.
+    // The front end must also be notified when the lease is revoked by force.
     c.stage.write(a, 0, 0)?;
     c.stage.bytes(a, 0, ByteOp::Cached)?;
     let servers: Vec<SlotId> = c.mds.iter().chain(&c.cs).copied().collect();
@@ -508,17 +530,17 @@ fn front_end_cache(mutant: Option<&str>) -> Result<(), String> {
     c.stage.write(b, 0, 0)?;
     c.mend_off(a, &servers);
     c.stage.run_for(2 * S);
-    let app = c.stage.world.node::<Application>(a).ok_or("no client")?;
+    let app = c.stage.world.node::<Application>(a).ok_or("the client is not running")?;
     let events = app.events();
     let revoked = |e: &Event| matches!(e, Event::Revoke { ino: i, .. } if *i == ino);
     if !events.iter().any(revoked) {
-        return Err(format!("the front end heard {events:?} of a lease that was taken"));
+        return Err(format!("expected a Revoke event for the revoked lease, got {events:?}"));
     }
     c.stage.finish()
 }
 
-/// A write of the first client is cut into pieces and waits for its chunk; until the rule that is returned ends, neither
-/// its question for the chunk nor, once the lease has gone, the one for that arrives.
+/// Starts a write on the first client that stays queued for its chunk. Until the returned rule is removed, its chunk
+/// map request is dropped, as is its request for a new lease.
 fn queue_write(c: &mut Cast, file: u32, block: u32) -> Result<(usize, u64, u32), String> {
     let waits = c.clients[0];
     let begin = Rc::new(Cell::new(false));
@@ -534,8 +556,8 @@ fn queue_write(c: &mut Cast, file: u32, block: u32) -> Result<(usize, u64, u32),
     Ok((index, value, lost))
 }
 
-/// What a file keeps behind an end that was cut is zeroed before anything is written there. A write that was taken from the
-/// queue under an earlier lease must wait for that too: zeros that come after it would take it away again.
+/// The range beyond a truncated end is zeroed before anything is written there. A write dequeued under an earlier lease
+/// must also wait for that, or the later zeroing would erase it.
 fn write_queued_over_a_cut(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (waits, cuts) = (c.clients[0], c.clients[1]);
@@ -546,11 +568,11 @@ fn write_queued_over_a_cut(mutant: Option<&str>) -> Result<(), String> {
     c.stage.wait(index)?;
     c.stage.write(waits, 0, 356)?;
     let seen = c.stage.read(waits, 0, 296)?;
-    same("after the file grew once more", seen, value)?;
+    same("read after the file grew again", seen, value)?;
     c.stage.finish()
 }
 
-/// Content that somebody else put into the inode moves to the chunks before a write that waited goes there.
+/// Inline data written by another client must move to a chunk before a queued write goes there.
 fn write_queued_over_a_body(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let small = c.clients[1];
@@ -560,10 +582,10 @@ fn write_queued_over_a_body(mutant: Option<&str>) -> Result<(), String> {
     c.stage.world.remove_rule(lost);
     c.stage.wait(index)?;
     let seen = c.stage.read(small, 11, 3)?;
-    same("a write that waited for its chunk", seen, value)?;
+    same("read of the write that was queued", seen, value)?;
     match c.stage.bytes(small, 11, ByteOp::Read { at: 0, length: 5 })? {
         AppAnswer::Bytes(b) if b == b"small" => {}
-        other => return Err(format!("small content: {other:?}")),
+        other => return Err(format!("wrong inline data: {other:?}")),
     }
     c.stage.finish()
 }

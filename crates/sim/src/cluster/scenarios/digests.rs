@@ -1,4 +1,4 @@
-//! Scenarios about a member that comes back without its memory, and keeps the pages that are still right.
+//! Scenarios in which a member returns from a power loss and uses digests to keep the pages that are still correct.
 
 use super::super::Shape;
 use super::cast::{Cast, cast_as, must};
@@ -11,34 +11,35 @@ use std::rc::Rc;
 use types::BLOCK;
 use wire::Msg;
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
-            "compared-after-power-loss",
-            "a member loses a write with its power and misses another: two pages of eight are fetched",
+            "digest-resync-after-power-loss",
+            "a member loses one write in a power loss and misses another; only two of eight pages are fetched",
             compared_after_power_loss as Script,
         ),
         (
             "same-checksum-other-bytes",
-            "a block that a member misses has the checksum of the one that it has",
+            "a member misses a write whose block has the same CRC32C as the block it holds",
             same_checksum_other_bytes as Script,
         ),
-        ("hole-while-away", "a range is discarded while a member is without power", hole_while_away as Script),
+        ("discard-while-offline", "a range is discarded while a member is powered off", hole_while_away as Script),
         (
-            "hole-lost-by-two",
-            "two members lose a discard with their power, and are replaced in place",
+            "discard-lost-by-two",
+            "two members lose a discard in a power loss and are replaced in place",
             hole_lost_by_two as Script,
         ),
     ]
 }
 
-/// Eight pages with a block each are flushed, `before` happens, a member that does not stand beside the leader is without power
-/// during `away`, and joins again. Bytes that were fetched; an error unless all copies are equal then.
+/// Flushes one block in each of eight pages and runs `before`. Then powers off a member that is not on the leader's
+/// host, runs `offline`, and lets the member rejoin. Returns the number of bytes it fetched, or an error if the
+/// replicas differ.
 fn back_after(
     mutant: Option<&str>,
     before: impl Fn(&mut Cast) -> Result<(), String>,
-    away: impl Fn(&mut Cast) -> Result<(), String>,
+    offline: impl Fn(&mut Cast) -> Result<(), String>,
 ) -> Result<u32, String> {
     let mut c = cast_as(Shape { patient: true, ..Shape::default() }, mutant)?;
     for page in 0..8 {
@@ -48,10 +49,10 @@ fn back_after(
     before(&mut c)?;
     let (leader, members) = (c.leader()?, c.three()?);
     let host = |slot| c.stage.world.slot(slot).host;
-    let dark =
-        members.into_iter().map(host).find(|h| *h != host(leader)).ok_or("all members stand beside the leader")?;
-    c.stage.power_off(&[dark], Tear::None);
-    away(&mut c)?;
+    let victim =
+        members.into_iter().map(host).find(|h| *h != host(leader)).ok_or("all members are on the leader's host")?;
+    c.stage.power_off(&[victim], Tear::None);
+    offline(&mut c)?;
     let fetched = Rc::new(Cell::new(0));
     let sum = fetched.clone();
     c.stage.rule(move |m| {
@@ -60,10 +61,10 @@ fn back_after(
         }
         Verdict::Pass
     });
-    c.stage.world.power_on(dark);
-    c.until_three("the member's return", 20 * S)?;
+    c.stage.world.power_on(victim);
+    c.until_three("the member to rejoin", 20 * S)?;
     let now = c.three()?;
-    must(members.iter().all(|m| now.contains(m)), "another server has taken its place")?;
+    must(members.iter().all(|m| now.contains(m)), "another server replaced the member")?;
     let chunk = c.first_chunk()?.id;
     let mut contents = now.into_iter().map(|slot| {
         let mut disk = c.stage.world.slot(slot).disk.memory.clone();
@@ -71,7 +72,7 @@ fn back_after(
         server.0.store().read_now(&mut disk, chunk, 0, 256 * BLOCK).ok()
     });
     let first = contents.next().flatten();
-    must(first.is_some() && contents.all(|other| other == first), "the copies differ")?;
+    must(first.is_some() && contents.all(|other| other == first), "the replicas differ")?;
     c.stage.finish()?;
     Ok(fetched.get())
 }
@@ -82,7 +83,7 @@ fn compared_after_power_loss(mutant: Option<&str>) -> Result<(), String> {
     must(fetched == 2 * BLOCK, format!("{fetched} bytes were fetched for two blocks"))
 }
 
-/// As blocks of many file systems and databases: they end with their own CRC32C, so that of the whole is always the same.
+/// Blocks of many file systems and databases end with their own CRC32C, so they all have the same overall CRC32C.
 fn same_checksum_other_bytes(mutant: Option<&str>) -> Result<(), String> {
     let write = |byte: u8| {
         move |c: &mut Cast| {
@@ -108,7 +109,7 @@ fn hole_while_away(mutant: Option<&str>) -> Result<(), String> {
     back_after(mutant, |_| Ok(()), discard).map(drop)
 }
 
-/// A replacement compares nothing: it begins empty.
+/// A replacement replica starts empty and compares no digests.
 fn hole_lost_by_two(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast_as(Shape::default(), mutant)?;
     [32, 64].into_iter().try_for_each(|block| c.stage.write(c.clients[0], 0, block).map(drop))?;

@@ -1,4 +1,4 @@
-//! Cases about what an old holder can still read and write while a chunk is taken over.
+//! Scenarios about what a former lease holder can still read and write during a takeover.
 
 use super::super::servers::Chunks;
 use super::cast::{Cast, cast, same};
@@ -10,73 +10,79 @@ use std::cell::Cell;
 use wire::names::MetaOp;
 use wire::{FromMds, MdsToCs, Msg, ToMds};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
             "case-01-reader-outlives-its-session",
-            "a holder reaches one of two members and nobody else; its session runs out and the chunk goes on without that one",
+            "a lease holder can reach only one of two members; its session expires and the chunk continues \
+             without that member",
             reader_outlives_its_session as Script,
         ),
         (
-            "fenced-before-it-runs-out",
-            "the same, and a new leader fences the session long before that: one of two members has not heard so",
+            "fenced-before-session-expiry",
+            "a new leader fences a partitioned holder's session before it expires, and one of two members \
+             misses the fence",
             fenced_before_it_runs_out as Script,
         ),
         (
             "case-05-merge-of-an-older-fence",
-            "a merge arrives at a member that has answered a newer fence since and taken newer writes",
+            "a stale merge request reaches a member that has since accepted a newer fence and newer writes",
             merge_of_an_older_fence as Script,
         ),
         (
-            "case-07-promises-of-another-file",
-            "a holder that does not hear of a fence gets fresh promises by its other file",
+            "case-07-read-leases-of-another-file",
+            "a lease holder that missed a fence obtains fresh chunk read leases through another file",
             |m| behind_a_fence(m, Variant::OtherFile),
         ),
-        ("fence-before-promises-end", "a fence meets a server that has just promised", |m| {
+        ("fence-before-read-leases-expire", "a fence reaches a server that has just granted a chunk read lease", |m| {
             behind_a_fence(m, Variant::Promised)
         }),
-        ("fence-after-a-restart", "a fence meets a server that promised in its last life", |m| {
-            behind_a_fence(m, Variant::Restarted)
-        }),
+        (
+            "fence-after-a-restart",
+            "a fence reaches a server that granted a chunk read lease before it restarted",
+            |m| behind_a_fence(m, Variant::Restarted),
+        ),
         (
             "case-11-join-behind-a-reader",
-            "the group fills a new member while somebody reads and does not hear of it",
+            "a new member joins while a partitioned client keeps reading under the old view",
             join_behind_a_reader as Script,
         ),
         (
-            "join-behind-its-holder",
-            "a holder asks for the commit of a join and hears nothing any more",
+            "join-commit-unseen-by-holder",
+            "a lease holder requests the commit of a join and is partitioned before it learns the result",
             join_behind_its_holder as Script,
         ),
         (
             "case-12-late-grant",
-            "a grant arrives after the lease it names was given up and given to others",
+            "a grant arrives after its lease has been returned and granted to another client",
             late_grant as Script,
         ),
         (
             "grant-comes-twice",
-            "a grant arrives once more after the lease was given back and its file forgotten",
+            "a grant is delivered again after the lease was returned and the file closed",
             grant_twice as Script,
         ),
         (
             "case-14-writer-wakes-after-its-session",
-            "a writer sleeps until its session is fenced; its chunk is idle, so no epoch was raised",
+            "a writer is paused until its session is fenced; its chunk is idle, so no epoch was raised",
             writer_wakes as Script,
         ),
         (
             "case-15-one-dead-client",
-            "the leader changes while one client is dead: another one does not wait for the end of its session",
+            "the leader changes while one client is dead, and another client does not wait for that session \
+             to expire",
             one_dead_client as Script,
         ),
         (
-            "grant-that-never-came",
-            "a write is set aside, others write, the next grant is lost, and the one after it goes on from the lost one",
+            "lost-grant",
+            "a write is suspended, another client writes, the next grant is lost, and the following grant \
+             continues the lost one",
             grant_never_came as Script,
         ),
         (
             "part-of-a-block-under-an-old-lease",
-            "a holder of before a change of the leader writes part of a block after others were fenced, and gives the lease back",
+            "a client with a lease from an earlier term writes a partial block after other chunks were fenced",
             part_of_a_block as Script,
         ),
     ]
@@ -84,7 +90,8 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 
 const READ: AppOp = AppOp::Read { file: 0, block: 0, count: 1 };
 
-/// The outsider is kept from being filled, and the third member is gone: two are left. Returns those, and the outsider.
+/// Reduces the view to two members by killing the third and holding the resync of its replacement. Returns the two
+/// members, the replacement and the holding rule.
 fn two_left(c: &mut Cast) -> Result<(SlotId, SlotId, SlotId, u32), String> {
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
@@ -99,8 +106,8 @@ fn two_left(c: &mut Cast) -> Result<(SlotId, SlotId, SlotId, u32), String> {
     Ok((a, b, outside, held))
 }
 
-/// With one promise enough, only the end of the session keeps the old holder from reading for ever; and the chunk may not
-/// go on before that.
+/// When one chunk read lease suffices, only session expiry stops the old holder from reading forever. The chunk must
+/// not accept new writes before that.
 fn reader_outlives_its_session(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     alone_with_a_member(&mut c)?;
@@ -112,8 +119,8 @@ fn reader_outlives_its_session(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A session that is fenced early may read on by the word of a member that does not hear of it. Whether another copy may take
-/// that one's place is no question of who holds the file.
+/// A session that is fenced early can keep reading from a member that missed the fence. That member must therefore not
+/// be replaced yet, regardless of which client holds the file's lease.
 fn fenced_before_it_runs_out(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     alone_with_a_member(&mut c)?;
@@ -128,7 +135,7 @@ fn fenced_before_it_runs_out(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// Of two members the first one serves the reads of a holder, and these two hear of nothing else.
+/// Isolates the lease holder together with the first of two members, which keeps serving its reads.
 fn alone_with_a_member(c: &mut Cast) -> Result<(), String> {
     let (old, new) = (c.clients[0], c.clients[1]);
     let (a, _, _, held) = two_left(c)?;
@@ -141,7 +148,7 @@ fn alone_with_a_member(c: &mut Cast) -> Result<(), String> {
     Ok(())
 }
 
-/// The merge is the work of a fence that came to nothing. Whoever took newer writes since is not cut back by it.
+/// The merge belongs to an abandoned fence. It must not roll back a member that has accepted newer writes since.
 fn merge_of_an_older_fence(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
@@ -151,7 +158,7 @@ fn merge_of_an_older_fence(mutant: Option<&str>) -> Result<(), String> {
     c.stage.begin_write(writer, 0, 0)?;
     c.stage.run_for(5 * MS);
     c.kill(&[writer]);
-    // Of the first fence none gets through.
+    // Hold all merge requests of the first fence.
     let first = Cell::new(None);
     let held = c.hold(move |_, _, m| match m {
         Msg::MdsToCs(MdsToCs::Converge { epoch, .. }) => {
@@ -162,20 +169,20 @@ fn merge_of_an_older_fence(mutant: Option<&str>) -> Result<(), String> {
     });
     let index = c.stage.begin(other, AppOp::Write { file: 0, block: 0, values: vec![900_001], buffered: false })?;
     c.until_held("the merge", 10 * S)?;
-    // The one that has the record hears no newer fence, and no newer writes.
+    // The member with the record receives neither the newer fence nor newer writes.
     let mds = c.mds.clone();
     c.cut_off(has, &mds);
     c.cut_off(has, &[other]);
     c.stage.wait(index)?;
     c.stage.world.remove_rule(held);
     if c.stage.world.release(true, |_, to, m| to == b && matches!(m, Msg::MdsToCs(MdsToCs::Converge { .. }))) == 0 {
-        return Err("no merge was held: the scenario does not do what it says".into());
+        return Err("scenario precondition failed: no merge request was held".into());
     }
     c.stage.run_for(200 * MS);
     for away in [d, b] {
         c.cut_off(other, &[away]);
         let seen = c.stage.read(other, 0, 0)?;
-        same("after the merge of an older fence", seen, 900_001)?;
+        same("read after the stale merge request", seen, 900_001)?;
         c.mend_off(other, &[away]);
     }
     c.stage.finish()
@@ -183,16 +190,16 @@ fn merge_of_an_older_fence(mutant: Option<&str>) -> Result<(), String> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Variant {
-    /// The old holder has promises given before the fence.
+    /// The old holder has chunk read leases granted before the fence.
     Promised,
-    /// And the server that gave one has restarted since.
+    /// Like `ReadLeased`, but a server that granted one has restarted since.
     Restarted,
-    /// It gets new ones after the fence, by another file.
+    /// The old holder obtains new chunk read leases after the fence, through another file.
     OtherFile,
 }
 
-/// The old holder reads from a member that no fence reaches, and counts a promise of one that was fenced. A record that
-/// stands on one member only makes the takeover drop the member that is silent.
+/// The old holder reads from a member that the fence cannot reach, and also counts a chunk read lease from a fenced
+/// member. A record that only one member has forces the takeover to drop the unreachable member.
 fn behind_a_fence(mutant: Option<&str>, variant: Variant) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (old, new) = (c.clients[0], c.clients[1]);
@@ -212,7 +219,7 @@ fn behind_a_fence(mutant: Option<&str>, variant: Variant) -> Result<(), String> 
     let held = c.hold(move |_, to, m| to == b && matches!(m, Msg::MdsToCs(MdsToCs::FenceChunk { .. })));
     let (write, _) = c.stage.begin_write(new, 0, 0)?;
     c.until_held("a fence", 20 * S)?;
-    // Everybody else has answered by now.
+    // By now all other members have replied.
     c.stage.run_for(S);
     c.stage.begin(old, READ)?;
     c.stage.run_for(10 * MS);
@@ -220,12 +227,12 @@ fn behind_a_fence(mutant: Option<&str>, variant: Variant) -> Result<(), String> 
         c.kill(&[b]);
         c.start(&[b]);
         c.stage
-            .run_until("the server to be back", 300 * MS, |s| s.world.node::<Chunks>(b).is_some_and(|x| x.0.ready()))?;
+            .run_until("the server to restart", 300 * MS, |s| s.world.node::<Chunks>(b).is_some_and(|x| x.0.ready()))?;
     }
     c.stage.world.remove_rule(held);
     c.deliver_last(b)?;
     if variant == Variant::OtherFile {
-        // No promise of before is left; those that come now are given to the other file.
+        // All earlier chunk read leases have expired. New ones are granted for the other file.
         c.stage.wait(write)?;
         for _ in 0..10 {
             c.stage.begin(old, AppOp::Read { file: 1, block: 0, count: 1 })?;
@@ -242,7 +249,7 @@ fn behind_a_fence(mutant: Option<&str>, variant: Variant) -> Result<(), String> 
 }
 
 impl Cast {
-    /// Delivers the newest of the messages that are held for `to`, and loses the others.
+    /// Delivers the latest message held for `to`, and drops the others.
     fn deliver_last(&mut self, to: SlotId) -> Result<(), String> {
         let mut left = 0;
         self.stage.world.release(false, |_, x, _| {
@@ -250,7 +257,7 @@ impl Cast {
             false
         });
         if left == 0 {
-            return Err("nothing was held: the scenario does not do what it says".into());
+            return Err("scenario precondition failed: no message was held".into());
         }
         let mut seen = 0;
         self.stage.world.release(false, |_, x, _| {
@@ -262,17 +269,18 @@ impl Cast {
     }
 }
 
-/// Who reads counts on the size of the view it knows. A view that grows behind its back is fenced without it.
+/// A reader derives its quorum from the view it knows. If the view grew without its knowledge, a fence could succeed
+/// without stopping it.
 fn join_behind_a_reader(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let (a, b, outside, held) = two_left(&mut c)?;
     c.stage.read(reader, 0, 0)?;
-    // From here on the reader hears nothing of the group, and the first member serves only the reader.
+    // From here on the reader is partitioned from the metadata cluster and can reach only the first member.
     let mds = c.mds.clone();
     c.cut_off(reader, &mds);
     c.cut_off(reader, &[b, outside]);
-    // Nor does the first member of the new version, from which it would refuse the older one.
+    // Keep the new view version from the first member, which would otherwise reject the older one.
     let deaf = c.stage.rule(move |m| match m.msg {
         Msg::Data(_) if m.to == a && m.from != reader => Verdict::Drop,
         _ => Verdict::Pass,
@@ -295,22 +303,23 @@ fn join_behind_a_reader(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// From the moment a holder asks for the commit of a join, the joiner may be a member without its knowledge.
+/// Once a lease holder has requested the commit of a join, the joining replica may be a member without the holder
+/// knowing.
 fn join_behind_its_holder(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (old, new) = (c.clients[0], c.clients[1]);
     let (a, b, outside, held) = two_left(&mut c)?;
-    let told = c.stage.rule(move |m| match m.msg {
+    let drop_updates = c.stage.rule(move |m| match m.msg {
         Msg::FromMds(FromMds::Record { .. }) if m.to == old => Verdict::Drop,
         _ => Verdict::Pass,
     });
     c.stage.world.remove_rule(held);
     c.stage.world.release(true, |_, _, _| true);
-    c.until_three("the join", 10 * S)?;
+    c.until_three("the join to complete", 10 * S)?;
     let mds = c.mds.clone();
     c.cut_off(old, &mds);
     c.cut_off(old, &[b, outside]);
-    c.stage.world.remove_rule(told);
+    c.stage.world.remove_rule(drop_updates);
     c.cut_off(a, &mds);
     c.cut_off(a, &[new, b, outside]);
     c.stage.begin_write(new, 0, 0)?;
@@ -321,7 +330,8 @@ fn join_behind_its_holder(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// The lease it brings was given up before it came: whoever takes it writes behind the back of those who hold the file now.
+/// The grant's lease was returned before the grant arrived. A client that accepted it would write without the current
+/// holders' knowledge.
 fn late_grant(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (late, other) = (c.clients[0], c.clients[1]);
@@ -330,7 +340,7 @@ fn late_grant(mutant: Option<&str>) -> Result<(), String> {
     let held = c.hold(move |_, to, m| to == late && granted(m));
     let (write, _) = c.stage.begin_write(late, 0, 20)?;
     c.until_held("the grant", 10 * S)?;
-    // Only its word that it has no lease gets through, and a question that needs none.
+    // Let only lease returns, renewals and reads that need no lease through.
     let mute = c.stage.rule(move |m| match m.msg {
         Msg::ToMds(ToMds::Return { .. } | ToMds::Renew { .. } | ToMds::Meta { op: MetaOp::ReadBody { .. }, .. }) => {
             Verdict::Pass
@@ -351,7 +361,8 @@ fn late_grant(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// Under the second one it would number records that others stand behind: servers would take them for what they have.
+/// Under the duplicate grant the client would reuse record numbers, and servers would treat its writes as records they
+/// already have.
 fn grant_twice(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (twice, other) = (c.clients[0], c.clients[1]);
@@ -376,13 +387,13 @@ fn grant_twice(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// Nothing but the list of fenced sessions keeps its write out: who read the file since was told an end without it.
+/// Only the list of fenced sessions rejects this write. Later readers were given a file size that excludes it.
 fn writer_wakes(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
     c.stage.run_for(S);
-    // It hears of nothing when it wakes up.
+    // The writer gets no notice of the fence when it resumes.
     let mds = c.mds.clone();
     c.cut_off(writer, &mds);
     c.stage.world.freeze(writer, 45 * S);
@@ -396,7 +407,7 @@ fn writer_wakes(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A dead client is waited for as long as it may attach, if somebody waits, and no longer.
+/// A new leader waits for a dead client only for the attach period if another client needs a lease.
 fn one_dead_client(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (dies, other) = (c.clients[0], c.clients[1]);
@@ -405,12 +416,12 @@ fn one_dead_client(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&[dies, leader]);
     c.start(&[leader]);
     let (write, _) = c.stage.begin_write(other, 1, 0)?;
-    c.stage.run_until("a write to a file that the dead one never held", 8 * S, |s| s.answer(write).is_some())?;
+    c.stage.run_until("a write to a file that the dead client never held", 8 * S, |s| s.answer(write).is_some())?;
     c.stage.finish()
 }
 
-/// Servers name newer fences with their promises then, which the leader cannot settle with a holder of an earlier term. What
-/// the write reads goes into its record and nowhere else, so it takes no promises.
+/// Servers then report newer fences with their chunk read leases, which the leader cannot reconcile for a holder from
+/// an earlier term. The read for a partial write only feeds the record, so it must not need chunk read leases.
 fn part_of_a_block(mutant: Option<&str>) -> Result<(), String> {
     const FILE: u32 = 5;
     let mut c = cast(mutant)?;
@@ -434,7 +445,7 @@ fn part_of_a_block(mutant: Option<&str>) -> Result<(), String> {
         let chunk = survey.chunks().iter().find(|x| x.file == Some(file))?.clone();
         Some(chunk.members.iter().filter_map(|m| survey.slot(*m)).collect::<Vec<_>>())
     };
-    let members = file(&mut c, FILE).ok_or("its file has no chunk")?;
+    let members = file(&mut c, FILE).ok_or("the file has no chunk")?;
     let outside = c.outsider(&members)?;
     let host = c.stage.world.slot(outside).host;
     c.stage.power_off(&[host], Tear::None);
@@ -444,14 +455,14 @@ fn part_of_a_block(mutant: Option<&str>) -> Result<(), String> {
         c.stage.rule_count(move |m| m.to == holder && matches!(m.msg, Msg::FromMds(FromMds::Recall { .. })));
     write(&mut c, 100, 50, true)?;
     let flush = c.stage.begin(holder, AppOp::Flush { file: FILE })?;
-    c.stage.run_until("a part of a block, under a lease of before", 2 * S, |s| s.answer(flush).is_some())?;
+    c.stage.run_until("the flush of a partial block under the old lease", 2 * S, |s| s.answer(flush).is_some())?;
     if !matches!(c.stage.answer(flush), Some(AppAnswer::Done)) || unsettled.get() > 0 {
         return Err(format!("{:?}", c.stage.answer(flush)));
     }
     c.stage.finish()
 }
 
-/// What is under way when a lease is taken goes on only under one that nobody else's came before.
+/// Writes in flight at a revocation may continue only under a lease that no other client's lease has preceded.
 fn grant_never_came(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (holder, other) = (c.clients[0], c.clients[1]);
@@ -469,7 +480,7 @@ fn grant_never_came(mutant: Option<&str>) -> Result<(), String> {
     c.stage.run_for(S);
     c.stage.run_for(S);
     if granted.get() == 0 {
-        return Err("the holder is granted nothing anew: the script does not do what it says".into());
+        return Err("scenario precondition failed: the holder received no new grant".into());
     }
     [write, grant].into_iter().for_each(|r| c.stage.world.remove_rule(r));
     c.stage.world.release(false, |_, _, _| true);
@@ -478,8 +489,8 @@ fn grant_never_came(mutant: Option<&str>) -> Result<(), String> {
     let seen = match c.stage.wait(index)? {
         AppAnswer::Done => value,
         AppAnswer::Failed(_) => newer,
-        other => return Err(format!("a write that was set aside: {other:?}")),
+        other => return Err(format!("unexpected result of the suspended write: {other:?}")),
     };
-    same("after all that", c.stage.read(other, 0, 0)?, seen)?;
+    same("final read", c.stage.read(other, 0, 0)?, seen)?;
     c.stage.finish()
 }

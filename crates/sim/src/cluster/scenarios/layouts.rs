@@ -1,21 +1,22 @@
-//! Scenarios about files that come to want more copies, or fewer.
+//! Scenarios about changing a file's replica count.
 
 use super::cast::{Cast, cast, same};
 use crate::actor::{AppOp, Operate};
 use crate::kept::Script;
 use crate::world::{MS, S};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
-            "copies-go-and-come",
-            "a file that is written wants one copy, three, and two, one after the other",
+            "replica-count-changes",
+            "the replica count of a file changes to one, three, two and three while it is being written",
             copies_go_and_come as Script,
         ),
         (
-            "fewer-copies-behind-a-reader",
-            "two of three servers and a reader hear nothing of the group, and the file comes to need one copy only",
+            "fewer-replicas-during-reads",
+            "a reader and two of three servers are partitioned from the metadata cluster while the minimum \
+             replica count drops to one",
             fewer_copies_behind_a_reader as Script,
         ),
     ]
@@ -36,15 +37,16 @@ fn copies_go_and_come(mutant: Option<&str>) -> Result<(), String> {
         }
         let chunk = c.first_chunk()?;
         if (chunk.members.len(), chunk.min) != (n, replicas.1) {
-            return Err(format!("{replicas:?} were wanted, and the chunk has {chunk:?}"));
+            return Err(format!("expected replica counts {replicas:?}, but the chunk is {chunk:?}"));
         }
         let seen = c.stage.read(other, 0, 0)?;
-        same("by the other client", seen, last)?;
+        same("read by the other client", seen, last)?;
     }
     c.stage.finish()
 }
 
-/// With two of three promises it may read, as long as a fence has to reach two. When one is enough for a fence, three are needed.
+/// Two of three chunk read leases suffice while a fence must reach two members. Once a fence needs only one member, a
+/// reader needs all three.
 fn fewer_copies_behind_a_reader(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let [old, new] = [c.clients[0], c.clients[1]];
@@ -68,11 +70,11 @@ fn fewer_copies_behind_a_reader(mutant: Option<&str>) -> Result<(), String> {
 }
 
 impl Cast {
-    /// Somebody asks for so many copies of file 0.
+    /// Sets the target and minimum replica counts of file 0.
     fn copies(&mut self, replicas: (u8, u8)) -> Result<(), String> {
         let ino = self.first_chunk()?.ino;
         let ticket = (1 << 47) + 4096 + self.stage.world.now();
         let op = AppOp::Operate(Operate::Copies(ino.0, replicas));
-        self.stage.world.submit(self.clients[1], ticket, op).then_some(()).ok_or("no client runs".into())
+        self.stage.world.submit(self.clients[1], ticket, op).then_some(()).ok_or("the client is not running".into())
     }
 }

@@ -1,4 +1,4 @@
-//! Content that the kernel of a host keeps and shows without asking, while the host is cut off or slow.
+//! Scenarios about data in a host's page cache while the host is partitioned or slow, and about fair lease handover.
 
 use super::cast::{Cast, cast_as, same};
 use crate::actor::{AppAnswer, AppOp, ByteOp, SlotId};
@@ -11,52 +11,56 @@ use std::rc::Rc;
 use types::Nanos;
 use wire::{FromMds, Msg};
 
-/// The scenarios of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
-            "shown-while-cut-off",
-            "a host that keeps a block is cut off while another one writes it, and looks again",
+            "cached-page-during-partition",
+            "a host with a cached block is partitioned while another host overwrites it, and then reads it again",
             shown_while_cut_off as Script,
         ),
         (
-            "robbed-and-cut-off",
-            "a host does not hear that its lease is taken, and is cut off in that moment",
+            "revoked-and-partitioned",
+            "a host is partitioned at the moment its lease is revoked, and misses the revocation",
             robbed_and_cut_off as Script,
         ),
         (
-            "written-without-a-pause",
-            "a program writes a file all the time, and another host wants to write it too",
+            "continuous-writer-yields",
+            "an application writes a file continuously while another host tries to write it",
             written_without_a_pause as Script,
         ),
         (
-            "asked-while-others-take-turns",
-            "two hosts write a file all the time, and a third one asks how long it is",
+            "stat-during-continuous-writes",
+            "two hosts write a file continuously while a third queries its size",
             asked_while_others_take_turns as Script,
         ),
         (
             "three-take-turns",
-            "three hosts write a file all the time: each gets it again and again",
+            "three hosts write a file continuously, and each of them keeps getting the lease",
             three_take_turns as Script,
         ),
-        ("slow-to-drop", "a host whose kernel takes its time is told that its lease is gone", slow_to_drop as Script),
+        (
+            "slow-page-invalidation",
+            "a lease is revoked from a host whose kernel is slow to invalidate pages",
+            slow_to_drop as Script,
+        ),
     ]
 }
 
 const READ: AppOp = AppOp::Read { file: 0, block: 20, count: 1 };
 
-/// A block that the second client has read and keeps: who writes it next, who keeps it, and what stands there.
+/// Has the second client cache a block. Returns the fixture, the writer, the caching client and the block's value.
 fn kept(mutant: Option<&str>) -> Result<(Cast, SlotId, SlotId, u64), String> {
     let mut c = cast_as(Shape { pages: true, ..Shape::default() }, mutant)?;
-    let (writer, keeper) = (c.clients[0], c.clients[1]);
+    let (writer, caching_client) = (c.clients[0], c.clients[1]);
     let value = c.stage.write(writer, 0, 20)?;
-    same("what was written", c.stage.read(keeper, 0, 20)?, value)?;
+    same("initial read", c.stage.read(caching_client, 0, 20)?, value)?;
     c.stage.run_for(100 * MS);
-    Ok((c, writer, keeper, value))
+    Ok((c, writer, caching_client, value))
 }
-/// What the keeper sees now, if it sees anything within 100 ms.
-fn look(c: &mut Cast, keeper: SlotId) -> Result<(usize, Option<Seen>), String> {
-    let index = c.stage.begin(keeper, READ)?;
+/// Starts a read on the caching client. Returns the operation, and its result if it completes within 100 ms.
+fn look(c: &mut Cast, caching_client: SlotId) -> Result<(usize, Option<Seen>), String> {
+    let index = c.stage.begin(caching_client, READ)?;
     c.stage.run_for(100 * MS);
     let seen = match c.stage.answer(index) {
         Some(AppAnswer::Blocks(b)) => b.first().copied(),
@@ -66,67 +70,67 @@ fn look(c: &mut Cast, keeper: SlotId) -> Result<(usize, Option<Seen>), String> {
 }
 
 fn shown_while_cut_off(mutant: Option<&str>) -> Result<(), String> {
-    let (mut c, writer, keeper, old) = kept(mutant)?;
+    let (mut c, writer, caching_client, old) = kept(mutant)?;
     let others: Vec<SlotId> = c.mds.iter().chain(&c.cs).copied().collect();
-    c.cut_off(keeper, &others);
-    let (_, seen) = look(&mut c, keeper)?;
-    same("what it keeps, a moment after", seen.unwrap_or(Seen::Value(0)), old)?;
+    c.cut_off(caching_client, &others);
+    let (_, seen) = look(&mut c, caching_client)?;
+    same("cached read just after the partition", seen.unwrap_or(Seen::Value(0)), old)?;
     let new = c.stage.write(writer, 0, 20)?;
-    let (index, _) = look(&mut c, keeper)?;
-    c.mend_off(keeper, &others);
+    let (index, _) = look(&mut c, caching_client)?;
+    c.mend_off(caching_client, &others);
     c.stage.wait(index)?;
-    same("what it sees in the end", c.stage.read(keeper, 0, 20)?, new)?;
+    same("final read", c.stage.read(caching_client, 0, 20)?, new)?;
     c.stage.finish()
 }
 
-/// From Gone on nothing arrives there: until then leaders answer what it asks, and recalls are lost.
+/// Recalls to the caching client are dropped, and it is partitioned completely from the `Gone` message on.
 fn robbed_and_cut_off(mutant: Option<&str>) -> Result<(), String> {
-    let (mut c, writer, keeper, _) = kept(mutant)?;
+    let (mut c, writer, caching_client, _) = kept(mutant)?;
     let over = Rc::new(Cell::new(false));
     let gone = over.clone();
     let deaf = c.stage.rule(move |m| {
-        gone.set(gone.get() || (m.to == keeper && matches!(m.msg, Msg::FromMds(FromMds::Gone { .. }))));
+        gone.set(gone.get() || (m.to == caching_client && matches!(m.msg, Msg::FromMds(FromMds::Gone { .. }))));
         let lost = matches!(m.msg, Msg::FromMds(FromMds::Recall { .. }));
-        if (m.to == keeper && lost) || ((m.to == keeper || m.from == keeper) && gone.get()) {
+        if (m.to == caching_client && lost) || ((m.to == caching_client || m.from == caching_client) && gone.get()) {
             Verdict::Drop
         } else {
             Verdict::Pass
         }
     });
     let new = c.stage.write(writer, 0, 20)?;
-    let (index, _) = look(&mut c, keeper)?;
+    let (index, _) = look(&mut c, caching_client)?;
     c.stage.world.remove_rule(deaf);
     c.stage.wait(index)?;
-    same("what it sees in the end", c.stage.read(keeper, 0, 20)?, new)?;
+    same("final read", c.stage.read(caching_client, 0, 20)?, new)?;
     c.stage.finish()
 }
 
 fn slow_to_drop(mutant: Option<&str>) -> Result<(), String> {
-    let (mut c, writer, keeper, _) = kept(mutant)?;
-    let app = c.stage.world.node::<Application>(keeper).ok_or("the client is gone")?;
-    app.pages().ok_or("it keeps nothing")?.slow(Nanos::from_millis(600));
+    let (mut c, writer, caching_client, _) = kept(mutant)?;
+    let app = c.stage.world.node::<Application>(caching_client).ok_or("the client is not running")?;
+    app.pages().ok_or("the client has no page cache")?.slow(Nanos::from_millis(600));
     let deaf = c.stage.rule(move |m| match m.msg {
-        Msg::FromMds(FromMds::Recall { .. }) if m.to == keeper => Verdict::Drop,
+        Msg::FromMds(FromMds::Recall { .. }) if m.to == caching_client => Verdict::Drop,
         _ => Verdict::Pass,
     });
     let new = c.stage.write(writer, 0, 20)?;
-    let (index, _) = look(&mut c, keeper)?;
+    let (index, _) = look(&mut c, caching_client)?;
     c.stage.world.remove_rule(deaf);
     c.stage.wait(index)?;
     c.stage.run_for(2 * S);
-    same("what it sees in the end", c.stage.read(keeper, 0, 20)?, new)?;
+    same("final read", c.stage.read(caching_client, 0, 20)?, new)?;
     c.stage.finish()
 }
 
-/// Programs that write one block each, from memory, and read it, without a pause, until operation `index` has ended.
-/// Err: that takes longer than `limit`.
+/// Has each writer alternate buffered writes and reads of its own block without pausing, until operation `index`
+/// completes. Fails if that takes longer than `limit`.
 fn all_the_time(c: &mut Cast, writers: &[SlotId], index: usize, limit: u64) -> Result<(), String> {
     let mut last: Vec<Option<usize>> = vec![None; writers.len()];
     let mut writes = vec![false; writers.len()];
     let begun = c.stage.world.now();
     while c.stage.answer(index).is_none() {
         if c.stage.world.now() - begun > limit {
-            return Err(format!("it has to wait for more than {} ms", limit / MS));
+            return Err(format!("the operation waited for more than {} ms", limit / MS));
         }
         for (i, w) in writers.iter().enumerate() {
             if last[i].is_none_or(|l| c.stage.answer(l).is_some()) {
@@ -146,7 +150,7 @@ fn all_the_time(c: &mut Cast, writers: &[SlotId], index: usize, limit: u64) -> R
 
 fn written_without_a_pause(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast_as(Shape { pages: true, ..Shape::default() }, mutant)?;
-    // Kernels stand above every other client.
+    // Only odd-numbered clients have a page cache.
     let (other, writer) = (c.clients[0], c.clients[1]);
     c.stage.write(writer, 0, 0)?;
     c.stage.read(writer, 0, 0)?;
@@ -157,7 +161,7 @@ fn written_without_a_pause(mutant: Option<&str>) -> Result<(), String> {
 
 fn asked_while_others_take_turns(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast_as(Shape { clients: 4, pages: true, keeps: false, ..Shape::default() }, mutant)?;
-    // Kernels stand above every other client: those take turns, where others would share.
+    // Only odd-numbered clients have a page cache. They pass the lease back and forth instead of using a write proxy.
     let (writers, asks) = ([c.clients[1], c.clients[3]], c.clients[0]);
     let (warm, _) = c.stage.begin_write(writers[0], 0, 5)?;
     all_the_time(&mut c, &writers, warm, S)?;

@@ -7,7 +7,7 @@ use crate::kept::Script;
 use crate::world::{MS, S};
 use wire::{FromMds, Msg, ToMds};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
@@ -86,7 +86,7 @@ fn revoked_and_overtaken(mutant: Option<&str>) -> Result<(), String> {
     c.settled_write(a, 0)?;
     let leader = c.leader()?;
     let op = revoke(&mut c, a)?;
-    // The writer's connection breaks, so it is passed over, and it hears nothing of what follows.
+    // The writer's connection breaks, so the leader skips it, and it misses everything that follows.
     let mds = c.mds.clone();
     c.cut_off(a, &mds);
     c.stage.world.reset(a, leader);

@@ -1,4 +1,4 @@
-//! Scenarios about repairs that must come to an end: what one attempt leaves behind may not stop the next one.
+//! Scenarios that check that repairs terminate: the leftovers of one attempt must not block the next.
 
 use super::super::servers::{FIRST_CS, Metadata};
 use super::cast::{cast, same};
@@ -10,40 +10,46 @@ use std::cell::Cell;
 use std::rc::Rc;
 use wire::{CsToMds, FromMds, MdsToCs, Msg, ToMds};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
             "flush-and-a-dead-member",
-            "a member's disk is gone for good, nothing is written, and a flush needs an answer of all members",
+            "a member's disk fails permanently while the file is idle, and a flush then needs replies from \
+             all members",
             flush_and_a_dead_member as Script,
         ),
         (
-            "older-copy-in-the-place-of-a-member",
-            "servers die before they are filled as members: what stands there is older than the view says",
+            "outdated-replica-in-view",
+            "a view is committed but its members are never resynced, so their servers hold older replicas \
+             than it names",
             older_copy_in_place as Script,
         ),
         (
-            "replacement-on-the-joiner's-server",
-            "one of two members dies for good while the only other server is being filled as a joiner",
+            "replacement-on-joining-server",
+            "one of two members fails permanently while the only other server holds a joining replica",
             replacement_on_the_joiner as Script,
         ),
         (
-            "filled-by-half",
-            "a member stops while it is being filled, and is back when the takeover has ended without it",
+            "interrupted-resync",
+            "a member stops during its resync and returns after the takeover has finished without it",
             filled_by_half as Script,
         ),
-        ("cut-while-taken-over", "a chunk is cut off while it is being taken over", cut_while_taken_over as Script),
+        (
+            "truncate-during-takeover",
+            "a truncation removes a chunk while it is being taken over",
+            cut_while_taken_over as Script,
+        ),
         (
             "no-lease-between-two-attempts",
-            "a merge is begun again and again: in the pauses between nobody is granted the file",
+            "a merge is retried repeatedly, and no lease is granted between the attempts",
             no_lease_between_attempts as Script,
         ),
     ]
 }
 
-/// That copies were unclean when their servers came back says nothing once they have been made whole. Otherwise no member
-/// is ever dropped without a takeover, and a takeover that finds no tail keeps who is silent.
+/// A server's report of unclean replicas must be cleared once they are repaired. Otherwise no member could be dropped
+/// without a takeover, and a takeover that finds no tail keeps unresponsive members.
 fn flush_and_a_dead_member(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -53,29 +59,29 @@ fn flush_and_a_dead_member(mutant: Option<&str>) -> Result<(), String> {
     c.stage.run_for(20 * S);
     let value = c.settled_write(writer, 0)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("after the hand-over", seen, value)?;
-    // The first server to register said so before there was a leader's word on its copy.
+    same("read after the lease handover", seen, value)?;
+    // The first server to register reported its replica as unclean before a leader had decided on it.
     let [_, dead, _] = c.three()?;
     c.stage.world.fail_disk(dead);
     c.stage.run_for(S);
     c.stage.flush(writer, 0)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("after the flush", seen, value)?;
+    same("read after the flush", seen, value)?;
     c.stage.finish()
 }
 
-/// The view of crowned copies is committed before all of them are filled. If the others and the leader die then, older
-/// copies stand in the place of the members: lost members all the same, which may be replaced.
+/// The view chosen after a total power loss is committed before all its members are rebuilt. If the rebuild is
+/// interrupted and the leader dies, the servers hold older replicas. These count as lost members and may be replaced.
 fn older_copy_in_place(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
     c.stage.flush(writer, 0)?;
     let seen = c.stage.read(reader, 0, 0)?;
-    same("after the hand-over", seen, value)?;
+    same("read after the lease handover", seen, value)?;
     let members = c.three()?;
     let outside = c.outsider(&members)?;
-    // Only members can take a copy, and only the one that is crowned gets to.
+    // Leave only members as targets, and let only the authoritative replica's own replacement through.
     c.kill(&[outside]);
     let cs = c.stage.world.slots_of(Role::Cs);
     let own =
@@ -83,7 +89,7 @@ fn older_copy_in_place(mutant: Option<&str>) -> Result<(), String> {
     let rule =
         c.hold(move |_, to, m| matches!(m, Msg::MdsToCs(MdsToCs::Replace { source, .. }) if !own(to, source.cs)));
     c.power_of_all();
-    c.until_held("copies to be filled from the crowned one", 60 * S)?;
+    c.until_held("the rebuild from the authoritative replica", 60 * S)?;
     c.kill(&[outside]);
     c.stage.world.remove_rule(rule);
     c.stage.world.release(false, |_, _, _| true);
@@ -91,19 +97,19 @@ fn older_copy_in_place(mutant: Option<&str>) -> Result<(), String> {
     c.kill(&[leader]);
     c.start(&[leader]);
     let seen = c.stage.read(reader, 0, 0)?;
-    same("what was flushed", seen, value)?;
+    same("read of flushed data", seen, value)?;
     c.start(&[outside]);
     c.stage.finish()
 }
 
-/// A member that is being filled stops, and the takeover ends without it. It comes back with its memory and what it has of
-/// the copy, and nobody uses the chunk.
+/// A member stops during its rebuild, and the takeover finishes without it. It returns with its ring and a partial
+/// replica while the chunk is idle.
 fn filled_by_half(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
     c.stage.flush(writer, 0)?;
-    // Who stops by himself writes down what all members have: a takeover finds no tail then, and keeps who is silent.
+    // A clean shutdown persists the stable record, so a later takeover finds no tail and keeps unresponsive members.
     let servers = c.cs.clone();
     servers.iter().for_each(|s| c.stage.world.stop(*s));
     c.stage.run_for(S);
@@ -118,8 +124,8 @@ fn filled_by_half(mutant: Option<&str>) -> Result<(), String> {
         matches!(m, Msg::Copy(_)) && first.get() == Some(to)
     });
     c.power_of_all();
-    c.until_held("a copy to be filled", 60 * S)?;
-    let half = filled.get().ok_or("nobody is being filled")?;
+    c.until_held("a rebuild to start", 60 * S)?;
+    let half = filled.get().ok_or("no replica is being rebuilt")?;
     c.stage.world.stop(half);
     c.stage.run_until("the takeover to end", 20 * S, |s| {
         let world = &mut s.world;
@@ -132,26 +138,28 @@ fn filled_by_half(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A new leader takes chunks over before it has heard of their writer, whose lease then goes on. If that one cuts the file,
-/// a chunk is gone while it is being taken over.
+/// A new leader starts takeovers before the writer has attached, and the writer's lease then continues. If the writer
+/// truncates the file, a chunk is deleted in the middle of its takeover.
 fn cut_while_taken_over(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
     c.settled_write(writer, 256)?;
     c.stage.flush(writer, 0)?;
-    // Crowned copies and those filled from them: a server that has none of these any more never calls itself clean.
+    // Force a rebuild from authoritative replicas. A server that no longer has any of them never reports itself as
+    // clean.
     c.power_of_all();
     c.stage.run_for(20 * S);
     c.settled_write(writer, 0)?;
     c.stage.run_for(5 * S);
     c.settled_write(writer, 0)?;
     let [one, _, _] = c.three()?;
-    // Asked for under the old leader, repeated to the new one, and not heard by it before it takes chunks over.
+    // The truncation is sent to the old leader and retried, but the new leader sees it only after starting its
+    // takeovers.
     let unheard =
         c.hold(move |from, _, m| from == writer && matches!(m, Msg::ToMds(ToMds::Attach { .. } | ToMds::Meta { .. })));
     let cut = c.stage.begin(writer, AppOp::Truncate { file: 0, blocks: 1 })?;
-    c.until_held("the cut to be asked for", S)?;
+    c.until_held("the truncate request", S)?;
     let fenced = c.stage.rule(|m| match m.msg {
         Msg::CsToMds(CsToMds::Fenced { .. }) => Verdict::Drop,
         _ => Verdict::Pass,
@@ -171,8 +179,8 @@ fn cut_while_taken_over(mutant: Option<&str>) -> Result<(), String> {
     c.stage.finish()
 }
 
-/// A view at its smallest loses a member. The chunk is made whole on the only server that is left, although a copy is being
-/// filled there already.
+/// A view at its minimum size loses a member. The replacement must go to the only remaining server, although a resync
+/// is already running there.
 fn replacement_on_the_joiner(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let writer = c.clients[0];
@@ -183,10 +191,10 @@ fn replacement_on_the_joiner(mutant: Option<&str>) -> Result<(), String> {
     let held = c.hold(move |_, to, m| matches!(m, Msg::Copy(_)) && to == joiner);
     c.kill(&[dead]);
     c.stage.write(writer, 0, 1)?;
-    c.stage.run_until("the joiner to copy", 20 * S, |s| s.world.held() > 0)?;
+    c.stage.run_until("the resync to start", 20 * S, |s| s.world.held() > 0)?;
     let fences = c.stage.rule_count(|m| matches!(m.msg, Msg::MdsToCs(MdsToCs::FenceChunk { .. })));
     c.stage.world.fail_disk(dies);
-    // Its process ends with the first record that it cannot store.
+    // The server exits at the first record that it cannot store.
     c.stage.begin_write(writer, 0, 2)?;
     c.stage.run_for(200 * MS);
     let (index, _) = c.stage.begin_write(writer, 0, 2)?;
@@ -194,12 +202,12 @@ fn replacement_on_the_joiner(mutant: Option<&str>) -> Result<(), String> {
     c.stage.world.remove_rule(held);
     c.stage.wait(index)?;
     let seen = c.stage.read(writer, 0, 0)?;
-    same("after the replacement", seen, value)?;
+    same("read after the replacement", seen, value)?;
     c.start(&[dead]);
     c.stage.finish()
 }
 
-/// Between two attempts of a takeover the chunk is still being taken over: a lease granted then would be taken at once.
+/// A takeover is still in progress between two attempts. A lease granted then would be revoked immediately.
 fn no_lease_between_attempts(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
@@ -209,7 +217,7 @@ fn no_lease_between_attempts(mutant: Option<&str>) -> Result<(), String> {
     c.stage.begin_write(writer, 0, 0)?;
     c.stage.run_for(5 * MS);
     c.kill(&[writer]);
-    // The others take each merge, so that it is begun again with copies of which some are merged already.
+    // The other members apply each merge, so every retry starts with some replicas already merged.
     let rule = c.stage.rule(move |m| match m.msg {
         Msg::MdsToCs(MdsToCs::Converge { .. }) if m.to == a => Verdict::Drop,
         _ => Verdict::Pass,
@@ -219,7 +227,7 @@ fn no_lease_between_attempts(mutant: Option<&str>) -> Result<(), String> {
     let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
     c.stage.run_for(20 * S);
     if grants.get() > 0 {
-        return Err(format!("{} leases were granted while the merge was not over", grants.get()));
+        return Err(format!("{} leases were granted before the merge finished", grants.get()));
     }
     c.stage.world.remove_rule(rule);
     c.stage.wait(index)?;

@@ -8,7 +8,7 @@ use crate::world::S;
 use host::memory::{MemoryDisk, MemoryRing};
 use types::BLOCK;
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
@@ -26,10 +26,10 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 
 fn stop(c: &mut Cast, slot: SlotId) -> Result<(), String> {
     c.stage.world.stop(slot);
-    c.stage.run_until("an orderly stop", 10 * S, |s| !s.world.is_up(slot))
+    c.stage.run_until("a clean shutdown", 10 * S, |s| !s.world.is_up(slot))
 }
 
-/// The shared ring goes too, as with a reboot: it would give the rollback away.
+/// Restores a backup. The ring is cleared as by a reboot, because it would reveal the rollback.
 fn restore(c: &mut Cast, member: SlotId, backup: MemoryDisk) {
     let slot = c.stage.world.slot_mut(member);
     (slot.disk.memory, slot.ring) = (backup, MemoryRing::new(slot.ring_size));
@@ -50,12 +50,12 @@ fn overwritten_since_backup(c: &mut Cast) -> Result<(SlotId, MemoryDisk, u64), S
     Ok((member, backup, value))
 }
 
-/// The restored server is a member again, and all replicas are equal and have the newest value.
+/// Checks that the restored server is a member again, and that all replicas are identical and hold the latest value.
 fn check_repaired(mut c: Cast, member: SlotId, value: u64) -> Result<(), String> {
     c.stage.run_for(10 * S);
     c.until_three("the repair", 30 * S)?;
     let (chunk, members) = (c.first_chunk()?.id, c.three()?);
-    must(members.contains(&member), "another server has taken the restored one's place")?;
+    must(members.contains(&member), "another server replaced the restored one")?;
     let contents = members.map(|slot| {
         let mut disk = c.stage.world.slot(slot).disk.memory.clone();
         c.stage.world.node::<Chunks>(slot)?.0.store().read_now(&mut disk, chunk, 0, 64 * BLOCK).ok()

@@ -1,4 +1,4 @@
-//! Scenarios about disks that hold something else than they were given.
+//! Scenarios about silent disk corruption.
 
 use super::super::{Chunks, Shape};
 use super::cast::{Cast, cast, cast_as, same};
@@ -11,46 +11,42 @@ use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, Ticket};
 use types::{BLOCK, BootVerifier, ChunkId};
 use wire::Msg;
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
+        ("corrupt-block-read", "a bit flips in a block on the member that serves a read", damaged_block_read as Script),
         (
-            "damaged-block-read",
-            "a bit flips in the block of the member that a reader asks",
-            damaged_block_read as Script,
-        ),
-        (
-            "mended-after-it-was-written",
-            "a damaged block is written anew while content for it is on the way from another member",
+            "repair-after-overwrite",
+            "a corrupt block is overwritten while repair data for it is in transit",
             mended_after_written as Script,
         ),
         (
-            "part-of-a-lost-block",
-            "no member has a block undamaged: a write of a part of it ends, and one of all of it ends the loss",
+            "partial-write-to-unrecoverable-block",
+            "a block is corrupt on all members: a partial write fails, and a full write replaces it",
             part_of_a_lost_block as Script,
         ),
         (
-            "outvoted-and-filled-again",
-            "a copy holds what no other member does, and its checksums say so too: it is dropped, and filled again",
+            "outvoted-and-rebuilt",
+            "a replica with valid checksums differs from all other members, so it is dropped and rebuilt",
             outvoted as Script,
         ),
     ]
 }
 
 impl Cast {
-    /// Stops and starts each of these servers in order: what they hold stands in the data area then, and not in memory.
+    /// Cleanly restarts each of these servers, which moves their data from the journal to the data area.
     fn merge(&mut self, slots: &[SlotId]) -> Result<(), String> {
         for s in slots {
             self.stage.world.stop(*s);
             let s = *s;
-            self.stage.run_until("a stop in order", 10 * S, |x| !x.world.is_up(s))?;
+            self.stage.run_until("a clean shutdown", 10 * S, |x| !x.world.is_up(s))?;
             self.start(&[s]);
             self.stage.run_for(3 * S);
-            self.until_three("the view is whole after a restart", 60 * S)?;
+            self.until_three("a complete view after the restart", 60 * S)?;
         }
         Ok(())
     }
-    /// Writes block 0 of file 0, which stands in the data area of all its members then. The value and the members.
+    /// Writes block 0 of file 0 through to the data area of all members. Returns the value and the members.
     fn merged_write(&mut self) -> Result<(u64, [SlotId; 3]), String> {
         let value = self.settled_write(self.clients[0], 0)?;
         let members = self.three()?;
@@ -62,7 +58,11 @@ impl Cast {
         let chunk = self.first_chunk()?.id;
         let memory = self.stage.world.slot(slot).disk.memory.clone();
         let found = chunk_store::survey(&mut memory.clone()).map_err(|e| e.to_string())?;
-        let b = found.blocks.iter().find(|b| (b.chunk, b.block) == (chunk, 0)).ok_or("the block is not merged")?;
+        let b = found
+            .blocks
+            .iter()
+            .find(|b| (b.chunk, b.block) == (chunk, 0))
+            .ok_or("the block is not in the data area")?;
         memory.flip(&format!("seg-{:05}", b.segment), b.offset + 77, 4);
         Ok(())
     }
@@ -73,8 +73,8 @@ fn damaged_block_read(mutant: Option<&str>) -> Result<(), String> {
     let (value, [asked, ..]) = c.merged_write()?;
     c.flip(asked)?;
     let seen = c.stage.read(c.clients[1], 0, 0)?;
-    same("beside a damaged copy", seen, value)?;
-    // The reader's doubt made the server look, and mend.
+    same("read with one corrupt replica", seen, value)?;
+    // The reader's report makes the server verify and repair the block.
     c.stage.run_for(5 * S);
     c.stage.finish()
 }
@@ -89,15 +89,15 @@ fn mended_after_written(mutant: Option<&str>) -> Result<(), String> {
         _ => Verdict::Pass,
     });
     c.stage.read(client, 0, 0)?;
-    c.until_held("content for the damaged block", 10 * S)?;
+    c.until_held("repair data for the corrupt block", 10 * S)?;
     let value = c.settled_write(client, 0)?;
     c.stage.world.remove_rule(rule);
     if c.stage.world.release(true, |_, _, _| true) == 0 {
-        return Err("no content was held: the scenario does not do what it says".into());
+        return Err("scenario precondition failed: no repair data was held".into());
     }
     c.stage.run_for(S);
     let seen = c.stage.read(client, 0, 0)?;
-    same("behind content that came too late", seen, value)?;
+    same("read after the late repair data", seen, value)?;
     c.stage.finish()
 }
 
@@ -114,23 +114,23 @@ fn part_of_a_lost_block(mutant: Option<&str>) -> Result<(), String> {
         AppAnswer::Failed(_) if c.stage.world.now() - begun < 20 * S => {}
         other => {
             return Err(format!(
-                "a write of part of a lost block: {other:?} after {} ms",
+                "partial write to an unrecoverable block: {other:?} after {} ms",
                 (c.stage.world.now() - begun) / MS
             ));
         }
     }
-    // Buffered it is answered at once; the flush tells.
+    // A buffered write succeeds immediately, and the flush reports the failure.
     let index = c.stage.begin(client, part(true))?;
     if c.stage.wait(index)? != AppAnswer::Done {
-        return Err(format!("a buffered write: {:?}", c.stage.answer(index)));
+        return Err(format!("the buffered write failed: {:?}", c.stage.answer(index)));
     }
     let index = c.stage.begin(client, AppOp::Flush { file: 0 })?;
     if !matches!(c.stage.wait(index)?, AppAnswer::Failed(_)) {
-        return Err(format!("a flush behind it: {:?}", c.stage.answer(index)));
+        return Err(format!("the flush must fail, got {:?}", c.stage.answer(index)));
     }
     let value = c.settled_write(client, 0)?;
     let seen = c.stage.read(c.clients[1], 0, 0)?;
-    same("written over what was lost", seen, value)?;
+    same("read of the overwritten block", seen, value)?;
     c.stage.finish()
 }
 
@@ -139,22 +139,22 @@ fn outvoted(mutant: Option<&str>) -> Result<(), String> {
     let (value, [odd, ..]) = c.merged_write()?;
     let chunk = c.first_chunk()?.id;
     let server = c.stage.world.node::<Chunks>(odd);
-    let before = server.and_then(|s| s.0.copy(chunk)).map(|x| x.copy).ok_or("the odd copy is not there")?;
+    let before = server.and_then(|s| s.0.copy(chunk)).map(|x| x.copy).ok_or("the replica to corrupt is missing")?;
     c.stage.world.stop(odd);
-    c.stage.run_until("a stop in order", 10 * S, |s| !s.world.is_up(odd))?;
+    c.stage.run_until("a clean shutdown", 10 * S, |s| !s.world.is_up(odd))?;
     forge(&c.stage.world.slot(odd).disk.memory, chunk)?;
     c.start(&[odd]);
-    c.stage.run_until("the odd copy is given up and another one stands in its place", 90 * S, |s| {
+    c.stage.run_until("the divergent replica to be dropped", 90 * S, |s| {
         let server = s.world.node::<Chunks>(odd);
         server.is_some_and(|s| s.0.ready() && s.0.copy(chunk).is_none_or(|x| x.copy != before))
     })?;
-    c.until_three("the copy is made anew", 90 * S)?;
+    c.until_three("the chunk to be re-replicated", 90 * S)?;
     let seen = c.stage.read(c.clients[1], 0, 0)?;
-    same("after the vote", seen, value)?;
+    same("read after the rebuild", seen, value)?;
     c.stage.finish()
 }
 
-/// Writes something else to block 0 of a stopped store, with its checksum.
+/// Overwrites block 0 of a stopped store with different data and a valid checksum.
 fn forge(memory: &host::memory::MemoryDisk, chunk: ChunkId) -> Result<(), String> {
     let mut disk = memory.clone();
     let options = OpenOptions::new(BootVerifier(1));

@@ -1,4 +1,4 @@
-//! Cases about files that several clients write at once, through one that writes for all.
+//! Scenarios in which several clients write one file concurrently through a write proxy.
 
 use super::super::Shape;
 use super::cast::{Cast, cast, cast_as, same};
@@ -11,58 +11,66 @@ use wire::Msg;
 use wire::locks::{Family, LockKind};
 use wire::share::{ShareCtl, ShareMsg};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
             "shared-and-apart-again",
-            "two clients write one file in turns, share it, cut it, write it alone, and share it again",
+            "two clients share a file through a write proxy, truncate it, write it alone, and share it again",
             shared_and_apart as Script,
         ),
         (
-            "shared-then-unanswered",
-            "a write has happened and its answer is lost; somebody else writes over it, and then the steward dies",
+            "shared-write-reply-lost",
+            "the reply to a proxied write is lost, another client overwrites the block, and the write proxy dies",
             then_unanswered as Script,
         ),
-        ("shared-appends", "two clients append to one file; answers are lost, and stewards die", appends as Script),
         (
-            "shared-with-the-dead",
-            "a client dies while its write is on its way to the steward, and another one gets its lock",
+            "shared-appends",
+            "two clients append to one file while replies are lost and write proxies die",
+            appends as Script,
+        ),
+        (
+            "shared-writer-dies",
+            "a client dies with a write in transit to the write proxy, and another client acquires its lock",
             with_the_dead as Script,
         ),
         (
-            "shared-with-others-since",
-            "… and shares the file with a third one when the write arrives",
+            "shared-writer-dies-then-reshared",
+            "a dead client's write reaches the write proxy after two other clients have begun sharing the file",
             with_others_since as Script,
         ),
         (
             "shared-on-one-member",
-            "only one member has a write when the steward dies; the merge tells the others of it",
+            "only one member has a write when the write proxy dies, and the merge propagates it to the others",
             on_one_member as Script,
         ),
         (
             "shared-without-a-pause",
-            "three clients read and write one file for ten seconds, also while it is not shared yet and no more",
+            "three clients read and write one file for ten seconds, including the transitions into and out \
+             of shared mode",
             without_a_pause as Script,
         ),
         (
             "shared-and-flushed",
-            "what went through a steward is flushed through the next one, and all hosts lose power",
+            "a proxied write is flushed through the next write proxy, and then all hosts lose power",
             and_flushed as Script,
         ),
         (
             "shared-lost-and-written-over",
-            "all hosts lose power before a flush, and what was lost is written anew through the next steward: a flush tells",
+            "all hosts lose power before a flush, writes continue through the next write proxy, and the \
+             flush reports the loss",
             lost_and_written_over as Script,
         ),
         (
-            "shared-and-cut-meanwhile",
-            "a file is cut and shared anew: a write from before is refused and happens, one that had happened and was not answered fails",
+            "shared-and-truncated",
+            "a file is truncated and shared again: an earlier write is retried if it had not been applied, \
+             and fails if only its reply was lost",
             cut_meanwhile as Script,
         ),
         (
             "shared-read-first",
-            "the steward reads before it writes, and gives the file back: nobody waits for it when a sharer dies later",
+            "the write proxy reads before it writes and returns the lease; a shared writer's later death \
+             does not wait for the proxy",
             read_first as Script,
         ),
     ]
@@ -74,25 +82,25 @@ pub(super) fn asks(m: &Msg) -> bool {
 pub(super) fn answers(m: &Msg) -> bool {
     matches!(m, Msg::Share(ShareMsg { ctl: ShareCtl::Answer(_), .. }))
 }
-/// The server of a steward dies, and starts again.
-pub(super) fn dies(c: &mut Cast, steward: SlotId) {
-    let of: Vec<SlotId> = c.cs.iter().copied().filter(|s| c.stage.world.slot(*s).part == Some(steward)).collect();
+/// Kills and restarts the chunk server that hosts this write proxy.
+pub(super) fn dies(c: &mut Cast, proxy: SlotId) {
+    let of: Vec<SlotId> = c.cs.iter().copied().filter(|s| c.stage.world.slot(*s).part == Some(proxy)).collect();
     c.kill(&of);
-    // Everybody has heard of it before it is there again.
+    // Let all peers see the connection reset before the restart.
     c.stage.run_for(6 * MS);
     c.start(&of);
 }
-/// These clients write block 8 of file 0 in turns until they share it; the steward.
+/// Has the clients write block 8 of file 0 in turn until the file is shared. Returns the write proxy.
 pub(super) fn in_turns(c: &mut Cast, clients: &[SlotId]) -> Result<SlotId, String> {
     let asked = c.stage.rule_count(|m| asks(m.msg));
     for round in 0..40 {
         c.stage.write(clients[round % clients.len()], 0, 8)?;
         if asked.get() as usize >= 2 * clients.len() {
             let first = c.members()?[0];
-            return c.stage.world.slot(first).part.ok_or_else(|| "the first member has no steward".into());
+            return c.stage.world.slot(first).part.ok_or_else(|| "the first member has no write proxy".into());
         }
     }
-    Err("clients that write one file in turns do not share it".into())
+    Err("alternating writes did not switch the file to shared mode".into())
 }
 fn done(what: &str, answer: &AppAnswer) -> Result<(), String> {
     if *answer == AppAnswer::Done { Ok(()) } else { Err(format!("{what}: {answer:?}")) }
@@ -105,20 +113,20 @@ fn shared_and_apart(mutant: Option<&str>) -> Result<(), String> {
         in_turns(&mut c, &[a, b])?;
         for (writer, reader) in [(a, b), (b, a), (a, b)] {
             let value = c.stage.write(writer, 0, 1)?;
-            same("what the other client wrote", c.stage.read(reader, 0, 1)?, value)?;
-            same("what it wrote itself", c.stage.read(writer, 0, 1)?, value)?;
+            same("read of the other client's write", c.stage.read(reader, 0, 1)?, value)?;
+            same("read of the client's own write", c.stage.read(writer, 0, 1)?, value)?;
         }
         c.stage.truncate(a, 0, 4)?;
         let value = c.stage.write(b, 0, 3)?;
-        same("behind a cut", c.stage.read(a, 0, 8)?, 0)?;
-        same("before it", c.stage.read(a, 0, 3)?, value)?;
-        // One of them goes on alone, and needs nobody.
+        same("read beyond the truncated end", c.stage.read(a, 0, 8)?, 0)?;
+        same("read before the truncated end", c.stage.read(a, 0, 3)?, value)?;
+        // A single remaining writer stops using the proxy.
         c.stage.run_for(3 * S);
         c.stage.write(a, 0, 1)?;
         let asked = c.stage.rule_count(|m| asks(m.msg));
         c.stage.write(a, 0, 1)?;
         if asked.get() > 0 {
-            return Err("a client that writes alone asks a steward".into());
+            return Err("a single writer still uses the write proxy".into());
         }
     }
     c.stage.finish()
@@ -127,14 +135,14 @@ fn shared_and_apart(mutant: Option<&str>) -> Result<(), String> {
 fn then_unanswered(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let steward = in_turns(&mut c, &[a, b])?;
+    let proxy = in_turns(&mut c, &[a, b])?;
     c.hold(move |_, to, m| to == a && answers(m));
     let (index, _) = c.stage.begin_write(a, 0, 0)?;
     c.stage.run_for(20 * MS);
     let value = c.stage.write(b, 0, 0)?;
-    dies(&mut c, steward);
-    done("a write that was not answered", &c.stage.wait(index)?)?;
-    same("what was written after it", c.stage.read(b, 0, 0)?, value)?;
+    dies(&mut c, proxy);
+    done("write whose reply was lost", &c.stage.wait(index)?)?;
+    same("read of the later write", c.stage.read(b, 0, 0)?, value)?;
     c.stage.finish()
 }
 
@@ -150,7 +158,7 @@ fn appends(mutant: Option<&str>) -> Result<(), String> {
         let index = c.stage.begin(slot, append(data.clone()))?;
         match c.stage.wait(index)? {
             AppAnswer::Placed(at) if at == all.len() as u64 => all.extend(data),
-            other => return Err(format!("an append behind {} bytes: {other:?}", all.len())),
+            other => return Err(format!("unexpected result of an append to {} bytes: {other:?}", all.len())),
         }
         Ok(())
     };
@@ -160,19 +168,19 @@ fn appends(mutant: Option<&str>) -> Result<(), String> {
         add(&mut c, a, record(b'a', n % 10))?;
         add(&mut c, b, record(b'b', n % 10))?;
         if n > 40 {
-            return Err("clients that append to one file in turns do not share it".into());
+            return Err("alternating appends did not switch the file to shared mode".into());
         }
     }
-    // The answer is lost, and everything that shares dies.
+    // Lose the reply, then restart all write proxies.
     let rule = c.hold(move |_, to, m| to == a && answers(m));
     let late = c.stage.begin(a, append(record(b'A', 1)))?;
     c.stage.run_for(20 * MS);
-    for steward in c.stage.world.slots_of(Role::Steward) {
-        dies(&mut c, steward);
+    for proxy in c.stage.world.slots_of(Role::Steward) {
+        dies(&mut c, proxy);
     }
     match c.stage.wait(late)? {
         AppAnswer::Placed(at) if at == all.len() as u64 => all.extend(record(b'A', 1)),
-        other => return Err(format!("an append whose steward died: {other:?}")),
+        other => return Err(format!("unexpected result of an append whose write proxy died: {other:?}")),
     }
     c.stage.world.remove_rule(rule);
     for (i, slot) in [b, a, b].into_iter().enumerate() {
@@ -180,13 +188,13 @@ fn appends(mutant: Option<&str>) -> Result<(), String> {
         let index = c.stage.begin(slot, append(data.clone()))?;
         match c.stage.wait(index)? {
             AppAnswer::Placed(at) if at == all.len() as u64 => all.extend(data),
-            other => return Err(format!("an append behind {} bytes: {other:?}", all.len())),
+            other => return Err(format!("unexpected result of an append to {} bytes: {other:?}", all.len())),
         }
     }
     let length = all.len() as u32 + 100;
     match c.stage.bytes(b, FILE, ByteOp::Read { at: 0, length })? {
         AppAnswer::Bytes(found) if found == all => {}
-        other => return Err(format!("each record once and in order: {other:?}")),
+        other => return Err(format!("expected each record once and in order, got {other:?}")),
     }
     c.stage.finish()
 }
@@ -205,26 +213,26 @@ fn held(c: &mut Cast, what: &str, index: usize) -> Result<(), String> {
         other => Err(format!("{what}: {other:?}")),
     }
 }
-/// `a` dies with a lock, and a write of it is still on its way when `b` has the lock.
+/// Kills `a` while it holds a lock. One of its writes is still in transit when `b` acquires the lock.
 fn dies_with_a_lock(c: &mut Cast, a: SlotId, b: SlotId) -> Result<SlotId, String> {
-    let steward = in_turns(c, &[a, b])?;
+    let proxy = in_turns(c, &[a, b])?;
     let index = lock(c, a)?;
-    held(c, "a free lock", index)?;
+    held(c, "lock on a free byte", index)?;
     c.hold(move |from, _, m| from == a && asks(m));
     c.stage.begin_write(a, 0, 0)?;
     c.stage.run_for(20 * MS);
     c.kill(&[a]);
     let index = lock(c, b)?;
-    held(c, "the lock of the dead", index)?;
-    Ok(steward)
+    held(c, "the dead client's lock", index)?;
+    Ok(proxy)
 }
 
-/// What `b` writes under the lock stays when the write of the dead arrives.
-fn too_late(mut c: Cast, a: SlotId, b: SlotId, steward: SlotId) -> Result<(), String> {
+/// Checks that the dead client's late write does not overwrite what `b` wrote under the lock.
+fn too_late(mut c: Cast, a: SlotId, b: SlotId, proxy: SlotId) -> Result<(), String> {
     let value = c.stage.write(b, 0, 0)?;
-    c.deliver("the write of the dead", a, steward)?;
+    c.deliver("the dead client's write", a, proxy)?;
     c.stage.run_for(300 * MS);
-    same("what was written under the lock", c.stage.read(b, 0, 0)?, value)?;
+    same("read of the write made under the lock", c.stage.read(b, 0, 0)?, value)?;
     c.start(&[a]);
     unlock(&mut c, b)?;
     c.stage.finish()
@@ -233,60 +241,60 @@ fn too_late(mut c: Cast, a: SlotId, b: SlotId, steward: SlotId) -> Result<(), St
 fn with_the_dead(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let steward = dies_with_a_lock(&mut c, a, b)?;
-    too_late(c, a, b, steward)
+    let proxy = dies_with_a_lock(&mut c, a, b)?;
+    too_late(c, a, b, proxy)
 }
 
 fn with_others_since(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
     let (a, b, third) = (c.clients[0], c.clients[1], c.clients[2]);
-    let steward = dies_with_a_lock(&mut c, a, b)?;
+    let proxy = dies_with_a_lock(&mut c, a, b)?;
     let other = in_turns(&mut c, &[b, third])?;
-    if other != steward {
-        return Err("another steward: the script does not do what it says".into());
+    if other != proxy {
+        return Err("scenario precondition failed: a different write proxy was chosen".into());
     }
-    too_late(c, a, b, steward)
+    too_late(c, a, b, proxy)
 }
 
 fn on_one_member(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let steward = in_turns(&mut c, &[a, b])?;
+    let proxy = in_turns(&mut c, &[a, b])?;
     let [first, second, third] = c.three()?;
     c.stage.run_for(200 * MS);
-    let lost = c.lose_writes(steward, &[second, third]);
+    let lost = c.lose_writes(proxy, &[second, third]);
     let (index, _) = c.stage.begin_write(a, 0, 0)?;
     c.stage.run_for(20 * MS);
-    // The sharer hears nothing for a while.
+    // Partition the shared writer for a while.
     let others: Vec<SlotId> = c.mds.iter().chain(&c.cs).copied().collect();
     c.cut_off(a, &others);
-    dies(&mut c, steward);
+    dies(&mut c, proxy);
     c.stage.world.remove_rule(lost);
     let value = c.stage.write(b, 0, 0)?;
     c.stage.run_for(200 * MS);
-    // The other members say what they remember, and the first one later.
-    let said =
+    // Let the other members report their state before the first one does.
+    let held_state =
         c.hold(move |from, to, m| from == first && to == a && matches!(m, Msg::Data(wire::DataCtl::State { .. })));
     c.mend_off(a, &others);
-    c.until_held("what the first member says of itself", 20 * S)?;
+    c.until_held("the first member's state reply", 20 * S)?;
     c.stage.run_for(100 * MS);
-    c.stage.world.remove_rule(said);
+    c.stage.world.remove_rule(held_state);
     c.stage.world.release(true, |_, _, _| true);
-    done("a write that one member had", &c.stage.wait(index)?)?;
-    same("what was written after it", c.stage.read(b, 0, 0)?, value)?;
+    done("write that only one member had", &c.stage.wait(index)?)?;
+    same("read of the later write", c.stage.read(b, 0, 0)?, value)?;
     c.stage.finish()
 }
 
 fn and_flushed(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let steward = in_turns(&mut c, &[a, b])?;
+    let proxy = in_turns(&mut c, &[a, b])?;
     let value = c.stage.write(a, 0, 0)?;
-    dies(&mut c, steward);
+    dies(&mut c, proxy);
     in_turns(&mut c, &[b, a])?;
     c.stage.flush(a, 0)?;
     c.power_of_all();
-    same("what was flushed", c.stage.read(b, 0, 0)?, value)?;
+    same("read of flushed data", c.stage.read(b, 0, 0)?, value)?;
     c.stage.finish()
 }
 
@@ -302,15 +310,15 @@ fn lost_and_written_over(mutant: Option<&str>) -> Result<(), String> {
     let asked = c.stage.rule_count(move |m| m.from == a && asks(m.msg));
     c.stage.write(a, 0, 8)?;
     if asked.get() == 0 {
-        return Err("it has a lease of its own".into());
+        return Err("scenario precondition failed: the client wrote under its own lease".into());
     }
     if c.stage.read(b, 0, 0)? == Seen::Value(before) {
-        return Err("nothing was lost".into());
+        return Err("scenario precondition failed: no write was lost".into());
     }
-    let told = c.stage.begin(a, AppOp::Flush { file: 0 })?;
-    match c.stage.wait(told)? {
+    let flush = c.stage.begin(a, AppOp::Flush { file: 0 })?;
+    match c.stage.wait(flush)? {
         AppAnswer::Failed(_) => {}
-        other => return Err(format!("a flush after a loss: {other:?}")),
+        other => return Err(format!("a flush after a loss must fail, got {other:?}")),
     }
     c.stage.flush(a, 0)?;
     c.stage.finish()
@@ -320,7 +328,7 @@ fn cut_meanwhile(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
     let (a, b, d) = (c.clients[0], c.clients[1], c.clients[2]);
     for happened in [false, true] {
-        let steward = in_turns(&mut c, &[a, b])?;
+        let proxy = in_turns(&mut c, &[a, b])?;
         let held = move |from, to, m: &Msg| if happened { to == a && answers(m) } else { from == a && asks(m) };
         let rule = c.hold(held);
         let (index, value) = c.stage.begin_write(a, 0, 0)?;
@@ -331,16 +339,20 @@ fn cut_meanwhile(mutant: Option<&str>) -> Result<(), String> {
         if happened {
             c.stage.world.release(false, |_, _, _| true);
         } else {
-            c.deliver("the write from before the cut", a, steward)?;
+            c.deliver("the write from before the truncation", a, proxy)?;
         }
         for slot in [b, d].repeat(50) {
             c.stage.write(slot, 0, 8)?;
             c.stage.run_for(20 * MS);
         }
         match c.stage.answer(index) {
-            Some(AppAnswer::Failed(_)) if happened => same("what was cut off", c.stage.read(b, 0, 0)?, 0)?,
-            Some(AppAnswer::Done) if !happened => same("what was not", c.stage.read(b, 0, 0)?, value)?,
-            other => return Err(format!("a write from before a cut, happened: {happened}: {other:?}")),
+            Some(AppAnswer::Failed(_)) if happened => same("read of the truncated write", c.stage.read(b, 0, 0)?, 0)?,
+            Some(AppAnswer::Done) if !happened => same("read of the retried write", c.stage.read(b, 0, 0)?, value)?,
+            other => {
+                return Err(format!(
+                    "unexpected result of a write from before a truncation (applied: {happened}): {other:?}"
+                ));
+            }
         }
     }
     c.stage.finish()
@@ -359,27 +371,27 @@ fn read_first(mutant: Option<&str>) -> Result<(), String> {
             break;
         }
     }
-    let late = late.ok_or("clients that write one file in turns do not share it")?;
+    let late = late.ok_or("alternating writes did not switch the file to shared mode")?;
     c.stage.read(d, 0, 8)?;
     c.stage.world.remove_rule(rule);
     c.stage.world.release(true, |_, _, _| true);
-    done("a write that came late to the steward", &c.stage.wait(late)?)?;
+    done("write that reached the write proxy late", &c.stage.wait(late)?)?;
     c.stage.run_for(3 * S);
     let index = lock(&mut c, a)?;
-    held(&mut c, "a free lock", index)?;
+    held(&mut c, "lock on a free byte", index)?;
     c.kill(&[a]);
     // A kill resets only most connections, and without a reset the session has to expire.
     let leader = c.leader()?;
     c.stage.world.reset(a, leader);
     let index = lock(&mut c, b)?;
-    c.stage.run_until("the lock of the dead", 5 * S, |s| s.answer(index).is_some())?;
-    held(&mut c, "the lock of the dead", index)?;
+    c.stage.run_until("the dead client's lock", 5 * S, |s| s.answer(index).is_some())?;
+    held(&mut c, "the dead client's lock", index)?;
     c.start(&[a]);
     unlock(&mut c, b)?;
     c.stage.finish()
 }
 
-/// Nothing fails, so nobody waits for a timer.
+/// There are no faults, so no operation should wait for a timeout.
 fn without_a_pause(mutant: Option<&str>) -> Result<(), String> {
     const LONGEST: u64 = 300 * MS;
     let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
@@ -394,12 +406,12 @@ fn without_a_pause(mutant: Option<&str>) -> Result<(), String> {
                     open[i] = None;
                 } else if took > LONGEST {
                     let what = &c.stage.work.history.records[index].op;
-                    return Err(format!("{what:?} of client {i} takes more than {} ms", LONGEST / MS));
+                    return Err(format!("{what:?} of client {i} took more than {} ms", LONGEST / MS));
                 }
                 continue;
             }
             n += 1;
-            // The second half begins with a pause of two of them.
+            // Two of the clients pause in the middle of the run.
             let now = c.stage.world.now() - begun;
             if i > 0 && (4 * S..6 * S).contains(&now) {
                 continue;

@@ -14,7 +14,7 @@ const FULL_TAIL: u32 = 4096;
 /// A file whose blocks the checkers do not interpret.
 const BYTES: u32 = 5;
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (

@@ -1,4 +1,4 @@
-//! Scenarios about what happens to a cluster over the years: maintenance, tiers, slow links, deletions, other metadata servers.
+//! Scenarios about routine operations: maintenance, tiers, slow links, deletions and metadata server removal.
 
 use super::super::{Chunks, Metadata, Shape};
 use super::cast::{Cast, cast, cast_as, must, same};
@@ -7,37 +7,29 @@ use crate::kept::Script;
 use crate::world::{MS, S, Verdict};
 use wire::{MdsToCs, Msg};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
-            "away-for-maintenance",
-            "a server in maintenance is away for long: no other one gets its copies",
+            "offline-for-maintenance",
+            "a server in maintenance is offline for a long time, and its chunks are not re-replicated",
             away_for_maintenance as Script,
         ),
-        (
-            "to-another-tier",
-            "a file with one copy is given another tier, and its first one again",
-            to_another_tier as Script,
-        ),
-        (
-            "join-over-a-slow-link",
-            "filling a copy takes longer than any limit for joins",
-            join_over_a_slow_link as Script,
-        ),
+        ("to-another-tier", "a file with one replica moves to another tier and back", to_another_tier as Script),
+        ("join-over-a-slow-link", "a resync takes longer than any join timeout", join_over_a_slow_link as Script),
         (
             "delete-of-an-old-leader",
-            "an order to delete arrives when another metadata server leads",
+            "a delete request from a former leader arrives after a new one was elected",
             delete_of_an_old_leader as Script,
         ),
         (
-            "trash-until-room-is-needed",
-            "a removed chunk stays through a restart, and goes when the disk is full",
+            "trash-until-space-is-needed",
+            "a deleted chunk stays in the trash across a restart and is purged when the disk is full",
             trash_until_room_is_needed as Script,
         ),
         (
             "last-majority-stays",
-            "one of the two metadata servers that run is asked to leave",
+            "removing one of the two running metadata servers is rejected",
             last_majority_stays as Script,
         ),
     ]
@@ -46,16 +38,16 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 fn away_for_maintenance(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
     c.settled_write(c.clients[0], 0)?;
-    let [_, away, _] = c.three()?;
-    c.operate(Operate::Maintain(c.id_of(away)?.0))?;
+    let [_, offline, _] = c.three()?;
+    c.operate(Operate::Maintain(c.id_of(offline)?.0))?;
     c.stage.run_for(S);
-    c.kill(&[away]);
+    c.kill(&[offline]);
     c.settled_write(c.clients[0], 0)?;
     c.stage.run_for(20 * S);
-    must(c.members()?.len() == 2, "another server has got a copy")?;
-    c.start(&[away]);
-    c.until_three("its return", 5 * S)?;
-    must(c.members()?.contains(&away), "it has not got its place back")?;
+    must(c.members()?.len() == 2, "the chunk was re-replicated to another server")?;
+    c.start(&[offline]);
+    c.until_three("the server to rejoin", 5 * S)?;
+    must(c.members()?.contains(&offline), "the server did not rejoin the view")?;
     c.stage.finish()
 }
 
@@ -68,14 +60,14 @@ fn to_another_tier(mutant: Option<&str>) -> Result<(), String> {
         c.stage.run_for(5 * S);
         let members = c.members()?;
         must(members.len() == 1 && (members[0] == c.cs[3]) == (tier == 1), format!("tier {tier}: on {members:?}"))?;
-        same("after a move", c.stage.read(c.clients[1], 0, 0)?, value)?;
+        same("read after a move", c.stage.read(c.clients[1], 0, 0)?, value)?;
     }
     c.stage.finish()
 }
 
 fn join_over_a_slow_link(mutant: Option<&str>) -> Result<(), String> {
     let mut c = cast(mutant)?;
-    // Each is a piece of its own.
+    // Write every second block, so that each is transferred separately.
     for block in (0..128).step_by(2) {
         c.stage.write(c.clients[0], 0, block)?;
     }
@@ -87,7 +79,7 @@ fn join_over_a_slow_link(mutant: Option<&str>) -> Result<(), String> {
         c.stage.write(c.clients[0], 0, 0)?;
         c.stage.run_for(S);
     }
-    must(recalls.get() == 0, "the writer had to give its file back")?;
+    must(recalls.get() == 0, "the writer's lease was recalled")?;
     c.until_left(leaves)?;
     c.stage.finish()
 }
@@ -101,12 +93,12 @@ fn delete_of_an_old_leader(mutant: Option<&str>) -> Result<(), String> {
     c.stage.run_for(2 * S);
     c.kill(&[old]);
     c.stage.run_for(5 * S);
-    c.deliver("the order", old, server)?;
+    c.deliver("the delete request", old, server)?;
     c.stage.run_for(100 * MS);
-    must(c.in_trash(server) == 0, "it was obeyed")?;
+    must(c.in_trash(server) == 0, "the former leader's delete request was executed")?;
     c.stage.world.remove_rule(rule);
     c.stage.run_for(2 * S);
-    must(c.in_trash(server) == 1, "the new leader was not obeyed")?;
+    must(c.in_trash(server) == 1, "the new leader's delete request was not executed")?;
     c.stage.finish()
 }
 
@@ -120,10 +112,10 @@ fn trash_until_room_is_needed(mutant: Option<&str>) -> Result<(), String> {
     c.start(&[server]);
     c.stage.run_for(5 * S);
     must(c.in_trash(server) == 1, "the chunk is not in the trash")?;
-    same("what was cut off", c.stage.read(c.clients[1], 0, 0)?, 0)?;
+    same("read of the truncated block", c.stage.read(c.clients[1], 0, 0)?, 0)?;
     c.stage.world.slot_mut(server).disk.full_until = u64::MAX;
     c.stage.run_for(S);
-    must(c.in_trash(server) == 0, "a full disk keeps its trash")?;
+    must(c.in_trash(server) == 0, "the trash was not purged on a full disk")?;
     c.stage.finish()
 }
 
@@ -135,8 +127,8 @@ fn last_majority_stays(mutant: Option<&str>) -> Result<(), String> {
     c.stage.run_for(3 * S);
     c.operate(Operate::Retire(others[1] as u32 + 1))?;
     c.stage.run_for(3 * S);
-    let state = c.stage.world.node::<Metadata>(leader).ok_or("the leader has ended")?.0.state();
-    must(state.members().filter(|(_, m)| !m.leaving).count() == 3, "it was not refused")?;
+    let state = c.stage.world.node::<Metadata>(leader).ok_or("the leader is not running")?.0.state();
+    must(state.members().filter(|(_, m)| !m.leaving).count() == 3, "the removal was not rejected")?;
     c.settled_write(c.clients[0], 0)?;
     c.stage.finish()
 }

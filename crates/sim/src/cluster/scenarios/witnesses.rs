@@ -1,27 +1,32 @@
-//! Scenarios about a member that does not answer a holder: who bears witness, and how much it loses.
+//! Scenarios about a member that does not reply to a lease holder: how the failure is confirmed, and how many replicas
+//! are dropped.
 
 use super::super::CHUNK_BLOCKS;
 use super::cast::{cast, must};
 use crate::kept::Script;
 use crate::world::{MS, S};
 
-/// (name, what happens, script) of every scenario of this file.
+/// Returns the name, description and script of every scenario in this file.
 pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     vec![
         (
-            "silent-for-everybody",
-            "a server stands still: the leader asks it, and writes go on before it counts as dead",
+            "member-unresponsive-to-all",
+            "a server is paused; the leader probes it, and writes resume before it is declared dead",
             silent_for_everybody as Script,
         ),
-        ("disk-holds-its-breath", "a flush takes seconds on one disk: its copy stays", disk_holds_its_breath as Script),
         (
-            "silent-for-one-holder",
-            "one client cannot reach a server that is well: that costs it 16 copies at a time",
+            "brief-disk-stall",
+            "a flush takes several seconds on one disk, and its replica stays in the view",
+            disk_holds_its_breath as Script,
+        ),
+        (
+            "member-unreachable-for-one-client",
+            "one client cannot reach a healthy server, which loses at most 16 replicas at a time",
             silent_for_one_holder as Script,
         ),
         (
             "old-tail-and-a-dead-client",
-            "a client dies while a server stands still: idle chunks of others keep their copies",
+            "a client dies while a server is paused, and other clients' idle chunks keep their replicas",
             old_tail_and_a_dead_client as Script,
         ),
     ]
@@ -52,11 +57,11 @@ fn disk_holds_its_breath(mutant: Option<&str>) -> Result<(), String> {
     c.stage.flush(writer, 0)?;
     must(c.first_chunk()?.members == before, "the view has changed")?;
     must(c.stage.world.now() >= since + 5 * S, "the flush did not wait for the disk")?;
-    // One that does not breathe again is done without.
+    // A disk that stays stalled is dropped from the view.
     c.settled_write(writer, 0)?;
     c.stage.world.slot_mut(slow).disk.stuck_until = since + 20 * S;
     c.stage.flush(writer, 0)?;
-    must(c.stage.world.now() < since + 14 * S, "a disk that is stuck was waited for")?;
+    must(c.stage.world.now() < since + 14 * S, "the flush waited too long for a stalled disk")?;
     c.stage.finish()
 }
 
@@ -74,7 +79,7 @@ fn silent_for_one_holder(mutant: Option<&str>) -> Result<(), String> {
     c.first_chunk()?;
     let both = before.iter().zip(c.stage.system.survey.chunks());
     let lost = both.filter(|(a, b)| a.members.iter().any(|m| m.cs == cs && !b.members.contains(m))).count();
-    must(lost == 16, format!("the server has lost {lost} copies"))?;
+    must(lost == 16, format!("the server lost {lost} replicas, expected 16"))?;
     c.stage.finish()
 }
 
@@ -90,7 +95,7 @@ fn old_tail_and_a_dead_client(mutant: Option<&str>) -> Result<(), String> {
     let (before, [_, silent, _]) = (c.first_chunk()?.members, c.three()?);
     c.kill(&[other]);
     let fences = c.stage.rule_count(|m| matches!(m.msg, wire::Msg::MdsToCs(wire::MdsToCs::FenceSession { .. })));
-    c.stage.run_until("the end of its session", 40 * S, |_| fences.get() > 0)?;
+    c.stage.run_until("the dead client's session to be fenced", 40 * S, |_| fences.get() > 0)?;
     c.stage.world.freeze(silent, 4 * S);
     c.stage.run_for(6 * S);
     must(c.first_chunk()?.members == before, "the view has changed")?;

@@ -1,4 +1,4 @@
-//! Files that lose their names, and requests that nobody waits for any more.
+//! Tests the lifecycle of files and requests: orphans, lease revocation, appends, retries and abandoned requests.
 
 mod recorder;
 
@@ -33,22 +33,22 @@ fn write(offset: u64, flags: u32, kill: bool) -> Op<'static> {
 }
 
 #[test]
-fn a_file_removed_while_open_is_forgotten_once_with_its_last_closing() {
+fn a_file_unlinked_while_open_is_released_once_at_its_last_close() {
     let mut b = bench();
     look_up(&mut b, 9);
     b.open(9);
     b.open(9);
     let u = b.ask(1, Op::Unlink { name: b"n" });
-    assert!(matches!(b.meta(), MetaOp::Unlink { keep: true, .. }), "it is open, so it has to be kept");
+    assert!(matches!(b.meta(), MetaOp::Unlink { keep: true, .. }), "an open file must be retained as an orphan");
     b.answer(removed(nameless(9)));
     assert_eq!(b.reply(u), Ok(vec![]));
     b.release(9);
-    assert_eq!(b.forgets(), 0, "one opening is left");
+    assert_eq!(b.forgets(), 0, "one handle is still open");
     b.release(9);
     assert_eq!(b.forgets(), 1);
     b.settle();
     b.pass(100);
-    assert!(b.record.asked.is_empty(), "neither idle nor forgotten again: {:?}", b.record.asked);
+    assert!(b.record.asked.is_empty(), "the file must be neither closed nor released again: {:?}", b.record.asked);
 }
 
 #[test]
@@ -58,11 +58,11 @@ fn a_file_that_is_not_open_costs_one_operation() {
     b.ask(1, Op::Unlink { name: b"n" });
     assert!(matches!(b.meta(), MetaOp::Unlink { keep: false, .. }));
     b.answer(removed(nameless(9)));
-    assert_eq!(b.forgets(), 0, "the group keeps nothing for this session");
+    assert_eq!(b.forgets(), 0, "the metadata cluster retains no orphan for this session");
 }
 
 #[test]
-fn a_name_that_is_not_known_is_kept_and_forgotten() {
+fn unlinking_an_uncached_name_retains_and_then_releases_the_orphan() {
     let mut b = bench();
     b.ask(1, Op::Unlink { name: b"n" });
     assert!(matches!(b.meta(), MetaOp::Unlink { keep: true, .. }));
@@ -71,7 +71,7 @@ fn a_name_that_is_not_known_is_kept_and_forgotten() {
 }
 
 #[test]
-fn what_others_remove_is_forgotten_when_it_is_open_no_more() {
+fn a_file_unlinked_by_another_host_is_released_at_its_last_close() {
     let mut b = bench();
     b.open(9);
     let event = Event::Nameless { ino: InodeId(9) };
@@ -83,14 +83,14 @@ fn what_others_remove_is_forgotten_when_it_is_open_no_more() {
     b.fs.event(b.now, Event::Nameless { ino: InodeId(8) }, &mut b.record);
     assert_eq!(b.forgets(), 1, "never opened");
     b.settle();
-    // While an answer may still open it nothing is certain.
+    // The orphan is retained while a pending request may still open it.
     b.ask(7, Op::Open { flags: 2, kill_suidgid: false });
     b.fs.event(b.now, Event::Nameless { ino: InodeId(7) }, &mut b.record);
     assert_eq!(b.forgets(), 0);
 }
 
 #[test]
-fn pages_that_come_after_a_lease_went_are_dropped_with_the_next_one() {
+fn pages_cached_after_a_revocation_are_dropped_with_the_next_lease() {
     let mut b = bench();
     b.open(9);
     let (ino, epoch) = (InodeId(9), LeaseEpoch(5));
@@ -101,31 +101,35 @@ fn pages_that_come_after_a_lease_went_are_dropped_with_the_next_one() {
     b.settle();
     b.ask(9, read());
     b.answer(data());
-    assert_eq!(cached(&b), 0, "it was told when the file was opened");
+    assert_eq!(cached(&b), 0, "the client was already notified at open");
     b.fs.event(b.now, Event::Revoke { ino, epoch }, &mut b.record);
     let after = After::Revoked(ino, epoch);
     let dropped = [(notice(0, 4096), After::Nothing), (notice(-1, 0), after)];
     assert_eq!(std::mem::take(&mut b.record.notices), dropped);
     b.ask(9, read());
     b.answer(data());
-    assert_eq!(cached(&b), 1, "pages come again");
+    assert_eq!(cached(&b), 1, "pages are cached again");
     b.settle();
     b.fs.dropped(b.now, after, &mut b.record);
-    assert_eq!(std::mem::take(&mut b.record.notices), dropped, "these go too before the lease does");
+    assert_eq!(
+        std::mem::take(&mut b.record.notices),
+        dropped,
+        "the new pages are also dropped before the lease is returned"
+    );
     assert!(b.record.asked.is_empty());
     b.fs.dropped(b.now, after, &mut b.record);
     assert!(matches!(b.op(), ClientOp::Revoked { ino: i, epoch: e } if (i, e) == (ino, epoch)));
     b.settle();
     b.ask(9, write(0, 0, false));
-    assert_eq!(cached(&b), 1, "a write leaves pages too");
+    assert_eq!(cached(&b), 1, "a write also caches pages");
     b.settle();
     b.fs.event(b.now, Event::Lost { ino }, &mut b.record);
     b.ask(9, write(0, fuse::flags::file::DIRECT, false));
-    assert_eq!(cached(&b), 0, "one past the kernel's cache does not");
+    assert_eq!(cached(&b), 0, "a direct write caches no pages");
 }
 
 #[test]
-fn what_others_removed_is_looked_up_again() {
+fn a_file_removed_by_another_host_is_looked_up_again() {
     let mut b = bench();
     let stale = Err(Errno::STALE.raw_os_error());
     let cut = 0o1002;
@@ -139,15 +143,15 @@ fn what_others_removed_is_looked_up_again() {
     for op in ops {
         let u = b.ask(9, op);
         b.refuse(MetaError::NotFound);
-        assert_eq!(b.reply(u), stale, "the kernel takes the name for outdated");
+        assert_eq!(b.reply(u), stale, "ESTALE makes the kernel repeat the lookup");
     }
     let u = b.ask(1, Op::Lookup { name: b"n" });
     b.refuse(MetaError::NotFound);
-    assert_eq!(b.reply(u), Err(Errno::NOENT.raw_os_error()), "and hears of a name that leads nowhere");
+    assert_eq!(b.reply(u), Err(Errno::NOENT.raw_os_error()), "the repeated lookup finds nothing");
 }
 
 #[test]
-fn a_file_without_a_name_lives_on_with_a_new_one() {
+fn a_linked_tmpfile_survives_its_close() {
     let mut b = bench();
     let u = b.ask(1, Op::TmpFile { flags: 2, mode: 0o600, umask: 0 });
     b.answer_attr(nameless(9));
@@ -162,7 +166,7 @@ fn a_file_without_a_name_lives_on_with_a_new_one() {
     b.release(9);
     assert_eq!(b.forgets(), 0);
 
-    // Without one it goes with its closing, also after a link that failed.
+    // An unlinked temporary file is released at close, even after a failed link.
     let u = b.ask(1, Op::TmpFile { flags: 2, mode: 0o600, umask: 0 });
     b.answer_attr(nameless(10));
     assert!(b.reply(u).is_ok());
@@ -174,7 +178,7 @@ fn a_file_without_a_name_lives_on_with_a_new_one() {
 }
 
 #[test]
-fn an_interrupted_request_is_answered_after_a_while_and_opens_nothing() {
+fn an_interrupted_request_fails_after_a_delay_and_opens_nothing() {
     let mut b = bench();
     let u = b.ask(1, Op::TmpFile { flags: 2, mode: 0o600, umask: 0 });
     let i = b.ask(0, Op::Interrupt { unique: u });
@@ -184,13 +188,13 @@ fn an_interrupted_request_is_answered_after_a_while_and_opens_nothing() {
     b.pass(2);
     assert_eq!(b.reply(u), Err(Errno::INTR.raw_os_error()));
     b.answer_attr(nameless(9));
-    assert_eq!((b.fs.open_files(), b.forgets()), (0, 1), "it was made, and nobody has it");
+    assert_eq!((b.fs.open_files(), b.forgets()), (0, 1), "the file was created but is not open");
     let late = b.ask(0, Op::Interrupt { unique: u });
     assert_eq!(b.reply(late), Err(Errno::AGAIN.raw_os_error()));
 }
 
 #[test]
-fn a_soft_mount_gives_up_and_lets_the_lease_go_later() {
+fn a_soft_mount_times_out_and_returns_the_lease_later() {
     let mut b = Bench::new(Settings { soft: Some(Nanos::from_secs(10)), ..Settings::default() });
     let u = b.ask(9, Op::Open { flags: 0, kill_suidgid: false });
     assert_eq!(b.fs.deadline(), b.now + Nanos::from_secs(10));
@@ -199,33 +203,33 @@ fn a_soft_mount_gives_up_and_lets_the_lease_go_later() {
     b.answer_attr(file(9));
     assert_eq!(b.fs.open_files(), 0);
     b.pass(31);
-    assert!(matches!(b.op(), ClientOp::Close { ino: InodeId(9) }), "the lease that came too late");
+    assert!(matches!(b.op(), ClientOp::Close { ino: InodeId(9) }), "the late lease is returned");
 }
 
 #[test]
-fn what_may_be_repeated_is_and_what_may_not_fails() {
+fn only_idempotent_operations_are_retried() {
     let mut b = bench();
     b.open(9);
     let read = Op::Read(fuse::request::Read { fh: 0, offset: 0, size: 4096, flags: 0, lock_owner: None });
     let u = b.ask(9, read);
     for _ in 0..3 {
         b.answer(Err(ClientError::SessionLost));
-        assert!(!b.replied(u), "asked again");
+        assert!(!b.replied(u), "the read is retried");
     }
     b.answer(Ok(ClientAnswer::Data(vec![1; 4096].into())));
     assert_eq!(b.reply(u), Ok(vec![1; 4096]));
     b.settle();
     let u = b.ask(9, write(0, 0, false));
     b.answer(Err(ClientError::LeaseLost));
-    assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()), "others may have seen it and written something else since");
+    assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()), "other clients may have read and overwritten the data since");
     let u = b.ask(1, Op::MkDir { name: b"d", mode: 0o755, umask: 0 });
     b.answer(Err(ClientError::SessionLost));
-    assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()), "it may have been made already");
+    assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()), "the directory may already have been created");
     assert!(b.record.asked.is_empty());
 }
 
 #[test]
-fn content_of_a_file_whose_locks_are_lost_is_refused_until_nobody_has_it_open() {
+fn io_on_a_file_with_lost_locks_fails_until_it_is_closed() {
     use fuse::request::{Lock, LockKind};
     let mut b = bench();
     let lock = Lock { fh: 0, owner: 7, start: 0, end: 9, kind: LockKind::Write, pid: 1, flock: false };
@@ -240,39 +244,39 @@ fn content_of_a_file_whose_locks_are_lost_is_refused_until_nobody_has_it_open() 
         assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()));
     }
     b.ask(10, cut());
-    assert!(matches!(b.op(), ClientOp::Truncate { .. }), "another file");
+    assert!(matches!(b.op(), ClientOp::Truncate { .. }), "other files are unaffected");
 }
 
 #[test]
-fn an_append_finds_its_place_when_its_turn_comes() {
+fn an_append_gets_its_offset_when_it_runs() {
     let mut b = bench();
     b.open(9);
     b.ask(9, write(10, 0o2000, false));
-    assert!(matches!(b.op(), ClientOp::Append { .. }), "somebody else may have lengthened it");
+    assert!(matches!(b.op(), ClientOp::Append { .. }), "another host may have extended the file");
     b.answer(Ok(ClientAnswer::Placed(10)));
     assert!(b.record.notices.is_empty());
     let u = b.ask(9, write(13, 0o2000, false));
     b.answer(Ok(ClientAnswer::Placed(20)));
     assert!(
         b.record.notices.is_empty(),
-        "a page written in part has no content, and the next append may have it locked"
+        "a partially written page is unpopulated, and the next append may have it locked"
     );
     assert!(b.reply(u).is_ok());
     b.ask(9, Op::Read(fuse::request::Read { fh: 0, offset: 0, size: 4096, flags: 0, lock_owner: None }));
     b.answer(Ok(ClientAnswer::Data(vec![1; 23].into())));
     let u = b.ask(9, write(23, 0o2000, false));
     b.answer(Ok(ClientAnswer::Placed(30)));
-    assert_eq!(b.record.notices.len(), 1, "the kernel's pages have it elsewhere");
+    assert_eq!(b.record.notices.len(), 1, "the kernel cached the data at the wrong offset");
     assert!(b.reply(u).is_ok());
     let view = FileView { size: 23, mtime: 0, kind: LeaseKind::Write, epoch: LeaseEpoch(1), dirty: false };
     b.record.views.insert(InodeId(9), view);
     b.ask(9, write(23, 0o2000, false));
-    let may_move = "the file may go to another host and come back before that, with more in it";
+    let may_move = "another host may take the lease and extend the file before the append runs";
     assert!(matches!(b.op(), ClientOp::Append { .. }), "{may_move}");
 }
 
 #[test]
-fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
+fn an_append_is_not_split_and_becomes_visible_after_the_last_page_is_dropped() {
     let mut b = bench();
     b.open(9);
     let view = FileView { size: 23, mtime: 0, kind: LeaseKind::Write, epoch: LeaseEpoch(1), dirty: false };
@@ -280,9 +284,13 @@ fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
     let number = |body: &[u8], at: usize| u64::from_le_bytes(body[at..at + 8].try_into().expect("eight bytes"));
     let u = b.ask(9, Op::Open { flags: 0o2001, kill_suidgid: false });
     let opened = b.reply(u).expect("the lease is held");
-    assert_ne!(number(&opened, 8) as u32 & fuse::flags::open::DIRECT_IO, 0, "pages would cut it at their borders");
+    assert_ne!(
+        number(&opened, 8) as u32 & fuse::flags::open::DIRECT_IO,
+        0,
+        "the page cache would split the append at page boundaries"
+    );
     let append = |b: &mut Bench, at: u64, flags: u32| {
-        let Op::Write(w, data) = write(at, 0o2000 | flags, false) else { panic!("no write") };
+        let Op::Write(w, data) = write(at, 0o2000 | flags, false) else { panic!("expected a write") };
         let u = b.ask(9, Op::Write(fuse::request::Write { fh: number(&opened, 0), ..w }, data));
         if matches!(b.op(), ClientOp::Meta { op: MetaOp::Getxattr { .. }, .. }) {
             b.refuse(MetaError::NoAttr);
@@ -314,7 +322,7 @@ fn an_append_comes_whole_and_readers_hear_of_it_when_their_last_page_is_gone() {
 
     let end = size(&mut b);
     let u = append(&mut b, end, 0);
-    assert!(b.reply(u).is_ok() && b.record.notices.is_empty(), "nobody has read since");
+    assert!(b.reply(u).is_ok() && b.record.notices.is_empty(), "no page has been read since");
 
     // O_DSYNC: the bytes are in the file, though the call fails.
     let end = size(&mut b);
@@ -340,9 +348,9 @@ fn privileges_are_gone_before_the_write_is_done() {
     assert!(!b.replied(u) && matches!(b.op(), ClientOp::Write { .. }));
     b.done();
     b.ask(9, write(3, 0, true));
-    assert!(matches!(b.op(), ClientOp::Write { .. }), "known to have none");
+    assert!(matches!(b.op(), ClientOp::Write { .. }), "the file is known to have no privileges");
     b.done();
-    // Space is given without a word of the kernel about privileges.
+    // The kernel does not report the caller's privileges with fallocate.
     let fallocate = Op::FAllocate { fh: 0, offset: 0, len: 9, mode: 3 };
     b.ask(9, Op::SetAttr(fuse::request::SetAttr { mode: Some(0o4755), ..Default::default() }));
     b.answer_attr(Attr { mode: 0o4755, ..file(9) });
@@ -352,7 +360,7 @@ fn privileges_are_gone_before_the_write_is_done() {
 }
 
 #[test]
-fn a_name_taken_meanwhile_is_opened_and_cut_or_looked_up_again() {
+fn a_name_created_concurrently_is_opened_and_truncated_or_looked_up_again() {
     let mut b = bench();
     let create = Op::Create { name: b"n", flags: 0o1102, mode: 0o644, umask: 0 };
     let u = b.ask(1, create);
@@ -373,7 +381,7 @@ fn a_name_taken_meanwhile_is_opened_and_cut_or_looked_up_again() {
 }
 
 #[test]
-fn a_mount_that_only_reads_asks_for_no_change() {
+fn a_read_only_mount_submits_no_changes() {
     let mut b = Bench::new(Settings { read_only: true, ..Settings::default() });
     let changes = [
         Op::Unlink { name: b"n" },
@@ -392,21 +400,21 @@ fn a_mount_that_only_reads_asks_for_no_change() {
 }
 
 #[test]
-fn pages_are_dropped_before_a_lease_goes_back() {
+fn pages_are_dropped_before_a_lease_is_returned() {
     let mut b = bench();
     b.open(9);
     let epoch = LeaseEpoch(4);
     b.fs.event(b.now, Event::Revoke { ino: InodeId(9), epoch }, &mut b.record);
     let after = After::Revoked(InodeId(9), epoch);
-    assert_eq!(b.record.notices, [(notice(-1, 0), after)], "no page can have content");
+    assert_eq!(b.record.notices, [(notice(-1, 0), after)], "no page can be populated");
     assert!(b.record.asked.is_empty());
     b.fs.dropped(b.now, after, &mut b.record);
     assert!(matches!(b.op(), ClientOp::Revoked { ino: InodeId(9), .. }));
     assert!(b.record.view(InodeId(9)).is_none());
 }
 
-/// A page that has no content is locked as long as a write to a part of it waits, perhaps for the very lease that others
-/// wait for: nothing may wait for that lock before a lease goes back.
+/// An unpopulated page stays locked while a partial write to it waits, possibly for the very lease that is being
+/// revoked. Returning a lease must never wait for that page lock.
 #[test]
 fn a_page_that_a_waiting_write_may_have_locked_is_left_alone() {
     let mut b = bench();
@@ -416,7 +424,7 @@ fn a_page_that_a_waiting_write_may_have_locked_is_left_alone() {
     b.settle();
     b.ask(9, read);
     b.answer(Ok(ClientAnswer::Data(vec![1; 4096].into())));
-    // This one waits, and has its pages locked too.
+    // This read stays pending and also holds its page locks.
     b.ask(9, Op::Read(fuse::request::Read { fh: 0, offset: 65536, size: 4096, flags: 0, lock_owner: None }));
     b.ask(9, write(100, 0, false));
     b.ask(9, write(8200, 0, false));
@@ -426,7 +434,7 @@ fn a_page_that_a_waiting_write_may_have_locked_is_left_alone() {
 }
 
 #[test]
-fn out_of_contact_the_kernel_is_given_no_content_and_drops_what_it_has() {
+fn out_of_contact_the_kernel_gets_no_data_and_drops_its_pages() {
     let mut b = bench();
     b.open(9);
     b.settle();
@@ -449,22 +457,22 @@ fn out_of_contact_the_kernel_is_given_no_content_and_drops_what_it_has() {
     assert!(!b.replied(second) && !b.replied(third) && b.record.asked.is_empty() && b.record.sought);
     b.record.cut_off = false;
     b.pass(0);
-    assert!(b.reply(third).is_ok(), "it is written, and not once more");
-    assert!(!b.replied(second), "somebody else may have written since: it is read again");
+    assert!(b.reply(third).is_ok(), "the write succeeded and is not repeated");
+    assert!(!b.replied(second), "the read is repeated because another host may have written since");
     b.record.asked.retain(|(_, op)| matches!(op, ClientOp::Read { .. }));
     b.answer(Ok(ClientAnswer::Data(vec![3; 4096].into())));
     assert_eq!(b.reply(second), Ok(vec![3; 4096]));
 }
 
 #[test]
-fn attributes_are_forgotten_before_somebody_else_changes_them() {
+fn attributes_are_invalidated_before_another_host_changes_them() {
     let mut b = bench();
     let ask = |b: &mut Bench| b.ask(9, Op::Statx { fh: None, flags: 0, mask: 0xfff });
     b.record.kept = Duration::from_millis(700);
     ask(&mut b);
     b.answer_attr(file(9));
     ask(&mut b);
-    assert!(b.record.asked.is_empty(), "kept");
+    assert!(b.record.asked.is_empty(), "the attributes are cached");
     b.fs.event(b.now, Event::Forget { number: 5, inos: vec![InodeId(9)] }, &mut b.record);
     let attributes = Notice::InvalInode { node: 9, offset: -1, len: 0 };
     let (notice, after) = b.record.notices.remove(0);
@@ -475,9 +483,9 @@ fn attributes_are_forgotten_before_somebody_else_changes_them() {
     b.done();
     b.record.spell += 1;
     ask(&mut b);
-    assert_eq!(b.meta(), MetaOp::Getattr { ino: InodeId(9) }, "asked again");
+    assert_eq!(b.meta(), MetaOp::Getattr { ino: InodeId(9) }, "the attributes are fetched again");
     b.answer_attr(file(9));
     b.record.kept = Duration::ZERO;
     ask(&mut b);
-    assert_eq!(b.record.asked.len(), 1, "what may not be kept is not");
+    assert_eq!(b.record.asked.len(), 1, "uncacheable attributes are not cached");
 }

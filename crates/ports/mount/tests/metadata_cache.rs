@@ -1,4 +1,4 @@
-//! What is answered without asking the cluster, and when it is asked again.
+//! Tests which lookups are served from the metadata cache and which go to the cluster.
 
 mod recorder;
 
@@ -11,13 +11,13 @@ use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
 const DIR: u64 = 5;
-/// As the kernel gets it.
+/// ENOENT as the kernel receives it.
 const NOENT: i32 = 2;
 
 fn folder(names: u64) -> Attr {
     Attr { size: names, ..Attr::new(InodeId(DIR), FileKind::Dir, 0o755) }
 }
-/// One that has just been told of a directory, which it may keep.
+/// Returns a file system that has just cached a directory with this many entries.
 fn told(names: u64) -> Bench {
     let mut b = Bench::new(Settings::default());
     b.record.kept = Duration::from_secs(1);
@@ -26,7 +26,7 @@ fn told(names: u64) -> Bench {
     assert!(b.reply(u).is_ok());
     b
 }
-/// Looks a name up: the answer, or None if the cluster is asked.
+/// Looks a name up. Returns the reply, or `None` if the lookup went to the cluster.
 fn look(b: &mut Bench, name: &[u8]) -> Option<Result<Vec<u8>, i32>> {
     let u = b.ask(DIR, Op::Lookup { name });
     b.replied(u).then(|| b.reply(u))
@@ -39,21 +39,21 @@ fn create(b: &mut Bench, name: &[u8], ino: u64) {
 }
 
 #[test]
-fn names_of_a_directory_that_was_empty_are_known_as_they_come_and_go() {
+fn an_empty_directory_stays_cached_across_create_and_unlink() {
     let mut b = told(0);
     assert_eq!(look(&mut b, b"x"), Some(Err(NOENT)));
-    assert_eq!(look(&mut b, b".."), None, "it has none of its own, and is there");
+    assert_eq!(look(&mut b, b".."), None, ".. exists although it is not a stored entry");
     b.answer_attr(folder(1));
     create(&mut b, b"x", 9);
     assert!(matches!(look(&mut b, b"x"), Some(Ok(_))));
     let u = b.ask(DIR, Op::GetAttr { fh: None });
-    assert!(b.reply(u).is_ok(), "what has become of the directory is known");
+    assert!(b.reply(u).is_ok(), "the directory's new attributes are cached");
     assert_eq!(look(&mut b, b"y"), Some(Err(NOENT)));
 
     b.release(9);
     let u = b.ask(DIR, Op::Unlink { name: b"x" });
     let during = b.ask(DIR, Op::Lookup { name: b"x" });
-    assert!(!b.replied(during), "of before or after");
+    assert!(!b.replied(during), "the lookup overlaps the unlink");
     b.answer(removed(Attr { nlink: 0, ..file(9) }));
     assert!(b.reply(u).is_ok());
     b.refuse(wire::names::MetaError::NotFound);
@@ -62,31 +62,31 @@ fn names_of_a_directory_that_was_empty_are_known_as_they_come_and_go() {
 }
 
 #[test]
-fn nothing_is_believed_once_it_may_not_be_kept() {
+fn invalid_cache_entries_are_not_used() {
     let mut b = told(0);
     b.record.spell += 1;
-    assert_eq!(look(&mut b, b"x"), None, "somebody else changes something");
+    assert_eq!(look(&mut b, b"x"), None, "the cache generation has changed");
     let mut b = told(0);
     b.record.kept = Duration::ZERO;
-    assert_eq!(look(&mut b, b"x"), None, "its time is up");
+    assert_eq!(look(&mut b, b"x"), None, "the entry has expired");
     let mut b = told(3);
-    assert_eq!(look(&mut b, b"x"), None, "it has names");
+    assert_eq!(look(&mut b, b"x"), None, "the directory is not empty");
 }
 
 #[test]
-fn who_looks_names_up_in_order_is_given_the_next_ones() {
+fn sequential_lookups_trigger_a_prefetch() {
     let mut b = told(100);
     for name in [b"a1", b"a2", b"a3"] {
         assert_eq!(look(&mut b, name), None);
     }
     let fetch =
         b.record.asked.iter().position(|(_, op)| matches!(op, ClientOp::Meta { op: MetaOp::Readdir { .. }, .. }));
-    let (ticket, _) = b.record.asked.remove(fetch.expect("names are fetched"));
+    let (ticket, _) = b.record.asked.remove(fetch.expect("a prefetch was submitted"));
     let entry = |i: u64| DirEntry { name: format!("a{i}").into(), attr: file(100 + i), certain: i != 5, bare: true };
     let page = MetaOutcome::Names { entries: (2..8).map(entry).collect(), end: false };
     b.fs.finished(b.now, ticket, Ok(ClientAnswer::Meta(page)), &mut b.record);
     assert!(matches!(look(&mut b, b"a4"), Some(Ok(_))));
     assert_eq!(look(&mut b, b"a4x"), Some(Err(NOENT)));
-    assert_eq!(look(&mut b, b"a5"), None, "somebody writes it");
-    assert_eq!(look(&mut b, b"a9"), None, "further than what was fetched");
+    assert_eq!(look(&mut b, b"a5"), None, "another host is writing the file");
+    assert_eq!(look(&mut b, b"a9"), None, "beyond the prefetched range");
 }

@@ -1,4 +1,4 @@
-//! Listing directories, and copying within the file system.
+//! Tests directory listings and copy_file_range.
 
 mod recorder;
 
@@ -11,13 +11,13 @@ use recorder::{Bench, file, removed};
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
-/// A directory that exists as the group would tell of it.
+/// A model of a directory as the metadata cluster would list it.
 struct Names(Vec<Vec<u8>>);
 impl Names {
     fn answer(&self, b: &mut Bench) {
-        let MetaOp::Readdir { after, .. } = b.meta() else { panic!("no listing") };
+        let MetaOp::Readdir { after, .. } = b.meta() else { panic!("expected a Readdir") };
         let rest = self.0.iter().filter(|n| **n > after);
-        // Small pages.
+        // Use small pages so that a listing spans several.
         let entries: Vec<DirEntry> = rest
             .clone()
             .take(5)
@@ -30,18 +30,18 @@ impl Names {
 
 fn opened(b: &mut Bench) -> u64 {
     let u = b.ask(5, Op::OpenDir { flags: 0 });
-    u64::from_le_bytes(b.reply(u).expect("it opens")[..8].try_into().expect("eight bytes"))
+    u64::from_le_bytes(b.reply(u).expect("opendir succeeds")[..8].try_into().expect("eight bytes"))
 }
 fn read_at(offset: u64, fh: u64) -> Read {
     Read { fh, offset, size: 120, flags: 0, lock_owner: None }
 }
-/// One call of readdir: names and the positions behind them.
+/// Performs one readdir and returns each name with the offset that follows it.
 fn read(b: &mut Bench, names: &Names, fh: u64, offset: u64) -> Vec<(Vec<u8>, u64)> {
     let u = b.ask(5, Op::ReadDir(read_at(offset, fh)));
     while !b.replied(u) {
         names.answer(b);
     }
-    let body = b.reply(u).expect("it lists");
+    let body = b.reply(u).expect("readdir succeeds");
     let (mut at, mut out) = (0, Vec::new());
     while at < body.len() {
         let field = |o: usize, n: usize| &body[at + o..at + o + n];
@@ -54,7 +54,7 @@ fn read(b: &mut Bench, names: &Names, fh: u64, offset: u64) -> Vec<(Vec<u8>, u64
 }
 
 #[test]
-fn what_stays_is_listed_once_whatever_comes_and_goes() {
+fn stable_entries_are_listed_once_despite_concurrent_changes() {
     let mut b = Bench::new(Settings::default());
     let mut names = Names((0..40).map(|i| format!("n{i:02}").into_bytes()).collect());
     let stays: Vec<Vec<u8>> = names.0.iter().filter(|n| n[2] % 2 == 0).cloned().collect();
@@ -65,7 +65,7 @@ fn what_stays_is_listed_once_whatever_comes_and_goes() {
         let Some(last) = some.last() else { break };
         offset = last.1;
         seen.extend(some.iter().map(|n| n.0.clone()));
-        // What was seen and may go goes; something comes in front.
+        // Remove some entries that were already listed, and insert one before the current position.
         names.0.retain(|n| stays.contains(n) || !seen.contains(n));
         names.0.insert(0, format!("a{offset:03}").into_bytes());
         names.0.sort();
@@ -77,7 +77,7 @@ fn what_stays_is_listed_once_whatever_comes_and_goes() {
 }
 
 #[test]
-fn positions_lead_back_to_where_they_were_told() {
+fn seeking_to_a_returned_offset_resumes_there() {
     let mut b = Bench::new(Settings::default());
     let names = Names((0..33).map(|i| format!("n{i:02}").into_bytes()).collect());
     let fh = opened(&mut b);
@@ -91,7 +91,7 @@ fn positions_lead_back_to_where_they_were_told() {
     assert_eq!(all.len(), 35);
     for i in [30usize, 3, 17, 0, 34, 8] {
         let next = read(&mut b, &names, fh, all[i].1);
-        assert_eq!(next.first().map(|n| &n.0), all.get(i + 1).map(|n| &n.0), "behind entry {i}");
+        assert_eq!(next.first().map(|n| &n.0), all.get(i + 1).map(|n| &n.0), "after entry {i}");
     }
     assert_eq!(read(&mut b, &names, fh, 0)[0].0, b".");
     let late = read(&mut b, &names, fh, all[20].1);
@@ -99,7 +99,7 @@ fn positions_lead_back_to_where_they_were_told() {
 }
 
 #[test]
-fn a_removed_directory_tells_what_it_was_as_long_as_it_is_open() {
+fn a_removed_directory_keeps_its_attributes_while_open() {
     let mut b = Bench::new(Settings::default());
     let dir = Attr { kind: FileKind::Dir, mode: 0o750, nlink: 2, ..file(5) };
     b.ask(1, Op::Lookup { name: b"d" });
@@ -115,20 +115,20 @@ fn a_removed_directory_tells_what_it_was_as_long_as_it_is_open() {
     assert!(b.reply(u).is_ok() && b.record.asked.is_empty());
     b.ask(5, Op::ReleaseDir { fh, flags: 0 });
     b.ask(5, Op::GetAttr { fh: None });
-    assert_eq!(b.record.asked.len(), 1, "nobody remembers it");
+    assert_eq!(b.record.asked.len(), 1, "the saved attributes are dropped at close");
 
-    // One that was replaced likewise.
+    // The same applies to a directory replaced by a rename.
     let mut b = Bench::new(Settings::default());
     let fh = opened(&mut b);
     b.ask(1, Op::Rename { name: b"a", new_parent: 1, new_name: b"d", flags: 0 });
     b.answer(removed(Attr { nlink: 0, ..dir }));
     let u = b.ask(5, Op::GetAttr { fh: Some(fh) });
     assert!(b.reply(u).is_ok());
-    assert_eq!(b.forgets(), 0, "directories are not kept");
+    assert_eq!(b.forgets(), 0, "directories are not retained as orphans");
 }
 
 #[test]
-fn a_directory_that_could_not_be_removed_is_asked_about_again() {
+fn a_failed_rmdir_discards_the_saved_attributes() {
     let mut b = Bench::new(Settings::default());
     let dir = Attr { kind: FileKind::Dir, nlink: 2, ..file(5) };
     b.ask(1, Op::Lookup { name: b"d" });
@@ -155,11 +155,11 @@ fn copy(len: u64) -> Op<'static> {
     })
 }
 fn copied(b: &Bench, unique: u64) -> u64 {
-    u64::from_le_bytes(b.reply(unique).expect("it copies")[..8].try_into().expect("eight bytes"))
+    u64::from_le_bytes(b.reply(unique).expect("the copy succeeds")[..8].try_into().expect("eight bytes"))
 }
 
 #[test]
-fn a_copy_goes_piece_by_piece_to_the_end_of_the_source() {
+fn a_copy_proceeds_in_pieces_to_the_end_of_the_source() {
     let mut b = Bench::new(Settings::default());
     let u = b.ask(9, copy(3 << 20));
     let mut at = 0;
@@ -175,7 +175,7 @@ fn a_copy_goes_piece_by_piece_to_the_end_of_the_source() {
 }
 
 #[test]
-fn what_was_copied_before_an_error_counts() {
+fn a_partial_copy_is_reported_before_the_error() {
     let mut b = Bench::new(Settings::default());
     let u = b.ask(9, copy(3 << 20));
     b.answer(Ok(ClientAnswer::Data(Bytes::from(vec![1; 1 << 20]))));
