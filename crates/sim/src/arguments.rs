@@ -102,7 +102,7 @@ pub struct SeedsArgs {
     pub options: RunOptions,
 }
 
-/// The options that, together with the seed, determine a run.
+// The options that, together with the seed, determine a run.
 #[derive(Args, Debug, Default)]
 pub struct RunOptions {
     /// Disable this protocol rule
