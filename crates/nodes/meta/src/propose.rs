@@ -195,7 +195,7 @@ impl MetaServer {
     }
 
     fn lead(&mut self, term: Term, fx: &mut Effects) {
-        fx.log.push(format!("became leader in term {}", term.0));
+        fx.log.push(format!("leading in term {}", term.0));
         let mut l = Leader::new(term, self.now);
         for s in self.servers.values_mut() {
             s.heard = self.now;
