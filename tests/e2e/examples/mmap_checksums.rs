@@ -1,5 +1,5 @@
-//! Maps a file into memory; for each line on standard input it says the checksums (CRC32C) of all its blocks of 4 KiB as they
-//! stand in memory then. `mmap_checksums FILE`; the file must not become shorter meanwhile.
+//! Maps a file and, for each line on standard input, prints the current CRC32C of each of its 4 KiB blocks as seen
+//! through the mapping. Usage: `mmap_checksums FILE`. The file must not shrink while it is mapped.
 
 use anyhow::{Context, Result, bail};
 use nix::sys::mman::{MapFlags, ProtFlags, mmap};
@@ -12,13 +12,13 @@ const BLOCK: usize = 4096;
 
 fn main() -> Result<()> {
     let path = std::env::args_os().nth(1).context("usage: mmap_checksums FILE")?;
-    let file = File::open(&path).with_context(|| format!("open {}", path.display()))?;
+    let file = File::open(&path).with_context(|| format!("failed to open {}", path.display()))?;
     let len = usize::try_from(file.metadata()?.len())?;
     if !len.is_multiple_of(BLOCK) {
-        bail!("{}: {len} bytes are no whole blocks", path.display());
+        bail!("{}: size {len} is not a multiple of the block size", path.display());
     }
     let size = NonZeroUsize::new(len).context("the file is empty")?;
-    // SAFETY: the mapping is at a place that the kernel chooses, nothing of this program lies there, and it stays to the end.
+    // SAFETY: the kernel chooses the address, so the mapping overlaps no other memory, and it is never unmapped.
     let start = unsafe { mmap(None, size, ProtFlags::PROT_READ, MapFlags::MAP_SHARED, &file, 0) }?;
     let mut out = std::io::stdout();
     for line in std::io::stdin().lock().lines() {
@@ -31,9 +31,9 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// A copy of one block as it is now.
+/// Copies the current content of one block out of the mapping.
 fn block(start: NonNull<std::ffi::c_void>, number: usize) -> [u8; BLOCK] {
-    // SAFETY: the mapping has this block, is never written here, and any bytes are a value. Volatile, because others change
-    // it: the compiler must not keep what it has read before.
+    // SAFETY: the block lies within the mapping, this process never writes it, and any bit pattern is valid. The read
+    // is volatile because other processes modify the file, so the compiler must not reuse an earlier value.
     unsafe { start.cast::<[u8; BLOCK]>().add(number).read_volatile() }
 }

@@ -1,6 +1,8 @@
-//! Reads and writes its part of a file at random, by read(2) and write(2), with O_DIRECT and through a mapping, and compares
-//! it with a model, while somebody else does the same with the rest. `random_range_io FILE START END COUNT SEED`; START and END need not
-//! lie at a page's edge: a page may belong to two.
+//! Performs random reads and writes (buffered, O_DIRECT and mmap) on one range of a file and checks them against an
+//! in-memory model, while another process does the same on the rest of the file.
+//!
+//! Usage: `random_range_io FILE START END COUNT SEED`. START and END need not be page-aligned, so two processes may
+//! share a page.
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
@@ -12,7 +14,7 @@ use std::ptr::NonNull;
 use testkit::rng::Chance;
 
 const PAGE: usize = 4096;
-/// Longest piece of one operation.
+/// Maximum length of one operation, in bytes.
 const MOST: usize = 64 << 10;
 
 #[derive(Parser)]
@@ -27,9 +29,9 @@ struct Arguments {
 fn main() -> Result<()> {
     let Arguments { path, start, end, count, seed } = Arguments::parse();
     let mut part = Part::open(&path, start as usize, end as usize)?;
-    let chance = Chance::of(&[seed, start]);
+    let rng = Chance::of(&[seed, start]);
     for number in 0..count {
-        part.act(number, &chance).with_context(|| format!("operation {number} of {start}..{end}"))?;
+        part.act(number, &rng).with_context(|| format!("operation {number} of {start}..{end}"))?;
     }
     part.file.sync_all()?;
     part.compare(&part.read(0, part.model.len())?, 0, "at the end")?;
@@ -42,31 +44,35 @@ struct Part {
     direct: File,
     mapping: NonNull<std::ffi::c_void>,
     length: usize,
-    /// Where it begins in the file.
+    /// File offset of the range.
     start: usize,
-    /// What stands there.
+    /// Expected content of the range.
     model: Vec<u8>,
 }
 
 impl Part {
     fn open(path: &str, start: usize, end: usize) -> Result<Part> {
         let both = || OpenOptions::new().read(true).write(true).clone();
-        let file = both().open(path).with_context(|| format!("open {path}"))?;
-        let direct = both().custom_flags(nix::libc::O_DIRECT).open(path).with_context(|| format!("open {path}"))?;
+        let file = both().open(path).with_context(|| format!("failed to open {path}"))?;
+        let direct =
+            both().custom_flags(nix::libc::O_DIRECT).open(path).with_context(|| format!("failed to open {path}"))?;
         let length = usize::try_from(file.metadata()?.len())?;
-        ensure!(start < end && end <= length, "{start}..{end} does not lie in {length} bytes");
+        ensure!(
+            start < end && end <= length,
+            "range {start}..{end} is empty or exceeds the file size of {length} bytes"
+        );
         let size = NonZeroUsize::new(length).context("the file is empty")?;
         let how = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
-        // SAFETY: the mapping is at a place that the kernel chooses, nothing of this program lies there, and it stays to the end.
+        // SAFETY: the kernel chooses the address, so the mapping overlaps no other memory, and it is never unmapped.
         let mapping = unsafe { mmap(None, size, how, MapFlags::MAP_SHARED, &file, 0) }?;
         Ok(Part { path: path.into(), file, direct, mapping, length, start, model: vec![0; end - start] })
     }
 
-    fn act(&mut self, number: u64, chance: &Chance) -> Result<()> {
-        let at = chance.below(self.model.len() as u64) as usize;
-        let n = 1 + chance.below(MOST.min(self.model.len() - at) as u64) as usize;
+    fn act(&mut self, number: u64, rng: &Chance) -> Result<()> {
+        let at = rng.below(self.model.len() as u64) as usize;
+        let n = 1 + rng.below(MOST.min(self.model.len() - at) as u64) as usize;
         let fill = |b: usize| (number as usize * 31 + b * 7) as u8;
-        match chance.below(20) {
+        match rng.below(20) {
             0..5 => {
                 let data: Vec<u8> = (at..at + n).map(fill).collect();
                 self.file.write_all_at(&data, (self.start + at) as u64).context("write")?;
@@ -83,7 +89,9 @@ impl Part {
                 if let Some((at, n)) = self.pages(at, n) {
                     let data: Vec<u8> = (at..at + n).map(fill).collect();
                     let own = aligned(&data);
-                    self.direct.write_all_at(own.bytes(), (self.start + at) as u64).context("write with O_DIRECT")?;
+                    self.direct
+                        .write_all_at(own.bytes(), (self.start + at) as u64)
+                        .context("failed to write with O_DIRECT")?;
                     self.model[at..at + n].copy_from_slice(&data);
                 }
             }
@@ -92,22 +100,23 @@ impl Part {
                     let mut own = aligned(&vec![0; n]);
                     self.direct
                         .read_exact_at(own.bytes_mut(), (self.start + at) as u64)
-                        .context("read with O_DIRECT")?;
+                        .context("failed to read with O_DIRECT")?;
                     self.compare(own.bytes(), at, "read with O_DIRECT")?;
                 }
             }
             17 => self.file.sync_data().context("fdatasync")?,
             18 => {
-                // SAFETY: the whole mapping.
+                // SAFETY: the address and length describe exactly the mapping.
                 unsafe { msync(self.mapping, self.length, MsFlags::MS_SYNC) }.context("msync")?;
             }
             _ => {
-                self.file = OpenOptions::new().read(true).write(true).open(&self.path).context("open again")?;
+                self.file =
+                    OpenOptions::new().read(true).write(true).open(&self.path).context("failed to reopen the file")?;
             }
         }
         Ok(())
     }
-    /// The whole pages of a piece.
+    /// Returns the offset and length of the whole pages within the given range, if there are any.
     fn pages(&self, at: usize, n: usize) -> Option<(usize, usize)> {
         let from = (self.start + at).next_multiple_of(PAGE);
         let to = (self.start + at + n) / PAGE * PAGE;
@@ -120,27 +129,32 @@ impl Part {
     }
     fn load(&self, at: usize, n: usize) -> Vec<u8> {
         let from = self.mapping.cast::<u8>();
-        // SAFETY: the mapping has these bytes, and any bytes are a value. Volatile, because the kernel takes pages away and
-        // brings them again.
+        // SAFETY: the bytes lie within the mapping, and any bit pattern is valid. The read is volatile because the
+        // kernel may invalidate and reload pages.
         (0..n).map(|b| unsafe { from.add(self.start + at + b).read_volatile() }).collect()
     }
     fn store(&mut self, at: usize, data: &[u8]) {
         let to = self.mapping.cast::<u8>();
         for (b, byte) in data.iter().enumerate() {
-            // SAFETY: the mapping has this byte, and nothing else of this program refers to it.
+            // SAFETY: the byte lies within the mapping, and this process holds no reference to it.
             unsafe { to.add(self.start + at + b).write_volatile(*byte) };
         }
     }
     fn compare(&self, found: &[u8], at: usize, how: &str) -> Result<()> {
-        let right = &self.model[at..at + found.len()];
-        let Some(first) = found.iter().zip(right).position(|(f, r)| f != r) else { return Ok(()) };
-        let wrong = found.iter().zip(right).filter(|(f, r)| f != r).count();
+        let expected = &self.model[at..at + found.len()];
+        let Some(first) = found.iter().zip(expected).position(|(f, r)| f != r) else { return Ok(()) };
+        let wrong = found.iter().zip(expected).filter(|(f, r)| f != r).count();
         let place = self.start + at + first;
-        bail!("{how}: byte {place} is {}, not {}; {wrong} of {} are wrong", found[first], right[first], found.len())
+        bail!(
+            "{how}: byte {place} is {}, expected {}; {wrong} of {} bytes differ",
+            found[first],
+            expected[first],
+            found.len()
+        )
     }
 }
 
-/// Memory that O_DIRECT takes.
+/// A page-aligned buffer, as O_DIRECT requires.
 struct Aligned {
     memory: Vec<u8>,
     skip: usize,

@@ -48,7 +48,7 @@ enum Command {
     /// Background rebuilds and layout changes keep the data intact at a bounded cost.
     #[command(name = "rebuild")]
     Rebuild(Flags),
-    /// No acknowledged write is lost during a storm of server restarts.
+    /// No acknowledged write is lost during repeated server restarts.
     #[command(name = "restart-storm")]
     RestartStorm(Flags),
     /// Killing servers during a transfer loses no data and stalls clients only briefly.
@@ -111,10 +111,10 @@ enum Command {
     /// Metadata servers are added, replaced and removed under load.
     #[command(name = "mds-membership")]
     MdsMembership(Flags),
-    /// Authentication, encryption and password changes.
+    /// Authentication, encryption and password changes protect the cluster.
     #[command(name = "security")]
     Security(Flags),
-    /// Journals and read caches on fast devices help, and losing them loses no data.
+    /// Journals and read caches on fast devices improve performance, and losing them loses no data.
     #[command(name = "ssd")]
     Ssd(Flags),
     /// Random O_DIRECT operations on a file in any directory, compared with an in-memory model.
@@ -216,7 +216,7 @@ fn run(name: &str, command: Command) -> Result<ExitCode> {
         Command::SharedRecords { file, host, count, length } => {
             shared_access::records::writer(&file, host, count, length)
         }
-        Command::Tool(tool) => tool.run(),
+        Command::Tool(exe) => exe.run(),
     }
 }
 

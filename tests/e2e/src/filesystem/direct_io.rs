@@ -1,4 +1,4 @@
-//! A file changed at random past the host's cache (O_DIRECT), and compared with a model in memory after every step.
+//! Modifies a file at random with O_DIRECT and compares it with an in-memory model after every step.
 
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{FallocateFlags, OFlag, fallocate};
@@ -7,16 +7,16 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use testkit::rng::Chance;
 
-/// Memory, offsets and lengths are multiples of this.
+/// Alignment of buffers, offsets and lengths.
 const ALIGN: u64 = 4096;
-/// Longest file in bytes.
+/// Maximum file size in bytes.
 const FILE_MAX: u64 = 8 << 20;
-/// Longest read or write in bytes.
+/// Maximum length of a read or write in bytes.
 const PIECE_MAX: u64 = 256 << 10;
-/// Every so many steps the file is opened anew.
+/// Number of steps after which the file is reopened.
 const REOPEN: u64 = 97;
 
-/// Memory that begins on a border of [`ALIGN`].
+/// A buffer aligned to [`ALIGN`].
 struct Aligned {
     bytes: Vec<u8>,
     start: usize,
@@ -32,7 +32,7 @@ impl Aligned {
     }
 }
 
-/// The file, what it has to hold, and what decides.
+/// The file under test, its expected content and the random generator.
 struct Player<'a> {
     path: &'a Path,
     file: File,
@@ -42,11 +42,10 @@ struct Player<'a> {
     counts: [u64; 5],
 }
 
-/// Plays `steps` steps with a file of its own in `dir`, which it makes anew and removes when all went well; the line to
-/// print.
+/// Runs `steps` random operations on a new file in `dir` and returns the result line. The file is removed on success.
 pub fn run(dir: &Path, steps: u64, seed: u64) -> Result<String> {
     let path = dir.join(format!("direct-{seed}"));
-    File::create(&path).with_context(|| format!("create `{}`", path.display()))?;
+    File::create(&path).with_context(|| format!("failed to create `{}`", path.display()))?;
     let mut p = Player {
         path: &path,
         file: open(&path)?,
@@ -59,24 +58,27 @@ pub fn run(dir: &Path, steps: u64, seed: u64) -> Result<String> {
         p.step(step).with_context(|| format!("step {step} of seed {seed} on `{}`", path.display()))?;
     }
     let whole = std::fs::read(&path)?;
-    compare(&whole, &p.model, 0).context("the whole file, read through the cache")?;
+    compare(&whole, &p.model, 0).context("final buffered read of the whole file")?;
     let [writes, reads, cuts, punches, zeros] = p.counts;
     std::fs::remove_file(&path)?;
-    Ok(format!("{writes} writes, {reads} reads, {cuts} lengths, {punches} holes, {zeros} zeros, no difference"))
+    Ok(format!(
+        "{writes} writes, {reads} reads, {cuts} truncates, {punches} hole punches, {zeros} zero ranges, no \
+         mismatch"
+    ))
 }
 
 fn open(path: &Path) -> Result<File> {
     let file = File::options().read(true).write(true).custom_flags(OFlag::O_DIRECT.bits()).open(path);
-    file.with_context(|| format!("open `{}` with O_DIRECT", path.display()))
+    file.with_context(|| format!("failed to open `{}` with O_DIRECT", path.display()))
 }
 
-/// The bytes of a file from `offset` on, as read and as they should be.
+/// Compares the data read at `offset` with the expected data.
 fn compare(read: &[u8], model: &[u8], offset: u64) -> Result<()> {
     if read.len() != model.len() {
-        bail!("{} bytes at {offset}, not {}", read.len(), model.len());
+        bail!("read {} bytes at offset {offset}, expected {}", read.len(), model.len());
     }
     match read.iter().zip(model).position(|(a, b)| a != b) {
-        Some(i) => bail!("byte {} is {:#04x}, not {:#04x}", offset + i as u64, read[i], model[i]),
+        Some(i) => bail!("byte {} is {:#04x}, expected {:#04x}", offset + i as u64, read[i], model[i]),
         None => Ok(()),
     }
 }
@@ -97,7 +99,7 @@ impl Player<'_> {
         }?;
         let size = self.file.metadata()?.len();
         if size != self.model.len() as u64 {
-            bail!("the file has {size} bytes, not {}", self.model.len());
+            bail!("the file size is {size}, expected {}", self.model.len());
         }
         self.read(offset / 2 / ALIGN * ALIGN, len)
     }
@@ -119,14 +121,14 @@ impl Player<'_> {
     fn read(&mut self, offset: u64, len: u64) -> Result<()> {
         let data = self.memory.slice(len as usize);
         let mut got = 0;
-        // A read may be short before the end; one of nothing is the end.
+        // Reads may be short. Only an empty read means end of file.
         while got < data.len() {
             match self.file.read_at(&mut data[got..], offset + got as u64).context("read")? {
                 0 => break,
                 n => got += n,
             }
             if !(got as u64).is_multiple_of(ALIGN) {
-                break; // the end, where it is not on a border
+                break; // An unaligned length also means end of file.
             }
         }
         let size = self.model.len();
@@ -135,12 +137,12 @@ impl Player<'_> {
         compare(&data[..got], &self.model[from..to], offset)
     }
     fn cut(&mut self, size: u64) -> Result<()> {
-        self.file.set_len(size).context("set the length")?;
+        self.file.set_len(size).context("failed to truncate")?;
         self.model.resize(size as usize, 0);
         self.counts[2] += 1;
         Ok(())
     }
-    /// Zeros over a range; the end stays where it is.
+    /// Zeroes a range without changing the file size.
     fn clear(&mut self, how: FallocateFlags, offset: u64, len: u64, count: usize) -> Result<()> {
         fallocate(&self.file, how | FallocateFlags::FALLOC_FL_KEEP_SIZE, offset.cast_signed(), len.cast_signed())
             .with_context(|| format!("{how:?}"))?;

@@ -1,5 +1,5 @@
-//! Story: a mount as people use one: trees copied into it, cloned, kept in step and packed; the same after a restart, and
-//! after the mount's process was killed in the middle of writing.
+//! Runs everyday workloads on a mount (cp, git clone, rsync, tar and a build), then verifies the data after a cluster
+//! restart and after the mount process is killed during a write.
 
 use crate::filesystem::tree_copy::compare;
 use anyhow::{Context, Result, bail};
@@ -17,71 +17,79 @@ use testkit::tools::{self, run_in};
 use testkit::work_dir::Stage;
 
 const TREE: &str = "/usr/share";
-/// After its process was killed a mount is usable again within this.
+/// Deadline for the mount to be usable again after its process is killed.
 const BACK_MAX: Duration = Duration::from_secs(30);
 const READY_MAX: Duration = Duration::from_secs(5);
-/// Allocated bytes may be so many percent of the bytes kept.
+/// Maximum allocated space relative to the replicated data size.
 const PERCENT: u64 = 115;
 const COPIES: u64 = 3;
 
-/// A build of this workspace in the mount.
+/// The `--only` value that selects building this workspace on the mount.
 const BUILD: &str = "build";
 
-/// Runs it; the line to print. `--only` names another tree to copy, and `build` alone the building of this workspace in
-/// the mount; without it there are both.
+/// Runs the test and returns its result line. `--only` takes either a tree to copy or `build` to build this workspace
+/// on the mount. By default the test does both.
 pub fn run(a: &Arguments) -> Result<String> {
-    let stage = Stage::set(a)?;
-    let point = stage.dir().join("mount");
-    std::fs::create_dir(&point)?;
-    let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush").mounted_on(&point);
+    let work_dir = Stage::set(a)?;
+    let mount_point = work_dir.dir().join("mount");
+    std::fs::create_dir(&mount_point)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush").mounted_on(&mount_point);
     let ready = dev.start()?;
     if ready > READY_MAX {
-        bail!("ready after {:.1} s, with a mount; at most {} s", ready.as_secs_f64(), READY_MAX.as_secs());
+        bail!(
+            "cluster and mount were ready after {:.1} s; the limit is {} s",
+            ready.as_secs_f64(),
+            READY_MAX.as_secs()
+        );
     }
     let (tree, build) = match a.only.as_slice() {
         [] => (Some(TREE), true),
         [one] if one == BUILD => (None, true),
         [tree] => (Some(tree.as_str()), false),
-        _ => bail!("--only names one tree, or `{BUILD}`"),
+        _ => bail!("--only takes either one directory or `{BUILD}`"),
     };
-    let mut said = vec![format!("ready after {:.2} s", ready.as_secs_f64())];
+    let mut results = vec![format!("ready after {:.2} s", ready.as_secs_f64())];
     if let Some(tree) = tree {
-        said.push(copied(&stage, &dev, Path::new(tree))?);
+        results.push(copied(&work_dir, &dev, Path::new(tree))?);
     }
     let repository = tools::workspace();
-    run_in(&point, "git", [OsStr::new("clone"), OsStr::new("-q"), repository.as_os_str(), OsStr::new("clone")])?;
-    run_in(&point.join("clone"), "git", ["fsck", "--full"])?;
+    run_in(&mount_point, "git", [OsStr::new("clone"), OsStr::new("-q"), repository.as_os_str(), OsStr::new("clone")])?;
+    run_in(&mount_point.join("clone"), "git", ["fsck", "--full"])?;
     if build {
-        said.push(built(&point.join("clone"))?);
+        results.push(built(&mount_point.join("clone"))?);
     }
-    let before = packed(&point)?;
+    let before = packed(&mount_point)?;
     dev.stop()?;
     dev.start()?;
-    if packed(&point)? != before {
-        bail!("what is in the mount reads differently after a restart");
+    if packed(&mount_point)? != before {
+        bail!("the mount's content changed across a restart");
     }
 
-    let back = killed(&stage, &point)?;
-    if packed(&point)? != before {
-        bail!("what is in the mount reads differently after the mount was killed");
+    let back = killed(&work_dir, &mount_point)?;
+    if packed(&mount_point)? != before {
+        bail!("the mount's content changed after the mount process was killed");
     }
     dev.check()?;
     dev.stop()?;
-    said.push(format!("cloned, packed and compared after a restart; usable {:.1} s after kill -9", back.as_secs_f64()));
-    let line = said.join("; ");
-    stage.clear()?;
+    results.push(format!(
+        "cloned, archived and verified after a restart; usable {:.1} s after kill -9",
+        back.as_secs_f64()
+    ));
+    let line = results.join("; ");
+    work_dir.clear()?;
     Ok(line)
 }
 
-/// Copies a tree into the mount: nothing differs, it takes no more space than it has to, and rsync finds nothing to do.
-fn copied(stage: &Stage, dev: &Dev, tree: &Path) -> Result<String> {
+/// Copies a tree into the mount, then checks that it is identical, that space overhead is within the limit and that
+/// rsync has nothing to transfer.
+fn copied(work_dir: &Stage, dev: &Dev, tree: &Path) -> Result<String> {
     tools::package("rsync", "rsync")?;
     tools::package("getfattr", "attr")?;
-    let copy = stage.dir().join("mount/tree");
-    let begun = Instant::now();
-    run_in(stage.dir(), "cp", [OsStr::new("-a"), tree.as_os_str(), copy.as_os_str()])?;
-    let took = begun.elapsed();
+    let copy = work_dir.dir().join("mount/tree");
+    let started = Instant::now();
+    run_in(work_dir.dir(), "cp", [OsStr::new("-a"), tree.as_os_str(), copy.as_os_str()])?;
+    let elapsed = started.elapsed();
     let one = compare(tree, &copy)?;
     let attributes = extended(tree)?;
     if extended(&copy)? != attributes {
@@ -89,89 +97,101 @@ fn copied(stage: &Stage, dev: &Dev, tree: &Path) -> Result<String> {
     }
     let allocated = dev.settled(None, "allocated")?;
     if allocated * 100 > one.large * COPIES * PERCENT {
-        bail!("{} MiB above 2 KiB take {} MiB on {COPIES} copies", one.large >> 20, allocated >> 20);
+        bail!(
+            "{} MiB in files above 2 KiB use too much space: {} MiB for {COPIES} replicas",
+            one.large >> 20,
+            allocated >> 20
+        );
     }
-    let moved = rsync(stage.dir(), tree)?;
+    let moved = rsync(work_dir.dir(), tree)?;
     if moved != 0 {
-        bail!("rsync of what was copied a moment ago moved {moved} files");
+        bail!("rsync transferred {moved} files of an identical tree");
     }
     Ok(format!(
-        "{} files of {} copied in {:.1} s, no difference ({} with extended attributes), {:.3} allocated",
+        "{} files of {} copied in {:.1} s and verified ({} with extended attributes), allocation ratio {:.3}",
         one.files,
         tree.display(),
-        took.as_secs_f64(),
+        elapsed.as_secs_f64(),
         attributes.lines().filter(|l| l.starts_with("# file:")).count(),
         allocated as f64 / (one.large * COPIES).max(1) as f64
     ))
 }
 
-/// Extended attributes of everything in a tree, in order of names.
+/// Returns the extended attributes of all files in a tree, sorted by path.
 fn extended(tree: &Path) -> Result<String> {
     let kinds = "^(user|trusted|security)\\.";
-    let said = run_in(tree, "getfattr", ["-R", "-P", "-h", "-d", "-e", "hex", "-m", kinds, "."])?;
-    let mut files: Vec<&str> = said.split("\n\n").filter(|f| !f.is_empty()).collect();
+    let output = run_in(tree, "getfattr", ["-R", "-P", "-h", "-d", "-e", "hex", "-m", kinds, "."])?;
+    let mut files: Vec<&str> = output.split("\n\n").filter(|f| !f.is_empty()).collect();
     files.sort_unstable();
     Ok(files.join("\n\n"))
 }
 
-/// Builds the clone of this workspace where it lies, from what the registry has on this host, and runs what comes out.
+/// Builds the cloned workspace in place, offline, and runs the resulting binary.
 fn built(clone: &Path) -> Result<String> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut c = tools::cargo();
     c.args(["build", "--quiet", "--offline", "--workspace"]).current_dir(clone).stdin(Stdio::null());
     c.env("CARGO_TARGET_DIR", clone.join("target"));
     let out = c.output().context("cargo build in the mount")?;
     if !out.status.success() {
-        let said = String::from_utf8_lossy(&out.stderr);
-        bail!("cargo build in the mount: {}: {}", out.status, said.lines().take(8).collect::<Vec<_>>().join("; "));
+        let output = String::from_utf8_lossy(&out.stderr);
+        bail!("cargo build in the mount: {}: {}", out.status, output.lines().take(8).collect::<Vec<_>>().join("; "));
     }
-    let took = begun.elapsed();
+    let elapsed = started.elapsed();
     let version = run_in(clone, clone.join("target/debug/pstorage"), ["--version"])?;
-    Ok(format!("`cargo build --workspace` in {:.0} s ({})", took.as_secs_f64(), version.trim()))
+    Ok(format!("`cargo build --workspace` in {:.0} s ({})", elapsed.as_secs_f64(), version.trim()))
 }
 
-/// kill -9 of the mount while a file is written; what was made durable before is there when `dev` has mounted it again.
-fn killed(stage: &Stage, point: &Path) -> Result<Duration> {
-    let (source, kept) = (stage.dir().join("source"), point.join("kept"));
+/// Kills the mount process during a write and checks that a previously synced file is intact once `dev` has remounted.
+/// Returns the time until the mount was usable.
+fn killed(work_dir: &Stage, mount_point: &Path) -> Result<Duration> {
+    let (source, kept) = (work_dir.dir().join("source"), mount_point.join("kept"));
     random_file(&source, 64, 7)?;
     std::fs::copy(&source, &kept)?;
     std::fs::File::open(&kept)?.sync_all()?;
     let mut writer = Command::new("dd")
         .args(["if=/dev/urandom", "bs=64k", "count=100000"])
-        .arg(format!("of={}", point.join("torn").display()))
+        .arg(format!("of={}", mount_point.join("torn").display()))
         .stderr(Stdio::null())
         .spawn()
         .context("dd")?;
-    let torn = || std::fs::metadata(point.join("torn")).is_ok_and(|m| m.len() > 1 << 20);
+    let torn = || std::fs::metadata(mount_point.join("torn")).is_ok_and(|m| m.len() > 1 << 20);
     while !torn() && writer.try_wait()?.is_none() {
         std::thread::sleep(Duration::from_millis(5));
     }
-    let pid = mount_process(point)?;
-    kill(pid, Signal::SIGKILL).context("kill the mount")?;
-    let begun = Instant::now();
+    let pid = mount_process(mount_point)?;
+    kill(pid, Signal::SIGKILL).context("failed to kill the mount process")?;
+    let started = Instant::now();
     let _ = writer.wait();
     loop {
         let same = std::fs::read(&kept).ok().zip(std::fs::read(&source).ok()).map(|(a, b)| a == b);
         match same {
             Some(true) => break,
             Some(false) => bail!("a file that was synced differs after the mount was killed"),
-            None if begun.elapsed() > BACK_MAX => bail!("the mount is not back {} s after kill -9", BACK_MAX.as_secs()),
+            None if started.elapsed() > BACK_MAX => {
+                bail!("the mount is still unavailable {} s after kill -9", BACK_MAX.as_secs())
+            }
             None => std::thread::sleep(Duration::from_millis(20)),
         }
     }
-    std::fs::write(point.join("after"), "x").context("write after the mount came back")?;
-    Ok(begun.elapsed())
+    std::fs::write(mount_point.join("after"), "x").context("failed to write after the remount")?;
+    Ok(started.elapsed())
 }
 
-/// Files that rsync would move although they were copied already.
+/// Runs rsync over the copied tree and returns the number of files that it transferred.
 fn rsync(dir: &Path, tree: &Path) -> Result<u64> {
     let source = format!("{}/", tree.display());
-    let said = run_in(dir, "rsync", ["-aHAX", "--delete", "--stats", &source, "mount/tree/"])?;
-    let line = said.lines().find_map(|l| l.strip_prefix("Number of regular files transferred: "));
-    line.and_then(|n| n.replace(',', "").trim().parse().ok()).context("rsync did not say what it moved")
+    let output = run_in(dir, "rsync", ["-aHAX", "--delete", "--stats", &source, "mount/tree/"])?;
+    let line = output.lines().find_map(|l| l.strip_prefix("Number of regular files transferred: "));
+    line.and_then(|n| n.replace(',', "").trim().parse().ok())
+        .context("rsync did not report the number of transferred files")
 }
 
-/// A checksum of everything that was copied and cloned.
-fn packed(point: &Path) -> Result<String> {
-    run_in(point, "sh", ["-c", "tar --sort=name --numeric-owner -cf - $(ls -d tree clone 2>/dev/null) | sha256sum"])
+/// Returns a checksum of the copied tree and the clone.
+fn packed(mount_point: &Path) -> Result<String> {
+    run_in(
+        mount_point,
+        "sh",
+        ["-c", "tar --sort=name --numeric-owner -cf - $(ls -d tree clone 2>/dev/null) | sha256sum"],
+    )
 }

@@ -1,5 +1,5 @@
-//! Story: folder trees put into the cluster and got back without a difference, and what they take there: one of a real
-//! system, and one of what such a system happens not to have.
+//! Uploads and downloads directory trees, verifies that they are unchanged and checks their space usage. One tree comes
+//! from the running system, and the other contains edge cases that such a tree lacks.
 
 use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,44 +18,46 @@ use testkit::work_dir::Stage;
 
 const TREE: &str = "/usr/share";
 const COPY_MAX: Duration = Duration::from_secs(3600);
-/// Files up to here stand in the metadata.
+/// Files up to this size are stored inline in the metadata.
 const SMALL: u64 = 2048;
 const COPIES: u64 = 3;
 const SERVERS: u64 = 3;
-/// Allocated bytes may be so many percent of the bytes kept.
+/// Maximum allocated space relative to the replicated data size.
 const PERCENT: u64 = 115;
 const SEGMENT: u64 = 32 << 20;
-/// The journal and its file header.
+/// Size of the journal, including its file header.
 const JOURNAL: u64 = (72 << 20) + (1 << 20);
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush");
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
-    let back = stage.dir().join("back");
+    let download = work_dir.dir().join("back");
     let put = dev.must(&["fs", "put", "-q", "-r", TREE, "/share"], COPY_MAX)?.took;
-    let get = dev.must(&["fs", "get", "-q", "-r", "/share", &back.to_string_lossy()], COPY_MAX)?.took;
-    let one = compare(Path::new(TREE), &back)?;
-    let (odd, odd_back) = (stage.dir().join("odd"), stage.dir().join("odd-back"));
+    let get = dev.must(&["fs", "get", "-q", "-r", "/share", &download.to_string_lossy()], COPY_MAX)?.took;
+    let one = compare(Path::new(TREE), &download)?;
+    let (odd, odd_back) = (work_dir.dir().join("odd"), work_dir.dir().join("odd-back"));
     make_odd(&odd)?;
     dev.must(&["fs", "put", "-q", "-r", &odd.to_string_lossy(), "/odd"], COPY_MAX)?;
     dev.must(&["fs", "get", "-q", "-r", "/odd", &odd_back.to_string_lossy()], COPY_MAX)?;
     let odd = compare(&odd, &odd_back)?;
     if odd.groups.is_empty() {
-        bail!("the folder of odd things has no hard links; its file system does not keep them");
+        bail!("the edge case tree has no hard links; the local file system does not support them");
     }
 
     let status = dev.status()?;
-    let servers = status["report"]["cs"].as_array().context("status lists no chunk servers")?;
+    let servers = status["report"]["cs"].as_array().context("`status` reports no chunk servers")?;
     let allocated: u64 = servers.iter().filter_map(|c| c["allocated"].as_u64()).sum();
     let large = one.large + odd.large;
-    let most = large * COPIES * PERCENT / 100;
+    let limit = large * COPIES * PERCENT / 100;
     dev.stop()?;
     let mut taken: BTreeMap<&str, u64> = BTreeMap::new();
     for i in 1..=SERVERS {
-        for e in std::fs::read_dir(dev.dir().join(format!("cs{i}/store"))).context("a chunk server's folder")? {
+        for e in std::fs::read_dir(dev.dir().join(format!("cs{i}/store")))
+            .context("failed to list a chunk server's store")?
+        {
             let e = e?;
             let name = e.file_name().to_string_lossy().into_owned();
             let kind = ["journal", "map", "seg"].into_iter().find(|k| name.starts_with(k)).unwrap_or("other");
@@ -64,13 +66,13 @@ pub fn run(a: &Arguments) -> Result<String> {
     }
     let maps = taken.get("map").copied().unwrap_or(0) + taken.get("other").copied().unwrap_or(0);
     let on_disk: u64 = taken.values().sum();
-    let disk_most = most + SERVERS * (JOURNAL + 2 * SEGMENT) + maps;
+    let disk_most = limit + SERVERS * (JOURNAL + 2 * SEGMENT) + maps;
     let mib = |b: u64| b >> 20;
     let line = format!(
-        "{} files, {} hard-linked, {} links, no difference; put {:.1} s, get {:.1} s; {} MiB above 2 KiB take {} MiB on {COPIES} \
-         copies ({:.3}), {} MiB of disk (maps {} MiB)",
+        "{} files, {} hard-linked, {} symlinks, no difference; put {:.1} s, get {:.1} s; {} MiB in files \
+         above 2 KiB use {} MiB for {COPIES} replicas ({:.3}), {} MiB on disk (maps {} MiB)",
         one.files + odd.files,
-        one.groups.iter().chain(&odd.groups).map(|g| g.len()).sum::<usize>(),
+        one.groups.iter().chain(&odd.groups).map(|fx| fx.len()).sum::<usize>(),
         one.links + odd.links,
         put.as_secs_f64(),
         get.as_secs_f64(),
@@ -80,34 +82,35 @@ pub fn run(a: &Arguments) -> Result<String> {
         mib(on_disk),
         mib(maps)
     );
-    if allocated > most || on_disk > disk_most {
-        bail!("{line}: more than {} MiB allocated or {} MiB of disk; by kind {taken:?}", mib(most), mib(disk_most));
+    if allocated > limit || on_disk > disk_most {
+        bail!("{line}: more than {} MiB allocated or {} MiB on disk; by kind: {taken:?}", mib(limit), mib(disk_most));
     }
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(line)
 }
 
-/// Both trees are alike in every way; returns the first.
+/// Checks that two trees have identical content and metadata, and returns a summary of the first.
 pub(crate) fn compare(a: &Path, b: &Path) -> Result<Tree> {
     let diff = Command::new("diff").args(["-r", "--no-dereference"]).args([a, b]).output().context("diff")?;
     if !diff.status.success() {
-        let said = String::from_utf8_lossy(&diff.stdout);
-        bail!("put and got back, {} differs: {}", a.display(), said.lines().take(8).collect::<Vec<_>>().join("; "));
+        let output = String::from_utf8_lossy(&diff.stdout);
+        bail!("the copy of {} differs: {}", a.display(), output.lines().take(8).collect::<Vec<_>>().join("; "));
     }
     let (one, other) = (Tree::read(a)?, Tree::read(b)?);
     one.must_equal(&other)?;
     Ok(one)
 }
 
-/// Hard links within and across folders, links to nowhere, modes beyond rwx, names that are no text, holes, times far off.
+/// Creates a tree with hard links within and across directories, dangling symlinks, special mode bits, non-UTF-8 names,
+/// holes and extreme timestamps.
 fn make_odd(top: &Path) -> Result<()> {
     let (sub, locked) = (top.join("sub"), top.join("locked"));
     for dir in [top, &sub, &locked] {
-        std::fs::create_dir(dir).with_context(|| format!("make `{}`", dir.display()))?;
+        std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
     }
-    let chance = Chance::seeded(5);
+    let rng = Chance::seeded(5);
     for size in [0, 1, SMALL - 1, SMALL, SMALL + 1, 4096, 65_537, 3 << 20] {
-        let bytes: Vec<u8> = (0..size).map(|_| chance.next() as u8).collect();
+        let bytes: Vec<u8> = (0..size).map(|_| rng.next() as u8).collect();
         let file = top.join(format!("file-{size}"));
         std::fs::write(&file, bytes)?;
         std::fs::hard_link(&file, top.join(format!("again-{size}")))?;
@@ -119,23 +122,23 @@ fn make_odd(top: &Path) -> Result<()> {
     std::fs::write(top.join(OsStr::from_bytes(b"no \xff text\n")), "x")?;
     std::fs::write(top.join("n".repeat(255)), "x")?;
     symlink("nowhere/at/all", top.join("dangling"))?;
-    symlink("sub", top.join("folder"))?;
+    symlink("sub", top.join("dir-link"))?;
     for (name, mode) in [("file-1", 0o4711), ("file-4096", 0o000), ("locked", 0o1555)] {
         std::fs::set_permissions(top.join(name), Permissions::from_mode(mode))?;
     }
     Ok(())
 }
 
-/// What `diff` does not look at.
+/// The metadata of a tree, which `diff` does not compare.
 #[derive(Default)]
 pub(crate) struct Tree {
-    /// By path from the top: mode, owner, group, device, mtime, and what a link says.
+    /// Mode, owner, group, device, mtime and symlink target, keyed by relative path.
     entries: BTreeMap<PathBuf, (u32, u32, u32, u64, i64, i64, Option<PathBuf>)>,
-    /// Names of one file, where it has several here.
+    /// Sets of paths that are hard links to the same file.
     groups: BTreeSet<BTreeSet<PathBuf>>,
     pub files: u64,
     links: u64,
-    /// Bytes of files above [`SMALL`], each once.
+    /// Total size of the files larger than [`MAX_INLINE_SIZE`], counting hard-linked files once.
     pub large: u64,
 }
 
@@ -146,10 +149,10 @@ impl Tree {
         let mut todo = vec![PathBuf::new()];
         while let Some(at) = todo.pop() {
             let path = top.join(&at);
-            let m = path.symlink_metadata().with_context(|| format!("look at `{}`", path.display()))?;
+            let m = path.symlink_metadata().with_context(|| format!("failed to stat `{}`", path.display()))?;
             let mut link = None;
             if m.is_dir() {
-                for e in std::fs::read_dir(&path).with_context(|| format!("list `{}`", path.display()))? {
+                for e in std::fs::read_dir(&path).with_context(|| format!("failed to list `{}`", path.display()))? {
                     todo.push(at.join(e?.file_name()));
                 }
             } else if m.is_symlink() {
@@ -165,22 +168,22 @@ impl Tree {
             }
             t.entries.insert(at, (m.mode(), m.uid(), m.gid(), m.rdev(), m.mtime(), m.mtime_nsec(), link));
         }
-        t.groups = names.into_values().filter(|g| g.len() > 1).collect();
+        t.groups = names.into_values().filter(|fx| fx.len() > 1).collect();
         Ok(t)
     }
     fn must_equal(&self, other: &Tree) -> Result<()> {
         for (path, e) in &self.entries {
             let got = other.entries.get(path);
             if got != Some(e) {
-                bail!("`{}` is {got:?} after the way back and was {e:?}", path.display());
+                bail!("`{}` is {got:?} in the copy, expected {e:?}", path.display());
             }
         }
         if let Some(path) = other.entries.keys().find(|p| !self.entries.contains_key(*p)) {
-            bail!("`{}` came back and was never there", path.display());
+            bail!("`{}` exists only in the copy", path.display());
         }
         if self.groups != other.groups {
             let lost = self.groups.symmetric_difference(&other.groups).next();
-            bail!("hard links differ, for one: {lost:?}");
+            bail!("hard links differ, for example: {lost:?}");
         }
         Ok(())
     }

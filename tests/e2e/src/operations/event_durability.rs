@@ -1,5 +1,5 @@
-//! Story: what an operator finds the next morning. A chunk server and the leader die and stay dead for a while; the event log says so once,
-//! the same from every metadata server, and after a restart of everything still does.
+//! Kills a chunk server and the leader and keeps them down for a while. The event log must record each failure once, be
+//! identical on all metadata servers and survive a full restart.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
@@ -12,27 +12,27 @@ use testkit::work_dir::Stage;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush");
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
     let count = events(&mut dev)?;
     dev.stop()?;
-    stage.clear()?;
-    Ok(format!("{count} events, the same from all metadata servers, after a change of the leader and a restart"))
+    work_dir.clear()?;
+    Ok(format!("{count} events, identical on all metadata servers after a leader change and a restart"))
 }
 
-/// The whole log, one line of JSON each.
+/// Returns the whole event log, one JSON value per event.
 fn log(dev: &Dev, from: &[&str]) -> Result<Vec<Value>> {
-    let said = dev.must(&[from, &["get-event", "--json"]].concat(), PATIENCE)?;
-    said.out.lines().map(|l| serde_json::from_str(l).with_context(|| format!("no JSON: {l}"))).collect()
+    let output = dev.must(&[from, &["get-event", "--json"]].concat(), PATIENCE)?;
+    output.out.lines().map(|l| serde_json::from_str(l).with_context(|| format!("invalid JSON: {l}"))).collect()
 }
 fn count(log: &[Value], kind: &str, about: &str) -> usize {
     log.iter().filter(|e| e["kind"] == kind && e["about"] == about).count()
 }
-/// Waits until the log has these.
+/// Waits until the log contains an event for each `(kind, about)` pair.
 fn told(dev: &Dev, wanted: &[(&str, &str)]) -> Result<()> {
     let mut last = vec![];
     let waited = wait_until("events", PATIENCE, || {
@@ -58,25 +58,25 @@ fn events(dev: &mut Dev) -> Result<usize> {
     dev.tend()?;
     told(dev, &[("cs-back", &cs), ("mds-back", &leader)])?;
     dev.wait_healthy(PATIENCE)?;
-    println!("held    a chunk server and the leader die and come back");
+    println!("ok      a chunk server and the leader were killed and restarted");
 
     let before = log(dev, &[])?;
-    ensure!(count(&before, "leader", "") > leaders, "nobody else has led: {before:#?}");
+    ensure!(count(&before, "leader", "") > leaders, "no new leader was logged: {before:#?}");
     for (kind, about) in [("cs-silent", &cs), ("cs-back", &cs), ("mds-silent", &leader), ("mds-back", &leader)] {
         let n = count(&before, kind, about);
-        ensure!(n == 1, "{kind} of {about} is told {n} times: {before:#?}");
+        ensure!(n == 1, "{kind} for {about} was logged {n} times: {before:#?}");
     }
     for (m, addr) in dev.place()?.mds {
-        // Their lower port is what people name.
+        // The command line takes the lower of a server's two ports.
         let addr = std::net::SocketAddr::new(addr.ip(), addr.port() - 1).to_string();
         if !log(dev, &["-b", &addr])?.starts_with(&before) {
-            bail!("metadata server {} tells another log", m.0);
+            bail!("metadata server {} returned a different log", m.0);
         }
     }
     dev.stop()?;
     dev.start()?;
     let after = log(dev, &[])?;
-    ensure!(after.starts_with(&before), "the log is another one after a restart: {after:#?}, before: {before:#?}");
-    println!("held    the log is the same everywhere, and after a restart");
+    ensure!(after.starts_with(&before), "the log changed across a restart: {after:#?}, before: {before:#?}");
+    println!("ok      the log is identical on all servers and after a restart");
     Ok(after.len())
 }

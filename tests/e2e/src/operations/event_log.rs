@@ -1,5 +1,5 @@
-//! Story: each kind of trouble that an operator is to hear of is provoked. All hosts print the events in one order, which stays when
-//! the leader is killed and when everything is restarted, and the syslog of each metadata server has each of them once.
+//! Provokes each kind of event that an operator should see. All hosts must list the events in the same order, also
+//! after a leader kill and a full restart, and each metadata server must forward each event to syslog exactly once.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -12,45 +12,45 @@ use testkit::hosts::{Make, Operator, Slow};
 use testkit::process::wait_until;
 use testkit::work_dir::Stage;
 
-/// It has the mount and a fourth chunk server.
+/// The host with the mount and a fourth chunk server.
 const USER: usize = 4;
 const DISK_MIB: u64 = 512;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Ground {
     o: Operator,
-    /// Events before the present trouble.
+    /// Number of events logged before the current step.
     before: usize,
     provoked: BTreeSet<&'static str>,
 }
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&[])?;
     testkit::tools::package("setfattr", "attr")?;
-    let stage = Stage::set(a)?;
+    let work_dir = Stage::set(a)?;
     let make = Make { forget: Some(Options { threads: 4, ..Options::default() }), disk_mib: Some(DISK_MIB) };
-    let mut g = Ground { o: Operator::new(stage.dir(), USER, &make)?, before: 0, provoked: BTreeSet::new() };
-    // Nobody reads them for minutes: a syslog daemon that hangs holds nothing up.
-    let socket = |n| UnixDatagram::bind(g.o.hosts.dir().join(format!("host{n}/etc/syslog")));
+    let mut fx = Ground { o: Operator::new(work_dir.dir(), USER, &make)?, before: 0, provoked: BTreeSet::new() };
+    // The sockets stay unread for minutes, which shows that a hung syslog daemon blocks nothing.
+    let socket = |n| UnixDatagram::bind(fx.o.hosts.dir().join(format!("host{n}/etc/syslog")));
     let syslogs: Vec<UnixDatagram> = (1..=3).map(socket).collect::<Result<_, _>>()?;
-    g.o.found()?;
-    g.o.mount(USER)?;
-    g.told(&["leader", "cs-started"])?;
-    g.space()?;
-    g.chunk_servers()?;
-    g.lag()?;
-    let count = g.stays()?;
+    fx.o.found()?;
+    fx.o.mount(USER)?;
+    fx.told(&["leader", "cs-started"])?;
+    fx.space()?;
+    fx.chunk_servers()?;
+    fx.lag()?;
+    let count = fx.stays()?;
     for (n, socket) in (1..).zip(&syslogs) {
         forwarded(socket, count).with_context(|| format!("syslog of host{n}"))?;
     }
-    print!("{}", g.o.must(USER, "pstorage-eventlog")?);
-    let kinds = g.provoked.len();
-    drop(g);
-    stage.clear()?;
+    print!("{}", fx.o.must(USER, "pstorage-eventlog")?);
+    let kinds = fx.provoked.len();
+    drop(fx);
+    work_dir.clear()?;
     Ok(format!(
-        "{kinds} kinds provoked; {count} events in one order on {USER} hosts, after the leader's death and a restart of all, each once in \
-         3 syslogs"
+        "{kinds} event kinds provoked; {count} events in the same order on {USER} hosts after a leader kill \
+         and a full restart, each forwarded once to 3 syslogs"
     ))
 }
 
@@ -58,7 +58,7 @@ impl Ground {
     fn log(&mut self, host: usize) -> Result<Vec<Value>> {
         self.o.until(host, "pstorage get-event --json")?.lines().map(|l| Ok(serde_json::from_str(l)?)).collect()
     }
-    /// Does something on a host; then these have to be told.
+    /// Runs a script on a host and waits for new events of the given kinds.
     fn provoke(&mut self, host: usize, script: &str, kinds: &[&'static str]) -> Result<()> {
         self.o.must(host, script)?;
         self.told(kinds)
@@ -71,7 +71,7 @@ impl Ground {
                 self.before + 1
             );
             self.o.until(USER, &script)?;
-            println!("held    {kind}");
+            println!("ok      {kind}");
             self.provoked.insert(kind);
         }
         self.before = self.log(USER)?.len();
@@ -96,7 +96,7 @@ impl Ground {
         self.o.must(3, "kill -9 $(cat cs/lock)")?;
         let rewrite = "seq 3000000 | dd of=/mnt/mycl/kept bs=1M iflag=fullblock conv=notrunc,fsync";
         self.provoke(USER, rewrite, &["cs-silent", "copies-dropped", "cs-offline", "repair-stuck"])?;
-        // Otherwise the copies may be made between two looks of the leader.
+        // Pause the jobs, or the repair could finish between two of the leader's scans and go unreported.
         self.o.must(USER, "pstorage set-config mds.pause.replicate=1 mds.pause.release=1 mds.pause.relocate=1")?;
         self.o.add_cs(USER)?;
         self.told(&["repair"])?;
@@ -111,7 +111,7 @@ impl Ground {
         self.provoke(3, "pstorage service csd start", &["cs-back", "failed-over"])
     }
 
-    /// A metadata server misses 24 MB of the log and then 1100 small entries, and fetches them over a narrow link.
+    /// Makes a metadata server miss 24 MB of log followed by 1100 small entries, and catch up over a slow link.
     fn lag(&mut self) -> Result<()> {
         let late = self.o.leader(USER)? % 3 + 1;
         self.o.must(late, "pstorage service mdsd stop")?;
@@ -121,7 +121,7 @@ impl Ground {
         self.provoke(late, "pstorage service mdsd start", &["mds-behind", "mds-caught-up"])
     }
 
-    /// How many events all hosts agree on in the end.
+    /// Checks that the log survives a leader kill and a full restart. Returns the final number of events.
     fn stays(&mut self) -> Result<usize> {
         let (log, leader) = (self.log(USER)?, self.o.leader(USER)?);
         self.provoke(leader, "kill -9 $(cat mds/lock)", &["leader", "mds-silent"])?;
@@ -131,27 +131,27 @@ impl Ground {
         (1..=3)
             .try_for_each(|n| self.o.must(n, "pstorage service mdsd start; pstorage service csd start").map(drop))?;
         self.o.leader(USER)?;
-        Ok(self.everywhere(&log, "all was restarted")?.len())
+        Ok(self.everywhere(&log, "the full restart")?.len())
     }
-    /// All hosts print these first; the log as it is now.
+    /// Checks that the log still starts with `before` and that all hosts agree on it. Returns the current log.
     fn everywhere(&mut self, before: &[Value], after: &str) -> Result<Vec<Value>> {
         let now = self.log(USER)?;
-        ensure!(now.starts_with(before), "another log after {after}: {now:#?}, before: {before:#?}");
+        ensure!(now.starts_with(before), "the log changed after {after}: {now:#?}, before: {before:#?}");
         for n in 1..USER {
-            ensure!(self.log(n)?.starts_with(&now), "host{n} prints another log after {after}");
+            ensure!(self.log(n)?.starts_with(&now), "host{n} lists a different log after {after}");
         }
         Ok(now)
     }
 }
 
-/// The socket gets the first `count` events, each once and in order.
+/// Checks that the socket receives the first `count` events, once each and in order.
 fn forwarded(socket: &UnixDatagram, count: usize) -> Result<()> {
     socket.set_nonblocking(true)?;
     for seq in 1..=count {
         let (mut buffer, mut length) = ([0; 8192], 0);
         wait_until(&format!("event {seq}"), PATIENCE, || socket.recv(&mut buffer).map(|n| length = n).is_ok())?;
         let line = String::from_utf8_lossy(&buffer[..length]);
-        ensure!(line.contains(&format!(": mycl #{seq} ")), "in the place of event {seq}: {line}");
+        ensure!(line.contains(&format!(": mycl #{seq} ")), "expected event {seq}, got: {line}");
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Story: a new user's first hour, mistakes included, and `stat` and `top` in a terminal of 80 by 24. What is said and shown
-//! becomes the page `tour.md` in the story's folder.
+//! Simulates a new user's first session, including mistakes, and runs `stat` and `top` in an 80x24 terminal. The output
+//! is written to `tour.md` in the work directory.
 
 use anyhow::{Result, ensure};
 use testkit::arguments::Arguments;
@@ -10,7 +10,7 @@ use testkit::work_dir::Stage;
 const USER: usize = 4;
 const TMUX: &str = "LC_ALL=C.UTF-8 tmux -u -f /dev/null -S /dev/shm/tmux";
 
-/// A line, its exit code, and the next step that its answer has to name.
+/// A command line, its expected exit code, and the hint that its error message must contain.
 type Try = (&'static str, i32, &'static str);
 
 const NO_CLUSTER: &[Try] = &[
@@ -39,7 +39,7 @@ const NO_RIGHTS: &[Try] = &[
     ("pstorage service csd stop", 1, "root"),
     ("pstorage -c other make-mds -I -a 127.0.0.1 -r /srv/mds", 1, "where this user may write"),
 ];
-/// A heading, keys to press, what has to appear, and what has to be gone.
+/// For each screen: a heading, the keys to press, text that must appear and text that must be absent.
 const SCREENS: &[(&str, &str, &str, &str)] = &[
     ("`pstorage stat`", "'pstorage stat' Enter", "CLID", "h help"),
     ("`pstorage top`", "clear Enter 'pstorage top' Enter", "h help", "pstorage top"),
@@ -54,46 +54,47 @@ struct Tour {
     tried: usize,
 }
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&[])?;
     ["tmux", "fio"].into_iter().try_for_each(|p| tools::package(p, p))?;
-    let stage = Stage::set(a)?;
-    let page = "# A tour\n\nWhat a new user sees: the usual mistakes with their answers and exit codes, then `stat` and `top` in a terminal of \
-                80 by 24.\n`cargo xtask e2e first-use --keep` plays it on four hosts and leaves this page as `tour.md` in its folder.\n";
-    let mut t = Tour { o: Operator::new(stage.dir(), USER, &Make::default())?, page: page.into(), tried: 0 };
+    let work_dir = Stage::set(a)?;
+    let page = "# A tour\n\nThis page shows what a new user sees: common mistakes with their error messages and \
+         exit codes, then `stat` and `top` in an 80x24 terminal.\n`cargo xtask e2e first-use --keep` runs \
+         the commands on four hosts and writes this page to `tour.md` in its work directory.\n";
+    let mut t = Tour { o: Operator::new(work_dir.dir(), USER, &Make::default())?, page: page.into(), tried: 0 };
     t.section("Without a cluster", USER, "", NO_CLUSTER)?;
     t.o.found()?;
     t.o.mount(USER)?;
     t.section("On a host without a key", USER, "PSTORAGE_CONFIG=/dev/shm/new", NO_KEY)?;
     t.section("Wrong arguments", USER, "", MISTAKES)?;
-    t.section("Without rights", 1, "setpriv --reuid 65534 --regid 65534 --clear-groups", NO_RIGHTS)?;
+    t.section("Without privileges", 1, "setpriv --reuid 65534 --regid 65534 --clear-groups", NO_RIGHTS)?;
     t.screens()?;
     let Tour { o, page, tried } = t;
     let page = page.replace(&format!("{}/host1", o.hosts.dir().display()), "");
     drop(o);
     print!("{page}");
-    std::fs::write(stage.dir().join("tour.md"), page)?;
-    stage.clear()?;
+    std::fs::write(work_dir.dir().join("tour.md"), page)?;
+    work_dir.clear()?;
     Ok(format!(
-        "{tried} mistakes, each answered with its exit code and a next step; {} screens at 80 by 24",
+        "{tried} mistakes, each with the expected exit code and a next step; {} screens fit 80x24",
         SCREENS.len()
     ))
 }
 
 impl Tour {
-    /// `how` stands before the shell that runs each line.
-    fn section(&mut self, heading: &str, host: usize, how: &str, tries: &[Try]) -> Result<()> {
-        let (mut said, mut wrong) = (vec![], vec![]);
+    /// Runs the commands and adds them to the page. `prefix` is prepended to the shell that runs each one.
+    fn section(&mut self, heading: &str, host: usize, prefix: &str, tries: &[Try]) -> Result<()> {
+        let (mut results, mut wrong) = (vec![], vec![]);
         for (line, code, next) in tries {
-            match self.o.says(host, &format!("{how} sh -c '{line}'"), *code, next) {
-                Ok(answer) => said.push(format!("$ {line}\n{}\n[exit code {code}]", answer.trim_end())),
+            match self.o.says(host, &format!("{prefix} sh -c '{line}'"), *code, next) {
+                Ok(answer) => results.push(format!("$ {line}\n{}\n[exit code {code}]", answer.trim_end())),
                 Err(e) => wrong.push(format!("{e:#}")),
             }
         }
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
         self.tried += tries.len();
-        self.show(heading, &said.join("\n\n"));
+        self.show(heading, &results.join("\n\n"));
         Ok(())
     }
     fn show(&mut self, heading: &str, text: &str) {
@@ -109,10 +110,10 @@ impl Tour {
         )?;
         for (heading, keys, there, gone) in SCREENS {
             self.o.must(USER, &format!("{TMUX} send {keys}; sleep 3"))?;
-            // -J joins what the terminal had to wrap.
-            let look =
+            // -J joins wrapped lines, so that overlong lines can be detected.
+            let script =
                 format!("{TMUX} capture-pane -pJ | tee screen; grep -q '{there}' screen; ! grep -q '{gone}' screen");
-            let screen = self.o.until(USER, &look)?;
+            let screen = self.o.until(USER, &script)?;
             let lines: Vec<&str> = screen.lines().map(str::trim_end).collect();
             let fits = lines.iter().all(|l| l.chars().count() <= 80) && screen.contains("Cluster 'mycl'");
             ensure!(fits, "{heading} does not fit:\n{screen}");

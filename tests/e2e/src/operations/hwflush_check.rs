@@ -1,5 +1,5 @@
-//! Story: `pstorage-hwflush-check` on a host whose power is cut. It clears an honest disk, convicts one that drops flushes, and
-//! clears nothing where the check was ended before the cut.
+//! Runs `pstorage-hwflush-check` on a host that loses power. It must pass a disk that honors flushes, fail one that
+//! drops them, and be inconclusive if it was stopped before the power loss.
 
 use anyhow::Result;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use testkit::work_dir::Stage;
 
 const CHECK: &str = "exec pstorage-hwflush-check -s host1 -d . -b 8192 -n 24 -t 4";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The check counts on no host booting faster.
+/// The check assumes that no host reboots faster than this.
 const BOOT: Duration = Duration::from_millis(2500);
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&[])?;
-    let stage = Stage::set(a)?;
+    let work_dir = Stage::set(a)?;
     let make = Make { forget: Some(Options { seed: a.seed, ..Options::default() }), ..Make::default() };
-    let mut o = Operator::new(stage.dir(), 2, &make)?;
+    let mut o = Operator::new(work_dir.dir(), 2, &make)?;
     let server = o.command(1, "exec pstorage-hwflush-check -l")?;
     o.hosts.host(1).server("witness", server, PATIENCE)?;
     let rounds = a.rounds.unwrap_or(5);
@@ -35,12 +35,12 @@ pub fn run(a: &Arguments) -> Result<String> {
         o.hosts.power_cut(2)?;
         std::thread::sleep(BOOT);
         o.hosts.start(2)?;
-        print!("held    {}", o.says(2, CHECK, code, words)?);
+        print!("ok      {}", o.says(2, CHECK, code, words)?);
     }
     drop(o);
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(format!(
-        "an honest disk cleared after {rounds} of {rounds} power cuts, one that drops flushes convicted after {rounds} of {rounds}; a check \
-         that was ended first proves nothing"
+        "a correct disk passed in {rounds} of {rounds} power losses, a disk that drops flushes failed in \
+         {rounds} of {rounds}; a check that was stopped early was inconclusive"
     ))
 }

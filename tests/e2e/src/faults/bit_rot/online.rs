@@ -1,4 +1,4 @@
-//! Damage done to the disks of running servers: flipped bits, blocks that changed places, older content, structures.
+//! Corrupts the disks of running servers with flipped bits, swapped blocks, stale blocks and corrupt metadata.
 
 use anyhow::{Context, Result, bail};
 use chunk_store::{LiveBlock, Survey};
@@ -12,7 +12,7 @@ use types::ChunkId;
 
 const BLOCK: usize = 4096;
 
-/// What was done to one server.
+/// Counts of the corruption injected into one server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Done {
     pub flipped: u64,
@@ -21,33 +21,32 @@ pub struct Done {
     pub structures: u64,
 }
 impl Done {
-    /// Blocks of the data area that are not what they were.
+    /// Total number of corrupted blocks in the data area.
     pub fn blocks(&self) -> u64 {
         self.flipped + self.swapped + self.older
     }
 }
 
-/// The store of one server, from outside.
+/// Direct access to the store files of one chunk server.
 pub struct Store {
     dir: PathBuf,
     survey: Survey,
 }
 
 impl Store {
-    /// Reads what stands there. A checkpoint meanwhile is waited out.
+    /// Surveys the store's on-disk layout, retrying if a concurrent checkpoint interferes.
     pub fn look(dir: &Path) -> Result<Store> {
         let mut tries = 0;
         loop {
             let disk = RealDisk::open(dir, Options::default())?;
             match chunk_store::survey(&mut disk.folder()) {
                 Ok(survey) => return Ok(Store { dir: dir.into(), survey }),
-                Err(e) if tries >= 20 => bail!("`{}`: {e}", dir.display()),
+                Err(e) if tries >= 20 => bail!("failed to survey `{}`: {e}", dir.display()),
                 Err(_) => tries += 1,
             }
             std::thread::sleep(std::time::Duration::from_millis(50));
         }
     }
-    /// All that was found.
     pub fn survey(&self) -> &Survey {
         &self.survey
     }
@@ -59,7 +58,11 @@ impl Store {
     }
     fn open(&self, name: &str) -> Result<File> {
         let path = self.dir.join(name);
-        File::options().read(true).write(true).open(&path).with_context(|| format!("open `{}`", path.display()))
+        File::options()
+            .read(true)
+            .write(true)
+            .open(&path)
+            .with_context(|| format!("failed to open `{}`", path.display()))
     }
     fn change(&self, name: &str, offset: u64, f: impl FnOnce(&mut [u8])) -> Result<()> {
         let file = self.open(name)?;
@@ -78,7 +81,7 @@ impl Store {
     fn put(&self, b: &LiveBlock, content: &[u8]) -> Result<()> {
         self.change(&segment(b), b.offset, |x| x.copy_from_slice(content))
     }
-    /// Blocks that do not match their checksums.
+    /// Counts the blocks that fail checksum verification.
     pub fn damaged(&self) -> Result<usize> {
         let mut files: BTreeMap<String, File> = BTreeMap::new();
         let (mut n, mut bytes) = (0, vec![0; BLOCK]);
@@ -93,13 +96,13 @@ impl Store {
         Ok(n)
     }
 }
-/// Flips a bit of the byte at `offset` of a file.
-pub fn flip(path: &Path, offset: u64, chance: &Chance) -> Result<()> {
+/// Flips a random bit of the byte at `offset` in a file.
+pub fn flip(path: &Path, offset: u64, rng: &Chance) -> Result<()> {
     let file = File::options().read(true).write(true).open(path);
-    let file = file.with_context(|| format!("open `{}`", path.display()))?;
+    let file = file.with_context(|| format!("failed to open `{}`", path.display()))?;
     let mut byte = [0];
     file.read_exact_at(&mut byte, offset)?;
-    byte[0] ^= 1 << chance.below(8);
+    byte[0] ^= 1 << rng.below(8);
     file.write_all_at(&byte, offset)?;
     file.sync_data()?;
     Ok(())
@@ -108,37 +111,41 @@ fn segment(b: &LiveBlock) -> String {
     format!("seg-{:05}", b.segment)
 }
 
-/// How much is to be done.
+/// How much corruption to inject.
 pub struct Plan<'a> {
     pub flips: usize,
-    /// Pairs.
+    /// Number of block pairs to swap.
     pub swaps: usize,
-    /// Older content by the checksum of the newer one that stands there.
+    /// Stale block contents, keyed by the checksum of the current contents that they replace.
     pub older: &'a BTreeMap<u32, Vec<u8>>,
     pub leaves: usize,
 }
 
-/// Damages the stores, no block of a chunk on more than one of them. Only blocks whose checksum is one of `mine` are touched.
-pub fn damage(stores: &[Store], mine: &BTreeSet<u32>, plan: &Plan<'_>, chance: &Chance) -> Result<Vec<Done>> {
+/// Corrupts the stores, hitting each block of a chunk on at most one of them. Only blocks whose checksum is in
+/// `file_crcs` are touched.
+pub fn damage(stores: &[Store], file_crcs: &BTreeSet<u32>, plan: &Plan<'_>, rng: &Chance) -> Result<Vec<Done>> {
     let mut done = vec![Done::default(); stores.len()];
     let mut hit: BTreeSet<(ChunkId, u32)> = BTreeSet::new();
-    // First, because mending blocks changes leaves.
+    // Corrupt the leaves first, because repairing blocks rewrites leaves.
     for (s, store) in stores.iter().enumerate() {
         for (name, offset) in store.survey.leaves.iter().take(plan.leaves) {
-            let at = chance.below(BLOCK as u64) as usize;
+            let at = rng.below(BLOCK as u64) as usize;
             store.change(name, *offset, |x| x[at] ^= 1)?;
             done[s].structures += 1;
         }
-        // One slot of two, not the one in force: the server may be writing the other at this moment.
+        // Corrupt the inactive one of the two superblock slots: the server may be writing the other right now.
         let idle = BLOCK as u64 - store.survey.superblock;
         store.change("super", idle, |x| x[60] ^= 1)?;
         done[s].structures += 1;
     }
-    let usable = |b: &&LiveBlock| mine.contains(&b.crc);
+    let usable = |b: &&LiveBlock| file_crcs.contains(&b.crc);
     for (crc, content) in plan.older {
-        let s = chance.below(stores.len() as u64) as usize;
-        let b =
-            stores[s].blocks().iter().find(|b| b.crc == *crc).context("overwritten content does not stand there")?;
+        let s = rng.below(stores.len() as u64) as usize;
+        let b = stores[s]
+            .blocks()
+            .iter()
+            .find(|b| b.crc == *crc)
+            .context("an overwritten block is missing from the store")?;
         if hit.insert((b.chunk, b.block)) {
             stores[s].put(b, content)?;
             done[s].older += 1;
@@ -147,12 +154,12 @@ pub fn damage(stores: &[Store], mine: &BTreeSet<u32>, plan: &Plan<'_>, chance: &
     let lists: Vec<Vec<&LiveBlock>> = stores.iter().map(|s| s.blocks().iter().filter(usable).collect()).collect();
     let pick = |s: usize, hit: &mut BTreeSet<(ChunkId, u32)>| -> Result<LiveBlock> {
         for _ in 0..10_000 {
-            let b = lists[s][chance.below(lists[s].len() as u64) as usize];
+            let b = lists[s][rng.below(lists[s].len() as u64) as usize];
             if hit.insert((b.chunk, b.block)) {
                 return Ok(b.clone());
             }
         }
-        bail!("too few blocks for so much damage: use a larger --size")
+        bail!("too few blocks for this much corruption; use a larger --size")
     };
     for i in 0..plan.swaps {
         let s = i % stores.len();
@@ -165,23 +172,23 @@ pub fn damage(stores: &[Store], mine: &BTreeSet<u32>, plan: &Plan<'_>, chance: &
     for i in 0..plan.flips {
         let s = i % stores.len();
         let b = pick(s, &mut hit)?;
-        let (at, bit) = (chance.below(BLOCK as u64) as usize, chance.below(8));
+        let (at, bit) = (rng.below(BLOCK as u64) as usize, rng.below(8));
         stores[s].change(&segment(&b), b.offset, |x| x[at] ^= 1 << bit)?;
         done[s].flipped += 1;
     }
     Ok(done)
 }
 
-/// Flips a bit in the first batch of the oldest segment of a metadata server's log, and one in its newest snapshot. Returns the
-/// files.
+/// Flips one bit in the first batch of a metadata server's oldest log segment and one in its newest snapshot. Returns
+/// the names of the two files.
 pub fn damage_log(dir: &Path) -> Result<Vec<String>> {
     let mut names: Vec<String> = Vec::new();
-    for e in std::fs::read_dir(dir).with_context(|| format!("list `{}`", dir.display()))? {
+    for e in std::fs::read_dir(dir).with_context(|| format!("failed to list `{}`", dir.display()))? {
         names.push(e?.file_name().to_string_lossy().into_owned());
     }
     names.sort();
-    let segment = names.iter().find(|n| n.starts_with("log-")).context("no segment")?;
-    let snapshot = names.iter().rev().find(|n| n.starts_with("snap-")).context("no snapshot")?;
+    let segment = names.iter().find(|n| n.starts_with("log-")).context("no log segment found")?;
+    let snapshot = names.iter().rev().find(|n| n.starts_with("snap-")).context("no snapshot found")?;
     for (name, at) in [(segment, BLOCK as u64 + 70), (snapshot, 44)] {
         let file = File::options().read(true).write(true).open(dir.join(name))?;
         let mut byte = [0];

@@ -1,5 +1,5 @@
-//! What runs on the host that takes the files of the one that is apart: one program reads, another waits for a lock, then all
-//! files are written.
+//! Worker that contends for the files of the partitioned host. One thread reads a file while another waits for a lock,
+//! and then all files are locked and overwritten.
 
 use super::holder::{HELD, lock, locked};
 use anyhow::{Context, Result, bail, ensure};
@@ -10,13 +10,13 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Instant;
 
-/// What it writes.
+/// The content that this worker writes.
 const MINE: [u8; 4096] = [b'm'; 4096];
 
 fn open(dir: &Path, n: u64) -> Result<File> {
     let path = locked(dir, n);
     let f = File::options().read(true).write(true).open(&path);
-    f.with_context(|| format!("open {}", path.display()))
+    f.with_context(|| format!("failed to open {}", path.display()))
 }
 fn content(f: &File) -> Result<[u8; 4096]> {
     let mut b = [0; 4096];
@@ -29,19 +29,20 @@ fn says(line: &str) -> Result<()> {
     Ok(out.flush()?)
 }
 
-/// Says `read`, `locked` and `all` as it comes to them, each with the ms since it was told to.
+/// Takes over all files. Prints `read`, `locked` and `all` as each step completes, with the milliseconds elapsed since
+/// the command.
 fn take(dir: &Path, files: u64) -> Result<()> {
-    let begun = Instant::now();
-    let says = |what: &str| says(&format!("{what} {}", begun.elapsed().as_millis()));
+    let started = Instant::now();
+    let says = |what: &str| says(&format!("{what} {}", started.elapsed().as_millis()));
     std::thread::scope(|s| {
         let reader = s.spawn(|| {
-            let f = File::open(locked(dir, 0)).context("open the first file")?;
-            ensure!(content(&f)? == HELD, "the first file does not hold what was durable");
+            let f = File::open(locked(dir, 0)).context("failed to open the first file")?;
+            ensure!(content(&f)? == HELD, "the first file lost its synced content");
             says("read")
         });
         let locker = s.spawn(|| {
             let f = open(dir, 1)?;
-            lock(&f).context("lock the second file")?;
+            lock(&f).context("failed to lock the second file")?;
             says("locked")
         });
         for t in [reader, locker] {
@@ -51,14 +52,14 @@ fn take(dir: &Path, files: u64) -> Result<()> {
     })?;
     for n in 0..files {
         let f = open(dir, n)?;
-        lock(&f).with_context(|| format!("lock file {n}"))?;
-        ensure!(content(&f)? == HELD, "file {n} does not hold what was durable");
-        f.write_all_at(&MINE, 0).with_context(|| format!("write file {n}"))?;
-        f.sync_all().with_context(|| format!("sync file {n}"))?;
+        lock(&f).with_context(|| format!("failed to lock file {n}"))?;
+        ensure!(content(&f)? == HELD, "file {n} lost its synced content");
+        f.write_all_at(&MINE, 0).with_context(|| format!("failed to write file {n}"))?;
+        f.sync_all().with_context(|| format!("failed to sync file {n}"))?;
     }
     says("all")
 }
-/// Who has written all files last.
+/// Reports who last wrote the files: `mine` (this worker), `yours` (the holder) or `mixed`.
 fn check(dir: &Path, files: u64) -> Result<&'static str> {
     let all: Vec<_> = (0..files).map(|n| content(&open(dir, n)?)).collect::<Result<_>>()?;
     Ok(match all {
@@ -68,13 +69,14 @@ fn check(dir: &Path, files: u64) -> Result<&'static str> {
     })
 }
 
-/// `partition-contender FOLDER FILES PLAIN`: does what it reads, and says what came of it.
+/// Entry point of `partition-contender DIR FILES PLAIN`. Executes commands from standard input and prints their
+/// results.
 pub fn taker(dir: &Path, files: u64) -> Result<ExitCode> {
     for line in std::io::stdin().lines() {
         let done = match line?.as_str() {
             "take" => take(dir, files),
             "check" => check(dir, files).and_then(says),
-            other => bail!("`{other}` is no order"),
+            other => bail!("unknown command `{other}`"),
         };
         done.or_else(|e| says(&format!("{e:#}")))?;
     }

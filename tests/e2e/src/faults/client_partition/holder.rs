@@ -1,4 +1,4 @@
-//! What runs on the host that is to be apart: it writes files, locks each of them, and keeps all of them open.
+//! Worker on the host that gets partitioned. It writes files, locks them and keeps them open.
 
 use anyhow::{Context, Result, bail, ensure};
 use nix::errno::Errno;
@@ -11,18 +11,18 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use testkit::range_locks::range;
 
-/// What its files hold.
+/// The synced content of the files.
 pub(super) const HELD: [u8; 4096] = [b'h'; 4096];
-/// What it tries to write when it is back.
+/// The content that the worker tries to write after the partition heals.
 const LATE: [u8; 4096] = [b'l'; 4096];
-/// What is not durable when it goes.
+/// The content that is still unsynced when the partition starts.
 const DIRTY: [u8; 4096] = [b'd'; 4096];
 
-/// File number `n` of those with a lock.
+/// Returns the path of locked file number `n`.
 pub(super) fn locked(dir: &Path, n: u64) -> PathBuf {
     dir.join(format!("locked{n}"))
 }
-/// Waits for a lock of this process on the whole file, alone.
+/// Takes an exclusive POSIX lock on the whole file, blocking until it is granted.
 pub(super) fn lock(f: &File) -> Result<(), Errno> {
     fcntl(f, FcntlArg::F_SETLKW(&range(libc::F_WRLCK, 0, 0))).map(drop)
 }
@@ -31,7 +31,7 @@ struct Holder {
     dir: PathBuf,
     files: u64,
     plain: u64,
-    /// Those with a lock, then the others.
+    /// The locked files and the unlocked files.
     open: (Vec<File>, Vec<File>),
 }
 impl Holder {
@@ -40,17 +40,17 @@ impl Holder {
         self.open = (Vec::new(), Vec::new());
         let open = |path: PathBuf| {
             let f = File::options().read(true).write(true).create(true).truncate(false).open(&path);
-            f.with_context(|| format!("open {}", path.display()))
+            f.with_context(|| format!("failed to open {}", path.display()))
         };
         for n in 0..self.files {
             let f = open(locked(&self.dir, n))?;
-            lock(&f).with_context(|| format!("lock file {n}"))?;
-            f.write_all_at(&HELD, 0).with_context(|| format!("write file {n}"))?;
+            lock(&f).with_context(|| format!("failed to lock file {n}"))?;
+            f.write_all_at(&HELD, 0).with_context(|| format!("failed to write file {n}"))?;
             self.open.0.push(f);
         }
         for n in 0..self.plain {
             let f = open(self.dir.join(format!("plain{n}")))?;
-            f.write_all_at(&HELD, 0).with_context(|| format!("write plain file {n}"))?;
+            f.write_all_at(&HELD, 0).with_context(|| format!("failed to write plain file {n}"))?;
             self.open.1.push(f);
         }
         for f in self.open.0.iter().chain(&self.open.1) {
@@ -62,13 +62,13 @@ impl Holder {
         self.open.1.iter().try_for_each(|f| f.write_all_at(&DIRTY, 0))?;
         Ok("dirty".into())
     }
-    /// Writes to all with a lock. The lock is lost, so each must be refused.
+    /// Writes to every locked file. The locks have been lost, so each write must fail.
     fn write(&self) -> Result<String> {
         let refused = |f: &&File| f.write_all_at(&LATE, 0).and_then(|()| f.sync_all()).is_err_and(|e| io(&e));
         let n = self.open.0.iter().filter(refused).count();
         Ok(format!("{n} of {} refused", self.files))
     }
-    /// Makes the others durable, twice: what was lost is told by exactly one error.
+    /// Syncs each unlocked file twice. Exactly one EIO must report the lost writes.
     fn sync(&self) -> Result<String> {
         let once = |f: &&File| f.sync_all().is_err_and(|e| io(&e)) && f.sync_all().is_ok();
         let n = self.open.1.iter().filter(once).count();
@@ -79,21 +79,20 @@ fn io(e: &std::io::Error) -> bool {
     e.raw_os_error() == Some(libc::EIO)
 }
 
-/// The folder and the numbers that these programs take.
-/// `partition-holder FOLDER FILES PLAIN`: does what it reads, and says what came of it.
+/// Entry point of `partition-holder DIR FILES PLAIN`. Executes commands from standard input and prints their results.
 pub fn holder(dir: PathBuf, files: u64, plain: u64) -> Result<ExitCode> {
     let mut h = Holder { dir, files, plain, open: (Vec::new(), Vec::new()) };
     for line in std::io::stdin().lines() {
-        let said = match line?.as_str() {
+        let output = match line?.as_str() {
             "hold" | "again" => h.hold(),
             "dirty" => h.dirty(),
             "write" => h.write(),
             "sync" => h.sync(),
-            other => bail!("`{other}` is no order"),
+            other => bail!("unknown command `{other}`"),
         };
-        println!("{}", said.unwrap_or_else(|e| format!("{e:#}")));
+        println!("{}", output.unwrap_or_else(|e| format!("{e:#}")));
         std::io::stdout().flush()?;
     }
-    ensure!(h.files > 0, "nothing was to be held");
+    ensure!(h.files > 0, "FILES must be greater than zero");
     Ok(ExitCode::SUCCESS)
 }

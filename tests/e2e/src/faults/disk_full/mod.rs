@@ -1,6 +1,6 @@
-//! Story: a cluster is filled to the brim. Who writes is told at once and not left waiting, files can be removed, and the same
-//! program goes on, without being started again, when something was removed and when a server was added. What wants more copies
-//! than there are servers is refused as soon, and goes on by itself when they have come.
+//! Fills the cluster completely. Writers must get ENOSPC promptly, files must still be removable, and the same writer
+//! must resume without a restart once a file is removed or a server is added. Writes that need more replicas than there
+//! are servers must also fail promptly, and succeed once enough servers are running.
 
 mod writer;
 
@@ -16,22 +16,22 @@ use testkit::process::wait_until;
 use testkit::product::Product;
 use testkit::work_dir::Stage;
 
-/// Hosts with a small disk and a chunk server, the first with the metadata server too, on the same disk.
+/// Number of hosts with a small disk and a chunk server. The first also runs the metadata server on the same disk.
 const SERVERS: usize = 3;
 const USER: usize = 4;
-/// Its mount waits for room instead of saying that there is none.
+/// The host that mounts with `full=wait`, so that writes block instead of failing with ENOSPC.
 const WAITER: usize = 1;
 const EMPTY: usize = 5;
 const DISK_MIB: u64 = 1024;
-/// `No space left on device` comes within this, and so does the removal of a file.
+/// Deadline for reporting ENOSPC, and for removing a file.
 const TOLD_MAX: Duration = Duration::from_secs(1);
-/// Who was told so goes on within this once there is room, or a server to take copies.
+/// Deadlines for the writer to resume after space is freed, and after a server is added.
 const ROOM_MAX: Duration = Duration::from_secs(20);
 const JOINED_MAX: Duration = Duration::from_secs(60);
-/// Who waits for room goes on within this once the server that was missing runs.
+/// Deadline for a blocked write to complete once the missing server is running.
 const WAITED_MAX: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Of what `df` says at first so much can be written, percent.
+/// Minimum share of the initial free space reported by `df` that must be writable.
 const USED_MIN: u64 = 85;
 
 struct Ground {
@@ -41,155 +41,169 @@ struct Ground {
     writer: Player,
 }
 
-/// Runs it; the line to print. `--size` is the MiB of each disk.
+/// Runs the test and returns its result line. `--size` is the size of each disk in MiB.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&[])?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
     let make = Make { disk_mib: Some(a.size.unwrap_or(DISK_MIB)), ..Make::default() };
-    let mut hosts = Hosts::new(&stage.dir().join("hosts"), EMPTY, &make)?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), EMPTY, &make)?;
     let cluster = Cluster::on_some(&mut hosts, &product, "mycl", "1:1", SERVERS)?;
-    // So that a file is on all servers before these are full.
+    // Small chunks spread each file over all servers before they fill up.
     cluster.must(&mut hosts, USER, &["set-attr", "-p", "/", "chunk-size=16M"], PATIENCE)?;
-    let point = cluster.mount(&mut hosts, USER, "")?;
-    let free = free(&mut hosts, &point)?;
+    let mount_point = cluster.mount(&mut hosts, USER, "")?;
+    let free = free(&mut hosts, &mount_point)?;
     // Larger than any one disk.
     let image = a.size.map_or(free / 2, |disk| disk * 5 / 3);
-    let files = Files::make(hosts.host(USER), &point, stage.dir(), image)?;
-    let ballast =
-        format!("dd if=/dev/urandom of={}/ballast bs=1M count={} conv=fsync status=none", point.display(), free / 8);
+    let files = Files::make(hosts.host(USER), &mount_point, work_dir.dir(), image)?;
+    let ballast = format!(
+        "dd if=/dev/urandom of={}/ballast bs=1M count={} conv=fsync status=none",
+        mount_point.display(),
+        free / 8
+    );
     hosts.host(USER).must(&["sh", "-c", &ballast], PATIENCE)?;
-    let tool = std::env::current_exe().context("this program's own path")?;
-    let mut command = hosts.host(USER).command(tool)?;
-    command.arg("disk-full-writer").arg(point.join("log"));
-    let mut g = Ground { writer: Player::start(command)?, hosts, cluster, point };
-    let said = g.play(free, image)?;
-    let few = g.too_few()?;
-    let Ground { mut hosts, cluster, .. } = g;
+    let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
+    let mut command = hosts.host(USER).command(exe)?;
+    command.arg("disk-full-writer").arg(mount_point.join("log"));
+    let mut fx = Ground { writer: Player::start(command)?, hosts, cluster, point: mount_point };
+    let output = fx.play(free, image)?;
+    let few = fx.too_few()?;
+    let Ground { mut hosts, cluster, .. } = fx;
     files.compare_anew(&cluster, &mut hosts, USER)?;
     cluster.unmount(&mut hosts, USER)?;
     drop(hosts);
-    stage.clear()?;
-    Ok(format!("{said}; {few}; every byte of an image of {image} MiB is there"))
+    work_dir.clear()?;
+    Ok(format!("{output}; {few}; {image} MiB image verified"))
 }
 
-/// MiB that `df` has to offer.
-fn free(hosts: &mut Hosts, point: &std::path::Path) -> Result<u64> {
+/// Returns the available space that `df` reports, in MiB.
+fn free(hosts: &mut Hosts, mount_point: &std::path::Path) -> Result<u64> {
     let mut shell = hosts.host(USER).shell()?;
-    let said = shell.must(&format!("df -BM --output=avail {} | tr -d M", point.display()), PATIENCE)?.text();
-    said.split_whitespace().last().and_then(|w| w.parse().ok()).with_context(|| format!("df said: {said}"))
+    let output = shell.must(&format!("df -BM --output=avail {} | tr -d M", mount_point.display()), PATIENCE)?.text();
+    output
+        .split_whitespace()
+        .last()
+        .and_then(|w| w.parse().ok())
+        .with_context(|| format!("unexpected `df` output: {output}"))
 }
 
 impl Ground {
     fn play(&mut self, free: u64, image: u64) -> Result<String> {
-        let (told, written) = self.full("the first time")?;
+        let (rejected, written) = self.full("the first time")?;
         let used = (written + image + free / 8) * 100 / free;
         let available = self.cluster.status(&mut self.hosts, USER)?;
         println!("status  available: {}, next: {}", available["available"], available["next"]);
-        // It is told again and again, and never left waiting; names go on.
+        // The writer keeps retrying and must get ENOSPC promptly each time. Namespace operations must still work.
         std::thread::sleep(Duration::from_secs(3));
         let removed = self.timely("mkdir empty && touch empty/file && rm empty/file && rmdir empty")?;
         let ballast = self.timely("rm ballast")?;
-        let room = self.goes_on("after a file was removed", ROOM_MAX)?;
+        let after_removal = self.goes_on("after a file was removed", ROOM_MAX)?;
         self.full("again")?;
         self.cluster.make_cs(&mut self.hosts, EMPTY)?;
-        let joined = self.goes_on("after a server came", JOINED_MAX)?;
+        let joined = self.goes_on("after a server was added", JOINED_MAX)?;
         self.writer.order("stop")?;
         let compared = self.writer.hears(PATIENCE)?;
-        let compared = compared.strip_prefix("whole ").with_context(|| format!("the writer said: {compared}"))?;
+        let compared = compared
+            .strip_prefix("whole ")
+            .with_context(|| format!("unexpected output from the writer: {compared}"))?;
         let line = format!(
-            "{free} MiB filled to {used} %: told after {told} ms; names change within {} ms, a file is removed within {} ms, and the \
-             same program goes on {:.1} s later, and {:.1} s after a server was added; {compared} MiB of it compared",
+            "{free} MiB filled to {used} %: ENOSPC after {rejected} ms; namespace operations took {} ms, \
+             removing a file {} ms; the writer resumed {:.1} s after the removal and {:.1} s after a server \
+             was added; {compared} MiB verified",
             removed.as_millis(),
             ballast.as_millis(),
-            room.as_secs_f64(),
+            after_removal.as_secs_f64(),
             joined.as_secs_f64()
         );
-        println!("held    {line}");
-        ensure!(used >= USED_MIN, "{line}: at least {USED_MIN} % of what df says should be of use");
+        println!("ok      {line}");
+        ensure!(used >= USED_MIN, "{line}: at least {USED_MIN} % of the space reported by df must be usable");
         Ok(line)
     }
-    /// Waits until there is no room: how long the writer took to be told in ms, and the MiB it has written so far.
+    /// Waits until the writer hits ENOSPC. Returns the latency of the failed write in milliseconds and the MiB written
+    /// so far.
     fn full(&mut self, what: &str) -> Result<(u64, u64)> {
         let line = self.writer.hears(PATIENCE).with_context(|| format!("filling {what}"))?;
-        let words: Vec<u64> = line.split(' ').skip(1).filter_map(|w| w.parse().ok()).collect();
-        let (true, [ms, mib]) = (line.starts_with("full "), &words[..]) else { bail!("the writer said: {line}") };
-        println!("held    full {what} after {mib} MiB, told after {ms} ms");
-        ensure!(u128::from(*ms) <= TOLD_MAX.as_millis(), "{what}: no room, and it took {ms} ms to say so");
+        let fields: Vec<u64> = line.split(' ').skip(1).filter_map(|w| w.parse().ok()).collect();
+        let (true, [ms, mib]) = (line.starts_with("full "), &fields[..]) else {
+            bail!("unexpected output from the writer: {line}")
+        };
+        println!("ok      full {what} after {mib} MiB, ENOSPC after {ms} ms");
+        ensure!(u128::from(*ms) <= TOLD_MAX.as_millis(), "{what}: ENOSPC took {ms} ms");
         Ok((*ms, *mib))
     }
-    /// The writer goes on by itself.
-    fn goes_on(&mut self, what: &str, most: Duration) -> Result<Duration> {
-        let begun = Instant::now();
-        let line = self.writer.hears(PATIENCE).with_context(|| format!("nothing is written {what}"))?;
-        let took = begun.elapsed();
+    /// Waits until the writer resumes, and returns how long that took.
+    fn goes_on(&mut self, what: &str, limit: Duration) -> Result<Duration> {
+        let started = Instant::now();
+        let line = self.writer.hears(PATIENCE).with_context(|| format!("the writer did not resume {what}"))?;
+        let elapsed = started.elapsed();
         let longest: u128 = line
             .strip_prefix("on ")
             .and_then(|w| w.parse().ok())
-            .with_context(|| format!("the writer said: {line}"))?;
-        println!("held    goes on {:.1} s {what}; the longest attempt before took {longest} ms", took.as_secs_f64());
-        ensure!(
-            longest <= TOLD_MAX.as_millis(),
-            "{what}: an attempt to write took {longest} ms while there was no room"
-        );
-        ensure!(took <= most, "{what}: goes on after {:.1} s", took.as_secs_f64());
-        Ok(took)
+            .with_context(|| format!("unexpected output from the writer: {line}"))?;
+        println!("ok      resumed {:.1} s {what}; the slowest failed write took {longest} ms", elapsed.as_secs_f64());
+        ensure!(longest <= TOLD_MAX.as_millis(), "{what}: a write took {longest} ms while the cluster was full");
+        ensure!(elapsed <= limit, "{what}: the writer took {:.1} s to resume", elapsed.as_secs_f64());
+        Ok(elapsed)
     }
-    /// On the mount, within a second.
+    /// Runs a shell command in the mount and checks that it finishes within a second.
     fn timely(&mut self, what: &str) -> Result<Duration> {
         let script = format!("cd {} && {what}", self.point.display());
-        let took = self.hosts.host(USER).shell()?.must(&script, PATIENCE)?.took;
-        ensure!(took <= TOLD_MAX, "`{what}` took {} ms on a full cluster", took.as_millis());
-        Ok(took)
+        let elapsed = self.hosts.host(USER).shell()?.must(&script, PATIENCE)?.took;
+        ensure!(elapsed <= TOLD_MAX, "`{what}` took {} ms on a full cluster", elapsed.as_millis());
+        Ok(elapsed)
     }
-    /// A folder wants three copies, and never less; two servers run.
+    /// Writes to a directory that requires three replicas while only two chunk servers are running.
     fn too_few(&mut self) -> Result<String> {
         self.timely("rm log")?;
-        wait_until("room on all servers", PATIENCE, || {
+        wait_until("free space on all servers", PATIENCE, || {
             self.cluster
                 .servers(&mut self.hosts, USER)
                 .is_ok_and(|all| all.iter().all(|c| c["free"].as_u64() > Some(0)))
         })?;
         for host in [2, EMPTY] {
-            self.hosts.host(host).process("cs").context("no chunk server")?.kill9()?;
+            self.hosts.host(host).process("cs").context("the chunk server is not running")?.kill9()?;
         }
-        let folder = self.point.join("three").display().to_string();
+        let dir = self.point.join("three").display().to_string();
         let (hosts, cluster) = (&mut self.hosts, &self.cluster);
-        wait_until("the group to know who runs", PATIENCE, || {
+        wait_until("the leader to notice the stopped servers", PATIENCE, || {
             let servers = cluster.servers(hosts, USER).unwrap_or_default();
             servers.iter().filter(|c| c["alive"] == true).count() == SERVERS - 1
         })?;
-        self.hosts.host(USER).must(&["mkdir", &folder], PATIENCE)?;
-        let said = self.cluster.must(&mut self.hosts, USER, &["set-attr", &folder, "replicas=3:3"], PATIENCE)?;
-        ensure!(said.err.contains("1 is missing"), "set-attr does not say how many servers are missing: {}", said.err);
-        println!("says    {}", said.err.trim());
-        let write = format!("dd if=/dev/urandom of={folder}/file bs=64k count=1 conv=fsync");
-        let mut shell = self.hosts.host(USER).shell()?;
-        let told = shell.run(&write, PATIENCE)?;
-        let words = told.text();
+        self.hosts.host(USER).must(&["mkdir", &dir], PATIENCE)?;
+        let output = self.cluster.must(&mut self.hosts, USER, &["set-attr", &dir, "replicas=3:3"], PATIENCE)?;
         ensure!(
-            told.status != 0 && words.contains("No space left on device"),
-            "a file that wants three copies of two servers: {words}"
+            output.err.contains("1 is missing"),
+            "set-attr did not report how many servers are missing: {}",
+            output.err
         );
-        ensure!(told.took <= TOLD_MAX, "too few servers: it took {} ms to say so", told.took.as_millis());
+        println!("stderr  {}", output.err.trim());
+        let write = format!("dd if=/dev/urandom of={dir}/file bs=64k count=1 conv=fsync");
+        let mut shell = self.hosts.host(USER).shell()?;
+        let rejected = shell.run(&write, PATIENCE)?;
+        let fields = rejected.text();
+        ensure!(
+            rejected.status != 0 && fields.contains("No space left on device"),
+            "expected ENOSPC for three replicas on two servers, got: {fields}"
+        );
+        ensure!(rejected.took <= TOLD_MAX, "too few servers: ENOSPC took {} ms", rejected.took.as_millis());
         let status = self.cluster.status(&mut self.hosts, USER)?;
         println!("status  available: {}, next: {}", status["available"], status["next"]);
-        let waiter = self.waits(&folder)?;
+        let waiter = self.waits(&dir)?;
         self.cluster.start(&mut self.hosts, 2, "cs")?;
-        let begun = Instant::now();
+        let started = Instant::now();
         while shell.run(&write, PATIENCE)?.status != 0 {
             ensure!(
-                begun.elapsed() < ROOM_MAX,
-                "three servers run, and a file that wants three copies cannot be written"
+                started.elapsed() < ROOM_MAX,
+                "a file with three replicas is still not writable although three servers are running"
             );
             std::thread::sleep(Duration::from_millis(50));
         }
-        let on = begun.elapsed();
-        ensure!(waiter.hears(PATIENCE)? == "written", "who waited for room was not served");
-        let waited = begun.elapsed();
+        let on = started.elapsed();
+        ensure!(waiter.hears(PATIENCE)? == "written", "the blocked write with full=wait failed");
+        let waited = started.elapsed();
         ensure!(
             waited <= WAITED_MAX.max(on),
-            "who waited for room went on {:.1} s after it came",
+            "the blocked write with full=wait completed only {:.1} s after the server was started",
             waited.as_secs_f64()
         );
         drop(waiter);
@@ -197,26 +211,26 @@ impl Ground {
         self.cluster.start(&mut self.hosts, EMPTY, "cs")?;
         self.cluster.wait_healthy(&mut self.hosts, USER)?;
         let line = format!(
-            "three copies wanted of two servers: told after {} ms, written {:.1} s after the third was started; with full=wait \
-             nobody was told, and it was written {:.1} s after",
-            told.took.as_millis(),
+            "three replicas on two servers: ENOSPC after {} ms, written {:.1} s after the third server was \
+             started; with full=wait the write blocked and completed after {:.1} s",
+            rejected.took.as_millis(),
             on.as_secs_f64(),
             waited.as_secs_f64()
         );
-        println!("held    {line}");
+        println!("ok      {line}");
         Ok(line)
     }
-    /// Another host waits for the third server instead of being told.
-    fn waits(&mut self, folder: &str) -> Result<Player> {
+    /// Starts a write on a `full=wait` mount and checks that it blocks while the third server is missing.
+    fn waits(&mut self, dir: &str) -> Result<Player> {
         self.cluster.mount(&mut self.hosts, WAITER, "full=wait")?;
         let script = format!(
-            "dd if=/dev/urandom of={folder}/waits bs=64k count=1 conv=fsync status=none && echo written || echo failed"
+            "dd if=/dev/urandom of={dir}/waits bs=64k count=1 conv=fsync status=none && echo written || echo failed"
         );
         let mut command = self.hosts.host(WAITER).command("sh")?;
         command.args(["-c", &script]);
         let waiter = Player::start(command)?;
-        if let Ok(said) = waiter.hears(Duration::from_secs(3)) {
-            bail!("three copies wanted of two servers, and who was to wait said: {said}");
+        if let Ok(output) = waiter.hears(Duration::from_secs(3)) {
+            bail!("the write with full=wait should have blocked, but returned: {output}");
         }
         Ok(waiter)
     }

@@ -1,4 +1,4 @@
-//! A host dies, and its disks with it.
+//! Permanent loss of a host and its disks.
 
 use super::{Ground, OTHER, PATIENCE, SERVERS, USER};
 use anyhow::{Context, Result, ensure};
@@ -11,7 +11,7 @@ use testkit::verify_load::Verify;
 
 const SIZE_MIB: u64 = 512;
 const BLOCKS_MIB: u64 = 64;
-/// No write waits longer for the death of a host.
+/// Maximum time for which the loss of a host may stall a write.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Ground {
@@ -29,7 +29,7 @@ impl Ground {
         let mut steady = self.hosts.beside().within(|| Steady::begin(place, "blocks", BLOCKS_MIB, seed))?;
         std::thread::sleep(Duration::from_secs(8));
 
-        // The one whose metadata server leads.
+        // Kill the host that runs the metadata leader.
         let (leader, victim) = self.leader()?;
         let gone = self.cluster.servers_on(&mut self.hosts, USER, victim)?;
         let before = self.counts()?;
@@ -37,7 +37,7 @@ impl Ground {
         let died = Instant::now();
         self.hosts.kill(victim)?;
         empty(&self.hosts.host(victim).disk())?;
-        // Every byte, by a host that knows nothing yet; and it can write.
+        // A new mount with empty caches must be able to read all data and to write.
         self.cluster.mount(&mut self.hosts, OTHER, "")?;
         files.compare(self.hosts.host(OTHER))?;
         let new = format!("cd {} && mkdir new && date > new/a && cat new/a", self.point.display());
@@ -47,13 +47,13 @@ impl Ground {
         let now = Instant::now();
         let wait = steady.times().longest(died, now, now)?;
         println!(
-            "held    all was read and written without host{victim}; the longest write took {} ms",
+            "ok      reads and writes succeeded without host{victim}; the slowest write took {} ms",
             wait.as_millis()
         );
 
-        // An empty host in its place, and what people say of the servers that never come back.
+        // Replace the host with an empty one and remove the lost servers, as an operator would.
         self.hosts.start(victim)?;
-        let begun = Instant::now();
+        let started = Instant::now();
         self.cluster.must(&mut self.hosts, USER, &["rm-mds", "--no-wait", &leader.to_string()], PATIENCE)?;
         self.cluster.make_mds_only(&mut self.hosts, victim, "mds", 2510)?;
         self.cluster.start(&mut self.hosts, victim, "mds")?;
@@ -62,10 +62,10 @@ impl Ground {
             self.cluster.start(&mut self.hosts, victim, repo)?;
         }
         let ids: Vec<String> = gone.iter().map(|id| id.to_string()).collect();
-        let words: Vec<&str> = ["rm-cs", "--wait"].into_iter().chain(ids.iter().map(String::as_str)).collect();
-        self.cluster.must(&mut self.hosts, USER, &words, PATIENCE)?;
-        let dropped = begun.elapsed();
-        let rest = dropped + self.cluster.rest(&mut self.hosts, USER, "an empty host has come")?;
+        let args: Vec<&str> = ["rm-cs", "--wait"].into_iter().chain(ids.iter().map(String::as_str)).collect();
+        self.cluster.must(&mut self.hosts, USER, &args, PATIENCE)?;
+        let dropped = started.elapsed();
+        let rest = dropped + self.cluster.rest(&mut self.hosts, USER, "the host was replaced")?;
         self.cluster.wait_voters(&mut self.hosts, USER, SERVERS)?;
         self.cluster.wait_healthy(&mut self.hosts, USER)?;
         let after = self.counts()?;
@@ -76,31 +76,34 @@ impl Ground {
         let compared = steady.end()?;
         files.compare_anew(&self.cluster, &mut self.hosts, USER)?;
         let line = format!(
-            "a host with two of six chunk servers, the leader and {} MiB of copies lost for good: no error, the longest write took {} ms, \
-             every copy made anew {:.0} s after an empty host came ({:.0} s until nothing moved), {} MiB moved, every byte is there, \
-             {compared} blocks by their last write",
+            "lost a host with two of six chunk servers, the leader and {} MiB of replicas: no errors, \
+             slowest write {} ms, re-replicated {:.0} s after the host was replaced ({:.0} s until idle), {} \
+             MiB moved, all data verified, including the last write to each of {compared} blocks",
             lost >> 20,
             wait.as_millis(),
             dropped.as_secs_f64(),
             rest.as_secs_f64(),
             moved >> 20
         );
-        println!("held    {line}");
-        ensure!(wait <= WAIT_MAX, "{line}: a write may wait {} s at most", WAIT_MAX.as_secs());
+        println!("ok      {line}");
+        ensure!(wait <= WAIT_MAX, "{line}: a write may stall for at most {} s", WAIT_MAX.as_secs());
         Ok(line)
     }
-    /// The metadata server that leads, and its host.
+    /// Returns the id of the metadata leader and the number of its host.
     fn leader(&mut self) -> Result<(u64, usize)> {
         let status = self.cluster.status(&mut self.hosts, USER)?;
-        let all = status["report"]["mds"].as_array().context("`status` names no metadata servers")?;
-        let leader = all.iter().find(|m| m["leader"] == true).context("nobody leads")?;
+        let all = status["report"]["mds"].as_array().context("`status` reports no metadata servers")?;
+        let leader = all.iter().find(|m| m["leader"] == true).context("`status` reports no leader")?;
         let on = |host: &usize| {
             let at = format!("{}:", testkit::hosts::address(*host));
             leader["addr"].as_str().is_some_and(|a| a.starts_with(&at))
         };
-        Ok((leader["id"].as_u64().context("its id")?, (1..=SERVERS).find(on).context("its host")?))
+        Ok((
+            leader["id"].as_u64().context("the leader has no id")?,
+            (1..=SERVERS).find(on).context("the leader's address matches no host")?,
+        ))
     }
-    /// What each chunk server has fetched and holds, bytes.
+    /// Returns the bytes fetched and the bytes allocated by each chunk server.
     fn counts(&mut self) -> Result<BTreeMap<u64, (u64, u64)>> {
         let all = self.cluster.servers(&mut self.hosts, USER)?;
         let of = |c: &Value| Some((c["id"].as_u64()?, (c["fetched"].as_u64()?, c["allocated"].as_u64()?)));
@@ -108,10 +111,10 @@ impl Ground {
     }
 }
 
-/// Removes what stands on a disk.
+/// Deletes everything on a disk.
 fn empty(disk: &std::path::Path) -> Result<()> {
     for e in std::fs::read_dir(disk)? {
-        std::fs::remove_dir_all(e?.path()).context("empty the disk of a dead host")?;
+        std::fs::remove_dir_all(e?.path()).context("failed to wipe the disk of the lost host")?;
     }
     Ok(())
 }

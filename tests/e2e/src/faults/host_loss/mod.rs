@@ -1,7 +1,10 @@
-//! Story: hosts are lost. Of three chunk servers two die one after the other: what is there can be read, writes wait, `status`
-//! says what is missing, and they go on when one returns. Then there are six on three hosts, and a host dies with its disks: all
-//! files can be read and written all the time, and all copies are there again when an empty host has taken its place. Before
-//! that single members are late, replaced and carried away.
+//! Loss of servers and hosts.
+//!
+//! * Single replicas return with an unacknowledged write, are replaced, or move to another host.
+//! * Two of three chunk servers die in turn. Data must stay readable, `status` must name the missing servers, and
+//!   writes must block until one returns.
+//! * With six chunk servers on three hosts, one host is lost with its disks. All files must stay readable and writable,
+//!   and be fully replicated after an empty host replaces it.
 
 mod host;
 mod replicas;
@@ -16,14 +19,14 @@ use testkit::product::Product;
 use testkit::tools;
 use testkit::work_dir::Stage;
 
-/// Hosts with servers are 1 to 3. This one works with files …
+/// The main client host. Hosts 1 to 3 run the servers.
 const USER: usize = 4;
-/// … and this one looks at them without knowing anything yet.
+/// A second client host, which starts with empty caches.
 const OTHER: usize = 5;
 const SERVERS: usize = 3;
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// What both parts play on.
+/// The cluster shared by all parts of the test.
 struct Ground {
     hosts: Hosts,
     cluster: Cluster,
@@ -32,36 +35,36 @@ struct Ground {
     arguments: Arguments,
 }
 
-/// Runs it; the line to print. `--size` is the MiB of the large file.
+/// Runs the test and returns its result line. `--size` is the size of the large file in MiB.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["tail", "frozen", "moved", "two", "host"])?;
+    a.parts(&["stale-tail", "replacement", "moved-disk", "two-servers", "host"])?;
     tools::package("fio", "fio")?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut hosts = Hosts::new(&stage.dir().join("hosts"), OTHER, &Make::default())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), OTHER, &Make::default())?;
     let cluster = Cluster::on_some(&mut hosts, &product, "mycl", "3:2", SERVERS)?;
-    let point = cluster.mount(&mut hosts, USER, "")?;
-    let mut g = Ground { hosts, cluster, point, scratch: stage.dir().into(), arguments: a.clone() };
-    let mut said = vec![];
-    if a.wants("frozen") {
-        said.push(g.frozen_replacement()?);
+    let mount_point = cluster.mount(&mut hosts, USER, "")?;
+    let mut fx = Ground { hosts, cluster, point: mount_point, scratch: work_dir.dir().into(), arguments: a.clone() };
+    let mut results = vec![];
+    if a.wants("replacement") {
+        results.push(fx.frozen_replacement()?);
     }
-    if a.wants("moved") {
-        said.push(g.moved()?);
+    if a.wants("moved-disk") {
+        results.push(fx.moved()?);
     }
-    if a.wants("two") {
-        said.push(g.two()?);
+    if a.wants("two-servers") {
+        results.push(fx.two()?);
     }
-    if a.wants("tail") {
-        said.push(g.late_tail()?);
+    if a.wants("stale-tail") {
+        results.push(fx.late_tail()?);
     }
     if a.wants("host") {
-        g.cluster.double(&mut g.hosts)?;
-        said.push(g.host()?);
+        fx.cluster.double(&mut fx.hosts)?;
+        results.push(fx.host()?);
     }
-    let Ground { mut hosts, cluster, .. } = g;
+    let Ground { mut hosts, cluster, .. } = fx;
     cluster.unmount(&mut hosts, USER)?;
     drop(hosts);
-    stage.clear()?;
-    Ok(said.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }

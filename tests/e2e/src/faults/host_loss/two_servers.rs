@@ -4,17 +4,17 @@ use super::{Ground, OTHER, PATIENCE, USER};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 
-/// Reads and writes that go on are answered within this.
+/// Deadline for reads and writes that are expected to succeed.
 const GOES_ON: Duration = Duration::from_secs(10);
-/// A write that has not ended after so long waits.
+/// A write that is still running after this long counts as blocked.
 const WAITS: Duration = Duration::from_secs(4);
-/// The servers that are lost, by their hosts.
+/// The hosts whose chunk servers are killed.
 const LOST: [usize; 2] = [2, 3];
 
 impl Ground {
     pub(super) fn two(&mut self) -> Result<String> {
         let p = self.point.display().to_string();
-        // One that is written, and one that nobody has touched for a while.
+        // Use one file that is being written and one that has been idle for a while.
         let write = |n: u32| {
             format!("dd if=/dev/urandom of={p}/written bs=4k count=1 seek={n} conv=notrunc oflag=direct status=none")
         };
@@ -24,55 +24,62 @@ impl Ground {
         (0..16).try_for_each(|n| user.must(&write(n), PATIENCE).map(drop))?;
 
         self.lose(LOST[0])?;
-        let first = user.must(&write(16), GOES_ON).context("a write with two of three servers")?.took;
+        let first = user.must(&write(16), GOES_ON).context("failed to write failed with two of three servers")?.took;
         self.lose(LOST[1])?;
         let reads = [
-            user.must(&read("written"), GOES_ON).context("reading what is written, with one server")?.took,
-            user.must(&read("quiet"), GOES_ON).context("reading what is quiet, with one server")?.took,
+            user.must(&read("written"), GOES_ON).context("reading the active file failed with one server")?.took,
+            user.must(&read("quiet"), GOES_ON).context("reading the idle file failed with one server")?.took,
         ];
         let mut late = self.hosts.host(USER).command("sh")?;
         late.args(["-c", &write(17)]);
         self.hosts.host(USER).daemon("late", late)?;
         std::thread::sleep(WAITS);
-        ensure!(self.hosts.host(USER).process("late").context("no write")?.ended()?.is_none(), "a write did not wait");
-        // By another host, which has to be given the right to read first.
+        ensure!(
+            self.hosts.host(USER).process("late").context("the write was not started")?.ended()?.is_none(),
+            "a write did not block with one server"
+        );
+        // Read from another host, which must first obtain a read lease.
         self.cluster.mount(&mut self.hosts, OTHER, "")?;
         let elsewhere = self.hosts.host(OTHER).shell()?.must(&read("quiet"), GOES_ON);
-        let elsewhere = elsewhere.context("another host reads what is quiet, with one server")?.took;
+        let elsewhere = elsewhere.context("reading the idle file from another host failed with one server")?.took;
         self.status_names_the_lost()?;
 
-        // The one that was lost first, and lacks what was written since.
-        let back = Instant::now();
+        // Restart the server that was lost first, and so missed a write.
+        let restarted = Instant::now();
         self.cluster.start(&mut self.hosts, LOST[0], "cs")?;
-        let late = self.hosts.host(USER).process("late").context("no write")?;
+        let late = self.hosts.host(USER).process("late").context("the write was not started")?;
         let status = late.wait(PATIENCE)?;
-        let went_on = back.elapsed();
-        ensure!(status.success(), "the write that waited ended with {status}: {}", late.output()?);
+        let resumed_after = restarted.elapsed();
+        ensure!(status.success(), "the blocked write exited with {status}: {}", late.output()?);
         self.cluster.start(&mut self.hosts, LOST[1], "cs")?;
-        let whole = self.cluster.wait_healthy(&mut self.hosts, USER)?;
+        let healthy_after = self.cluster.wait_healthy(&mut self.hosts, USER)?;
         self.cluster.unmount(&mut self.hosts, OTHER)?;
         let ms = |d: Duration| d.as_millis();
         let line = format!(
-            "one of three servers lost: a write took {} ms; two: reads took {}, {} and {} ms, a write waited, and went on {:.1} s after \
-             one was started; all copies there {:.1} s after the other",
+            "one of three servers lost: a write took {} ms; two lost: reads took {}, {} and {} ms, a write \
+             blocked and completed {:.1} s after one server restarted; fully replicated {:.1} s after the \
+             other restarted",
             ms(first),
             ms(reads[0]),
             ms(reads[1]),
             ms(elsewhere),
-            went_on.as_secs_f64(),
-            whole.as_secs_f64()
+            resumed_after.as_secs_f64(),
+            healthy_after.as_secs_f64()
         );
-        println!("held    {line}");
+        println!("ok      {line}");
         Ok(line)
     }
     pub(super) fn lose(&mut self, host: usize) -> Result<()> {
-        self.hosts.host(host).process("cs").context("no chunk server")?.kill9()?;
+        self.hosts.host(host).process("cs").context("the chunk server is not running")?.kill9()?;
         Ok(())
     }
     fn status_names_the_lost(&mut self) -> Result<()> {
         let status = self.cluster.status(&mut self.hosts, USER)?;
         let (available, next) = (status["available"].to_string(), status["next"].to_string());
-        ensure!(status["healthy"] == false && !available.contains("yes"), "`status` says: {status}");
+        ensure!(
+            status["healthy"] == false && !available.contains("yes"),
+            "`status` should report the cluster as unavailable: {status}"
+        );
         for host in LOST {
             let address = format!("({}:", testkit::hosts::address(host));
             ensure!(next.contains(&address), "`status` does not name the server on host{host}: {next}");

@@ -1,28 +1,29 @@
-//! The checker: is every block a register that all hosts share? Pure.
+//! Checks that every block behaves as a linearizable register shared by all hosts. Performs no I/O.
 //!
-//! The rules, block by block. Stamps are never used twice, so [`order`](super::order) decides.
+//! Each block is checked separately. Stamps are unique, so [`order`](super::order) can decide exactly. The rules are:
 //!
-//! * **A read** that was answered with one stamp counts. One that was not answered, or with an error, says nothing.
-//! * **A write** that was answered happened between question and answer. One that was not, or with an error, happened at any
-//!   moment after the question, or never.
-//! * **An answered O_DIRECT write stays**, for all members have it.
-//! * **An answered buffered write stays** if an fsync of its file through its mount (by whichever process) began later and
-//!   succeeded; or if anybody on another mount ever sees it, because for that it had to be written out; or if nothing tells of
-//!   a loss. *It may be lost* if its mount died with its host, or if an fsync of its file through its mount failed with EIO
-//!   after the write was answered. Such an fsync tells once of all losses before it: later ones that succeed do not cover
-//!   what was written before. What its own mount shows when that fsync has ended stays all the same. An unanswered buffered
-//!   write may be lost unless another mount sees it.
-//! * **A write that is lost** counts as any other up to the first fault that ends behind its question, and not at all from
-//!   there on, with the reads that its own mount made of it. (A host that is cut off shows its own programs what others
-//!   will never see for 2.5 s; readers elsewhere do not wait for that. Losses without any fault are violations.)
-//! * **A mix of stamps** in one block is a violation, but for a buffered read beside running writes of its own mount: all
-//!   stamps but one must be theirs. Such a mix says nothing further. Kernels change pages while others read them, on every file
-//!   system.
-//! * **A buffered read beside a running write of its own mount** counts as if it had lasted as long as that write: the kernel
-//!   shows a page before the mount is asked to write it, and drops a page after a write past it has happened.
-//! * **A buffered read around the waking of its host** (until [`WAKING`](super::history::WAKING) after it) says nothing:
-//!   programs that stood still with their mount may see an old page in that moment (docs/internals/decisions/0014-pages-lapse.md).
-//!   Hosts that are cut off have no such excuse, and O_DIRECT has none at all.
+//! * **A read** counts if it returned a single stamp. Reads that failed or never returned are ignored.
+//! * **A successful write** took effect between its call and its return. A write that failed or never returned may take
+//!   effect at any time after its call, or never.
+//! * **A successful O_DIRECT write must persist**, because all members have it.
+//! * **A successful buffered write must persist** if a later fsync of the file on the same mount (by any process)
+//!   succeeded, if another mount ever read it (which requires writeback), or if no loss was reported. It *may be lost*
+//!   if its mount died with its host, or if an fsync of the file on that mount failed with EIO after the write
+//!   returned. Such an fsync reports all earlier losses once, so later successful fsyncs do not cover the writes before
+//!   it. Data that the mount still returns after that fsync must persist. A buffered write that never returned may be
+//!   lost unless another mount read it.
+//! * **A lost write** counts like any other until the first fault that ends after its call. From then on it is ignored,
+//!   along with the reads of it on its own mount. (For 2.5 s a partitioned host still serves its applications data that
+//!   other hosts will never see, and readers elsewhere do not wait for that.) A loss without a fault is a violation.
+//! * **A block with mixed stamps** is a violation, unless a buffered read overlaps writes on its own mount and all
+//!   stamps but one belong to those writes. Such a read is ignored: on every file system the kernel modifies pages
+//!   while they are being read.
+//! * **A buffered read that overlaps a write on its own mount** is widened to cover that write. The kernel exposes a
+//!   page before it passes the write to the mount, and invalidates a page only after a direct write has completed.
+//! * **A buffered read on a host that is resuming from a freeze** (until
+//!   [`THAW_GRACE_NS`](super::history::THAW_GRACE_NS) afterwards) is ignored, because applications frozen together with
+//!   their mount may briefly see a stale page (docs/internals/decisions/0014-pages-lapse.md). This exemption applies
+//!   neither to partitioned hosts nor to O_DIRECT.
 
 use super::history::{History, Mount};
 use super::order::{Zone, conflict};
@@ -31,41 +32,41 @@ use super::stamp::{NOBODY, Place, Seen, Stamp};
 use super::syncs::Syncs;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is wrong with a block.
+/// A consistency violation on one block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Where.
+    /// The affected block.
     pub place: Place,
-    /// What.
+    /// Description of the violation.
     pub text: String,
-    /// Operations that show it: indexes into the history.
+    /// Indexes into the history of the operations that demonstrate the violation.
     pub ops: Vec<usize>,
 }
 
-/// What came of a history.
+/// The result of checking a history.
 #[derive(Clone, Default, Debug)]
 pub struct Verdict {
     /// The first violation of each block, and every torn read.
     pub violations: Vec<Violation>,
-    /// Buffered writes that were lost as the rules allow, answered ones only.
+    /// Number of successful buffered writes that were lost in a permitted way.
     pub lost: u64,
-    /// Reads that say nothing: torn beside own writes, or around the waking of a host.
+    /// Number of reads ignored because they were torn by writes on the same mount or overlapped a freeze.
     pub excused: u64,
-    /// Buffered reads that count longer than they took.
+    /// Number of buffered reads whose interval was widened to cover a concurrent write.
     pub widened: u64,
 }
 
-/// A write, as the rules see it.
+/// A write and the times that the checker derives for it.
 #[derive(Clone, Copy, Debug)]
 struct Write {
     op: usize,
     mount: usize,
     start: u64,
-    /// When it had happened; [`NEVER`] = nobody can tell.
+    /// The latest time at which the write can have taken effect, or [`NEVER`] if unknown.
     end: u64,
-    /// When its process went on.
+    /// When the call returned, successfully or not.
     over: u64,
-    /// From when on it does not count; [`NEVER`] = it always does.
+    /// The time from which the write counts as lost, or [`NEVER`].
     gone: u64,
 }
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +78,7 @@ struct Read {
     end: u64,
 }
 
-/// Judges a history.
+/// Checks a history against the rules in the module documentation.
 pub fn judge(h: &History) -> Verdict {
     let mut v = Verdict::default();
     let syncs = Syncs::of(h);
@@ -117,7 +118,7 @@ impl Block<'_> {
         self.h.players[&o.player].mount
     }
 
-    /// Takes writes, and those reads that count.
+    /// Collects the writes and the reads that count.
     fn gather(&mut self, ops: &[usize], v: &mut Verdict) -> Result<(), Violation> {
         for i in ops {
             let o = &self.h.ops[*i];
@@ -125,14 +126,14 @@ impl Block<'_> {
             let end = if o.answer == Some(Answer::Done) { o.end } else { NEVER };
             let w = Write { op: *i, mount: self.mount(o), start: o.start, end, over: o.end, gone: NEVER };
             if let Some(other) = self.writes.insert(stamp, w) {
-                return Err(self.wrong(format!("{stamp} was written twice: a mistake of the story"), [other.op, *i]));
+                return Err(self.wrong(format!("test bug: {stamp} was written twice"), [other.op, *i]));
             }
         }
         for i in ops {
             let o = &self.h.ops[*i];
             let (What::Read(_), Some(Answer::Saw(seen))) = (o.what, &o.answer) else { continue };
             let mount = self.mount(o);
-            // Of those that may excuse it.
+            // Only concurrent writes on the same mount can justify a torn or widened read.
             let buffered = !self.h.players[&o.player].direct;
             let beside = |w: &&Write| buffered && w.mount == mount && w.start < o.end && o.start < w.over;
             let stamp = match seen {
@@ -148,7 +149,7 @@ impl Block<'_> {
                     continue;
                 }
                 Seen::Foreign => {
-                    v.violations.push(self.wrong("bytes that nobody writes there".into(), [*i]));
+                    v.violations.push(self.wrong("read data that was never written to this block".into(), [*i]));
                     continue;
                 }
             };
@@ -167,13 +168,13 @@ impl Block<'_> {
         Ok(())
     }
 
-    /// Has everything been written that was read, and before?
+    /// Checks that every stamp read was written, and that its write started before the read ended.
     fn read_written(&self) -> Result<(), Violation> {
         for r in self.reads.iter().filter(|r| r.stamp != NOBODY) {
             match self.writes.get(&r.stamp) {
-                None => return Err(self.wrong(format!("{} was seen, which nobody wrote there", r.stamp), [r.op])),
+                None => return Err(self.wrong(format!("{} was read but never written to this block", r.stamp), [r.op])),
                 Some(w) if self.h.ops[r.op].end < w.start => {
-                    return Err(self.wrong(format!("{} was seen before it was written", r.stamp), [r.op, w.op]));
+                    return Err(self.wrong(format!("{} was read before it was written", r.stamp), [r.op, w.op]));
                 }
                 Some(_) => {}
             }
@@ -181,7 +182,7 @@ impl Block<'_> {
         Ok(())
     }
 
-    /// Finds out which writes are lost as they may be.
+    /// Marks the writes that the rules allow to be lost.
     fn lose(&mut self, syncs: &Syncs, v: &mut Verdict) {
         let mut elsewhere: BTreeSet<Stamp> = BTreeSet::new();
         let mut last: BTreeMap<Stamp, u64> = BTreeMap::new();
@@ -190,12 +191,12 @@ impl Block<'_> {
                 elsewhere.insert(r.stamp);
             }
             let at = last.entry(r.stamp).or_default();
-            // As it was asked: an excuse must not hide that it was shown.
+            // Use the actual start time, because widening must not hide that the mount returned the stamp.
             *at = (*at).max(self.h.ops[r.op].start);
         }
         for (stamp, w) in &mut self.writes {
-            let player = &self.h.players[&self.h.ops[w.op].player];
-            if player.direct || elsewhere.contains(stamp) {
+            let worker = &self.h.players[&self.h.ops[w.op].player];
+            if worker.direct || elsewhere.contains(stamp) {
                 continue;
             }
             let shown = last.get(stamp).copied().unwrap_or(0);
@@ -210,14 +211,14 @@ impl Block<'_> {
         }
     }
 
-    /// Up to each moment from which on a write does not count, and in the end.
+    /// Checks the history up to each time at which a write is lost, and then in full.
     fn check(&self) -> Result<(), Violation> {
         let mut moments: BTreeSet<u64> = self.writes.values().map(|w| w.gone).filter(|t| *t > 0).collect();
         moments.insert(NEVER);
         moments.into_iter().try_for_each(|until| self.check_until(until))
     }
     fn check_until(&self, until: u64) -> Result<(), Violation> {
-        // The two operations are those that set the two times; what was there in the beginning has none.
+        // The two operations are the ones that determine the zone's two times. The initial value has none.
         let mut clusters: BTreeMap<Stamp, (Zone, [Option<usize>; 2])> = BTreeMap::new();
         clusters.insert(NOBODY, (Zone { first_end: 0, last_start: 0 }, [None; 2]));
         for (stamp, w) in self.writes.iter().filter(|(_, w)| w.start < until && w.gone >= until) {
@@ -239,6 +240,6 @@ impl Block<'_> {
         let names: Vec<String> = pair.iter().map(|(stamp, _)| stamp.to_string()).collect();
         let own = pair.iter().filter_map(|(stamp, _)| self.writes.get(stamp)).map(|w| w.op);
         let ops: Vec<usize> = pair.iter().flat_map(|(_, c)| c.1).flatten().chain(own).collect();
-        Err(self.wrong(format!("{} have to come before each other", names.join(" and ")), ops))
+        Err(self.wrong(format!("ordering cycle between {}", names.join(" and ")), ops))
     }
 }

@@ -1,25 +1,25 @@
-//! Histories that the rules must accept, and such that they must not.
+//! Handwritten histories that the checker must accept or reject.
 
 use super::checker::{Verdict, judge};
 use super::history::{Fault, History, Mount, Player};
 use super::record::{NEVER, parse};
 
-/// Players 1 (direct) and 2 (buffered) are on the first mount, 3 and 4 on the second, 5 and 6 on the third, which is the first
-/// one's host again after it died.
+/// Builds a history. Workers 1 (direct) and 2 (buffered) use the first mount, 3 and 4 the second, and 5 and 6 the
+/// third, which replaces the first after its host has died.
 fn history(ops: &[(u32, &str, &str)]) -> History {
-    let players = (1..=6).map(|n| (n, Player { mount: (n as usize - 1) / 2, direct: n % 2 == 1 })).collect();
+    let workers = (1..=6).map(|n| (n, Player { mount: (n as usize - 1) / 2, direct: n % 2 == 1 })).collect();
     let mounts = [1, 2, 1].map(|host| Mount { host, ..Mount::default() }).to_vec();
-    let mut h = History { players, mounts, ..History::default() };
-    for (player, asked, answered) in ops {
-        let text = format!("{asked}\n{answered}{}", if answered.is_empty() { "" } else { "\n" });
-        h.ops.extend(parse(*player, &text).unwrap());
+    let mut h = History { players: workers, mounts, ..History::default() };
+    for (worker, request, reply) in ops {
+        let text = format!("{request}\n{reply}{}", if reply.is_empty() { "" } else { "\n" });
+        h.ops.extend(parse(*worker, &text).unwrap());
     }
     h
 }
-fn fault(begun: u64, over: u64) -> Fault {
-    Fault { what: "something".into(), host: None, begun, over }
+fn fault(started: u64, over: u64) -> Fault {
+    Fault { what: "something".into(), host: None, begun: started, over }
 }
-/// What is wrong with a history during which there was a fault from 100 to 200.
+/// Returns the violations in a history that has a fault from time 100 to 200.
 fn wrong(ops: &[(u32, &str, &str)]) -> Vec<String> {
     texts(&judge(&with_fault(ops)))
 }
@@ -31,7 +31,7 @@ fn texts(v: &Verdict) -> Vec<String> {
 }
 const NOTHING: [&str; 0] = [];
 
-/// The same with the first mount dead.
+/// Like `violations`, but the first mount has died.
 fn wrong_dead(ops: &[(u32, &str, &str)]) -> Vec<String> {
     let mut h = with_fault(ops);
     h.mounts[0].died = true;
@@ -39,7 +39,7 @@ fn wrong_dead(ops: &[(u32, &str, &str)]) -> Vec<String> {
 }
 
 #[test]
-fn stale_reads_are_found_whoever_makes_them() {
+fn stale_reads_are_detected_for_all_worker_types() {
     let stale = |writer: u32, reader: u32| {
         let write = format!("20 write 0 0 {writer}.1");
         wrong(&[(3, "10 write 0 0 3.1", "15 done"), (writer, &write, "30 done"), (reader, "40 read 0 0", "50 saw 3.1")])
@@ -56,15 +56,15 @@ fn two_readers_see_one_order() {
     assert_eq!(with(&[(3, "20 read 0 0", "30 saw 1.1"), (1, "40 read 0 0", "50 saw 3.1")]), NOTHING);
     let inverted =
         [(3, "20 read 0 0", "30 saw 1.1"), (1, "40 read 0 0", "50 saw 3.1"), (5, "92 read 0 0", "93 saw 1.1")];
-    assert_eq!(with(&inverted), ["1.1 and 3.1 have to come before each other"]);
-    // Other blocks are other registers.
+    assert_eq!(with(&inverted), ["ordering cycle between 1.1 and 3.1"]);
+    // Each block is a separate register.
     assert_eq!(with(&[(3, "20 read 0 0", "30 saw 1.1"), (5, "92 read 0 1", "93 saw 0.0")]), NOTHING);
 }
 
 #[test]
-fn a_write_without_an_answer_may_happen_once_or_never() {
-    for answered in ["", "30 error 5"] {
-        let write = (1, "10 write 0 0 1.1", answered);
+fn incomplete_write_takes_effect_at_most_once() {
+    for reply in ["", "30 error 5"] {
+        let write = (1, "10 write 0 0 1.1", reply);
         assert_eq!(wrong(&[write, (3, "40 read 0 0", "50 saw 0.0")]), NOTHING);
         assert_eq!(wrong(&[write, (3, "40 read 0 0", "50 saw 0.0"), (3, "60 read 0 0", "61 saw 1.1")]), NOTHING);
         let twice = [
@@ -73,89 +73,94 @@ fn a_write_without_an_answer_may_happen_once_or_never() {
             (3, "60 write 0 0 3.1", "61 done"),
             (5, "62 read 0 0", "63 saw 1.1"),
         ];
-        assert_eq!(wrong(&twice).len(), 1, "it happened twice");
+        assert_eq!(wrong(&twice).len(), 1, "the write took effect twice");
     }
     assert!(wrong(&[(3, "4 read 0 0", "5 saw 1.1"), (1, "10 write 0 0 1.1", "")])[0].contains("before it was"));
-    assert!(wrong(&[(3, "4 read 0 0", "5 saw 7.7")])[0].contains("nobody"));
+    assert!(wrong(&[(3, "4 read 0 0", "5 saw 7.7")])[0].contains("never written"));
 }
 
 #[test]
-fn what_an_fsync_covers_stays() {
+fn fsynced_writes_must_persist() {
     let write = (2, "10 write 0 0 2.1", "20 done");
     let after = (5, "300 read 0 0", "310 saw 0.0");
     assert_eq!(wrong_dead(&[write, after]), NOTHING);
-    // By whichever process of the mount.
+    // An fsync by any process on the mount covers the write.
     assert_eq!(wrong_dead(&[write, (2, "30 fsync 0", "40 done"), after]).len(), 1);
     assert_eq!(wrong_dead(&[write, (1, "30 fsync 0", "40 done"), after]).len(), 1);
-    // Of another file, begun before, without an answer, through another mount: it covers nothing.
-    for (player, asked, answered) in [
+    // An fsync does not cover the write if it is for another file, starts too early, never returns or uses another
+    // mount.
+    for (worker, request, reply) in [
         (2, "30 fsync 1", "40 done"),
         (1, "15 fsync 0", "40 done"),
         (2, "30 fsync 0", ""),
         (3, "30 fsync 0", "40 done"),
     ] {
-        assert_eq!(wrong_dead(&[write, (player, asked, answered), after]), NOTHING, "{player} {asked}");
+        assert_eq!(wrong_dead(&[write, (worker, request, reply), after]), NOTHING, "{worker} {request}");
     }
-    // A direct one needs none.
+    // A direct write needs no fsync.
     assert_eq!(wrong_dead(&[(1, "10 write 0 0 1.1", "20 done"), after]).len(), 1);
-    // Nothing died and nothing was told.
+    // The mount survived and no loss was reported.
     assert_eq!(wrong(&[write, after]).len(), 1);
 }
 
 #[test]
-fn losses_are_told_once_by_a_failed_fsync() {
+fn failed_fsync_reports_loss_once() {
     let write = (2, "10 write 0 0 2.1", "20 done");
-    let told = (1, "210 fsync 0", "220 error 5");
+    let failed_sync = (1, "210 fsync 0", "220 error 5");
     let later = (2, "230 fsync 0", "240 done");
     let after = (3, "300 read 0 0", "310 saw 0.0");
-    assert_eq!(wrong(&[write, told, after]), NOTHING);
-    assert_eq!(wrong(&[write, told, later, after]), NOTHING, "told before");
-    assert_eq!(wrong(&[write, later, after]).len(), 1, "never told");
+    assert_eq!(wrong(&[write, failed_sync, after]), NOTHING);
+    assert_eq!(wrong(&[write, failed_sync, later, after]), NOTHING, "an earlier fsync reported the loss");
+    assert_eq!(wrong(&[write, later, after]).len(), 1, "the loss was never reported");
     let covered = (2, "30 fsync 0", "40 done");
-    assert_eq!(wrong(&[write, covered, told, after]).len(), 1, "covered before");
-    assert_eq!(wrong(&[write, (1, "12 fsync 0", "18 error 5"), after]).len(), 1, "told of another one");
-    assert_eq!(wrong(&[write, (1, "210 fsync 0", "220 error 4"), later, after]).len(), 1, "interrupted is not told");
+    assert_eq!(wrong(&[write, covered, failed_sync, after]).len(), 1, "an earlier fsync covered the write");
+    assert_eq!(wrong(&[write, (1, "12 fsync 0", "18 error 5"), after]).len(), 1, "the error reported a different loss");
+    assert_eq!(
+        wrong(&[write, (1, "210 fsync 0", "220 error 4"), later, after]).len(),
+        1,
+        "EINTR does not report a loss"
+    );
     // Without a fault nothing may be lost.
-    assert_eq!(texts(&judge(&history(&[write, told, after]))).len(), 1);
+    assert_eq!(texts(&judge(&history(&[write, failed_sync, after]))).len(), 1);
 }
 
 #[test]
-fn what_others_have_seen_is_not_lost() {
+fn write_read_by_another_mount_must_persist() {
     let write = (2, "10 write 0 0 2.1", "20 done");
-    let told = (2, "210 fsync 0", "220 error 5");
+    let failed_sync = (2, "210 fsync 0", "220 error 5");
     let after = (3, "300 read 0 0", "310 saw 0.0");
-    assert_eq!(wrong(&[write, (3, "30 read 0 0", "40 saw 2.1"), told, after]).len(), 1);
-    // Own readers prove nothing until the loss was told.
-    assert_eq!(wrong(&[write, (1, "30 read 0 0", "40 saw 2.1"), told, after]), NOTHING);
-    assert_eq!(wrong(&[write, (1, "230 read 0 0", "240 saw 2.1"), told, after]).len(), 1);
-    // A reader elsewhere may know of the loss before those at home.
-    let early = [write, (3, "120 read 0 0", "130 saw 0.0"), (1, "140 read 0 0", "150 saw 2.1"), told, after];
+    assert_eq!(wrong(&[write, (3, "30 read 0 0", "40 saw 2.1"), failed_sync, after]).len(), 1);
+    // Reads on the same mount prove persistence only after the loss has been reported.
+    assert_eq!(wrong(&[write, (1, "30 read 0 0", "40 saw 2.1"), failed_sync, after]), NOTHING);
+    assert_eq!(wrong(&[write, (1, "230 read 0 0", "240 saw 2.1"), failed_sync, after]).len(), 1);
+    // Another mount may observe the loss before the writer's mount does.
+    let early = [write, (3, "120 read 0 0", "130 saw 0.0"), (1, "140 read 0 0", "150 saw 2.1"), failed_sync, after];
     assert_eq!(wrong(&early), NOTHING);
-    // But not before the fault.
-    let calm = [write, (3, "30 read 0 0", "40 saw 0.0"), (1, "50 read 0 0", "60 saw 2.1"), told, after];
-    assert_eq!(wrong(&calm).len(), 1);
-    // What is seen again after a death was there.
+    // The loss must not be visible before the fault.
+    let before_fault = [write, (3, "30 read 0 0", "40 saw 0.0"), (1, "50 read 0 0", "60 saw 2.1"), failed_sync, after];
+    assert_eq!(wrong(&before_fault).len(), 1);
+    // A write that is read after its mount died has persisted.
     let back = [write, (5, "300 read 0 0", "310 saw 2.1"), (3, "320 read 0 0", "330 saw 0.0")];
     assert_eq!(wrong_dead(&back).len(), 1);
 }
 
 #[test]
-fn torn_blocks_count_but_beside_own_writes() {
+fn torn_reads_are_violations_except_during_local_writes() {
     let old = (3, "10 write 0 0 3.1", "20 done");
     let new = (1, "30 write 0 0 1.1", "60 done");
     let mixed = "45 saw 1.1+3.1";
     assert_eq!(wrong(&[old, new, (2, "40 read 0 0", mixed)]), NOTHING, "buffered, on the same host");
     assert_eq!(wrong(&[old, new, (1, "40 read 0 0", mixed)]), ["torn: 1.1+3.1"], "by O_DIRECT");
     assert_eq!(wrong(&[old, new, (4, "40 read 0 0", mixed)]), ["torn: 1.1+3.1"], "on another host");
-    assert_eq!(wrong(&[old, new, (2, "61 read 0 0", "65 saw 1.1+3.1")]).len(), 1, "when it has ended");
-    assert_eq!(wrong(&[old, new, (2, "40 read 0 0", "45 saw 1.1+3.1+0.0")]).len(), 1, "two of others");
+    assert_eq!(wrong(&[old, new, (2, "61 read 0 0", "65 saw 1.1+3.1")]).len(), 1, "after the write returned");
+    assert_eq!(wrong(&[old, new, (2, "40 read 0 0", "45 saw 1.1+3.1+0.0")]).len(), 1, "two stamps from other writes");
     assert_eq!(wrong(&[old, (2, "40 read 0 0", "45 saw 3.1+0.0")]).len(), 1);
     assert_eq!(wrong(&[(2, "40 read 0 0", "45 saw foreign")]).len(), 1);
 }
 
 #[test]
-fn a_buffered_read_lasts_as_long_as_a_write_beside_it() {
-    // The kernel shows the page, then the mount is asked to write it, and others were first.
+fn buffered_read_is_widened_to_concurrent_local_write() {
+    // The kernel exposes the page first, and other mounts write before this mount receives the write.
     let early = |reader: u32| {
         wrong(&[
             (2, "10 write 0 0 2.1", "90 done"),
@@ -182,25 +187,25 @@ fn a_buffered_read_lasts_as_long_as_a_write_beside_it() {
 }
 
 #[test]
-fn only_buffered_reads_may_be_old_and_only_while_the_host_wakes() {
-    let stale = |player: u32, asked: &str, from: u64, to: u64| {
+fn stale_reads_are_allowed_only_if_buffered_and_during_thaw() {
+    let stale = |worker: u32, request: &str, from: u64, to: u64| {
         let mut h = with_fault(&[
             (3, "10 write 0 0 3.1", "20 done"),
             (3, "110 write 0 0 3.2", "120 done"),
-            (player, asked, "1300000000 saw 3.1"),
+            (worker, request, "1300000000 saw 3.1"),
         ]);
         h.mounts[0].frozen.push((from, to));
         texts(&judge(&h)).len()
     };
     assert_eq!(stale(2, "150 read 0 0", 100, 190), 0);
     assert_eq!(stale(2, "999999999 read 0 0", 100, 190), 0);
-    assert_eq!(stale(2, "1200000000 read 0 0", 100, 190), 1, "it has been awake for long");
+    assert_eq!(stale(2, "1200000000 read 0 0", 100, 190), 1, "the grace period has ended");
     assert_eq!(stale(1, "150 read 0 0", 100, 190), 1, "by O_DIRECT");
     assert_eq!(stale(4, "150 read 0 0", 100, 190), 1, "on another host");
 }
 
 #[test]
-fn a_fault_that_never_ends_explains_what_follows() {
+fn unfinished_fault_permits_later_loss() {
     let ops =
         [(2, "110 write 0 0 2.1", "120 done"), (2, "210 fsync 0", "220 error 5"), (3, "300 read 0 0", "310 saw 0.0")];
     let h = History { faults: vec![fault(50, 60), fault(100, NEVER)], ..history(&ops) };

@@ -1,5 +1,4 @@
-//! What is done to hosts and servers, one after the other, and undone. Each deck holds every kind once, in an order that the
-//! seed decides.
+//! Injects and heals faults one at a time. Each cycle uses every fault kind once, in an order determined by the seed.
 
 use super::fixture::{CLIENTS, Ground, SERVERS};
 use super::history::Fault;
@@ -10,13 +9,13 @@ use std::ops::RangeInclusive;
 use testkit::arguments::Arguments;
 use testkit::rng::Chance;
 
-/// How long something is away, s. A session lasts 30 s for a client, 33.6 s for the leader.
+/// Outage durations in seconds. The session timeout is 30 s on the client and 33.6 s on the leader.
 const SHORT: RangeInclusive<u64> = 1..=8;
 const LONGER_THAN_A_SESSION: RangeInclusive<u64> = 36..=42;
-/// Between two faults, s.
+/// Pause between faults, in seconds.
 const PAUSE: RangeInclusive<u64> = 2..=6;
 
-/// To whom.
+/// The target of a fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Whom {
     /// A host with a mount.
@@ -27,10 +26,10 @@ enum Whom {
     LeaderHost,
     /// A chunk server's process.
     ChunkServer,
-    /// The process that leads.
+    /// The metadata leader's process.
     Leader,
 }
-/// What.
+/// What happens to the target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Harm {
     Killed,
@@ -40,105 +39,106 @@ enum Harm {
 type Kind = (Whom, Harm, &'static str);
 
 const KINDS: [Kind; 11] = [
-    (Whom::Client, Harm::Killed, "mounting host killed"),
-    (Whom::Client, Harm::Frozen, "mounting host frozen"),
-    (Whom::Client, Harm::CutOff, "mounting host cut off"),
-    (Whom::Servers, Harm::Killed, "serving host killed"),
-    (Whom::Servers, Harm::Frozen, "serving host frozen"),
-    (Whom::Servers, Harm::CutOff, "serving host cut off"),
-    (Whom::LeaderHost, Harm::CutOff, "leader's host cut off"),
-    (Whom::ChunkServer, Harm::Killed, "chunk server killed"),
-    (Whom::ChunkServer, Harm::Frozen, "chunk server frozen"),
-    (Whom::Leader, Harm::Killed, "leader killed"),
-    (Whom::Leader, Harm::Frozen, "leader frozen"),
+    (Whom::Client, Harm::Killed, "client-host-kill"),
+    (Whom::Client, Harm::Frozen, "client-host-freeze"),
+    (Whom::Client, Harm::CutOff, "client-host-partition"),
+    (Whom::Servers, Harm::Killed, "server-host-kill"),
+    (Whom::Servers, Harm::Frozen, "server-host-freeze"),
+    (Whom::Servers, Harm::CutOff, "server-host-partition"),
+    (Whom::LeaderHost, Harm::CutOff, "leader-host-partition"),
+    (Whom::ChunkServer, Harm::Killed, "chunk-server-kill"),
+    (Whom::ChunkServer, Harm::Frozen, "chunk-server-freeze"),
+    (Whom::Leader, Harm::Killed, "leader-kill"),
+    (Whom::Leader, Harm::Frozen, "leader-freeze"),
 ];
 
-/// Kinds of fault that are wanted, and those of them that are still to come.
+/// The selected fault kinds, and those that remain in the current cycle.
 pub struct Deck {
     kinds: Vec<Kind>,
     left: Vec<Kind>,
 }
 
 impl Deck {
-    /// All kinds, or those that `--only` names.
+    /// Selects the kinds named by `--only`, or all of them.
     pub fn of(a: &Arguments) -> Result<Deck> {
         a.parts(&KINDS.map(|k| k.2))?;
         Ok(Deck { kinds: KINDS.into_iter().filter(|k| a.wants(k.2)).collect(), left: Vec::new() })
     }
-    fn next(&mut self, chance: &Chance) -> Kind {
+    fn next(&mut self, rng: &Chance) -> Kind {
         if self.left.is_empty() {
             self.left = self.kinds.clone();
         }
-        self.left.swap_remove(chance.below(self.left.len() as u64) as usize)
+        self.left.swap_remove(rng.below(self.left.len() as u64) as usize)
     }
-    /// Plays the next fault from its beginning until everything is well again, then rests. The line to print.
-    pub fn play(&mut self, g: &mut Ground) -> Result<String> {
-        let (whom, harm, what) = self.next(&g.chance);
-        let one_of = |all: RangeInclusive<usize>| *all.start() + g.chance.below(all.count() as u64) as usize;
-        let (host, process) = match whom {
+    /// Injects the next fault, waits for full recovery, then pauses. Returns a progress line.
+    pub fn play(&mut self, fx: &mut Ground) -> Result<String> {
+        let (target, failure, what) = self.next(&fx.chance);
+        let one_of = |all: RangeInclusive<usize>| *all.start() + fx.chance.below(all.count() as u64) as usize;
+        let (host, process) = match target {
             Whom::Client => (one_of(CLIENTS), None),
             Whom::Servers => (one_of(SERVERS), None),
             Whom::ChunkServer => (one_of(SERVERS), Some("cs")),
-            Whom::LeaderHost => (g.leader()?, None),
-            Whom::Leader => (g.leader()?, Some("mds")),
+            Whom::LeaderHost => (fx.leader()?, None),
+            Whom::Leader => (fx.leader()?, Some("mds")),
         };
-        // Mounting hosts that are frozen always lose their session.
-        let long = harm != Harm::Killed && (g.chance.one_in(2) || (whom, harm) == (Whom::Client, Harm::Frozen));
-        let away = if long { LONGER_THAN_A_SESSION } else { SHORT };
-        let begun = now();
+        // A frozen client host always stays frozen long enough to lose its session.
+        let long =
+            failure != Harm::Killed && (fx.chance.one_in(2) || (target, failure) == (Whom::Client, Harm::Frozen));
+        let outage = if long { LONGER_THAN_A_SESSION } else { SHORT };
+        let started = now();
         let done = match process {
-            Some(kind) => process_away(g, host, kind, harm, away),
-            None => host_away(g, host, whom, harm, away),
+            Some(kind) => process_away(fx, host, kind, failure, outage),
+            None => host_away(fx, host, target, failure, outage),
         };
-        let well = done.and_then(|back| g.recover().map(|took| (back, took)));
-        let over = if well.is_ok() { now() } else { NEVER };
-        let mounting = (whom == Whom::Client).then_some(host);
-        g.happened(Fault { what: what.into(), host: mounting, begun, over });
-        let (back, took) = well.with_context(|| format!("host{host}: {what}"))?;
-        g.rest(PAUSE)?;
-        let away = (back - begun) as f64 / 1e9;
-        Ok(format!("host{host}: {what} for {away:.1} s, all well {:.1} s later", took.as_secs_f64()))
+        let recovered = done.and_then(|restored| fx.recover().map(|elapsed| (restored, elapsed)));
+        let over = if recovered.is_ok() { now() } else { NEVER };
+        let mounting = (target == Whom::Client).then_some(host);
+        fx.happened(Fault { what: what.into(), host: mounting, begun: started, over });
+        let (restored, elapsed) = recovered.with_context(|| format!("host{host}: {what}"))?;
+        fx.rest(PAUSE)?;
+        let outage = (restored - started) as f64 / 1e9;
+        Ok(format!("host{host}: {what} for {outage:.1} s, recovered {:.1} s later", elapsed.as_secs_f64()))
     }
 }
 
-/// A whole host is away for some time; returns when it was back.
-fn host_away(g: &mut Ground, host: usize, whom: Whom, harm: Harm, away: RangeInclusive<u64>) -> Result<u64> {
-    match harm {
+/// Takes a whole host down for a random duration. Returns the time at which it came back.
+fn host_away(fx: &mut Ground, host: usize, target: Whom, failure: Harm, outage: RangeInclusive<u64>) -> Result<u64> {
+    match failure {
         Harm::Killed => {
-            g.hosts.kill(host)?;
-            g.has_died(host);
-            g.pass(away);
-            g.hosts.start(host)?;
-            if whom == Whom::Client { g.is_back(host)? } else { g.cluster.start_all(&mut g.hosts, host)? }
+            fx.hosts.kill(host)?;
+            fx.has_died(host);
+            fx.pass(outage);
+            fx.hosts.start(host)?;
+            if target == Whom::Client { fx.is_back(host)? } else { fx.cluster.start_all(&mut fx.hosts, host)? }
         }
         Harm::Frozen => {
             let from = now();
-            g.hosts.freeze(host)?;
-            g.pass(away);
-            g.hosts.thaw(host)?;
-            g.was_frozen(host, from, now());
+            fx.hosts.freeze(host)?;
+            fx.pass(outage);
+            fx.hosts.thaw(host)?;
+            fx.was_frozen(host, from, now());
         }
         Harm::CutOff => {
-            g.hosts.cut_off(host)?;
-            g.pass(away);
-            g.hosts.rejoin(host)?;
+            fx.hosts.cut_off(host)?;
+            fx.pass(outage);
+            fx.hosts.rejoin(host)?;
         }
     }
     Ok(now())
 }
 
-/// A server's process is away for some time; returns when it was back.
-fn process_away(g: &mut Ground, host: usize, kind: &str, harm: Harm, away: RangeInclusive<u64>) -> Result<u64> {
+/// Takes a server process down for a random duration. Returns the time at which it came back.
+fn process_away(fx: &mut Ground, host: usize, kind: &str, failure: Harm, outage: RangeInclusive<u64>) -> Result<u64> {
     let none = || format!("host{host} has no {kind}");
-    let process = g.hosts.host(host).process(kind).with_context(none)?;
-    if harm == Harm::Killed {
+    let process = fx.hosts.host(host).process(kind).with_context(none)?;
+    if failure == Harm::Killed {
         process.kill9()?;
-        g.pass(away);
-        g.cluster.start(&mut g.hosts, host, kind)?;
+        fx.pass(outage);
+        fx.cluster.start(&mut fx.hosts, host, kind)?;
     } else {
         process.signal(Signal::SIGSTOP)?;
-        g.pass(away);
-        g.hosts.host(host).process(kind).with_context(none)?.signal(Signal::SIGCONT)?;
+        fx.pass(outage);
+        fx.hosts.host(host).process(kind).with_context(none)?.signal(Signal::SIGCONT)?;
     }
     Ok(now())
 }
@@ -148,17 +148,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_kind_comes_before_any_comes_again() {
-        let a = Arguments::parse("registers", &[]).unwrap();
-        let (chance, mut deck) = (Chance::seeded(3), Deck::of(&a).unwrap());
-        let mut names: Vec<&str> = (0..2 * KINDS.len()).map(|_| deck.next(&chance).2).collect();
+    fn every_kind_is_used_before_any_repeats() {
+        let a = Arguments::parse("linearizability", &[]).unwrap();
+        let (rng, mut schedule) = (Chance::seeded(3), Deck::of(&a).unwrap());
+        let mut names: Vec<&str> = (0..2 * KINDS.len()).map(|_| schedule.next(&rng).2).collect();
         names[..KINDS.len()].sort_unstable();
         names[KINDS.len()..].sort_unstable();
         assert_eq!(names[..KINDS.len()], names[KINDS.len()..]);
         assert!(names[..KINDS.len()].windows(2).all(|w| w[0] != w[1]));
-        let a = Arguments::parse("registers", &["--only", "leader killed"].map(Into::into)).unwrap();
-        assert!((0..3).all(|_| Deck::of(&a).unwrap().next(&chance).2 == "leader killed"));
-        let a = Arguments::parse("registers", &["--only", "tired"].map(Into::into)).unwrap();
+        let a = Arguments::parse("linearizability", &["--only", "leader-kill"].map(Into::into)).unwrap();
+        assert!((0..3).all(|_| Deck::of(&a).unwrap().next(&rng).2 == "leader-kill"));
+        let a = Arguments::parse("linearizability", &["--only", "tired"].map(Into::into)).unwrap();
         assert!(Deck::of(&a).is_err());
     }
 }

@@ -1,67 +1,67 @@
-//! All that is known at the end of a story: who asked what and was answered what, and what was done to whom. Times are those of
-//! the boot's clock, ns.
+//! The history of a run: all operations with their results, and all injected faults. Times are nanoseconds on the
+//! boot-time clock.
 
 use super::record::{NEVER, Op};
 use std::collections::BTreeMap;
 
-/// How long a host that stood still is waking, ns.
+/// How long after a freeze a host may still serve stale pages.
 pub const WAKING: u64 = 1_000_000_000;
 
-/// A writing and reading process.
+/// A process that reads and writes blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Player {
-    /// Through which mount: an index into [`History::mounts`].
+    /// The worker's mount, as an index into [`History::mounts`].
     pub mount: usize,
-    /// By O_DIRECT.
+    /// Whether the worker uses O_DIRECT.
     pub direct: bool,
 }
 
-/// One life of a host's mount.
+/// One incarnation of a host's mount.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Mount {
     /// Number of the host.
     pub host: usize,
-    /// It ended with its host, unasked.
+    /// Whether the mount died with its host.
     pub died: bool,
-    /// Its host stood still: from when to when.
+    /// Start and end times of the host's freezes.
     pub frozen: Vec<(u64, u64)>,
 }
 impl Mount {
-    /// Did any of that time lie between the host's standing still and the end of its waking?
+    /// Returns whether the interval overlaps a freeze or the grace period after it.
     pub fn is_waking(&self, start: u64, end: u64) -> bool {
         self.frozen.iter().any(|(from, to)| end > *from && start < to + WAKING)
     }
 }
 
-/// Something that was done to the cluster or its hosts.
+/// An injected fault.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// What, in words.
+    /// Name of the fault kind.
     pub what: String,
-    /// The host with a mount that it was done to; None = servers only.
+    /// The affected client host, or `None` if only servers were affected.
     pub host: Option<usize>,
-    /// When it began.
+    /// When the fault was injected.
     pub begun: u64,
-    /// When everything was well again.
+    /// When the cluster had fully recovered.
     pub over: u64,
 }
 
-/// All of it.
+/// Everything that the checker needs to know about a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// By their numbers.
+    /// Workers by number.
     pub players: BTreeMap<u32, Player>,
-    /// All lives of all mounts.
+    /// All incarnations of all mounts.
     pub mounts: Vec<Mount>,
-    /// In their order, no two at a time.
+    /// Faults in chronological order. They never overlap.
     pub faults: Vec<Fault>,
-    /// In any order.
+    /// Operations in no particular order.
     pub ops: Vec<Op>,
 }
 
 impl History {
-    /// From when on something that was written then may have been lost by a fault: 0 = at once, because one was under way;
-    /// [`NEVER`] = none followed.
+    /// Returns the earliest time at which a fault can have lost a write made at `written`: 0 if a fault was in
+    /// progress, or [`NEVER`] if none followed.
     pub fn fault_from(&self, written: u64) -> u64 {
         match self.faults.iter().find(|f| f.over > written) {
             Some(f) if f.begun <= written => 0,

@@ -1,18 +1,19 @@
-//! Story: blocks that processes on three hosts write and read at once are registers, whatever happens to hosts and servers.
+//! Checks that blocks accessed concurrently from three hosts behave as linearizable registers while hosts and servers
+//! fail.
 //!
-//! On each of three hosts with a mount three processes, two of them by O_DIRECT, write stamps over whole blocks of a few shared
-//! files, read blocks and make files durable. Most files are everybody's, and change hands all the time; one of each host is seldom
-//! touched by others, so that buffers and pages of it are full when something happens. Three other hosts have a metadata server
-//! and a chunk server each, with two copies of three enough to go on. Hosts, chunk servers and leaders are killed, frozen and
-//! cut off meanwhile, one after the other, half of them for longer than a session lasts. In the end all hosts read all blocks,
-//! through the kernel's pages and past them. What everybody asked and was answered has to be explained by one order for each
-//! block (`rules` says how), so nothing read is stale or torn, and whatever an fsync covers is there.
+//! Each of three client hosts runs three workers, two of them with O_DIRECT. The workers write unique stamps over whole
+//! blocks of a few files, read blocks and call fsync. Most accesses go to files that all hosts contend for. Each host
+//! also has one file that others rarely touch, so that it has dirty and cached pages when a fault hits. Three more
+//! hosts each run a metadata server and a chunk server, with 3:2 replication.
 //!
-//! Power is not cut: what that takes along is the story `forget`'s.
+//! Hosts, chunk servers and leaders are killed, frozen and partitioned one at a time, about half of the time for longer
+//! than the session timeout. At the end, all hosts read all blocks both buffered and with O_DIRECT. The operations on
+//! each block must fit a single order (see `checker`), so no read is stale or torn and every fsynced write persists.
+//! Power loss is covered by the `power-loss` test instead.
 //!
-//! A staircase: `stamp` is the content of a block, `record` the lines of a history, `history` all of them with what was done to
-//! whom; `order`, `syncs` and `rules` judge it, `report` tells; `player` is a process that plays, `ground` has all of them,
-//! `faults` does harm.
+//! `stamp` defines block contents, `record` the log format and `history` the combined logs and faults. `order`, `syncs`
+//! and `checker` verify the history, and `report` formats the result. `worker` generates the load, `fixture` manages
+//! the hosts and `faults` injects the failures.
 
 mod checker;
 #[cfg(test)]
@@ -37,38 +38,39 @@ use testkit::arguments::Arguments;
 use testkit::work_dir::Stage;
 
 const SECONDS: u64 = 600;
-/// Nobody whose host is well waits longer for an answer.
+/// Maximum latency of an operation on a client host that is not itself the target of a fault.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Runs it; the line to print. `--seconds` says for how long faults begin, `--only` of which kind; `--options` are those of the mounts.
+/// Runs the test and returns its result line. `--seconds` sets how long new faults are injected, `--only` selects the
+/// fault kinds and `--options` sets the mount options.
 pub fn run(a: &Arguments) -> Result<String> {
-    let mut deck = Deck::of(a)?;
-    let stage = Stage::set(a)?;
-    let mut ground = Ground::set(&stage, a)?;
-    let begun = Instant::now();
+    let mut schedule = Deck::of(a)?;
+    let work_dir = Stage::set(a)?;
+    let mut fixture = Ground::set(&work_dir, a)?;
+    let started = Instant::now();
     let lasts = Duration::from_secs(a.seconds.unwrap_or(SECONDS));
-    ground.rest(3..=3)?;
-    let mut played = Ok(());
-    while played.is_ok() && begun.elapsed() < lasts {
-        let at = begun.elapsed().as_secs();
-        played = deck.play(&mut ground).map(|line| println!("{at:>4} s  {line}"));
+    fixture.rest(3..=3)?;
+    let mut outcome = Ok(());
+    while outcome.is_ok() && started.elapsed() < lasts {
+        let at = started.elapsed().as_secs();
+        outcome = schedule.play(&mut fixture).map(|line| println!("{at:>4} s  {line}"));
     }
-    // What was written down until then is judged in any case.
-    let ended = played.and_then(|()| ground.finish());
-    let h = ground.history()?;
+    // Check the recorded history even if the run failed.
+    let ended = outcome.and_then(|()| fixture.finish());
+    let h = fixture.history()?;
     let v = checker::judge(&h);
     let line = report::line(&h, &v, syncs::Syncs::of(&h).losses());
     if !v.violations.is_empty() {
         print!("{}", report::violations(&h, &v));
     }
     if let Err(e) = ended {
-        bail!("{e:#}; until then {line}");
+        bail!("{e:#}; results so far: {line}");
     }
     let longest = report::longest(&h, false).map_or(0, |o| o.end - o.start);
     if !v.violations.is_empty() || Duration::from_nanos(longest) > WAIT_MAX {
-        bail!("{line}; a wait may last {} s", WAIT_MAX.as_secs());
+        bail!("{line}; the latency limit is {} s", WAIT_MAX.as_secs());
     }
-    ground.clear()?;
-    stage.clear()?;
+    fixture.clear()?;
+    work_dir.clear()?;
     Ok(line)
 }

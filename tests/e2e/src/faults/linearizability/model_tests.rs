@@ -1,5 +1,5 @@
-//! The rules against a model of mounts with buffers, which die and are cut off: what it does right is accepted, and each mistake
-//! that it can be told to make is noticed.
+//! Tests the checker against a model of buffering mounts that crash and get partitioned. Histories of the correct model
+//! must be accepted, and each injectable bug must be detected.
 
 use super::checker::judge;
 use super::history::{Fault, History, Mount, Player};
@@ -10,17 +10,17 @@ use testkit::rng::Chance;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mistake {
-    /// Readers now and then do not have others write out first.
+    /// Reads sometimes skip the writeback of another mount's dirty data.
     ReadersDoNotAsk,
-    /// Fsync makes nothing durable.
+    /// Fsync succeeds without writing anything back.
     FsyncLies,
-    /// Nobody is told what a mount that was cut off has lost.
+    /// A partitioned mount does not report the writes that it lost.
     LossesUntold,
-    /// Others write before a mount that is cut off has stopped to show what it has.
+    /// Other mounts write while a partitioned mount still serves reads from its cache.
     WritersDoNotWait,
-    /// What was written past the buffers goes with the mount.
+    /// Direct writes are lost when the mount dies.
     DirectLost,
-    /// A write that was interrupted happens once more later.
+    /// An interrupted write is applied again later.
     WrittenTwice,
 }
 use Mistake::*;
@@ -29,15 +29,15 @@ const HOSTS: usize = 3;
 const BLOCKS: u16 = 2;
 const STEPS: usize = 2500;
 
-/// What happens to a mount.
+/// The state of a failed mount.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     Dead,
-    /// Nobody else knows yet.
+    /// Partitioned, but not yet noticed by other hosts.
     Cut,
-    /// Others have its file. It still shows what it has.
+    /// Its lease has been revoked, but it still serves reads from its cache.
     Deposed,
-    /// It shows nothing.
+    /// It no longer serves reads.
     Lapsed,
 }
 
@@ -46,9 +46,9 @@ struct World {
     chance: Chance,
     clock: u64,
     h: History,
-    /// The present mount of each host.
+    /// The current mount of each host.
     mounts: [usize; HOSTS],
-    /// Operations under way, by player; the answer once it has happened.
+    /// In-flight operations by worker, with the result once the operation has taken effect.
     asked: BTreeMap<u32, (What, u64, Option<Answer>)>,
     versions: u32,
     servers: BTreeMap<u16, Stamp>,
@@ -61,9 +61,9 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, mistake: Option<Mistake>) -> World {
+    fn new(seed: u64, bug: Option<Mistake>) -> World {
         let mut w = World {
-            mistake,
+            mistake: bug,
             chance: Chance::of(&[seed]),
             clock: 1,
             h: History::default(),
@@ -112,36 +112,36 @@ impl World {
             _ => {}
         }
         let alive = self.alive();
-        let player = alive[self.chance.below(alive.len() as u64) as usize];
+        let worker = alive[self.chance.below(alive.len() as u64) as usize];
         let block = self.chance.below(BLOCKS.into()) as u16;
         let place = Place { file: 0, block };
-        if self.asked.contains_key(&player) {
-            return self.carry_on(player);
+        if self.asked.contains_key(&worker) {
+            return self.carry_on(worker);
         }
         let what = match self.chance.below(8) {
             0..2 => What::Fsync(0),
             2..5 => What::Read(place),
             _ => {
                 self.versions += 1;
-                What::Write(place, Stamp { writer: player, version: self.versions })
+                What::Write(place, Stamp { writer: worker, version: self.versions })
             }
         };
         let start = self.tick();
-        self.asked.insert(player, (what, start, None));
+        self.asked.insert(worker, (what, start, None));
     }
-    /// An operation happens, or is answered.
-    fn carry_on(&mut self, player: u32) {
-        let Some((what, start, answer)) = self.asked.remove(&player) else { return };
+    /// Advances a worker's operation by one step: applies it, or returns its result.
+    fn carry_on(&mut self, worker: u32) {
+        let Some((what, start, answer)) = self.asked.remove(&worker) else { return };
         if let Some(answer) = answer {
             let end = self.tick();
-            return self.h.ops.push(Op { player, what, start, end, answer: Some(answer) });
+            return self.h.ops.push(Op { player: worker, what, start, end, answer: Some(answer) });
         }
-        let answer = self.happens(player, what);
-        self.asked.insert(player, (what, start, answer));
+        let answer = self.happens(worker, what);
+        self.asked.insert(worker, (what, start, answer));
     }
-    /// None: not now.
-    fn happens(&mut self, player: u32, what: What) -> Option<Answer> {
-        let Player { mount, direct } = self.h.players[&player];
+    /// Applies an operation. Returns `None` if it has to wait.
+    fn happens(&mut self, worker: u32, what: What) -> Option<Answer> {
+        let Player { mount, direct } = self.h.players[&worker];
         match self.trouble {
             Some((m, Trouble::Deposed, _)) if m == mount => {
                 let What::Read(place) = what else { return None };
@@ -191,59 +191,59 @@ impl World {
     }
 
     fn harm(&mut self) {
-        // Rather somebody who has something to lose.
+        // Prefer a mount that has dirty data.
         let any = self.mounts[self.chance.below(HOSTS as u64) as usize];
         let mount = self.dirty.as_ref().map(|d| d.0).filter(|_| self.chance.one_in(2)).unwrap_or(any);
-        let begun = self.tick();
+        let started = self.tick();
         if self.chance.one_in(2) {
-            self.trouble = Some((mount, Trouble::Cut, begun));
+            self.trouble = Some((mount, Trouble::Cut, started));
             return;
         }
-        self.trouble = Some((mount, Trouble::Dead, begun));
+        self.trouble = Some((mount, Trouble::Dead, started));
         self.h.mounts[mount].died = true;
         self.dirty.take_if(|d| d.0 == mount);
         if self.makes(DirectLost) {
             self.servers.extend(std::mem::take(&mut self.before));
         }
-        // What is under way happens in part, and is answered to nobody.
+        // In-flight operations never return, but some of them take effect.
         let theirs: Vec<u32> = self.asked.keys().copied().filter(|p| self.h.players[p].mount == mount).collect();
-        for player in theirs {
-            let Some((what, start, happened)) = self.asked.remove(&player) else { continue };
-            let (writes, direct) = (matches!(what, What::Write(..)), self.h.players[&player].direct);
+        for worker in theirs {
+            let Some((what, start, happened)) = self.asked.remove(&worker) else { continue };
+            let (writes, direct) = (matches!(what, What::Write(..)), self.h.players[&worker].direct);
             if happened.is_none() && writes && direct && self.dirty.is_none() && self.chance.one_in(2) {
-                self.happens(player, what);
+                self.happens(worker, what);
             }
-            self.h.ops.push(Op { player, what, start, end: NEVER, answer: None });
+            self.h.ops.push(Op { player: worker, what, start, end: NEVER, answer: None });
         }
     }
     fn go_on(&mut self) {
-        let Some((mount, trouble, begun)) = self.trouble.take() else { return };
+        let Some((mount, trouble, started)) = self.trouble.take() else { return };
         match trouble {
             Trouble::Cut => {
                 let dirty = self.dirty.take_if(|d| d.0 == mount).map(|d| d.1).unwrap_or_default();
                 if !dirty.is_empty() && !self.makes(LossesUntold) && !self.failed.contains(&mount) {
                     self.failed.push(mount);
                 }
-                // What was taken and not answered yet fails: nobody would be told of its loss.
-                for (player, (what, _, answer)) in &mut self.asked {
-                    let p = self.h.players[player];
+                // Buffered writes that were applied but have not returned must fail, or their loss would go unreported.
+                for (worker, (what, _, answer)) in &mut self.asked {
+                    let p = self.h.players[worker];
                     if p.mount == mount && !p.direct && matches!(what, What::Write(..)) && answer.is_some() {
                         *answer = Some(Answer::Error(nix::libc::EIO));
                     }
                 }
                 self.shown = self.servers.clone();
                 self.shown.extend(dirty);
-                // One that has happened, and whose answer did not arrive.
+                // Find a direct write that was applied but has not returned.
                 let interrupted = self.asked.iter().find_map(|(p, (what, _, answer))| match (what, answer) {
                     (What::Write(place, stamp), Some(_)) if self.h.players[p].direct => Some((place.block, *stamp)),
                     _ => None,
                 });
                 self.again = interrupted.filter(|_| self.makes(WrittenTwice));
-                // While somebody else writes the file, it has nothing to show.
+                // If another mount is writing the file, this mount has no valid cache to serve from.
                 let next = if self.dirty.is_some() { Trouble::Lapsed } else { Trouble::Deposed };
-                self.trouble = Some((mount, next, begun));
+                self.trouble = Some((mount, next, started));
             }
-            Trouble::Deposed => self.trouble = Some((mount, Trouble::Lapsed, begun)),
+            Trouble::Deposed => self.trouble = Some((mount, Trouble::Lapsed, started)),
             Trouble::Lapsed | Trouble::Dead => {
                 if trouble == Trouble::Dead {
                     let host = self.h.mounts[mount].host;
@@ -253,42 +253,42 @@ impl World {
                     self.servers.insert(block, stamp);
                 }
                 let over = self.tick();
-                self.h.faults.push(Fault { what: "trouble".into(), host: None, begun, over });
+                self.h.faults.push(Fault { what: "model fault".into(), host: None, begun: started, over });
             }
         }
     }
-    /// Everything comes to its end, everybody looks.
+    /// Completes the fault and all operations, then has every worker sync and read all blocks.
     fn finish(mut self) -> History {
         while self.trouble.is_some() {
             self.go_on();
         }
-        let players = self.alive();
-        let done = |w: &mut World, player: u32| {
-            while w.asked.contains_key(&player) {
-                w.carry_on(player);
+        let workers = self.alive();
+        let done = |w: &mut World, worker: u32| {
+            while w.asked.contains_key(&worker) {
+                w.carry_on(worker);
             }
         };
-        players.iter().for_each(|p| done(&mut self, *p));
-        for player in players {
+        workers.iter().for_each(|p| done(&mut self, *p));
+        for worker in workers {
             let reads = (0..BLOCKS).map(|block| What::Read(Place { file: 0, block }));
             for what in [What::Fsync(0)].into_iter().chain(reads) {
                 let start = self.tick();
-                self.asked.insert(player, (what, start, None));
-                done(&mut self, player);
+                self.asked.insert(worker, (what, start, None));
+                done(&mut self, worker);
             }
         }
         self.h
     }
 }
 
-fn played(seed: u64, mistake: Option<Mistake>) -> History {
-    let mut w = World::new(seed, mistake);
+fn played(seed: u64, bug: Option<Mistake>) -> History {
+    let mut w = World::new(seed, bug);
     (0..STEPS).for_each(|_| w.step());
     w.finish()
 }
 
 #[test]
-fn what_is_right_is_accepted() {
+fn correct_model_is_accepted() {
     let (mut lost, mut widened) = (0, 0);
     for seed in 0..200 {
         let h = played(seed, None);
@@ -297,13 +297,13 @@ fn what_is_right_is_accepted() {
         lost += v.lost;
         widened += v.widened;
     }
-    assert!(lost > 200 && widened > 200, "{lost} lost, {widened} widened: the model does not do what it is for");
+    assert!(lost > 200 && widened > 200, "{lost} lost, {widened} widened: the model exercises these rules too rarely");
 }
 
 #[test]
-fn every_mistake_is_noticed() {
-    for mistake in [ReadersDoNotAsk, FsyncLies, LossesUntold, WritersDoNotWait, DirectLost, WrittenTwice] {
-        let noticed = (0..200).filter(|seed| !judge(&played(*seed, Some(mistake))).violations.is_empty()).count();
-        assert!(noticed >= 10, "{mistake:?} was noticed by {noticed} of 200 histories");
+fn every_bug_is_detected() {
+    for bug in [ReadersDoNotAsk, FsyncLies, LossesUntold, WritersDoNotWait, DirectLost, WrittenTwice] {
+        let noticed = (0..200).filter(|seed| !judge(&played(*seed, Some(bug))).violations.is_empty()).count();
+        assert!(noticed >= 10, "{bug:?} was detected in only {noticed} of 200 histories");
     }
 }

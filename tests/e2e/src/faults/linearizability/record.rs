@@ -1,8 +1,10 @@
-//! What a player asked and was answered, line by line, in a file outside of what is tried. A question is written down before it
-//! is asked and an answer before the next question, each by one call of the system: so what a killed player asked is known.
+//! A worker's operation log, a text file outside the file system under test.
+//!
+//! Each operation is logged before it starts and its result before the next one starts, with one system call per line.
+//! The log therefore shows what a killed worker had in flight.
 //!
 //! ```text
-//! 7301 write 0 3 12.7      nanoseconds of the boot's clock, which all hosts of one machine share; file, block, stamp
+//! 7301 write 0 3 12.7      boot-time clock in ns, shared by all hosts of one machine; file, block, stamp
 //! 7355 done
 //! 7360 read 0 3
 //! 7391 saw 12.7
@@ -17,17 +19,17 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-/// Later than everything.
+/// A time later than any real time.
 pub const NEVER: u64 = u64::MAX;
 
-/// What is asked.
+/// A file operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum What {
     /// Write a whole block.
     Write(Place, Stamp),
     /// Read a whole block.
     Read(Place),
-    /// Make a file durable.
+    /// Sync a file.
     Fsync(u16),
 }
 impl fmt::Display for What {
@@ -40,14 +42,14 @@ impl fmt::Display for What {
     }
 }
 
-/// What is answered.
+/// The result of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    /// It is written, or durable.
+    /// The write or fsync succeeded.
     Done,
-    /// It was read.
+    /// The read returned this content.
     Saw(Seen),
-    /// An errno: a write may have happened or may happen yet.
+    /// The call failed with this errno. A failed write may still take effect.
     Error(i32),
 }
 impl fmt::Display for Answer {
@@ -60,18 +62,17 @@ impl fmt::Display for Answer {
     }
 }
 
-/// One operation.
+/// An operation with its timing and result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Op {
-    /// The number of the process, as in its stamps.
+    /// The number of the worker, as used in its stamps.
     pub player: u32,
-    /// What.
     pub what: What,
-    /// Before it was asked.
+    /// The time just before the call.
     pub start: u64,
-    /// After it was answered; [`NEVER`] if it was not.
+    /// The time just after the call returned, or [`NEVER`].
     pub end: u64,
-    /// None = it was not.
+    /// `None` if the call never returned.
     pub answer: Option<Answer>,
 }
 impl fmt::Display for Op {
@@ -79,58 +80,58 @@ impl fmt::Display for Op {
         write!(f, "{} {}", self.player, self.what)?;
         match &self.answer {
             Some(a) => write!(f, ": {a} after {} us", (self.end - self.start) / 1000),
-            None => f.write_str(": never answered"),
+            None => f.write_str(": never returned"),
         }
     }
 }
 
-/// The file.
+/// An open operation log.
 pub struct Log(File);
 
 impl Log {
-    /// Makes it; it must not exist.
+    /// Creates the log, which must not exist yet.
     pub fn create(path: &Path) -> Result<Log> {
         let file = File::options().create_new(true).append(true).open(path);
-        Ok(Log(file.with_context(|| format!("create `{}`", path.display()))?))
+        Ok(Log(file.with_context(|| format!("failed to create `{}`", path.display()))?))
     }
-    /// Adds a line, which begins with the present time.
+    /// Appends a line prefixed with the current time.
     pub fn note(&mut self, line: &impl fmt::Display) -> Result<()> {
-        self.0.write_all(format!("{} {line}\n", now()).as_bytes()).context("write the history")
+        self.0.write_all(format!("{} {line}\n", now()).as_bytes()).context("failed to write the history")
     }
 }
 
-/// The clock of the boot, ns.
+/// Returns the boot-time clock in nanoseconds.
 pub fn now() -> u64 {
     ::host::clock::now().0
 }
 
-/// Reads what a player has written down. A last line cut off by a kill is left alone.
-pub fn parse(player: u32, text: &str) -> Result<Vec<Op>> {
+/// Parses a worker's log, ignoring a last line that was truncated by a kill.
+pub fn parse(worker: u32, text: &str) -> Result<Vec<Op>> {
     let mut ops: Vec<Op> = Vec::new();
     for line in text.split_inclusive('\n').filter_map(|l| l.strip_suffix('\n')) {
         let words: Vec<&str> = line.split(' ').collect();
-        let wrong = || format!("player {player} wrote down `{line}`");
+        let invalid = || format!("invalid line in the log of worker {worker}: `{line}`");
         let place = |file: &str, block: &str| -> Result<Place> {
-            Ok(Place { file: file.parse().with_context(wrong)?, block: block.parse().with_context(wrong)? })
+            Ok(Place { file: file.parse().with_context(invalid)?, block: block.parse().with_context(invalid)? })
         };
-        let at: u64 = words[0].parse().with_context(wrong)?;
+        let at: u64 = words[0].parse().with_context(invalid)?;
         let what = match words[1..] {
-            ["write", file, block, stamp] => What::Write(place(file, block)?, stamp.parse().with_context(wrong)?),
+            ["write", file, block, stamp] => What::Write(place(file, block)?, stamp.parse().with_context(invalid)?),
             ["read", file, block] => What::Read(place(file, block)?),
-            ["fsync", file] => What::Fsync(file.parse().with_context(wrong)?),
+            ["fsync", file] => What::Fsync(file.parse().with_context(invalid)?),
             ref answer => {
                 let answer = match answer {
                     ["done"] => Answer::Done,
-                    ["saw", seen] => Answer::Saw(seen.parse().with_context(wrong)?),
-                    ["error", errno] => Answer::Error(errno.parse().with_context(wrong)?),
-                    _ => bail!(wrong()),
+                    ["saw", seen] => Answer::Saw(seen.parse().with_context(invalid)?),
+                    ["error", errno] => Answer::Error(errno.parse().with_context(invalid)?),
+                    _ => bail!(invalid()),
                 };
-                let last = ops.last_mut().filter(|o| o.answer.is_none()).with_context(wrong)?;
+                let last = ops.last_mut().filter(|o| o.answer.is_none()).with_context(invalid)?;
                 (last.end, last.answer) = (at, Some(answer));
                 continue;
             }
         };
-        ops.push(Op { player, what, start: at, end: NEVER, answer: None });
+        ops.push(Op { player: worker, what, start: at, end: NEVER, answer: None });
     }
     Ok(ops)
 }
@@ -140,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read_back_and_a_cut_one_is_left() {
+    fn parses_lines_and_ignores_truncated_last_line() {
         let text = "1 write 0 3 12.7\n2 done\n3 read 0 3\n4 saw 12.7+0.0\n5 fsync 2\n6 error 5\n7 read 1 1\n8 sa";
         let ops = parse(9, text).unwrap();
         let place = Place { file: 0, block: 3 };
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_writes_down_is_an_error() {
+    fn malformed_logs_are_rejected() {
         for bad in ["1 done\n", "x read 0 0\n", "1 read 0\n", "1 read 0 0\n2 done\n3 done\n", "1 write 0 0 7\n"] {
             assert!(parse(1, bad).is_err(), "{bad}");
         }

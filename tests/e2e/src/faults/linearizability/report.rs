@@ -1,4 +1,4 @@
-//! What is said of a history: figures on one line, and what led to a violation.
+//! Formats the result of a run: a one-line summary, and the operations that led to each violation.
 
 use super::checker::{Verdict, Violation};
 use super::history::History;
@@ -6,19 +6,19 @@ use super::record::{Answer, Op, What};
 use super::stamp::{Seen, Stamp};
 use std::collections::BTreeMap;
 
-/// Operations that are told around a violation, and violations that are told.
+/// Maximum number of operations printed per violation, and of violations printed.
 const OPS: usize = 40;
 const VIOLATIONS: usize = 5;
-/// Before and behind what shows a violation, ns.
+/// Time window printed before and after a violation.
 const AROUND: u64 = 20_000_000;
 
-/// The figures.
+/// Returns the one-line summary.
 pub fn line(h: &History, v: &Verdict, losses: usize) -> String {
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
     for o in &h.ops {
         let direct = h.players[&o.player].direct;
         let kind = match (&o.answer, o.what) {
-            (None, _) => "unanswered",
+            (None, _) => "incomplete",
             (Some(Answer::Error(_)), _) => "errors",
             (_, What::Write(..)) if direct => "direct writes",
             (_, What::Write(..)) => "buffered writes",
@@ -32,15 +32,17 @@ pub fn line(h: &History, v: &Verdict, losses: usize) -> String {
     for f in &h.faults {
         *faults.entry(&f.what).or_default() += 1;
     }
-    let told = |all: &BTreeMap<&str, u64>| all.iter().map(|(k, n)| format!("{n} {k}")).collect::<Vec<_>>().join(", ");
+    let format_counts =
+        |all: &BTreeMap<&str, u64>| all.iter().map(|(k, n)| format!("{n} {k}")).collect::<Vec<_>>().join(", ");
     let (calm, faulted) = (longest(h, true), longest(h, false));
     format!(
-        "{} operations ({}); {} faults ({}); longest wait on hosts that nothing was done to {}, without any fault {}; \
-         {} buffered writes lost by rule, {losses} fsyncs told of losses, {} reads excused, {} widened; {} violations",
+        "{} operations ({}); {} faults ({}); maximum latency {} on unaffected hosts, {} outside faults; {} \
+         permitted losses of buffered writes, {losses} fsyncs reported a loss, {} reads ignored, {} widened; \
+         {} violations",
         h.ops.len(),
-        told(&kinds),
+        format_counts(&kinds),
         h.faults.len(),
-        told(&faults),
+        format_counts(&faults),
         wait(h, faulted),
         wait(h, calm),
         v.lost,
@@ -50,7 +52,7 @@ pub fn line(h: &History, v: &Verdict, losses: usize) -> String {
     )
 }
 
-/// The operation that took longest of those during which nothing was done to its host, or (`calm`) to anybody.
+/// Returns the slowest operation that overlaps no fault on its own host or, if `calm` is set, no fault at all.
 pub fn longest(h: &History, calm: bool) -> Option<&Op> {
     let counts = |o: &&Op| {
         let host = h.mounts[h.players[&o.player].mount].host;
@@ -71,7 +73,7 @@ fn wait(h: &History, o: Option<&Op>) -> String {
     format!("{:.2} s ({kind}{during})", (o.end - o.start) as f64 / 1e9)
 }
 
-/// Violations for people, with what happened to the block around them. Times are seconds from the first operation.
+/// Formats violations with the surrounding operations on the block. Times are seconds since the first operation.
 pub fn violations(h: &History, v: &Verdict) -> String {
     let zero = h.ops.iter().map(|o| o.start).min().unwrap_or(0);
     v.violations.iter().take(VIOLATIONS).map(|one| violation(h, one, zero)).collect()
@@ -86,7 +88,7 @@ fn violation(h: &History, v: &Violation, zero: u64) -> String {
     let mut around: Vec<usize> = (0..h.ops.len()).filter(|i| h.ops[*i].end >= from && h.ops[*i].start <= to).collect();
     around.retain(|i| here(&h.ops[*i]) || syncs(&h.ops[*i]));
     around.sort_by_key(|i| h.ops[*i].start);
-    // Where there are too many, those that are about the same stamps.
+    // If there are too many operations, keep only those that involve the same stamps.
     if around.len() > OPS {
         around.retain(|i| v.ops.contains(i) || stamp(&h.ops[*i]).is_some_and(|s| stamps.contains(&s)));
         around.truncate(OPS);
@@ -95,10 +97,10 @@ fn violation(h: &History, v: &Violation, zero: u64) -> String {
     let mut out = format!("{}: {}\n", v.place, v.text);
     for i in around {
         let o = &h.ops[i];
-        let player = h.players[&o.player];
-        let way = if player.direct { "direct" } else { "buffered" };
+        let worker = h.players[&o.player];
+        let mode = if worker.direct { "direct" } else { "buffered" };
         let mark = if v.ops.contains(&i) { '*' } else { ' ' };
-        out += &format!("{mark} {:.9} host{} {way} {o}\n", at(o.start), h.mounts[player.mount].host);
+        out += &format!("{mark} {:.9} host{} {mode} {o}\n", at(o.start), h.mounts[worker.mount].host);
     }
     for f in h.faults.iter().filter(|f| f.begun < to && f.over > from) {
         out += &format!("  {:.9} to {:.9} {} {}\n", at(f.begun), at(f.over), f.what, named(f.host));

@@ -1,24 +1,24 @@
-//! What a block holds: one stamp, repeated over all of it together with its place, so that pieces of several writes and bytes
-//! of other places are recognised.
+//! Block contents. A block repeats one stamp together with its location, so that torn writes and misplaced data can be
+//! detected.
 
 use anyhow::{Context, Result};
 use std::fmt;
 use std::str::FromStr;
 
-/// Bytes of a block.
+/// Block size in bytes.
 pub const BLOCK: usize = 4096;
-/// Bytes of a cell: a stamp, and where it belongs.
+/// Size in bytes of a cell, which holds a stamp and its location.
 const CELL: usize = 16;
 
-/// Who wrote, and which of its writes it was; never used twice. 0.0 stands for a block that nobody has written.
+/// Uniquely identifies a write. The stamp 0.0 denotes a block that was never written.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Stamp {
-    /// A number that each writing process has for itself, from 1.
+    /// The number of the writing process, starting at 1.
     pub writer: u32,
-    /// Rising with its writes, from 1.
+    /// The writer's write counter, starting at 1.
     pub version: u32,
 }
-/// The stamp of a block that nobody has written: zeros.
+/// The stamp of a block that was never written and contains zeros.
 pub const NOBODY: Stamp = Stamp { writer: 0, version: 0 };
 
 impl fmt::Display for Stamp {
@@ -29,17 +29,17 @@ impl fmt::Display for Stamp {
 impl FromStr for Stamp {
     type Err = anyhow::Error;
     fn from_str(s: &str) -> Result<Stamp> {
-        let (writer, version) = s.split_once('.').with_context(|| format!("`{s}` is no stamp"))?;
+        let (writer, version) = s.split_once('.').with_context(|| format!("invalid stamp `{s}`"))?;
         Ok(Stamp { writer: writer.parse()?, version: version.parse()? })
     }
 }
 
-/// A block of a file, both counted from 0.
+/// The location of a block.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Place {
-    /// Which file.
+    /// Zero-based file number.
     pub file: u16,
-    /// Which block of it.
+    /// Zero-based block number within the file.
     pub block: u16,
 }
 impl fmt::Display for Place {
@@ -48,14 +48,14 @@ impl fmt::Display for Place {
     }
 }
 
-/// What a block was found to hold.
+/// The decoded content of a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seen {
-    /// One write, whole.
+    /// The complete data of one write.
     Whole(Stamp),
-    /// Pieces of these, in the order in which they appear first.
+    /// Parts of several writes, in order of first appearance.
     Mixed(Vec<Stamp>),
-    /// Fewer bytes than a block has, or such as nobody writes to this place.
+    /// A short read, or data that is never written to this block.
     Foreign,
 }
 
@@ -93,14 +93,14 @@ fn cell(place: Place, stamp: Stamp, number: usize) -> [u8; CELL] {
     c
 }
 
-/// Makes the content of a block.
+/// Fills `block` with the content for the given location and stamp.
 pub fn fill(block: &mut [u8], place: Place, stamp: Stamp) {
     for (i, c) in block.as_chunks_mut::<CELL>().0.iter_mut().enumerate() {
         *c = cell(place, stamp, i);
     }
 }
 
-/// What these bytes are, which were read at that place.
+/// Decodes the bytes that were read from `place`.
 pub fn look(bytes: &[u8], place: Place) -> Seen {
     let mut all: Vec<Stamp> = Vec::new();
     for (i, c) in bytes.as_chunks::<CELL>().0.iter().enumerate() {
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_torn_and_foreign_blocks_are_told_apart() {
+    fn distinguishes_whole_torn_and_foreign_blocks() {
         assert_eq!(look(&block(HERE, A), HERE), Seen::Whole(A));
         assert_eq!(look(&[0; BLOCK], HERE), Seen::Whole(NOBODY));
         let mut torn = block(HERE, A);
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_seen_survives_being_written_down() {
+    fn content_round_trips_through_text() {
         for seen in [Seen::Whole(A), Seen::Mixed(vec![A, NOBODY]), Seen::Foreign] {
             assert_eq!(seen.to_string().parse::<Seen>().unwrap(), seen);
         }

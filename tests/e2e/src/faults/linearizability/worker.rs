@@ -1,5 +1,5 @@
-//! One process of many: reads, writes and makes durable blocks of the shared files, one operation after the other, and writes
-//! down each. Errors end nothing: it opens the file again and goes on.
+//! Worker process that reads, writes and syncs blocks of the shared files, one operation at a time, and logs each
+//! operation. After an error it reopens the file and continues.
 
 use super::record::{Answer, Log, What, now};
 use super::stamp::{BLOCK, Place, Stamp, fill, look};
@@ -15,51 +15,55 @@ use std::process::ExitCode;
 use std::time::Duration;
 use testkit::rng::Chance;
 
-/// Files for which all hosts contend: each has one lease.
+/// Number of files that all hosts contend for. Each file has one lease.
 pub const SHARED: u16 = 3;
-/// Those, and behind them one for each host that others seldom touch: there buffers stay full, and pages are kept.
+/// Total number of files: the shared ones, then one per host that others rarely touch, so that it stays dirty and
+/// cached.
 pub const FILES: u16 = 2 * SHARED;
-/// Blocks of each.
+/// Number of blocks per file.
 pub const BLOCKS: u16 = 4;
-/// Once in so many operations it is the host's own file.
+/// One in this many operations targets the host's own file.
 const OWN: u64 = 3;
-/// Once in so many it is any file.
+/// One in this many operations picks from all files.
 const ANY: u64 = 100;
-/// Longest pause between two operations, us.
+/// Maximum pause between operations.
 const PAUSE: u64 = 20_000;
-/// Between two tries to open a file.
+/// Delay between attempts to open a file.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// What a player is told.
+/// Command-line arguments of a worker.
 #[derive(Clone, Debug, clap::Parser)]
 pub struct Orders {
-    /// Where the cluster is mounted.
-    pub point: PathBuf,
-    /// A folder outside of it, for histories, and for the word that it is enough.
+    /// Mount point of the cluster.
+    pub mount_point: PathBuf,
+    /// Directory outside the mount for the logs and the stop file.
     pub dir: PathBuf,
-    /// The number in its stamps.
+    /// Worker number, used in stamps.
     pub number: u32,
-    /// Its host's own file.
+    /// Number of the host's own file.
     pub own: u16,
-    /// By O_DIRECT.
+    /// Whether to use O_DIRECT.
     #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
     pub direct: bool,
-    /// Only make all files durable and read all blocks, once.
+    /// Only sync all files and read all blocks once.
     #[arg(action = clap::ArgAction::Set, value_parser = clap::builder::BoolishValueParser::new())]
-    pub look: bool,
-    /// Decides its choices.
+    pub verify_only: bool,
+    /// Random seed.
     pub seed: u64,
 }
 
 impl Orders {
-    /// As arguments, for [`player`].
+    /// Returns the command line that [`run_worker`] expects.
     pub fn arguments(&self) -> Vec<OsString> {
         let [number, own] = [u64::from(self.number), u64::from(self.own)];
-        let numbers = [number, own, u64::from(self.direct), u64::from(self.look), self.seed];
+        let numbers = [number, own, u64::from(self.direct), u64::from(self.verify_only), self.seed];
         let numbers = numbers.map(|n| OsString::from(n.to_string()));
-        [self.point.clone().into_os_string(), self.dir.clone().into_os_string()].into_iter().chain(numbers).collect()
+        [self.mount_point.clone().into_os_string(), self.dir.clone().into_os_string()]
+            .into_iter()
+            .chain(numbers)
+            .collect()
     }
-    /// Its history.
+    /// Returns the path of this worker's log.
     pub fn log(&self) -> PathBuf {
         log(&self.dir, self.number)
     }
@@ -67,29 +71,29 @@ impl Orders {
         enough(&self.dir).exists()
     }
 }
-/// History of a player.
+/// Returns the path of a worker's log.
 pub fn log(dir: &Path, number: u32) -> PathBuf {
-    dir.join(format!("player-{number}"))
+    dir.join(format!("worker-{number}"))
 }
-/// Exists once all players shall end.
+/// Returns the path of the file whose existence stops all workers.
 pub fn enough(dir: &Path) -> PathBuf {
-    dir.join("enough")
+    dir.join("stop")
 }
-/// A shared file.
-pub fn file(point: &Path, number: u16) -> PathBuf {
-    point.join(format!("register-{number}"))
+/// Returns the path of a shared file.
+pub fn file(mount_point: &Path, number: u16) -> PathBuf {
+    mount_point.join(format!("register-{number}"))
 }
 
-/// `linearizability-worker POINT FOLDER NUMBER OWN DIRECT LOOK SEED`: the process.
-pub fn player(orders: Orders) -> Result<ExitCode> {
-    let log = Log::create(&orders.log())?;
+/// Entry point of the `linearizability-worker` subcommand.
+pub fn player(args: Orders) -> Result<ExitCode> {
+    let log = Log::create(&args.log())?;
     let memory = AlignedBuf::zeroed(BLOCK);
-    let mut p = Player { log, memory, version: 0, files: Vec::new(), orders };
+    let mut p = Player { log, memory, version: 0, files: Vec::new(), orders: args };
     for number in 0..FILES {
         let Some(f) = p.open(number) else { return Ok(ExitCode::SUCCESS) };
         p.files.push(f);
     }
-    if p.orders.look {
+    if p.orders.verify_only {
         p.look()?
     } else {
         p.play()?
@@ -106,9 +110,9 @@ struct Player {
 }
 
 impl Player {
-    /// Tries until it succeeds; None: it is enough before.
+    /// Opens a file, retrying until it succeeds. Returns `None` if the worker is stopped first.
     fn open(&self, number: u16) -> Option<File> {
-        let path = file(&self.orders.point, number);
+        let path = file(&self.orders.mount_point, number);
         let flags = if self.orders.direct { libc::O_DIRECT } else { 0 };
         loop {
             match File::options().read(true).write(true).custom_flags(flags).open(&path) {
@@ -120,15 +124,15 @@ impl Player {
         }
     }
     fn play(&mut self) -> Result<()> {
-        let chance = Chance::of(&[self.orders.seed, u64::from(self.orders.number)]);
+        let rng = Chance::of(&[self.orders.seed, u64::from(self.orders.number)]);
         while !self.orders.is_enough() {
-            let file = match (chance.one_in(ANY), chance.one_in(OWN)) {
-                (true, _) => chance.below(FILES.into()) as u16,
+            let file = match (rng.one_in(ANY), rng.one_in(OWN)) {
+                (true, _) => rng.below(FILES.into()) as u16,
                 (_, true) => self.orders.own,
-                _ => chance.below(SHARED.into()) as u16,
+                _ => rng.below(SHARED.into()) as u16,
             };
-            let place = Place { file, block: chance.below(BLOCKS.into()) as u16 };
-            match chance.below(10) {
+            let place = Place { file, block: rng.below(BLOCKS.into()) as u16 };
+            match rng.below(10) {
                 0..4 => self.ask(What::Read(place))?,
                 choice => {
                     self.version += 1;
@@ -138,7 +142,7 @@ impl Player {
                     }
                 }
             }
-            std::thread::sleep(Duration::from_micros(chance.below(PAUSE)));
+            std::thread::sleep(Duration::from_micros(rng.below(PAUSE)));
         }
         Ok(())
     }
@@ -149,7 +153,7 @@ impl Player {
         }
         Ok(())
     }
-    /// Asks for one operation and writes down what comes of it.
+    /// Logs an operation, executes it and logs its result.
     fn ask(&mut self, what: What) -> Result<()> {
         if let What::Write(place, stamp) = what {
             fill(&mut self.memory, place, stamp);
@@ -160,7 +164,8 @@ impl Player {
             Err(e) => {
                 self.log.note(&Answer::Error(e.raw_os_error().unwrap_or(libc::EIO)))?;
                 let (What::Write(Place { file, .. }, _) | What::Read(Place { file, .. }) | What::Fsync(file)) = what;
-                // The old one is closed once there is a new one, or not at all when it is enough.
+                // Keep the old descriptor open until a new one replaces it, which never happens if the worker is
+                // stopped.
                 if let Some(f) = self.open(file) {
                     self.files[usize::from(file)] = f;
                 }
@@ -172,7 +177,7 @@ impl Player {
         match what {
             What::Write(place, _) => {
                 let n = self.files[usize::from(place.file)].write_at(&self.memory, offset(place))?;
-                // Part of a block would be a mistake of the file system.
+                // A partial write of a block would be a file system bug.
                 if n == BLOCK { Ok(Answer::Done) } else { Err(io::ErrorKind::WriteZero.into()) }
             }
             What::Read(place) => {
@@ -200,25 +205,40 @@ mod tests {
     }
 
     #[test]
-    fn orders_survive_the_command_line() {
+    fn arguments_round_trip() {
         let dir = PathBuf::from("/a b");
-        let o = Orders { point: "/m".into(), dir, number: 7, own: 5, direct: true, look: false, seed: u64::MAX };
+        let o = Orders {
+            mount_point: "/m".into(),
+            dir,
+            number: 7,
+            own: 5,
+            direct: true,
+            verify_only: false,
+            seed: u64::MAX,
+        };
         let back = parse_orders(&o.arguments()).unwrap();
         assert_eq!(format!("{o:?}"), format!("{back:?}"));
         assert!(parse_orders(&["/m".into(), "/a".into(), "x".into()]).is_err());
     }
 
     #[test]
-    fn what_is_done_is_written_down() {
+    fn operations_are_logged() {
         let dir = std::env::temp_dir().join(format!("linearizability-worker-{}", std::process::id()));
         std::fs::create_dir(&dir).unwrap();
         for number in 0..FILES {
             File::create(file(&dir, number)).unwrap().set_len(u64::from(BLOCKS) * BLOCK as u64).unwrap();
         }
-        let orders =
-            Orders { point: dir.clone(), dir: dir.clone(), number: 1, own: 3, direct: false, look: true, seed: 1 };
-        player(parse_orders(&orders.arguments()).unwrap()).unwrap();
-        let ops = parse(1, &std::fs::read_to_string(orders.log()).unwrap()).unwrap();
+        let args = Orders {
+            mount_point: dir.clone(),
+            dir: dir.clone(),
+            number: 1,
+            own: 3,
+            direct: false,
+            verify_only: true,
+            seed: 1,
+        };
+        player(parse_orders(&args.arguments()).unwrap()).unwrap();
+        let ops = parse(1, &std::fs::read_to_string(args.log()).unwrap()).unwrap();
         assert_eq!(ops.len(), usize::from(FILES * (BLOCKS + 1)));
         let empty = Answer::Saw(Seen::Whole(super::super::stamp::NOBODY));
         assert!(ops.iter().all(|o| o.answer == Some(Answer::Done) || o.answer.as_ref() == Some(&empty)));

@@ -1,29 +1,30 @@
-//! What the writing client asked and was answered, in order, in a file that outlives it; and what must be there afterwards.
+//! The writer's operation log, stored in a file that outlives the writer, and the data that must survive according to
+//! it.
 
 use anyhow::{Result, bail};
 use std::collections::BTreeMap;
 
-/// Bytes of an entry.
+/// Size of an encoded entry in bytes.
 pub const ENTRY: usize = 24;
 
-/// What happened.
+/// The type of a log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// A file is there; `version` is its inode.
+    /// A file was created. `version` holds its inode number.
     Opened = 1,
-    /// A write begins.
+    /// A write was submitted.
     Submit = 2,
-    /// A write is acknowledged.
+    /// A write was acknowledged.
     Ack = 3,
-    /// A write ended with an error: it may or may not have happened.
+    /// A write failed. It may or may not have taken effect.
     Failed = 4,
-    /// A flush of a file begins.
+    /// A flush of a file was submitted.
     FlushBegin = 5,
-    /// It succeeded.
+    /// The flush succeeded.
     FlushOk = 6,
-    /// It said that writes were lost.
+    /// The flush reported lost writes.
     FlushLost = 7,
-    /// It ended with another error.
+    /// The flush failed with another error.
     FlushFailed = 8,
 }
 const KINDS: [Kind; 8] = [
@@ -37,22 +38,21 @@ const KINDS: [Kind; 8] = [
     Kind::FlushFailed,
 ];
 
-/// One line of the history.
+/// One log entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// What.
     pub kind: Kind,
-    /// Which file, from 0.
+    /// Zero-based file number.
     pub file: u8,
-    /// Which block of it; 0 for flushes.
+    /// Block number within the file, or 0 for flushes.
     pub block: u16,
-    /// Which content: rising numbers, never used twice by a client.
+    /// Identifies the written content. Versions increase, and a client never reuses one.
     pub version: u64,
     /// Boot-time clock, ns.
     pub time: u64,
 }
 impl Entry {
-    /// As it stands in the file.
+    /// Encodes the entry for the log file.
     pub fn encode(&self) -> [u8; ENTRY] {
         let mut b = [0; ENTRY];
         b[0] = self.kind as u8;
@@ -62,53 +62,55 @@ impl Entry {
         b[16..24].copy_from_slice(&self.time.to_le_bytes());
         b
     }
-    /// Back from the file.
+    /// Decodes an entry from the log file.
     pub fn decode(b: &[u8; ENTRY]) -> Result<Entry> {
-        let Some(kind) = KINDS.into_iter().find(|k| *k as u8 == b[0]) else { bail!("the history has a kind {}", b[0]) };
+        let Some(kind) = KINDS.into_iter().find(|k| *k as u8 == b[0]) else {
+            bail!("invalid entry kind {} in the history", b[0])
+        };
         let u64_at = |at: usize| b[at..at + 8].iter().rev().fold(0u64, |v, x| v << 8 | u64::from(*x));
         Ok(Entry { kind, file: b[1], block: u16::from_le_bytes([b[2], b[3]]), version: u64_at(8), time: u64_at(16) })
     }
 }
 
-/// One block as its writer knows it.
+/// The write history of one block.
 #[derive(Clone, Debug, Default)]
 pub struct Block {
     /// All versions submitted, ascending.
     pub submitted: Vec<u64>,
-    /// Newest acknowledged.
+    /// The newest acknowledged version.
     pub acked: u64,
-    /// When that was.
+    /// When that version was acknowledged.
     pub acked_at: u64,
-    /// Newest that a successful flush covers.
+    /// The newest version that a successful flush covers.
     pub flushed: u64,
 }
 
-/// All of it.
+/// The state derived from all log entries.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// By file and block.
+    /// Block histories, keyed by file and block number.
     pub blocks: BTreeMap<(u8, u16), Block>,
     /// Inodes of the files.
     pub files: BTreeMap<u8, u64>,
-    /// Flushes that told of a loss, by file.
+    /// Number of flushes that reported lost writes, by file.
     pub lost: BTreeMap<u8, u64>,
-    /// Writes and flushes that ended with another error.
+    /// Number of writes and flushes that failed with another error.
     pub errors: u64,
-    /// Writes acknowledged.
+    /// Number of acknowledged writes.
     pub acks: u64,
-    /// Flushes that succeeded.
+    /// Number of successful flushes.
     pub flushes: u64,
     /// Times at which writes were submitted and acknowledged, in order of acknowledgement.
     pub times: Vec<(u64, u64)>,
     under_way: BTreeMap<u64, u64>,
-    /// Of the flush under way: what had been acknowledged when it began.
+    /// For each file with a flush in flight, the versions that were acknowledged when the flush began.
     began: BTreeMap<u8, BTreeMap<u16, u64>>,
-    /// What had been acknowledged when a flush told of a loss: no later flush speaks for it.
+    /// The versions that were acknowledged when a flush reported a loss. Later flushes do not cover them.
     told: BTreeMap<(u8, u16), u64>,
 }
 
 impl History {
-    /// Takes the next entry.
+    /// Applies the next entry.
     pub fn add(&mut self, e: Entry) {
         let key = (e.file, e.block);
         match e.kind {
@@ -120,11 +122,11 @@ impl History {
                 self.under_way.insert(e.version, e.time);
             }
             Kind::Ack => {
-                let begun = self.under_way.remove(&e.version).unwrap_or(0);
+                let started = self.under_way.remove(&e.version).unwrap_or(0);
                 let b = self.blocks.entry(key).or_default();
                 (b.acked, b.acked_at) = (e.version, e.time);
                 self.acks += 1;
-                self.times.push((begun, e.time));
+                self.times.push((started, e.time));
             }
             Kind::Failed | Kind::FlushFailed => self.errors += 1,
             Kind::FlushBegin => {
@@ -151,7 +153,8 @@ impl History {
             }
         }
     }
-    /// Takes what a file holds from `at` on; returns where it goes on. A last entry cut off by a kill is left alone.
+    /// Applies all complete entries in `bytes` and returns the number of bytes consumed. A truncated last entry is left
+    /// unread.
     pub fn read(&mut self, bytes: &[u8]) -> Result<usize> {
         let mut used = 0;
         for b in bytes.as_chunks::<ENTRY>().0 {
@@ -160,17 +163,19 @@ impl History {
         }
         Ok(used)
     }
-    /// The oldest version that a block may hold. `keeps_answered`: nothing acknowledged may be lost; otherwise what was
-    /// flushed must be there, and of the rest what was acknowledged after `back`, when the servers ran again: it must have
-    /// been found on what they kept, or written anew.
-    pub fn oldest(&self, key: (u8, u16), keeps_answered: bool, back: u64) -> u64 {
+    /// Returns the oldest version that a block may hold.
+    ///
+    /// If `keeps_acked` is set, no acknowledged write may be lost. Otherwise flushed writes must survive, and so must
+    /// writes acknowledged after `back`, the time at which the servers restarted: those were either recovered or
+    /// resent.
+    pub fn oldest(&self, key: (u8, u16), keeps_acked: bool, back: u64) -> u64 {
         let Some(b) = self.blocks.get(&key) else { return 0 };
-        if keeps_answered || b.acked_at > back { b.acked } else { b.flushed }
+        if keeps_acked || b.acked_at > back { b.acked } else { b.flushed }
     }
-    /// May the block hold this version (0 = zeros)?
-    pub fn allows(&self, key: (u8, u16), found: u64, keeps_answered: bool, back: u64) -> bool {
+    /// Returns whether the block may hold version `found`. Version 0 means zeros.
+    pub fn allows(&self, key: (u8, u16), found: u64, keeps_acked: bool, back: u64) -> bool {
         let known = found == 0 || self.blocks.get(&key).is_some_and(|b| b.submitted.contains(&found));
-        known && found >= self.oldest(key, keeps_answered, back)
+        known && found >= self.oldest(key, keeps_acked, back)
     }
 }
 
@@ -206,16 +211,16 @@ mod tests {
         assert_eq!((h.blocks[&k].flushed, h.blocks[&k].acked), (1, 2));
         let never = u64::MAX;
         assert!(h.allows(k, 1, false, never) && h.allows(k, 2, false, never) && h.allows(k, 4, false, never));
-        assert!(!h.allows(k, 0, false, never), "flushed and gone");
+        assert!(!h.allows(k, 0, false, never), "a flushed write was lost");
         assert!(!h.allows(k, 3, false, never), "never written");
-        assert!(!h.allows(k, 1, true, never), "answered and gone");
-        assert!(!h.allows(k, 1, false, 3), "acknowledged after the loss and gone");
-        assert!(h.allows(k, 1, false, 4), "acknowledged before the loss");
+        assert!(!h.allows(k, 1, true, never), "an acknowledged write was lost");
+        assert!(!h.allows(k, 1, false, 3), "a write acknowledged after the restart was lost");
+        assert!(h.allows(k, 1, false, 4), "acknowledged before the restart");
         assert!(h.allows((1, 9), 0, true, 0));
     }
 
     #[test]
-    fn after_a_loss_was_told_no_flush_speaks_for_it() {
+    fn later_flushes_do_not_cover_writes_reported_lost() {
         use Kind::*;
         let h = run(&[
             (Submit, 3, 1),
@@ -233,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_kinds_are_an_error() {
+    fn unknown_entry_kind_is_rejected() {
         assert!(Entry::decode(&[9; ENTRY]).unwrap_err().to_string().contains("kind 9"));
     }
 }

@@ -1,4 +1,5 @@
-//! Story: what each kind of durability promises, with real processes on hosts that lose power and disks that forget.
+//! Verifies the guarantees of each durability mode with real processes, on hosts whose disks drop unflushed data on
+//! power loss.
 
 mod history;
 pub mod writer;
@@ -22,14 +23,14 @@ use wire::names::{MetaOp, MetaOutcome};
 use writer::{BLOCK, BLOCKS, FILES, Meeting};
 
 const ROUNDS: u64 = 5;
-/// After the last start a write is acknowledged within this.
+/// Deadline for a write to be acknowledged after the last server has restarted.
 const BACK_MAX: Duration = Duration::from_secs(60);
-/// All copies are there again within this.
+/// Deadline for all replicas to be restored.
 const HEALTHY_MAX: Duration = Duration::from_secs(90);
-/// Writes acknowledged before the accident.
+/// Number of writes that must be acknowledged before the fault is injected.
 const WARM: u64 = 200;
 
-/// A row of the table.
+/// The fault to inject.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Row {
     /// kill -9 of some or all servers.
@@ -44,23 +45,23 @@ enum Row {
 const ROWS: [(Row, &str); 4] =
     [(Row::Kills, "kills"), (Row::OneHost, "one-host"), (Row::AllHosts, "all-hosts"), (Row::Writer, "writer")];
 
-/// Sums over all rounds.
+/// Totals over all rounds.
 #[derive(Default)]
 struct Sums {
     rounds: u64,
     answered: u64,
     flushes: u64,
-    /// Blocks that went back to an older value where that is allowed.
+    /// Number of blocks that reverted to an older version where that is allowed.
     reverted: u64,
     told: u64,
     compared: u64,
     back: Duration,
 }
 
-/// Runs it; the line to print. `--only` takes a durability or a row.
+/// Runs the test and returns its result line. `--only` selects durability modes and faults.
 pub fn run(a: &Arguments) -> Result<String> {
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
     let mut sums = Sums::default();
     let part = |names: &[&str], name: &str| !a.only.iter().any(|o| names.contains(&o.as_str())) || a.wants(name);
     let rows = ROWS.map(|r| r.1);
@@ -69,27 +70,28 @@ pub fn run(a: &Arguments) -> Result<String> {
         if !part(&["flush", "sync"], durability) {
             continue;
         }
-        let machines = Machines::new(&product, &stage.dir().join(durability), durability, a.seed)?;
+        let machines = Machines::new(&product, &work_dir.dir().join(durability), durability, a.seed)?;
         let mut t =
             Table { machines, sync, chance: Chance::of(&[a.seed, u64::from(sync)]), inodes: Vec::new(), round: 0 };
         t.machines.dev().wait_healthy(HEALTHY_MAX)?;
         for turn in 0..a.rounds.unwrap_or(ROUNDS) {
-            for (row, name) in ROWS.into_iter().filter(|r| part(&rows, r.1)) {
-                let line = t.round(stage.dir(), row, turn, &mut sums);
+            for (fault, name) in ROWS.into_iter().filter(|r| part(&rows, r.1)) {
+                let line = t.round(work_dir.dir(), fault, turn, &mut sums);
                 println!(
                     "{durability} {name} {turn}: {}",
                     line.with_context(|| format!("{durability} {name} {turn}"))?
                 );
             }
         }
-        // A block more than the writer uses: the one that a second client writes.
+        // Include one block beyond the writer's range, which the second client writes.
         let bytes = (u32::from(BLOCKS) * 2 + 1) * BLOCK as u32;
         let chunks = t.chunks()?;
         sums.compared += t.machines.compare_copies(&chunks, bytes)?;
     }
     let line = format!(
-        "{} rounds, {} writes and {} flushes answered; nothing lost that was promised; {} unflushed blocks went back after \
-         power losses of all hosts, told by {} failed flushes; service back within {:.1} s; {} blocks equal on all copies",
+        "{} rounds, {} writes and {} flushes acknowledged; no guaranteed data lost; {} unflushed blocks \
+         reverted after power loss on all hosts, reported by {} failed flushes; service restored within \
+         {:.1} s; {} blocks identical on all replicas",
         sums.rounds,
         sums.answered,
         sums.flushes,
@@ -98,7 +100,7 @@ pub fn run(a: &Arguments) -> Result<String> {
         sums.back.as_secs_f64(),
         sums.compared
     );
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(line)
 }
 
@@ -106,15 +108,15 @@ struct Table {
     machines: Machines,
     sync: bool,
     chance: Chance,
-    /// Of all files written so far.
+    /// Inodes of all files written so far.
     inodes: Vec<InodeId>,
     round: u64,
 }
 
 impl Table {
-    fn round(&mut self, dir: &Path, row: Row, turn: u64, sums: &mut Sums) -> Result<String> {
+    fn round(&mut self, dir: &Path, fault: Row, turn: u64, sums: &mut Sums) -> Result<String> {
         self.round += 1;
-        let begun = Instant::now();
+        let start_time = Instant::now();
         let dir = dir.join(if self.sync { "sync" } else { "flush" });
         let m = Meeting { repo: self.machines.repo(), dir, round: self.round };
         let mut c = Command::new(std::env::current_exe()?);
@@ -122,43 +124,43 @@ impl Table {
         let mut p = Process::start("writer", c, &m.dir.join("writer.log"))?;
         let mut h = Watched { history: History::default(), at: 0 };
         let warm = |h: &History| h.acks >= WARM;
-        h.until(&m, &mut p, "the writer to be at work", BACK_MAX, warm)?;
+        h.until(&m, &mut p, "the writer to warm up", BACK_MAX, warm)?;
         std::thread::sleep(Duration::from_millis(self.chance.below(1000)));
 
         let killed = ::host::clock::now().0;
-        let what = self.accident(row, turn, &mut p)?;
+        let what = self.accident(fault, turn, &mut p)?;
         std::fs::write(m.happened(), "")?;
         std::thread::sleep(Duration::from_millis(150 + self.chance.below(1350)));
         let started = ::host::clock::now().0;
         self.machines.start_all()?;
         let starting = Instant::now();
         let mut link = Link::open(&testkit::dev_cluster::read_place(&m.repo)?, BACK_MAX)?;
-        if row == Row::Writer {
+        if fault == Row::Writer {
             h.read(&m)?;
-            let ino = h.history.files.get(&0).context("the writer made no file")?;
+            let ino = h.history.files.get(&0).context("the writer created no file")?;
             let op = ClientOp::Write {
                 ino: InodeId(*ino),
                 offset: u64::from(BLOCKS) * 2 * BLOCK as u64,
                 data: writer::content(self.round, 0, 0, 0),
                 buffered: false,
             };
-            link.run(op, BACK_MAX)?.context("a write of another client")?;
+            link.run(op, BACK_MAX)?.context("a write by a second client failed")?;
         } else {
             let back = |h: &History| h.times.iter().rev().take_while(|t| t.1 > started).any(|t| t.0 > killed);
-            h.until(&m, &mut p, "a write after the accident to be acknowledged", BACK_MAX, back)?;
+            h.until(&m, &mut p, "a write to be acknowledged after the fault", BACK_MAX, back)?;
         }
         let back = starting.elapsed();
-        if row != Row::Writer {
+        if fault != Row::Writer {
             std::thread::sleep(Duration::from_millis(300));
             std::fs::write(m.enough(), "")?;
             let status = p.wait(BACK_MAX * 2)?;
             if !status.success() {
-                bail!("the writer ended with {status}: {}", p.output()?.lines().last().unwrap_or_default());
+                bail!("the writer exited with {status}: {}", p.output()?.lines().last().unwrap_or_default());
             }
         }
         h.read(&m)?;
         let h = h.history;
-        let (reverted, told) = self.judge(&mut link, row, &h, started)?;
+        let (reverted, loss_reports) = self.judge(&mut link, fault, &h, started)?;
         link.close()?;
         self.machines.check()?;
         let healthy = self.machines.dev().wait_healthy(HEALTHY_MAX)?;
@@ -166,21 +168,21 @@ impl Table {
         sums.answered += h.acks;
         sums.flushes += h.flushes;
         sums.reverted += reverted;
-        sums.told += told;
+        sums.told += loss_reports;
         sums.back = sums.back.max(back);
         Ok(format!(
-            "{what}; {} writes, {} flushes, {reverted} blocks went back, {told} flushes said so; back after {:.1} s, healthy \
-             {:.1} s later; {:.1} s in all",
+            "{what}; {} writes, {} flushes, {reverted} blocks reverted, {loss_reports} flushes reported a loss; \
+             service restored after {:.1} s, healthy {:.1} s later; {:.1} s in total",
             h.acks,
             h.flushes,
             back.as_secs_f64(),
             healthy.as_secs_f64(),
-            begun.elapsed().as_secs_f64()
+            start_time.elapsed().as_secs_f64()
         ))
     }
 
-    fn accident(&mut self, row: Row, turn: u64, writer: &mut Process) -> Result<String> {
-        match row {
+    fn accident(&mut self, fault: Row, turn: u64, writer: &mut Process) -> Result<String> {
+        match fault {
             Row::Kills => {
                 let all: Vec<(usize, &str)> = (0..HOSTS).flat_map(|h| KINDS.map(|k| (h, k))).collect();
                 let some: Vec<(usize, &str)> = match turn {
@@ -212,20 +214,21 @@ impl Table {
         }
     }
 
-    /// Reads everything and holds it against the table. Returns blocks that went back, and flushes that said so.
-    fn judge(&mut self, link: &mut Link, row: Row, h: &History, back: u64) -> Result<(u64, u64)> {
-        let keeps_answered = self.sync || row != Row::AllHosts;
+    /// Reads all blocks and checks them against the durability guarantee. Returns the number of reverted blocks and the
+    /// number of flushes that reported a loss.
+    fn judge(&mut self, link: &mut Link, fault: Row, h: &History, back: u64) -> Result<(u64, u64)> {
+        let keeps_acked = self.sync || fault != Row::AllHosts;
         if h.errors > 0 {
-            bail!("{} writes or flushes ended with an error; the writer's log says which", h.errors);
+            bail!("{} writes or flushes failed; see the writer's log", h.errors);
         }
-        let (mut wrong, mut reverted_in_all, mut told_in_all) = (Vec::new(), 0, 0);
+        let (mut violations, mut reverted_in_all, mut told_in_all) = (Vec::new(), 0, 0);
         for file in 0..FILES {
-            let ino = InodeId(*h.files.get(&file).context("the writer did not make all files")?);
+            let ino = InodeId(*h.files.get(&file).context("the writer did not create all files")?);
             let length = u32::from(BLOCKS) * 2 * BLOCK as u32;
             let data = match link.run(ClientOp::Read { ino, offset: 0, length }, BACK_MAX)? {
                 Ok(ClientAnswer::Data(d)) => d,
-                Ok(other) => bail!("reading file {file}: answered {other:?}"),
-                Err(e) => bail!("reading file {file}: {e}"),
+                Ok(other) => bail!("unexpected reply to a read of file {file}: {other:?}"),
+                Err(e) => bail!("failed to read file {file}: {e}"),
             };
             let mut reverted = 0;
             for block in 0..BLOCKS * 2 {
@@ -234,40 +237,42 @@ impl Table {
                 let bytes = data.get(at..at + BLOCK).unwrap_or(&[]);
                 let found = writer::version_of(self.round, file, block, bytes)?;
                 let acked = h.blocks.get(&key).map_or(0, |b| b.acked);
-                if !h.allows(key, found, keeps_answered, back) {
+                if !h.allows(key, found, keeps_acked, back) {
                     let b = h.blocks.get(&key).cloned().unwrap_or_default();
                     let newest = &b.submitted[b.submitted.len().saturating_sub(4)..];
-                    wrong.push(format!(
+                    violations.push(format!(
                         "file {file} block {block} holds version {found}; acknowledged {}, flushed {}, last written {newest:?}",
                         b.acked, b.flushed
                     ));
                 }
                 reverted += u64::from(found < acked);
             }
-            let told = h.lost.get(&file).copied().unwrap_or(0);
-            let right = match (keeps_answered, reverted) {
-                (true, _) => told == 0,
-                // Blocks that were lost may have been written anew before anybody looked.
-                (false, 0) => told <= 1,
-                (false, _) => told == 1,
+            let loss_reports = h.lost.get(&file).copied().unwrap_or(0);
+            let right = match (keeps_acked, reverted) {
+                (true, _) => loss_reports == 0,
+                // Lost blocks may have been overwritten before this check.
+                (false, 0) => loss_reports <= 1,
+                (false, _) => loss_reports == 1,
             };
             if !right {
-                wrong.push(format!("file {file} ({ino:?}): {reverted} blocks went back, {told} flushes said so"));
+                violations.push(format!(
+                    "file {file} ({ino:?}): {reverted} blocks reverted, {loss_reports} flushes reported a loss"
+                ));
             }
-            (reverted_in_all, told_in_all) = (reverted_in_all + reverted, told_in_all + told);
+            (reverted_in_all, told_in_all) = (reverted_in_all + reverted, told_in_all + loss_reports);
             self.inodes.push(ino);
         }
-        if wrong.is_empty() {
+        if violations.is_empty() {
             return Ok((reverted_in_all, told_in_all));
         }
-        let n = wrong.len();
-        wrong.truncate(12);
-        bail!("{n} violations; round {} of the files: {}", self.round, wrong.join("; "))
+        let n = violations.len();
+        violations.truncate(12);
+        bail!("{n} violations in the files of round {}: {}", self.round, violations.join("; "))
     }
 }
 
 impl Table {
-    /// Chunks of all files, with their members now.
+    /// Returns the chunks of all files with their current views.
     fn chunks(&self) -> Result<Vec<(ChunkId, View)>> {
         let mut link = Link::open(&testkit::dev_cluster::read_place(&self.machines.repo())?, BACK_MAX)?;
         let mut all = Vec::new();
@@ -277,8 +282,8 @@ impl Table {
                 Ok(ClientAnswer::Meta(MetaOutcome::Info { chunks, .. })) if !chunks.is_empty() => {
                     all.extend(chunks.into_iter().map(|(_, chunk, view)| (chunk, view)));
                 }
-                Ok(other) => bail!("asking where {ino:?} is: answered {other:?}"),
-                Err(e) => bail!("asking where {ino:?} is: {e}"),
+                Ok(other) => bail!("unexpected reply to the chunk query for {ino:?}: {other:?}"),
+                Err(e) => bail!("failed to query the chunks of {ino:?}: {e}"),
             }
         }
         link.close()?;
@@ -286,7 +291,7 @@ impl Table {
     }
 }
 
-/// A history that grows.
+/// Incrementally reads the writer's growing log.
 struct Watched {
     history: History,
     at: usize,
@@ -302,20 +307,24 @@ impl Watched {
         m: &Meeting,
         p: &mut Process,
         what: &str,
-        most: Duration,
+        timeout: Duration,
         done: impl Fn(&History) -> bool,
     ) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             self.read(m)?;
             if done(&self.history) {
                 return Ok(());
             }
             if let Some(status) = p.ended()? {
-                bail!("the writer ended with {status}: {}", p.output()?.lines().last().unwrap_or_default());
+                bail!("the writer exited with {status}: {}", p.output()?.lines().last().unwrap_or_default());
             }
-            if begun.elapsed() > most {
-                bail!("waited {} s for {what}; {} writes acknowledged", most.as_secs(), self.history.acks);
+            if started.elapsed() > timeout {
+                bail!(
+                    "timed out after {} s waiting for {what}; {} writes acknowledged",
+                    timeout.as_secs(),
+                    self.history.acks
+                );
             }
             std::thread::sleep(Duration::from_millis(10));
         }

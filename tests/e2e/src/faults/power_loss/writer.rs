@@ -1,5 +1,5 @@
-//! The writing client, a process of its own: blocks of unique content on several files, flushes at random, every question
-//! and answer kept in a file before anything follows from it.
+//! The writer process. It writes blocks with unique content to several files and flushes at random, logging every
+//! request and reply before acting on it.
 
 use super::history::{Entry, Kind};
 use anyhow::{Context, Result, bail};
@@ -15,67 +15,67 @@ use testkit::library_client::Link;
 use testkit::rng::Chance;
 use types::InodeId;
 
-/// Files written.
+/// Number of files written.
 pub const FILES: u8 = 4;
-/// Blocks of a file written before the accident; as many follow that are written after it.
+/// Number of blocks per file written before the fault. The same number of following blocks is written after it.
 pub const BLOCKS: u16 = 64;
-/// Bytes of a block.
+/// Block size in bytes.
 pub const BLOCK: usize = 4096;
-/// Writes under way at once.
+/// Number of writes in flight.
 const DEPTH: usize = 16;
-/// One flush in so many writes.
+/// On average, one flush is issued per this many writes.
 const FLUSH_ONE_IN: u64 = 150;
-/// Times of flushing take turns with times without any, so that power is lost with little and with much unflushed.
+/// Periods with and without flushes alternate, so that power fails with both little and much unflushed data.
 const SPELL: Duration = Duration::from_millis(800);
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Where a writer and its story meet.
+/// The writer's arguments, which locate the files through which the test controls it.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Meeting {
-    /// Repository of a metadata server, which says where the cluster is.
+    /// Repository of a metadata server, used to locate the cluster.
     pub repo: PathBuf,
-    /// Folder for what follows.
+    /// Directory for the log and the control files.
     pub dir: PathBuf,
-    /// Names the files, decides the places.
+    /// Round number, used in file names and as the random seed.
     pub round: u64,
 }
 impl Meeting {
-    /// The history.
+    /// Returns the path of the operation log.
     pub fn log(&self) -> PathBuf {
         self.dir.join(format!("history-{}", self.round))
     }
-    /// Exists once the accident has happened.
+    /// Returns the path of the file that signals that the fault has been injected.
     pub fn happened(&self) -> PathBuf {
-        self.dir.join(format!("happened-{}", self.round))
+        self.dir.join(format!("fault-{}", self.round))
     }
-    /// Exists once the writer shall end.
+    /// Returns the path of the file that stops the writer.
     pub fn enough(&self) -> PathBuf {
-        self.dir.join(format!("enough-{}", self.round))
+        self.dir.join(format!("stop-{}", self.round))
     }
-    /// Arguments for the process.
+    /// Returns the command line for the writer process.
     pub fn arguments(&self) -> [String; 3] {
         [self.repo.display().to_string(), self.dir.display().to_string(), self.round.to_string()]
     }
 }
 
-/// The content of a block: it tells its version and where it belongs, and every byte follows from these.
+/// Generates a block's content, which starts with its version and is determined by the version and the location.
 pub fn content(round: u64, file: u8, block: u16, version: u64) -> Bytes {
     let mut b = ::host::buffer::AlignedBuf::zeroed(BLOCK);
-    let chance = Chance::of(&[round, u64::from(file), u64::from(block), version]);
+    let rng = Chance::of(&[round, u64::from(file), u64::from(block), version]);
     for word in b.chunks_exact_mut(8) {
-        word.copy_from_slice(&chance.next().to_le_bytes());
+        word.copy_from_slice(&rng.next().to_le_bytes());
     }
     b[..8].copy_from_slice(&version.to_le_bytes());
     b.freeze()
 }
-/// The version that a block holds; 0 = zeros. An error if its bytes are no content of this place.
+/// Returns the version that a block holds, or 0 for zeros. Fails if the data is not valid for this location.
 pub fn version_of(round: u64, file: u8, block: u16, bytes: &[u8]) -> Result<u64> {
     if bytes.iter().all(|b| *b == 0) {
         return Ok(0);
     }
     let version = bytes.iter().take(8).rev().fold(0u64, |v, x| v << 8 | u64::from(*x));
     if bytes != &content(round, file, block, version)[..] {
-        bail!("file {file} block {block} holds bytes that nobody wrote there");
+        bail!("file {file} block {block} holds data that was never written there");
     }
     Ok(version)
 }
@@ -97,12 +97,12 @@ struct Writer {
     version: u64,
 }
 
-/// The process: writes until it is told that it is enough, then flushes every file and ends its session.
+/// Writes until the stop file appears, then flushes every file and closes the session.
 pub fn run(m: &Meeting) -> Result<()> {
     let link = Link::open(&read_place(&m.repo)?, PATIENCE)?;
     let path = m.log();
     let log = File::options().create_new(true).append(true).open(&path);
-    let log = log.with_context(|| format!("create `{}`", path.display()))?;
+    let log = log.with_context(|| format!("failed to create `{}`", path.display()))?;
     let mut w = Writer {
         link,
         log,
@@ -118,18 +118,18 @@ pub fn run(m: &Meeting) -> Result<()> {
         w.inodes.push(ino);
         w.note(Kind::Opened, file, 0, ino.0)?;
     }
-    let chance = Chance::of(&[m.round]);
-    let begun = Instant::now();
+    let rng = Chance::of(&[m.round]);
+    let started = Instant::now();
     while !m.enough().exists() {
         let first = if m.happened().exists() { BLOCKS } else { 0 };
         while w.busy.len() < DEPTH {
-            let (file, block) = (chance.below(FILES.into()) as u8, first + chance.below(BLOCKS.into()) as u16);
+            let (file, block) = (rng.below(FILES.into()) as u8, first + rng.below(BLOCKS.into()) as u16);
             if w.busy.contains(&(file, block)) {
                 break;
             }
             w.write(file, block)?;
-            let flushes = (begun.elapsed().as_millis() / SPELL.as_millis()).is_multiple_of(2);
-            if flushes && chance.one_in(FLUSH_ONE_IN) && !w.flushing.contains(&file) {
+            let flushes = (started.elapsed().as_millis() / SPELL.as_millis()).is_multiple_of(2);
+            if flushes && rng.one_in(FLUSH_ONE_IN) && !w.flushing.contains(&file) {
                 w.flush(file)?;
             }
         }
@@ -142,7 +142,7 @@ pub fn run(m: &Meeting) -> Result<()> {
     w.finish()?;
     w.link.close()
 }
-/// Name of a file.
+/// Returns the name of a test file.
 pub fn name(round: u64, file: u8) -> String {
     format!("round-{round}-file-{file}")
 }
@@ -150,7 +150,7 @@ pub fn name(round: u64, file: u8) -> String {
 impl Writer {
     fn note(&mut self, kind: Kind, file: u8, block: u16, version: u64) -> Result<()> {
         let e = Entry { kind, file, block, version, time: ::host::clock::now().0 };
-        self.log.write_all(&e.encode()).context("write the history")
+        self.log.write_all(&e.encode()).context("failed to write the history")
     }
     fn write(&mut self, file: u8, block: u16) -> Result<()> {
         self.version += 1;
@@ -198,16 +198,16 @@ impl Writer {
                     };
                     self.note(kind, file, 0, 0)?;
                 }
-                None => bail!("an answer to a question that nobody asked"),
+                None => bail!("received a reply to an unknown request"),
             }
         }
         Ok(())
     }
     fn finish(&mut self) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         while !self.asked.is_empty() {
-            if begun.elapsed() > PATIENCE {
-                bail!("{} operations have no answer after {} s", self.asked.len(), PATIENCE.as_secs());
+            if started.elapsed() > PATIENCE {
+                bail!("{} operations are still in flight after {} s", self.asked.len(), PATIENCE.as_secs());
             }
             self.answers()?;
         }
@@ -215,13 +215,13 @@ impl Writer {
     }
 }
 
-/// What has been added to a history since `at`.
+/// Returns the log's content from byte offset `at`.
 pub fn news(path: &Path, at: usize) -> Result<Vec<u8>> {
     match std::fs::read(path) {
         Ok(bytes) => Ok(bytes.get(at..).unwrap_or_default().to_vec()),
-        // The writer has not come so far yet.
+        // The writer has not created the log yet.
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(e) => Err(e).with_context(|| format!("read `{}`", path.display())),
+        Err(e) => Err(e).with_context(|| format!("failed to read `{}`", path.display())),
     }
 }
 
@@ -230,12 +230,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn content_tells_its_version_and_nothing_else_does() {
+    fn content_is_valid_only_for_its_version_and_location() {
         let b = content(1, 2, 3, 77);
         assert_eq!(version_of(1, 2, 3, &b).unwrap(), 77);
         assert_eq!(version_of(1, 2, 3, &[0; BLOCK]).unwrap(), 0);
-        assert!(version_of(1, 2, 4, &b).is_err(), "another place");
-        assert!(version_of(2, 2, 3, &b).is_err(), "another round");
+        assert!(version_of(1, 2, 4, &b).is_err(), "wrong block");
+        assert!(version_of(2, 2, 3, &b).is_err(), "wrong round");
         let mut torn = b.to_vec();
         torn[512..].copy_from_slice(&content(1, 2, 3, 76)[512..]);
         assert!(version_of(1, 2, 3, &torn).is_err(), "torn");

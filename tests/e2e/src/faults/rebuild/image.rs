@@ -1,5 +1,5 @@
-//! A disk image on a mount, as a virtual machine uses it: single blocks past the page cache at a steady rate. Every block says
-//! which one it is and how often it was written, so each read is compared, and in the end the whole image.
+//! Simulates a virtual machine's disk image with single-block O_DIRECT writes at a steady rate. Each block encodes its
+//! number and write count, so every read can be verified, as can the whole image at the end.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use std::collections::BTreeSet;
@@ -15,35 +15,35 @@ use testkit::rng::Chance;
 
 const BLOCK: usize = 4096;
 const MIB: usize = 1 << 20;
-/// Each has blocks of its own.
+/// Number of writer threads. Each writes a disjoint set of blocks.
 const THREADS: u64 = 2;
-/// One write in so many is preceded by a read.
+/// One in this many writes is preceded by a read.
 const READS: u64 = 8;
 
 struct Shared {
     file: File,
     versions: Vec<AtomicU32>,
-    /// Of each write: when it ended, how long it took, its offset.
+    /// End time, latency and offset of each write.
     writes: Mutex<Vec<(Instant, Duration, u64)>>,
     enough: AtomicBool,
 }
 
-/// The image, and who works with it.
+/// The image file and its writer threads.
 pub struct Image {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<Result<()>>>,
 }
 
-/// What was written in some time.
+/// Write statistics for a time interval.
 pub struct Written {
     pub per_second: f64,
     pub p99: Duration,
-    /// Bytes of the regions that were written to.
+    /// Total size in bytes of the regions that were written to.
     pub dirty: u64,
 }
 
 impl Shared {
-    /// What `length` bytes from `offset` on are to hold.
+    /// Returns the expected content of `length` bytes at `offset`.
     fn content(&self, offset: u64, length: usize) -> Vec<u8> {
         let stamp = |b: usize| {
             ((b as u64 + 1) << 32 | u64::from(self.versions[b].load(Relaxed))).to_le_bytes().repeat(BLOCK / 8)
@@ -52,26 +52,29 @@ impl Shared {
     }
     fn compare(&self, offset: u64, length: usize) -> Result<()> {
         let mut found = vec![0; length];
-        self.file.read_exact_at(&mut found, offset).context("read the image")?;
-        ensure!(found == self.content(offset, length), "WRONG BYTES in the image within {length} from {offset}");
+        self.file.read_exact_at(&mut found, offset).context("failed to read the image")?;
+        ensure!(
+            found == self.content(offset, length),
+            "DATA CORRUPTION in the image within {length} bytes of offset {offset}"
+        );
         Ok(())
     }
     fn mebibytes(&self) -> impl Iterator<Item = u64> {
         (0..(self.versions.len() * BLOCK) as u64).step_by(MIB)
     }
     fn work(&self, thread: u64, step: Duration) -> Result<()> {
-        let (chance, mut due) = (Chance::of(&[thread]), Instant::now());
+        let (rng, mut due) = (Chance::of(&[thread]), Instant::now());
         while !self.enough.load(Relaxed) {
-            let block = chance.below(self.versions.len() as u64 / THREADS) * THREADS + thread;
+            let block = rng.below(self.versions.len() as u64 / THREADS) * THREADS + thread;
             let offset = block * BLOCK as u64;
-            if chance.below(READS) == 0 {
+            if rng.below(READS) == 0 {
                 self.compare(offset, BLOCK)?;
             }
             self.versions[block as usize].fetch_add(1, Relaxed);
-            let (data, begun) = (self.content(offset, BLOCK), Instant::now());
-            self.file.write_all_at(&data, offset).context("write the image")?;
+            let (data, started) = (self.content(offset, BLOCK), Instant::now());
+            self.file.write_all_at(&data, offset).context("failed to write the image")?;
             let now = Instant::now();
-            self.writes.lock().unwrap_or_else(PoisonError::into_inner).push((now, now - begun, offset));
+            self.writes.lock().unwrap_or_else(PoisonError::into_inner).push((now, now - started, offset));
             due = (due + step).max(now - step * 16);
             std::thread::sleep(due.saturating_duration_since(now));
         }
@@ -80,17 +83,17 @@ impl Shared {
 }
 
 impl Image {
-    /// Writes one of so many MiB, durably.
+    /// Creates, fills and syncs an image of `mib` MiB.
     pub fn make(path: &Path, mib: u64) -> Result<Image> {
         let file = File::options().read(true).write(true).create_new(true).custom_flags(nix::libc::O_DIRECT).open(path);
-        let file = file.with_context(|| format!("make `{}`", path.display()))?;
+        let file = file.with_context(|| format!("failed to create `{}`", path.display()))?;
         let versions = (0..mib as usize * MIB / BLOCK).map(|_| AtomicU32::new(0)).collect();
         let s = Shared { file, versions, writes: Mutex::default(), enough: AtomicBool::new(false) };
         s.mebibytes().try_for_each(|at| s.file.write_all_at(&s.content(at, MIB), at))?;
         s.file.sync_all()?;
         Ok(Image { shared: Arc::new(s), threads: vec![] })
     }
-    /// From now on so many blocks are written a second, or as many as can be.
+    /// Starts writing at up to `rate` blocks per second.
     pub fn work(&mut self, rate: u32) {
         let step = Duration::from_secs(THREADS) / rate;
         for thread in 0..THREADS {
@@ -98,7 +101,7 @@ impl Image {
             self.threads.push(std::thread::spawn(move || shared.work(thread, step)));
         }
     }
-    /// The writes that ended between these times; None if there were none.
+    /// Returns statistics for the writes that completed in the interval, or `None` if there were none.
     pub fn written(&self, from: Instant, to: Instant) -> Option<Written> {
         let mut all = self.shared.writes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         all.retain(|w| (from..to).contains(&w.0));
@@ -110,7 +113,7 @@ impl Image {
             dirty,
         })
     }
-    /// Ends the work. Errors: it met one, or a block is not what was written last.
+    /// Stops the writers and verifies the whole image. Also fails if a writer hit an error.
     pub fn end(mut self) -> Result<()> {
         self.shared.enough.store(true, Relaxed);
         self.threads

@@ -1,4 +1,4 @@
-//! Story: a large file put and got back while servers are killed with kill -9, and how long others must wait meanwhile.
+//! Uploads and downloads a large file while servers are killed with SIGKILL, and measures how long other clients stall.
 
 mod probe;
 mod stalls;
@@ -17,15 +17,15 @@ use testkit::work_dir::Stage;
 
 const ROUNDS: u64 = 20;
 const SIZE_MIB: u64 = 1024;
-/// A copy of the large file may take so long, a death included.
+/// Timeout for one transfer of the large file, including a server kill.
 const COPY_MAX: Duration = Duration::from_secs(300);
-/// All copies are there again within this.
+/// Deadline for all replicas to be restored.
 const HEALTHY_MAX: Duration = Duration::from_secs(120);
-/// The wait of others is judged within this after a death.
+/// Length of the windows before and after a kill in which stalls are measured.
 const WATCHED: Duration = Duration::from_secs(3);
 const SERVERS: u64 = 3;
 
-/// Who dies.
+/// The role of the killed server.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Victim {
     Leader,
@@ -33,53 +33,54 @@ enum Victim {
     Chunks,
 }
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush");
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
-    let file = stage.dir().join("file");
+    let file = work_dir.dir().join("file");
     let size = a.size.unwrap_or(SIZE_MIB);
     random_file(&file, size, a.seed)?;
     let probe = Probe::start(&dev.place()?)?;
-    let chance = Chance::seeded(a.seed);
-    let mut story =
-        Story { probe, dev, chance, times: [Duration::MAX; 2], gaps: Gaps::default(), heal: Duration::ZERO };
-    story.calm(stage.dir(), &file)?;
+    let rng = Chance::seeded(a.seed);
+    let mut fixture =
+        Story { probe, dev, chance: rng, times: [Duration::MAX; 2], gaps: Gaps::default(), heal: Duration::ZERO };
+    fixture.calm(work_dir.dir(), &file)?;
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
-        story.round(stage.dir(), &file, round).with_context(|| format!("round {round}"))?;
+        fixture.round(work_dir.dir(), &file, round).with_context(|| format!("round {round}"))?;
     }
-    let Story { probe, mut dev, gaps, heal, .. } = story;
-    let asked = probe.stop()?;
+    let Story { probe, mut dev, gaps, heal, .. } = fixture;
+    let ops = probe.stop()?;
     dev.stop()?;
     let line = format!(
-        "{size} MiB put and got back {rounds} times, one server killed each time, all equal; healthy again within {:.1} s; \
-         {asked} operations beside it without an error; longest wait in ms: {gaps}",
+        "{size} MiB uploaded, downloaded and verified {rounds} times with one server killed each time; \
+         healthy again within {:.1} s; {ops} concurrent operations without an error; longest stall in ms: \
+         {gaps}",
         heal.as_secs_f64(),
     );
-    let missed = gaps.missed();
-    if !missed.is_empty() {
-        bail!("{line}; beyond the limits: {}", missed.join(", "));
+    let exceeded = gaps.missed();
+    if !exceeded.is_empty() {
+        bail!("{line}; limits exceeded: {}", exceeded.join(", "));
     }
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(line)
 }
 
 struct Story {
-    /// Before the cluster, because it waits for answers when it is dropped.
+    /// Declared before the cluster so that it is dropped first: it waits for outstanding replies.
     probe: Probe,
     dev: Dev,
     chance: Chance,
-    /// Shortest time of a put and of a get so far.
+    /// The shortest upload time and the shortest download time so far.
     times: [Duration; 2],
     gaps: Gaps,
     heal: Duration,
 }
 
 impl Story {
-    /// One way there and back without a death: how long it takes, and how long others wait then.
+    /// Transfers the file both ways without a kill, to learn how long a transfer takes.
     fn calm(&mut self, dir: &Path, file: &Path) -> Result<()> {
         self.copy(dir, file, 0, None)?;
         self.copy(dir, file, 1, None)?;
@@ -87,7 +88,7 @@ impl Story {
     }
     fn round(&mut self, dir: &Path, file: &Path, round: u64) -> Result<()> {
         let leader = self.dev.leader()?;
-        // The leader every other time; between, each chunk server and each of the others in turn.
+        // Kill the leader in even rounds. In odd rounds, cycle through the chunk servers and the followers.
         let turn = round / 2;
         let (victim, name) = match (round % 2, turn % 6) {
             (0, _) => (Victim::Leader, format!("mds{leader}")),
@@ -103,7 +104,7 @@ impl Story {
             let death = (step == during).then_some((name.as_str(), &mut died));
             self.copy(dir, file, step, death)?;
         }
-        let died = died.context("nobody died")?;
+        let died = died.context("no server was killed")?;
         self.heal = self.heal.max(self.dev.wait_healthy(HEALTHY_MAX)?);
         while died.elapsed() < WATCHED + Duration::from_millis(500) {
             std::thread::sleep(Duration::from_millis(20));
@@ -111,7 +112,8 @@ impl Story {
         let before = self.probe.gaps(died - WATCHED, died, died)?;
         let after = self.probe.gaps(died, died + WATCHED, Instant::now())?;
         println!(
-            "round {round}: {name} ({victim:?}) killed during {}; longest wait before and after: writes {} and {} ms, names {} and {} ms",
+            "round {round}: {name} ({victim:?}) killed during {}; longest stall before and after: writes {} \
+             and {} ms, namespace operations {} and {} ms",
             ["put", "get"][during],
             before.writes.as_millis(),
             after.writes.as_millis(),
@@ -121,7 +123,8 @@ impl Story {
         self.gaps.add(victim, before, after);
         self.end_of_round(dir, file)
     }
-    /// Puts (0) or gets (1) the file. `death`: this server is killed at some moment of it, and when that was.
+    /// Uploads (`step` 0) or downloads (`step` 1) the file. If `death` is given, kills the named server at a random
+    /// point of the transfer and stores the time of the kill.
     fn copy(
         &mut self,
         dir: &Path,
@@ -129,34 +132,34 @@ impl Story {
         step: usize,
         death: Option<(&str, &mut Option<Instant>)>,
     ) -> Result<()> {
-        let back = dir.join("back");
-        let (file, back) = (file.to_string_lossy(), back.to_string_lossy());
-        let args = [["fs", "put", "-q", &file, "/file"], ["fs", "get", "-q", "/file", &back]][step];
-        let begun = Instant::now();
+        let download = dir.join("back");
+        let (file, download) = (file.to_string_lossy(), download.to_string_lossy());
+        let args = [["fs", "put", "-q", &file, "/file"], ["fs", "get", "-q", "/file", &download]][step];
+        let started = Instant::now();
         let mut p = self.dev.begin(args[1], &args)?;
         if let Some((name, died)) = death {
-            let usual = self.times[step].as_micros() as u64;
-            std::thread::sleep(Duration::from_micros(usual / 20 + self.chance.below(usual * 17 / 20)));
+            let baseline = self.times[step].as_micros() as u64;
+            std::thread::sleep(Duration::from_micros(baseline / 20 + self.chance.below(baseline * 17 / 20)));
             *died = Some(self.dev.kill9(name)?);
         }
         let status = p.wait(COPY_MAX)?;
         if !status.success() {
-            bail!("{} ended with {status}: {}", args[1], p.output()?.lines().last().unwrap_or_default());
+            bail!("{} exited with {status}: {}", args[1], p.output()?.lines().last().unwrap_or_default());
         }
-        self.times[step] = self.times[step].min(begun.elapsed());
+        self.times[step] = self.times[step].min(started.elapsed());
         self.probe.check()?;
         self.dev.check()
     }
     fn end_of_round(&mut self, dir: &Path, file: &Path) -> Result<()> {
-        let back = dir.join("back");
-        must_be_equal(file, &back)?;
-        std::fs::remove_file(&back)?;
+        let download = dir.join("back");
+        must_be_equal(file, &download)?;
+        std::fs::remove_file(&download)?;
         self.dev.must(&["fs", "rm", "/file"], COPY_MAX)?;
         Ok(())
     }
 }
 
-/// Longest waits of one stretch of time.
+/// The longest stalls within one time window.
 #[derive(Clone, Copy, Debug)]
 struct Waits {
     writes: Gap,

@@ -1,5 +1,5 @@
-//! Two clients that never rest: one writes blocks under a lease it holds, one makes and removes small files. Kept is when
-//! each operation ended.
+//! Two clients that run continuously and record when each operation completes. One writes blocks under a lease that it
+//! already holds, and the other creates and removes small files.
 
 use super::Waits;
 use anyhow::{Context, Result, anyhow, bail};
@@ -15,11 +15,11 @@ use types::InodeId;
 use wire::LeaseKind;
 use wire::names::MetaOp;
 
-/// No operation takes longer, or the story fails.
+/// The test fails if any operation takes longer than this.
 const PATIENCE: Duration = Duration::from_secs(60);
 const BLOCK: usize = 4096;
 const BLOCKS: u64 = 4096;
-/// Small files that exist at a time.
+/// Number of small files that exist at a time.
 const NAMES: u64 = 64;
 
 struct Worker {
@@ -28,32 +28,32 @@ struct Worker {
     thread: Option<JoinHandle<Result<()>>>,
 }
 
-/// Both clients.
+/// Handle to the two client threads.
 pub struct Probe {
     workers: [Worker; 2],
 }
 
 impl Probe {
-    /// Starts both.
+    /// Starts both clients.
     pub fn start(place: &Place) -> Result<Probe> {
-        Ok(Probe { workers: [begin("writes", place, writes)?, begin("names", place, names)?] })
+        Ok(Probe { workers: [begin("writes", place, writes)?, begin("namespace", place, names)?] })
     }
-    /// The longest waits that touch a stretch of time, as far as they were known `at` that time.
+    /// Returns the longest stalls that overlap `from..to`, as known at time `at`.
     pub fn gaps(&self, from: Instant, to: Instant, at: Instant) -> Result<Waits> {
         let one = |w: &Worker| w.shared.longest(from, to, at).context(w.name);
         Ok(Waits { writes: one(&self.workers[0])?, names: one(&self.workers[1])? })
     }
-    /// An error if one of them met one.
+    /// Fails if either client has hit an error or exited.
     pub fn check(&mut self) -> Result<()> {
         for w in &mut self.workers {
             if w.thread.as_ref().is_none_or(|t| t.is_finished()) {
                 w.join()?;
-                bail!("{} ended by itself", w.name);
+                bail!("the {} probe exited unexpectedly", w.name);
             }
         }
         Ok(())
     }
-    /// Ends both. Returns how many operations there were.
+    /// Stops both clients and returns the total number of operations.
     pub fn stop(mut self) -> Result<usize> {
         let mut n = 0;
         for w in &mut self.workers {
@@ -92,14 +92,14 @@ fn begin(name: &'static str, place: &Place, work: fn(&mut Link, &Times) -> Resul
 
 fn writes(link: &mut Link, shared: &Times) -> Result<()> {
     let ino: InodeId = link.create("probe", PATIENCE)?;
-    let chance = Chance::seeded(7);
+    let rng = Chance::seeded(7);
     let mut block = ::host::buffer::AlignedBuf::zeroed(BLOCK);
     for word in block.chunks_exact_mut(8) {
-        word.copy_from_slice(&chance.next().to_le_bytes());
+        word.copy_from_slice(&rng.next().to_le_bytes());
     }
     let data: Bytes = block.freeze();
     while !shared.is_enough() {
-        let offset = chance.below(BLOCKS) * BLOCK as u64;
+        let offset = rng.below(BLOCKS) * BLOCK as u64;
         match link.run(ClientOp::Write { ino, offset, data: data.clone(), buffered: false }, PATIENCE)? {
             Ok(_) => shared.ended()?,
             Err(e) => bail!("a write failed: {e}"),
@@ -113,7 +113,7 @@ fn names(link: &mut Link, shared: &Times) -> Result<()> {
     let ask = |link: &mut Link, op: MetaOp| -> Result<()> {
         match link.run(ClientOp::Meta { op, want: LeaseKind::None }, PATIENCE)? {
             Ok(_) => shared.ended(),
-            Err(e) => bail!("a name operation failed: {e}"),
+            Err(e) => bail!("a namespace operation failed: {e}"),
         }
     };
     while !shared.is_enough() {

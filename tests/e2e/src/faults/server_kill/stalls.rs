@@ -1,14 +1,14 @@
-//! The longest waits, and what they may be after a death.
+//! Collects the longest stalls around each server kill and checks them against the limits.
 
 use super::{Victim, Waits};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// A wait.
+/// The time between two completed operations.
 pub type Gap = Duration;
 
-/// Limits in ms after a death: (who died, of writes, median or longest, limit).
+/// Stall limits after a kill, as (victim, operation kind, statistic, limit in ms).
 const LIMITS: [(Victim, Kind, Which, u128); 4] = [
     (Victim::Chunks, Kind::Writes, Which::Median, 100),
     (Victim::Chunks, Kind::Writes, Which::Longest, 300),
@@ -26,12 +26,12 @@ enum Which {
     Longest,
 }
 
-/// Waits of all rounds by who died; None = before a death.
+/// Stalls of all rounds, by victim and operation kind. `None` holds the baseline measured before each kill.
 #[derive(Default)]
 pub struct Gaps(BTreeMap<(Option<Victim>, Kind), Vec<Gap>>);
 
 impl Gaps {
-    /// What was measured around one death.
+    /// Records the stalls measured before and after one kill.
     pub fn add(&mut self, victim: Victim, before: Waits, after: Waits) {
         for (who, w) in [(None, before), (Some(victim), after)] {
             self.0.entry((who, Kind::Writes)).or_default().push(w.writes);
@@ -44,12 +44,12 @@ impl Gaps {
         let at = if which == Which::Median { (all.len() - 1) / 2 } else { all.len() - 1 };
         all.get(at).map(|d| d.as_millis())
     }
-    /// Limits that were not kept.
+    /// Describes each limit that was exceeded.
     pub fn missed(&self) -> Vec<String> {
         let mut out = Vec::new();
         for (who, kind, which, limit) in LIMITS {
             if let Some(v) = self.value(Some(who), kind, which).filter(|v| *v > limit) {
-                out.push(format!("{which:?} wait of {kind:?} after a death of {who:?} {v} ms, at most {limit}"));
+                out.push(format!("{which:?} stall of {kind:?} after killing {who:?} was {v} ms, limit is {limit} ms"));
             }
         }
         out
@@ -58,7 +58,7 @@ impl Gaps {
 impl fmt::Display for Gaps {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (i, (who, kind)) in self.0.keys().enumerate() {
-            let name = who.map_or("no death".into(), |w| format!("{w:?}"));
+            let name = who.map_or("baseline".into(), |w| format!("{w:?}"));
             let v = |which| self.value(*who, *kind, which).unwrap_or(0);
             write!(
                 f,
@@ -77,16 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_are_those_of_the_victim() {
+    fn limits_depend_on_the_victim() {
         let w = |writes, names| Waits { writes: Duration::from_millis(writes), names: Duration::from_millis(names) };
-        let mut g = Gaps::default();
-        g.add(Victim::Chunks, w(1, 1), w(90, 5000));
-        g.add(Victim::Chunks, w(1, 1), w(299, 5000));
-        g.add(Victim::Follower, w(1, 1), w(5000, 5000));
-        assert_eq!(g.missed(), [""; 0]);
-        g.add(Victim::Leader, w(1, 1), w(101, 1999));
-        assert_eq!(g.missed().len(), 1);
-        g.add(Victim::Chunks, w(1, 1), w(301, 1));
-        assert_eq!(g.missed().len(), 3, "{:?}", g.missed());
+        let mut fx = Gaps::default();
+        fx.add(Victim::Chunks, w(1, 1), w(90, 5000));
+        fx.add(Victim::Chunks, w(1, 1), w(299, 5000));
+        fx.add(Victim::Follower, w(1, 1), w(5000, 5000));
+        assert_eq!(fx.missed(), [""; 0]);
+        fx.add(Victim::Leader, w(1, 1), w(101, 1999));
+        assert_eq!(fx.missed().len(), 1);
+        fx.add(Victim::Chunks, w(1, 1), w(301, 1));
+        assert_eq!(fx.missed().len(), 3, "{:?}", fx.missed());
     }
 }

@@ -1,5 +1,5 @@
-//! Story: servers that were away. One is stopped for a minute while others are written to, and must fetch what changed and
-//! no more; one is away while nothing happens; a host loses its power, and its copies that lack nothing stay members.
+//! Servers that return after an outage must resync only what changed. Covers a server frozen while the cluster is idle,
+//! a server frozen for a minute under writes, and a host power loss after which up-to-date replicas must stay members.
 
 mod offline;
 mod power_loss;
@@ -9,18 +9,19 @@ use testkit::arguments::Arguments;
 use testkit::product::Product;
 use testkit::work_dir::Stage;
 
-/// Runs it; the line to print. `--only` takes a part; `--size` the MiB of the file that is written to.
+/// Runs the test and returns its result line. `--only` selects a part, and `--size` is the size of the written file in
+/// MiB.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["away", "power"])?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut said = vec![];
-    if a.wants("away") {
-        said.push(offline::away(&product, &stage.dir().join("away"), a)?);
+    a.parts(&["offline", "power-loss"])?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut results = vec![];
+    if a.wants("offline") {
+        results.push(offline::away(&product, &work_dir.dir().join("offline"), a)?);
     }
-    if a.wants("power") {
-        said.push(power_loss::power(&product, &stage.dir().join("power"), a)?);
+    if a.wants("power-loss") {
+        results.push(power_loss::power(&product, &work_dir.dir().join("power-loss"), a)?);
     }
-    stage.clear()?;
-    Ok(said.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }

@@ -1,4 +1,5 @@
-//! Where databases lose power: a cluster on disks that forget, mounted, and the accident that takes all at once.
+//! Fixture for the database power loss tests: a mounted cluster on disks that drop unflushed data, and a fault that
+//! takes down servers, mount and database together.
 
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
@@ -12,16 +13,16 @@ use testkit::procfs::runs;
 use testkit::product::Product;
 use testkit::rng::Chance;
 
-/// The mount stands within this after its servers were started.
+/// Deadline for the mount to be ready after the servers have started.
 const BACK_MAX: Duration = Duration::from_secs(60);
-/// All copies are there again within this.
+/// Deadline for all replicas to be restored.
 const HEALTHY_MAX: Duration = Duration::from_secs(120);
-/// Who was killed is gone within this, once the mount is.
+/// Deadline for killed processes to exit once the mount is gone.
 const GONE_MAX: Duration = Duration::from_secs(20);
 
-/// Cluster and mount.
+/// The cluster and its mount.
 pub struct Ground {
-    /// Before the servers, because it waits for them.
+    /// Declared before the servers so that it is dropped first, because it waits for them.
     mount: Option<Process>,
     machines: Machines,
     point: PathBuf,
@@ -29,39 +30,39 @@ pub struct Ground {
 }
 
 impl Ground {
-    /// Makes all of it in `dir`.
+    /// Creates and mounts a cluster in `dir`.
     pub fn new(product: &Product, dir: &Path, seed: u64) -> Result<Ground> {
-        let point = dir.join("mount");
-        std::fs::create_dir(&point)?;
-        // What is promised of a power cut of all hosts, this durability promises of flushes.
+        let mount_point = dir.join("mount");
+        std::fs::create_dir(&mount_point)?;
+        // With `flush` durability, flushed data must survive power loss on all hosts.
         let machines = Machines::new(product, &dir.join("cluster"), "flush", seed)?;
         machines.dev().wait_healthy(HEALTHY_MAX)?;
-        let mut g = Ground { mount: None, machines, point, mounts: 0 };
-        g.mount()?;
-        Ok(g)
+        let mut fx = Ground { mount: None, machines, point: mount_point, mounts: 0 };
+        fx.mount()?;
+        Ok(fx)
     }
-    /// The mount point.
     pub fn point(&self) -> &Path {
         &self.point
     }
     fn mount(&mut self) -> Result<()> {
-        let point = self.point.to_string_lossy().into_owned();
-        let args = ["mount", "--foreground", "--with-parent", "-o", "allow_other", &point];
+        let mount_point = self.point.to_string_lossy().into_owned();
+        let args = ["mount", "--foreground", "--with-parent", "-o", "allow_other", &mount_point];
         let p = self.mount.insert(self.machines.dev().begin("mount", &args)?);
         p.wait_for("mounted\n", self.mounts, BACK_MAX)?;
         self.mounts += 1;
         Ok(())
     }
-    /// At one moment: all hosts lose power, and the mount and `users` are killed, in an order that chance decides.
-    pub fn accident(&mut self, users: &[Pid], chance: &Chance) -> Result<&'static str> {
+    /// Cuts the power of all hosts and kills the mount and the processes in `users`, in quick succession and random
+    /// order. Returns a description of the order.
+    pub fn accident(&mut self, users: &[Pid], rng: &Chance) -> Result<&'static str> {
         let users_die = || {
             for p in users {
-                // It may have ended by itself meanwhile.
+                // The process may already have exited.
                 let _ = kill(*p, Signal::SIGKILL);
             }
         };
         let order = ["servers, mount, database", "mount, database, servers", "database, servers, mount"];
-        let first = chance.below(order.len() as u64) as usize;
+        let first = rng.below(order.len() as u64) as usize;
         for step in 0..order.len() {
             match (first + step) % order.len() {
                 0 => self.machines.power_loss(&Machines::all())?,
@@ -71,32 +72,32 @@ impl Ground {
         }
         self.mount = None;
         let gone = |p: &Pid| !runs(*p);
-        wait_until("the killed database to be gone", GONE_MAX, || users.iter().all(gone))?;
+        wait_until("the killed database to exit", GONE_MAX, || users.iter().all(gone))?;
         clean_up(&self.point);
         Ok(order[first])
     }
-    /// Power is back: servers start, the mount is made anew. Returns how long that took.
+    /// Restarts the servers and remounts. Returns how long that took.
     pub fn back(&mut self) -> Result<Duration> {
-        let begun = Instant::now();
+        let started = Instant::now();
         self.machines.start_all()?;
         self.mount()?;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     }
-    /// An error if something has ended by itself.
+    /// Fails if a server or the mount has exited unexpectedly.
     pub fn check(&mut self) -> Result<()> {
         self.machines.check()?;
         match self.mount.as_mut().context("nothing is mounted")?.ended()? {
-            Some(status) => bail!("the mount ended by itself with {status}"),
+            Some(status) => bail!("the mount exited unexpectedly with {status}"),
             None => Ok(()),
         }
     }
-    /// Unmounts in order, after all copies are there again.
+    /// Waits for all replicas to be restored, then unmounts cleanly.
     pub fn end(mut self) -> Result<()> {
         self.machines.dev().wait_healthy(HEALTHY_MAX)?;
         let mut mount = self.mount.take().context("nothing is mounted")?;
         let status = mount.terminate(BACK_MAX)?;
         if !status.success() {
-            bail!("the mount ended with {status} at a stop in order");
+            bail!("the mount exited with {status} on a clean shutdown");
         }
         Ok(())
     }

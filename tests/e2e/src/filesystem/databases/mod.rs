@@ -1,8 +1,8 @@
-//! Story: databases whose files lie in a mount. Nothing fails while servers die, and what they committed is there after
-//! all power was cut at once.
+//! Runs databases on a mount. They must see no errors while servers are killed, and committed transactions must survive
+//! a simultaneous power loss on all hosts.
 //!
-//! `pgbench` and `postgres` run PostgreSQL as packaged, `sqlite` the program `sqlite3`; both are asked through their own
-//! programs, so that what counts as committed is what a user would have been told.
+//! `pgbench` and `postgres` use the packaged PostgreSQL, and `sqlite` uses `sqlite3`. Both are driven through their own
+//! command-line clients, so a transaction counts as committed exactly when a user would have seen it succeed.
 
 mod fixture;
 mod pgbench;
@@ -24,32 +24,32 @@ use testkit::work_dir::Stage;
 const PARTS: [(&str, fn(&Path, &Product, &Arguments) -> Result<String>); 3] =
     [("pgbench", pgbench::run), ("postgres", postgres::run), ("sqlite", sqlite::run)];
 
-/// Runs it; the line to print. `--only` takes a part.
+/// Runs the test and returns its result line. `--only` selects a part.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
     let mut lines = Vec::new();
     for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let dir = stage.dir().join(name);
-        std::fs::create_dir(&dir).with_context(|| format!("make `{}`", dir.display()))?;
+        let dir = work_dir.dir().join(name);
+        std::fs::create_dir(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         lines.push(part(&dir, &product, a).context(name)?);
     }
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(lines.join(" | "))
 }
 
-/// Runs a program to its end, at most this long; what it said. An error unless it succeeds.
-fn said(dir: &Path, name: &str, command: Command, most: Duration) -> Result<String> {
+/// Runs a command with a timeout and returns its output. Fails unless the command succeeds.
+fn said(dir: &Path, name: &str, command: Command, timeout: Duration) -> Result<String> {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let log = dir.join(format!("{name}-{}.out", CALLS.fetch_add(1, Ordering::Relaxed)));
     let mut p = Process::start(name, command, &log)?;
-    let status = p.wait(most)?;
-    let said = p.output()?;
+    let status = p.wait(timeout)?;
+    let output = p.output()?;
     if !status.success() {
-        let lines: Vec<&str> = said.lines().collect();
-        bail!("{name} ended with {status}: {}", lines[lines.len().saturating_sub(8)..].join("; "));
+        let lines: Vec<&str> = output.lines().collect();
+        bail!("{name} exited with {status}: {}", lines[lines.len().saturating_sub(8)..].join("; "));
     }
-    std::fs::remove_file(&log).with_context(|| format!("remove `{}`", log.display()))?;
-    Ok(said)
+    std::fs::remove_file(&log).with_context(|| format!("failed to remove `{}`", log.display()))?;
+    Ok(output)
 }

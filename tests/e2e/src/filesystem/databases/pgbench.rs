@@ -1,5 +1,6 @@
-//! PostgreSQL under load while a chunk server and then the leader are killed: no client and no log knows of it. Beside it
-//! the same load without deaths, with the other way to write the log, and on the local disk.
+//! Runs pgbench while a chunk server and then the metadata leader are killed. No error may reach a client or the
+//! PostgreSQL log. For comparison, the load also runs without kills, with `wal_sync_method=open_datasync` and on the
+//! local disk.
 
 use super::said;
 use super::server::Server;
@@ -11,24 +12,24 @@ use testkit::arguments::Arguments;
 use testkit::dev_cluster::Dev;
 use testkit::product::Product;
 
-/// Seconds of load with deaths, and of each load to compare it with.
+/// Duration in seconds of the run with kills, and of each comparison run.
 const SECONDS: u64 = 120;
 const COMPARED: u64 = 30;
-/// Table size, in units of pgbench (100,000 accounts).
+/// The pgbench scale factor. One unit is 100,000 accounts.
 const SCALE: &str = "10";
 const CLIENTS: &str = "8";
-/// Waits are put down to a death within this after it.
+/// Latency within this time after a kill is attributed to the kill.
 const WATCHED: Duration = Duration::from_secs(5);
 const INIT_MAX: Duration = Duration::from_secs(300);
 const HEALTHY_MAX: Duration = Duration::from_secs(120);
 
-/// Runs the part; its figures.
+/// Runs this part and returns its result line.
 pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
-    let point = dir.join("mount");
-    std::fs::create_dir(&point)?;
-    let mut dev = Dev::new(product, &dir.join("dev"), "flush").mounted_on(&point);
+    let mount_point = dir.join("mount");
+    std::fs::create_dir(&mount_point)?;
+    let mut dev = Dev::new(product, &dir.join("dev"), "flush").mounted_on(&mount_point);
     dev.start()?;
-    let mut server = filled(&point.join("postgres"), &dir.join("server"))?;
+    let mut server = filled(&mount_point.join("postgres"), &dir.join("server"))?;
 
     let mut deaths = Vec::new();
     let load = Load::begin(&server, SECONDS)?;
@@ -40,40 +41,40 @@ pub fn run(dir: &Path, product: &Product, _: &Arguments) -> Result<String> {
     }
     let killed = load.end()?;
     dev.wait_healthy(HEALTHY_MAX)?;
-    let calm = Load::begin(&server, COMPARED)?.end()?;
+    let baseline = Load::begin(&server, COMPARED)?.end()?;
     server.stop()?;
     server.start(&["wal_sync_method=open_datasync"])?;
     let open = Load::begin(&server, COMPARED)?.end()?;
     server.amcheck()?;
     server.stop()?;
     server.checksums()?;
-    let complaints = server.complaints()?;
-    if let Some(first) = complaints.first() {
-        bail!("{} complaints in PostgreSQL's log, the first: {first}", complaints.len());
+    let errors = server.complaints()?;
+    if let Some(first) = errors.first() {
+        bail!("{} errors in the PostgreSQL log; the first is: {first}", errors.len());
     }
     drop(server);
     dev.check()?;
     dev.stop()?;
 
     let mut local = filled(&dir.join("local"), &dir.join("local-server"))?;
-    let beside = Load::begin(&local, COMPARED)?.end()?;
+    let local_disk = Load::begin(&local, COMPARED)?.end()?;
     local.stop()?;
     let waits: Vec<String> =
-        deaths.iter().map(|(name, at)| format!("{} ms after the death of {name}", killed.longest_after(*at))).collect();
+        deaths.iter().map(|(name, at)| format!("{} ms after killing {name}", killed.longest_after(*at))).collect();
     Ok(format!(
-        "pgbench: {SECONDS} s, {CLIENTS} clients, scale {SCALE}, no error: {:.0} tps, longest transaction {} ms ({}, {} ms \
-         otherwise); without deaths {}; open_datasync {}; local disk {}",
+        "pgbench: {SECONDS} s, {CLIENTS} clients, scale {SCALE}, no errors: {:.0} tps, longest transaction \
+         {} ms ({}, {} ms otherwise); without kills {}; open_datasync {}; local disk {}",
         killed.tps,
         killed.longest(),
         waits.join(", "),
         killed.longest_but(&deaths.iter().map(|d| d.1).collect::<Vec<_>>()),
-        calm.short(),
+        baseline.short(),
         open.short(),
-        beside.short()
+        local_disk.short()
     ))
 }
 
-/// A server that runs, with pgbench's tables.
+/// Creates and starts a server and initializes the pgbench tables.
 fn filled(data: &Path, dir: &Path) -> Result<Server> {
     let mut server = Server::init(data, dir)?;
     server.start(&[])?;
@@ -83,12 +84,12 @@ fn filled(data: &Path, dir: &Path) -> Result<Server> {
     Ok(server)
 }
 
-/// Time of the calendar, as pgbench's log has it.
+/// Returns the wall-clock time since the epoch, as used in the pgbench log.
 fn wall() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// pgbench at work.
+/// A running pgbench process.
 struct Load<'a> {
     server: &'a Server,
     prefix: String,
@@ -99,28 +100,28 @@ struct Load<'a> {
 
 impl<'a> Load<'a> {
     fn begin(server: &'a Server, seconds: u64) -> Result<Load<'a>> {
-        let begun = wall();
-        let prefix = format!("load-{}", begun.as_millis());
+        let started = wall();
+        let prefix = format!("load-{}", started.as_millis());
         let mut c: Command = server.client("pgbench");
         c.args(["-c", CLIENTS, "-j", "2", "-T", &seconds.to_string(), "-l", "--log-prefix", &prefix, "postgres"]);
         c.current_dir(server.dir());
         let dir = server.dir().to_path_buf();
-        let most = Duration::from_secs(seconds + 120);
+        let limit = Duration::from_secs(seconds + 120);
         let thread =
-            std::thread::Builder::new().name("pgbench".into()).spawn(move || said(&dir, "pgbench", c, most))?;
-        Ok(Load { server, prefix, begun, seconds, thread })
+            std::thread::Builder::new().name("pgbench".into()).spawn(move || said(&dir, "pgbench", c, limit))?;
+        Ok(Load { server, prefix, begun: started, seconds, thread })
     }
-    /// Waits until the load has lasted so many seconds.
+    /// Sleeps until the given number of seconds after the start of the load.
     fn sleep_until(&self, second: u64) {
         std::thread::sleep((self.begun + Duration::from_secs(second)).saturating_sub(wall()));
     }
     fn end(self) -> Result<Loaded> {
-        let said = self.thread.join().map_err(|_| anyhow::anyhow!("waiting for pgbench panicked"))??;
-        if said.contains("aborted") || !said.contains("number of failed transactions: 0 ") {
-            bail!("pgbench met errors: {said}");
+        let output = self.thread.join().map_err(|_| anyhow::anyhow!("waiting for pgbench panicked"))??;
+        if output.contains("aborted") || !output.contains("number of failed transactions: 0 ") {
+            bail!("pgbench reported errors: {output}");
         }
-        let tps = said.lines().find_map(|l| l.strip_prefix("tps = "));
-        let tps = tps.and_then(|l| l.split(' ').next()?.parse().ok()).context("pgbench did not say its speed")?;
+        let tps = output.lines().find_map(|l| l.strip_prefix("tps = "));
+        let tps = tps.and_then(|l| l.split(' ').next()?.parse().ok()).context("pgbench did not report tps")?;
         let mut transactions = Vec::new();
         for e in std::fs::read_dir(self.server.dir())? {
             let path = e?.path();
@@ -131,33 +132,34 @@ impl<'a> Load<'a> {
             }
         }
         if (transactions.len() as u64) < self.seconds {
-            bail!("pgbench's log tells of {} transactions in {} s", transactions.len(), self.seconds);
+            bail!("the pgbench log has only {} transactions for {} s", transactions.len(), self.seconds);
         }
         Ok(Loaded { tps, transactions })
     }
 }
 
-/// End (time of the calendar) and duration, from a line of the log: client, number, µs, script, s, µs.
+/// Parses the wall-clock end time and the duration from a log line. The fields are client, transaction number, latency
+/// in µs, script, end time in seconds and its fraction in µs.
 fn transaction(line: &str) -> Option<(Duration, Duration)> {
     let f: Vec<u64> = line.split(' ').map(|f| f.parse().ok()).collect::<Option<_>>()?;
-    let [_, _, took, _, s, us, ..] = f[..] else { return None };
-    Some((Duration::from_secs(s) + Duration::from_micros(us), Duration::from_micros(took)))
+    let [_, _, elapsed, _, s, us, ..] = f[..] else { return None };
+    Some((Duration::from_secs(s) + Duration::from_micros(us), Duration::from_micros(elapsed)))
 }
 
-/// What a load came to.
+/// The result of a pgbench run.
 struct Loaded {
     tps: f64,
     transactions: Vec<(Duration, Duration)>,
 }
 impl Loaded {
     fn longest_of(&self, which: impl Fn(Duration, Duration) -> bool) -> u128 {
-        let of = self.transactions.iter().filter(|(end, took)| which(*end - *took, *end));
+        let of = self.transactions.iter().filter(|(end, elapsed)| which(*end - *elapsed, *end));
         of.map(|t| t.1).max().unwrap_or_default().as_millis()
     }
     fn longest(&self) -> u128 {
         self.longest_of(|_, _| true)
     }
-    /// Of those that were under way at some time shortly after.
+    /// Returns the longest transaction that overlaps the window after a kill, in milliseconds.
     fn longest_after(&self, death: Duration) -> u128 {
         self.longest_of(|begin, end| end > death && begin < death + WATCHED)
     }
@@ -174,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_are_put_down_to_deaths() {
+    fn latency_is_attributed_to_kills() {
         let lines = ["0 1 5000 0 100 0", "1 1 700000 0 101 500000", "0 2 90000 0 200 0", "no transaction", "1 2 3"];
         let l = Loaded { tps: 1.0, transactions: lines.into_iter().filter_map(transaction).collect() };
         assert_eq!(l.transactions.len(), 3);

@@ -1,4 +1,4 @@
-//! A PostgreSQL server as packaged, with its files in a folder that the story chooses: made, started, asked, stopped, killed.
+//! Creates, starts, queries, stops and kills a packaged PostgreSQL server with a given data directory.
 
 use super::said;
 use anyhow::{Context, Result, bail};
@@ -12,36 +12,36 @@ use std::time::{Duration, Instant};
 use testkit::process::Process;
 use testkit::procfs::children;
 
-/// Where Debian puts versions of it.
+/// The directory in which Debian installs PostgreSQL versions.
 const PACKAGED: &str = "/usr/lib/postgresql";
-/// It does not run as root; its package makes this user.
+/// PostgreSQL refuses to run as root. Its package creates this user.
 const USER: &str = "postgres";
 const READY: &str = " ready to accept connections";
 const START_MAX: Duration = Duration::from_secs(180);
 const STOP_MAX: Duration = Duration::from_secs(180);
 const ASK_MAX: Duration = Duration::from_secs(180);
-/// What a line of its log says when something failed.
+/// Markers of errors in the server log.
 const COMPLAINTS: [&str; 3] = ["ERROR:", "FATAL:", "PANIC:"];
 
-/// The server.
+/// A PostgreSQL server instance.
 pub struct Server {
     process: Option<Process>,
     bin: PathBuf,
     data: PathBuf,
-    /// Holds socket, log and what tools say; never in the mount.
+    /// Directory for the socket, the log and tool output. It is never on the mount.
     dir: PathBuf,
     user: User,
     starts: usize,
 }
 
 impl Server {
-    /// Makes a database with checksums in the folder `data`, which does not exist; `dir` does not either.
+    /// Creates a database with page checksums in `data`. Neither `data` nor `dir` may exist yet.
     pub fn init(data: &Path, dir: &Path) -> Result<Server> {
         let user = User::from_name(USER)?.with_context(|| format!("no user `{USER}`: install postgresql"))?;
         for d in [data, dir] {
-            std::fs::create_dir(d).with_context(|| format!("make `{}`", d.display()))?;
+            std::fs::create_dir(d).with_context(|| format!("failed to create `{}`", d.display()))?;
             chown(d, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
-                .with_context(|| format!("give `{}` to {USER}", d.display()))?;
+                .with_context(|| format!("failed to change the owner of `{}` to {USER}", d.display()))?;
         }
         std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700))?;
         let s = Server { process: None, bin: newest()?, data: data.into(), dir: dir.into(), user, starts: 0 };
@@ -50,83 +50,83 @@ impl Server {
         said(&s.dir, "initdb", c, START_MAX)?;
         Ok(s)
     }
-    /// One of its programs, to be run by its user.
+    /// Builds a command that runs a PostgreSQL program as the database user.
     fn program(&self, name: &str) -> Command {
         let mut c = Command::new(self.bin.join(name));
-        // The folder of the story's caller need not be open to that user.
+        // That user may not have access to the test's working directory.
         c.uid(self.user.uid.as_raw()).gid(self.user.gid.as_raw()).current_dir("/");
         c
     }
-    /// One of its programs that talks to it.
+    /// Builds a command for a client program that connects to this server.
     pub fn client(&self, name: &str) -> Command {
         let mut c = self.program(name);
         c.arg("-h").arg(&self.dir).args(["-U", USER]);
         c
     }
-    /// Starts it with these settings (`name=value`). Returns how long it took until it was ready, recovery included.
+    /// Starts the server with the given `name=value` settings. Returns the time until it was ready, including recovery.
     pub fn start(&mut self, settings: &[&str]) -> Result<Duration> {
         let mut c = self.program("postgres");
         c.arg("-D").arg(&self.data).arg("-k").arg(&self.dir);
         for s in ["listen_addresses="].iter().chain(settings) {
             c.args(["-c", s]);
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let p = self.process.insert(Process::start("postgres", c, &self.log())?);
         p.wait_for(READY, self.starts, START_MAX)?;
         self.starts += 1;
-        Ok(begun.elapsed())
+        Ok(started.elapsed())
     }
     fn log(&self) -> PathBuf {
         self.dir.join("postgres.log")
     }
-    /// Stops it in order, without waiting for its clients.
+    /// Performs a fast shutdown, which does not wait for clients.
     pub fn stop(&mut self) -> Result<()> {
-        let mut p = self.process.take().context("PostgreSQL does not run")?;
+        let mut p = self.process.take().context("PostgreSQL is not running")?;
         p.signal(Signal::SIGINT)?;
         let status = p.wait(STOP_MAX)?;
         if !status.success() {
-            bail!("PostgreSQL ended with {status} at a stop in order");
+            bail!("PostgreSQL exited with {status} on a clean shutdown");
         }
         Ok(())
     }
-    /// All its processes, and from now on it starts no others.
+    /// Stops the postmaster so that it cannot fork, and returns the ids of all server processes.
     pub fn frozen(&mut self) -> Result<Vec<Pid>> {
-        let p = self.process.as_mut().context("PostgreSQL does not run")?;
+        let p = self.process.as_mut().context("PostgreSQL is not running")?;
         let postmaster = Pid::from_raw(p.pid().cast_signed());
         p.signal(Signal::SIGSTOP)?;
         let mut all = children(postmaster);
         all.push(postmaster);
         Ok(all)
     }
-    /// After all its processes were killed.
+    /// Releases the process handle after all server processes have been killed.
     pub fn bury(&mut self) {
         self.process = None;
     }
-    /// Rows of a query, fields divided by `|`.
+    /// Runs a query and returns its rows, with fields separated by `|`.
     pub fn ask(&self, sql: &str) -> Result<String> {
         let mut c = self.client("psql");
         c.args(["-qAtX", "-v", "ON_ERROR_STOP=1", "-c", sql]);
         said(&self.dir, "psql", c, ASK_MAX)
     }
-    /// Looks at every table and index, and whether each row is in its indexes.
+    /// Checks every table and index, including that each row is present in its indexes.
     pub fn amcheck(&self) -> Result<()> {
         let mut c = self.client("pg_amcheck");
         c.args(["--install-missing", "--heapallindexed", "-d", "postgres"]);
         said(&self.dir, "pg_amcheck", c, ASK_MAX).map(drop)
     }
-    /// Verifies the checksum of every page; it must have been stopped in order.
+    /// Verifies the checksum of every page. The server must have been shut down cleanly.
     pub fn checksums(&self) -> Result<()> {
         let mut c = self.program("pg_checksums");
         c.args(["--check", "-D"]).arg(&self.data);
         said(&self.dir, "pg_checksums", c, ASK_MAX).map(drop)
     }
-    /// Lines of its log that tell of something that failed.
+    /// Returns the error lines of the server log.
     pub fn complaints(&self) -> Result<Vec<String>> {
         let log = std::fs::read(self.log())?;
         let log = String::from_utf8_lossy(&log);
         Ok(log.lines().filter(|l| COMPLAINTS.iter().any(|c| l.contains(c))).map(String::from).collect())
     }
-    /// Folder of its socket and log.
+    /// Returns the directory of the socket and the log.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -137,14 +137,14 @@ impl Drop for Server {
             && let Ok(all) = self.frozen()
         {
             for p in all {
-                // It may have ended by itself meanwhile.
+                // The process may already have exited.
                 let _ = kill(p, Signal::SIGKILL);
             }
         }
     }
 }
 
-/// Folder of the newest version's programs.
+/// Returns the `bin` directory of the newest installed version.
 fn newest() -> Result<PathBuf> {
     let entries = std::fs::read_dir(PACKAGED).into_iter().flatten().flatten();
     let versions = entries.filter_map(|e| e.file_name().to_str()?.parse::<u32>().ok());

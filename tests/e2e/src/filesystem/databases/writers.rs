@@ -1,5 +1,5 @@
-//! Writers beside each other. Each drives one database client through a pipe: it says a statement, and the number that the
-//! client says behind it is the acknowledgement.
+//! Concurrent database writers. Each thread sends statements to one command-line client through a pipe, and treats the
+//! sequence number that the client prints after a statement as its acknowledgement.
 
 use anyhow::{Context, Result, anyhow, bail};
 use nix::sys::signal::{Signal, kill};
@@ -13,29 +13,29 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// What a client says before its first statement, so that its start is not taken for an answer.
+/// The line that a client prints before its first statement, so that startup is not mistaken for an acknowledgement.
 pub const GREETING: &str = "ready";
-/// After an accident a client has so long to notice that its database is gone.
+/// Time for a client to notice that its database is gone after a power loss.
 const NOTICE_MAX: Duration = Duration::from_secs(10);
 
-/// How a crowd speaks to its clients.
+/// The database-specific text that writers send to their clients.
 pub struct Speech {
-    /// Said once; makes the client say [`GREETING`] on a line of its own.
+    /// Sent once at startup. Must make the client print [`GREETING`] on its own line.
     pub opening: String,
-    /// Commits pair `(client, number)`, and then, only if that succeeded, makes the client say the number.
+    /// Builds a statement that commits the row `(client, number)` and prints the number only if the commit succeeded.
     pub statement: fn(client: usize, number: u64) -> String,
 }
 
-/// Numbers of one client: 1 to `acked` are committed, up to `asked` may be.
+/// The progress of one client. Numbers up to `acked` are committed, and numbers up to `submitted` may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Promised {
     /// The last number that was acknowledged.
     pub acked: u64,
-    /// The last number that was asked for.
+    /// The last number that was submitted.
     pub asked: u64,
 }
 impl Promised {
-    /// May a database hold the numbers 1 to `found`, and no others?
+    /// Returns whether the database may hold exactly the numbers 1 to `found`.
     pub fn allows(self, found: u64) -> bool {
         (self.acked..=self.asked).contains(&found)
     }
@@ -50,7 +50,7 @@ struct Writer {
     errors: PathBuf,
 }
 
-/// All of them.
+/// All writers and their client processes.
 pub struct Crowd {
     over: Arc<AtomicBool>,
     numbers: Vec<(u64, Arc<AtomicU64>, Arc<AtomicU64>)>,
@@ -59,59 +59,64 @@ pub struct Crowd {
 }
 
 impl Crowd {
-    /// Starts a client for each number in `from`, the last one that its pairs have now. What they complain about goes to
-    /// files in `dir`.
-    pub fn start(dir: &Path, client: impl Fn() -> Command, speech: &Speech, from: &[u64]) -> Result<Crowd> {
+    /// Starts one client per entry of `from`, which holds each client's highest committed number. Their standard error
+    /// goes to files in `dir`.
+    pub fn start(dir: &Path, client: impl Fn() -> Command, protocol: &Speech, from: &[u64]) -> Result<Crowd> {
         let over = Arc::new(AtomicBool::new(false));
-        let mut crowd = Crowd { over, numbers: Vec::new(), threads: Vec::new(), children: Vec::new() };
+        let mut writers = Crowd { over, numbers: Vec::new(), threads: Vec::new(), children: Vec::new() };
         for (i, from) in from.iter().enumerate() {
             let errors = dir.join(format!("client-{i}.err"));
             let err = File::options().create(true).append(true).open(&errors)?;
             let mut command = client();
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(err);
             let name = command.get_program().display().to_string();
-            let mut child = command.spawn().with_context(|| format!("start {name}; is it installed?"))?;
+            let mut child = command.spawn().with_context(|| format!("failed to start {name}; is it installed?"))?;
             let pipes = (child.stdin.take(), child.stdout.take());
-            crowd.children.push(child);
+            writers.children.push(child);
             let (Some(input), Some(output)) = pipes else { bail!("{name} was started without pipes") };
             let [asked, acked] = [*from; 2].map(|n| Arc::new(AtomicU64::new(n)));
-            crowd.numbers.push((*from, asked.clone(), acked.clone()));
-            let writer = Writer { client: i, from: *from, asked, acked, over: crowd.over.clone(), errors };
-            let (opening, statement) = (speech.opening.clone(), speech.statement);
+            writers.numbers.push((*from, asked.clone(), acked.clone()));
+            let writer = Writer { client: i, from: *from, asked, acked, over: writers.over.clone(), errors };
+            let (opening, statement) = (protocol.opening.clone(), protocol.statement);
             let work = move || writer.work(input, BufReader::new(output), &opening, statement);
-            crowd.threads.push(std::thread::Builder::new().name(format!("writer {i}")).spawn(work)?);
+            writers.threads.push(std::thread::Builder::new().name(format!("writer {i}")).spawn(work)?);
         }
-        Ok(crowd)
+        Ok(writers)
     }
-    /// Waits until each client was acknowledged so many pairs.
-    pub fn wait(&mut self, pairs: u64, most: Duration) -> Result<()> {
-        let begun = Instant::now();
+    /// Waits until each client has committed `pairs` more rows.
+    pub fn wait(&mut self, pairs: u64, timeout: Duration) -> Result<()> {
+        let started = Instant::now();
         while self.numbers.iter().any(|(from, _, acked)| acked.load(Ordering::SeqCst) < from + pairs) {
             self.check()?;
-            if begun.elapsed() > most {
-                bail!("waited {} s for {pairs} commits of each client; {:?}", most.as_secs(), self.promised());
+            if started.elapsed() > timeout {
+                bail!(
+                    "timed out after {} s waiting for {pairs} commits per client; {:?}",
+                    timeout.as_secs(),
+                    self.promised()
+                );
             }
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
     }
-    /// An error if one of them ended by itself.
+    /// Fails if a writer has exited unexpectedly.
     pub fn check(&mut self) -> Result<()> {
         let ended = self.threads.iter().position(|t| t.is_finished());
         ended.map_or(Ok(()), |i| join(self.threads.swap_remove(i)))
     }
-    /// From now on clients may fail.
+    /// Allows clients to fail from now on.
     pub fn excuse(&self) {
         self.over.store(true, Ordering::SeqCst);
     }
-    /// Their processes.
+    /// Returns the process ids of the clients.
     pub fn pids(&self) -> Vec<Pid> {
         self.children.iter().map(|c| Pid::from_raw(c.id().cast_signed())).collect()
     }
-    /// After [`Crowd::excuse`], and when their database is gone: what they were promised, everything heard that was said.
+    /// Reads all remaining acknowledgements, stops the clients and returns their progress. Call this after
+    /// [`Writers::expect_failure`], once the database is down.
     pub fn end(mut self) -> Result<Vec<Promised>> {
-        let begun = Instant::now();
-        while self.threads.iter().any(|t| !t.is_finished()) && begun.elapsed() < NOTICE_MAX {
+        let started = Instant::now();
+        while self.threads.iter().any(|t| !t.is_finished()) && started.elapsed() < NOTICE_MAX {
             std::thread::sleep(Duration::from_millis(5));
         }
         self.kill();
@@ -126,7 +131,7 @@ impl Crowd {
     }
     fn kill(&mut self) {
         for mut c in std::mem::take(&mut self.children) {
-            // It has ended, or ends now; both are what is wanted.
+            // Errors only mean that the client has already exited.
             let _ = kill(Pid::from_raw(c.id().cast_signed()), Signal::SIGKILL);
             let _ = c.wait();
         }
@@ -152,21 +157,21 @@ impl Writer {
         statement: fn(usize, u64) -> String,
     ) -> Result<()> {
         let mut line = String::new();
-        let mut say = |text: &str, expected: &str| -> Result<bool> {
-            // A client that has ended is told by the end of its output.
+        let mut exchange = |text: &str, expected: &str| -> Result<bool> {
+            // Ignore write errors: end of file on its output shows that the client has exited.
             let _ = input.write_all(text.as_bytes()).and_then(|()| input.flush());
             line.clear();
             output.read_line(&mut line)?;
-            // Without its end the line may be the beginning of another number.
+            // Require the newline, because a partial line could be the prefix of another number.
             Ok(line.strip_suffix('\n') == Some(expected))
         };
         let mut number = self.from;
-        let mut goes = say(opening, GREETING)?;
-        while goes {
+        let mut running = exchange(opening, GREETING)?;
+        while running {
             number += 1;
             self.asked.store(number, Ordering::SeqCst);
-            goes = say(&statement(self.client, number), &number.to_string())?;
-            if goes {
+            running = exchange(&statement(self.client, number), &number.to_string())?;
+            if running {
                 self.acked.store(number, Ordering::SeqCst);
             }
         }
@@ -175,7 +180,7 @@ impl Writer {
         }
         let errors = std::fs::read_to_string(&self.errors).unwrap_or_default();
         let last = errors.lines().last().unwrap_or("nothing").to_owned();
-        bail!("client {} failed at number {number}: it said `{}` and complained: {last}", self.client, line.trim_end())
+        bail!("client {} failed at number {number}: stdout `{}`, stderr: {last}", self.client, line.trim_end())
     }
 }
 
@@ -190,23 +195,23 @@ mod tests {
     fn numbers(w: &Writer) -> Promised {
         Promised { acked: w.acked.load(Ordering::SeqCst), asked: w.asked.load(Ordering::SeqCst) }
     }
-    fn played(from: u64, said: &str) -> (Promised, Vec<u8>) {
-        let (w, mut heard) = (writer(from, true), Vec::new());
-        w.work(&mut heard, said.as_bytes(), "hello\n", |_, n| format!("{n};")).unwrap();
-        (numbers(&w), heard)
+    fn played(from: u64, output: &str) -> (Promised, Vec<u8>) {
+        let (w, mut sent) = (writer(from, true), Vec::new());
+        w.work(&mut sent, output.as_bytes(), "hello\n", |_, n| format!("{n};")).unwrap();
+        (numbers(&w), sent)
     }
 
     #[test]
-    fn only_whole_answers_count() {
+    fn only_complete_lines_count_as_acknowledgements() {
         assert_eq!(played(0, ""), (Promised { acked: 0, asked: 0 }, b"hello\n".into()));
         assert_eq!(played(7, "ready\n8\n9\n"), (Promised { acked: 9, asked: 10 }, b"hello\n8;9;10;".into()));
-        assert_eq!(played(8, "ready\n9\n10").0, Promised { acked: 9, asked: 10 }, "a line without its end");
+        assert_eq!(played(8, "ready\n9\n10").0, Promised { acked: 9, asked: 10 }, "unterminated line");
         assert_eq!(played(8, "ready\n9\nERROR\n").0, Promised { acked: 9, asked: 10 });
         assert!(writer(0, false).work(Vec::new(), &b"ready\n"[..], "", |_, _| String::new()).is_err());
     }
 
     #[test]
-    fn what_was_acknowledged_must_be_there_and_nothing_that_was_not_asked_for() {
+    fn allows_only_numbers_between_acked_and_submitted() {
         let p = Promised { acked: 4, asked: 5 };
         assert_eq!([3, 4, 5, 6].map(|found| p.allows(found)), [false, true, true, false]);
     }

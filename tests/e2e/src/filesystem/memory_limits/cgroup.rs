@@ -1,24 +1,24 @@
-//! A bound on the memory of processes: a control group below this process's own, of either version, gone at the end.
+//! Limits the memory of processes with a temporary cgroup (v1 or v2) below this process's own.
 
 use anyhow::{Context, Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// The kernel needs a moment until it has let the last process go.
+/// The kernel needs a moment to release the last process before the cgroup can be removed.
 const GONE_MAX: Duration = Duration::from_secs(5);
 
-/// A group. Dropping it removes it; its processes must have ended.
+/// A memory cgroup that is removed on drop. Its processes must have exited by then.
 pub struct Cage {
     dir: PathBuf,
     version: u8,
 }
 
-/// Names of a group's files, by version of control groups.
+/// Names of the control files in one cgroup version.
 struct Files {
     limit: &'static str,
     peak: &'static str,
-    /// The file with the count of processes killed for want of memory, as `oom_kill N`.
+    /// The file that counts OOM kills in a line `oom_kill N`.
     events: &'static str,
 }
 const FILES: [Files; 2] = [
@@ -27,62 +27,62 @@ const FILES: [Files; 2] = [
 ];
 
 impl Cage {
-    /// Makes one that bounds memory to `bytes`, page cache of its processes included.
+    /// Creates a cgroup that limits memory, including page cache, to `bytes`.
     pub fn new(name: &str, bytes: u64) -> Result<Cage> {
-        let groups = std::fs::read_to_string("/proc/self/cgroup").context("read /proc/self/cgroup")?;
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
+        let groups = std::fs::read_to_string("/proc/self/cgroup").context("failed to read /proc/self/cgroup")?;
+        let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("failed to read /proc/self/mountinfo")?;
         let (top, version) = place(&groups, &mounts)?;
         if version == 2 {
-            // Children are bounded only where their parent hands the controller on; it may do so already.
+            // The parent must delegate the memory controller to its children. It may already do so.
             let _ = std::fs::write(top.join("cgroup.subtree_control"), "+memory");
         }
         let dir = top.join(name);
-        std::fs::create_dir(&dir).with_context(|| format!("make the control group `{}`", dir.display()))?;
-        let cage = Cage { dir, version };
-        let limit = cage.files().limit;
-        std::fs::write(cage.dir.join(limit), bytes.to_string())
-            .with_context(|| format!("{limit}: the memory controller cannot be used in `{}`", cage.dir.display()))?;
-        Ok(cage)
+        std::fs::create_dir(&dir).with_context(|| format!("failed to create cgroup `{}`", dir.display()))?;
+        let cgroup = Cage { dir, version };
+        let limit = cgroup.files().limit;
+        std::fs::write(cgroup.dir.join(limit), bytes.to_string())
+            .with_context(|| format!("{limit}: the memory controller cannot be used in `{}`", cgroup.dir.display()))?;
+        Ok(cgroup)
     }
     fn files(&self) -> &'static Files {
         &FILES[usize::from(self.version) - 1]
     }
-    /// 1 or 2.
+    /// Returns the cgroup version, 1 or 2.
     pub fn version(&self) -> u8 {
         self.version
     }
-    /// The same command, which puts itself into the group before it begins.
+    /// Wraps a command so that it joins the cgroup before it starts.
     pub fn enter(&self, command: &Command) -> Command {
         let mut c = Command::new("sh");
         c.args(["-c", "echo $$ >\"$0\" && exec \"$@\""]).arg(self.dir.join("cgroup.procs"));
         c.arg(command.get_program()).args(command.get_args());
         c
     }
-    /// Processes killed for want of memory so far.
+    /// Returns the number of OOM kills so far.
     pub fn killed(&self) -> Result<u64> {
         let events = self.read(self.files().events)?;
         let line = events.lines().find_map(|l| l.strip_prefix("oom_kill "));
-        line.and_then(|n| n.trim().parse().ok()).context("the control group does not count killed processes")
+        line.and_then(|n| n.trim().parse().ok()).context("the cgroup has no oom_kill counter")
     }
-    /// Most bytes in use at once so far, page cache included.
+    /// Returns the peak memory usage in bytes, including page cache.
     pub fn peak(&self) -> Result<u64> {
-        self.read(self.files().peak)?.trim().parse().context("the control group's peak")
+        self.read(self.files().peak)?.trim().parse().context("invalid peak memory value in the cgroup")
     }
     fn read(&self, name: &str) -> Result<String> {
         let path = self.dir.join(name);
-        std::fs::read_to_string(&path).with_context(|| format!("read `{}`", path.display()))
+        std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))
     }
 }
 impl Drop for Cage {
     fn drop(&mut self) {
         let gone = || std::fs::remove_dir(&self.dir).is_ok();
-        if testkit::process::wait_until("the control group's end", GONE_MAX, gone).is_err() {
-            eprintln!("the control group {} is left behind: something still runs in it", self.dir.display());
+        if testkit::process::wait_until("removal of the cgroup", GONE_MAX, gone).is_err() {
+            eprintln!("failed to remove cgroup {}: it still has processes", self.dir.display());
         }
     }
 }
 
-/// This process's own group with the memory controller: its folder, and the version of control groups.
+/// Returns the directory and version of this process's memory cgroup.
 fn place(groups: &str, mounts: &str) -> Result<(PathBuf, u8)> {
     let group = |wanted: &dyn Fn(&str, &str) -> bool| {
         groups.lines().find_map(|l| {
@@ -91,7 +91,7 @@ fn place(groups: &str, mounts: &str) -> Result<(PathBuf, u8)> {
             wanted(number, controllers).then(|| path.trim_start_matches('/').to_string())
         })
     };
-    // Fields: 5 the mount point; behind " - " the type, the source, and the options of the whole file system.
+    // In mountinfo, field 5 is the mount point. The type, source and superblock options follow " - ".
     let mounted = |wanted: &dyn Fn(&str, &str) -> bool| {
         mounts.lines().find_map(|l| {
             let (before, behind) = l.split_once(" - ")?;
@@ -101,13 +101,13 @@ fn place(groups: &str, mounts: &str) -> Result<(PathBuf, u8)> {
         })
     };
     let has = |list: &str| list.split(',').any(|c| c == "memory");
-    if let (Some(g), Some(top)) = (group(&|_, c| has(c)), mounted(&|k, o| k == "cgroup" && has(o))) {
-        return Ok((join(&top, &g), 1));
+    if let (Some(fx), Some(top)) = (group(&|_, c| has(c)), mounted(&|k, o| k == "cgroup" && has(o))) {
+        return Ok((join(&top, &fx), 1));
     }
-    if let (Some(g), Some(top)) = (group(&|n, c| n == "0" && c.is_empty()), mounted(&|k, _| k == "cgroup2")) {
-        return Ok((join(&top, &g), 2));
+    if let (Some(fx), Some(top)) = (group(&|n, c| n == "0" && c.is_empty()), mounted(&|k, _| k == "cgroup2")) {
+        return Ok((join(&top, &fx), 2));
     }
-    bail!("no control groups are mounted here: memory cannot be bounded")
+    bail!("cannot limit memory: no cgroup hierarchy is mounted")
 }
 fn join(top: &Path, group: &str) -> PathBuf {
     if group.is_empty() { top.into() } else { top.join(group) }
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_is_found_in_either_version() {
+    fn finds_the_cgroup_in_both_versions() {
         let one = "9:name=systemd:/\n4:memory:/a/b\n0::/\n";
         let mounts = "30 1 0:1 / /sys/fs/cgroup/memory rw,relatime - cgroup cgroup rw,memory\n\
                       31 1 0:2 / /sys/fs/cgroup/unified rw - cgroup2 none rw\n";
@@ -130,11 +130,11 @@ mod tests {
     }
 
     #[test]
-    fn a_command_keeps_its_words() {
-        let cage = std::mem::ManuallyDrop::new(Cage { dir: "/dev".into(), version: 1 });
+    fn wrapped_command_keeps_its_arguments() {
+        let cgroup = std::mem::ManuallyDrop::new(Cage { dir: "/dev".into(), version: 1 });
         let mut c = Command::new("echo");
         c.args(["a b", "c"]);
-        let words: Vec<_> = cage.enter(&c).get_args().map(|a| a.to_string_lossy().into_owned()).collect();
+        let words: Vec<_> = cgroup.enter(&c).get_args().map(|a| a.to_string_lossy().into_owned()).collect();
         assert_eq!(words[2..], ["/dev/cgroup.procs", "echo", "a b", "c"]);
     }
 }

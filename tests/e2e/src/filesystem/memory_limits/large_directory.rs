@@ -1,5 +1,6 @@
-//! A folder of 100,000 entries: listed, looked through, compared with a tree that a plain loop serves from the local disk
-//! through the same queue, and removed; and what the processes remember of it.
+//! Creates, lists, stats and removes a directory of 100,000 entries, and checks how much memory the processes retain
+//! afterwards. `ls -l` is compared with a passthrough file system that serves the local disk through the same FUSE
+//! queue.
 
 use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, getrlimit};
@@ -21,42 +22,42 @@ use testkit::work_dir::Stage;
 
 const ENTRIES: usize = 100_000;
 const MAKERS: usize = 8;
-/// All names read and looked at.
+/// Deadline for listing the directory and calling stat on every entry.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// `ls -l` takes at most so many percent of what it takes on the plain loop.
+/// Maximum duration of `ls -l` relative to the passthrough file system.
 const LS_PERCENT: u32 = 130;
-/// Files that the plain loop has open beside those of the folder, at most.
+/// File descriptors reserved for the passthrough file system beyond one per entry.
 const OTHERS_OPEN: usize = 1000;
 const TURNS: usize = 3;
-/// KiB that a process may have more after the folder is gone than before it came, for each of its entries: what a
-/// server has in rows it gives back to its allocator, not to the system.
+/// Maximum growth of a process's resident memory, in KiB, from before the directory is created to after it is removed.
+/// A server returns freed rows to its allocator, but not to the operating system.
 const GROWTH_MAX: u64 = 400 << 10;
 
-pub(super) fn run(_: &Arguments, stage: &Stage) -> Result<String> {
-    let (point, local) = (stage.dir().join("wide"), stage.dir().join("local"));
-    std::fs::create_dir(&point)?;
+pub(super) fn run(_: &Arguments, work_dir: &Stage) -> Result<String> {
+    let (mount_point, local) = (work_dir.dir().join("wide"), work_dir.dir().join("local"));
+    std::fs::create_dir(&mount_point)?;
     std::fs::create_dir(&local)?;
     let plain = tools::example("fuse", "passthrough")?;
-    let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev-wide"), "flush").mounted_on(&point);
+    let product = Product::copied(work_dir.dir())?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev-wide"), "flush").mounted_on(&mount_point);
     dev.start()?;
-    let watched = watched(&dev, &point)?;
+    let watched = watched(&dev, &mount_point)?;
     let before = resident(&watched)?;
 
-    let ours = point.join("many");
+    let ours = mount_point.join("many");
     let made = make(&ours, ENTRIES)?;
     let full = resident(&watched)?;
     let mut c = Command::new(plain);
-    c.arg(&local).arg(stage.dir().join("plain"));
-    let plain = Attached::by(c, &stage.dir().join("plain"), &stage.dir().join("plain.log"))?;
+    c.arg(&local).arg(work_dir.dir().join("plain"));
+    let plain = Attached::by(c, &work_dir.dir().join("plain"), &work_dir.dir().join("plain.log"))?;
     let compared = comparable()?;
-    let (mine, theirs) = (point.join("some"), plain.point().join("some"));
+    let (mine, theirs) = (mount_point.join("some"), plain.point().join("some"));
     make(&mine, compared)?;
     make(&local.join("some"), compared)?;
-    let (mut look, mut births, mut ls) = (Duration::MAX, Duration::MAX, [Duration::MAX; 2]);
+    let (mut stat_time, mut statx_time, mut ls) = (Duration::MAX, Duration::MAX, [Duration::MAX; 2]);
     for _ in 0..TURNS {
-        look = look.min(look_through(&ours, |path| lstat(path).map(drop).map_err(Into::into))?);
-        births = births.min(look_through(&ours, |path| path.symlink_metadata().map(drop))?);
+        stat_time = stat_time.min(look_through(&ours, |path| lstat(path).map(drop).map_err(Into::into))?);
+        statx_time = statx_time.min(look_through(&ours, |path| path.symlink_metadata().map(drop))?);
         for (i, dir) in [&mine, &theirs].into_iter().enumerate() {
             ls[i] = ls[i].min(long_listing(dir)?);
         }
@@ -76,31 +77,32 @@ pub(super) fn run(_: &Arguments, stage: &Stage) -> Result<String> {
         .collect();
     let s = |d: Duration| d.as_secs_f64();
     let line = format!(
-        "{ENTRIES} entries made in {:.1} s, listed with stat in {:.2} s, with statx and times of birth in {:.2} s, removed in {:.1} s; `ls -l` of {compared} \
-         {:.3} s, {:.3} by a plain loop; MiB before/full/removed: {}",
+        "{ENTRIES} entries created in {:.1} s, listed with stat in {:.2} s, with statx and birth times in \
+         {:.2} s, removed in {:.1} s; `ls -l` of {compared} entries took {:.3} s, {:.3} s on passthrough; \
+         MiB before/full/removed: {}",
         s(made),
-        s(look),
-        s(births),
+        s(stat_time),
+        s(statx_time),
         s(removed),
         s(ls[0]),
         s(ls[1]),
         grown.join(", ")
     );
-    if look > LOOK_MAX {
-        bail!("{line}: more than {} s for a look at all", LOOK_MAX.as_secs());
+    if stat_time > LOOK_MAX {
+        bail!("{line}: listing with stat took more than {} s", LOOK_MAX.as_secs());
     }
     if ls[0] > ls[1] * LS_PERCENT / 100 {
-        bail!("{line}: `ls -l` takes {:.2} times what it takes on the plain loop", s(ls[0]) / s(ls[1]));
+        bail!("{line}: `ls -l` is {:.2} times slower than on passthrough", s(ls[0]) / s(ls[1]));
     }
     if let Some(i) = (0..watched.len()).find(|i| after[*i] > before[*i] + GROWTH_MAX) {
-        bail!("{line}: {} keeps {} MiB more", watched[i].0, (after[i] - before[i]) >> 10);
+        bail!("{line}: {} retains {} MiB more than before", watched[i].0, (after[i] - before[i]) >> 10);
     }
     Ok(line)
 }
 
-/// The mount and the metadata servers.
-fn watched(dev: &Dev, point: &Path) -> Result<Vec<(String, Pid)>> {
-    let mut all = vec![("mount".to_string(), mount_process(point)?)];
+/// Returns the names and process ids of the mount and the metadata servers.
+fn watched(dev: &Dev, mount_point: &Path) -> Result<Vec<(String, Pid)>> {
+    let mut all = vec![("mount".to_string(), mount_process(mount_point)?)];
     for (repo, pid) in servers_below(dev.dir()) {
         let name = repo.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if name.starts_with("mds") {
@@ -110,62 +112,63 @@ fn watched(dev: &Dev, point: &Path) -> Result<Vec<(String, Pid)>> {
     all.sort();
     Ok(all)
 }
-/// KiB of each.
+/// Returns the resident memory of each process in KiB.
 fn resident(all: &[(String, Pid)]) -> Result<Vec<u64>> {
-    all.iter().map(|(name, pid)| procfs::memory(*pid, "VmRSS").with_context(|| format!("{name} has ended"))).collect()
+    all.iter().map(|(name, pid)| procfs::memory(*pid, "VmRSS").with_context(|| format!("{name} has exited"))).collect()
 }
 
-/// Entries of the folder that is compared: the plain loop keeps a file open for each, as far as it may.
+/// Returns the size of the directory used for the comparison. The passthrough file system keeps one descriptor open per
+/// entry, so the open file limit caps it.
 fn comparable() -> Result<usize> {
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).context("the limit of open files")?;
-    Ok(usize::try_from(most).unwrap_or(ENTRIES).saturating_sub(OTHERS_OPEN).min(ENTRIES))
+    let (_, limit) = getrlimit(Resource::RLIMIT_NOFILE).context("failed to get the open file limit")?;
+    Ok(usize::try_from(limit).unwrap_or(ENTRIES).saturating_sub(OTHERS_OPEN).min(ENTRIES))
 }
 
-/// Makes the folder with its entries.
+/// Creates a directory with `entries` files and returns the time taken.
 fn make(dir: &Path, entries: usize) -> Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     std::fs::create_dir(dir)?;
     let name = |i: usize| -> PathBuf { dir.join(format!("an entry with a name of usual length {i:06}")) };
     std::thread::scope(|s| {
         let share = |t| (t..entries).step_by(MAKERS).try_for_each(|i| File::create_new(name(i)).map(drop));
         let makers: Vec<_> = (0..MAKERS).map(|t| s.spawn(move || share(t))).collect();
-        makers.into_iter().try_for_each(|m| m.join().expect("making files does not panic"))
+        makers.into_iter().try_for_each(|m| m.join().expect("a file creation thread panicked"))
     })
-    .with_context(|| format!("fill `{}`", dir.display()))?;
-    Ok(begun.elapsed())
+    .with_context(|| format!("failed to fill `{}`", dir.display()))?;
+    Ok(started.elapsed())
 }
 
-/// Reads all names and looks at each, as a program does that has not been here before.
-fn look_through(dir: &Path, look: impl Fn(&Path) -> std::io::Result<()>) -> Result<Duration> {
+/// Lists the directory and calls `stat` on every entry, starting with cold kernel caches.
+fn look_through(dir: &Path, stat: impl Fn(&Path) -> std::io::Result<()>) -> Result<Duration> {
     forget_names()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut seen = 0;
-    for e in std::fs::read_dir(dir).with_context(|| format!("list `{}`", dir.display()))? {
+    for e in std::fs::read_dir(dir).with_context(|| format!("failed to list `{}`", dir.display()))? {
         let path = e?.path();
-        look(&path).with_context(|| format!("look at `{}`", path.display()))?;
+        stat(&path).with_context(|| format!("failed to stat `{}`", path.display()))?;
         seen += 1;
     }
     if seen != ENTRIES {
-        bail!("{seen} entries in `{}`, not {ENTRIES}", dir.display());
+        bail!("found {seen} entries in `{}`, expected {ENTRIES}", dir.display());
     }
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
 fn long_listing(dir: &Path) -> Result<Duration> {
     forget_names()?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = Command::new("ls").arg("-l").arg(dir).stdout(Stdio::null()).status().context("ls")?;
     if !status.success() {
         bail!("ls -l {}: {status}", dir.display());
     }
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
 fn remove(dir: &Path) -> Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let status = Command::new("rm").arg("-r").arg(dir).status().context("rm")?;
     if !status.success() || dir.exists() {
         bail!("rm -r {}: {status}", dir.display());
     }
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }

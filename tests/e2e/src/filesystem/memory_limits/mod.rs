@@ -1,6 +1,8 @@
-//! Story: little memory, and much to remember. Servers, mount and a program that dirties mapped files share 512 MiB, which
-//! is the way for such a system to wait for itself; and a folder has 100,000 entries. `--only pressure|folder`; a round
-//! is a minute of pressure.
+//! Tests memory limits.
+//!
+//! In `pressure`, the servers, the mount and an application that dirties mapped files share 512 MiB, which provokes
+//! writeback deadlocks. `--rounds` sets its duration in minutes. `large-directory` handles a directory with 100,000
+//! entries.
 
 mod cgroup;
 mod large_directory;
@@ -10,17 +12,17 @@ use anyhow::Result;
 use testkit::arguments::Arguments;
 use testkit::work_dir::Stage;
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    a.parts(&["pressure", "folder"])?;
-    let stage = Stage::set(a)?;
-    let mut said = Vec::new();
+    a.parts(&["pressure", "large-directory"])?;
+    let work_dir = Stage::set(a)?;
+    let mut results = Vec::new();
     if a.wants("pressure") {
-        said.push(pressure::run(a, &stage)?);
+        results.push(pressure::run(a, &work_dir)?);
     }
-    if a.wants("folder") {
-        said.push(large_directory::run(a, &stage)?);
+    if a.wants("large-directory") {
+        results.push(large_directory::run(a, &work_dir)?);
     }
-    stage.clear()?;
-    Ok(said.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }

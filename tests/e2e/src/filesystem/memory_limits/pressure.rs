@@ -1,4 +1,4 @@
-//! All in one bound of memory: does anybody wait for ever, or get killed?
+//! Runs the servers, the mount and a writer under one memory limit and checks for deadlocks and OOM kills.
 
 use super::cgroup::Cage;
 use anyhow::{Context, Result, bail};
@@ -21,51 +21,53 @@ use testkit::work_dir::Stage;
 
 const BOUND: u64 = 512 << 20;
 const MINUTES: u64 = 5;
-/// The writer's mapped files together; several times the bound.
+/// Number and size of the writer's mapped files. Together they are several times the memory limit.
 const FILES: u64 = 2;
 const FILE_MIB: u64 = 768;
-/// A small file written and synced takes at most so long; longer is a deadlock.
+/// If writing and syncing a small file takes longer than this, the test reports a deadlock.
 const STUCK: Duration = Duration::from_secs(60);
-/// The writer makes its last pages durable within this after its time.
+/// Time that the writer gets after its run time to sync its last pages.
 const END_MAX: Duration = Duration::from_secs(180);
 
-pub(super) fn run(a: &Arguments, stage: &Stage) -> Result<String> {
+pub(super) fn run(a: &Arguments, work_dir: &Stage) -> Result<String> {
     tools::package("fio", "fio")?;
-    let point = stage.dir().join("pressed");
-    std::fs::create_dir(&point)?;
-    let product = Product::copied(stage.dir())?;
-    let cage = Cage::new(&format!("pstorage-e2e-{}", std::process::id()), BOUND)?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev-pressed"), "flush").mounted_on(&point);
-    dev.start_by(|c| cage.enter(&c))?;
+    let mount_point = work_dir.dir().join("pressed");
+    std::fs::create_dir(&mount_point)?;
+    let product = Product::copied(work_dir.dir())?;
+    let cgroup = Cage::new(&format!("pstorage-e2e-{}", std::process::id()), BOUND)?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev-pressed"), "flush").mounted_on(&mount_point);
+    dev.start_by(|c| cgroup.enter(&c))?;
     let seconds = a.rounds.unwrap_or(MINUTES) * 60;
-    let mut writer = Process::start("fio", cage.enter(&writer(&point, seconds)), &stage.dir().join("fio.log"))?;
-    let load = Load { dev: &mut dev, cage: &cage, point: &point };
+    let mut writer =
+        Process::start("fio", cgroup.enter(&writer(&mount_point, seconds)), &work_dir.dir().join("fio.log"))?;
+    let load = Load { dev: &mut dev, cage: &cgroup, point: &mount_point };
     let seen = load.watch(&mut writer, Duration::from_secs(seconds))?;
     let wrote = written(&writer.output()?)?;
     drop(writer);
     dev.stop()?;
-    let killed = cage.killed()?;
+    let killed = cgroup.killed()?;
     let peaks: Vec<String> = seen.peaks.iter().map(|(name, kib)| format!("{name} {} MiB", kib >> 10)).collect();
     let line = format!(
-        "{seconds} s in {} MiB (control groups of version {}, peak {} MiB with page cache): {wrote} MiB of mapped pages \
-         dirtied and read back, a small file synced within {:.1} s each of {} times; peaks: {}; killed: {killed}",
+        "{seconds} s in {} MiB (cgroup v{}, peak {} MiB including page cache): {wrote} MiB of mapped pages \
+         dirtied and verified, small file synced within {:.1} s in all {} probes; peaks: {}; OOM kills: \
+         {killed}",
         BOUND >> 20,
-        cage.version(),
-        cage.peak()? >> 20,
+        cgroup.version(),
+        cgroup.peak()? >> 20,
         seen.longest.as_secs_f64(),
         seen.probes,
         peaks.join(", ")
     );
     if killed > 0 {
-        bail!("{line}: something was killed for want of memory");
+        bail!("{line}: a process was OOM-killed");
     }
     Ok(line)
 }
 
-/// Stores at random through mapped files, and reads back with checksums.
-fn writer(point: &Path, seconds: u64) -> Command {
+/// Builds the fio command that writes mapped files at random and verifies checksums.
+fn writer(mount_point: &Path, seconds: u64) -> Command {
     let mut c = Command::new("fio");
-    c.arg(format!("--directory={}", point.display()));
+    c.arg(format!("--directory={}", mount_point.display()));
     c.args([format!("--runtime={seconds}"), format!("--size={FILE_MIB}m"), format!("--numjobs={FILES}")]);
     c.args(["--name=maps", "--ioengine=mmap", "--rw=randrw", "--bs=4k", "--time_based", "--fallocate=none"]);
     c.args([
@@ -79,13 +81,14 @@ fn writer(point: &Path, seconds: u64) -> Command {
     c
 }
 
-/// MiB that fio wrote, if it found no difference.
-fn written(said: &str) -> Result<u64> {
-    let json = said.find("\n{").map_or(said, |at| &said[at..]);
-    let figures: serde_json::Value = serde_json::from_str(json).with_context(|| format!("fio said: {said}"))?;
-    let jobs = figures["jobs"].as_array().context("fio tells of no jobs")?;
+/// Returns the MiB written according to fio's output. Fails if fio reported errors.
+fn written(output: &str) -> Result<u64> {
+    let json = output.find("\n{").map_or(output, |at| &output[at..]);
+    let stats: serde_json::Value =
+        serde_json::from_str(json).with_context(|| format!("invalid JSON from fio: {output}"))?;
+    let jobs = stats["jobs"].as_array().context("fio reported no jobs")?;
     if jobs.iter().any(|j| j["error"] != 0) {
-        bail!("fio found differences or errors: {said}");
+        bail!("fio reported verification failures or errors: {output}");
     }
     Ok(jobs.iter().filter_map(|j| j["write"]["io_bytes"].as_u64()).sum::<u64>() >> 20)
 }
@@ -96,49 +99,57 @@ struct Load<'a> {
     point: &'a Path,
 }
 
-/// What was seen meanwhile.
+/// Measurements taken during the run.
 #[derive(Default)]
 struct Seen {
-    /// KiB by process.
+    /// Peak resident memory in KiB, by process name.
     peaks: BTreeMap<String, u64>,
     longest: Duration,
     probes: u64,
 }
 
 impl Load<'_> {
-    /// Looks on until the writer has ended, well.
+    /// Monitors the processes until the writer has exited successfully.
     fn watch(self, writer: &mut Process, time: Duration) -> Result<Seen> {
         let processes = self.processes()?;
         let mut seen = Seen::default();
         let probes = probes(self.point);
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match probes.recv_timeout(STUCK) {
-                Ok(took) => {
-                    let took = took.context("a small file under pressure")?;
-                    seen.longest = seen.longest.max(took);
+                Ok(elapsed) => {
+                    let elapsed = elapsed.context("failed to write a small file under memory pressure")?;
+                    seen.longest = seen.longest.max(elapsed);
                     seen.probes += 1;
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    bail!("stuck: a small file was not synced within {} s; {}", STUCK.as_secs(), self.state(&processes))
+                    bail!(
+                        "deadlock: a small file was not synced within {} s; {}",
+                        STUCK.as_secs(),
+                        self.state(&processes)
+                    )
                 }
-                Err(RecvTimeoutError::Disconnected) => bail!("the probe has ended"),
+                Err(RecvTimeoutError::Disconnected) => bail!("the probe thread has exited"),
             }
             self.dev.check()?;
             for (name, pid) in &processes {
                 let peak = procfs::memory(*pid, "VmHWM");
                 let peak =
-                    peak.with_context(|| format!("{name} has ended; {} killed", self.cage.killed().unwrap_or(0)))?;
+                    peak.with_context(|| format!("{name} has exited; {} OOM kills", self.cage.killed().unwrap_or(0)))?;
                 seen.peaks.insert(name.clone(), peak);
             }
             if let Some(status) = writer.ended()? {
                 if !status.success() {
-                    bail!("the writer ended with {status}: {}", writer.output()?.trim());
+                    bail!("the writer exited with {status}: {}", writer.output()?.trim());
                 }
                 return Ok(seen);
             }
-            if begun.elapsed() > time + END_MAX {
-                bail!("stuck: the writer has not ended after {:?}; {}", begun.elapsed(), self.state(&processes));
+            if started.elapsed() > time + END_MAX {
+                bail!(
+                    "deadlock: the writer is still running after {:?}; {}",
+                    started.elapsed(),
+                    self.state(&processes)
+                );
             }
         }
     }
@@ -150,9 +161,9 @@ impl Load<'_> {
         all.sort();
         Ok(all)
     }
-    /// Where the threads of the processes wait, for the report.
+    /// Returns the kernel stacks of all threads, for the failure message.
     fn state(&self, processes: &[(String, Pid)]) -> String {
-        let mut out = format!("killed {}", self.cage.killed().unwrap_or(0));
+        let mut out = format!("OOM kills: {}", self.cage.killed().unwrap_or(0));
         for (name, pid) in processes {
             for t in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
                 let stack = std::fs::read_to_string(t.path().join("stack")).unwrap_or_default();
@@ -164,23 +175,23 @@ impl Load<'_> {
     }
 }
 
-/// Writes and syncs a small file again and again, from a thread of its own, outside the bound; tells how long each took.
-fn probes(point: &Path) -> mpsc::Receiver<Result<Duration>> {
-    let (tell, told) = mpsc::channel();
-    let path = point.join("probe");
+/// Starts a thread outside the cgroup that repeatedly writes and syncs a small file and reports each duration.
+fn probes(mount_point: &Path) -> mpsc::Receiver<Result<Duration>> {
+    let (sender, receiver) = mpsc::channel();
+    let path = mount_point.join("probe");
     std::thread::spawn(move || {
         loop {
-            let begun = Instant::now();
-            let done = probe(&path).map(|()| begun.elapsed());
+            let started = Instant::now();
+            let done = probe(&path).map(|()| started.elapsed());
             let failed = done.is_err();
-            // Nobody listens any more once the writer has ended.
-            if tell.send(done).is_err() || failed {
+            // The receiver is dropped once the writer has exited.
+            if sender.send(done).is_err() || failed {
                 return;
             }
             std::thread::sleep(Duration::from_millis(500));
         }
     });
-    told
+    receiver
 }
 fn probe(path: &Path) -> Result<()> {
     let mut f = File::create(path)?;

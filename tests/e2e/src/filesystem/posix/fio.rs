@@ -1,5 +1,5 @@
-//! `fio` with checksums: two files written and read at random in pieces of 4 KiB to 1 MiB, one through the kernel's pages
-//! and one past them, every written piece read again and compared.
+//! Runs `fio` with checksum verification: random reads and writes of 4 KiB to 1 MiB on two files, one buffered and one
+//! with O_DIRECT.
 
 use super::Place;
 use anyhow::{Context, Result, bail};
@@ -31,15 +31,15 @@ pub(super) fn run(p: &Place<'_>) -> Result<String> {
     ];
     let jobs = ["--name=pages", "--fsync=64", "--name=direct", "--direct=1"];
     let args = common.iter().map(String::as_str).chain(fixed).chain(jobs);
-    let said = tools::run_in(p.local, "fio", args)?;
-    // Notes for people may stand before the figures.
-    let json = said.find('{').map_or("", |at| &said[at..]);
-    let figures: Value = serde_json::from_str(json).context("fio's figures")?;
-    let jobs = figures["jobs"].as_array().context("fio tells of no jobs")?;
+    let output = tools::run_in(p.local, "fio", args)?;
+    // fio may print warnings before the JSON.
+    let json = output.find('{').map_or("", |at| &output[at..]);
+    let stats: Value = serde_json::from_str(json).context("invalid JSON from fio")?;
+    let jobs = stats["jobs"].as_array().context("fio reported no jobs")?;
     let mib = |way: &str| jobs.iter().filter_map(|j| j[way]["io_bytes"].as_u64()).sum::<u64>() >> 20;
     let (wrote, read) = (mib("write"), mib("read"));
     if jobs.len() != 2 || jobs.iter().any(|j| j["error"] != 0) || wrote == 0 || read < wrote / 2 {
-        bail!("fio wrote {wrote} MiB and read {read}: {figures}");
+        bail!("fio failed or verified too little; wrote {wrote} MiB and read {read} MiB: {stats}");
     }
-    Ok(format!("{seconds} s: {wrote} MiB written, {read} MiB read and compared, clean"))
+    Ok(format!("{seconds} s: {wrote} MiB written, {read} MiB read and verified, no errors"))
 }

@@ -1,5 +1,5 @@
-//! `fsx`: one file changed at random in every way there is, compared with a model: with caching, with mmap, and without
-//! caching, each on a file of its own at the same time.
+//! Runs `fsx`, which applies random operations to a file and compares it with a model. Three instances run in parallel
+//! on separate files: with caching, with mmap and with `cache=none`.
 
 use super::Place;
 use anyhow::{Result, bail};
@@ -13,7 +13,7 @@ use testkit::tools;
 const VERSION: &str = "0.3.2";
 const RUN_MAX: Duration = Duration::from_secs(3600);
 
-/// What a run does; `mapped` are the weights of reading and writing through mmap, and of dropping such pages.
+/// One fsx configuration. `mapped` holds the weight of mmap reads and writes, and the weight of page invalidations.
 struct Kind {
     name: &'static str,
     mapped: (u32, u32),
@@ -28,43 +28,43 @@ const KINDS: [Kind; 3] = [
 pub(super) fn run(p: &Place<'_>) -> Result<String> {
     let program = tools::crate_program("fsx", VERSION)?;
     let plain = Attached::of(p.dev, &format!("cache=none,{}", p.options), &p.local.join("plain"))?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut runs = Vec::new();
     for kind in &KINDS {
-        let folder = if kind.cached { p.point } else { plain.point() };
-        runs.push((kind.name, start(&program, kind, p, folder)?, None));
+        let dir = if kind.cached { p.point } else { plain.point() };
+        runs.push((kind.name, start(&program, kind, p, dir)?, None));
     }
     while runs.iter().any(|r| r.2.is_none()) {
-        for (name, process, took) in runs.iter_mut().filter(|r| r.2.is_none()) {
+        for (name, process, elapsed) in runs.iter_mut().filter(|r| r.2.is_none()) {
             if let Some(status) = process.ended()? {
-                *took = Some(begun.elapsed());
+                *elapsed = Some(started.elapsed());
                 if !status.success() {
-                    let said = process.output()?;
-                    let last: Vec<&str> = said.lines().rev().take(12).collect();
-                    bail!("{name} ended with {status}; it said last, latest first: {}", last.join(" | "));
+                    let output = process.output()?;
+                    let last: Vec<&str> = output.lines().rev().take(12).collect();
+                    bail!("{name} exited with {status}; last output, newest first: {}", last.join(" | "));
                 }
             }
         }
-        if begun.elapsed() > RUN_MAX {
-            bail!("still at it after {} s", RUN_MAX.as_secs());
+        if started.elapsed() > RUN_MAX {
+            bail!("fsx timed out after {} s", RUN_MAX.as_secs());
         }
         std::thread::sleep(Duration::from_millis(20));
     }
-    let took =
+    let elapsed =
         |r: &(&str, Process, Option<Duration>)| format!("{} {:.0} s", r.0, r.2.unwrap_or_default().as_secs_f64());
-    let took: Vec<String> = runs.iter().map(took).collect();
+    let elapsed: Vec<String> = runs.iter().map(elapsed).collect();
     drop(runs);
     plain.detach()?;
-    Ok(format!("{},000 operations each without a difference: {}", p.thousands, took.join(", ")))
+    Ok(format!("{},000 operations each without a mismatch: {}", p.thousands, elapsed.join(", ")))
 }
 
-fn start(program: &Path, kind: &Kind, p: &Place<'_>, folder: &Path) -> Result<Process> {
+fn start(program: &Path, kind: &Kind, p: &Place<'_>, dir: &Path) -> Result<Process> {
     let name = kind.name.replace('=', "-");
     let settings = p.local.join(format!("fsx-{name}.toml"));
     std::fs::write(&settings, self::settings(kind.mapped))?;
     let mut c = Command::new(program);
     c.args(["-v", "-N", &(p.thousands * 1000).to_string(), "-S", &p.seed.to_string(), "-f"]).arg(&settings);
-    c.arg("-P").arg(p.local).arg(folder.join(format!("fsx-{name}"))).env("RUST_LOG", "error");
+    c.arg("-P").arg(p.local).arg(dir.join(format!("fsx-{name}"))).env("RUST_LOG", "error");
     Ok(Process::start(kind.name, c, &settings.with_extension("log"))?)
 }
 

@@ -1,6 +1,8 @@
-//! Story: what other people's test programs say of a mount: `pjdfstest` beside the local disk, `fsx` with caching, with
-//! mmap and without caching, `direct`, and `fio` with checksums. `--only` names a part; `--rounds` is for a shorter run:
-//! thousands of operations of `fsx` and `direct`, 200 by default, and 1.5 s of `fio` each. `--options` are those of the mount.
+//! Runs file system test suites on a mount: `pjdfstest` (compared with the local disk), `fsx`, the `direct-io`
+//! exerciser and `fio` with verification.
+//!
+//! `--only` selects a part and `--options` sets the mount options. `--rounds` scales the run (default 200): each round
+//! is 1,000 operations of `fsx` and `direct`, and 1.5 s of `fio`.
 
 mod fio;
 mod fsx;
@@ -19,14 +21,14 @@ use testkit::work_dir::Stage;
 
 const THOUSANDS: u64 = 200;
 
-/// Where a part plays.
+/// The environment in which a part runs.
 struct Place<'a> {
     dev: &'a Dev,
-    /// The cluster, mounted.
+    /// The mount point.
     point: &'a Path,
-    /// With these options.
+    /// The mount options.
     options: &'a str,
-    /// A folder on the local disk.
+    /// A directory on the local disk.
     local: &'a Path,
     thousands: u64,
     seed: u64,
@@ -36,42 +38,43 @@ type Part = fn(&Place<'_>) -> Result<String>;
 const PARTS: [(&str, Part); 4] =
     [("pjdfstest", pjdfstest::run), ("fsx", fsx::run), ("direct", random_direct), ("fio", fio::run)];
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
-    let stage = Stage::set(a)?;
-    let (point, local) = (stage.dir().join("m"), stage.dir().join("local"));
+    let work_dir = Stage::set(a)?;
+    let (mount_point, local) = (work_dir.dir().join("m"), work_dir.dir().join("local"));
     std::fs::create_dir(&local)?;
-    let product = Product::copied(stage.dir())?;
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush");
+    let product = Product::copied(work_dir.dir())?;
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush");
     dev.start()?;
     allow_ring();
-    let mount = Attached::of(&dev, &a.options, &point)?;
+    let mount = Attached::of(&dev, &a.options, &mount_point)?;
     let queue = queue_of(mount.pid().map(|p| Pid::from_raw(p.cast_signed())));
-    let (mut said, mut wrong) = (vec![format!("by {queue}")], Vec::new());
+    let (mut results, mut failures) = (vec![format!("by {queue}")], Vec::new());
     for (name, part) in PARTS.iter().filter(|p| a.wants(p.0)) {
         let thousands = a.rounds.unwrap_or(THOUSANDS);
-        let place = Place { dev: &dev, point: &point, options: &a.options, local: &local, thousands, seed: a.seed };
-        let begun = Instant::now();
-        // A part that fails keeps no other part from telling what it finds.
+        let place =
+            Place { dev: &dev, point: &mount_point, options: &a.options, local: &local, thousands, seed: a.seed };
+        let started = Instant::now();
+        // Run the remaining parts even if one fails.
         match part(&place) {
-            Ok(line) => said.push(format!("{name} {line}")),
-            Err(e) => wrong.push(format!("{name}: {e:#}")),
+            Ok(line) => results.push(format!("{name} {line}")),
+            Err(e) => failures.push(format!("{name}: {e:#}")),
         }
-        eprintln!("{name}: {:.0} s", begun.elapsed().as_secs_f64());
+        eprintln!("{name}: {:.0} s", started.elapsed().as_secs_f64());
         dev.check()?;
     }
     mount.detach()?;
     dev.wait_healthy(Duration::from_secs(60))?;
     dev.stop()?;
-    if !wrong.is_empty() {
-        bail!("{}; well: {}", wrong.join("; "), said.join("; "));
+    if !failures.is_empty() {
+        bail!("{}; passed: {}", failures.join("; "), results.join("; "));
     }
-    stage.clear()?;
-    Ok(said.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }
 
-/// The tool `direct` of these stories.
+/// Runs the `direct-io` exerciser on the mount.
 fn random_direct(p: &Place<'_>) -> Result<String> {
     direct_io::run(p.point, p.thousands * 1000, p.seed)
 }

@@ -1,4 +1,4 @@
-//! `pjdfstest` on the mount and on the local disk, and the list of what may be missed.
+//! Runs `pjdfstest` on the mount and on the local disk, and checks the differences against a list of known misses.
 
 use super::Place;
 use anyhow::{Context, Result, bail};
@@ -8,9 +8,9 @@ use std::process::Command;
 use testkit::tools;
 
 const VERSION: &str = "0.2.2";
-/// Of what passes on the local disk, so many percent pass on the mount.
+/// Minimum share of the cases passing on the local disk that must also pass on the mount.
 const PERCENT: usize = 98;
-/// Cases that pass on the local disk and not on a mount: name and reason. May only become shorter.
+/// Names of the cases that pass on the local disk but not on a mount, each with a reason. The list may only shrink.
 const MISSES: &str = include_str!("../../../posix-misses.txt");
 const SETTINGS: &str = r#"[features]
 posix_fallocate = {}
@@ -25,7 +25,7 @@ expected_failures = []
 entries = [ ["nobody", "nogroup"], ["daemon", "daemon"] ]
 "#;
 
-/// How a case ended.
+/// The outcome of a test case.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum End {
     Passed,
@@ -35,7 +35,7 @@ enum End {
 
 pub(super) fn run(p: &Place<'_>) -> Result<String> {
     if !nix::unistd::geteuid().is_root() {
-        bail!("pjdfstest plays several users: run this part as root");
+        bail!("pjdfstest switches between users; run this part as root");
     }
     let program = tools::crate_program("pjdfstest", VERSION)?;
     let settings = p.local.join("pjdfstest.toml");
@@ -45,28 +45,28 @@ pub(super) fn run(p: &Place<'_>) -> Result<String> {
     judge(&local, &mount, &misses(MISSES)?)
 }
 
-/// Runs all cases in a folder of their own in `dir`.
+/// Runs all cases in a new subdirectory of `dir`.
 fn play(program: &Path, settings: &Path, dir: &Path) -> Result<BTreeMap<String, End>> {
-    // A short name: addresses of sockets below it have at most 108 bytes.
-    let folder = dir.join("p");
-    std::fs::create_dir(&folder)?;
-    // Other users have to reach it.
-    std::fs::set_permissions(&folder, std::os::unix::fs::PermissionsExt::from_mode(0o777))?;
-    let out = Command::new(program).arg("-c").arg(settings).arg("-p").arg(&folder).output().context("pjdfstest")?;
-    let said = String::from_utf8_lossy(&out.stdout);
-    let cases = cases(&said);
-    let told = said.lines().find_map(|l| l.strip_prefix("Summary: "));
-    let told = told.and_then(|l| l.split(", ").last()?.strip_suffix(" total")?.parse().ok());
-    if told != Some(cases.len()) {
+    // Keep the name short, because Unix socket paths below it are limited to 108 bytes.
+    let subdir = dir.join("p");
+    std::fs::create_dir(&subdir)?;
+    // The suite's other users need access.
+    std::fs::set_permissions(&subdir, std::os::unix::fs::PermissionsExt::from_mode(0o777))?;
+    let out = Command::new(program).arg("-c").arg(settings).arg("-p").arg(&subdir).output().context("pjdfstest")?;
+    let output = String::from_utf8_lossy(&out.stdout);
+    let cases = cases(&output);
+    let total = output.lines().find_map(|l| l.strip_prefix("Summary: "));
+    let total = total.and_then(|l| l.split(", ").last()?.strip_suffix(" total")?.parse().ok());
+    if total != Some(cases.len()) {
         let err = String::from_utf8_lossy(&out.stderr);
-        bail!("pjdfstest in `{}` ended with {} after {} cases: {err}", folder.display(), out.status, cases.len());
+        bail!("pjdfstest in `{}` exited with {} after {} cases: {err}", subdir.display(), out.status, cases.len());
     }
     Ok(cases)
 }
 
-/// The cases it told of: a line each, explanations behind a tab.
-fn cases(said: &str) -> BTreeMap<String, End> {
-    let lines = said.lines().filter(|l| !l.starts_with('\t'));
+/// Parses the output, which has one line per case. Lines starting with a tab are explanations.
+fn cases(output: &str) -> BTreeMap<String, End> {
+    let lines = output.lines().filter(|l| !l.starts_with('\t'));
     let case = lines.filter_map(|l| {
         let (name, end) = l.split_once(' ')?;
         let end = match end.trim() {
@@ -80,7 +80,7 @@ fn cases(said: &str) -> BTreeMap<String, End> {
     case.collect()
 }
 
-/// The names of the list. Each line has a reason.
+/// Parses the list of known misses and returns their names. Every line must give a reason.
 fn misses(list: &str) -> Result<BTreeSet<&str>> {
     let lines = list.lines().filter(|l| !l.is_empty() && !l.starts_with('#'));
     let name = lines.map(|l| match l.split_once(' ') {
@@ -92,21 +92,21 @@ fn misses(list: &str) -> Result<BTreeSet<&str>> {
 
 fn judge(local: &BTreeMap<String, End>, mount: &BTreeMap<String, End>, list: &BTreeSet<&str>) -> Result<String> {
     let passed = |of: &BTreeMap<String, End>, name: &str| of.get(name) == Some(&End::Passed);
-    let asked: Vec<&str> = local.keys().map(String::as_str).filter(|n| passed(local, n)).collect();
-    let missed: Vec<&str> = asked.iter().copied().filter(|n| !passed(mount, n)).collect();
+    let expected: Vec<&str> = local.keys().map(String::as_str).filter(|n| passed(local, n)).collect();
+    let missed: Vec<&str> = expected.iter().copied().filter(|n| !passed(mount, n)).collect();
     let unlisted: Vec<&str> = missed.iter().copied().filter(|n| !list.contains(n)).collect();
     let stale: Vec<&str> = list.iter().copied().filter(|n| passed(mount, n) || !mount.contains_key(*n)).collect();
     let failed = mount.values().filter(|e| **e == End::Failed).count();
-    let fine = asked.len() - missed.len();
-    let line = format!("{fine} of the {} cases that pass on the local disk, {failed} failed", asked.len());
+    let fine = expected.len() - missed.len();
+    let line = format!("{fine} of the {} cases that pass on the local disk, {failed} failed", expected.len());
     if !unlisted.is_empty() {
         let ends: Vec<String> = unlisted.iter().map(|n| format!("{n} ({:?})", mount.get(*n))).collect();
         bail!("{line}; not in posix-misses.txt: {}", ends.join(", "));
     }
     if !stale.is_empty() {
-        bail!("{line}; to be taken from posix-misses.txt, for they pass now or are no cases: {}", stale.join(", "));
+        bail!("{line}; remove from posix-misses.txt, because they now pass or no longer exist: {}", stale.join(", "));
     }
-    if asked.is_empty() || fine * 100 < asked.len() * PERCENT {
+    if expected.is_empty() || fine * 100 < expected.len() * PERCENT {
         bail!("{line}: fewer than {PERCENT} %");
     }
     Ok(line)
@@ -121,20 +121,20 @@ mod tests {
     }
 
     #[test]
-    fn cases_are_read_and_explanations_left_out() {
-        let said = "a::b      ok\nc::d   skipped\n\tReason ok\ne FAILED\n\tpanicked\n\nSummary: 1 failed, 3 total\n";
-        assert_eq!(cases(said), told(&[("a::b", End::Passed), ("c::d", End::Skipped), ("e", End::Failed)]));
+    fn parses_cases_and_skips_explanations() {
+        let output = "a::b      ok\nc::d   skipped\n\tReason ok\ne FAILED\n\tpanicked\n\nSummary: 1 failed, 3 total\n";
+        assert_eq!(cases(output), told(&[("a::b", End::Passed), ("c::d", End::Skipped), ("e", End::Failed)]));
     }
 
     #[test]
-    fn the_list_has_reasons() {
+    fn known_misses_require_a_reason() {
         assert!(!misses(MISSES).unwrap().is_empty());
         assert_eq!(misses("# x\n\na::b  why\n").unwrap(), BTreeSet::from(["a::b"]));
         assert!(misses("a::b\n").unwrap_err().to_string().contains("a::b"));
     }
 
     #[test]
-    fn a_miss_is_listed_and_a_listed_one_is_missed() {
+    fn misses_must_match_the_list_exactly() {
         let names: Vec<String> = (0..100).map(|i| format!("case{i:02}")).collect();
         let all = |bad: usize, end| -> BTreeMap<String, End> {
             names.iter().enumerate().map(|(i, n)| (n.clone(), if i < bad { end } else { End::Passed })).collect()
@@ -144,8 +144,8 @@ mod tests {
         let e = |bad, listed: usize| judge(&local, &all(bad, End::Failed), &list(listed)).unwrap_err().to_string();
         assert!(e(3, 3).contains("fewer than 98"));
         assert!(e(2, 1).contains("case01"), "{}", e(2, 1));
-        assert!(e(1, 2).contains("taken from"));
-        // What the local disk does not pass either is not asked of a mount.
+        assert!(e(1, 2).contains("remove from"));
+        // Cases that do not pass on the local disk are not required on a mount.
         assert!(judge(&all(50, End::Skipped), &all(50, End::Failed), &BTreeSet::new()).is_ok());
         assert!(judge(&BTreeMap::new(), &BTreeMap::new(), &BTreeSet::new()).is_err());
     }

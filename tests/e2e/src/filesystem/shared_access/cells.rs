@@ -1,5 +1,5 @@
-//! A file that all hosts keep open for reading and writing: each writes its own cell again and again and reads those of the
-//! others. What is read is never older than what was read before, and one's own cell is always what one wrote.
+//! All hosts keep one file open. Each repeatedly writes its own cell and reads random cells. Reads must never go back
+//! in time, and a host must always read its own last write.
 
 use super::{Ground, HOSTS, PATIENCE, ROUNDS};
 use anyhow::{Context, Result, bail};
@@ -13,39 +13,39 @@ use testkit::rng::Chance;
 
 const SLOWEST_MAX: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(600);
-/// Cells lie in pages of their own, which no write fills.
+/// Distance between cells in bytes. Each cell is in its own page, and no write fills a page.
 const APART: u64 = 6000;
 const FIRST: u64 = 100;
 const CELL: usize = 64;
 
-/// Plays it on all hosts.
-pub(super) fn cells(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let file = ground.point.join("cells").display().to_string();
+/// Runs the workers on all hosts and checks the final content.
+pub(super) fn cells(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let file = fixture.point.join("cells").display().to_string();
     let rounds = a.rounds.unwrap_or(ROUNDS);
-    ground.shells[0].must(&format!("truncate -s {} {file}", APART * (HOSTS as u64 + 1)), PATIENCE)?;
-    let tool = std::env::current_exe().context("this program's own path")?;
+    fixture.shells[0].must(&format!("truncate -s {} {file}", APART * (HOSTS as u64 + 1)), PATIENCE)?;
+    let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
     for n in 1..=HOSTS {
-        let host = ground.hosts.host(n);
-        let mut command = host.command(&tool)?;
+        let host = fixture.hosts.host(n);
+        let mut command = host.command(&exe)?;
         command.args(["shared-cells", &file]).args([n as u64, rounds, a.seed].map(|v| v.to_string()));
         host.daemon("cells", command)?;
     }
     let mut slowest = (0, "");
     for n in 1..=HOSTS {
-        let said = match ground.ended(n, "cells", LIMIT) {
-            Ok(said) => said,
+        let output = match fixture.ended(n, "cells", LIMIT) {
+            Ok(output) => output,
             Err(e) => {
-                (1..=HOSTS).for_each(|n| drop(ground.hosts.host(n).process("cells").map(|p| p.wait(LIMIT))));
-                bail!("{e:#}; then {}", all_seen(ground, &file));
+                (1..=HOSTS).for_each(|n| drop(fixture.hosts.host(n).process("cells").map(|p| p.wait(LIMIT))));
+                bail!("{e:#}; then {}", all_seen(fixture, &file));
             }
         };
         for (what, call) in [("slowest-read ", "read"), ("slowest-write ", "write")] {
-            let ms = said.lines().find_map(|l| l.strip_prefix(what)?.parse::<u64>().ok());
-            slowest = slowest.max((ms.context("a host said nothing")?, call));
+            let ms = output.lines().find_map(|l| l.strip_prefix(what)?.parse::<u64>().ok());
+            slowest = slowest.max((ms.context("a worker reported no latency")?, call));
         }
     }
-    if (1..=HOSTS).any(|n| seen(ground, n, &file, "").is_none_or(|all| all != [Some(rounds); HOSTS])) {
-        bail!("in the end not all see {rounds} in every cell: {}", all_seen(ground, &file));
+    if (1..=HOSTS).any(|n| seen(fixture, n, &file, "").is_none_or(|all| all != [Some(rounds); HOSTS])) {
+        bail!("not all hosts see write {rounds} in every cell: {}", all_seen(fixture, &file));
     }
     let line = format!("{rounds} writes by each of {HOSTS} hosts; slowest {} {} ms", slowest.1, slowest.0);
     if Duration::from_millis(slowest.0) > SLOWEST_MAX {
@@ -54,9 +54,9 @@ pub(super) fn cells(ground: &mut Ground, a: &Arguments) -> Result<String> {
     Ok(line)
 }
 
-/// What a host reads in all cells; `how` goes to dd(1).
-fn seen(ground: &mut Ground, host: usize, file: &str, how: &str) -> Option<[Option<u64>; HOSTS]> {
-    let found = ground.shells[host - 1].must(&format!("dd if={file} bs=4096 {how} status=none"), PATIENCE).ok()?.out;
+/// Returns the write number that a host reads in each cell. `how` holds extra options for dd(1).
+fn seen(fixture: &mut Ground, host: usize, file: &str, how: &str) -> Option<[Option<u64>; HOSTS]> {
+    let found = fixture.shells[host - 1].must(&format!("dd if={file} bs=4096 {how} status=none"), PATIENCE).ok()?.out;
     let mut all = [None; HOSTS];
     for (cell, n) in (1..).zip(&mut all) {
         let at = place(cell) as usize;
@@ -64,21 +64,21 @@ fn seen(ground: &mut Ground, host: usize, file: &str, how: &str) -> Option<[Opti
     }
     Some(all)
 }
-/// The same for all hosts, through the kernel's pages and past them, for people.
-fn all_seen(ground: &mut Ground, file: &str) -> String {
+/// Describes what every host reads, both buffered and with O_DIRECT, for a failure message.
+fn all_seen(fixture: &mut Ground, file: &str) -> String {
     let ways = ["", "iflag=direct"];
     let all = (1..=HOSTS).flat_map(|n| ways.map(|how| (n, how)));
-    all.map(|(n, how)| format!("host{n} {how} {:?}", seen(ground, n, file, how))).collect::<Vec<_>>().join("; ")
+    all.map(|(n, how)| format!("host{n} {how} {:?}", seen(fixture, n, file, how))).collect::<Vec<_>>().join("; ")
 }
 
 fn place(cell: u64) -> u64 {
     FIRST + cell * APART - APART / 2
 }
-/// What a cell holds after so many writes.
+/// Returns the content of a host's cell after its write number `number`.
 fn content(host: u64, number: u64) -> String {
     format!("host{host} {number:010} ").repeat(CELL)[..CELL].to_string()
 }
-/// Which write of that host this is; None = none at all, or pieces of several.
+/// Returns the write number in a host's cell, or `None` if the content is invalid or torn.
 fn number(host: u64, cell: &[u8]) -> Option<u64> {
     if cell.iter().all(|b| *b == 0) {
         return Some(0);
@@ -88,25 +88,30 @@ fn number(host: u64, cell: &[u8]) -> Option<u64> {
     (content(host, n) == text).then_some(n)
 }
 
-/// `shared-cells FILE HOST COUNT SEED`: one host's part.
+/// Entry point of `shared-cells FILE HOST COUNT SEED`, the worker on one host.
 pub fn player(file: &Path, host: u64, count: u64, seed: u64) -> Result<ExitCode> {
-    let f = File::options().read(true).write(true).open(file).with_context(|| format!("open {}", file.display()))?;
-    let chance = Chance::of(&[seed, host, 7]);
+    let f = File::options()
+        .read(true)
+        .write(true)
+        .open(file)
+        .with_context(|| format!("failed to open {}", file.display()))?;
+    let rng = Chance::of(&[seed, host, 7]);
     let mut seen = [0; HOSTS + 1];
     let mut slowest = [Duration::ZERO; 2];
     while seen[host as usize] < count {
-        let begun = Instant::now();
-        if chance.one_in(2) {
+        let started = Instant::now();
+        if rng.one_in(2) {
             let next = seen[host as usize] + 1;
-            f.write_all_at(content(host, next).as_bytes(), place(host)).with_context(|| format!("write {next}"))?;
+            f.write_all_at(content(host, next).as_bytes(), place(host))
+                .with_context(|| format!("failed to write {next}"))?;
             seen[host as usize] = next;
-            slowest[1] = slowest[1].max(begun.elapsed());
+            slowest[1] = slowest[1].max(started.elapsed());
             continue;
         }
-        let cell = 1 + chance.below(HOSTS as u64);
+        let cell = 1 + rng.below(HOSTS as u64);
         let mut found = [0; CELL];
-        f.read_exact_at(&mut found, place(cell)).with_context(|| format!("read the cell of host{cell}"))?;
-        slowest[0] = slowest[0].max(begun.elapsed());
+        f.read_exact_at(&mut found, place(cell)).with_context(|| format!("failed to read the cell of host{cell}"))?;
+        slowest[0] = slowest[0].max(started.elapsed());
         let Some(n) = number(cell, &found) else {
             bail!("the cell of host{cell} holds {:?}", String::from_utf8_lossy(&found))
         };
@@ -125,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cell_says_which_write_it_is() {
+    fn cell_content_identifies_the_write() {
         assert_eq!(number(2, content(2, 41).as_bytes()), Some(41));
         assert_eq!(number(2, &[0; CELL]), Some(0));
         assert_eq!(number(1, content(2, 41).as_bytes()), None);

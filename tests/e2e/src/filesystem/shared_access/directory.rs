@@ -1,5 +1,5 @@
-//! All hosts make, rename and remove names in one folder at once: nothing takes long, nothing happens twice or not at all,
-//! and in the end all see the same.
+//! All hosts concurrently create, rename and remove files in one directory. Every operation must be fast and take
+//! effect exactly once, and all hosts must see the same final listing.
 
 use super::{Ground, HOSTS, PATIENCE, ROUNDS};
 use anyhow::{Context, Result, bail};
@@ -14,37 +14,37 @@ use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::rng::Chance;
 
-/// Seconds at the full number of rounds.
+/// Duration at the default number of rounds.
 const SECONDS: u64 = 60;
 const SLOWEST_MAX: Duration = Duration::from_secs(1);
-/// Names that all hosts fight for.
+/// Number of file names that all hosts contend for.
 const NAMES: u64 = 40;
-/// Names of its own that a host has at a time.
+/// Maximum number of private files that a host keeps after a rename.
 const OWN: usize = 20;
 
-/// Plays it on all hosts.
-pub(super) fn folder(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let dir = ground.point.join("folder");
+/// Runs the workers on all hosts and checks the final listing.
+pub(super) fn folder(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let dir = fixture.point.join("directory");
     let text = dir.display().to_string();
-    ground.shells[0].must(&format!("mkdir {text}"), PATIENCE)?;
+    fixture.shells[0].must(&format!("mkdir {text}"), PATIENCE)?;
     let seconds = (a.rounds.unwrap_or(ROUNDS) * SECONDS / ROUNDS).max(1);
-    let tool = std::env::current_exe().context("this program's own path")?;
+    let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
     for n in 1..=HOSTS {
-        let host = ground.hosts.host(n);
-        let mut command = host.command(&tool)?;
+        let host = fixture.hosts.host(n);
+        let mut command = host.command(&exe)?;
         command.arg("shared-directory").arg(&dir).args([n as u64, seconds, a.seed].map(|v| v.to_string()));
-        host.daemon("folder", command)?;
+        host.daemon("directory", command)?;
     }
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     let (mut slow, mut wrong) = (Vec::new(), Vec::new());
     for n in 1..=HOSTS {
-        let p = ground.hosts.host(n).process("folder").context("it was started above")?;
+        let p = fixture.hosts.host(n).process("directory").context("the worker was not started")?;
         let status = p.wait(Duration::from_secs(seconds) + PATIENCE)?;
-        let said = p.output()?;
+        let output = p.output()?;
         if !status.success() {
-            wrong.push(format!("host{n} ended with {status}: {}", said.lines().last().unwrap_or_default()));
+            wrong.push(format!("host{n} exited with {status}: {}", output.lines().last().unwrap_or_default()));
         }
-        for line in said.lines() {
+        for line in output.lines() {
             match line.split_once(' ') {
                 Some(("slowest", what)) => slow.push(format!("host{n} {what}")),
                 Some(("wrong", what)) => wrong.push(format!("host{n}: {what}")),
@@ -54,24 +54,24 @@ pub(super) fn folder(ground: &mut Ground, a: &Arguments) -> Result<String> {
         }
     }
     let count = |kind: &str| counts.get(kind).copied().unwrap_or(0);
-    let look = format!("cd {text} && find . -type f -printf '%P %i %s %n\\n' | LC_ALL=C sort");
-    let first = ground.shells[0].must(&look, PATIENCE)?.text();
+    let list_script = format!("cd {text} && find . -type f -printf '%P %i %s %n\\n' | LC_ALL=C sort");
+    let first = fixture.shells[0].must(&list_script, PATIENCE)?.text();
     for n in 2..=HOSTS {
-        let other = ground.shells[n - 1].must(&look, PATIENCE)?.text();
+        let other = fixture.shells[n - 1].must(&list_script, PATIENCE)?.text();
         if other != first {
-            wrong.push(format!("in the end host1 and host{n} see different things: {}", differing(&first, &other)));
+            wrong.push(format!("the final listings of host1 and host{n} differ: {}", differing(&first, &other)));
         }
     }
     let left = first.lines().filter(|l| l.starts_with("all-")).count() as u64;
     if count("made") != count("removed") + left {
-        wrong.push(format!("{} made and {} removed, but {left} are left", count("made"), count("removed")));
+        wrong.push(format!("{} files created and {} removed, but {left} remain", count("made"), count("removed")));
     }
     let longest = longest(&slow);
     if longest > SLOWEST_MAX {
         wrong.push(format!("an operation took longer than {} s", SLOWEST_MAX.as_secs()));
     }
     let line = format!(
-        "{} operations in {seconds} s ({} names made by all, {} renamed, {} removed); slowest: {}",
+        "{} operations in {seconds} s ({} shared names created, {} renamed, {} removed); slowest: {}",
         count("operations"),
         count("made"),
         count("renamed"),
@@ -80,7 +80,7 @@ pub(super) fn folder(ground: &mut Ground, a: &Arguments) -> Result<String> {
     );
     if !wrong.is_empty() {
         let more = wrong.len().saturating_sub(6);
-        bail!("{line}; wrong: {} (and {more} more)", wrong[..wrong.len() - more].join("; "));
+        bail!("{line}; errors: {} (and {more} more)", wrong[..wrong.len() - more].join("; "));
     }
     Ok(line)
 }
@@ -89,27 +89,27 @@ fn longest(slow: &[String]) -> Duration {
     let ms = slow.iter().filter_map(|l| l.split(' ').find_map(|w| w.strip_suffix("ms")?.parse().ok()));
     ms.max().map_or(Duration::MAX, Duration::from_millis)
 }
-/// The first line that only one of them has.
+/// Describes up to two lines that are unique to each listing.
 fn differing(one: &str, other: &str) -> String {
     let [a, b]: [BTreeSet<&str>; 2] = [one, other].map(|t| t.lines().collect());
     let only = |x: &BTreeSet<&str>, y: &BTreeSet<&str>| x.difference(y).take(2).copied().collect::<Vec<_>>().join(", ");
-    format!("only there `{}`, only here `{}`", only(&a, &b), only(&b, &a))
+    format!("only in the first: `{}`, only in the second: `{}`", only(&a, &b), only(&b, &a))
 }
 
-/// `shared-directory DIR HOST SECONDS SEED`: one host's part.
+/// Entry point of `shared-directory DIR HOST SECONDS SEED`, the worker on one host.
 pub fn crowd(dir: &Path, host: u64, seconds: u64, seed: u64) -> Result<ExitCode> {
-    let chance = Chance::of(&[seed, host]);
+    let rng = Chance::of(&[seed, host]);
     let mut c = Crowd {
         dir: dir.into(),
         host,
-        chance,
+        chance: rng,
         own: Vec::new(),
         next: 0,
         counts: BTreeMap::new(),
         slowest: (Duration::ZERO, ""),
     };
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(seconds) {
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(seconds) {
         c.step()?;
     }
     c.counts.iter().for_each(|(kind, n)| println!("{kind} {n}"));
@@ -138,11 +138,11 @@ impl Crowd {
             _ => self.list(),
         }
     }
-    /// Carries out one call, and counts it.
+    /// Runs one system call, recording its count and latency.
     fn call<T>(&mut self, name: &'static str, f: impl FnOnce() -> std::io::Result<T>) -> std::io::Result<T> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let r = f();
-        self.slowest = self.slowest.max((begun.elapsed(), name));
+        self.slowest = self.slowest.max((started.elapsed(), name));
         self.count("operations");
         r
     }
@@ -155,7 +155,7 @@ impl Crowd {
     fn any(&self) -> PathBuf {
         self.dir.join(format!("all-{}", self.chance.below(NAMES)))
     }
-    /// Makes a name that others may have made: it is theirs then.
+    /// Creates a shared name, unless another host has already created it.
     fn make(&mut self) -> Result<()> {
         let path = self.any();
         match self.call("create", || File::options().write(true).create_new(true).open(&path)) {
@@ -190,22 +190,22 @@ impl Crowd {
     }
     fn allow(&self, e: std::io::Error, name: &str, allowed: ErrorKind) -> Result<()> {
         if e.kind() != allowed {
-            self.wrong(&format!("{name} of a name that all use: {e}"));
+            self.wrong(&format!("{name} of a shared name failed: {e}"));
         }
         Ok(())
     }
-    /// A name that nobody else uses: what is done to it must succeed.
+    /// Creates a private file. No other host uses its name, so operations on it must succeed.
     fn own_new(&mut self) -> Result<()> {
         self.next += 1;
         let path = self.dir.join(format!("own{}-{}", self.host, self.next));
         if let Err(e) = self.call("create", || File::create_new(&path)) {
-            self.wrong(&format!("create of a name of its own: {e}"));
+            self.wrong(&format!("create of a private file failed: {e}"));
             return Ok(());
         }
         self.own.push(path);
         Ok(())
     }
-    /// Moves one of its own, looks, and sometimes removes it.
+    /// Renames a private file, checks both names and sometimes removes it.
     fn own_on(&mut self) -> Result<()> {
         if self.own.is_empty() {
             return Ok(());
@@ -215,21 +215,21 @@ impl Crowd {
         self.next += 1;
         let to = self.dir.join(format!("own{}-{}", self.host, self.next));
         if let Err(e) = self.call("rename", || rename(&from, &to)) {
-            self.wrong(&format!("rename of a name of its own: {e}"));
+            self.wrong(&format!("rename of a private file failed: {e}"));
             return Ok(());
         }
         if self.call("stat", || from.symlink_metadata()).is_ok() {
-            self.wrong("a name of its own is there after it was renamed");
+            self.wrong("the old name of a private file still exists after a rename");
         }
         if let Err(e) = self.call("stat", || to.symlink_metadata()) {
-            self.wrong(&format!("the new name of a file of its own: {e}"));
+            self.wrong(&format!("stat of a renamed private file failed: {e}"));
         }
         if self.own.len() < OWN && !self.chance.one_in(3) {
             self.own.push(to);
             return Ok(());
         }
         if let Err(e) = self.call("unlink", || std::fs::remove_file(&to)) {
-            self.wrong(&format!("unlink of a name of its own: {e}"));
+            self.wrong(&format!("unlink of a private file failed: {e}"));
         }
         Ok(())
     }
@@ -241,13 +241,13 @@ impl Crowd {
         let is_mine = |p: &&PathBuf| p.file_name().is_some_and(|n| n.to_string_lossy().starts_with(&mine));
         let own: BTreeSet<&PathBuf> = found.iter().filter(is_mine).collect();
         if own != self.own.iter().collect() {
-            self.wrong(&format!("{} names of its own are listed, {} are there", own.len(), self.own.len()));
+            self.wrong(&format!("the listing has {} private files, expected {}", own.len(), self.own.len()));
         }
         Ok(())
     }
 }
 
-/// Renames only if the new name is free.
+/// Renames a file unless the new name exists.
 fn rename(from: &Path, to: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE).map_err(|e: Errno| e.into())
 }

@@ -1,5 +1,5 @@
-//! Locks of fcntl(2), of open files and of flock(2), set, tested and given up by processes on all hosts in an order that is
-//! known, and compared with a model that knows each byte. Processes close files and are killed as well.
+//! Processes on all hosts acquire, test and release POSIX, open file description and flock(2) locks in a known order,
+//! and the results are compared with a per-byte model. Processes also close files and get killed.
 
 use super::{Ground, HOSTS, ROUNDS};
 use anyhow::{Context, Result, bail, ensure};
@@ -17,20 +17,20 @@ use testkit::hosts::Player;
 use testkit::range_locks;
 use testkit::rng::Chance;
 
-/// Operations at the full number of rounds.
+/// Number of operations at the default number of rounds.
 const OPERATIONS: u64 = 100_000;
-/// Processes on each host.
+/// Number of processes on each host.
 const EACH: usize = 2;
-/// Bytes of the file; locks to its end reach further.
+/// Size of the locked range in bytes. Locks to the end of the file extend beyond it.
 const BYTES: u64 = 24;
-/// A lock that is free is held within this.
+/// Deadline for acquiring an available lock.
 const LATE: Duration = Duration::from_secs(20);
-/// A lock that is waited for is known to be by now; one of a file that was closed is known to be free.
+/// Time for a blocked request to be queued, or for the locks of a closed file to be released.
 const KNOWN: Duration = Duration::from_millis(150);
-/// How a line about a lock that was waited for begins.
+/// Prefix of the line that reports the result of a blocking request.
 const WAITED: &str = "waited ";
 
-/// How a lock is set: by a process, by an open file on a range, by an open file on the whole.
+/// The lock type: a POSIX record lock, an open file description lock or flock(2).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Way {
     Process,
@@ -41,46 +41,52 @@ const WAYS: [(Way, &str); 3] = [(Way::Process, "p"), (Way::Open, "o"), (Way::Who
 
 type Owner = (usize, Way);
 
-/// Who holds which byte; true = alone.
+/// The holders of each byte, keyed by (is flock, byte, owner). The value is true for an exclusive lock.
 #[derive(Default)]
 struct Model {
     bytes: BTreeMap<(bool, u64, Owner), bool>,
 }
 impl Model {
-    fn in_the_way(&self, o: Owner, alone: bool, range: (u64, u64)) -> BTreeSet<Owner> {
+    fn in_the_way(&self, o: Owner, exclusive: bool, range: (u64, u64)) -> BTreeSet<Owner> {
         let whole = o.1 == Way::Whole;
         let all = self.bytes.range((whole, range.0, (0, Way::Process))..(whole, range.1, (0, Way::Process)));
-        all.filter(|((_, _, h), a)| *h != o && (alone || **a)).map(|((_, _, h), _)| *h).collect()
+        all.filter(|((_, _, h), a)| *h != o && (exclusive || **a)).map(|((_, _, h), _)| *h).collect()
     }
-    fn set(&mut self, o: Owner, alone: bool, range: (u64, u64)) {
-        self.bytes.extend((range.0..range.1).map(|b| ((o.1 == Way::Whole, b, o), alone)));
+    fn set(&mut self, o: Owner, exclusive: bool, range: (u64, u64)) {
+        self.bytes.extend((range.0..range.1).map(|b| ((o.1 == Way::Whole, b, o), exclusive)));
     }
     fn clear(&mut self, o: Owner, range: (u64, u64)) {
         self.bytes.retain(|(_, b, h), _| *h != o || *b < range.0 || *b >= range.1);
     }
 }
 
-/// Many programs on one processor wait for a lock, and its holder gives it back there: no request may have to wait for theirs.
-pub(super) fn waiters(ground: &mut Ground, _: &Arguments) -> Result<String> {
+/// Many processes on one CPU block on a lock that is then released on the same CPU. The blocked requests must not hold
+/// up any other request.
+pub(super) fn waiters(fixture: &mut Ground, _: &Arguments) -> Result<String> {
     const WAITERS: u32 = 100;
     let script = format!(
         "exec 9>$0; flock 9; for i in $(seq {WAITERS}); do flock $0 echo 9>&- & stat -f $0 >/dev/null; done; flock -u 9; wait"
     );
-    let file = ground.point.join("waiters").display().to_string();
-    let said = ground.hosts.host(1).must(&["taskset", "1", "sh", "-c", &script, &file], super::PATIENCE)?;
-    anyhow::ensure!(said.out.len() == WAITERS as usize, "{} of {WAITERS} got the lock: {}", said.out.len(), said.err);
-    Ok(format!("{WAITERS} programs waited on one processor, and each got the lock"))
+    let file = fixture.point.join("waiters").display().to_string();
+    let output = fixture.hosts.host(1).must(&["taskset", "1", "sh", "-c", &script, &file], super::PATIENCE)?;
+    anyhow::ensure!(
+        output.out.len() == WAITERS as usize,
+        "{} of {WAITERS} got the lock: {}",
+        output.out.len(),
+        output.err
+    );
+    Ok(format!("{WAITERS} processes blocked on one CPU, and each got the lock"))
 }
 
-/// A process on one of the hosts.
+/// A worker process on one of the hosts.
 struct Owners {
     player: Player,
-    /// What it said of locks that it waited for, before anybody asked.
+    /// Results of blocking requests that arrived before they were expected.
     waited: VecDeque<String>,
 }
 impl Owners {
-    fn start(ground: &mut Ground, host: usize, file: &str) -> Result<Owners> {
-        let mut command = ground.hosts.host(host).command(std::env::current_exe()?)?;
+    fn start(fixture: &mut Ground, host: usize, file: &str) -> Result<Owners> {
+        let mut command = fixture.hosts.host(host).command(std::env::current_exe()?)?;
         command.args(["shared-locks", file]);
         Ok(Owners { player: Player::start(command)?, waited: VecDeque::new() })
     }
@@ -90,7 +96,7 @@ impl Owners {
     fn hears(&self) -> Result<String> {
         self.player.hears(LATE)
     }
-    /// What came of the last order.
+    /// Returns the result of the last non-blocking command.
     fn answer(&mut self) -> Result<String> {
         loop {
             let line = self.hears()?;
@@ -100,84 +106,86 @@ impl Owners {
             }
         }
     }
-    /// What came of waiting.
+    /// Returns the result of the next blocking request.
     fn waited(&mut self) -> Result<String> {
         match self.waited.pop_front() {
             Some(w) => Ok(w),
             None => {
                 let line = self.hears()?;
-                line.strip_prefix(WAITED).map(str::to_string).with_context(|| format!("`{line}` was not asked for"))
+                line.strip_prefix(WAITED).map(str::to_string).with_context(|| format!("unexpected reply `{line}`"))
             }
         }
     }
 }
-/// Plays it.
-pub(super) fn locks(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let file = ground.point.join("locks").display().to_string();
-    ground.shells[0].must(&format!(": > {file}"), super::PATIENCE)?;
+/// Runs random lock operations and checks each result against the model.
+pub(super) fn locks(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let file = fixture.point.join("locks").display().to_string();
+    fixture.shells[0].must(&format!(": > {file}"), super::PATIENCE)?;
     let host = |n: usize| n % HOSTS + 1;
-    let mut players: Vec<Owners> =
-        (0..HOSTS * EACH).map(|n| Owners::start(ground, host(n), &file)).collect::<Result<_>>()?;
-    let (mut m, chance) = (Model::default(), Chance::seeded(a.seed));
+    let mut workers: Vec<Owners> =
+        (0..HOSTS * EACH).map(|n| Owners::start(fixture, host(n), &file)).collect::<Result<_>>()?;
+    let (mut m, rng) = (Model::default(), Chance::seeded(a.seed));
     let count = a.rounds.unwrap_or(ROUNDS) * OPERATIONS / ROUNDS;
-    let (mut waits, mut busy, mut circles, mut slowest) = (0u64, 0u64, 0u64, Duration::ZERO);
-    // Who waits, for what: one at a time, so that the order in which they came does not matter.
+    let (mut waits, mut busy, mut deadlocks, mut slowest) = (0u64, 0u64, 0u64, Duration::ZERO);
+    // The blocked request, if any. Only one blocks at a time, so that queueing order does not matter.
     let mut waiting: Option<(Owner, bool, (u64, u64))> = None;
     for number in 0..count {
-        // Now and then somebody who is waited for gives everything up, or nobody would wait for anything else.
-        let waited_for = waiting.filter(|_| chance.one_in(4)).map(|(w, alone, wanted)| m.in_the_way(w, alone, wanted));
+        // Occasionally make a blocking owner release everything, or the same request would stay blocked for most of the
+        // run.
+        let waited_for =
+            waiting.filter(|_| rng.one_in(4)).map(|(w, exclusive, wanted)| m.in_the_way(w, exclusive, wanted));
         let gives_up = waited_for.and_then(|all| all.first().copied());
-        let n = gives_up.map_or(chance.below(players.len() as u64) as usize, |o| o.0);
-        let (way, name) = WAYS[gives_up.map_or(chance.below(3) as usize, |o| o.1 as usize)];
-        let o = (n, way);
-        let all = way == Way::Whole || gives_up.is_some();
-        let start = if all { 0 } else { chance.below(BYTES) };
-        let end = match chance.below(4) {
+        let n = gives_up.map_or(rng.below(workers.len() as u64) as usize, |o| o.0);
+        let (lock_type, name) = WAYS[gives_up.map_or(rng.below(3) as usize, |o| o.1 as usize)];
+        let o = (n, lock_type);
+        let all = lock_type == Way::Whole || gives_up.is_some();
+        let start = if all { 0 } else { rng.below(BYTES) };
+        let end = match rng.below(4) {
             _ if all => BYTES + 1,
             0 => BYTES + 1,
-            _ => start + 1 + chance.below(BYTES - start),
+            _ => start + 1 + rng.below(BYTES - start),
         };
         let range = (start, end);
         let length = if end > BYTES { 0 } else { end - start };
         let before = Instant::now();
         let context = || format!("operation {number}: process {n} on host{}, {name} {range:?}", host(n));
-        // What goes with it by all rules; `None` = it is to wait.
-        let expected = match chance.below(100) {
+        // The reply that the model predicts. "waits" means that the request must block.
+        let expected = match rng.below(100) {
             x if x < 35 || gives_up.is_some() => {
-                players[n].order(&format!("{name} u {start} {length} 0"))?;
+                workers[n].order(&format!("{name} u {start} {length} 0"))?;
                 m.clear(o, range);
                 "ok"
             }
-            // Whoever closes a file has no lock of a process on it any more.
+            // Closing any descriptor of a file releases all of the process's POSIX locks on it.
             35 if waiting.is_none_or(|w| w.0.0 != n) => {
-                players[n].order(&format!("{name} c 0 0 0"))?;
+                workers[n].order(&format!("{name} c 0 0 0"))?;
                 m.clear((n, Way::Process), (0, BYTES + 1));
                 m.clear(o, (0, BYTES + 1));
                 std::thread::sleep(KNOWN);
                 "ok"
             }
-            36 if chance.one_in(20) && waiting.is_none_or(|w| w.0.0 != n) => {
-                players[n] = Owners::start(ground, host(n), &file)?;
+            36 if rng.one_in(20) && waiting.is_none_or(|w| w.0.0 != n) => {
+                workers[n] = Owners::start(fixture, host(n), &file)?;
                 WAYS.iter().for_each(|(w, _)| m.clear((n, *w), (0, BYTES + 1)));
-                players[n].order("p t 0 1 0")?;
+                workers[n].order("p t 0 1 0")?;
                 std::thread::sleep(KNOWN);
                 "ok"
             }
             x => {
-                let alone = x % 2 == 0;
-                let others = m.in_the_way(o, alone, range);
-                let wait = x >= 95 && way == Way::Process && waiting.is_none();
-                players[n].order(&format!(
+                let exclusive = x % 2 == 0;
+                let others = m.in_the_way(o, exclusive, range);
+                let wait = x >= 95 && lock_type == Way::Process && waiting.is_none();
+                workers[n].order(&format!(
                     "{name} {} {start} {length} {}",
-                    if alone { 'w' } else { 'r' },
+                    if exclusive { 'w' } else { 'r' },
                     u8::from(wait)
                 ))?;
-                if !others.is_empty() && way == Way::Whole {
+                if !others.is_empty() && lock_type == Way::Whole {
                     m.clear(o, range);
                 }
                 match (others.is_empty(), wait) {
                     (true, _) => {
-                        m.set(o, alone, range);
+                        m.set(o, exclusive, range);
                         if wait { "waited" } else { "ok" }
                     }
                     (false, false) => {
@@ -185,7 +193,7 @@ pub(super) fn locks(ground: &mut Ground, a: &Arguments) -> Result<String> {
                         "busy"
                     }
                     (false, true) => {
-                        waiting = Some((o, alone, range));
+                        waiting = Some((o, exclusive, range));
                         waits += 1;
                         std::thread::sleep(KNOWN);
                         "waits"
@@ -195,54 +203,57 @@ pub(super) fn locks(ground: &mut Ground, a: &Arguments) -> Result<String> {
         };
         let begins = expected == "waits";
         if !begins {
-            let said = match expected {
-                "waited" => players[n].waited().map(|w| format!("waited{}", if w == "ok" { "" } else { &w })),
-                _ => players[n].answer(),
+            let output = match expected {
+                "waited" => workers[n].waited().map(|w| format!("waited{}", if w == "ok" { "" } else { &w })),
+                _ => workers[n].answer(),
             };
-            let said = said.with_context(context)?;
-            ensure!(said == expected, "{}: {said} instead of {expected}", context());
+            let output = output.with_context(context)?;
+            ensure!(output == expected, "{}: got {output}, expected {expected}", context());
             slowest = slowest.max(before.elapsed());
         }
         match waiting {
-            Some((w, alone, wanted)) if m.in_the_way(w, alone, wanted).is_empty() => {
-                m.set(w, alone, wanted);
+            Some((w, exclusive, wanted)) if m.in_the_way(w, exclusive, wanted).is_empty() => {
+                m.set(w, exclusive, wanted);
                 waiting = None;
-                let what = || format!("{}: then process {} has what it waited for", context(), w.0);
-                let said = players[w.0].waited().with_context(what)?;
-                ensure!(said == "ok", "{}, and hears {said}", what());
+                let what = || format!("{}: process {} should now be granted its blocked request", context(), w.0);
+                let output = workers[w.0].waited().with_context(what)?;
+                ensure!(output == "ok", "{}, but got {output}", what());
             }
-            Some(w) if begins => circles += circle(&mut players, &m, w).with_context(context)?,
+            Some(w) if begins => deadlocks += circle(&mut workers, &m, w).with_context(context)?,
             _ => {}
         }
     }
     Ok(format!(
-        "{count} operations by {} processes, {busy} refused, {waits} waited for, {circles} circles refused; slowest {} ms",
-        players.len(),
+        "{count} operations by {} processes, {busy} rejected, {waits} blocked, {deadlocks} deadlocks detected; \
+         slowest {} ms",
+        workers.len(),
         slowest.as_millis()
     ))
 }
 
-/// Somebody who is waited for asks for what the waiting one holds, and is refused.
-fn circle(players: &mut [Owners], m: &Model, (w, alone, range): (Owner, bool, (u64, u64))) -> Result<u64> {
+/// Makes a blocking owner request a byte that the blocked process holds, which must fail with EDEADLK. Returns 1 if
+/// such a cycle could be formed and 0 otherwise.
+fn circle(workers: &mut [Owners], m: &Model, (w, exclusive, range): (Owner, bool, (u64, u64))) -> Result<u64> {
     let mine = m.bytes.keys().find(|(whole, _, h)| !whole && *h == w).map(|k| k.1);
-    let other = m.in_the_way(w, alone, range).into_iter().find(|o| o.1 == Way::Process);
+    let other = m.in_the_way(w, exclusive, range).into_iter().find(|o| o.1 == Way::Process);
     let (Some(byte), Some(o)) = (mine, other) else { return Ok(0) };
-    players[o.0].order(&format!("p w {byte} 1 1"))?;
-    let said = players[o.0].waited()?;
-    ensure!(said == "circle", "process {} would wait for itself, and hears {said}", o.0);
+    workers[o.0].order(&format!("p w {byte} 1 1"))?;
+    let output = workers[o.0].waited()?;
+    ensure!(output == "deadlock", "process {} should have got EDEADLK, but got {output}", o.0);
     Ok(1)
 }
 
-/// `shared-locks FILE`: does what it reads (`WAY WHAT START LENGTH WAIT`) and says what came of it.
+/// Entry point of `shared-locks FILE`. Executes commands of the form `TYPE ACTION START LENGTH WAIT` and prints their
+/// results.
 pub fn player(path: &Path) -> Result<ExitCode> {
-    // Each is closed when it is opened anew, and at no other time: that alone would end locks of the process.
+    // Close a descriptor only on an explicit reopen, because any close releases the process's POSIX locks.
     let open = || OpenOptions::new().read(true).write(true).open(path).map(Arc::new);
     let mut files = [open()?, open()?, open()?];
     for line in std::io::stdin().lines() {
         let line = line?;
         let words: Vec<&str> = line.split(' ').collect();
-        let [way, what, start, length, wait] = words[..] else { bail!("`{line}` is no order") };
-        let at = WAYS.iter().position(|w| w.1 == way).context("no such way")?;
+        let [lock_type, what, start, length, wait] = words[..] else { bail!("invalid command `{line}`") };
+        let at = WAYS.iter().position(|w| w.1 == lock_type).context("unknown lock type")?;
         let range = (start.parse()?, length.parse()?);
         if what == "c" {
             files[at] = open()?;
@@ -250,11 +261,11 @@ pub fn player(path: &Path) -> Result<ExitCode> {
             continue;
         }
         let f = files[at].clone();
-        let (way, what) = (WAYS[at].0, what.to_string());
+        let (lock_type, what) = (WAYS[at].0, what.to_string());
         if wait == "1" {
-            std::thread::spawn(move || println!("{WAITED}{}", told(set(&f, way, &what, range, true))));
+            std::thread::spawn(move || println!("{WAITED}{}", told(set(&f, lock_type, &what, range, true))));
         } else {
-            println!("{}", told(set(&f, way, &what, range, false)));
+            println!("{}", told(set(&f, lock_type, &what, range, false)));
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -263,12 +274,12 @@ fn told(r: Result<(), Errno>) -> String {
     match r {
         Ok(()) => "ok".into(),
         Err(Errno::EAGAIN | Errno::EACCES) => "busy".into(),
-        Err(Errno::EDEADLK) => "circle".into(),
+        Err(Errno::EDEADLK) => "deadlock".into(),
         Err(e) => e.to_string(),
     }
 }
-fn set(f: &File, way: Way, what: &str, range: (i64, i64), wait: bool) -> Result<(), Errno> {
-    if way == Way::Whole {
+fn set(f: &File, lock_type: Way, what: &str, range: (i64, i64), wait: bool) -> Result<(), Errno> {
+    if lock_type == Way::Whole {
         let errno = |e: std::io::Error| Errno::from_raw(e.raw_os_error().unwrap_or(libc::EIO));
         let tried = match what {
             "u" => return f.unlock().map_err(errno),
@@ -286,7 +297,7 @@ fn set(f: &File, way: Way, what: &str, range: (i64, i64), wait: bool) -> Result<
         _ => libc::F_WRLCK,
     };
     let mut l = range_locks::range(kind, range.0, range.1);
-    let done = match (way, what, wait) {
+    let done = match (lock_type, what, wait) {
         (_, "t", _) => fcntl(f, FcntlArg::F_GETLK(&mut l)),
         (Way::Process, _, true) => fcntl(f, FcntlArg::F_SETLKW(&l)),
         (Way::Process, _, false) => fcntl(f, FcntlArg::F_SETLK(&l)),

@@ -1,18 +1,19 @@
-//! What the manual shows, word for word: a cluster is made and mounted, `date` writes on one host, `cat` reads on another.
+//! The example from the manual, verbatim: create and mount a cluster, write with `date` on one host and read with `cat`
+//! on another.
 
 use super::{Ground, HOSTS, PATIENCE};
 use anyhow::{Result, bail};
 use testkit::arguments::Arguments;
 use testkit::hosts::{Cluster, Hosts, Make, Shell};
 
-/// Between two hosts, then between three, each time from nothing.
-pub(super) fn manual(ground: &mut Ground, _: &Arguments) -> Result<String> {
+/// Runs the example on a new cluster of two hosts, then on one of three.
+pub(super) fn manual(fixture: &mut Ground, _: &Arguments) -> Result<String> {
     let mut pairs = 0;
     for count in [2, HOSTS] {
-        let dir = ground.hosts.dir().with_file_name(format!("manual-{count}"));
+        let dir = fixture.hosts.dir().with_file_name(format!("manual-{count}"));
         let mut hosts = Hosts::new(&dir, count, &Make::default())?;
         let copies = format!("{count}:{}", count - 1);
-        let cluster = Cluster::by_the_manual(&mut hosts, &ground.product, "testcl", &copies)?;
+        let cluster = Cluster::by_the_manual(&mut hosts, &fixture.product, "testcl", &copies)?;
         (1..=count).try_for_each(|n| cluster.mount(&mut hosts, n, "").map(drop))?;
         let mut shells = (1..=count).map(|n| hosts.host(n).shell()).collect::<Result<Vec<Shell>>>()?;
         let test = cluster.point().join("test").display().to_string();
@@ -22,7 +23,7 @@ pub(super) fn manual(ground: &mut Ground, _: &Arguments) -> Result<String> {
             let written = shells[one].must(&format!("cat {test}"), PATIENCE)?.out;
             if read != written || !read.ends_with(b"\n") || read.len() < 20 {
                 let [read, written] = [read, written].map(|b| String::from_utf8_lossy(&b).into_owned());
-                bail!("of {count} hosts, host{} wrote {written:?} and host{} read {read:?}", one + 1, other + 1);
+                bail!("with {count} hosts, host{} wrote {written:?} but host{} read {read:?}", one + 1, other + 1);
             }
             pairs += 1;
         }
@@ -30,5 +31,5 @@ pub(super) fn manual(ground: &mut Ground, _: &Arguments) -> Result<String> {
         (1..=count).try_for_each(|n| cluster.unmount(&mut hosts, n))?;
         cluster.stop(&mut hosts)?;
     }
-    Ok(format!("`date >` on one host, `cat` on another: {pairs} pairs of 2 and of {HOSTS} hosts"))
+    Ok(format!("`date >` on one host, `cat` on another: {pairs} host pairs in clusters of 2 and {HOSTS} hosts"))
 }

@@ -1,4 +1,4 @@
-//! A file that one host changes, and another has mapped into memory all the time.
+//! One host keeps a file mapped while other hosts modify it.
 
 use super::tally::Verdict;
 use super::{Ground, HOSTS, PATIENCE, ROUNDS};
@@ -12,55 +12,57 @@ use testkit::tools;
 const BLOCK: usize = 4096;
 const BLOCKS: usize = 64;
 
-/// Blocks are changed on two hosts in turn, by write(2), a third one sees it in its memory.
-pub(super) fn mapped(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let file = ground.point.join("mapped").display().to_string();
-    ground.shells[0].must(&format!("truncate -s {} {file}", BLOCK * BLOCKS), PATIENCE)?;
-    let mut reader = Reader::start(ground, HOSTS, &file)?;
-    let chance = Chance::of(&[a.seed, 3]);
-    let mut right = vec![checksum::crc32c(&[0; BLOCK]); BLOCKS];
-    let mut verdict = Verdict::default();
+/// Two hosts take turns writing blocks with write(2). The third must see each change through its mapping.
+pub(super) fn mapped(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let file = fixture.point.join("mapped").display().to_string();
+    fixture.shells[0].must(&format!("truncate -s {} {file}", BLOCK * BLOCKS), PATIENCE)?;
+    let mut reader = Reader::start(fixture, HOSTS, &file)?;
+    let rng = Chance::of(&[a.seed, 3]);
+    let mut expected = vec![checksum::crc32c(&[0; BLOCK]); BLOCKS];
+    let mut tally = Verdict::default();
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
         let changer = (round % (HOSTS as u64 - 1)) as usize;
-        let at = chance.below(BLOCKS as u64) as usize;
-        let direct = if chance.one_in(4) { "oflag=direct" } else { "" };
+        let at = rng.below(BLOCKS as u64) as usize;
+        let direct = if rng.one_in(4) { "oflag=direct" } else { "" };
         let dd = format!(
             "yes 'round {round:06}' | head -c {BLOCK} \
              | dd of={file} bs={BLOCK} seek={at} conv=notrunc iflag=fullblock {direct} status=none"
         );
-        ground.shells[changer].must(&dd, PATIENCE)?;
-        verdict.step(format!("host{}: dd seek={at} {direct}", changer + 1));
+        fixture.shells[changer].must(&dd, PATIENCE)?;
+        tally.step(format!("host{}: dd seek={at} {direct}", changer + 1));
         let mut block = format!("round {round:06}\n").repeat(BLOCK / 13 + 1).into_bytes();
         block.truncate(BLOCK);
-        right[at] = checksum::crc32c(&block);
-        let told: Vec<String> = right.iter().map(|c| format!("{c:08x}")).collect();
-        verdict.look("its mapping", &format!("host{HOSTS}"), reader.look()?.as_bytes(), told.join(" ").as_bytes());
+        expected[at] = checksum::crc32c(&block);
+        let checksums: Vec<String> = expected.iter().map(|c| format!("{c:08x}")).collect();
+        tally.look("mmap read", &format!("host{HOSTS}"), reader.look()?.as_bytes(), checksums.join(" ").as_bytes());
     }
-    Ok(format!("{rounds} changes, {} looks at a mapping", verdict.end()?))
+    Ok(format!("{rounds} changes, {} checks of the mapping", tally.end()?))
 }
 
-/// The example `mapped` on a host.
+/// The `mmap_checksums` example running on a host.
 struct Reader {
     child: Child,
     input: ChildStdin,
     output: BufReader<ChildStdout>,
 }
 impl Reader {
-    fn start(ground: &mut Ground, host: usize, file: &str) -> Result<Reader> {
+    fn start(fixture: &mut Ground, host: usize, file: &str) -> Result<Reader> {
         let program = tools::example("e2e", "mmap_checksums")?;
-        let mut command = ground.hosts.host(host).command(program)?;
+        let mut command = fixture.hosts.host(host).command(program)?;
         command.arg(file).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().context("start a reader of a mapping")?;
-        let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else { bail!("no pipes") };
+        let mut child = command.spawn().context("failed to start mmap_checksums")?;
+        let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
+            bail!("the child process has no pipes")
+        };
         Ok(Reader { child, input, output: BufReader::new(output) })
     }
-    /// Checksums of all blocks, as its memory shows them now.
+    /// Returns the current checksums of all blocks in the mapping.
     fn look(&mut self) -> Result<String> {
-        self.input.write_all(b"\n").context("ask the reader of a mapping")?;
+        self.input.write_all(b"\n").context("failed to write to mmap_checksums")?;
         let mut line = String::new();
         if self.output.read_line(&mut line)? == 0 {
-            bail!("the reader of a mapping ended with {}", self.child.wait()?);
+            bail!("mmap_checksums exited with {}", self.child.wait()?);
         }
         Ok(line.trim_end().into())
     }

@@ -1,7 +1,7 @@
-//! Story: one file system on several hosts. What a call on one host has changed when it returns is seen by the next call on
-//! another; names and appended records are neither lost nor doubled when several hosts make them at once.
+//! Tests cache coherence between hosts. A change must be visible on all hosts as soon as its system call returns, and
+//! concurrent creates and appends must be neither lost nor duplicated.
 //!
-//! Every part is played and reported by itself, also after one that failed.
+//! Each part runs and is reported separately, even if an earlier part failed.
 
 pub mod cells;
 pub mod directory;
@@ -25,11 +25,10 @@ use testkit::hosts::{Cluster, Hosts, Make, Shell};
 use testkit::product::Product;
 use testkit::work_dir::Stage;
 
-/// Hosts.
 const HOSTS: usize = 3;
-/// Alternations of each part that has some; other parts are as long as this asks for.
+/// Default number of rounds. Parts that have no rounds scale their length in proportion.
 const ROUNDS: u64 = 1000;
-/// No single command of a story takes longer.
+/// Timeout for a single command.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Part = fn(&mut Ground, &Arguments) -> Result<String>;
@@ -39,22 +38,22 @@ const PARTS: [(&str, Part); 16] = [
     ("replace", visibility::replace),
     ("recreate", visibility::recreate),
     ("direct", visibility::direct),
-    ("mapped", mmap::mapped),
+    ("mmap", mmap::mapped),
     ("cells", cells::cells),
     ("handover", handover::handover),
-    ("folder", directory::folder),
+    ("directory", directory::folder),
     ("records", records::records),
     ("borders", records::borders),
     ("waiters", locks::waiters),
     ("locks", locks::locks),
-    ("halves", split_file::halves),
+    ("split-file", split_file::halves),
     ("git", git::git),
     ("sqlite", sqlite::sqlite),
 ];
 
-/// Hosts that have the cluster mounted, and a shell on each.
+/// Hosts with the cluster mounted, and a shell on each.
 struct Ground {
-    /// Before the hosts they run on.
+    /// Declared before `hosts` so that the shells are dropped first.
     shells: Vec<Shell>,
     hosts: Hosts,
     point: PathBuf,
@@ -62,36 +61,36 @@ struct Ground {
 }
 
 impl Ground {
-    /// Waits for the end of a program that was started on a host, which must be a good one; what it said.
-    fn ended(&mut self, host: usize, name: &str, most: Duration) -> Result<String> {
+    /// Waits for a background process on a host to exit successfully and returns its output.
+    fn ended(&mut self, host: usize, name: &str, timeout: Duration) -> Result<String> {
         let p = self.hosts.host(host).process(name).with_context(|| format!("{name} was not started on host{host}"))?;
-        let status = p.wait(most)?;
-        let said = p.output()?;
+        let status = p.wait(timeout)?;
+        let output = p.output()?;
         if !status.success() {
-            bail!("{name} on host{host} ended with {status}: {}", said.lines().last().unwrap_or_default());
+            bail!("{name} on host{host} exited with {status}: {}", output.lines().last().unwrap_or_default());
         }
-        Ok(said)
+        Ok(output)
     }
 }
 
-/// Runs it; the line to print. `--rounds` asks for so many alternations, and for records and seconds in proportion;
-/// `--options` are those of the mounts.
+/// Runs the test and returns its result line. `--rounds` sets the number of rounds and scales record counts and
+/// durations with it. `--options` sets the mount options.
 pub fn run(a: &Arguments) -> Result<String> {
     let names: Vec<&str> = PARTS.iter().map(|p| p.0).collect();
     a.parts(&names)?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut hosts = Hosts::new(&stage.dir().join("hosts"), HOSTS, &Make::default())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), HOSTS, &Make::default())?;
     let cluster = Cluster::of_three(&mut hosts, &product, "mycl", "flush")?;
     (1..=HOSTS).try_for_each(|n| cluster.mount(&mut hosts, n, &a.options).map(drop))?;
     let shells = (1..=HOSTS).map(|n| hosts.host(n).shell()).collect::<Result<_>>()?;
-    let mut ground = Ground { shells, hosts, point: cluster.point(), product };
-    let (mut held, mut failed) = (Vec::new(), Vec::new());
+    let mut fixture = Ground { shells, hosts, point: cluster.point(), product };
+    let (mut passed, mut failed) = (Vec::new(), Vec::new());
     for (name, part) in PARTS.iter().filter(|p| a.wants(p.0)) {
-        match part(&mut ground, a) {
+        match part(&mut fixture, a) {
             Ok(line) => {
-                println!("held    {name}: {line}");
-                held.push(format!("{name}: {line}"));
+                println!("ok      {name}: {line}");
+                passed.push(format!("{name}: {line}"));
             }
             Err(e) => {
                 println!("failed  {name}: {e:#}");
@@ -99,16 +98,16 @@ pub fn run(a: &Arguments) -> Result<String> {
             }
         }
     }
-    let Ground { shells, mut hosts, .. } = ground;
+    let Ground { shells, mut hosts, .. } = fixture;
     drop(shells);
     for n in 1..=HOSTS {
         cluster.unmount(&mut hosts, n)?;
     }
     cluster.stop(&mut hosts)?;
     if !failed.is_empty() {
-        bail!("failed: {}; held: {}", failed.join(", "), held.join("; "));
+        bail!("failed: {}; passed: {}", failed.join(", "), passed.join("; "));
     }
     drop(hosts);
-    stage.clear()?;
-    Ok(format!("{HOSTS} hosts: {}", held.join("; ")))
+    work_dir.clear()?;
+    Ok(format!("{HOSTS} hosts: {}", passed.join("; ")))
 }

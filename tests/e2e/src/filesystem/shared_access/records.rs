@@ -1,4 +1,5 @@
-//! Numbered records that all hosts append to one file at once: each is there exactly once, and each host's own in order.
+//! All hosts concurrently append numbered records to one file. Each record must appear exactly once, and each host's
+//! records must be in order.
 
 use super::{Ground, HOSTS, PATIENCE, ROUNDS};
 use anyhow::{Context, Result, bail};
@@ -9,77 +10,77 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 
-/// Records at the full number of rounds.
+/// Number of records at the default number of rounds.
 const RECORDS: u64 = 100_000;
-/// Bytes of one; and of one that crosses a page border more often than not.
+/// Record sizes in bytes. Most long records cross a page boundary.
 const SHORT: u64 = 15;
 const LONG: u64 = 3001;
-/// Each host has so long for all of its own.
+/// Timeout for a host to append all its records.
 const LIMIT: Duration = Duration::from_secs(1800);
-/// Longer than a mount keeps anything.
+/// Delay before a failed check is repeated. It is longer than a mount serves anything from its cache unconfirmed.
 const LATER: Duration = Duration::from_secs(3);
 
-/// Plays it on all hosts.
-pub(super) fn records(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    append(ground, "records", a.rounds.unwrap_or(ROUNDS) * RECORDS / ROUNDS, SHORT)
+/// Appends short records from all hosts.
+pub(super) fn records(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    append(fixture, "records", a.rounds.unwrap_or(ROUNDS) * RECORDS / ROUNDS, SHORT)
 }
-/// Fewer and longer ones.
-pub(super) fn borders(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    append(ground, "borders", a.rounds.unwrap_or(ROUNDS) * RECORDS / ROUNDS / 5, LONG)
+/// Appends fewer, longer records that cross page boundaries.
+pub(super) fn borders(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    append(fixture, "borders", a.rounds.unwrap_or(ROUNDS) * RECORDS / ROUNDS / 5, LONG)
 }
 
-fn append(ground: &mut Ground, name: &str, records: u64, length: u64) -> Result<String> {
-    let file = ground.point.join(name).display().to_string();
-    ground.shells[0].must(&format!(": > {file}"), PATIENCE)?;
+fn append(fixture: &mut Ground, name: &str, records: u64, length: u64) -> Result<String> {
+    let file = fixture.point.join(name).display().to_string();
+    fixture.shells[0].must(&format!(": > {file}"), PATIENCE)?;
     let each = records.div_ceil(HOSTS as u64);
-    let tool = std::env::current_exe().context("this program's own path")?;
-    let begun = Instant::now();
+    let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
+    let started = Instant::now();
     for n in 1..=HOSTS {
-        let host = ground.hosts.host(n);
-        let mut command = host.command(&tool)?;
+        let host = fixture.hosts.host(n);
+        let mut command = host.command(&exe)?;
         command.args(["shared-records", &file, &n.to_string(), &each.to_string(), &length.to_string()]);
         host.daemon(name, command)?;
     }
     let mut slowest = 0;
     for n in 1..=HOSTS {
-        let said = ground.ended(n, name, LIMIT)?;
-        let ms = said.lines().find_map(|l| l.strip_prefix("slowest ")?.parse::<u64>().ok());
-        slowest = slowest.max(ms.context("a writer said nothing")?);
+        let output = fixture.ended(n, name, LIMIT)?;
+        let ms = output.lines().find_map(|l| l.strip_prefix("slowest ")?.parse::<u64>().ok());
+        slowest = slowest.max(ms.context("a writer reported no latency")?);
     }
-    let took = begun.elapsed();
-    let wrong = read_by_all(ground, &file, each, length)?;
+    let elapsed = started.elapsed();
+    let wrong = read_by_all(fixture, &file, each, length)?;
     if !wrong.is_empty() {
-        // Are they lost, or not seen yet?
+        // Check again, to distinguish lost records from stale reads.
         std::thread::sleep(LATER);
-        let later = read_by_all(ground, &file, each, length)?;
+        let later = read_by_all(fixture, &file, each, length)?;
         bail!(
             "{}; {} s later: {}",
             wrong.join("; "),
             LATER.as_secs(),
-            if later.is_empty() { "all there" } else { "the same or worse" }
+            if later.is_empty() { "correct" } else { "still wrong" }
         );
     }
     let all = each * HOSTS as u64;
-    let rate = all as f64 / took.as_secs_f64();
+    let rate = all as f64 / elapsed.as_secs_f64();
     Ok(format!("{all} records by {HOSTS} hosts, {rate:.0}/s, each once and in order; slowest append {slowest} ms"))
 }
 
-/// What is wrong with the file as each host reads it.
-fn read_by_all(ground: &mut Ground, file: &str, each: u64, length: u64) -> Result<Vec<String>> {
+/// Reads the file on every host and returns the errors found.
+fn read_by_all(fixture: &mut Ground, file: &str, each: u64, length: u64) -> Result<Vec<String>> {
     let mut wrong = Vec::new();
     for n in 1..=HOSTS {
-        let found = ground.shells[n - 1].must(&format!("cat {file}"), PATIENCE)?.out;
-        wrong.extend(judge(&found, each, length).err().map(|e| format!("as host{n} reads it, {e}")));
+        let found = fixture.shells[n - 1].must(&format!("cat {file}"), PATIENCE)?.out;
+        wrong.extend(judge(&found, each, length).err().map(|e| format!("on host{n}: {e}")));
     }
     Ok(wrong)
 }
 
-/// One record of so many bytes.
+/// Formats a record of `length` bytes.
 fn record(host: u64, number: u64, length: u64) -> String {
     format!("{:1$}\n", format!("host{host} {number:08}"), length as usize - 1)
 }
 
-/// Is each record of each host there once, in its order, and nothing else?
+/// Checks that the data consists of exactly each host's records, once each and in order.
 fn judge(found: &[u8], each: u64, length: u64) -> Result<()> {
     let mut last = [0; HOSTS];
     for (i, bytes) in found.chunks(length as usize).enumerate() {
@@ -92,43 +93,46 @@ fn judge(found: &[u8], each: u64, length: u64) -> Result<()> {
             bail!("record {i} of {} is {:?}", found.len() as u64 / length, line.split_whitespace().collect::<Vec<_>>())
         };
         if number != last[host - 1] + 1 {
-            bail!("behind record {} of host{host} comes {number} (record {i} of all)", last[host - 1]);
+            bail!("record {} of host{host} is followed by {number} (record {i} of the file)", last[host - 1]);
         }
         last[host - 1] = number;
     }
     if last != [each; HOSTS] {
-        bail!("the last records of the hosts are {last:?}, not {each}");
+        bail!("the last records of the hosts are {last:?}, expected {each}");
     }
     Ok(())
 }
 
-/// `shared-records FILE HOST COUNT LENGTH`: appends one host's records. Long ones are followed meanwhile on the first host.
+/// Entry point of `shared-records FILE HOST COUNT LENGTH`, which appends one host's records. With long records, the
+/// first host also tails the file concurrently.
 pub fn writer(file: &Path, host: u64, count: u64, length: u64) -> Result<ExitCode> {
-    let mut f = File::options().append(true).open(file).with_context(|| format!("open {}", file.display()))?;
+    let mut f =
+        File::options().append(true).open(file).with_context(|| format!("failed to open {}", file.display()))?;
     let reader = (host == 1 && length == LONG).then(|| File::open(file)).transpose()?;
     let follower = reader.map(|file| std::thread::spawn(move || follow(file, count * length * HOSTS as u64)));
     let mut slowest = Duration::ZERO;
     for number in 1..=count {
         let record = record(host, number, length);
-        let begun = Instant::now();
-        let n = f.write(record.as_bytes()).with_context(|| format!("append record {number}"))?;
-        slowest = slowest.max(begun.elapsed());
+        let started = Instant::now();
+        let n = f.write(record.as_bytes()).with_context(|| format!("failed to append record {number}"))?;
+        slowest = slowest.max(started.elapsed());
         if n != record.len() {
-            bail!("{n} bytes of record {number} were written");
+            bail!("short write: {n} bytes of record {number}");
         }
     }
     if let Some(follower) = follower {
-        judge(&follower.join().expect("reading does not panic")?, count, length).context("as it was followed")?;
+        judge(&follower.join().expect("the reader thread panicked")?, count, length)
+            .context("while tailing the file")?;
     }
     println!("slowest {}", slowest.as_millis());
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads so many bytes as they come, as `tail -f` does.
+/// Reads `bytes` bytes as they are appended, like `tail -f`.
 fn follow(mut file: File, bytes: u64) -> Result<Vec<u8>> {
     let (mut seen, mut grew) = (Vec::new(), Instant::now());
     while (seen.len() as u64) < bytes && grew.elapsed() < PATIENCE {
-        if file.read_to_end(&mut seen).context("follow the file")? > 0 {
+        if file.read_to_end(&mut seen).context("failed to tail the file")? > 0 {
             grew = Instant::now();
         }
     }
@@ -140,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lost_doubled_torn_and_misplaced_records_are_noticed() {
+    fn detects_lost_duplicated_torn_and_reordered_records() {
         let good: Vec<String> = (1..=3).flat_map(|n| (1..=HOSTS as u64).map(move |h| record(h, n, SHORT))).collect();
         assert!(judge(good.concat().as_bytes(), 3, SHORT).is_ok());
         let judged = |change: fn(&mut Vec<String>)| {
@@ -148,10 +152,10 @@ mod tests {
             change(&mut all);
             judge(all.concat().as_bytes(), 3, SHORT).unwrap_err().to_string()
         };
-        assert!(judged(|a| drop(a.remove(3))).contains("behind record 1 of host1 comes 3"));
+        assert!(judged(|a| drop(a.remove(3))).contains("record 1 of host1 is followed by 3"));
         assert!(judged(|a| drop(a.pop())).contains("the last records"));
-        assert!(judged(|a| a.push(record(1, 3, SHORT))).contains("behind record 3 of host1 comes 3"));
-        assert!(judged(|a| a.swap(0, 3)).contains("behind record 0 of host1 comes 2"));
+        assert!(judged(|a| a.push(record(1, 3, SHORT))).contains("record 3 of host1 is followed by 3"));
+        assert!(judged(|a| a.swap(0, 3)).contains("record 0 of host1 is followed by 2"));
         assert!(judged(|a| a[4] = "\0".repeat(15)).contains("record 4"));
         assert!(judged(|a| a[8].truncate(3)).contains("record 8"));
     }

@@ -1,4 +1,4 @@
-//! A database of SQLite with a journal to roll back, written by all hosts at once: its locks are those of fcntl(2).
+//! All hosts concurrently write to one SQLite database in rollback journal mode, which relies on fcntl(2) locks.
 
 use super::{Ground, HOSTS, PATIENCE, ROUNDS};
 use anyhow::{Result, bail};
@@ -7,23 +7,23 @@ use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
 use testkit::tools;
 
-/// Commits of each host at the full number of rounds.
+/// Number of commits per host at the default number of rounds.
 const COMMITS: u64 = 500;
 const LIMIT: Duration = Duration::from_secs(1800);
-/// Hosts wait so long for each other, ms.
+/// How long a host waits for a database lock.
 const TIMEOUT: u64 = 60_000;
 const TABLES: &str = "pragma journal_mode=delete; create table pairs(host integer, n integer, pad text, primary key (host, n)); \
     create index pads on pairs (pad, n); create table sums(host integer primary key, total integer not null);";
 
-/// Plays it on all hosts: every committed row is there, and its own check finds no damage.
-pub(super) fn sqlite(ground: &mut Ground, a: &Arguments) -> Result<String> {
+/// Commits from all hosts, then checks that every row is present and that `integrity_check` passes.
+pub(super) fn sqlite(fixture: &mut Ground, a: &Arguments) -> Result<String> {
     tools::package("sqlite3", "sqlite3")?;
-    let base = ground.point.join("shared.db").display().to_string();
+    let base = fixture.point.join("shared.db").display().to_string();
     let ask = |sql: &str| format!("sqlite3 -batch -bail -cmd '.timeout {TIMEOUT}' {base} \"{sql}\"");
     let rows: Vec<String> = (1..=HOSTS).map(|n| format!("({n}, 0)")).collect();
-    ground.shells[0].must(&ask(&format!("{TABLES} insert into sums values {};", rows.join(", "))), PATIENCE)?;
+    fixture.shells[0].must(&ask(&format!("{TABLES} insert into sums values {};", rows.join(", "))), PATIENCE)?;
     let each = (a.rounds.unwrap_or(ROUNDS) * COMMITS / ROUNDS).max(10);
-    let begun = Instant::now();
+    let started = Instant::now();
     for host in 1..=HOSTS {
         let mut sql = format!(".timeout {TIMEOUT}\npragma synchronous=full;\n");
         for n in 1..=each {
@@ -33,26 +33,26 @@ pub(super) fn sqlite(ground: &mut Ground, a: &Arguments) -> Result<String> {
                  update sums set total = total + {n} where host = {host}; commit;"
             )?;
         }
-        let orders = ground.hosts.host(host).logs().join("sqlite.sql");
-        std::fs::write(&orders, sql)?;
-        let mut command = ground.hosts.host(host).command("sh")?;
-        command.args(["-c", &format!("exec sqlite3 -batch -bail {base} < {}", orders.display())]);
-        ground.hosts.host(host).daemon("sqlite", command)?;
+        let commands = fixture.hosts.host(host).logs().join("sqlite.sql");
+        std::fs::write(&commands, sql)?;
+        let mut command = fixture.hosts.host(host).command("sh")?;
+        command.args(["-c", &format!("exec sqlite3 -batch -bail {base} < {}", commands.display())]);
+        fixture.hosts.host(host).daemon("sqlite", command)?;
     }
     for n in 1..=HOSTS {
-        ground.ended(n, "sqlite", LIMIT)?;
+        fixture.ended(n, "sqlite", LIMIT)?;
     }
-    let rate = (each * HOSTS as u64) as f64 / begun.elapsed().as_secs_f64();
+    let rate = (each * HOSTS as u64) as f64 / started.elapsed().as_secs_f64();
     let total = each * (each + 1) / 2;
     let sums: Vec<String> = (1..=HOSTS).map(|n| format!("{n}|{each}|{total}")).collect();
-    let right = format!("ok\n{}", sums.join("\n"));
+    let expected = format!("ok\n{}", sums.join("\n"));
     for n in 1..=HOSTS {
         let sql =
             "pragma integrity_check; select host, count(*), total from pairs join sums using (host) group by host;";
-        let said = ground.shells[n - 1].must(&ask(sql), PATIENCE)?.text();
-        if said != right {
-            bail!("host{n} finds `{said}`, not `{right}`");
+        let output = fixture.shells[n - 1].must(&ask(sql), PATIENCE)?.text();
+        if output != expected {
+            bail!("host{n} got `{output}`, expected `{expected}`");
         }
     }
-    Ok(format!("{each} commits of each of {HOSTS} hosts, {rate:.0}/s, all there, integrity_check ok"))
+    Ok(format!("{each} commits by each of {HOSTS} hosts, {rate:.0}/s, none lost, integrity_check ok"))
 }

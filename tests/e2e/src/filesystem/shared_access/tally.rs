@@ -1,14 +1,14 @@
-//! What came of many looks: how many were wrong, and what led to the first wrong one.
+//! Counts passed and failed checks, and remembers the steps that led to the first failure.
 
 use anyhow::{Result, bail};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Steps that are told of what led to a wrong look.
+/// Number of recent steps included in a failure message.
 const STEPS: usize = 6;
-/// Bytes that are quoted of content.
+/// Number of bytes of content quoted in a failure message.
 const QUOTED: usize = 60;
 
-/// The counts.
+/// The results of a series of checks.
 #[derive(Debug, Default)]
 pub struct Verdict {
     looks: u64,
@@ -18,33 +18,32 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Something was done.
+    /// Records a step for use in a later failure message.
     pub fn step(&mut self, what: String) {
         self.steps.push_back(what);
         if self.steps.len() > STEPS {
             self.steps.pop_front();
         }
     }
-    /// Somebody looked in a way that is called `kind`, and found that or something else; where that differs from what has
-    /// to be there, it is wrong.
-    pub fn look(&mut self, kind: &str, who: &str, found: &[u8], right: &[u8]) {
+    /// Records a check of type `kind` made by `who`. It fails if `found` differs from `expected`.
+    pub fn look(&mut self, kind: &str, who: &str, found: &[u8], expected: &[u8]) {
         self.looks += 1;
         self.step(format!("{who}: {kind}"));
-        if found == right {
+        if found == expected {
             return;
         }
         *self.wrong.entry(kind.into()).or_default() += 1;
         if self.first.is_none() {
             let steps: Vec<&str> = self.steps.iter().map(String::as_str).collect();
-            self.first = Some(format!("{} -> {}", steps.join(" | "), difference(found, right)));
+            self.first = Some(format!("{} -> {}", steps.join(" | "), difference(found, expected)));
         }
     }
-    /// How many looks there were; an error if one was wrong.
+    /// Returns the number of checks, or an error if any of them failed.
     pub fn end(self) -> Result<u64> {
         let Some(first) = self.first else { return Ok(self.looks) };
         let wrong: Vec<String> = self.wrong.iter().map(|(kind, n)| format!("{n} by `{kind}`")).collect();
         bail!(
-            "{} of {} looks were wrong: {}; the first: {first}",
+            "{} of {} checks failed: {}; first failure: {first}",
             self.wrong.values().sum::<u64>(),
             self.looks,
             wrong.join(", ")
@@ -52,19 +51,19 @@ impl Verdict {
     }
 }
 
-/// Where two contents differ, for people.
-fn difference(found: &[u8], right: &[u8]) -> String {
-    let at = found.iter().zip(right).position(|(a, b)| a != b).unwrap_or(found.len().min(right.len()));
+/// Describes the first difference between two contents.
+fn difference(found: &[u8], expected: &[u8]) -> String {
+    let at = found.iter().zip(expected).position(|(a, b)| a != b).unwrap_or(found.len().min(expected.len()));
     let quote = |bytes: &[u8]| {
         let part = bytes.get(at..).unwrap_or_default();
         String::from_utf8_lossy(&part[..part.len().min(QUOTED)]).escape_debug().to_string()
     };
     format!(
-        "{} bytes instead of {}, from byte {at} on `{}` instead of `{}`",
+        "got {} bytes, expected {}; from byte {at} got `{}`, expected `{}`",
         found.len(),
-        right.len(),
+        expected.len(),
         quote(found),
-        quote(right)
+        quote(expected)
     )
 }
 
@@ -73,16 +72,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_wrong_look_is_told_with_what_led_to_it() {
+    fn first_failure_is_reported_with_preceding_steps() {
         let mut v = Verdict::default();
         v.step("host1: echo b >>f".into());
         v.look("cat", "host2", b"a\nb\n", b"a\nb\n");
         v.look("stat", "host2", b"2", b"4");
         v.look("stat", "host2", b"2", b"4");
         let e = v.end().unwrap_err().to_string();
-        assert!(e.contains("2 of 3 looks were wrong: 2 by `stat`"), "{e}");
+        assert!(e.contains("2 of 3 checks failed: 2 by `stat`"), "{e}");
         assert!(
-            e.contains("host1: echo b >>f | host2: cat | host2: stat -> 1 bytes instead of 1, from byte 0 on `2`"),
+            e.contains("host1: echo b >>f | host2: cat | host2: stat -> got 1 bytes, expected 1; from byte 0 got `2`"),
             "{e}"
         );
         let mut v = Verdict::default();

@@ -1,5 +1,5 @@
-//! One host changes a file, another looks at once: appended to, cut, replaced by another one, removed and made again, and
-//! past the host's cache on one side.
+//! One host changes a file and another must see the change immediately. Covers appends, truncation, replacement by
+//! rename, removal and re-creation, and O_DIRECT on one side.
 
 use super::files::Shared;
 use super::{Ground, HOSTS, ROUNDS};
@@ -7,51 +7,51 @@ use anyhow::Result;
 use testkit::arguments::Arguments;
 use testkit::rng::Chance;
 
-/// Longer files are cut.
+/// The file is truncated when it grows beyond this size.
 const LONG: usize = 20_000;
 const BLOCK: usize = 4096;
 const BLOCKS: u64 = 16;
 
-/// Who changes and who looks in this round: each pair in turn.
+/// Returns the writing host and the reading host for a round, cycling through all pairs.
 fn pair(round: u64) -> (usize, usize) {
-    let changer = (round % HOSTS as u64) as usize;
-    let other = (changer + 1 + (round / HOSTS as u64) as usize % (HOSTS - 1)) % HOSTS;
-    (changer + 1, other + 1)
+    let writer = (round % HOSTS as u64) as usize;
+    let other = (writer + 1 + (round / HOSTS as u64) as usize % (HOSTS - 1)) % HOSTS;
+    (writer + 1, other + 1)
 }
 
-/// `date >>`, cuts to less and to more, a change in the middle; `cat` and sizes elsewhere.
-pub(super) fn grow(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let chance = Chance::of(&[a.seed, 1]);
-    let mut f = Shared::new(ground, "grow");
+/// Appends, truncates, extends and overwrites on one host, and checks the content and size on another.
+pub(super) fn grow(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let rng = Chance::of(&[a.seed, 1]);
+    let mut f = Shared::new(fixture, "grow");
     f.change(1, ": > $F")?;
     f.right = Some(Vec::new());
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
-        let (changer, looker) = pair(round);
+        let (writer, reader) = pair(round);
         let len = f.len();
-        match chance.below(10) {
-            _ if len > LONG => cut(&mut f, changer, chance.below(3000) as usize)?,
-            0 => cut(&mut f, changer, chance.below(len as u64 + 1) as usize)?,
-            1 => cut(&mut f, changer, len + chance.below(9000) as usize)?,
+        match rng.below(10) {
+            _ if len > LONG => cut(&mut f, writer, rng.below(3000) as usize)?,
+            0 => cut(&mut f, writer, rng.below(len as u64 + 1) as usize)?,
+            1 => cut(&mut f, writer, len + rng.below(9000) as usize)?,
             2 if len > 10 => {
-                let at = chance.below(len as u64 - 10) as usize;
-                f.change(changer, &format!("printf %08d {round} | dd of=$F bs=1 seek={at} conv=notrunc status=none"))?;
+                let at = rng.below(len as u64 - 10) as usize;
+                f.change(writer, &format!("printf %08d {round} | dd of=$F bs=1 seek={at} conv=notrunc status=none"))?;
                 f.model(at, format!("{round:08}").as_bytes());
             }
             _ => {
-                let said = f.change(changer, "D=$(date +%FT%T.%N); echo \"$D\" >> $F; echo \"$D\"")?;
-                f.model(len, &said);
+                let output = f.change(writer, "D=$(date +%FT%T.%N); echo \"$D\" >> $F; echo \"$D\"")?;
+                f.model(len, &output);
             }
         }
         let len = f.len().to_string();
-        match chance.below(4) {
-            0 => f.look_for(looker, "stat -c %s $F", &len)?,
-            1 => f.look_for(looker, "wc -c < $F", &len)?,
+        match rng.below(4) {
+            0 => f.look_for(reader, "stat -c %s $F", &len)?,
+            1 => f.look_for(reader, "wc -c < $F", &len)?,
             _ => {}
         }
-        f.look(looker, "cat $F")?;
+        f.look(reader, "cat $F")?;
     }
-    Ok(format!("{rounds} changes, {} looks", f.verdict.end()?))
+    Ok(format!("{rounds} changes, {} checks", f.verdict.end()?))
 }
 fn cut(f: &mut Shared<'_>, host: usize, len: usize) -> Result<()> {
     f.change(host, &format!("truncate -s {len} $F"))?;
@@ -59,57 +59,57 @@ fn cut(f: &mut Shared<'_>, host: usize, len: usize) -> Result<()> {
     Ok(())
 }
 
-/// A file that another one takes the name of.
-pub(super) fn replace(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let mut f = Shared::new(ground, "replace");
+/// Replaces the file by renaming another file over it.
+pub(super) fn replace(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let mut f = Shared::new(fixture, "replace");
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
-        let (changer, looker) = pair(round);
+        let (writer, reader) = pair(round);
         let lines = 1 + Chance::of(&[a.seed, round]).below(400);
         let text = format!("round {round}\n").repeat(lines as usize);
-        f.change(changer, &format!("yes 'round {round}' | head -n {lines} > $F.{changer}; mv $F.{changer} $F"))?;
+        f.change(writer, &format!("yes 'round {round}' | head -n {lines} > $F.{writer}; mv $F.{writer} $F"))?;
         f.right = Some(text.into_bytes());
-        f.look(looker, "cat $F")?;
+        f.look(reader, "cat $F")?;
         let len = f.len().to_string();
-        f.look_for(looker, "stat -c %s $F", &len)?;
+        f.look_for(reader, "stat -c %s $F", &len)?;
     }
-    Ok(format!("{rounds} renames over it, {} looks", f.verdict.end()?))
+    Ok(format!("{rounds} replacements by rename, {} checks", f.verdict.end()?))
 }
 
-/// A file that is removed, and made again.
-pub(super) fn recreate(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let mut f = Shared::new(ground, "recreate");
+/// Removes the file and creates it again.
+pub(super) fn recreate(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let mut f = Shared::new(fixture, "recreate");
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
-        let (changer, looker) = pair(round);
+        let (writer, reader) = pair(round);
         if f.right.take().is_some() {
-            f.change(changer, "rm $F")?;
-            f.look(looker, "cat $F")?;
+            f.change(writer, "rm $F")?;
+            f.look(reader, "cat $F")?;
         }
-        // Whoever looked makes it, every other time.
-        let maker = if round % 2 == 0 { changer } else { looker };
-        let other = if round % 2 == 0 { looker } else { changer };
+        // In every other round, the host that saw the file missing creates it.
+        let maker = if round % 2 == 0 { writer } else { reader };
+        let other = if round % 2 == 0 { reader } else { writer };
         f.change(maker, &format!("echo 'round {round}' > $F"))?;
         f.right = Some(format!("round {round}\n").into_bytes());
         f.look(other, "cat $F")?;
         f.look_for(other, "ls -l $F | wc -l", "1")?;
     }
-    Ok(format!("{rounds} files of one name, {} looks", f.verdict.end()?))
+    Ok(format!("{rounds} re-creations, {} checks", f.verdict.end()?))
 }
 
-/// Blocks written past the cache and read through it, and the other way round.
-pub(super) fn direct(ground: &mut Ground, a: &Arguments) -> Result<String> {
-    let chance = Chance::of(&[a.seed, 2]);
-    let mut f = Shared::new(ground, "direct");
+/// Writes blocks with O_DIRECT and reads them buffered, and vice versa.
+pub(super) fn direct(fixture: &mut Ground, a: &Arguments) -> Result<String> {
+    let rng = Chance::of(&[a.seed, 2]);
+    let mut f = Shared::new(fixture, "direct");
     f.change(1, &format!("truncate -s {} $F", BLOCKS as usize * BLOCK))?;
     f.right = Some(vec![0; BLOCKS as usize * BLOCK]);
     let rounds = a.rounds.unwrap_or(ROUNDS);
     for round in 0..rounds {
-        let (changer, looker) = pair(round);
-        let at = chance.below(BLOCKS);
+        let (writer, reader) = pair(round);
+        let at = rng.below(BLOCKS);
         let (out, inn) = if round % 2 == 0 { ("oflag=direct", "") } else { ("", "iflag=direct") };
         f.change(
-            changer,
+            writer,
             &format!(
                 "yes 'round {round:06}' | head -c {BLOCK} \
                  | dd of=$F bs={BLOCK} seek={at} conv=notrunc iflag=fullblock {out} status=none"
@@ -118,9 +118,9 @@ pub(super) fn direct(ground: &mut Ground, a: &Arguments) -> Result<String> {
         let mut block = format!("round {round:06}\n").repeat(BLOCK / 13 + 1).into_bytes();
         block.truncate(BLOCK);
         f.model(at as usize * BLOCK, &block);
-        f.look(looker, &format!("dd if=$F bs={BLOCK} {inn} status=none"))?;
+        f.look(reader, &format!("dd if=$F bs={BLOCK} {inn} status=none"))?;
     }
-    Ok(format!("{rounds} blocks with O_DIRECT on one side, {} looks", f.verdict.end()?))
+    Ok(format!("{rounds} blocks with O_DIRECT on one side, {} checks", f.verdict.end()?))
 }
 
 #[cfg(test)]
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_pair_of_hosts_has_its_turn() {
+    fn rounds_cover_every_pair_of_hosts() {
         let pairs: std::collections::BTreeSet<_> = (0..6).map(pair).collect();
         assert_eq!(pairs.len(), HOSTS * (HOSTS - 1));
         assert!(pairs.iter().all(|(a, b)| a != b));

@@ -1,4 +1,5 @@
-# Makes a small guest in $1: guest.kernel and guest.initrd from the kernel unpacked in $2, guest.raw with busybox, fio and resize2fs.
+# Builds a small guest in $1: guest.kernel and guest.initrd from the kernel unpacked in $2, and guest.raw with busybox, fio
+# and resize2fs.
 cd "$1"
 modules="virtio_ring virtio virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci virtio_blk"
 for tree in initrd system; do
@@ -13,15 +14,15 @@ done
 cat >initrd/init <<END
 #!/bin/sh
 /bin/busybox --install -s /bin
-# Twice, because which of them needs which differs between kernels.
+# Load the modules twice, because their dependency order differs between kernels.
 for module in $modules $modules; do insmod /\$module.ko* 2>/errors; done
 mount -t devtmpfs dev /dev
 mount -t ext4 /dev/vda /mnt
 exec switch_root /mnt /init
 END
 
-# No block is written twice, so one that is lost cannot pass for an older one. At a line on the console the file
-# system grows to the size of its disk, and the work ends.
+# fio writes each block only once, so a lost write cannot be masked by an older one. When a line arrives on the console,
+# the guest grows the file system to the size of its disk and powers off.
 cat >system/init <<'END'
 #!/bin/sh
 /bin/busybox --install -s /bin

@@ -1,6 +1,8 @@
-//! What the storage is for: virtual machines, containers and block devices on a mount, moved between hosts without a copy.
+//! Runs virtual machines, containers and block devices on a mount and moves them between hosts without copying their
+//! data.
 //!
-//! Three hosts have the servers, two more only mount: what these receive shows whether anything was copied.
+//! Three hosts run the servers and two more only mount the cluster, so the traffic that the destination receives shows
+//! whether data was copied.
 
 mod block_device;
 mod container;
@@ -15,9 +17,9 @@ use testkit::hosts::{Cluster, Hosts, Make};
 use testkit::product::Product;
 use testkit::work_dir::Stage;
 
-/// For one step; emulated processors are slow.
+/// Timeout for one step. It is generous because CPU emulation is slow.
 const PATIENCE: Duration = Duration::from_secs(240);
-/// Where guests begin, and where they move.
+/// The source and destination hosts.
 const FROM: usize = 4;
 const TO: usize = 5;
 
@@ -29,21 +31,21 @@ const PARTS: [(&str, Part); 4] = [
     ("device", block_device::run),
 ];
 
-/// The cluster, mounted on both hosts.
+/// The cluster, mounted on the source and destination hosts.
 struct Ground {
     hosts: Hosts,
     cluster: Cluster,
-    /// For what is not in the cluster.
+    /// Directory for local files.
     dir: PathBuf,
 }
 
 impl Ground {
-    /// Runs a script on a host, in the mount; what it said. It ends at the first command that fails.
+    /// Runs a script with `sh -e` in the mount on a host and returns its output.
     fn sh(&mut self, host: usize, script: &str) -> Result<String> {
         let script = format!("cd {}\n{script}", self.cluster.point().display());
         Ok(self.hosts.host(host).must(&["sh", "-ec", &script], PATIENCE)?.out.trim().into())
     }
-    /// Bytes that the second host has received from the network.
+    /// Returns the bytes that the destination host has received from the network.
     fn received(&mut self) -> Result<u64> {
         let table = self.sh(TO, "cat /proc/net/dev")?;
         let bytes = table.split_once("eth0:").and_then(|(_, row)| row.split_whitespace().next()?.parse().ok());
@@ -51,21 +53,21 @@ impl Ground {
     }
 }
 
-/// Plays it.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut hosts = Hosts::new(&stage.dir().join("hosts"), TO, &Make::default())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), TO, &Make::default())?;
     let cluster = Cluster::of_three(&mut hosts, &product, "guests", "flush")?;
     for host in [FROM, TO] {
         cluster.mount(&mut hosts, host, &a.options)?;
     }
-    let mut ground = Ground { hosts, cluster, dir: stage.dir().into() };
+    let mut fixture = Ground { hosts, cluster, dir: work_dir.dir().into() };
     let mut outcomes = vec![];
     for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        outcomes.push((name, part(&mut ground)));
+        outcomes.push((name, part(&mut fixture)));
     }
-    drop(ground);
-    stage.conclude(&outcomes)
+    drop(fixture);
+    work_dir.conclude(&outcomes)
 }

@@ -1,4 +1,4 @@
-//! Questions to a running QEMU, by its machine protocol (QMP).
+//! A minimal client for the QEMU Machine Protocol (QMP).
 
 use super::PATIENCE;
 use anyhow::{Context, Result, ensure};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
 
-/// A connection to one.
+/// A QMP connection to a running QEMU process.
 pub(super) struct Monitor(BufReader<UnixStream>);
 
 impl Monitor {
@@ -19,16 +19,16 @@ impl Monitor {
     pub fn ask(&mut self, command: &str, arguments: Value) -> Result<Value> {
         self.0.get_mut().write_all(json!({"execute": command, "arguments": arguments}).to_string().as_bytes())?;
         loop {
-            let line = (&mut self.0).lines().next().with_context(|| format!("{command}: QEMU has ended"))??;
-            let mut said: Value = serde_json::from_str(&line)?;
-            ensure!(said["error"].is_null(), "{command}: {said}");
-            // Everything else is a greeting or an event.
-            if let Some(answer) = said.get_mut("return") {
+            let line = (&mut self.0).lines().next().with_context(|| format!("{command}: QEMU has exited"))??;
+            let mut output: Value = serde_json::from_str(&line)?;
+            ensure!(output["error"].is_null(), "{command}: {output}");
+            // Any other message is a greeting or an event.
+            if let Some(answer) = output.get_mut("return") {
                 return Ok(answer.take());
             }
         }
     }
-    /// Reads and writes of the guest that have ended in this process.
+    /// Returns the number of guest reads and writes that this QEMU process has completed.
     pub fn done(&mut self) -> Result<(u64, u64)> {
         let stats = self.ask("query-blockstats", json!({}))?[0]["stats"].take();
         stats["rd_operations"].as_u64().zip(stats["wr_operations"].as_u64()).context("the guest has no disk")

@@ -1,5 +1,5 @@
-//! Story: what the commands of an operator bring about, seen by other means than their own output. Four hosts, a cluster with a
-//! password, servers run as services.
+//! Runs administrative commands and verifies their effects independently of their own output. Uses four hosts and a
+//! password-protected cluster whose servers run as services.
 
 mod monitoring;
 mod revoke;
@@ -11,7 +11,7 @@ use testkit::hosts::{Make, Operator};
 use testkit::tools;
 use testkit::work_dir::Stage;
 
-/// It has a mount, and no server at first.
+/// A host that has a mount and initially no server.
 const USER: usize = 4;
 
 const PARTS: [(&str, fn(&mut Operator) -> Result<String>); 7] = [
@@ -24,26 +24,26 @@ const PARTS: [(&str, fn(&mut Operator) -> Result<String>); 7] = [
     ("members", servers::members),
 ];
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
     ["fio", "curl"].into_iter().try_for_each(|p| tools::package(p, p))?;
-    let stage = Stage::set(a)?;
-    let mut o = Operator::new(stage.dir(), USER, &Make::default())?;
+    let work_dir = Stage::set(a)?;
+    let mut o = Operator::new(work_dir.dir(), USER, &Make::default())?;
     o.found()?;
     [1, USER].into_iter().try_for_each(|n| o.mount(n))?;
-    let mut figures = vec![];
+    let mut results = vec![];
     for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let figure = part(&mut o).context(name)?;
-        println!("held    {figure}");
-        figures.push(figure);
+        let result = part(&mut o).context(name)?;
+        println!("ok      {result}");
+        results.push(result);
     }
     drop(o);
-    stage.clear()?;
-    Ok(figures.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }
 
-/// A script that prints a metric of the process with that port on its host.
+/// Returns a script that prints one metric of the local process listening on `port`.
 fn metric(port: u16, name: &str) -> String {
     format!("curl -sf --noproxy '*' 127.0.0.1:{port}/metrics | sed -n 's/^pstorage_process_{name}.*}} //p'")
 }

@@ -1,17 +1,19 @@
-//! Commands that show and tune: `stat` beside fio, `set-config` in the logs and metrics of every process, `make-report`.
+//! Tests the monitoring and configuration commands: `stat` against fio, `set-config` against the logs and metrics of
+//! every process, and `make-report`.
 
 use super::{USER, metric};
 use anyhow::{Context, Result, ensure};
 use std::time::{Duration, Instant};
 use testkit::hosts::{Operator, PASSWORD};
 
-/// `stat` and fio differ by at most so many percent.
+/// Maximum difference between the rates reported by `stat` and by fio.
 const OFF_MAX: f64 = 10.0;
-/// A mount hears of settings when it renews its session.
+/// Deadline for a setting to reach all processes. A mount receives settings when it renews its session.
 const REACHED_MAX: Duration = Duration::from_secs(15);
 
 pub fn stat(o: &mut Operator) -> Result<String> {
-    // At a rate that a busy machine keeps too: fio's average is about 24 s, that of `stat` about 20 of them.
+    // Use a rate that even a busy machine sustains, because fio averages over about 24 s and `stat` over only about 20
+    // s of that.
     o.must(USER, "dd if=/dev/urandom of=/mnt/mycl/fio bs=1M count=16 conv=fsync")?;
     let own = metric(2590, "io_per_second.*write");
     o.must(
@@ -35,9 +37,9 @@ pub fn stat(o: &mut Operator) -> Result<String> {
         ("bytes written", rate("write_bytes"), &write["bw_bytes"]),
         ("writes by the mount's metrics", own.as_f64(), &write["iops"]),
     ] {
-        let (ours, theirs) = ours.zip(theirs.as_f64()).with_context(|| format!("no figure for {what}"))?;
+        let (ours, theirs) = ours.zip(theirs.as_f64()).with_context(|| format!("no value for {what}"))?;
         let off = (ours / theirs - 1.0).abs() * 100.0;
-        ensure!(off <= OFF_MAX, "{what}: {ours:.1} a second, and fio says {theirs:.1}");
+        ensure!(off <= OFF_MAX, "{what}: {ours:.1} per second, but fio reports {theirs:.1}");
         most = most.max(off);
     }
     Ok(format!("stat is within {most:.1} % of fio"))
@@ -51,21 +53,21 @@ pub fn set_config(o: &mut Operator) -> Result<String> {
     all.iter().try_for_each(|(n, log, _)| o.says(*n, &traced(log), 1, "0").map(drop))?;
     let version = o.json(2, "pstorage get-config --json")?["version"].clone();
     for (value, level) in [("4", 4), ("", 2)] {
-        let begun = Instant::now();
+        let started = Instant::now();
         o.must(2, &format!("pstorage set-config mds.log.level={value} cs.log.level={value} client.log.level={value}"))?;
         for (n, _, port) in &all {
             o.until(*n, &format!("test $({}) = {level}", metric(*port, "log_level")))?;
         }
-        slowest = slowest.max(begun.elapsed());
+        slowest = slowest.max(started.elapsed());
         all.iter().try_for_each(|(n, log, _)| o.until(*n, &traced(log)).map(drop))?;
     }
     o.says(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was done")?;
     o.must(3, &format!("before=$({0}); sleep 2; test $before = $({0})", traced("mdsd")))?;
-    ensure!(slowest <= REACHED_MAX, "it took {slowest:?} to reach all");
+    ensure!(slowest <= REACHED_MAX, "the setting took {slowest:?} to reach all processes");
     Ok(format!("set-config reaches all {} processes within {:.1} s", all.len(), slowest.as_secs_f64()))
 }
 
-/// With the fullest logs, written while secrets are on their way.
+/// Checks that a report contains no secrets, even with the most verbose logging enabled while secrets are transmitted.
 pub fn report(o: &mut Operator) -> Result<String> {
     let host = o.leader(1)?;
     let keys = "sed -n 's/^private //p' /etc/pstorage/clusters/mycl/auth_digest.key | grep . >> secrets";
@@ -83,5 +85,5 @@ pub fn report(o: &mut Operator) -> Result<String> {
     )?;
     o.says(host, "grep -acFf secrets report", 1, "0")?;
     o.says(host, "tar -tzf report.tgz | grep -cE 'founding|[.]key'", 1, "0")?;
-    Ok("make-report holds no password, key or file".into())
+    Ok("make-report contains no password, key or user file".into())
 }

@@ -1,4 +1,4 @@
-//! Commands that change who belongs to the cluster and where its data lies.
+//! Tests the commands that manage services, host access, cluster membership and data placement.
 
 use super::{USER, metric};
 use anyhow::{Result, ensure};
@@ -10,10 +10,10 @@ pub fn service(o: &mut Operator) -> Result<String> {
     o.must(3, &format!("grep -qa csd /proc/{first}/cmdline"))?;
     o.must(3, "echo 'log-level = 3' >> /etc/pstorage/cs.config; pstorage service csd reload mycl")?;
     o.until(3, &format!("test $({}) = 3", metric(2530, "log_level")))?;
-    ensure!(pid(o)? == first, "a reload has restarted the server");
+    ensure!(pid(o)? == first, "`reload` restarted the server");
     o.must(3, "pstorage service csd stop ./cs")?;
     o.until(3, &format!("test ! -e /proc/{first}"))?;
-    ensure!(pid(o)?.is_null(), "a server that was stopped is listed with a process");
+    ensure!(pid(o)?.is_null(), "a stopped server is still listed with a process id");
     o.until(1, "pstorage stat | grep '1027 *inactive'")?;
     o.must(3, "pstorage service csd start")?;
     o.until(1, "pstorage stat | grep '1027 *active'")?;
@@ -21,7 +21,7 @@ pub fn service(o: &mut Operator) -> Result<String> {
 }
 
 pub fn auth(o: &mut Operator) -> Result<String> {
-    // A host that knows nothing, and is told nothing but the password.
+    // Simulate a new host that has no configuration and knows only the password.
     let stranger = |line: &str| format!("mkdir -p stranger; export PSTORAGE_CONFIG=$PWD/stranger; {line}");
     let list = stranger("pstorage -c mycl fs ls /");
     o.until(USER, &stranger("pstorage discover | grep mycl"))?;
@@ -30,7 +30,7 @@ pub fn auth(o: &mut Operator) -> Result<String> {
     o.must(USER, &list)?;
     o.must(1, "pstorage auth-node --revoke guest")?;
     o.says(USER, &list, 1, "auth-node")?;
-    Ok("discover finds, auth-node lets in and shuts out".into())
+    Ok("discover finds the cluster, auth-node grants and revokes access".into())
 }
 
 pub fn members(o: &mut Operator) -> Result<String> {
@@ -45,8 +45,10 @@ pub fn members(o: &mut Operator) -> Result<String> {
     o.until(1, "pstorage rm-mds 3")?;
     o.until(3, "test $(pstorage list-services | grep -c runs) = 0")?;
     o.until(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
-    // Only if the new servers have taken the place of the old ones are a majority and two copies left.
+    // A quorum and two replicas survive only if the new servers really have replaced the old ones.
     [2, 3].into_iter().try_for_each(|n| o.hosts.kill(n))?;
     o.must(USER, "echo 1000001 >> /mnt/mycl/kept; sync /mnt/mycl/kept; seq 1000001 | cmp - /mnt/mycl/kept")?;
-    Ok("after make-cs, set-attr, rm-cs, make-mds and rm-mds a file outlives two of the first three hosts".into())
+    Ok("after make-cs, set-attr, rm-cs, make-mds and rm-mds a file survives the loss of two of the original \
+         three hosts"
+        .into())
 }

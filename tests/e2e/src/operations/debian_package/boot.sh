@@ -1,7 +1,7 @@
-# Starts the system in the folder $1 with systemd; $2 makes its name unique.
+# Boots the root file system in directory $1 with systemd. $2 makes the machine name unique.
 set -e
 if [ ! -d /run/systemd/system ]; then
-	# Nobody gives it a control group of its own.
+	# The host has no systemd to create a cgroup for the container, so create one here.
 	for tree in /sys/fs/cgroup /sys/fs/cgroup/unified /sys/fs/cgroup/systemd; do
 		if [ -f $tree/cgroup.procs ]; then
 			mkdir -p "$tree/e2e-$2"

@@ -1,26 +1,26 @@
-# Begins every script that the story `package` runs in a clean system.
+# Prepended to every script that the `debian-package` test runs in a clean system.
 set -eu
 cd /opt
 export LC_ALL=C.UTF-8
 steps=0
 
-# must CODE WORDS COMMAND...: the command ends with that code and says these words.
+# must CODE TEXT COMMAND...: checks that the command exits with CODE and that its output contains TEXT.
 must() {
 	code=$1 words=$2
 	shift 2
-	said=$("$@" 2>&1 </dev/null) && got=0 || got=$?
-	if [ "$got" -ne "$code" ] || { [ -n "$words" ] && ! printf '%s' "$said" | grep -qF -- "$words"; }; then
-		echo "\`$*\` ended with $got and said: $said; wanted: $code, \`$words\`" >&2
+	output=$("$@" 2>&1 </dev/null) && got=0 || got=$?
+	if [ "$got" -ne "$code" ] || { [ -n "$words" ] && ! printf '%s' "$output" | grep -qF -- "$words"; }; then
+		echo "\`$*\` exited with $got and printed: $output; expected: $code, \`$words\`" >&2
 		exit 1
 	fi
 	steps=$((steps + 1))
 }
-# Nothing may be left of the package, wherever it was written.
+# Checks that no file of the package remains anywhere.
 nothing_left() {
 	left=$(find / -xdev -name '*pstorage*' -not -path '/proc/*' -not -path '/opt/*' -not -path '/tmp/*')
 	must 0 "" test -z "$left"
 }
-# A cluster of one host, as the manual prints it; the password comes from a file.
+# Creates a single-host cluster as in the manual, reading the password from a file.
 cluster() {
 	echo secret >password
 	must 0 "service pstorage-mdsd start" \
@@ -32,7 +32,7 @@ cluster() {
 	mkdir -p /mnt/testcl
 	echo "pstorage://testcl /mnt/testcl fuse.pstorage nofail,_netdev 0 0" >>/etc/fstab
 }
-# What runs goes on when the package is replaced; an open file too.
+# Checks that running servers and open files survive a package upgrade.
 upgrade() {
 	exec 7>/mnt/testcl/open
 	before=$(pstorage service mdsd status; pstorage service csd status)

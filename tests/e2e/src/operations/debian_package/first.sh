@@ -1,5 +1,5 @@
-# A system with systemd: its first boot.
-# The address of the cluster comes with the network, at every boot.
+# Runs during the first boot of the systemd container.
+# Configure the cluster's address together with the network on every boot.
 cat >/etc/systemd/system/address.service <<END
 [Unit]
 DefaultDependencies=no
@@ -16,8 +16,8 @@ systemctl --quiet enable --now address
 server() {
 	systemctl show -p MainPID --value "$1"
 }
-# another SERVICE PROCESS: the service is started again within a minute.
-another() {
+# expect_restart SERVICE PID: checks that the service is running with a different PID within a minute.
+expect_restart() {
 	for _ in $(seq 600); do
 		now=$(server "$1")
 		if [ "$now" != 0 ] && [ "$now" != "$2" ] && systemctl --quiet is-active "$1"; then
@@ -26,7 +26,7 @@ another() {
 		fi
 		sleep 0.1
 	done
-	echo "$1 was not started again" >&2
+	echo "$1 was not restarted" >&2
 	exit 1
 }
 
@@ -42,16 +42,16 @@ must 0 "" mount /mnt/testcl
 echo here >/mnt/testcl/test
 upgrade
 
-# The unit may write where its journal is, now and after the next boot.
+# The unit must be allowed to write to its journal directory, both now and after the next boot.
 mkdir "/srv/fast disk"
 must 0 "" pstorage service csd stop /var/lib/pstorage/cs
 must 0 "/srv/fast disk" pstorage configure-cs -r /var/lib/pstorage/cs -a "/srv/fast disk" -s 72
 must 0 "" pstorage service csd start /var/lib/pstorage/cs
 
-# Servers that die, and that hang.
+# systemd must restart servers that crash or hang.
 old=$(server $csd)
 kill -9 "$old"
-another $csd "$old"
+expect_restart $csd "$old"
 mkdir -p /run/systemd/system/pstorage-mdsd@.service.d
 printf '[Service]\nWatchdogSec=10\n' >/run/systemd/system/pstorage-mdsd@.service.d/short.conf
 must 0 "" systemctl daemon-reload
@@ -60,12 +60,12 @@ old=$(server $mdsd)
 sleep 25
 must 0 "$old" systemctl show -p MainPID --value $mdsd
 kill -STOP "$old"
-another $mdsd "$old"
+expect_restart $mdsd "$old"
 
 must 0 "here" cat /mnt/testcl/test
 must 0 "cs-started: chunk server 1025" journalctl -t pstorage-event
 must 0 "" service pstorage-csd reload
 must 0 "" service pstorage-csd restart
-# Nobody flushes this: the host ends in order.
+# This write is not synced explicitly. A clean shutdown must persist it.
 echo "last words" >/mnt/testcl/last
 echo "steps: $steps"

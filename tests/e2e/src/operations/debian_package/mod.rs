@@ -1,5 +1,5 @@
-//! The Debian package in clean systems, one without systemd and one with it: installed, used as the manual says, upgraded under
-//! load, switched off and on, removed, purged. What happens in them stands in the scripts beside this file.
+//! Tests the Debian package on clean systems with and without systemd: installation, use according to the manual,
+//! upgrade under load, reboot, removal and purge. The steps are in the shell scripts in this directory.
 
 mod rootfs;
 
@@ -19,74 +19,74 @@ use testkit::tools;
 use testkit::work_dir::Stage;
 
 const PARTS: [&str; 3] = ["lintian", "plain", "systemd"];
-/// For a script, on a machine that does other things too.
+/// Timeout for one script, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(900);
-/// Said by systemd when it has started everything.
+/// Text that systemd prints when the boot is complete.
 const UP: &str = "multi-user.target";
 const COMMON: &str = include_str!("common.sh");
 
-/// Plays it.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS)?;
     if !geteuid().is_root() {
-        bail!("whole systems are started: run it as root");
+        bail!("this test boots containers; run it as root");
     }
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let package = package(&product, stage.dir())?;
-    let mut figures = vec![];
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let package = package(&product, work_dir.dir())?;
+    let mut results = vec![];
     if a.wants("lintian") {
         tools::package("lintian", "lintian")?;
         let mut command = Command::new("lintian");
         command.args(["--allow-root", "--fail-on", "error"]).arg(&package);
-        let said = call(command, "lintian", stage.dir(), PATIENCE)?;
-        if !said.status.success() {
-            bail!("lintian: {}{}", said.out, said.err);
+        let output = call(command, "lintian", work_dir.dir(), PATIENCE)?;
+        if !output.status.success() {
+            bail!("lintian: {}{}", output.out, output.err);
         }
-        figures.push(format!("lintian without errors, {} warnings", said.out.matches("W: ").count()));
+        results.push(format!("lintian without errors, {} warnings", output.out.matches("W: ").count()));
     }
     if a.wants("plain") || a.wants("systemd") {
         let debian = tools::debian()?;
         if a.wants("plain") {
-            let tree = Tree::over(&debian, &stage.dir().join("plain"), &package)?;
-            figures.push(format!("{} without systemd", plain(&tree, stage.dir())?));
+            let tree = Tree::over(&debian, &work_dir.dir().join("plain"), &package)?;
+            results.push(format!("{} without systemd", plain(&tree, work_dir.dir())?));
         }
         if a.wants("systemd") {
-            let tree = Tree::over(&debian, &stage.dir().join("systemd"), &package)?;
-            figures.push(format!("{} with it", booted(&tree, stage.dir())?));
+            let tree = Tree::over(&debian, &work_dir.dir().join("systemd"), &package)?;
+            results.push(format!("{} with systemd", booted(&tree, work_dir.dir())?));
         }
     }
-    stage.clear()?;
-    Ok(figures.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }
 
-/// Makes the package of the program under test.
+/// Builds a Debian package from the binary under test and returns its path.
 pub fn package(product: &Product, calls: &Path) -> Result<PathBuf> {
     let mut command = tools::cargo();
     command.args(["run", "--quiet", "-p", "xtask", "--", "deb", "--program"]).arg(product.exe());
     command.current_dir(tools::workspace());
-    let said = call(command, "cargo xtask deb", calls, PATIENCE)?;
-    if !said.status.success() {
-        bail!("cargo xtask deb: {}", said.err);
+    let output = call(command, "cargo xtask deb", calls, PATIENCE)?;
+    if !output.status.success() {
+        bail!("cargo xtask deb: {}", output.err);
     }
-    Ok(said.out.lines().last().context("`cargo xtask deb` named no package")?.into())
+    Ok(output.out.lines().last().context("`cargo xtask deb` printed no package path")?.into())
 }
 
-/// Puts a script into a system; its path inside.
+/// Installs a script in the root file system and returns its path inside it.
 fn script(tree: &Tree, name: &str, text: &str) -> Result<String> {
     std::fs::write(tree.point.join("opt").join(name), format!("{COMMON}\n{text}"))?;
     Ok(format!("/opt/{name}"))
 }
 
-/// Runs a script to its end. How many steps it took.
+/// Runs a script to completion and returns the number of steps that it checked.
 fn play(mut command: Command, script: String, calls: &Path) -> Result<u64> {
     command.args(["/bin/sh", &script]);
-    let said = call(command, &script, calls, PATIENCE)?;
-    if !said.status.success() {
-        bail!("{script}: {}{}", said.out, said.err);
+    let output = call(command, &script, calls, PATIENCE)?;
+    if !output.status.success() {
+        bail!("{script}: {}{}", output.out, output.err);
     }
-    let steps = said.out.lines().last().and_then(|l| l.strip_prefix("steps: ")?.parse().ok());
-    steps.with_context(|| format!("{script} did not come to its end: {}{}", said.out, said.err))
+    let steps = output.out.lines().last().and_then(|l| l.strip_prefix("steps: ")?.parse().ok());
+    steps.with_context(|| format!("{script} did not run to completion: {}{}", output.out, output.err))
 }
 
 fn plain(tree: &Tree, calls: &Path) -> Result<String> {
@@ -96,7 +96,7 @@ fn plain(tree: &Tree, calls: &Path) -> Result<String> {
     Ok(format!("{steps} steps"))
 }
 
-/// A system that systemd has started.
+/// A container booted with systemd.
 struct Booted {
     outer: Process,
     first: Pid,
@@ -109,7 +109,7 @@ impl Booted {
         let mut outer = Process::start("systemd", command, log)?;
         let up = outer.wait_for(UP, before, PATIENCE);
         let own = Pid::from_raw(outer.pid().cast_signed());
-        let first = procfs::children(own).first().copied().context("systemd does not run")?;
+        let first = procfs::children(own).first().copied().context("systemd is not running")?;
         let booted = Booted { outer, first };
         up?;
         Ok(booted)
@@ -119,13 +119,13 @@ impl Booted {
         command.args(["--all", "--target", &self.first.to_string()]);
         play(command, script, calls)
     }
-    /// Switches it off in order.
+    /// Shuts the container down cleanly.
     fn off(mut self) -> Result<()> {
-        // What systemd takes for `systemctl poweroff`.
+        // systemd treats SIGRTMIN+4 like `systemctl poweroff`.
         let signal = (nix::libc::SIGRTMIN() + 4).to_string();
-        let told = Command::new("kill").args(["-s", &signal, &self.first.to_string()]).status()?;
-        if !told.success() {
-            bail!("the system cannot be switched off: kill: {told}");
+        let status = Command::new("kill").args(["-s", &signal, &self.first.to_string()]).status()?;
+        if !status.success() {
+            bail!("failed to power off the container: kill exited with {status}");
         }
         self.outer.wait(PATIENCE)?;
         Ok(())
@@ -134,7 +134,7 @@ impl Booted {
 impl Drop for Booted {
     fn drop(&mut self) {
         if matches!(self.outer.ended(), Ok(None)) {
-            // It outlives the process that started it.
+            // The container's init would outlive the process that started it.
             let _ = kill(self.first, Signal::SIGKILL);
             let _ = self.outer.wait(Duration::from_secs(10));
         }
@@ -143,11 +143,11 @@ impl Drop for Booted {
         }
     }
 }
-/// Removes a control group and those below it, which are folders without files of their own.
+/// Removes a cgroup and its descendants. `rmdir` suffices, because cgroups contain only control files.
 fn clear(group: &Path) {
     let below = std::fs::read_dir(group).into_iter().flatten().flatten();
     below.filter(|e| e.file_type().is_ok_and(|t| t.is_dir())).for_each(|e| clear(&e.path()));
-    // Where there is none, there is nothing to remove.
+    // The cgroup may not exist.
     let _ = std::fs::remove_dir(group);
 }
 

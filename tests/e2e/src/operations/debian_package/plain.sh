@@ -1,4 +1,4 @@
-# A system without systemd, in namespaces of its own.
+# Runs in a system without systemd, in private namespaces.
 mount -t proc proc /proc
 mount -t tmpfs shm /dev/shm
 [ -e /dev/fuse ] || mknod /dev/fuse c 10 229
@@ -16,7 +16,7 @@ must 0 "Mounted: /mnt/testcl" service pstorage-mounts start
 echo here >/mnt/testcl/test
 upgrade
 
-# Every page that the overview names.
+# Every man page that the overview refers to must be installed.
 for page in pstorage pstorage-make-cs pstorage-make-mds csd mdsd pstorage-mount pstorage-stat pstorage-eventlog \
 	pstorage-hwflush-check; do
 	must 0 "/man1/$page.1" man -w 1 "$page"
@@ -28,7 +28,7 @@ done
 must 0 "MDS nodes: 1 of 1" pstorage-stat
 must 2 "--server" pstorage-hwflush-check
 
-# In use: it stays.
+# Removing the package must fail while a mount is in use.
 exec 8</mnt/testcl/test
 must 1 "fuser -vm /mnt/testcl" dpkg -r pstorage
 exec 8<&-
@@ -37,7 +37,7 @@ must 0 "No cluster is mounted" dpkg -r pstorage
 must 0 "/var/lib/pstorage/cs" dpkg -P pstorage
 must 0 "" test -f /etc/pstorage/clusters/testcl/auth_digest.key
 
-# It finds everything again.
+# A reinstalled package must find the existing cluster and its data.
 must 0 "Setting up pstorage" dpkg -i pstorage.deb
 must 0 "" service pstorage-mdsd start
 must 0 "" service pstorage-csd start

@@ -1,33 +1,34 @@
-//! A clean system of which nothing is kept: changes go to a folder of the story.
+//! A disposable Debian root file system: an overlay whose changes go to the test's work directory.
 
 use anyhow::{Context, Result};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::path::{Path, PathBuf};
 
-/// Where it is mounted. Dropping it unmounts it.
+/// A mounted overlay, which is unmounted on drop.
 pub struct Tree {
-    /// Its root folder.
+    /// The root directory.
     pub point: PathBuf,
 }
 impl Tree {
-    /// Lays one over the system in `debian`, with the package in its `/opt`.
+    /// Mounts an overlay on the base system in `debian` and copies the package to its `/opt`.
     pub fn over(debian: &Path, dir: &Path, package: &Path) -> Result<Tree> {
-        let [changes, work, point] = ["changes", "work", "root"].map(|d| dir.join(d));
-        for d in [&changes, &work, &point] {
-            std::fs::create_dir_all(d).with_context(|| format!("make `{}`", d.display()))?;
+        let [changes, work, mount_point] = ["changes", "work", "root"].map(|d| dir.join(d));
+        for d in [&changes, &work, &mount_point] {
+            std::fs::create_dir_all(d).with_context(|| format!("failed to create `{}`", d.display()))?;
         }
         let options =
             format!("lowerdir={},upperdir={},workdir={}", debian.display(), changes.display(), work.display());
-        mount(Some("overlay"), &point, Some("overlay"), MsFlags::empty(), Some(options.as_str())).context("overlay")?;
-        let tree = Tree { point };
-        std::fs::copy(package, tree.point.join("opt/pstorage.deb")).context("the package")?;
+        mount(Some("overlay"), &mount_point, Some("overlay"), MsFlags::empty(), Some(options.as_str()))
+            .context("failed to mount the overlay")?;
+        let tree = Tree { point: mount_point };
+        std::fs::copy(package, tree.point.join("opt/pstorage.deb")).context("failed to copy the package")?;
         Ok(tree)
     }
 }
 impl Drop for Tree {
     fn drop(&mut self) {
         if let Err(e) = umount2(&self.point, MntFlags::MNT_DETACH) {
-            eprintln!("unmount `{}`: {e}", self.point.display());
+            eprintln!("failed to unmount `{}`: {e}", self.point.display());
         }
     }
 }

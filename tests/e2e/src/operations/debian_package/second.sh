@@ -1,4 +1,4 @@
-# The same system after it was switched off in order and on again: everything is there by itself.
+# Runs after a clean reboot of the systemd container. The servers and the mount must come up automatically.
 for _ in $(seq 600); do
 	grep -q " /mnt/testcl " /proc/mounts && break
 	sleep 0.1

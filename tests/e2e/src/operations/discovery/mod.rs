@@ -1,5 +1,5 @@
-//! Story: hosts find clusters by their names, each way alone and through real servers: BIND for DNS, Avahi for multicast. The zone
-//! and the list are those that the manual of such clusters prints.
+//! Tests each method of finding a cluster by name against real servers: BIND for DNS and Avahi for multicast. The zone
+//! and the bootstrap list are the examples from the manual.
 
 mod leader;
 mod multicast;
@@ -22,80 +22,93 @@ use testkit::work_dir::Stage;
 
 const HOSTS: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A part by its name: returns its figure.
+/// The name of a part and the function that runs it and returns its result.
 type Part = (&'static str, fn(&mut Ground) -> Result<String>);
 const PARTS: [Part; 5] = [
     ("zone", zone::play),
     ("list", multicast::list),
     ("multicast", multicast::multicast),
     ("leader", leader::play),
-    ("names", name_conflicts::play),
+    ("name-conflicts", name_conflicts::play),
 ];
 
-/// Hosts and the program.
+/// The hosts and the path of the `pstorage` binary.
 struct Ground {
     hosts: Hosts,
     exe: PathBuf,
 }
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
     let needs =
         [("named", "bind9"), ("host", "bind9-host"), ("avahi-daemon", "avahi-daemon"), ("avahi-browse", "avahi-utils")];
     needs.into_iter().try_for_each(|(program, package)| tools::package(program, package))?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut figures = vec![];
-    for (name, play) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let hosts = Hosts::new(&stage.dir().join(name), HOSTS, &Make::default())?;
-        let mut g = Ground { hosts, exe: product.exe().to_path_buf() };
-        let figure = play(&mut g).with_context(|| format!("part {name}"))?;
-        println!("held    {name}: {figure}");
-        figures.push(figure);
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut results = vec![];
+    for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
+        let hosts = Hosts::new(&work_dir.dir().join(name), HOSTS, &Make::default())?;
+        let mut fx = Ground { hosts, exe: product.exe().to_path_buf() };
+        let result = part(&mut fx).with_context(|| format!("part {name}"))?;
+        println!("ok      {name}: {result}");
+        results.push(result);
     }
-    stage.clear()?;
-    Ok(figures.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }
 
 impl Ground {
-    /// Calls the program on a host; `by` are the ways that it may use to look a name up.
-    fn call(&mut self, host: usize, by: &str, words: &[&str]) -> Result<Said> {
+    /// Runs `pstorage` on a host. `by` lists the discovery methods that it may use.
+    fn call(&mut self, host: usize, by: &str, args: &[&str]) -> Result<Said> {
         let h = self.hosts.host(host);
         let mut command = h.command(&self.exe)?;
-        command.env("PSTORAGE_FIND_BY", by).args(words);
+        command.env("PSTORAGE_FIND_BY", by).args(args);
         h.run(command, PATIENCE)
     }
-    fn says(&mut self, host: usize, by: &str, words: &[&str]) -> Result<Said> {
-        let said = self.call(host, by, words)?;
-        ensure!(said.status.success(), "`{}` on host{host} by {by}: {} {}", words.join(" "), said.out, said.err.trim());
-        Ok(said)
+    fn says(&mut self, host: usize, by: &str, args: &[&str]) -> Result<Said> {
+        let output = self.call(host, by, args)?;
+        ensure!(
+            output.status.success(),
+            "`{}` failed on host{host} using {by}: {} {}",
+            args.join(" "),
+            output.out,
+            output.err.trim()
+        );
+        Ok(output)
     }
-    /// It fails and says all of these.
-    fn refuses(&mut self, host: usize, by: &str, words: &[&str], why: &[&str]) -> Result<()> {
-        let said = self.call(host, by, words)?;
-        let wrong = said.status.success() || why.iter().any(|w| !said.err.contains(w));
-        ensure!(!wrong, "`{}` on host{host} by {by} should say {why:?}: {} {}", words.join(" "), said.out, said.err);
+    /// Checks that a command fails and that its error contains every string in `why`.
+    fn refuses(&mut self, host: usize, by: &str, args: &[&str], why: &[&str]) -> Result<()> {
+        let output = self.call(host, by, args)?;
+        let wrong = output.status.success() || why.iter().any(|w| !output.err.contains(w));
+        ensure!(
+            !wrong,
+            "`{}` on host{host} using {by} should fail with {why:?}: {} {}",
+            args.join(" "),
+            output.out,
+            output.err
+        );
         Ok(())
     }
-    /// `discover --json`, whatever its exit code.
+    /// Returns the output of `discover --json`, regardless of its exit code.
     fn discover(&mut self, host: usize, by: &str, name: Option<&str>) -> Result<Value> {
-        let words: Vec<&str> = ["discover", "--json"].into_iter().chain(name).collect();
-        let said = self.call(host, by, &words)?;
-        serde_json::from_str(&said.out).with_context(|| format!("`discover` by {by} said: {} {}", said.out, said.err))
+        let args: Vec<&str> = ["discover", "--json"].into_iter().chain(name).collect();
+        let output = self.call(host, by, &args)?;
+        serde_json::from_str(&output.out)
+            .with_context(|| format!("invalid JSON from `discover` using {by}: {} {}", output.out, output.err))
     }
-    /// Makes a cluster with one metadata server there, and starts it.
+    /// Creates a cluster with one metadata server at address `at` and starts it.
     fn found(&mut self, host: usize, name: &str, at: &str) -> Result<()> {
         let repo = self.repo(host, "mds");
         self.says(host, "list", &["-c", name, "make-mds", "-I", "--no-password", "-a", at, "-r", &repo])?;
         self.start(host, "list", "mds", &[])?;
         Ok(())
     }
-    /// The folder of a repository.
+    /// Returns the directory of a repository.
     fn repo(&mut self, host: usize, name: &str) -> String {
         self.hosts.host(host).disk().join(name).display().to_string()
     }
-    /// Starts the daemon of a repository and waits until it listens; its kind is how the name begins.
+    /// Starts a repository's daemon and waits until it listens. The prefix of the repository's name selects the daemon.
     fn start(&mut self, host: usize, by: &str, repo: &str, more: &[&str]) -> Result<()> {
         let dir = self.repo(host, repo);
         let daemon = if repo.starts_with("mds") { "mdsd" } else { "csd" };
@@ -104,7 +117,7 @@ impl Ground {
         command.env("PSTORAGE_FIND_BY", by).args(more).args([daemon, "-r", &dir]);
         h.server(repo, command, PATIENCE)
     }
-    /// Writes a file of a host's own.
+    /// Writes a file in a host's private mount namespace.
     fn write(&mut self, host: usize, path: &str, text: &str) -> Result<()> {
         let aside = self.hosts.host(host).disk().join("aside");
         std::fs::write(&aside, text)?;
@@ -112,55 +125,55 @@ impl Ground {
         self.hosts.host(host).must(&["sh", "-c", &script], PATIENCE)?;
         Ok(())
     }
-    /// A host forgets what it knows of all clusters.
+    /// Deletes a host's configuration and cached addresses for all clusters.
     fn forget(&mut self, host: usize) -> Result<()> {
         self.hosts.host(host).must(&["rm", "-rf", "/etc/pstorage/clusters"], PATIENCE)?;
         Ok(())
     }
 }
 
-/// As `tsig-keygen` prints it.
+/// A TSIG key in the format of `tsig-keygen`.
 const KEY: &str = "key \"pstorage\" {\n\talgorithm hmac-sha256;\n\tsecret \"bm90IGEgc2VjcmV0IGFueSBtb3JlLCBpdCBpcyBwcmludGVk\";\n};\n";
 
-/// The clusters in what `discover` says.
+/// Returns the clusters in the output of `discover`.
 fn clusters(v: &Value) -> &[Value] {
     v["clusters"].as_array().map_or(&[], Vec::as_slice)
 }
-/// Their names, each once.
+/// Returns the distinct cluster names in the output of `discover`.
 fn names_of(v: &Value) -> BTreeSet<&str> {
     clusters(v).iter().filter_map(|c| c["name"].as_str()).collect()
 }
-/// Addresses that were named for a cluster.
+/// Returns the addresses that were discovered for a cluster.
 fn named_for<'a>(v: &'a Value, name: &str) -> BTreeSet<&'a str> {
     let of = clusters(v).iter().filter(|c| c["name"] == name);
     of.flat_map(|c| c["named"].as_array().into_iter().flatten()).filter_map(Value::as_str).collect()
 }
-/// Compares sets, and says what differs.
+/// Fails with both sets in the message unless they are equal.
 fn same(what: &str, is: BTreeSet<&str>, should: &[&str]) -> Result<()> {
     if is != should.iter().copied().collect() {
-        bail!("{what}: {is:?} instead of {should:?}");
+        bail!("{what}: got {is:?}, expected {should:?}");
     }
     Ok(())
 }
-/// A sentence among the notes of `discover`.
-fn notes(v: &Value, words: &[&str]) -> Result<()> {
+/// Checks that one of the notes from `discover` contains all of `words`.
+fn notes(v: &Value, args: &[&str]) -> Result<()> {
     let all: Vec<&str> = v["notes"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    ensure!(all.iter().any(|n| words.iter().all(|w| n.contains(w))), "no note says {words:?}: {all:#?}");
+    ensure!(all.iter().any(|n| args.iter().all(|w| n.contains(w))), "no note contains {args:?}: {all:#?}");
     Ok(())
 }
-/// Waits until `discover` finds a leader for a name; its address.
-fn led(g: &mut Ground, host: usize, by: &str, name: &str) -> Result<String> {
+/// Waits until `discover` finds a leader for the cluster `name` and returns its address.
+fn led(fx: &mut Ground, host: usize, by: &str, name: &str) -> Result<String> {
     let mut last = Value::Null;
     let mut leader = None;
     let waited = wait_until("a leader", PATIENCE, || {
-        last = g.discover(host, by, Some(name)).unwrap_or_else(|e| Value::String(format!("{e:#}")));
+        last = fx.discover(host, by, Some(name)).unwrap_or_else(|e| Value::String(format!("{e:#}")));
         leader = clusters(&last).iter().find_map(|c| c["leader"]["address"].as_str()).map(str::to_owned);
         leader.is_some()
     });
-    waited.with_context(|| format!("`discover {name}` by {by} says {last}"))?;
-    leader.context("no leader")
+    waited.with_context(|| format!("last output of `discover {name}` using {by}: {last}"))?;
+    leader.context("there is no leader")
 }
-/// Is there a file of a host's disk?
+/// Reads a file, naming its path in any error.
 fn text(path: impl AsRef<Path>) -> Result<String> {
-    std::fs::read_to_string(path.as_ref()).with_context(|| format!("read `{}`", path.as_ref().display()))
+    std::fs::read_to_string(path.as_ref()).with_context(|| format!("failed to read `{}`", path.as_ref().display()))
 }

@@ -1,86 +1,91 @@
-//! What needs no server: lists on the host itself, and multicast together with Avahi.
+//! Discovery without a DNS server: local bootstrap lists, and multicast DNS interoperating with Avahi.
 
 use super::{Ground, PATIENCE, clusters, led, named_for, names_of, same};
 use anyhow::{Context, Result, ensure};
 use std::process::Command;
 use testkit::process::wait_until;
 
-/// As printed.
+/// The example list from the manual.
 const LIST: &str = "# comment\n192.168.1.1:2510, 192.168.1.2:2510\n192.168.1.3:2510\n";
 const MIXED: &str = "10.0.0.1:1,10.0.0.2:2 10.0.0.3:3\t10.0.0.4:4;10.0.0.5:5\n10.0.0.6 wrong\n";
 
-pub(super) fn list(g: &mut Ground) -> Result<String> {
-    g.write(1, "/etc/pstorage/clusters/listed/bs.list", LIST)?;
+pub(super) fn list(fx: &mut Ground) -> Result<String> {
+    fx.write(1, "/etc/pstorage/clusters/listed/bs.list", LIST)?;
     let printed = ["192.168.1.1:2510", "192.168.1.2:2510", "192.168.1.3:2510"];
-    same("the printed list", named_for(&g.discover(1, "list", Some("listed"))?, "listed"), &printed)?;
-    g.write(1, "/etc/pstorage/clusters/listed/bs.list", MIXED)?;
+    same("the manual's list", named_for(&fx.discover(1, "list", Some("listed"))?, "listed"), &printed)?;
+    fx.write(1, "/etc/pstorage/clusters/listed/bs.list", MIXED)?;
     let all = ["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3", "10.0.0.4:4", "10.0.0.5:5"];
-    same("a line with all separators", named_for(&g.discover(1, "list", Some("listed"))?, "listed"), &all)?;
+    same("a line with all separators", named_for(&fx.discover(1, "list", Some("listed"))?, "listed"), &all)?;
     let why = ["clusters/listed/bs.list`, line 2: `10.0.0.6` has no port", "line 2: `wrong` is no address", "-b ADDR"];
-    g.refuses(1, "list", &["discover", "listed"], &why)?;
-    Ok("the printed list and a line with four separators, bad entries by their line".into())
+    fx.refuses(1, "list", &["discover", "listed"], &why)?;
+    Ok("parsed the manual's list and a line with four separators; invalid entries are reported with their \
+         line number"
+        .into())
 }
 
-/// Host with Avahi. It is also on a second network, which has IPv6 only.
+/// The host that runs Avahi. It is also on a second, IPv6-only network.
 const AVAHI: usize = 2;
-/// Ends of that network.
+/// The hosts and addresses on the second network.
 const SECOND: [(usize, &str); 2] = [(2, "fd00:7::2"), (3, "fd00:7::3")];
 
-pub(super) fn multicast(g: &mut Ground) -> Result<String> {
-    second_network(g)?;
-    g.found(1, "four", "192.168.0.1")?;
-    g.found(3, "six", "[fd00:7::3]:2510")?;
+pub(super) fn multicast(fx: &mut Ground) -> Result<String> {
+    second_network(fx)?;
+    fx.found(1, "four", "192.168.0.1")?;
+    fx.found(3, "six", "[fd00:7::3]:2510")?;
     for (name, leader) in [("four", "192.168.0.1:2510"), ("six", "[fd00:7::3]:2510")] {
-        let found = led(g, AVAHI, "zeroconf", name)?;
-        ensure!(found == leader, "`{name}` is led from {found}");
+        let found = led(fx, AVAHI, "zeroconf", name)?;
+        ensure!(found == leader, "the leader of `{name}` is at {found}, expected {leader}");
     }
-    same("both networks", names_of(&g.discover(AVAHI, "zeroconf", None)?), &["four", "six"])?;
-    same("one network", names_of(&g.discover(4, "zeroconf", None)?), &["four"])?;
-    // Whoever looks the name up by all ways gets there too, past a DNS server that is not there.
-    g.hosts.searches(4, "pstorage.test", &[77])?;
-    g.says(4, "list,dns,zeroconf", &["-c", "four", "fs", "ls", "/"])?;
+    same("both networks", names_of(&fx.discover(AVAHI, "zeroconf", None)?), &["four", "six"])?;
+    same("one network", names_of(&fx.discover(4, "zeroconf", None)?), &["four"])?;
+    // A lookup with all methods enabled must also succeed, despite an unreachable DNS server.
+    fx.hosts.searches(4, "pstorage.test", &[77])?;
+    fx.says(4, "list,dns,zeroconf", &["-c", "four", "fs", "ls", "/"])?;
 
-    avahi(g)?;
-    let browse =
-        |g: &mut Ground| g.hosts.host(AVAHI).must(&["avahi-browse", "-rpt", "_pstorage._tcp"], PATIENCE).map(|s| s.out);
-    let mut said = String::new();
-    let lists =
-        |said: &str, words: [&str; 3]| said.lines().any(|l| l.starts_with('=') && words.iter().all(|w| l.contains(w)));
+    avahi(fx)?;
+    let browse = |fx: &mut Ground| {
+        fx.hosts.host(AVAHI).must(&["avahi-browse", "-rpt", "_pstorage._tcp"], PATIENCE).map(|s| s.out)
+    };
+    let mut output = String::new();
+    let lists = |output: &str, words: [&str; 3]| {
+        output.lines().any(|l| l.starts_with('=') && words.iter().all(|w| l.contains(w)))
+    };
     wait_until("Avahi to list both clusters", PATIENCE, || {
-        said = browse(g).unwrap_or_default();
-        lists(&said, [";IPv4;", "cluster=four", ";192.168.0.1;2510;"])
-            && lists(&said, [";IPv6;", "cluster=six", ";fd00:7::3;2510;"])
+        output = browse(fx).unwrap_or_default();
+        lists(&output, [";IPv4;", "cluster=four", ";192.168.0.1;2510;"])
+            && lists(&output, [";IPv6;", "cluster=six", ";fd00:7::3;2510;"])
     })
-    .with_context(|| format!("avahi-browse says: {said}"))?;
+    .with_context(|| format!("avahi-browse printed: {output}"))?;
 
-    let h = g.hosts.host(AVAHI);
+    let h = fx.hosts.host(AVAHI);
     let mut publish = h.command("avahi-publish")?;
     publish.args(["-s", "by-hand", "_pstorage._tcp", "2510"]);
     h.daemon("publish", publish)?.wait_for("Established", 0, PATIENCE)?;
-    let found = g.discover(1, "zeroconf", Some("by-hand"))?;
+    let found = fx.discover(1, "zeroconf", Some("by-hand"))?;
     ensure!(
         named_for(&found, "by-hand").contains("192.168.0.2:2510"),
-        "of Avahi's service was found: {:?}",
+        "the service published by Avahi was not found: {:?}",
         clusters(&found)
     );
 
-    let status = g.hosts.host(1).process("mds").context("no metadata server")?.terminate(PATIENCE)?;
-    ensure!(status.success(), "the metadata server ended with {status}");
-    // Without a goodbye it would be remembered for two minutes at least.
-    let gone = wait_until("a goodbye", PATIENCE, || {
-        said = browse(g).unwrap_or_else(|_| "cluster=four".into());
-        !said.contains("cluster=four") && said.contains("cluster=six")
+    let status = fx.hosts.host(1).process("mds").context("the metadata server is not running")?.terminate(PATIENCE)?;
+    ensure!(status.success(), "the metadata server exited with {status}");
+    // Without an mDNS goodbye, the record would stay cached for at least two minutes.
+    let gone = wait_until("an mDNS goodbye", PATIENCE, || {
+        output = browse(fx).unwrap_or_else(|_| "cluster=four".into());
+        !output.contains("cluster=four") && output.contains("cluster=six")
     });
-    let gone = gone.with_context(|| format!("avahi-browse says: {said}"))?;
+    let gone = gone.with_context(|| format!("avahi-browse printed: {output}"))?;
     Ok(format!(
-        "Avahi lists ours on two networks, IPv4 and IPv6, and we its; a stopped server is gone after {:.1} s",
+        "Avahi and pstorage find each other's services on two networks, IPv4 and IPv6; a stopped server \
+         disappears after {:.1} s",
         gone.as_secs_f64()
     ))
 }
 
-/// A cable between two hosts.
-fn second_network(g: &mut Ground) -> Result<()> {
-    let firsts = SECOND.map(|(n, _)| g.hosts.host(n).space().map(|s| s.first().to_string()));
+/// Connects two hosts with a veth pair.
+fn second_network(fx: &mut Ground) -> Result<()> {
+    let firsts = SECOND.map(|(n, _)| fx.hosts.host(n).space().map(|s| s.first().to_string()));
     let [a, b] = firsts;
     let (a, b) = (a?, b?);
     let inside = |pid: &str, words: &str| -> Result<()> {
@@ -101,12 +106,12 @@ fn second_network(g: &mut Ground) -> Result<()> {
     Ok(())
 }
 
-/// Starts Avahi with the bus that its tools need, in folders of the host's own.
-fn avahi(g: &mut Ground) -> Result<()> {
-    let h = g.hosts.host(AVAHI);
-    let folders =
+/// Starts Avahi and the D-Bus daemon that its tools need, in a `/run` private to the host.
+fn avahi(fx: &mut Ground) -> Result<()> {
+    let h = fx.hosts.host(AVAHI);
+    let script =
         "mount -t tmpfs tmpfs /run && mkdir -p /run/dbus /run/avahi-daemon && chown avahi:avahi /run/avahi-daemon";
-    h.must(&["sh", "-c", folders], PATIENCE)?;
+    h.must(&["sh", "-c", script], PATIENCE)?;
     let mut bus = h.command("dbus-daemon")?;
     bus.args(["--system", "--nofork", "--nopidfile", "--print-address"]);
     h.daemon("dbus", bus)?.wait_for("unix:", 0, PATIENCE)?;

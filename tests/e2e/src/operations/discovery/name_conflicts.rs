@@ -1,35 +1,35 @@
-//! Clusters that share a name, or differ in case only, in one zone and on one link.
+//! Clusters whose names are equal or differ only in case, in one DNS zone and on one link.
 
 use super::zone::HEAD;
 use super::{Ground, clusters, led, names_of, same, text};
 use anyhow::{Context, Result, ensure};
 
-/// Hosts with a cluster `twin` each, and one with `Twin`.
+/// Two hosts that each have a cluster named `twin`, and one with a cluster named `Twin`.
 const TWINS: [usize; 2] = [1, 2];
 const OTHER: usize = 3;
-/// A host that is new.
+/// A host that belongs to no cluster yet.
 const NEW: usize = 4;
 const SIZES: [&str; 8] = ["--journal", "72", "--segment", "8", "--ring", "1", "--cache", "1"];
 
-pub(super) fn play(g: &mut Ground) -> Result<String> {
+pub(super) fn play(fx: &mut Ground) -> Result<String> {
     for host in TWINS {
-        g.found(host, "twin", &format!("192.168.0.{host}"))?;
+        fx.found(host, "twin", &format!("192.168.0.{host}"))?;
     }
-    g.found(OTHER, "Twin", "192.168.0.3")?;
+    fx.found(OTHER, "Twin", "192.168.0.3")?;
     let mut zone = format!("{HEAD}pstorage_clusters TXT \"twin,Twin\"\n");
     for n in 1..=3 {
-        // To DNS this is one name.
+        // DNS is case-insensitive, so both are the same name.
         let name = if n == OTHER { "Twin" } else { "twin" };
         zone += &format!("mds{n} A 192.168.0.{n}\n_pstorage._tcp.{name} SRV 0 1 2510 mds{n}\n");
     }
-    g.hosts.named(NEW, &[("twins.test", &zone, "")], "")?;
+    fx.hosts.named(NEW, &[("twins.test", &zone, "")], "")?;
     for host in 1..=4 {
-        g.hosts.searches(host, "twins.test", &[NEW])?;
+        fx.hosts.searches(host, "twins.test", &[NEW])?;
     }
     let mut ids = vec![];
     for by in ["dns", "zeroconf"] {
-        g.forget(NEW)?;
-        let all = g.discover(NEW, by, None)?;
+        fx.forget(NEW)?;
+        let all = fx.discover(NEW, by, None)?;
         same(by, names_of(&all), &["twin", "Twin"])?;
         ids = clusters(&all)
             .iter()
@@ -39,42 +39,44 @@ pub(super) fn play(g: &mut Ground) -> Result<String> {
             .collect();
         ensure!(
             ids.len() == 2 && ids[0] != ids[1] && all["ambiguous"][0] == "twin",
-            "by {by} a new host is told of {all}"
+            "a new host using {by} should find two ambiguous clusters: {all}"
         );
-        let leader = led(g, NEW, by, "Twin")?;
-        ensure!(leader == "192.168.0.3:2510", "by {by} `Twin` is led from {leader}");
-        let repo = g.repo(NEW, "cs-none");
+        let leader = led(fx, NEW, by, "Twin")?;
+        ensure!(leader == "192.168.0.3:2510", "using {by}, the leader of `Twin` is at the wrong address {leader}");
+        let repo = fx.repo(NEW, "cs-none");
         let make: Vec<&str> = ["-c", "twin", "make-cs"].into_iter().chain(SIZES).chain(["-r", &repo]).collect();
-        g.refuses(NEW, by, &make, &["2 clusters are called `twin`", &ids[0], &ids[1], "with -b ADDR"])?;
-        // Those that founded one know it, and stay with it.
+        fx.refuses(NEW, by, &make, &["2 clusters are called `twin`", &ids[0], &ids[1], "with -b ADDR"])?;
+        // A host that created one of the clusters knows its id and must keep using it.
         for host in TWINS {
-            let said = g.says(host, by, &["-c", "twin", "fs", "mkdir", &format!("/{by}")])?;
-            ensure!(said.out.is_empty(), "{}", said.out);
+            let output = fx.says(host, by, &["-c", "twin", "fs", "mkdir", &format!("/{by}")])?;
+            ensure!(output.out.is_empty(), "{}", output.out);
         }
     }
-    join(g, &ids)?;
-    Ok("two clusters of one name and a third in other letters kept apart by DNS and by multicast; a new host joins neither without -b".into())
+    join(fx, &ids)?;
+    Ok("two clusters with the same name and a third differing in case are distinguished by DNS and \
+         multicast; a new host joins neither twin without -b"
+        .into())
 }
 
-/// The new host chooses, and stays.
-fn join(g: &mut Ground, ids: &[String]) -> Result<()> {
-    let repo = g.repo(NEW, "cs");
+/// The new host picks one cluster with `-b` and must keep using it afterwards.
+fn join(fx: &mut Ground, ids: &[String]) -> Result<()> {
+    let repo = fx.repo(NEW, "cs");
     let make = |b: &[&'static str], repo: &str| -> Vec<String> {
-        let words = b.iter().copied().chain(["-c", "twin", "make-cs"]).chain(SIZES).chain(["-r"]);
-        words.map(str::to_owned).chain([repo.to_owned()]).collect()
+        let args = b.iter().copied().chain(["-c", "twin", "make-cs"]).chain(SIZES).chain(["-r"]);
+        args.map(str::to_owned).chain([repo.to_owned()]).collect()
     };
-    let call = |g: &mut Ground, words: Vec<String>| {
-        g.says(NEW, "dns,zeroconf", &words.iter().map(String::as_str).collect::<Vec<_>>())
+    let call = |fx: &mut Ground, args: Vec<String>| {
+        fx.says(NEW, "dns,zeroconf", &args.iter().map(String::as_str).collect::<Vec<_>>())
     };
-    call(g, make(&["-b", "192.168.0.2"], &repo))?;
+    call(fx, make(&["-b", "192.168.0.2"], &repo))?;
     let chosen = text(format!("{repo}/cs.json"))?;
-    let second = g.repo(NEW, "cs-second");
-    call(g, make(&[], &second))?;
-    let id = ids.iter().find(|id| chosen.contains(id.as_str())).context("a third cluster")?;
-    ensure!(text(format!("{second}/cs.json"))?.contains(id.as_str()), "without -b the host went to the other cluster");
-    // A chunk server that is led to the other cluster is refused.
+    let second = fx.repo(NEW, "cs-second");
+    call(fx, make(&[], &second))?;
+    let id = ids.iter().find(|id| chosen.contains(id.as_str())).context("the chunk server joined neither twin")?;
+    ensure!(text(format!("{second}/cs.json"))?.contains(id.as_str()), "without -b the host joined the other cluster");
+    // A chunk server that is pointed at the other cluster must be rejected.
     std::fs::write(format!("{repo}/cs.json"), chosen.replace("192.168.0.2:2510", "192.168.0.1:2510"))?;
-    g.refuses(NEW, "list", &["csd", "-r", &repo], &["another id", "not its cluster"])?;
+    fx.refuses(NEW, "list", &["csd", "-r", &repo], &["another id", "not its cluster"])?;
     std::fs::write(format!("{repo}/cs.json"), chosen)?;
-    g.start(NEW, "list", "cs", &[])
+    fx.start(NEW, "list", "cs", &[])
 }

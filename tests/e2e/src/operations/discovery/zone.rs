@@ -1,11 +1,12 @@
-//! DNS: the printed zone in BIND, transfers with and without leave and key, and servers that fail.
+//! DNS discovery against BIND: the manual's example zone, zone transfers with and without permission and TSIG key, and
+//! failing servers.
 
 use super::{Ground, KEY, PATIENCE, clusters, named_for, names_of, notes, same};
 use anyhow::{Result, ensure};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-/// As printed, with plain dashes, and blanks where an owner was left out.
+/// The example zone from the manual, with ASCII dashes and with indentation where the owner name is omitted.
 pub const PRINTED: &str = "$TTL 1H
 @ IN SOA ns rname.invalid. (1995032001 5H 10M 1D 3H)
   NS @
@@ -28,19 +29,19 @@ _pstorage._tcp.my-second-cluster SRV 0 1 2510 s2
 ";
 const FIRST: [&str; 3] = ["192.168.100.1:2510", "192.168.100.3:2510", "192.168.100.4:2510"];
 const SECOND: [&str; 2] = ["192.168.100.2:2510", "192.168.100.4:2510"];
-/// In front of a zone's own records.
+/// The header that precedes the records of each test zone.
 pub(super) const HEAD: &str = "$TTL 1H\n@ IN SOA ns rname.invalid. (1 5H 10M 1D 3H)\n  NS @\n  A 192.168.0.1\n";
 const TEXTS: &str = "pstorage_clusters 300 IN TXT \"cluster1,cluster2\" \"cluster3,cluster4\"
 pstorage_clusters 300 IN TXT \"cluster5\"
 pstorage_clusters 300 IN TXT \"cluster5\" \"cluster6\"
 ";
-/// Host with BIND, and a host that asks it.
+/// The host that runs BIND and the host that queries it.
 const SERVER: usize = 1;
 const ASKER: usize = 2;
-/// A number without a host.
+/// A host number that is not in use.
 const NOBODY: usize = 77;
 
-pub(super) fn play(g: &mut Ground) -> Result<String> {
+pub(super) fn play(fx: &mut Ground) -> Result<String> {
     let lists = format!("{HEAD}{TEXTS}");
     let one = format!("{HEAD}_pstorage._tcp.hidden SRV 0 1 2510 @\n");
     let mut many = String::from(HEAD);
@@ -62,69 +63,78 @@ pub(super) fn play(g: &mut Ground) -> Result<String> {
         ("alias.test", &alias, closed),
         ("broken.test", "this is no zone\n", closed),
     ];
-    g.hosts.named(SERVER, &zones, KEY)?;
+    fx.hosts.named(SERVER, &zones, KEY)?;
 
-    g.hosts.searches(ASKER, "pstorage.test", &[SERVER])?;
+    fx.hosts.searches(ASKER, "pstorage.test", &[SERVER])?;
     for (name, should) in [("my-cluster", &FIRST[..]), ("my-second-cluster", &SECOND)] {
-        same(name, named_for(&g.discover(ASKER, "dns", Some(name))?, name), should)?;
+        same(name, named_for(&fx.discover(ASKER, "dns", Some(name))?, name), should)?;
     }
-    let words = [
+    let queries = [
         ("_pstorage._tcp.my-cluster", &["s3", "s4", "s1"][..]),
         ("_pstorage._tcp.my-second-cluster.pstorage.test", &["s4", "s2"]),
     ];
-    for (asked, servers) in words {
-        let owner = if asked.ends_with("test") { asked.into() } else { format!("{asked}.pstorage.test") };
+    for (query, servers) in queries {
+        let owner = if query.ends_with("test") { query.into() } else { format!("{query}.pstorage.test") };
         let should: Vec<String> =
             servers.iter().map(|s| format!("{owner} has SRV record 0 1 2510 {s}.pstorage.test.")).collect();
-        let said = g.hosts.host(ASKER).must(&["host", "-t", "SRV", asked], PATIENCE)?;
-        same(asked, said.out.lines().collect(), &should.iter().map(String::as_str).collect::<Vec<_>>())?;
+        let output = fx.hosts.host(ASKER).must(&["host", "-t", "SRV", query], PATIENCE)?;
+        same(query, output.out.lines().collect(), &should.iter().map(String::as_str).collect::<Vec<_>>())?;
     }
-    let all = g.discover(ASKER, "dns", None)?;
+    let all = fx.discover(ASKER, "dns", None)?;
     same("the transfer", names_of(&all), &["my-cluster", "my-second-cluster"])?;
     same("its addresses", named_for(&all, "my-cluster"), &FIRST)?;
 
-    g.hosts.searches(ASKER, "lists.test", &[SERVER])?;
-    let all = g.discover(ASKER, "dns", None)?;
+    fx.hosts.searches(ASKER, "lists.test", &[SERVER])?;
+    let all = fx.discover(ASKER, "dns", None)?;
     same("the TXT records", names_of(&all), &["cluster1", "cluster2", "cluster3", "cluster4", "cluster5", "cluster6"])?;
     notes(&all, &["AXFR `lists.test`", "REFUSED", "allow-transfer"])?;
 
-    failures(g)?;
-    signed(g)?;
-    Ok("both printed clusters, 6 names in TXT records, 2 by transfer; 7 kinds of failure told, a signed transfer"
+    failures(fx)?;
+    signed(fx)?;
+    Ok("found both of the manual's clusters, 6 names in TXT records and 2 by zone transfer; 7 kinds of \
+         failure reported; signed transfer works"
         .into())
 }
 
-fn failures(g: &mut Ground) -> Result<()> {
-    g.hosts.searches(ASKER, "many.test", &[SERVER])?;
-    let cut = g.discover(ASKER, "dns", Some("many"))?;
-    ensure!(named_for(&cut, "many").len() == 24, "an answer that needs TCP names {:?}", named_for(&cut, "many"));
-    notes(&g.discover(ASKER, "dns", Some("none"))?, &["_pstorage._tcp.none.many.test", "NXDOMAIN"])?;
-    g.hosts.searches(ASKER, "alias.test", &[SERVER])?;
-    notes(&g.discover(ASKER, "dns", Some("alias"))?, &["other.alias.test", "CNAME"])?;
-    g.hosts.searches(ASKER, "broken.test", &[SERVER])?;
-    notes(&g.discover(ASKER, "dns", Some("x"))?, &["SERVFAIL", "log"])?;
-    // A zone that it does not have.
-    g.hosts.searches(ASKER, "elsewhere.test", &[SERVER])?;
-    notes(&g.discover(ASKER, "dns", Some("x"))?, &["REFUSED"])?;
-    // One that is not there: alone it is told of, and otherwise the next one is asked.
-    g.hosts.searches(ASKER, "pstorage.test", &[NOBODY])?;
-    notes(&g.discover(ASKER, "dns", Some("my-cluster"))?, &["DNS server 192.168.0.77"])?;
-    g.hosts.searches(ASKER, "pstorage.test", &[NOBODY, SERVER])?;
-    same("behind a silent server", named_for(&g.discover(ASKER, "dns", Some("my-cluster"))?, "my-cluster"), &FIRST)
+fn failures(fx: &mut Ground) -> Result<()> {
+    fx.hosts.searches(ASKER, "many.test", &[SERVER])?;
+    let cut = fx.discover(ASKER, "dns", Some("many"))?;
+    ensure!(
+        named_for(&cut, "many").len() == 24,
+        "expected 24 addresses from a response that needs TCP, got {:?}",
+        named_for(&cut, "many")
+    );
+    notes(&fx.discover(ASKER, "dns", Some("none"))?, &["_pstorage._tcp.none.many.test", "NXDOMAIN"])?;
+    fx.hosts.searches(ASKER, "alias.test", &[SERVER])?;
+    notes(&fx.discover(ASKER, "dns", Some("alias"))?, &["other.alias.test", "CNAME"])?;
+    fx.hosts.searches(ASKER, "broken.test", &[SERVER])?;
+    notes(&fx.discover(ASKER, "dns", Some("x"))?, &["SERVFAIL", "log"])?;
+    // Query a zone that the server does not have.
+    fx.hosts.searches(ASKER, "elsewhere.test", &[SERVER])?;
+    notes(&fx.discover(ASKER, "dns", Some("x"))?, &["REFUSED"])?;
+    // An unreachable server is reported if it is the only one. Otherwise the next one is queried.
+    fx.hosts.searches(ASKER, "pstorage.test", &[NOBODY])?;
+    notes(&fx.discover(ASKER, "dns", Some("my-cluster"))?, &["DNS server 192.168.0.77"])?;
+    fx.hosts.searches(ASKER, "pstorage.test", &[NOBODY, SERVER])?;
+    same(
+        "after an unreachable server",
+        named_for(&fx.discover(ASKER, "dns", Some("my-cluster"))?, "my-cluster"),
+        &FIRST,
+    )
 }
 
-fn signed(g: &mut Ground) -> Result<()> {
+fn signed(fx: &mut Ground) -> Result<()> {
     let none = BTreeSet::new();
     for domain in ["closed.test", "signed.test"] {
-        g.hosts.searches(ASKER, domain, &[SERVER])?;
-        let refused = g.discover(ASKER, "dns", None)?;
-        ensure!(names_of(&refused) == none, "without leave {domain} names {:?}", clusters(&refused));
+        fx.hosts.searches(ASKER, domain, &[SERVER])?;
+        let refused = fx.discover(ASKER, "dns", None)?;
+        ensure!(names_of(&refused) == none, "{domain} revealed {:?} without transfer permission", clusters(&refused));
         notes(&refused, &["AXFR", "REFUSED"])?;
     }
-    g.write(ASKER, "/etc/pstorage/transfer.key", KEY)?;
-    same("the signed transfer", names_of(&g.discover(ASKER, "dns", None)?), &["hidden"])?;
-    g.write(ASKER, "/etc/pstorage/transfer.key", &KEY.replace("bm90", "bm91"))?;
-    let wrong = g.discover(ASKER, "dns", None)?;
-    ensure!(names_of(&wrong) == none, "with a wrong key {:?} was found", clusters(&wrong));
+    fx.write(ASKER, "/etc/pstorage/transfer.key", KEY)?;
+    same("the signed transfer", names_of(&fx.discover(ASKER, "dns", None)?), &["hidden"])?;
+    fx.write(ASKER, "/etc/pstorage/transfer.key", &KEY.replace("bm90", "bm91"))?;
+    let wrong = fx.discover(ASKER, "dns", None)?;
+    ensure!(names_of(&wrong) == none, "{:?} was found with a wrong key", clusters(&wrong));
     Ok(())
 }

@@ -1,17 +1,17 @@
-//! What the pages print, with plain dashes, in their order. Where they print a word in capitals for something of the reader's, it is
-//! filled in; `MOUNTPOINT` is a name like any other.
+//! The manual's command lines, in order and with ASCII dashes. Uppercase placeholders are filled in, except for
+//! `MOUNTPOINT`, which is used as a literal directory name.
 
-/// A printed line.
+/// One command line and its expected result.
 pub struct Line {
     pub host: usize,
     pub text: &'static str,
-    /// Typed when it asks.
+    /// Input to type at password prompts.
     pub answers: &'static str,
-    /// Among what it says.
+    /// Text that the output must contain.
     pub says: &'static str,
-    /// It is the first to look the cluster up on its host.
+    /// Whether this is the first command on its host that has to discover the cluster.
     pub finds: bool,
-    /// It may be repeated.
+    /// Whether the command may be retried until it succeeds.
     pub again: bool,
 }
 
@@ -22,7 +22,7 @@ const fn asks(host: usize, text: &'static str, answers: &'static str) -> Line {
     Line { answers, ..on(host, text, "") }
 }
 
-/// All of them.
+/// The commands from the manual.
 pub const LINES: [Line; 26] = [
     asks(1, "pstorage -c testcl make-mds -I -p -a 192.168.0.1 -r /var/lib/pstorage/mds", "secret\nsecret"),
     on(1, "service pstorage-mdsd start", ""),
@@ -52,7 +52,7 @@ pub const LINES: [Line; 26] = [
     on(4, "host -t SRV _pstorage._tcp.my-second-cluster.pstorage.test", "has SRV record 0 1 2510 s2.pstorage.test."),
 ];
 
-/// What the pages do not print, and an operator would try next.
+/// Commands that are not in the manual, but that an operator would try next.
 pub const AFTER: [Line; 9] = [
     on(3, "cat MOUNTPOINT/test", "20"),
     Line { again: true, ..on(3, "pstorage -c testcl status", "have 3 copies") },
@@ -60,10 +60,10 @@ pub const AFTER: [Line; 9] = [
     on(2, "pstorage stat", "MDS nodes: 3 of 3"),
     on(2, "pstorage list-services", "/var/lib/pstorage/cs"),
     on(2, "pstorage set-config mds.alloc.fill_margin=40", "mds.alloc.fill_margin = 40"),
-    // The others know, and act on it.
+    // The setting must be visible on other hosts.
     on(3, "pstorage get-config mds.alloc.fill_margin", "40"),
     on(1, "pstorage make-report -o report.tar.gz", "report.tar.gz"),
-    // The password and what this host proves itself with stand in no file of it.
+    // No file in the report may contain the password or the host's private key.
     on(
         1,
         "set -e; tar -xzf report.tar.gz; sed -n 's/^private //p' /etc/pstorage/clusters/testcl/auth_digest.key > keys; \
@@ -73,10 +73,10 @@ pub const AFTER: [Line; 9] = [
     ),
 ];
 
-/// As the discovery page prints it.
+/// The bootstrap list from the manual's discovery page.
 pub const LIST: &str = "# comment\n192.168.0.1:2510, 192.168.0.2:2510\n192.168.0.3:2510\n";
 
-/// For the printed zone: the cluster of the other page.
+/// Records for the overview page's cluster, to be added to the manual's example zone.
 pub const TESTCL: &str = "host1 A 192.168.0.1
 host2 A 192.168.0.2
 host3 A 192.168.0.3

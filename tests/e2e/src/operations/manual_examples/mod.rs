@@ -1,5 +1,5 @@
-//! Story: the manual, line by line. Three hosts at the printed addresses, each a clean system with the package installed, run every command
-//! that the two pages print, in their order. Once for each way in which hosts find the cluster.
+//! Runs every command from the manual's overview and discovery pages, in order, on three clean hosts that have the
+//! package installed and use the manual's addresses. The run is repeated for each discovery method.
 
 mod commands;
 
@@ -17,63 +17,63 @@ use testkit::tools;
 use testkit::work_dir::Stage;
 
 const HOSTS: usize = 3;
-/// It answers questions about names, and asks some.
+/// The host that runs the DNS server and the `host` queries.
 const NAMES: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Ways to find a cluster: what `pstorage.conf` allows, and what stands before each command.
+/// Discovery methods as (part name, `find-by` value in `pstorage.conf`, extra command-line option).
 const WAYS: [(&str, &str, &str); 4] =
     [("dns", "dns", ""), ("zeroconf", "zeroconf", ""), ("list", "list", ""), ("address", "list", " -b 192.168.0.1")];
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&WAYS.map(|w| w.0))?;
     [("named", "bind9"), ("host", "bind9-host")].into_iter().try_for_each(|(what, from)| tools::package(what, from))?;
     let debian = tools::debian()?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let deb = debian_package::package(&product, stage.dir())?;
-    let mut played = vec![];
-    for (way, find_by, option) in WAYS.into_iter().filter(|w| a.wants(w.0)) {
-        let dir = stage.dir().join(way);
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let deb = debian_package::package(&product, work_dir.dir())?;
+    let mut tested = vec![];
+    for (method, find_by, option) in WAYS.into_iter().filter(|w| a.wants(w.0)) {
+        let dir = work_dir.dir().join(method);
         let trees = (1..=HOSTS).map(|n| Tree::over(&debian, &dir.join(format!("system{n}")), &deb));
         let trees: Vec<Tree> = trees.collect::<Result<_>>()?;
-        // They see what is mounted now; and they end before it is unmounted.
+        // Create the hosts after the overlays, so that they see the mounts and are dropped before the unmount.
         let hosts = Hosts::new(&dir.join("hosts"), NAMES, &Make::default())?;
         let roots = trees.iter().map(|t| t.point.clone()).collect();
-        let mut g = Ground { hosts, roots, option };
-        g.play(way, find_by).with_context(|| format!("by {way}"))?;
-        drop(g);
+        let mut fx = Ground { hosts, roots, option };
+        fx.play(method, find_by).with_context(|| format!("using {method}"))?;
+        drop(fx);
         drop(trees);
-        played.push(way);
+        tested.push(method);
     }
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(format!(
-        "{} printed lines and {} more on {HOSTS} hosts with the package installed, by {}",
+        "{} commands from the manual and {} more on {HOSTS} hosts with the package installed, using {}",
         LINES.len(),
         AFTER.len(),
-        played.join(", ")
+        tested.join(", ")
     ))
 }
 
 struct Ground {
     hosts: Hosts,
     roots: Vec<PathBuf>,
-    /// For commands that have to be told where the cluster is.
+    /// Extra option for commands that need an explicit cluster address.
     option: &'static str,
 }
 
 impl Ground {
-    fn play(&mut self, way: &str, find_by: &str) -> Result<()> {
+    fn play(&mut self, method: &str, find_by: &str) -> Result<()> {
         for n in 1..=HOSTS {
-            self.install(n, way, find_by)?;
+            self.install(n, method, find_by)?;
         }
-        if way == "dns" {
+        if method == "dns" {
             let zone = format!("{PRINTED}{TESTCL}");
             self.hosts.named(NAMES, &[("pstorage.test", &zone, "allow-transfer { any; };")], "")?;
             self.hosts.searches(NAMES, "pstorage.test", &[NAMES])?;
         }
-        println!("\n== {way}");
-        for line in LINES.iter().chain(&AFTER).filter(|l| l.host <= HOSTS || way == "dns") {
+        println!("\n== {method}");
+        for line in LINES.iter().chain(&AFTER).filter(|l| l.host <= HOSTS || method == "dns") {
             self.line(line)?;
         }
         for (n, stop) in (1..=HOSTS).flat_map(|n| [(n, "umount MOUNTPOINT"), (n, "service pstorage-csd stop")]) {
@@ -81,36 +81,39 @@ impl Ground {
         }
         Ok(())
     }
-    /// What a host is before the manual begins.
-    fn install(&mut self, n: usize, way: &str, find_by: &str) -> Result<()> {
+    /// Installs the package and configures discovery, which the manual assumes has been done.
+    fn install(&mut self, n: usize, method: &str, find_by: &str) -> Result<()> {
         let root = &self.roots[n - 1];
         let write = |path: &str, text: &str| -> Result<()> {
             let path = root.join(path);
-            std::fs::create_dir_all(path.parent().context("a folder")?)?;
-            std::fs::write(&path, text).with_context(|| format!("write `{}`", path.display()))
+            std::fs::create_dir_all(path.parent().context("the path has no parent directory")?)?;
+            std::fs::write(&path, text).with_context(|| format!("failed to write `{}`", path.display()))
         };
-        write("etc/resolv.conf", &if way == "dns" { dns::resolver("pstorage.test", &[NAMES]) } else { String::new() })?;
-        if way == "list" {
+        write(
+            "etc/resolv.conf",
+            &if method == "dns" { dns::resolver("pstorage.test", &[NAMES]) } else { String::new() },
+        )?;
+        if method == "list" {
             write("etc/pstorage/clusters/testcl/bs.list", commands::LIST)?;
         }
         let script = "mount -t proc proc /proc; mount -t tmpfs shm /dev/shm; [ -e /dev/fuse ] || mknod /dev/fuse c 10 229; \
                       mkdir -p /dev/pts; mount -t devpts -o newinstance,ptmxmode=0666 devpts /dev/pts; ln -sf pts/ptmx /dev/ptmx; \
                       dpkg -i /opt/pstorage.deb";
-        let said = self.run(n, script, "")?;
-        ensure!(said.status.success(), "the package on host{n}: {}{}", said.out, said.err);
+        let output = self.run(n, script, "")?;
+        ensure!(output.status.success(), "failed to install the package on host{n}: {}{}", output.out, output.err);
         let conf = self.roots[n - 1].join("etc/pstorage/pstorage.conf");
-        let text = std::fs::read_to_string(&conf).with_context(|| format!("read `{}`", conf.display()))?;
+        let text = std::fs::read_to_string(&conf).with_context(|| format!("failed to read `{}`", conf.display()))?;
         Ok(std::fs::write(&conf, format!("{text}\nfind-by = {find_by}\n"))?)
     }
-    /// Runs a script in root's home folder; each line of `answers` is typed once it is asked for: a terminal
-    /// forgets what came before.
+    /// Runs a script in root's home directory. Each line of `answers` is typed only after its prompt appears, because
+    /// the terminal discards earlier input.
     fn run(&mut self, host: usize, script: &str, answers: &str) -> Result<Said> {
         let asked = |n: usize| format!("until [ $(grep -o assword asked | wc -l) -ge {n} ]; do sleep 0.1; done");
         let typed: String =
             answers.lines().enumerate().map(|(i, a)| format!("{}; echo '{a}'; ", asked(i + 1))).collect();
         let script = match answers {
             "" => format!("cd /root; {script}"),
-            // Whoever asks for a password wants a terminal.
+            // Password prompts require a terminal.
             _ => format!("cd /root; : > asked; ({typed} sleep 1) | script -qfec '{script}' asked"),
         };
         let root = (host <= HOSTS).then(|| self.roots[host - 1].clone());
@@ -130,25 +133,31 @@ impl Ground {
         command.arg(script);
         h.run(command, PATIENCE)
     }
-    /// Runs a printed line until it says what it should: a cluster that has just been started may need a moment.
+    /// Runs one command and checks its output, retrying if allowed, because a newly started cluster may need a moment.
     fn line(&mut self, l: &Line) -> Result<()> {
-        let told = match l.text.strip_prefix("pstorage ") {
+        let command_line = match l.text.strip_prefix("pstorage ") {
             Some(rest) if l.finds && !self.option.is_empty() => format!("pstorage{} {rest}", self.option),
             _ => l.text.into(),
         };
         let mut last = None;
         let good = |s: &Said| s.status.success() && s.out.contains(l.says);
-        let waited = wait_until("a printed line", PATIENCE, || {
-            let said = self.run(l.host, &told, l.answers);
-            let done = said.as_ref().is_ok_and(good) || !l.again;
-            last = Some(said);
+        let waited = wait_until("the expected output", PATIENCE, || {
+            let output = self.run(l.host, &command_line, l.answers);
+            let done = output.as_ref().is_ok_and(good) || !l.again;
+            last = Some(output);
             done
         });
-        let said = last.context("it was never run")??;
-        let shown: Vec<&str> = said.out.lines().map(str::trim).filter(|t| !t.is_empty()).collect();
-        println!("host{}:~# {told}\n    {}", l.host, shown.join("\n    "));
-        if waited.is_err() || !good(&said) {
-            bail!("`{told}` on host{} ended with {} and said: {}{}", l.host, said.status, said.out, said.err);
+        let output = last.context("the command was never run")??;
+        let shown: Vec<&str> = output.out.lines().map(str::trim).filter(|t| !t.is_empty()).collect();
+        println!("host{}:~# {command_line}\n    {}", l.host, shown.join("\n    "));
+        if waited.is_err() || !good(&output) {
+            bail!(
+                "`{command_line}` on host{} exited with {} and printed: {}{}",
+                l.host,
+                output.status,
+                output.out,
+                output.err
+            );
         }
         Ok(())
     }

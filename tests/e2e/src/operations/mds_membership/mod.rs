@@ -1,7 +1,9 @@
-//! Story: metadata servers come and go while a host works with files. One becomes three and five by the commands that people
-//! use; any two of five are killed, the leader among them, and replaced; it goes back to three. One is made and never
-//! started, and steps that would lose the majority are refused. All the time `fio` writes and compares, and a program on the
-//! same mount makes, renames and removes names: neither meets an error, and no name waits longer than a change may take.
+//! Adds and removes metadata servers under load.
+//!
+//! The cluster grows from one server to three and then five. Two of the five, including the leader, are repeatedly
+//! killed and replaced, and finally it shrinks to three. One server is created but never started, and changes that
+//! would lose the quorum must be rejected. Throughout, `fio` writes and verifies while a worker creates, renames and
+//! removes files on the same mount. Neither may see an error, and namespace operations may stall only briefly.
 
 mod namespace_load;
 
@@ -19,17 +21,17 @@ use testkit::product::{Product, Said};
 use testkit::tools;
 use testkit::work_dir::Stage;
 
-/// Hosts with metadata servers. Each, and the user's too, has a chunk server.
+/// Number of hosts with metadata servers. Each of them, and the client host, also runs a chunk server.
 const SERVERS: usize = 5;
-/// The host that works with files.
+/// The client host.
 const USER: usize = 6;
-/// No name waits longer for a change that people asked for, …
+/// Maximum stall of a namespace operation during a planned membership change.
 const CHANGE_MAX: u64 = 2000;
-/// … or for the death of any two.
+/// Maximum stall of a namespace operation when two servers are killed.
 const DEATH_MAX: u64 = 2000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Metadata servers made so far: (id, host, name of its repository and process).
+/// The metadata servers created so far, as (id, host, name of the repository and process).
 type Made = Vec<(u64, usize, String)>;
 
 struct Ground {
@@ -37,93 +39,94 @@ struct Ground {
     cluster: Cluster,
     made: Made,
     names: Player,
-    /// What was measured: (what, longest wait of a name in ms).
+    /// For each step, its description and the longest stall in milliseconds.
     waits: Vec<(String, u64)>,
 }
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     tools::package("fio", "fio")?;
     let rounds = a.rounds.unwrap_or(3);
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut hosts = Hosts::new(&stage.dir().join("hosts"), USER, &Make::default())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut hosts = Hosts::new(&work_dir.dir().join("hosts"), USER, &Make::default())?;
     let cluster = Cluster::by_the_manual(&mut hosts, &product, "mycl", "3:2")?;
     cluster.list(&mut hosts, &(1..=SERVERS).collect::<Vec<_>>())?;
-    let point = cluster.mount(&mut hosts, USER, "")?;
-    let enough = stage.dir().join("enough");
-    load(&mut hosts, &point, &enough)?;
-    let names = player(&mut hosts, &point)?;
+    let mount_point = cluster.mount(&mut hosts, USER, "")?;
+    let stop_file = work_dir.dir().join("stop");
+    load(&mut hosts, &mount_point, &stop_file)?;
+    let names = player(&mut hosts, &mount_point)?;
     let made = vec![(1, 1, "mds".to_string())];
-    let mut g = Ground { hosts, cluster, made, names, waits: Vec::new() };
-    let begun = Instant::now();
-    let said = g.play(rounds);
-    if let Err(e) = &said {
+    let mut fx = Ground { hosts, cluster, made, names, waits: Vec::new() };
+    let started = Instant::now();
+    let output = fx.play(rounds);
+    if let Err(e) = &output {
         eprintln!("{e:#}");
     }
-    // What the load met says more than what followed from it.
-    let operations = g.end_load(&enough)?;
-    said?;
-    let worst = g.waits.iter().max_by_key(|w| w.1).cloned().context("nothing was measured")?;
-    let Ground { mut hosts, cluster, .. } = g;
+    // Report errors from the load first, because they are more informative than their consequences.
+    let operations = fx.end_load(&stop_file)?;
+    output?;
+    let worst = fx.waits.iter().max_by_key(|w| w.1).cloned().context("nothing was measured")?;
+    let Ground { mut hosts, cluster, .. } = fx;
     cluster.unmount(&mut hosts, USER)?;
     drop(hosts);
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(format!(
-        "{rounds} rounds of two deaths in {:.0} s; {operations} operations on names without error, the longest waited {} ms ({}); \
-         fio found no difference",
-        begun.elapsed().as_secs_f64(),
+        "{rounds} rounds of killing two servers in {:.0} s; {operations} namespace operations without an \
+         error, longest stall {} ms ({}); fio found no mismatch",
+        started.elapsed().as_secs_f64(),
         worst.1,
         worst.0
     ))
 }
 
-/// `fio` writes and compares until there is a file `enough`.
-fn load(hosts: &mut Hosts, point: &Path, enough: &Path) -> Result<()> {
+/// Starts `fio`, which writes and verifies until `stop_file` exists.
+fn load(hosts: &mut Hosts, mount_point: &Path, stop_file: &Path) -> Result<()> {
     let host = hosts.host(USER);
     let script = format!(
         "mkdir -p {p}/fio && while [ ! -e {e} ]; do fio --name=members --directory={p}/fio --size=32m --numjobs=2 \
          --rw=randwrite --bs=4k --time_based --runtime=6 --rate_iops=1500 --fsync=64 --verify=crc32c --verify_fatal=1 \
          --do_verify=1 --verify_state_save=0 --group_reporting || exit 1; done",
-        p = point.display(),
-        e = enough.display()
+        p = mount_point.display(),
+        e = stop_file.display()
     );
     let mut command = host.command("sh")?;
     command.args(["-c", &script]);
     host.daemon("fio", command)?;
     Ok(())
 }
-fn player(hosts: &mut Hosts, point: &Path) -> Result<Player> {
-    let tool = std::env::current_exe().context("this program's own path")?;
-    let mut command = hosts.host(USER).command(tool)?;
-    command.arg("membership-load").arg(point.join("names"));
+fn player(hosts: &mut Hosts, mount_point: &Path) -> Result<Player> {
+    let exe = std::env::current_exe().context("failed to get the path of the test binary")?;
+    let mut command = hosts.host(USER).command(exe)?;
+    command.arg("membership-load").arg(mount_point.join("names"));
     Player::start(command)
 }
 
 impl Ground {
     fn play(&mut self, rounds: u64) -> Result<()> {
-        self.change("nothing", |_| {
+        self.change("baseline", |_| {
             std::thread::sleep(Duration::from_secs(2));
             Ok(())
         })?;
-        self.change("the second", |g| g.join(2, "mds"))?;
+        self.change("from one to two", |fx| fx.join(2, "mds"))?;
         ensure!(
             self.voters()? == [1],
-            "with two metadata servers {:?} decide: two are lost with either",
+            "with two metadata servers only the first should vote, or losing either would lose the quorum; \
+             voters: {:?}",
             self.voters()?
         );
-        self.change("from one to three", |g| g.join(3, "mds"))?;
+        self.change("from two to three", |fx| fx.join(3, "mds"))?;
         self.settle(3)?;
         self.refusals()?;
-        self.change("the fourth", |g| g.join(4, "mds"))?;
-        self.change("from three to five", |g| g.join(5, "mds"))?;
+        self.change("from three to four", |fx| fx.join(4, "mds"))?;
+        self.change("from four to five", |fx| fx.join(5, "mds"))?;
         self.settle(5)?;
         for round in 1..=rounds {
             self.two_die(round)?;
         }
         self.back_to_three()
     }
-    /// Makes a metadata server on a host and starts it.
+    /// Creates a metadata server on a host and starts it.
     fn join(&mut self, host: usize, repo: &str) -> Result<()> {
         self.make(host, repo, 2510)?;
         self.start(host, repo)
@@ -136,16 +139,16 @@ impl Ground {
     fn start(&mut self, host: usize, repo: &str) -> Result<()> {
         self.cluster.start(&mut self.hosts, host, repo)
     }
-    fn call(&mut self, host: usize, words: &[&str]) -> Result<Said> {
-        self.cluster.call(&mut self.hosts, host, words, PATIENCE)
+    fn call(&mut self, host: usize, args: &[&str]) -> Result<Said> {
+        self.cluster.call(&mut self.hosts, host, args, PATIENCE)
     }
-    fn says(&mut self, host: usize, words: &[&str]) -> Result<Said> {
-        self.cluster.must(&mut self.hosts, host, words, PATIENCE)
+    fn says(&mut self, host: usize, args: &[&str]) -> Result<Said> {
+        self.cluster.must(&mut self.hosts, host, args, PATIENCE)
     }
-    /// All metadata servers as the leader knows them.
+    /// Returns all metadata servers as reported by the leader.
     fn servers(&mut self) -> Result<Vec<Value>> {
         let status = self.cluster.status(&mut self.hosts, USER)?;
-        let list = status["report"]["mds"].as_array().context("`status` names no metadata servers")?;
+        let list = status["report"]["mds"].as_array().context("`status` reports no metadata servers")?;
         Ok(list.clone())
     }
     fn ids(&mut self, which: &str) -> Result<Vec<u64>> {
@@ -155,135 +158,150 @@ impl Ground {
     fn voters(&mut self) -> Result<Vec<u64>> {
         self.ids("voter")
     }
-    /// Waits until so many decide, and all that there are answer.
+    /// Waits until there are exactly `count` servers and all are live voters.
     fn settle(&mut self, count: usize) -> Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let list = self.servers()?;
             let decide = list.iter().filter(|m| m["voter"] == true && m["alive"] == true).count();
             if decide == count && list.len() == count {
                 return Ok(());
             }
-            ensure!(begun.elapsed() < PATIENCE, "{count} metadata servers should decide by now: {list:?}");
+            ensure!(started.elapsed() < PATIENCE, "timed out waiting for {count} live voters: {list:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    /// How long the longest wait of a name was meanwhile, and until the group has settled, ms.
+    /// Runs `what` and returns the longest namespace stall, in milliseconds, during it and the following half second.
     fn measured(&mut self, what: impl FnOnce(&mut Ground) -> Result<()>) -> Result<u64> {
         self.asks("begin")?;
         what(self)?;
         std::thread::sleep(Duration::from_millis(500));
         let line = self.asks("longest")?;
-        line.parse().with_context(|| format!("the names said `{line}`"))
+        line.parse().with_context(|| format!("unexpected output from the namespace load: `{line}`"))
     }
     fn asks(&mut self, order: &str) -> Result<String> {
         self.names.order(order)?;
-        self.names.hears(PATIENCE).with_context(|| format!("`{order}` of the names"))
+        self.names.hears(PATIENCE).with_context(|| format!("no reply to `{order}` from the namespace load"))
     }
     fn change(&mut self, what: &str, f: impl FnOnce(&mut Ground) -> Result<()>) -> Result<()> {
         let ms = self.measured(f).with_context(|| what.to_string())?;
-        println!("held    {what}: {ms} ms");
-        ensure!(ms <= CHANGE_MAX, "{what}: a name waited {ms} ms, at most {CHANGE_MAX} are allowed");
+        println!("ok      {what}: {ms} ms");
+        ensure!(ms <= CHANGE_MAX, "{what}: a namespace operation stalled for {ms} ms, limit is {CHANGE_MAX} ms");
         self.waits.push((what.into(), ms));
         Ok(())
     }
 
-    /// One that never runs changes nothing, and steps that would lose the majority are refused with what to do instead.
+    /// Checks that a server that never starts does not vote, and that a removal that would lose the quorum is rejected
+    /// with a remedy.
     fn refusals(&mut self) -> Result<()> {
         let never = self.make(4, "never", 2520)?;
         std::thread::sleep(Duration::from_secs(2));
-        ensure!(self.voters()?.len() == 3, "one that never ran decides: {:?}", self.servers()?);
+        ensure!(self.voters()?.len() == 3, "a server that never started is a voter: {:?}", self.servers()?);
         let leader = self.ids("leader")?;
-        let (id, host, repo) =
-            self.made.iter().find(|m| m.0 != never && !leader.contains(&m.0)).cloned().context("no follower")?;
+        let (id, host, repo) = self
+            .made
+            .iter()
+            .find(|m| m.0 != never && !leader.contains(&m.0))
+            .cloned()
+            .context("there is no follower")?;
         self.kill(host, &repo)?;
-        wait_until("the leader to miss a dead metadata server", PATIENCE, || {
+        wait_until("the leader to notice the killed metadata server", PATIENCE, || {
             self.ids("alive").is_ok_and(|alive| !alive.contains(&id))
         })?;
-        let other = self.made.iter().find(|m| m.0 != never && m.0 != id).map(|m| m.0).context("no other one")?;
-        let said = self.call(USER, &["rm-mds", &other.to_string()])?;
-        let names_it = said.err.contains(&format!("metadata server {other} cannot leave"))
-            && said.err.contains(&format!("Start {id}"));
+        let other =
+            self.made.iter().find(|m| m.0 != never && m.0 != id).map(|m| m.0).context("no other metadata server")?;
+        let output = self.call(USER, &["rm-mds", &other.to_string()])?;
+        let names_it = output.err.contains(&format!("metadata server {other} cannot leave"))
+            && output.err.contains(&format!("Start {id}"));
         ensure!(
-            !said.status.success() && names_it,
-            "removing {other} while {id} is dead said: {} {}",
-            said.out,
-            said.err
+            !output.status.success() && names_it,
+            "unexpected result of removing {other} while {id} is down: {} {}",
+            output.out,
+            output.err
         );
         self.start(host, &repo)?;
         self.says(USER, &["rm-mds", &never.to_string()])?;
         self.made.retain(|m| m.0 != never);
         self.settle(3)?;
-        let said = self.call(USER, &["rm-mds", "99"])?;
+        let output = self.call(USER, &["rm-mds", "99"])?;
         ensure!(
-            !said.status.success() && said.err.contains("has no metadata server 99"),
-            "rm-mds 99 said: {}",
-            said.err
+            !output.status.success() && output.err.contains("has no metadata server 99"),
+            "unexpected result of rm-mds 99: {}",
+            output.err
         );
-        println!("held    refusals");
+        println!("ok      invalid changes rejected");
         Ok(())
     }
     fn kill(&mut self, host: usize, repo: &str) -> Result<()> {
-        self.hosts.host(host).process(repo).with_context(|| format!("no {repo} on host{host}"))?.kill9()?;
+        self.hosts.host(host).process(repo).with_context(|| format!("{repo} is not running on host{host}"))?.kill9()?;
         Ok(())
     }
-    /// The leader and another one of five die at one moment; both are replaced.
+    /// Kills the leader and one other of five servers simultaneously, then replaces both.
     fn two_die(&mut self, round: u64) -> Result<()> {
-        let leader = *self.ids("leader")?.first().context("nobody leads")?;
-        let at = self.made.iter().position(|m| m.0 == leader).context("the leader was made by nobody")?;
+        let leader = *self.ids("leader")?.first().context("there is no leader")?;
+        let at = self
+            .made
+            .iter()
+            .position(|m| m.0 == leader)
+            .context("the leader is not a server that this test created")?;
         let next = (at + round as usize) % self.made.len();
         let other = if next == at { (at + 1) % self.made.len() } else { next };
         let victims = [self.made[at].clone(), self.made[other].clone()];
-        let ms = self.measured(|g| {
+        let ms = self.measured(|fx| {
             for (_, host, repo) in &victims {
-                let p = g.hosts.host(*host).process(repo).context("no such process")?;
+                let p = fx.hosts.host(*host).process(repo).context("the process was not found")?;
                 p.signal(Signal::SIGKILL)?;
             }
-            victims.iter().try_for_each(|(_, host, repo)| g.kill(*host, repo))?;
+            victims.iter().try_for_each(|(_, host, repo)| fx.kill(*host, repo))?;
             std::thread::sleep(Duration::from_secs(3));
             Ok(())
         })?;
-        println!("held    round {round}: metadata servers {leader} (it led) and {} died: {ms} ms", victims[1].0);
-        ensure!(ms <= DEATH_MAX, "a name waited {ms} ms for two deaths, at most {DEATH_MAX} are allowed");
-        self.waits.push(("two deaths".into(), ms));
-        self.change("replacing two", |g| {
+        println!("ok      round {round}: killed metadata servers {leader} (the leader) and {}: {ms} ms", victims[1].0);
+        ensure!(ms <= DEATH_MAX, "a namespace operation stalled for {ms} ms after two kills, limit is {DEATH_MAX} ms");
+        self.waits.push(("two kills".into(), ms));
+        self.change("replacing two", |fx| {
             for (i, (id, host, _)) in victims.iter().enumerate() {
-                g.says(USER, &["rm-mds", "--no-wait", &id.to_string()])?;
-                g.made.retain(|m| m.0 != *id);
-                // Where the dead one listened.
-                g.join(*host, &format!("mds{round}-{i}"))?;
+                fx.says(USER, &["rm-mds", "--no-wait", &id.to_string()])?;
+                fx.made.retain(|m| m.0 != *id);
+                // Reuse the address of the killed server.
+                fx.join(*host, &format!("mds{round}-{i}"))?;
             }
-            g.settle(5)
+            fx.settle(5)
         })
     }
-    /// The leader is the first to go, then another one.
+    /// Removes the leader and then one more server.
     fn back_to_three(&mut self) -> Result<()> {
         for count in [4, 3] {
-            let leader = *self.ids("leader")?.first().context("nobody leads")?;
-            let (id, host, repo) =
-                self.made.iter().find(|m| (m.0 == leader) == (count == 4)).cloned().context("none is left")?;
-            self.change(&format!("from {} to {count}", count + 1), |g| {
-                g.says(USER, &["rm-mds", &id.to_string()])?;
-                g.made.retain(|m| m.0 != id);
-                g.settle(count)
+            let leader = *self.ids("leader")?.first().context("there is no leader")?;
+            let (id, host, repo) = self
+                .made
+                .iter()
+                .find(|m| (m.0 == leader) == (count == 4))
+                .cloned()
+                .context("no server is left to remove")?;
+            self.change(&format!("from {} to {count}", count + 1), |fx| {
+                fx.says(USER, &["rm-mds", &id.to_string()])?;
+                fx.made.retain(|m| m.0 != id);
+                fx.settle(count)
             })?;
-            let p = self.hosts.host(host).process(&repo).context("no such process")?;
-            wait_until("the end of a metadata server that has left", PATIENCE, || {
-                p.ended().is_ok_and(|e| e.is_some())
-            })?;
-            let said = p.output()?;
-            ensure!(said.contains("has left the group"), "metadata server {id} ended and said: {said}");
+            let p = self.hosts.host(host).process(&repo).context("the process was not found")?;
+            wait_until("the removed metadata server to exit", PATIENCE, || p.ended().is_ok_and(|e| e.is_some()))?;
+            let output = p.output()?;
+            ensure!(
+                output.contains("has left the group"),
+                "unexpected output from the removed metadata server {id}: {output}"
+            );
         }
         Ok(())
     }
-    /// Ends both programs; how many operations on names there were.
-    fn end_load(&mut self, enough: &Path) -> Result<u64> {
+    /// Stops both loads and returns the number of namespace operations.
+    fn end_load(&mut self, stop_file: &Path) -> Result<u64> {
         let line = self.asks("stop")?;
-        let count = line.parse().with_context(|| format!("the names said `{line}`"))?;
-        std::fs::write(enough, "")?;
-        let fio = self.hosts.host(USER).process("fio").context("no fio")?;
+        let count = line.parse().with_context(|| format!("unexpected output from the namespace load: `{line}`"))?;
+        std::fs::write(stop_file, "")?;
+        let fio = self.hosts.host(USER).process("fio").context("fio was not started")?;
         let status = fio.wait(PATIENCE)?;
-        ensure!(status.success(), "fio ended with {status}: {}", fio.output()?);
+        ensure!(status.success(), "fio exited with {status}: {}", fio.output()?);
         Ok(count)
     }
 }

@@ -1,4 +1,4 @@
-//! A program that makes, renames, looks up and removes names without a pause, and knows its longest wait.
+//! Worker that continuously creates, renames, reads and removes files and tracks its longest operation.
 
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, Write};
@@ -7,19 +7,19 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
-/// Names that exist at a time.
+/// Number of files that exist at a time.
 const KEPT: u64 = 32;
 
-/// Takes a folder, which it makes. Orders: `begin` forgets the longest wait, `longest` tells it in ms, `stop` tells how many
-/// operations there were and ends.
+/// Creates `dir` and runs the load in it, accepting commands on standard input. `begin` resets the longest latency,
+/// `longest` prints it in milliseconds, and `stop` prints the number of operations and exits.
 pub fn names(dir: &Path) -> Result<ExitCode> {
-    std::fs::create_dir_all(dir).with_context(|| format!("make `{}`", dir.display()))?;
-    let (to, orders) = channel();
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
+    let (to, commands) = channel();
     std::thread::spawn(move || std::io::stdin().lock().lines().map_while(Result::ok).try_for_each(|l| to.send(l)));
     let mut w = Work { dir, n: 0, done: 0, longest: Duration::ZERO };
     loop {
         w.round()?;
-        match w.obey(&orders)? {
+        match w.obey(&commands)? {
             true => {}
             false => return Ok(ExitCode::SUCCESS),
         }
@@ -35,21 +35,21 @@ struct Work<'a> {
 
 impl Work<'_> {
     fn timed<T>(&mut self, what: &str, f: impl FnOnce() -> std::io::Result<T>) -> Result<T> {
-        let begun = Instant::now();
-        let said = f().with_context(|| format!("{what} of name {}", self.n))?;
-        self.longest = self.longest.max(begun.elapsed());
+        let started = Instant::now();
+        let output = f().with_context(|| format!("{what} file {}", self.n))?;
+        self.longest = self.longest.max(started.elapsed());
         self.done += 1;
-        Ok(said)
+        Ok(output)
     }
     fn round(&mut self) -> Result<()> {
         self.n += 1;
         let [new, kept] = ["new", "kept"].map(|k| self.dir.join(format!("{k}-{}", self.n)));
         let number = self.n.to_string();
-        self.timed("making", || std::fs::write(&new, &number))?;
+        self.timed("creating", || std::fs::write(&new, &number))?;
         self.timed("renaming", || std::fs::rename(&new, &kept))?;
-        let said = self.timed("reading", || std::fs::read_to_string(&kept))?;
-        if said != number {
-            bail!("name {number} holds `{said}`");
+        let output = self.timed("reading", || std::fs::read_to_string(&kept))?;
+        if output != number {
+            bail!("file {number} contains `{output}`");
         }
         if let Some(old) = self.n.checked_sub(KEPT).filter(|n| *n > 0) {
             let old = self.dir.join(format!("kept-{old}"));
@@ -57,9 +57,9 @@ impl Work<'_> {
         }
         Ok(())
     }
-    /// False: it is enough.
-    fn obey(&mut self, orders: &Receiver<String>) -> Result<bool> {
-        let order = match orders.try_recv() {
+    /// Executes a pending command, if any. Returns false when the worker should exit.
+    fn obey(&mut self, commands: &Receiver<String>) -> Result<bool> {
+        let order = match commands.try_recv() {
             Ok(order) => order,
             Err(TryRecvError::Empty) => return Ok(true),
             Err(TryRecvError::Disconnected) => return Ok(false),
@@ -71,7 +71,7 @@ impl Work<'_> {
             }
             "longest" => self.longest.as_millis() as u64,
             "stop" => self.done,
-            other => bail!("no order is called `{other}`"),
+            other => bail!("unknown command `{other}`"),
         };
         let mut out = std::io::stdout().lock();
         writeln!(out, "{answer}")?;

@@ -1,4 +1,4 @@
-//! Everything that hosts send to each other, as somebody who listens at the switch gets it, put together to streams.
+//! Captures all traffic between the test hosts at their virtual switch and reassembles it into TCP streams.
 
 use anyhow::{Context, Result, anyhow};
 use nix::sys::socket::{
@@ -12,63 +12,65 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use testkit::hosts::Space;
 
-/// The longest packet that virtual links carry, and more.
+/// Receive buffer size, larger than any packet on the virtual links.
 const PACKET: usize = 128 << 10;
-/// A packet that leaves the switch (packet(7)): it was seen when it came.
+/// PACKET_OUTGOING from packet(7). Such packets were already captured on their way in.
 const OUTGOING: u8 = 4;
 
-/// Both addresses and ports.
+/// Source and destination addresses and ports.
 type Flow = [u8; 12];
 
-/// Listens until it is ended.
+/// A running packet capture.
 pub(super) struct Capture {
     enough: Arc<AtomicBool>,
     thread: JoinHandle<Result<Heard>>,
 }
-/// What was heard.
+/// The captured payload of each TCP flow.
 pub(super) struct Heard(BTreeMap<Flow, Vec<u8>>);
 
 impl Capture {
-    /// Begins, at the network of `switch`.
+    /// Starts capturing in the network namespace `switch`.
     pub fn begin(switch: &Space) -> Result<Capture> {
         let all = switch.within(|| {
             let flags = SockFlag::SOCK_CLOEXEC;
-            let all = socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll).context("listen")?;
+            let all = socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll)
+                .context("failed to open a packet socket")?;
             setsockopt(&all, sockopt::RcvBufForce, &(256 << 20))?;
             setsockopt(&all, sockopt::ReceiveTimeout, &TimeVal::new(0, 100_000))?;
             Ok(all)
         })?;
-        let enough = Arc::new(AtomicBool::new(false));
-        let told = enough.clone();
-        Ok(Capture { enough, thread: std::thread::spawn(move || listen(&all, &told)) })
+        let stop = Arc::new(AtomicBool::new(false));
+        let thread_stop = stop.clone();
+        Ok(Capture { enough: stop, thread: std::thread::spawn(move || listen(&all, &thread_stop)) })
     }
     pub fn end(self) -> Result<Heard> {
         self.enough.store(true, Ordering::Relaxed);
-        self.thread.join().map_err(|_| anyhow!("who listens panicked"))?
+        self.thread.join().map_err(|_| anyhow!("the capture thread panicked"))?
     }
 }
 
-fn listen(all: &OwnedFd, enough: &AtomicBool) -> Result<Heard> {
-    let (mut heard, mut packet) = (Heard(BTreeMap::new()), vec![0; PACKET]);
+fn listen(all: &OwnedFd, stop: &AtomicBool) -> Result<Heard> {
+    let (mut streams, mut packet) = (Heard(BTreeMap::new()), vec![0; PACKET]);
     loop {
         match recvfrom::<LinkAddr>(all.as_raw_fd(), &mut packet) {
-            Ok((n, from)) if from.is_some_and(|f| f.pkttype() != OUTGOING) => heard.take(&packet[..n]),
+            Ok((n, from)) if from.is_some_and(|f| f.pkttype() != OUTGOING) => streams.take(&packet[..n]),
             Ok(_) | Err(nix::Error::EINTR) => {}
-            // Only when nothing more is there.
-            Err(nix::Error::EAGAIN) if enough.load(Ordering::Relaxed) => return Ok(heard),
+            // Stop only once the socket is drained.
+            Err(nix::Error::EAGAIN) if stop.load(Ordering::Relaxed) => return Ok(streams),
             Err(nix::Error::EAGAIN) => {}
-            Err(e) => return Err(e).context("listen"),
+            Err(e) => return Err(e).context("failed to receive a packet"),
         }
     }
 }
 
 impl Heard {
-    /// Ethernet, IPv4 (RFC 791), TCP (RFC 9293); other packets carry nothing of ours.
+    /// Adds the payload of an Ethernet, IPv4 (RFC 791) and TCP (RFC 9293) packet. Other packets carry no pstorage
+    /// traffic.
     fn take(&mut self, packet: &[u8]) {
         let part = || -> Option<(Flow, &[u8])> {
             let ip = packet.get(14..).filter(|ip| ip.first().is_some_and(|b| b >> 4 == 4) && ip.get(9) == Some(&6))?;
             let whole = usize::from(u16::from_be_bytes([*ip.get(2)?, *ip.get(3)?]));
-            // Large segments have no length of their own.
+            // Large offloaded segments have a total length of zero.
             let ip = ip.get(..if whole == 0 { ip.len() } else { whole })?;
             let tcp = ip.get(usize::from(ip[0] & 15) * 4..)?;
             let data = tcp.get(usize::from(tcp.get(12)? >> 4) * 4..)?;
@@ -81,7 +83,7 @@ impl Heard {
             self.0.entry(flow).or_default().extend_from_slice(data);
         }
     }
-    /// Can these bytes be read in it?
+    /// Returns whether any stream contains these bytes.
     pub fn has(&self, what: &[u8]) -> bool {
         self.0.values().any(|stream| stream.windows(what.len()).any(|w| w == what))
     }
@@ -100,7 +102,7 @@ mod tests {
             let mut p = vec![0; 14 + 20 + 20];
             (p[14], p[17], p[23], p[35], p[46]) = (0x45, 40 + data.len() as u8, 6, port, 0x50);
             p.extend_from_slice(data);
-            p.extend([0; 6]); // what fills a short frame up is none of it
+            p.extend([0; 6]); // Ethernet padding is not payload.
             p
         };
         let mut h = Heard(BTreeMap::new());

@@ -1,5 +1,5 @@
-//! What somebody who listens can read: in a cluster without a password names and content, in one with a password neither, and in
-//! none a password or a key.
+//! Checks what a passive eavesdropper can read. File names and contents are visible only in a cluster without a
+//! password, and passwords and keys are never visible.
 
 use super::capture::{Capture, Heard};
 use super::fixture::{Ground, PASSWORD};
@@ -7,41 +7,44 @@ use anyhow::{Context, Result, ensure};
 use testkit::arguments::Arguments;
 use trust::Key;
 
-/// A name and a content that nothing else on the wire looks like.
+/// A file name, file content and second password that cannot occur in other traffic by accident.
 const FILE: &str = "name-of-a-file-5b1e07";
-const CONTENT: &str = "content-that-nobody-reads-c4d2;";
+const CONTENT: &str = "confidential-file-content-c4d2f;";
 const SECOND: &str = "second-secret-09be41";
 
-pub(super) fn play(g: &mut Ground, _: &Arguments) -> Result<String> {
-    // First without: it shows that this way of listening hears what can be heard.
-    let mut open = g.another("open", 2)?;
-    let heard = Capture::begin(open.hosts.beside())?;
+pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
+    // Start with an unencrypted cluster, to show that the capture does see readable data.
+    let mut open = fx.another("open", 2)?;
+    let capture = Capture::begin(open.hosts.beside())?;
     open.found_open()?;
     open.make_cs(1, "cs")?;
     open.settle(1, 1, 1)?;
     work(&mut open)?;
-    let plain = heard.end()?;
-    ensure!(plain.has(FILE.as_bytes()) && plain.has(CONTENT.as_bytes()), "whoever listens hears nothing at all");
+    let plain = capture.end()?;
+    ensure!(
+        plain.has(FILE.as_bytes()) && plain.has(CONTENT.as_bytes()),
+        "the capture missed the file name or content in unencrypted traffic"
+    );
     drop(open);
 
-    let heard = Capture::begin(g.hosts.beside())?;
-    g.found(&[])?;
-    g.make_cs(1, "cs")?;
-    g.fed(2, &["auth-node", "-P"], PASSWORD)?;
-    g.settle(1, 1, 1)?;
-    let mut secrets = vec![g.key(2)?, g.key(1)?];
-    work(g)?;
-    // Neither the first nor a second service of a host asks for anything.
-    g.make_cs(2, "cs")?;
-    g.make_cs(2, "cs-second")?;
-    g.settle(1, 1, 3)?;
-    g.fed(2, &["auth-node", "--change-password", "-P"], SECOND)?;
-    secrets.extend([g.key(2)?, g.key(1)?]);
-    let founders = g.founders()?;
-    let sealed = heard.end()?;
+    let capture = Capture::begin(fx.hosts.beside())?;
+    fx.found(&[])?;
+    fx.make_cs(1, "cs")?;
+    fx.fed(2, &["auth-node", "-P"], PASSWORD)?;
+    fx.settle(1, 1, 1)?;
+    let mut secrets = vec![fx.key(2)?, fx.key(1)?];
+    work(fx)?;
+    // Neither a host's first service nor its second may ask for the password.
+    fx.make_cs(2, "cs")?;
+    fx.make_cs(2, "cs-second")?;
+    fx.settle(1, 1, 3)?;
+    fx.fed(2, &["auth-node", "--change-password", "-P"], SECOND)?;
+    secrets.extend([fx.key(2)?, fx.key(1)?]);
+    let founders = fx.founders()?;
+    let sealed = capture.end()?;
     ensure!(
         sealed.bytes() > plain.bytes() / 2,
-        "{} bytes were heard, {} without a password",
+        "captured too little: {} bytes, compared with {} without a password",
         sealed.bytes(),
         plain.bytes()
     );
@@ -53,48 +56,50 @@ pub(super) fn play(g: &mut Ground, _: &Arguments) -> Result<String> {
     for key in &secrets {
         hidden.push((format!("{key:?}"), seed(&private(key)?)?));
     }
-    hidden.push(("the authority".into(), seed(&founders.authority)?));
+    hidden.push(("the authority key".into(), seed(&founders.authority)?));
     hidden.push((
-        "the record of the password".into(),
-        founders.password.last_chunk::<32>().context("a record")?.to_vec(),
+        "the password record".into(),
+        founders.password.last_chunk::<32>().context("the password record is too short")?.to_vec(),
     ));
     for (what, bytes) in &hidden {
         ensure!(!readable(&sealed, bytes), "{what} can be read on the wire");
         ensure!(what == FILE || what == CONTENT || !readable(&plain, bytes), "{what} can be read without a password");
     }
     Ok(format!(
-        "{} passwords, keys, names and contents in {} MiB between hosts: none can be read; without a password names and content can",
+        "none of {} passwords, keys, names and contents is readable in {} MiB of captured traffic; without a \
+         password, names and contents are",
         hidden.len(),
         sealed.bytes() >> 20
     ))
 }
 
-fn readable(heard: &Heard, bytes: &[u8]) -> bool {
+fn readable(capture: &Heard, bytes: &[u8]) -> bool {
     let hex: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
-    heard.has(bytes) || heard.has(hex.as_bytes())
+    capture.has(bytes) || capture.has(hex.as_bytes())
 }
 
-/// Files by a command and by a mount, from the second host.
-fn work(g: &mut Ground) -> Result<()> {
-    let letter = g.repo(2, "letter").display().to_string();
+/// Transfers files from the second host with `fs put` and through a mount.
+fn work(fx: &mut Ground) -> Result<()> {
+    let letter = fx.repo(2, "letter").display().to_string();
     std::fs::write(&letter, CONTENT.repeat(40_000))?;
-    g.says(2, &["fs", "put", &letter, &format!("/{FILE}")])?;
-    let point = g.mount(2)?.display().to_string();
-    let script =
-        format!("cmp {letter} {point}/{FILE} && cp {letter} {point}/again && sync {point}/again && umount {point}");
-    g.hosts.host(2).must(&["sh", "-c", &script], super::fixture::PATIENCE)?;
+    fx.says(2, &["fs", "put", &letter, &format!("/{FILE}")])?;
+    let mount_point = fx.mount(2)?.display().to_string();
+    let script = format!(
+        "cmp {letter} {mount_point}/{FILE} && cp {letter} {mount_point}/again && sync {mount_point}/again && umount {mount_point}"
+    );
+    fx.hosts.host(2).must(&["sh", "-c", &script], super::fixture::PATIENCE)?;
     Ok(())
 }
 
-/// The private half as it stands in the file of a key.
+/// Returns the private key as stored in the key file.
 pub(super) fn private(key: &Key) -> Result<Vec<u8>> {
     let text = key.text("x");
-    let hex = text.lines().find_map(|l| l.strip_prefix("private ")).context("a key without a private half")?;
+    let hex = text.lines().find_map(|l| l.strip_prefix("private ")).context("the key file has no private key")?;
     let pairs = hex.as_bytes().as_chunks::<2>().0;
     pairs.iter().map(|p| Ok(u8::from_str_radix(std::str::from_utf8(p)?, 16)?)).collect()
 }
-/// The 32 bytes that an Ed25519 key is made from, wherever it stands in PKCS #8 (RFC 8410, section 7).
+/// Extracts the 32-byte Ed25519 seed from data that contains a PKCS #8 key (RFC 8410, section 7).
 fn seed(bytes: &[u8]) -> Result<Vec<u8>> {
-    let at = bytes.windows(4).position(|w| w == [0x04, 0x22, 0x04, 0x20]).context("no private key")?;
-    Ok(bytes.get(at + 4..at + 36).context("half a private key")?.to_vec())
+    let at = bytes.windows(4).position(|w| w == [0x04, 0x22, 0x04, 0x20]).context("no PKCS #8 private key found")?;
+    Ok(bytes.get(at + 4..at + 36).context("the private key is truncated")?.to_vec())
 }

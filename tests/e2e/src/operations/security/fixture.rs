@@ -1,4 +1,5 @@
-//! The hosts of one part, the program on them, and the keys that only the cluster itself can make.
+//! Fixture for the security tests: hosts, helpers to run `pstorage` on them, and keys signed with the cluster's own
+//! authority.
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
@@ -10,18 +11,18 @@ use testkit::product::{Product, Said};
 use trust::{Agreed, Facts, Keeper, Key, Role};
 use types::ClusterId;
 
-/// The cluster.
+/// The cluster name.
 pub(super) const NAME: &str = "guarded";
-/// Its first password. Nothing else on the wire looks like it.
+/// The initial password. It cannot occur in other traffic by accident.
 pub(super) const PASSWORD: &str = "first-secret-7f3a9c";
 pub(super) const PATIENCE: Duration = Duration::from_secs(120);
-/// Sizes for tests, MiB.
+/// Small chunk server sizes for tests, in MiB.
 const SIZES: [&str; 8] = ["--journal", "72", "--segment", "32", "--ring", "8", "--cache", "16"];
 
 pub(super) struct Ground {
     pub hosts: Hosts,
     product: Product,
-    /// Where clients and new servers ask.
+    /// Bootstrap addresses for clients and new servers.
     doors: String,
 }
 
@@ -30,83 +31,95 @@ impl Ground {
         let hosts = Hosts::new(dir, hosts, &Make::default())?;
         Ok(Ground { hosts, product: product.clone(), doors: address(1).to_string() })
     }
-    /// Other hosts, for another cluster.
+    /// Creates a separate set of hosts for another cluster.
     pub fn another(&self, name: &str, hosts: usize) -> Result<Ground> {
         Ground::new(&self.hosts.dir().with_file_name(name), hosts, &self.product)
     }
-    /// The program, as every host sees it.
+    /// Returns the path of the `pstorage` binary, which is the same on all hosts.
     pub fn exe(&self) -> PathBuf {
         self.product.exe().to_path_buf()
     }
-    /// Calls the program on a host, whatever it answers.
-    pub fn call(&mut self, host: usize, words: &[&str]) -> Result<Said> {
-        let doors = self.doors.clone();
-        self.call_at(host, &doors, words)
+    /// Runs `pstorage` on a host and returns the result, whether or not it succeeded.
+    pub fn call(&mut self, host: usize, args: &[&str]) -> Result<Said> {
+        let bootstrap = self.doors.clone();
+        self.call_at(host, &bootstrap, args)
     }
-    /// The same, where others than the cluster's own servers are asked.
-    pub fn call_at(&mut self, host: usize, doors: &str, words: &[&str]) -> Result<Said> {
+    /// Like `call`, but with explicit bootstrap addresses.
+    pub fn call_at(&mut self, host: usize, bootstrap: &str, args: &[&str]) -> Result<Said> {
         let exe = self.exe();
         let h = self.hosts.host(host);
         let mut command = h.command(exe)?;
-        command.env("PSTORAGE_FIND_BY", "list").args(["-c", NAME, "-b", doors]).args(words);
+        command.env("PSTORAGE_FIND_BY", "list").args(["-c", NAME, "-b", bootstrap]).args(args);
         h.run(command, PATIENCE)
     }
-    pub fn says(&mut self, host: usize, words: &[&str]) -> Result<String> {
-        let said = self.call(host, words)?;
-        ensure!(said.status.success(), "`{}` on host{host}: {} {}", words.join(" "), said.out, said.err.trim());
-        Ok(said.out)
+    pub fn says(&mut self, host: usize, args: &[&str]) -> Result<String> {
+        let output = self.call(host, args)?;
+        ensure!(
+            output.status.success(),
+            "`{}` failed on host{host}: {} {}",
+            args.join(" "),
+            output.out,
+            output.err.trim()
+        );
+        Ok(output.out)
     }
-    /// It fails and says all of these.
-    pub fn refuses(&mut self, host: usize, words: &[&str], why: &[&str]) -> Result<()> {
-        let said = self.call(host, words)?;
-        judge(host, words, &said, why)
+    /// Checks that a command fails and that its error contains every string in `why`.
+    pub fn refuses(&mut self, host: usize, args: &[&str], why: &[&str]) -> Result<()> {
+        let output = self.call(host, args)?;
+        judge(host, args, &output, why)
     }
-    /// Calls it with a line on its standard input.
-    pub fn feed(&mut self, host: usize, words: &[&str], line: &str) -> Result<Said> {
-        let doors = self.doors.clone();
+    /// Like `call`, but passes a line on standard input.
+    pub fn feed(&mut self, host: usize, args: &[&str], line: &str) -> Result<Said> {
+        let bootstrap = self.doors.clone();
         let exe = self.exe();
         let h = self.hosts.host(host);
         let input = h.disk().join("input");
         std::fs::write(&input, format!("{line}\n"))?;
         let mut command = h.command("sh")?;
         command.env("PSTORAGE_FIND_BY", "list").args(["-c", "exec \"$0\" \"$@\" < \"$INPUT\""]).env("INPUT", &input);
-        command.arg(exe).args(["-c", NAME, "-b", &doors]).args(words);
+        command.arg(exe).args(["-c", NAME, "-b", &bootstrap]).args(args);
         h.run(command, PATIENCE)
     }
-    pub fn fed(&mut self, host: usize, words: &[&str], line: &str) -> Result<String> {
-        let said = self.feed(host, words, line)?;
-        ensure!(said.status.success(), "`{}` on host{host}: {} {}", words.join(" "), said.out, said.err.trim());
-        Ok(said.out)
+    pub fn fed(&mut self, host: usize, args: &[&str], line: &str) -> Result<String> {
+        let output = self.feed(host, args, line)?;
+        ensure!(
+            output.status.success(),
+            "`{}` failed on host{host}: {} {}",
+            args.join(" "),
+            output.out,
+            output.err.trim()
+        );
+        Ok(output.out)
     }
-    pub fn refuses_fed(&mut self, host: usize, words: &[&str], line: &str, why: &[&str]) -> Result<()> {
-        let said = self.feed(host, words, line)?;
-        judge(host, words, &said, why)
+    pub fn refuses_fed(&mut self, host: usize, args: &[&str], line: &str, why: &[&str]) -> Result<()> {
+        let output = self.feed(host, args, line)?;
+        judge(host, args, &output, why)
     }
 
-    /// The folder of a repository.
+    /// Returns the directory of a repository.
     pub fn repo(&mut self, host: usize, name: &str) -> PathBuf {
         self.hosts.host(host).disk().join(name)
     }
-    /// Founds the cluster on the first host.
+    /// Creates a password-protected cluster on the first host and starts it.
     pub fn found(&mut self, more: &[&str]) -> Result<()> {
         let (repo, at) = (self.repo(1, "mds").display().to_string(), address(1).to_string());
-        let words = ["make-mds", "-I", "-P", "-a", &at, "-r", &repo];
-        self.fed(1, &words.into_iter().chain(more.iter().copied()).collect::<Vec<_>>(), PASSWORD)?;
+        let args = ["make-mds", "-I", "-P", "-a", &at, "-r", &repo];
+        self.fed(1, &args.into_iter().chain(more.iter().copied()).collect::<Vec<_>>(), PASSWORD)?;
         self.lead()
     }
-    /// Starts the first metadata server, which gives keys when it leads.
+    /// Starts the first metadata server and waits until it is the leader and can issue keys.
     fn lead(&mut self) -> Result<()> {
         self.start(1, "mds")?;
-        let p = self.hosts.host(1).process("mds").context("no metadata server")?;
+        let p = self.hosts.host(1).process("mds").context("the metadata server is not running")?;
         Ok(p.wait_for("leading in term", 0, PATIENCE)?)
     }
-    /// Founds one without a password.
+    /// Creates a cluster without a password and starts it.
     pub fn found_open(&mut self) -> Result<()> {
         let (repo, at) = (self.repo(1, "mds").display().to_string(), address(1).to_string());
         self.says(1, &["make-mds", "-I", "--no-password", "-a", &at, "-r", &repo])?;
         self.lead()
     }
-    /// One metadata server more. The host has a key.
+    /// Adds a metadata server on a host that already has a key.
     pub fn join(&mut self, host: usize) -> Result<()> {
         let (repo, at) = (self.repo(host, "mds").display().to_string(), address(host).to_string());
         self.says(host, &["make-mds", "-a", &at, "-r", &repo])?;
@@ -114,14 +127,14 @@ impl Ground {
         self.doors = format!("{},{at}", self.doors);
         Ok(())
     }
-    /// Makes a chunk server, and starts it.
+    /// Creates a chunk server and starts it.
     pub fn make_cs(&mut self, host: usize, name: &str) -> Result<()> {
         let repo = self.repo(host, name).display().to_string();
-        let words: Vec<&str> = ["make-cs"].into_iter().chain(SIZES).chain(["-r", &repo]).collect();
-        self.says(host, &words)?;
+        let args: Vec<&str> = ["make-cs"].into_iter().chain(SIZES).chain(["-r", &repo]).collect();
+        self.says(host, &args)?;
         self.start(host, name)
     }
-    /// Starts the daemon of a repository and waits until it listens; its kind is how the name begins.
+    /// Starts a repository's daemon and waits until it listens. The prefix of the repository's name selects the daemon.
     pub fn start(&mut self, host: usize, name: &str) -> Result<()> {
         let repo = self.repo(host, name);
         let kind = if name.starts_with("mds") { "mdsd" } else { "csd" };
@@ -132,28 +145,29 @@ impl Ground {
         h.server(name, command, PATIENCE)
     }
     pub fn stop(&mut self, host: usize, name: &str) -> Result<()> {
-        let p = self.hosts.host(host).process(name).with_context(|| format!("host{host} runs no {name}"))?;
+        let p = self.hosts.host(host).process(name).with_context(|| format!("{name} is not running on host{host}"))?;
         let status = p.terminate(PATIENCE)?;
-        ensure!(status.success(), "{name} on host{host} ended with {status}: {}", p.output()?);
+        ensure!(status.success(), "{name} on host{host} exited with {status}: {}", p.output()?);
         Ok(())
     }
     pub fn mount(&mut self, host: usize) -> Result<PathBuf> {
-        let point = PathBuf::from("/mnt/m");
+        let mount_point = PathBuf::from("/mnt/m");
         self.hosts.host(host).must(&["mkdir", "-p", "/mnt/m"], PATIENCE)?;
         self.says(host, &["mount", "/mnt/m"])?;
-        Ok(point)
+        Ok(mount_point)
     }
 
-    /// What `status --json` says on a host.
+    /// Returns the output of `status --json` on a host.
     pub fn status(&mut self, host: usize) -> Result<Value> {
-        let said = self.call(host, &["status", "--json"])?;
-        serde_json::from_str(&said.out).with_context(|| format!("`status` said: {} {}", said.out, said.err))
+        let output = self.call(host, &["status", "--json"])?;
+        serde_json::from_str(&output.out)
+            .with_context(|| format!("invalid JSON from `status`: {} {}", output.out, output.err))
     }
-    /// Waits until so many metadata servers vote, and so many chunk servers run.
+    /// Waits until there is a leader, `voters` metadata servers vote and `servers` chunk servers are alive.
     pub fn settle(&mut self, host: usize, voters: usize, servers: usize) -> Result<()> {
         let mut last = String::new();
         let alive = |v: &Value| v.as_array().map_or(0, |a| a.iter().filter(|s| s["alive"] == true).count());
-        let waited = wait_until("servers that run", PATIENCE, || {
+        let waited = wait_until("the servers to be alive", PATIENCE, || {
             let Ok(v) = self.status(host) else { return false };
             last = v["report"].to_string();
             let mds = &v["report"]["mds"];
@@ -161,79 +175,86 @@ impl Ground {
             let leads = mds.as_array().is_some_and(|a| a.iter().any(|m| m["leader"] == true));
             leads && votes == voters && alive(mds) >= voters && alive(&v["report"]["cs"]) >= servers
         });
-        waited.with_context(|| format!("`status` says {last}")).map(drop)
+        waited.with_context(|| format!("last output of `status`: {last}")).map(drop)
     }
-    /// The host whose metadata server leads.
+    /// Returns the host number of the metadata leader.
     pub fn leader(&mut self, host: usize) -> Result<usize> {
         let v = self.status(host)?;
-        let all = v["report"]["mds"].as_array().context("no metadata servers")?;
-        let at = all.iter().find(|m| m["leader"] == true).and_then(|m| m["addr"].as_str()).context("no leader")?;
+        let all = v["report"]["mds"].as_array().context("`status` reports no metadata servers")?;
+        let at =
+            all.iter().find(|m| m["leader"] == true).and_then(|m| m["addr"].as_str()).context("there is no leader")?;
         let n = at.strip_prefix("192.168.0.").and_then(|a| a.split(':').next()?.parse().ok());
-        n.with_context(|| format!("the leader is at {at}"))
+        n.with_context(|| format!("unexpected leader address {at}"))
     }
-    /// Texts in the event log of the cluster.
+    /// Returns the texts of the cluster's events.
     pub fn events(&mut self, host: usize) -> Result<Vec<String>> {
         let v = self.status(host)?;
-        let all = v["report"]["events"].as_array().context("no events")?;
+        let all = v["report"]["events"].as_array().context("`status` reports no events")?;
         Ok(all.iter().filter_map(|e| e["text"].as_str()).map(str::to_owned).collect())
     }
-    /// Waits until the event log says these; how often it says each.
-    pub fn logged(&mut self, host: usize, words: &[&str]) -> Result<Vec<usize>> {
+    /// Waits until each string in `words` appears in the event log, and returns how many events contain each.
+    pub fn logged(&mut self, host: usize, args: &[&str]) -> Result<Vec<usize>> {
         let mut all = vec![];
         let count = |all: &[String], w: &str| all.iter().filter(|e| e.contains(w)).count();
         let waited = wait_until("events", Duration::from_secs(30), || {
             all = self.events(host).unwrap_or_default();
-            words.iter().all(|w| count(&all, w) > 0)
+            args.iter().all(|w| count(&all, w) > 0)
         });
-        let missing = || words.iter().filter(|w| count(&all, w) == 0).collect::<Vec<_>>();
-        waited.with_context(|| format!("no event says {:?}: {all:#?}", missing()))?;
-        Ok(words.iter().map(|w| count(&all, w)).collect())
+        let missing = || args.iter().filter(|w| count(&all, w) == 0).collect::<Vec<_>>();
+        waited.with_context(|| format!("no event contains {:?}: {all:#?}", missing()))?;
+        Ok(args.iter().map(|w| count(&all, w)).collect())
     }
 
-    /// The file with a host's key.
+    /// Returns the path of a host's key file.
     pub fn key_file(&mut self, host: usize) -> PathBuf {
-        // What a host sees as /etc/pstorage.
+        // The host sees this directory as /etc/pstorage.
         let etc = self.hosts.host(host).logs().with_file_name("etc");
         etc.join("clusters").join(NAME).join("auth_digest.key")
     }
     pub fn key(&mut self, host: usize) -> Result<Key> {
         let path = self.key_file(host);
-        let key = Key::read(&path).map_err(|e| anyhow!("`{}` {e}", path.display()))?;
-        key.with_context(|| format!("`{}` is not there", path.display()))
+        let key = Key::read(&path).map_err(|e| anyhow!("failed to read key file `{}`: {e}", path.display()))?;
+        key.with_context(|| format!("key file `{}` does not exist", path.display()))
     }
-    /// Does this hold of the keys of all these hosts?
+    /// Returns whether the keys of all given hosts satisfy a predicate.
     pub fn keys(&mut self, hosts: &[usize], holds: impl Fn(&Key) -> bool) -> Result<bool> {
         let all: Vec<Key> = hosts.iter().map(|h| self.key(*h)).collect::<Result<_>>()?;
         Ok(all.iter().all(holds))
     }
-    /// Authority and password record with which the cluster was founded: they stand in the repository of its first server as long
-    /// as the cluster is young.
+    /// Returns the cluster's initial authority and password record, which remain in the first server's repository only
+    /// while the cluster is new.
     pub fn founders(&mut self) -> Result<Agreed> {
         let path = self.repo(1, "mds").join("founding.json");
-        let text = std::fs::read(&path).with_context(|| format!("read `{}`", path.display()))?;
+        let text = std::fs::read(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
         let (authority, password) = serde_json::from_slice(&text)?;
         Ok(Agreed { number: 1, since: 1, authority, password, ..Agreed::default() })
     }
 }
 
-fn judge(host: usize, words: &[&str], said: &Said, why: &[&str]) -> Result<()> {
-    let wrong = said.status.success() || why.iter().any(|w| !said.err.contains(w));
-    ensure!(!wrong, "`{}` on host{host} should be refused with {why:?}: {} {}", words.join(" "), said.out, said.err);
+fn judge(host: usize, args: &[&str], output: &Said, why: &[&str]) -> Result<()> {
+    let wrong = output.status.success() || why.iter().any(|w| !output.err.contains(w));
+    ensure!(
+        !wrong,
+        "`{}` on host{host} should be rejected with {why:?}: {} {}",
+        args.join(" "),
+        output.out,
+        output.err
+    );
     Ok(())
 }
 
-/// Seconds since 1970.
+/// Returns the Unix time in seconds.
 pub(super) fn wall() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
-/// What a process with this key knows.
+/// Builds the credentials of a process that holds `key`.
 pub(super) fn keeper(key: &Key) -> Result<Keeper> {
-    Keeper::new(key.clone(), Box::new(|_: &Key| {})).map_err(|e| anyhow!("the key {e}"))
+    Keeper::new(key.clone(), Box::new(|_: &Key| {})).map_err(|e| anyhow!("invalid key: {e}"))
 }
-/// A key that the cluster of `agreed` gives a host, good until then.
+/// Issues a host key that is signed by the authority in `agreed` and expires at `until`.
 pub(super) fn make_key(agreed: &Agreed, cluster: ClusterId, host: &str, role: Role, until: u64) -> Result<Key> {
-    let ground = trust::Ground::new(agreed.clone()).map_err(|e| anyhow!("{e}"))?;
+    let issuer = trust::Ground::new(agreed.clone()).map_err(|e| anyhow!("{e}"))?;
     let facts = Facts { cluster, host: host.into(), role, number: 0, until: 0 };
-    // The time given is when it is signed.
-    ground.own_key(facts, until - trust::keeper::LIFE).map_err(|e| anyhow!("a key {e}"))
+    // The time argument is the signing time, from which the expiry is derived.
+    issuer.own_key(facts, until - trust::keeper::LIFE).map_err(|e| anyhow!("failed to issue a key: {e}"))
 }

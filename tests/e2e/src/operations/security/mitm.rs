@@ -1,4 +1,4 @@
-//! Somebody between a host and a metadata server: passes bytes on, and does something to one frame on its way.
+//! A man-in-the-middle proxy between a test client and a metadata server that tampers with one frame.
 
 use super::fixture::{NAME, PATIENCE, keeper};
 use anyhow::{Context, Result, bail};
@@ -12,39 +12,39 @@ use types::{ClusterId, Incarnation, NodeId};
 use wire::hello::{Hello, Security};
 use wire::{FromMds, Msg, ToMds};
 
-/// What happens to the first frame behind the Hello.
+/// What the proxy does to the first frame after the Hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Deed {
     Nothing,
-    /// One bit of it changes.
+    /// Flips one bit.
     Flip,
-    /// It becomes another message of the same length, with all its checksums right: whoever knows what is encrypted can do that to
-    /// a stream cipher.
+    /// Turns the frame into another message of the same length with valid checksums, as an attacker who knows the
+    /// plaintext can do to a stream cipher.
     Balance,
     Drop,
     Repeat,
-    /// It changes places with the next one.
+    /// Swaps the frame with the next one.
     Swap,
 }
 
-/// A question, and the one that it is made into.
+/// Builds a status request with the given id.
 fn question(id: u64) -> Msg {
     Msg::ToMds(ToMds::Status { id })
 }
 
-/// Asks the metadata server at `server` three questions, with somebody in between; the numbers of those that were answered, and all
-/// that the asking side has sent.
-pub(super) fn ask(server: SocketAddr, key: &Key, deed: Deed) -> Result<(Vec<u64>, Vec<u8>)> {
+/// Sends three requests to `server` through the proxy. Returns the ids of those that got a reply, and all bytes that
+/// the client sent.
+pub(super) fn ask(server: SocketAddr, key: &Key, tampering: Deed) -> Result<(Vec<u64>, Vec<u8>)> {
     let listener = TcpListener::bind((std::net::Ipv4Addr::UNSPECIFIED, 0))?;
     let at = SocketAddr::new(std::net::Ipv4Addr::LOCALHOST.into(), listener.local_addr()?.port());
     std::thread::scope(|s| {
-        let middle = s.spawn(|| pass(&listener, server, deed));
+        let middle = s.spawn(|| pass(&listener, server, tampering));
         let mut answers = vec![];
         let mut line = Line::open(at, PATIENCE, Some(&keeper(key)?))?;
         line.send(&hello(key))?;
-        let Msg::Hello(_) = line.receive()? else { bail!("no Hello") };
+        let Msg::Hello(_) = line.receive()? else { bail!("expected a Hello message") };
         for id in 1..=3 {
-            // It may have been hung up on already.
+            // The server may already have closed the connection.
             let _ = line.send(&question(id));
         }
         line.be_patient(Duration::from_secs(30))?;
@@ -56,11 +56,11 @@ pub(super) fn ask(server: SocketAddr, key: &Key, deed: Deed) -> Result<(Vec<u64>
             }
         }
         drop(line);
-        let sent = middle.join().map_err(|_| anyhow::anyhow!("who was in between panicked"))??;
+        let sent = middle.join().map_err(|_| anyhow::anyhow!("the proxy thread panicked"))??;
         Ok((answers, sent))
     })
 }
-/// What a client with this key says first.
+/// Builds the Hello message of a client with this key.
 pub(super) fn hello(key: &Key) -> Msg {
     let me = admission::client_id(&key.facts.host, Incarnation(77));
     as_node(NodeId::Client(me), Security::Sealed)
@@ -70,8 +70,8 @@ pub(super) fn as_node(node: NodeId, security: Security) -> Msg {
     Msg::Hello(Box::new(Hello { security, ..hello }))
 }
 
-/// Passes one connection on to its end; what the dialling side has sent.
-fn pass(listener: &TcpListener, to: SocketAddr, deed: Deed) -> Result<Vec<u8>> {
+/// Proxies one connection until it closes and returns the bytes that the client sent.
+fn pass(listener: &TcpListener, to: SocketAddr, tampering: Deed) -> Result<Vec<u8>> {
     let (mut from, _) = listener.accept()?;
     let mut to = TcpStream::connect(to)?;
     let (mut back, mut home) = (to.try_clone()?, from.try_clone()?);
@@ -86,7 +86,7 @@ fn pass(listener: &TcpListener, to: SocketAddr, deed: Deed) -> Result<Vec<u8>> {
         if out[0] == sealed::FIRST_BYTE {
             frames += 1;
             if frames == 2 {
-                match deed {
+                match tampering {
                     Deed::Nothing => {}
                     Deed::Flip => out[PREFIX_LEN + 70] ^= 4,
                     Deed::Balance => balance(&mut out),
@@ -109,7 +109,7 @@ fn pass(listener: &TcpListener, to: SocketAddr, deed: Deed) -> Result<Vec<u8>> {
     let _ = answers.join();
     Ok(sent)
 }
-/// Makes the first question into the ninth.
+/// Turns request 1 into request 9 by XORing the ciphertext.
 fn balance(frame: &mut [u8]) {
     let (is, wanted) = (question(1).encode().head, question(9).encode().head);
     for (byte, (a, b)) in frame[PREFIX_LEN..].iter_mut().zip(is.iter().zip(&wanted[..])) {
@@ -117,7 +117,7 @@ fn balance(frame: &mut [u8]) {
     }
 }
 
-/// The next record of the handshake or sealed frame; None at the end.
+/// Reads the next TLS handshake record or sealed frame. Returns `None` at the end of the stream.
 fn next(from: &mut TcpStream) -> Result<Option<Vec<u8>>> {
     let mut head = vec![0; 5];
     if from.read_exact(&mut head).is_err() {
@@ -126,15 +126,15 @@ fn next(from: &mut TcpStream) -> Result<Option<Vec<u8>>> {
     let whole = if head[0] == sealed::FIRST_BYTE {
         head.resize(PREFIX_LEN, 0);
         from.read_exact(&mut head[5..])?;
-        let prefix = head.first_chunk().and_then(Prefix::decode).context("a frame that is none")?;
+        let prefix = head.first_chunk().and_then(Prefix::decode).context("invalid frame prefix")?;
         prefix.front() + prefix.payload as usize
     } else {
         5 + usize::from(u16::from_be_bytes([head[3], head[4]]))
     };
-    let begun = head.len();
+    let started = head.len();
     head.resize(whole, 0);
-    // Whoever hangs up in the middle has ended too.
-    Ok(from.read_exact(&mut head[begun..]).is_ok().then_some(head))
+    // Treat a truncated record as the end of the stream.
+    Ok(from.read_exact(&mut head[started..]).is_ok().then_some(head))
 }
 
 #[cfg(test)]
@@ -143,7 +143,7 @@ mod tests {
     use wire::Encoded;
 
     #[test]
-    fn a_balanced_change_is_a_good_frame_where_nothing_is_sealed() {
+    fn forged_frame_is_valid_without_authentication() {
         let mut frame = [&[0; PREFIX_LEN], &question(1).encode().head[..]].concat();
         balance(&mut frame);
         let head = frame.split_off(PREFIX_LEN).into();

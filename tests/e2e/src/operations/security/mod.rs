@@ -1,5 +1,5 @@
-//! Story: a cluster with a password. Who gets in and who does not, what somebody in between can do and read, what a change of the
-//! password costs those who work, what protection costs, and how far guessing gets.
+//! Tests a password-protected cluster: admission and rejection, tampering and eavesdropping, password changes under
+//! load, the CPU cost of encryption, and password guessing.
 
 mod capture;
 mod connection_flood;
@@ -18,29 +18,29 @@ use testkit::arguments::Arguments;
 use testkit::product::Product;
 use testkit::work_dir::Stage;
 
-/// A part by its name, and the hosts that it needs: returns its figure.
+/// The name of a part, the number of hosts that it needs, and the function that runs it and returns its result.
 type Part = (&'static str, usize, fn(&mut Ground, &Arguments) -> Result<String>);
 const PARTS: [Part; 6] = [
-    ("refusals", 3, rejections::play),
-    ("change", 4, rotation::play),
-    ("dies", 3, leader_failure::play),
-    ("cost", 0, overhead::play),
-    ("wire", 2, eavesdropping::play),
-    ("guess", 3, password_guessing::play),
+    ("rejections", 3, rejections::play),
+    ("rotation", 4, rotation::play),
+    ("leader-failure", 3, leader_failure::play),
+    ("overhead", 0, overhead::play),
+    ("eavesdropping", 2, eavesdropping::play),
+    ("password-guessing", 3, password_guessing::play),
 ];
 
-/// Runs it; the line to print.
+/// Runs the test and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let mut figures = vec![];
-    for (name, hosts, play) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let mut g = Ground::new(&stage.dir().join(name), hosts, &product)?;
-        let figure = play(&mut g, a).with_context(|| format!("part {name}"))?;
-        println!("held    {name}: {figure}");
-        figures.push(figure);
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let mut results = vec![];
+    for (name, hosts, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
+        let mut fx = Ground::new(&work_dir.dir().join(name), hosts, &product)?;
+        let result = part(&mut fx, a).with_context(|| format!("part {name}"))?;
+        println!("ok      {name}: {result}");
+        results.push(result);
     }
-    stage.clear()?;
-    Ok(figures.join("; "))
+    work_dir.clear()?;
+    Ok(results.join("; "))
 }

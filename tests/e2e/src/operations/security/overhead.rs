@@ -1,6 +1,8 @@
-//! What protection costs the processor: messages of 4 KiB and 1 MiB between two threads, through the product's own connections
-//! without protection and sealed, and as a control as records of TLS. All in one run, in turns; the difference to the same way
-//! without protection is what counts.
+//! Measures the CPU cost of encryption with 4 KiB and 1 MiB messages between two threads.
+//!
+//! The product's connections are measured plain and sealed, and a blocking socket is measured plain and with TLS
+//! records as a control. The modes are interleaved in one run, and each encrypted mode is compared with its plain
+//! counterpart.
 
 use super::fixture::{Ground, NAME, keeper, make_key, wall};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -25,17 +27,18 @@ use wire::hello::Hello;
 use wire::share::{ShareCtl, ShareMsg, ShareOp};
 use wire::{Encoded, Msg};
 
-/// µs that sealing may cost for a message of 4 KiB, both ends together.
+/// Maximum CPU cost of sealing a 4 KiB message, for both ends together.
 const SMALL_MAX: f64 = 3.0;
-/// Part of what records of TLS cost that sealing may cost for 1 MiB.
+/// Maximum cost of sealing a 1 MiB message, as a fraction of the cost of TLS records.
 const LARGE_MAX: f64 = 1.0 / 3.0;
 const PATIENCE: Duration = Duration::from_secs(120);
 const CLUSTER: ClusterId = ClusterId(0xc057);
-/// (bytes of a message, messages of one turn, messages that are under way at once: few enough that their buffers go around)
+/// Workloads as (message size, messages per round, messages in flight). The window is small enough for buffers to be
+/// reused.
 const SIZES: [(usize, usize, usize); 2] = [(4096, 10_000, 500), (1 << 20, 200, 4)];
 const TURNS: u64 = 7;
 
-/// The ways to send, the last two by this story's own means.
+/// The transport modes. The last two are implemented by this test.
 const WAYS: [&str; 4] = ["none", "sealed", "bare", "records"];
 
 pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
@@ -47,21 +50,21 @@ pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
         ..Agreed::default()
     };
     let key = make_key(&agreed, CLUSTER, "cost", Role::Server, wall() + LIFE)?;
-    let mut said = vec![];
-    let mut missed = vec![];
+    let mut results = vec![];
+    let mut exceeded = vec![];
     for (bytes, messages, window) in SIZES {
-        // [way][direction]
+        // Samples, indexed by mode and then direction.
         let mut all: [[Vec<f64>; 2]; 4] = Default::default();
         for turn in 0..a.rounds.unwrap_or(TURNS) {
             for i in 0..WAYS.len() {
-                let way = (i + turn as usize) % WAYS.len();
-                let took = match WAYS[way] {
+                let mode = (i + turn as usize) % WAYS.len();
+                let elapsed = match WAYS[mode] {
                     "none" => product(None, bytes, messages, window),
                     "sealed" => product(Some(&key), bytes, messages, window),
                     "bare" => plainly(None, bytes, messages),
                     _ => plainly(Some(&key), bytes, messages),
                 };
-                for (to, us) in all[way].iter_mut().zip(took.with_context(|| WAYS[way])?) {
+                for (to, us) in all[mode].iter_mut().zip(elapsed.with_context(|| WAYS[mode])?) {
                     to.push(us);
                 }
             }
@@ -74,27 +77,27 @@ pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
         let (sealed, records) = ([0, 1].map(|d| us[1][d] - us[0][d]), [0, 1].map(|d| us[3][d] - us[2][d]));
         for (d, what) in ["write", "read"].into_iter().enumerate() {
             let kib = bytes >> 10;
-            said.push(format!(
-                "{kib} KiB {what}: none {:.1}, sealed {:.1} ({:+.1}), records {:+.1} us",
+            results.push(format!(
+                "{kib} KiB {what}: plain {:.1}, sealed {:.1} ({:+.1}), TLS records {:+.1} us",
                 us[0][d], us[1][d], sealed[d], records[d]
             ));
             let holds = if bytes == 4096 { sealed[d] <= SMALL_MAX } else { sealed[d] <= records[d] * LARGE_MAX };
             if !holds {
-                missed.push(format!("{kib} KiB {what}"));
+                exceeded.push(format!("{kib} KiB {what}"));
             }
         }
     }
-    let said = said.join("; ");
-    ensure!(missed.is_empty(), "{said}. Beyond the limits: {}", missed.join(", "));
-    Ok(said)
+    let results = results.join("; ");
+    ensure!(exceeded.is_empty(), "{results}. Limits exceeded: {}", exceeded.join(", "));
+    Ok(results)
 }
 
-/// Processor time of this process, µs.
+/// Returns the CPU time used by this process, in microseconds.
 fn processor() -> Result<f64> {
     let used = getrusage(UsageWho::RUSAGE_SELF)?;
     Ok((used.user_time() + used.system_time()).num_microseconds() as f64)
 }
-/// A message with these bytes, as one that writes to a file that hosts share.
+/// Wraps a payload in an append request for a shared file.
 fn message(payload: Bytes) -> Msg {
     let op = ShareCtl::Ask(ShareOp::Append { after: 5 });
     Msg::Share(ShareMsg::bare(InodeId(2), LeaseEpoch(4), OpId::default(), 1, op).with(payload))
@@ -104,12 +107,12 @@ fn payload(bytes: usize) -> Bytes {
     payload.iter_mut().enumerate().for_each(|(i, b)| *b = (i * 31) as u8);
     payload.freeze()
 }
-/// Asks for so many messages; 0 asks whether all have come.
+/// Builds a request for `n` messages. With `n` = 0 it acts as a barrier that the server echoes.
 fn order(n: u64) -> Msg {
     Msg::ToMds(wire::ToMds::Status { id: n })
 }
 
-/// Counts messages, and sends some when it is told to.
+/// A node that counts received messages and sends messages on request.
 struct End {
     id: NodeId,
     payload: Bytes,
@@ -154,15 +157,15 @@ fn send(from: &mut Loop<End>, messages: impl Iterator<Item = Msg>) {
     from.apply(fx);
 }
 fn turn(it: &mut Loop<End>, done: impl Fn(&End) -> bool) -> Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !done(it.node()) {
         it.turn(Some(Duration::from_secs(1))).map_err(|e| anyhow!("{e}"))?;
-        ensure!(begun.elapsed() < PATIENCE, "the other side does not answer");
+        ensure!(started.elapsed() < PATIENCE, "timed out waiting for the peer");
     }
     Ok(())
 }
 
-/// µs for one message there and for one back, through the product's connections.
+/// Returns the CPU time per message in each direction over the product's connections, in microseconds.
 fn product(key: Option<&Key>, bytes: usize, messages: usize, window: usize) -> Result<[f64; 2]> {
     let mut server = end(SERVER, key, bytes, None)?;
     let (at, stop) = (server.local_addrs()[0], server.stop_handle());
@@ -172,7 +175,7 @@ fn product(key: Option<&Key>, bytes: usize, messages: usize, window: usize) -> R
         send(&mut client, [order(0)].into_iter());
         turn(&mut client, |c| c.answered == 1)?;
         let m = message(payload(bytes));
-        let begun = processor()?;
+        let started = processor()?;
         for n in 1..=messages / window {
             send(&mut client, std::iter::repeat_n(m.clone(), window).chain([order(0)]));
             turn(&mut client, |c| c.answered == n + 1)?;
@@ -182,15 +185,15 @@ fn product(key: Option<&Key>, bytes: usize, messages: usize, window: usize) -> R
             send(&mut client, [order(window as u64)].into_iter());
             turn(&mut client, |c| c.got == n * window)?;
         }
-        Ok([there - begun, processor()? - there].map(|us| us / messages as f64))
+        Ok([there - started, processor()? - there].map(|us| us / messages as f64))
     };
-    let took = talk();
+    let elapsed = talk();
     stop.stop();
-    thread.join().map_err(|_| anyhow!("the other side panicked"))??;
-    took
+    thread.join().map_err(|_| anyhow!("the peer thread panicked"))??;
+    elapsed
 }
 
-/// One end of a connection by blocking calls, with records of TLS or bare.
+/// One end of a blocking connection, with or without TLS records.
 struct Pipe {
     stream: TcpStream,
     tls: Option<Connection>,
@@ -221,7 +224,7 @@ impl Pipe {
         self.write_all(&m.head)?;
         Ok(self.write_all(&m.payload)?)
     }
-    /// Frames of which the head has so many bytes.
+    /// Receives and decodes one frame with a header of `head` bytes and a payload of `bytes` bytes.
     fn receive(&mut self, head: usize, bytes: usize) -> Result<()> {
         let mut front = vec![0; head];
         self.read_exact(&mut front)?;
@@ -232,7 +235,7 @@ impl Pipe {
     }
 }
 
-/// µs for one message there and for one back, through a connection with records of TLS or a bare one.
+/// Returns the CPU time per message in each direction over a blocking connection, in microseconds.
 fn plainly(key: Option<&Key>, bytes: usize, messages: usize) -> Result<[f64; 2]> {
     let m = message(payload(bytes)).encode();
     let (head, listener) = (m.head.len(), TcpListener::bind("127.0.0.1:0")?);
@@ -251,17 +254,17 @@ fn plainly(key: Option<&Key>, bytes: usize, messages: usize) -> Result<[f64; 2]>
     let stream = TcpStream::connect(at)?;
     stream.set_nodelay(true)?;
     let mut end = Pipe { stream, tls: client };
-    let begun = processor()?;
+    let started = processor()?;
     (0..messages).try_for_each(|_| end.send(&m))?;
     end.read_exact(&mut [0])?;
     let there = processor()?;
     (0..messages).try_for_each(|_| end.receive(head, bytes))?;
     let all = processor()?;
-    thread.join().map_err(|_| anyhow!("the other side panicked"))??;
-    Ok([there - begun, all - there].map(|us| us / messages as f64))
+    thread.join().map_err(|_| anyhow!("the peer thread panicked"))??;
+    Ok([there - started, all - there].map(|us| us / messages as f64))
 }
 
-/// Both ends of TLS 1.3 as the product's handshake makes them, which would go on with AES-256-GCM.
+/// Creates both ends of a TLS 1.3 connection configured like the product's handshake, which negotiates AES-256-GCM.
 fn tls(key: &Key) -> Result<(Connection, Connection)> {
     #[expect(deprecated, reason = "the same algorithms as the product's")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());

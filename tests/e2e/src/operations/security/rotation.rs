@@ -1,5 +1,5 @@
-//! A renewal of certificates and a change of the password while three hosts write and compare what they have written. Nobody meets an
-//! error; a host that was away is told what brings it back.
+//! Renews certificates and changes the password while three hosts write and verify data. None of them may see an error,
+//! and a host that was offline must be told how to authenticate again.
 
 use super::fixture::{Ground, NAME, PASSWORD, PATIENCE, make_key, wall};
 use anyhow::{Context, Result, ensure};
@@ -12,86 +12,86 @@ use trust::Role;
 use trust::keeper::LIFE;
 
 const HOSTS: [usize; 3] = [1, 2, 3];
-/// The host that is away.
+/// The host that is offline during the change.
 const AWAY: usize = 4;
-/// Seconds from the making of keys to the moment in which they are to be renewed: all runs by then.
+/// Time from issuing the keys until they are due for renewal. Everything must be running by then.
 const START: u64 = 180;
-/// Writes a second of each of two files.
+/// Writes per second to each of two files.
 const RATE: u32 = 50;
 
-pub(super) fn play(g: &mut Ground, a: &Arguments) -> Result<String> {
+pub(super) fn play(fx: &mut Ground, a: &Arguments) -> Result<String> {
     tools::package("fio", "fio")?;
-    g.found(&["--replicas", "3:2"])?;
-    let founders = g.founders()?;
+    fx.found(&["--replicas", "3:2"])?;
+    let initial = fx.founders()?;
     for host in [2, 3, AWAY] {
-        g.fed(host, &["auth-node", "-P"], PASSWORD)?;
+        fx.fed(host, &["auth-node", "-P"], PASSWORD)?;
     }
-    let cluster = g.key(1)?.facts.cluster;
-    // Keys of which half the time is over soon: everything that starts from here on has them.
+    let cluster = fx.key(1)?.facts.cluster;
+    // Issue keys that will soon reach half their lifetime. All processes started from here on use them.
     let until = wall() + LIFE / 2 + START;
     for host in HOSTS {
-        let key = make_key(&founders, cluster, &format!("host{host}"), Role::Server, until)?;
-        key.write(&g.key_file(host), NAME)?;
+        let key = make_key(&initial, cluster, &format!("host{host}"), Role::Server, until)?;
+        key.write(&fx.key_file(host), NAME)?;
     }
-    g.stop(1, "mds")?;
-    g.start(1, "mds")?;
-    g.join(2)?;
-    g.join(3)?;
-    HOSTS.into_iter().try_for_each(|host| g.make_cs(host, "cs"))?;
-    g.settle(1, 3, 3)?;
-    g.says(AWAY, &["fs", "ls", "/"])?;
-    g.hosts.cut_off(AWAY)?;
+    fx.stop(1, "mds")?;
+    fx.start(1, "mds")?;
+    fx.join(2)?;
+    fx.join(3)?;
+    HOSTS.into_iter().try_for_each(|host| fx.make_cs(host, "cs"))?;
+    fx.settle(1, 3, 3)?;
+    fx.says(AWAY, &["fs", "ls", "/"])?;
+    fx.hosts.cut_off(AWAY)?;
 
     let mut loads = vec![];
     for host in HOSTS {
-        let point = g.mount(host)?.join(format!("host{host}"));
-        let scratch = g.repo(host, "scratch");
-        loads.push((host, Verify::begin(g.hosts.host(host), &point, &scratch, RATE)?));
+        let mount_point = fx.mount(host)?.join(format!("host{host}"));
+        let scratch = fx.repo(host, "scratch");
+        loads.push((host, Verify::begin(fx.hosts.host(host), &mount_point, &scratch, RATE)?));
     }
-    ensure!(g.keys(&HOSTS, |k| k.facts.until == until)?, "keys were renewed before their time");
+    ensure!(fx.keys(&HOSTS, |k| k.facts.until == until)?, "keys were renewed too early");
     ensure!(
         wall() + LIFE / 2 < until,
-        "the hosts took longer than {START} s to start: nothing was under load when keys were renewed"
+        "the hosts took longer than {START} s to start, so the keys would not be renewed under load"
     );
     while wall() + LIFE / 2 <= until {
         std::thread::sleep(Duration::from_millis(500));
     }
-    // Whatever is told about trust makes everybody look at its certificate; else that happens once an hour.
-    let begun = Instant::now();
-    g.says(1, &["auth-node", "--revoke", "nobody-of-this-name"])?;
-    wait_until("renewed certificates", PATIENCE, || g.keys(&HOSTS, |k| k.facts.until > until).unwrap_or(false))?;
-    let renewed = begun.elapsed().as_secs_f64();
+    // Any trust policy update makes all processes check their certificates, which otherwise happens only hourly.
+    let started = Instant::now();
+    fx.says(1, &["auth-node", "--revoke", "no-such-host"])?;
+    wait_until("renewed certificates", PATIENCE, || fx.keys(&HOSTS, |k| k.facts.until > until).unwrap_or(false))?;
+    let renewed = started.elapsed().as_secs_f64();
     std::thread::sleep(Duration::from_secs(a.seconds.unwrap_or(10)));
 
-    let old = g.key(1)?.authority;
-    let begun = Instant::now();
-    g.fed(2, &["auth-node", "--change-password", "-P"], "another password")?;
-    let changed = begun.elapsed().as_secs_f64();
-    ensure!(g.keys(&HOSTS, |k| k.authority != old)?, "not every connected host has a new key");
+    let old = fx.key(1)?.authority;
+    let started = Instant::now();
+    fx.fed(2, &["auth-node", "--change-password", "-P"], "another password")?;
+    let changed = started.elapsed().as_secs_f64();
+    ensure!(fx.keys(&HOSTS, |k| k.authority != old)?, "not every connected host has a new key");
     std::thread::sleep(Duration::from_secs(a.seconds.unwrap_or(10)));
-    let load = || "under a change of the password and renewed certificates";
-    loads.iter().try_for_each(|(host, l)| l.end(g.hosts.host(*host))).with_context(load)?;
+    let load = || "I/O failed during certificate renewal and password change";
+    loads.iter().try_for_each(|(host, l)| l.end(fx.hosts.host(*host))).with_context(load)?;
 
-    g.hosts.rejoin(AWAY)?;
-    let back = format!("`pstorage -c {NAME} auth-node`");
-    g.refuses(AWAY, &["fs", "ls", "/"], &[&back])?;
-    g.fed(AWAY, &["auth-node", "-P"], "another password")?;
-    g.says(AWAY, &["fs", "ls", "/"])?;
+    fx.hosts.rejoin(AWAY)?;
+    let hint = format!("`pstorage -c {NAME} auth-node`");
+    fx.refuses(AWAY, &["fs", "ls", "/"], &[&hint])?;
+    fx.fed(AWAY, &["auth-node", "-P"], "another password")?;
+    fx.says(AWAY, &["fs", "ls", "/"])?;
 
-    // Every service starts with what its host has now.
+    // Every service must be able to restart with its host's new key.
     for host in HOSTS {
-        let say = format!("echo from host{host} > /mnt/m/host{host}/said && umount /mnt/m");
-        g.hosts.host(host).must(&["sh", "-c", &say], PATIENCE)?;
+        let script = format!("echo from host{host} > /mnt/m/host{host}/said && umount /mnt/m");
+        fx.hosts.host(host).must(&["sh", "-c", &script], PATIENCE)?;
         for service in ["cs", "mds"] {
-            g.stop(host, service)?;
-            g.start(host, service)?;
+            fx.stop(host, service)?;
+            fx.start(host, service)?;
         }
-        g.settle(host % 3 + 1, 3, 3)?;
-        g.mount(host)?;
-        g.hosts.host(host).must(&["grep", "from", &format!("/mnt/m/host{host}/said")], PATIENCE)?;
+        fx.settle(host % 3 + 1, 3, 3)?;
+        fx.mount(host)?;
+        fx.hosts.host(host).must(&["grep", "from", &format!("/mnt/m/host{host}/said")], PATIENCE)?;
     }
     Ok(format!(
-        "no error on three hosts that write and compare: certificates renewed within {renewed:.1} s, password changed within {changed:.1} s; \
-         all services started again; the host that was away was told `auth-node`"
+        "no errors on three writing hosts: certificates renewed within {renewed:.1} s, password changed \
+         within {changed:.1} s; all services restarted; the offline host was told to run `auth-node`"
     ))
 }

@@ -1,4 +1,5 @@
-//! Random reads over a slow network, without and with a read cache; then with a damaged one, and beside another host's writes.
+//! Measures random reads over a slow network with and without a read cache, then checks correctness with a corrupted
+//! cache and with writes from another host.
 
 use super::{GAIN, NAME, PATIENCE};
 use anyhow::{Context, Result, ensure};
@@ -13,9 +14,9 @@ use testkit::rng::Chance;
 const LINK: Slow = Slow { delay: Duration::from_millis(1), bytes_per_s: 25_000_000 };
 const SERVER: usize = 1;
 const READER: usize = 2;
-/// Places at which the cache's file is damaged.
+/// Number of places at which the cache file is corrupted.
 const WOUNDS: u64 = 600;
-/// Writes of the other host.
+/// Number of writes by the other host.
 const ROUNDS: u64 = 100;
 
 pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String> {
@@ -26,12 +27,12 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     let file = cluster.mount(hosts, SERVER, "")?.join("image");
     let set = format!("--size={mib}m --bs=64k --verify=crc32c --ioengine=libaio --iodepth=8");
     Fio::run(hosts.host(SERVER), "fill", &file, &format!("{set} --rw=write --do_verify=0 --end_fsync=1"))?;
-    // MiB a second; every block is compared with its checksum and its place.
+    // Returns the throughput in MiB/s. fio verifies each block's checksum and offset.
     let pass = |hosts: &mut Hosts, name, more: &str| {
         Fio::run(hosts.host(READER), name, &file, &format!("{set} --rw=randread {more}"))
             .map(|f| f.read.per_second / 16.0)
     };
-    // The link decides here, so a part of the set tells as much as all of it.
+    // The link is the bottleneck here, so a short run is as representative as a full pass.
     cluster.mount(hosts, READER, "")?;
     pass(hosts, "plain-first", "--runtime=5")?;
     let without = pass(hosts, "plain-second", "--runtime=5")?;
@@ -48,29 +49,30 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     let log = std::fs::read_to_string(hosts.host(READER).logs().join("mount.log"))?;
     let damaged =
         log.split_once(" found damaged").and_then(|(before, _)| before.rsplit(' ').next()?.parse::<u64>().ok());
-    let damaged = damaged.filter(|n| *n >= WOUNDS / 2).with_context(|| format!("the damage was hardly met: {log}"))?;
+    let damaged =
+        damaged.filter(|n| *n >= WOUNDS / 2).with_context(|| format!("too few reads hit the corruption: {log}"))?;
     let line = format!(
-        "64K random reads of {mib} MiB over {} Mbit/s: {without:.0} MiB/s, with the cache {first:.0} in the first pass and \
-         {second:.0} in the second ({:.1} x), {damaged} reads met damage and none was wrong, none stale after {} writes of \
-         another host",
+        "64K random reads of {mib} MiB over {} Mbit/s: {without:.0} MiB/s, with the cache {first:.0} in the \
+         first pass and {second:.0} in the second ({:.1} x); {damaged} reads detected corruption and none \
+         returned wrong data; no stale reads after {} writes by another host",
         LINK.bytes_per_s * 8 / 1_000_000,
         second / without,
         ROUNDS + 1
     );
-    ensure!(second >= GAIN * without, "less than {GAIN} x: {line}");
+    ensure!(second >= GAIN * without, "speedup is less than {GAIN} x: {line}");
     Ok(line)
 }
 
-/// Flips bits, zeroes blocks, puts good ones in wrong places, and cuts the end off.
+/// Flips bits, zeroes blocks, copies valid blocks to wrong offsets and truncates the file.
 fn damage(cache: &Path, seed: u64) -> Result<()> {
-    let (file, chance) = (std::fs::File::options().read(true).write(true).open(cache)?, Chance::seeded(seed));
+    let (file, rng) = (std::fs::File::options().read(true).write(true).open(cache)?, Chance::seeded(seed));
     let size = file.metadata()?.len();
-    let (somewhere, mut block) = (|| chance.below(size / 4096) * 4096, [0; 4096]);
+    let (somewhere, mut block) = (|| rng.below(size / 4096) * 4096, [0; 4096]);
     for n in 0..WOUNDS {
         let mut at = somewhere();
         file.read_exact_at(&mut block, at)?;
         match n % 3 {
-            0 => block[chance.below(4096) as usize] ^= 1 << chance.below(8),
+            0 => block[rng.below(4096) as usize] ^= 1 << rng.below(8),
             1 => block.fill(0),
             _ => at = somewhere(),
         }
@@ -80,7 +82,8 @@ fn damage(cache: &Path, seed: u64) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-/// The other host writes a block that is in the cache; the last time while the reader stands still and cannot be told.
+/// Checks that the reader sees each write that the other host makes to a cached block. During the last write the reader
+/// is frozen and cannot be notified.
 fn never_stale(hosts: &mut Hosts, file: &Path) -> Result<()> {
     let (mut writer, mut reader) = (hosts.host(SERVER).shell()?, hosts.host(READER).shell()?);
     let (file, dd) = (file.display(), "dd bs=4k count=1 status=none");

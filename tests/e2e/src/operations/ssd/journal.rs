@@ -1,4 +1,5 @@
-//! Durable random writes of 4 KiB to three copies on slow disks, with the journals beside the data and on a fast device.
+//! Measures durable 4 KiB random writes to three replicas on slow disks, with the journals on the data disks and then
+//! on a fast device.
 
 use super::throttle::Throttle;
 use super::{GAIN, NAME, PATIENCE, attach};
@@ -9,15 +10,15 @@ use testkit::arguments::Arguments;
 use testkit::hosts::{Cluster, Fio, Hosts, Make};
 use testkit::product::Product;
 
-/// Operations a second of a data disk while it is measured, and in between.
+/// IOPS limits of a data disk during measurements and between them.
 const SLOW: u32 = 100;
 const FREE: u32 = 1_000_000;
 const WRITES: &str = "--size=128m --bs=4k --rw=randwrite --sync=dsync --verify=crc32c --do_verify=0";
-/// Writes that fit into half a journal of 72 MiB.
+/// Number of writes that fit into half of a 72 MiB journal.
 const BURST: u64 = 3000;
-/// Far less than a checkpoint takes on such a disk.
+/// Maximum write latency. It is far shorter than a checkpoint on such a disk.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// The event of a member that is given up.
+/// Text of the event that reports a dropped replica.
 const DROPPED: &str = "goes on without";
 
 pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String> {
@@ -26,7 +27,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     let hosts = &mut Hosts::new(&dir.join("hosts"), 3, &make)?;
     let cluster = Cluster::by_the_manual(hosts, product, NAME, "3:2")?;
     let file = cluster.mount(hosts, 1, "")?.join("image");
-    let limit = |hosts: &mut Hosts, most| (1..=3).try_for_each(|n| throttle.limit(hosts.host(n), most));
+    let limit = |hosts: &mut Hosts, iops| (1..=3).try_for_each(|n| throttle.limit(hosts.host(n), iops));
     let write = |hosts: &mut Hosts, name, more: &str| Fio::run(hosts.host(1), name, &file, &format!("{WRITES} {more}"));
     Fio::run(hosts.host(1), "fill", &file, "--size=128m --bs=1m --rw=write --end_fsync=1")?;
     limit(hosts, SLOW)?;
@@ -40,8 +41,8 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     let before = drops(hosts)?;
     let burst = format!("--io_size={}k --randseed=2", BURST * 4);
     let with = write(hosts, "with", &burst)?.write.per_second;
-    ensure!(drops(hosts)? == before, "it was fast with fewer copies");
-    // A journal only postpones: in the end the slow disk decides, and that figure is told too.
+    ensure!(drops(hosts)? == before, "replicas were dropped during the burst, which invalidates the measurement");
+    // A journal only defers the work, so also report the sustained rate, which the slow disk limits.
     let seconds = a.seconds.unwrap_or(60);
     let full = write(hosts, "full", &format!("--runtime={seconds} --time_based --randseed=3"))?.write;
     let dropped = drops(hosts)? - before;
@@ -57,7 +58,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
         full.per_second / without,
         full.longest.as_secs_f64()
     );
-    ensure!(with >= GAIN * without, "less than {GAIN} x: {line}");
-    ensure!(full.longest <= STALL_MAX, "writes stood still: {line}");
+    ensure!(with >= GAIN * without, "speedup is less than {GAIN} x: {line}");
+    ensure!(full.longest <= STALL_MAX, "writes stalled: {line}");
     Ok(line)
 }

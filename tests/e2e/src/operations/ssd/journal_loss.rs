@@ -1,4 +1,5 @@
-//! The device with the journals of two chunk servers dies under durable writes; the operator does what the messages say.
+//! The device that holds the journals of two chunk servers fails during durable writes. The test recovers by following
+//! the advice in the error messages.
 
 use super::{NAME, PATIENCE, attach};
 use anyhow::{Context, Result, ensure};
@@ -26,7 +27,7 @@ pub(super) fn run(_: &Arguments, product: &Product, dir: &Path) -> Result<String
     )?;
     cluster.start(hosts, 3, REPOS[1])?;
     attach(&cluster, hosts, 3, REPOS[0], ssd.path())?;
-    // Enough chunks for both servers to get some.
+    // Small chunks ensure that both servers get replicas.
     cluster.must(hosts, 1, &["set-attr", "-p", "/", "chunk-size=1M"], PATIENCE)?;
     let file = cluster.mount(hosts, 1, "")?.join("image");
 
@@ -37,25 +38,27 @@ pub(super) fn run(_: &Arguments, product: &Product, dir: &Path) -> Result<String
     writer.must_run(hosts.host(1))?;
     let written = writer.end(hosts.host(1))?.write;
     for repo in REPOS {
-        let server = hosts.host(3).process(repo).context("no such chunk server")?;
-        let (status, said) = (server.wait(PATIENCE)?, server.output()?);
-        ensure!(status.code() == Some(1) && said.contains("journal-1"), "{repo} ended with {status}: {said}");
+        let server = hosts.host(3).process(repo).context("the chunk server was not found")?;
+        let (status, output) = (server.wait(PATIENCE)?, server.output()?);
+        ensure!(status.code() == Some(1) && output.contains("journal-1"), "{repo} exited with {status}: {output}");
         let repo = hosts.host(3).disk().join(repo);
         let refusal = cluster.call(hosts, 3, &["csd", "-r", &repo.to_string_lossy()], PATIENCE)?.err;
         let advice = refusal.split('`').find(|quoted| quoted.contains("rm-cs"));
-        let advice = advice.with_context(|| format!("a start without the journal gives no advice: {refusal}"))?;
+        let advice =
+            advice.with_context(|| format!("the error for a missing journal suggests no command: {refusal}"))?;
         cluster.must(hosts, 3, &advice.split(' ').skip(3).collect::<Vec<_>>(), PATIENCE)?;
     }
     cluster.make_cs_only(hosts, 3, "cs3")?;
     cluster.start(hosts, 3, "cs3")?;
     cluster.wait_healthy(hosts, 1)?;
-    // From here on the new server's copies are needed.
+    // With host 2 down, reads depend on the new server's replicas.
     hosts.kill(2)?;
     cluster.mount(hosts, 3, "")?;
     let read = Fio::run(hosts.host(3), "verify", &file, &format!("{BLOCKS} --rw=read"))?.read.count;
     ensure!(read == written.count, "{read} of {} blocks were read back", written.count);
     Ok(format!(
-        "a journal device lost: its 2 servers end and are replaced, all {read} acknowledged writes read back, longest write {:.2} s",
+        "journal device lost: its 2 servers exited and were replaced, all {read} acknowledged writes \
+         verified, longest write {:.2} s",
         written.longest.as_secs_f64()
     ))
 }

@@ -1,4 +1,5 @@
-//! Fast devices beside slow disks and networks: what journals and read caches gain, and that their loss costs no data.
+//! Measures the speedup from journals and read caches on fast devices, and checks that losing such a device loses no
+//! data.
 
 mod cache;
 mod journal;
@@ -16,30 +17,32 @@ use testkit::work_dir::Stage;
 
 const NAME: &str = "ssd";
 const PATIENCE: Duration = Duration::from_secs(120);
-/// A fast device has to make things so many times as fast.
+/// Minimum speedup that a fast device must provide.
 const GAIN: f64 = 5.0;
 
 type Part = fn(&Arguments, &Product, &Path) -> Result<String>;
-const PARTS: [(&str, Part); 3] = [("journal", journal::run), ("lost", journal_loss::run), ("cache", cache::run)];
+const PARTS: [(&str, Part); 3] =
+    [("journal", journal::run), ("journal-loss", journal_loss::run), ("cache", cache::run)];
 
-/// Plays it; `--size` is the set that is read through the cache, `--seconds` how long writes go on with a full journal.
+/// Runs the test and returns its result line. `--size` is the working set read through the cache in MiB, and
+/// `--seconds` is how long writes continue with a full journal.
 pub fn run(a: &Arguments) -> Result<String> {
     a.parts(&PARTS.map(|p| p.0))?;
     tools::package("fio", "fio")?;
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
     let mut outcomes = vec![];
     for (name, part) in PARTS.into_iter().filter(|p| a.wants(p.0)) {
-        let dir = stage.dir().join(name);
+        let dir = work_dir.dir().join(name);
         std::fs::create_dir_all(dir.join("ssd"))?;
         outcomes.push((name, part(a, &product, &dir)));
     }
-    stage.conclude(&outcomes)
+    work_dir.conclude(&outcomes)
 }
 
-/// Moves the journal of a running chunk server to the folder `ssd`, as an operator does.
+/// Stops a chunk server, moves its journal to the directory `ssd` with `configure-cs` and restarts it.
 fn attach(cluster: &Cluster, hosts: &mut Hosts, number: usize, repo: &str, ssd: &Path) -> Result<()> {
-    hosts.host(number).process(repo).context("no such chunk server")?.terminate(PATIENCE)?;
+    hosts.host(number).process(repo).context("the chunk server was not found")?.terminate(PATIENCE)?;
     let dir = hosts.host(number).disk().join(repo);
     cluster.must(
         hosts,

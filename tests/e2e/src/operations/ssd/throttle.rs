@@ -1,5 +1,5 @@
-//! Disks as slow as rotating ones, by the kernel's block layer. A slow file system in user space would not do: it holds up
-//! whoever submits to it, which a disk does not.
+//! Throttles disks to rotational speeds in the kernel's block layer. A slow FUSE file system would not do, because it
+//! blocks the submitting thread, which a disk does not.
 
 use anyhow::{Context, Result};
 use nix::sys::stat::{major, minor};
@@ -7,23 +7,25 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use testkit::hosts::Host;
 
-/// Where the first version of control groups has this controller, and where the second has all.
+/// Mount points of the cgroup v1 blkio controller and of the cgroup v2 hierarchy.
 const TREES: [&str; 2] = ["/sys/fs/cgroup/blkio", "/sys/fs/cgroup"];
 
-/// A control group. It can be removed only when its processes have ended: drop the hosts first.
+/// A cgroup with I/O limits. Drop the hosts first, because it can be removed only after its processes have exited.
 pub(super) struct Throttle(PathBuf);
 
 impl Throttle {
     pub fn new() -> Result<Throttle> {
-        let tree =
-            TREES.map(Path::new).into_iter().find(|t| t.exists()).context("this kernel has no control groups")?;
+        let tree = TREES.map(Path::new).into_iter().find(|t| t.exists()).context("no cgroup hierarchy is mounted")?;
         let group = tree.join(format!("e2e-ssd-{}", std::process::id()));
-        std::fs::create_dir(&group).with_context(|| format!("make `{}`", group.display()))?;
+        std::fs::create_dir(&group).with_context(|| format!("failed to create `{}`", group.display()))?;
         Ok(Throttle(group))
     }
-    /// What runs on the host now gets so many reads and so many writes a second from its disk, a device of its own.
+    /// Limits the host's current processes to `per_second` reads and as many writes per second on its disk, which must
+    /// be a separate device.
     pub fn limit(&self, host: &Host, per_second: u32) -> Result<()> {
-        let set = |file: &str, text: String| std::fs::write(self.0.join(file), text).context(format!("set {file}"));
+        let set = |file: &str, text: String| {
+            std::fs::write(self.0.join(file), text).context(format!("failed to write {file}"))
+        };
         for pid in host.space()?.processes() {
             set("cgroup.procs", pid.to_string())?;
         }
@@ -39,7 +41,7 @@ impl Throttle {
 impl Drop for Throttle {
     fn drop(&mut self) {
         if let Err(e) = std::fs::remove_dir(&self.0) {
-            eprintln!("removing {}: {e}", self.0.display());
+            eprintln!("failed to remove cgroup {}: {e}", self.0.display());
         }
     }
 }
