@@ -139,10 +139,10 @@ mod tests {
     /// The documentation must describe every event kind with the same text as `--help`.
     #[test]
     fn kinds_are_documented() {
-        let page = include_str!("../../../../docs/events.md");
+        let page = include_str!("../../../../docs/reference/events.md");
         for k in Kind::ALL {
             let row = format!("| `{k}` | {} | {} | {} |", k.source().name(), k.severity().name(), k.meaning());
-            assert!(page.contains(&row), "docs/events.md lacks this line:\n{row}");
+            assert!(page.contains(&row), "docs/reference/events.md lacks this line:\n{row}");
         }
     }
 }
