@@ -1,0 +1,100 @@
+//! The parts of the interface that need no cluster: commands, flags, program names, mount options and `pstorage.conf`.
+
+use crate::fixture::Yard;
+use crate::{assert_none_missing, entries};
+use std::os::unix::process::CommandExt;
+use std::process::Output;
+
+fn run_as(fixture: &Yard, program_name: &str, args: &[&str]) -> Output {
+    fixture.command(args).arg0(program_name).output().unwrap()
+}
+
+fn failure(what: &str, output: &Output) -> Option<String> {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    (!output.status.success()).then(|| format!("{what}: {}", stderr.lines().next().unwrap_or_default()))
+}
+
+/// The parser rejects an unknown argument before it reaches a trailing `--help`, so no command is executed.
+fn rejection(fixture: &Yard, line: &str) -> Option<String> {
+    let words: Vec<&str> = line.split_whitespace().chain(["--help"]).collect();
+    failure(line, &run_as(fixture, words[0], &words[1..]))
+}
+
+#[test]
+fn commands_and_flags_are_accepted() {
+    let fixture = Yard::new("flags");
+    let mut missing = vec![];
+    for entry in entries(include_str!("released/commands.txt")) {
+        let (command, flags) = entry.split_once(':').unwrap();
+        missing.extend(flags.split(',').filter_map(|flag| rejection(&fixture, &format!("{command}{flag}"))));
+    }
+    for entry in entries(include_str!("released/event-kinds.txt")) {
+        let kind = entry.split(' ').next().unwrap();
+        missing.extend(rejection(&fixture, &format!("pstorage get-event --kind {kind}")));
+    }
+    assert_none_missing("commands and flags", &missing);
+    for unknown in ["unknown", "status --unknown", "get-event --kind unknown", "jobs pause unknown", "service unknown"]
+    {
+        assert!(rejection(&fixture, &format!("pstorage {unknown}")).is_some(), "`{unknown}` was accepted");
+    }
+}
+
+#[test]
+fn program_names_select_a_command() {
+    let fixture = Yard::new("names");
+    for (name, command) in [
+        ("mdsd", "mdsd"),
+        ("csd", "csd"),
+        ("pstorage-eventlog", "get-event"),
+        ("pstorage-stat", "stat"),
+        ("pstorage-hwflush-check", "hwflush-check"),
+        ("pstorage-generator", "generate-units"),
+        ("pstorage-mount", "mount"),
+        ("mount.pstorage", "mount"),
+        ("mount.fuse.pstorage", "mount"),
+    ] {
+        let help = String::from_utf8(run_as(&fixture, name, &["--help"]).stdout).unwrap();
+        assert!(help.contains(&format!("Usage: {name} {command} ")), "`{name}` no longer runs `{command}`");
+    }
+}
+
+/// Runs the program as mount(8) does for `mount -f`, which validates the options without mounting.
+fn fake_mount(fixture: &Yard, options: &str) -> Output {
+    run_as(fixture, "mount.fuse.pstorage", &["pstorage://guard", ".", "-f", "-o", options])
+}
+
+#[test]
+fn mount_options_are_accepted() {
+    let fixture = Yard::new("options");
+    let options = entries(include_str!("released/mount-options.txt"));
+    let missing: Vec<String> = options.filter_map(|option| failure(option, &fake_mount(&fixture, option))).collect();
+    assert_none_missing("mount options", &missing);
+}
+
+#[test]
+fn configuration_keys_are_accepted() {
+    let fixture = Yard::new("conf");
+    let keys = "cluster = guard\nfind-by = list\nnumeric.addrs = 1\nrefresh.time = 1000\nfreespace.threshold.mb = 1\n\
+                freespace.threshold.percent = 1\nmds.sort = mdsid\ncs.sort = csid\nclnt.sort = clid\n";
+    std::fs::create_dir(fixture.at("etc")).unwrap();
+    std::fs::write(fixture.at("etc/pstorage.conf"), keys).unwrap();
+    let output = run_as(&fixture, "pstorage", &["mount", "--pretend", "."]);
+    assert!(output.status.success() && output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// Exit code 3 needs a cluster and is checked in [`crate::cluster`].
+#[test]
+fn exit_codes_are_unchanged() {
+    let fixture = Yard::new("exit");
+    for (program_name, args, code) in [
+        ("pstorage", "--version", 0),
+        ("pstorage", "trash -r missing", 1),
+        ("pstorage", "--unknown", 2),
+        ("pstorage", "service csd status", 6),
+        ("mount.fuse.pstorage", "--unknown", 1),
+        ("mount.fuse.pstorage", "pstorage://guard . -f -o unknown", 32),
+    ] {
+        let output = run_as(&fixture, program_name, &args.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(code), "exit code of `{program_name} {args}`");
+    }
+}

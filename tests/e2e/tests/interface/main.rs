@@ -1,0 +1,23 @@
+//! Checks that every released command, flag, exit code, JSON key, event kind, setting, mount option, metric and HTTP
+//! route still works, as `docs/reference/compatibility.md` guarantees.
+//!
+//! The files in `released/` were recorded from feature level 1 (commit a4571e1). Add to them at each release, and never
+//! change or remove a line. Warning and exit codes that are hard to provoke have unit tests in the `pstorage` package.
+
+mod cluster;
+mod command_line;
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
+#[path = "../fixture/mod.rs"]
+mod fixture;
+mod observed;
+mod wire_names;
+
+/// Returns the lines of a file in `released/`, without comments.
+fn entries(file: &str) -> impl Iterator<Item = &str> {
+    file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+#[track_caller]
+fn assert_none_missing(what: &str, missing: &[String]) {
+    assert!(missing.is_empty(), "these released {what} no longer work:\n  {}", missing.join("\n  "));
+}

@@ -1,0 +1,65 @@
+//! Reduces the program's output to lines that name its keys, so that they can be compared with `released/output.txt`.
+
+use crate::{assert_none_missing, entries};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Each line is the source of the output, a colon, and one name.
+#[derive(Default)]
+pub struct Observed(BTreeSet<String>);
+
+impl Observed {
+    pub fn add(&mut self, source: &str, name: &str) {
+        self.0.insert(format!("{source}: {name}"));
+    }
+
+    /// Adds the path and the type of every scalar.
+    pub fn add_json(&mut self, source: &str, value: &Value) {
+        self.add_json_at(source, "", value);
+    }
+
+    fn add_json_at(&mut self, source: &str, path: &str, value: &Value) {
+        match value {
+            Value::Object(map) => map.iter().for_each(|(k, v)| self.add_json_at(source, &format!("{path}.{k}"), v)),
+            Value::Array(items) => items.iter().for_each(|v| self.add_json_at(source, &format!("{path}[]"), v)),
+            Value::Bool(_) => self.add(source, &format!("{path} bool")),
+            Value::Number(_) => self.add(source, &format!("{path} number")),
+            Value::String(_) => self.add(source, &format!("{path} string")),
+            Value::Null => {}
+        }
+        // The bare path covers keys whose value is null or empty in some runs.
+        self.add(source, path);
+    }
+
+    /// Adds the type of every metric, and every series without the label values that differ between clusters.
+    pub fn add_metrics(&mut self, source: &str, page: &str) {
+        for line in page.lines() {
+            if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
+                self.add(source, name_and_type);
+            } else if let Some((name, rest)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
+                let labels = rest.split('}').next().unwrap().split(',').map(|label| match label.split_once('=') {
+                    Some((key @ ("cluster" | "id" | "mds" | "cs"), _)) => key,
+                    _ => label,
+                });
+                self.add(source, &format!("{name}{{{}}}", labels.collect::<Vec<_>>().join(",")));
+            }
+        }
+    }
+
+    /// Adds the name of every element.
+    pub fn add_xml(&mut self, source: &str, text: &str) {
+        for rest in text.split("</").skip(1) {
+            self.add(source, rest.split('>').next().unwrap());
+        }
+    }
+
+    /// Fails if a released line was not observed. To record a release, set `PSTORAGE_RECORD` to a file name; all
+    /// observed lines are written to that file.
+    pub fn assert_covers(&self, released: &str) {
+        if let Some(path) = std::env::var_os("PSTORAGE_RECORD") {
+            std::fs::write(path, self.0.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+        }
+        let missing: Vec<String> = entries(released).filter(|line| !self.0.contains(*line)).map(String::from).collect();
+        assert_none_missing("output keys", &missing);
+    }
+}
