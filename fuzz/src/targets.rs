@@ -1,4 +1,4 @@
-//! What is fuzzed: a name, inputs to begin with, how checksums are mended, and what must hold of every input.
+//! The fuzz targets, and helpers for patching inputs.
 
 mod commands;
 mod discovery;
@@ -7,19 +7,19 @@ mod messages;
 mod requests;
 mod trust;
 
-/// Something that reads bytes from outside.
+/// A decoder of untrusted bytes, with the properties that must hold for every input.
 pub struct Target {
-    /// Its name, as on the command line and in the corpus.
+    /// The name used on the command line and for the corpus directory.
     pub name: &'static str,
-    /// Inputs to begin with.
+    /// Returns the initial inputs.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// Puts right what a change has spoiled and what would end the reading at once: checksums, lengths.
-    pub mend: Option<fn(&mut Vec<u8>)>,
-    /// Reads an input. Err, or a panic: a mistake in the code that reads.
+    /// Recomputes the checksums and lengths of a mutated input, which the decoder would otherwise reject immediately.
+    pub fix_up: Option<fn(&mut Vec<u8>)>,
+    /// Decodes one input. An error or a panic indicates a bug in the decoder.
     pub run: fn(&[u8]) -> Result<(), String>,
 }
 
-/// All of them.
+/// Returns every target.
 pub fn all() -> Vec<Target> {
     let mut all = messages::all();
     all.extend(files::all());
@@ -30,17 +30,17 @@ pub fn all() -> Vec<Target> {
     all
 }
 
-/// The little-endian number at `at`, 0 where there is none.
-fn number(b: &[u8], at: usize) -> u32 {
+/// Returns the little-endian value at `at`, or 0 if the input is too short.
+fn read_u32(b: &[u8], at: usize) -> u32 {
     b.get(at..at + 4).map_or(0, |x| u32::from_le_bytes([x[0], x[1], x[2], x[3]]))
 }
-/// Writes it, where there is room.
-fn put(b: &mut [u8], at: usize, n: u32) {
+/// Writes a little-endian value at `at`, unless the input is too short.
+fn write_u32(b: &mut [u8], at: usize, n: u32) {
     if let Some(x) = b.get_mut(at..at + 4) {
         x.copy_from_slice(&n.to_le_bytes());
     }
 }
-/// The checksum of `b` with the four bytes at `at`, where it stands, taken for zeros.
-fn own_crc(b: &[u8], at: usize) -> u32 {
+/// Returns the checksum of `b`, treating the four-byte checksum field at `at` as zero.
+fn embedded_crc(b: &[u8], at: usize) -> u32 {
     checksum::around(b, at)
 }

@@ -1,5 +1,6 @@
-//! `deb`: the Debian package. Its files lie in `package`; manual pages of commands and completions are written by the program
-//! itself. Standard tools do the rest: dpkg-shlibdeps names libraries, dpkg-deb packs.
+//! `cargo xtask deb`: builds the Debian package. Static files come from `package/`, and the binary generates the
+//! commands' man pages and the shell completions. dpkg-shlibdeps finds the library dependencies, and dpkg-deb packs the
+//! result.
 
 use crate::step::{self, cargo};
 use serde_json::Value;
@@ -8,9 +9,9 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Where it is built, from the workspace.
-const OUT: &str = "target/deb";
-/// (file of the workspace, place in the package, mode).
+/// The output directory, relative to the workspace root.
+const OUTPUT_DIR: &str = "target/deb";
+/// Source in the workspace, destination in the package, and mode. A destination that ends in `/` is a directory.
 const FILES: &[(&str, &str, u32)] = &[
     ("package/systemd/pstorage-mdsd@.service", "lib/systemd/system/", 0o644),
     ("package/systemd/pstorage-mdsd.service", "lib/systemd/system/", 0o644),
@@ -30,7 +31,7 @@ const FILES: &[(&str, &str, u32)] = &[
     ("package/debian/prerm", "DEBIAN/", 0o755),
     ("package/debian/postrm", "DEBIAN/", 0o755),
 ];
-/// Names under which the program is called, and what they lead to.
+/// Symbolic links to the binary, and their targets.
 const LINKS: &[(&str, &str)] = &[
     ("usr/bin/mdsd", "pstorage"),
     ("usr/bin/csd", "pstorage"),
@@ -41,60 +42,59 @@ const LINKS: &[(&str, &str)] = &[
     ("usr/sbin/mount.fuse.pstorage", "../bin/pstorage"),
     ("lib/systemd/system-generators/pstorage-generator", "/usr/bin/pstorage"),
 ];
-/// Completions as the program names them, and where shells look.
+/// Generated completion files, and where each shell looks for them.
 const COMPLETIONS: &[(&str, &str)] = &[
     ("pstorage.bash", "usr/share/bash-completion/completions/pstorage"),
     ("_pstorage", "usr/share/zsh/vendor-completions/_pstorage"),
     ("pstorage.fish", "usr/share/fish/vendor_completions.d/pstorage.fish"),
 ];
-const FOLDERS: &[&str] = &["etc/pstorage/clusters", "var/lib/pstorage"];
+const EMPTY_DIRS: &[&str] = &["etc/pstorage/clusters", "var/lib/pstorage"];
 
-/// Builds it, with the program that is named or one built now. Returns its path.
-pub fn run(root: &Path, args: &[String]) -> Result<PathBuf, String> {
-    let program = match args {
-        [] => {
-            tool(step::program(&cargo()).args(["build", "--release", "-p", "pstorage"]).current_dir(root))?;
+/// Builds the package from `program`, or from a fresh release build, and returns the package's path.
+pub fn build(root: &Path, program: Option<PathBuf>) -> Result<PathBuf, String> {
+    let program = match program {
+        Some(path) => path,
+        None => {
+            run_tool(step::command(&cargo()).args(["build", "--release", "-p", "pstorage"]).current_dir(root))?;
             root.join("target/release/pstorage")
         }
-        [option, path] if option == "--program" => path.into(),
-        _ => return Err("deb takes nothing, or --program FILE for one that is built already".into()),
     };
-    let out = root.join(OUT);
+    let out = root.join(OUTPUT_DIR);
     let stage = out.join("stage");
     if stage.exists() {
         std::fs::remove_dir_all(&stage).map_err(|e| format!("{}: {e}", stage.display()))?;
     }
-    fill(root, &stage, &program)?;
-    pages(root, &out, &stage, &program)?;
-    describe(root, &out, &stage)
+    stage_files(root, &stage, &program)?;
+    stage_man_pages(root, &out, &stage, &program)?;
+    assemble(root, &out, &stage)
 }
 
-fn tool(command: &mut Command) -> Result<String, String> {
+fn run_tool(command: &mut Command) -> Result<String, String> {
     let name = command.get_program().display().to_string();
-    let out = command.output().map_err(|e| format!("{name}: {e}"))?;
+    let out = command.output().map_err(|e| format!("failed to run {name}: {e}"))?;
     if !out.status.success() {
-        return Err(format!("{name}: {}: {}", out.status, String::from_utf8_lossy(&out.stderr).trim()));
+        return Err(format!("{name} failed: {}: {}", out.status, String::from_utf8_lossy(&out.stderr).trim()));
     }
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
-fn folder(dir: &Path) -> Result<(), String> {
+fn create_dir(dir: &Path) -> Result<(), String> {
     std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))
 }
-fn write(path: &Path, what: impl AsRef<[u8]>, mode: u32) -> Result<(), String> {
+fn write(path: &Path, contents: impl AsRef<[u8]>, mode: u32) -> Result<(), String> {
     let fail = |e: std::io::Error| format!("{}: {e}", path.display());
-    folder(path.parent().unwrap_or(path))?;
-    std::fs::write(path, what).map_err(fail)?;
+    create_dir(path.parent().unwrap_or(path))?;
+    std::fs::write(path, contents).map_err(fail)?;
     std::fs::set_permissions(path, PermissionsExt::from_mode(mode)).map_err(fail)
 }
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|e| format!("{}: {e}", path.display()))
 }
-/// The same bytes at every build.
-fn pack(path: &Path) -> Result<(), String> {
-    tool(Command::new("gzip").args(["-9nf"]).arg(path)).map(drop)
+/// Compresses a file reproducibly, without its name or timestamp.
+fn compress(path: &Path) -> Result<(), String> {
+    run_tool(Command::new("gzip").args(["-9nf"]).arg(path)).map(drop)
 }
 
-fn fill(root: &Path, stage: &Path, program: &Path) -> Result<(), String> {
+fn stage_files(root: &Path, stage: &Path, program: &Path) -> Result<(), String> {
     for (from, to, mode) in FILES {
         let to = match to.strip_suffix('/') {
             Some(dir) => stage.join(dir).join(Path::new(from).file_name().unwrap_or_default()),
@@ -104,73 +104,74 @@ fn fill(root: &Path, stage: &Path, program: &Path) -> Result<(), String> {
     }
     let exe = stage.join("usr/bin/pstorage");
     write(&exe, read(program)?, 0o755)?;
-    tool(
+    run_tool(
         Command::new("strip")
             .args(["--strip-unneeded", "--remove-section=.comment", "--remove-section=.note"])
             .arg(&exe),
     )?;
     for (link, to) in LINKS {
         let link = stage.join(link);
-        folder(link.parent().unwrap_or(&link))?;
+        create_dir(link.parent().unwrap_or(&link))?;
         symlink(to, &link).map_err(|e| format!("{}: {e}", link.display()))?;
     }
-    FOLDERS.iter().try_for_each(|f| folder(&stage.join(f)))
+    EMPTY_DIRS.iter().try_for_each(|f| create_dir(&stage.join(f)))
 }
 
-/// Manual pages and completions: written ones lie in the workspace, others come out of the program.
-fn pages(root: &Path, out: &Path, stage: &Path, program: &Path) -> Result<(), String> {
-    let made = out.join("pages");
-    if made.exists() {
-        std::fs::remove_dir_all(&made).map_err(|e| format!("{}: {e}", made.display()))?;
+/// Stages the shell completions and the man pages, both generated and static.
+fn stage_man_pages(root: &Path, out: &Path, stage: &Path, program: &Path) -> Result<(), String> {
+    let generated = out.join("pages");
+    if generated.exists() {
+        std::fs::remove_dir_all(&generated).map_err(|e| format!("{}: {e}", generated.display()))?;
     }
-    tool(Command::new(program).arg("pages").arg(&made))?;
+    run_tool(Command::new(program).arg("pages").arg(&generated))?;
     for (from, to) in COMPLETIONS {
-        write(&stage.join(to), read(&made.join("completions").join(from))?, 0o644)?;
+        write(&stage.join(to), read(&generated.join("completions").join(from))?, 0o644)?;
     }
-    for dir in [made.join("man1"), made.join("man8"), root.join("package/man")] {
+    for dir in [generated.join("man1"), generated.join("man8"), root.join("package/man")] {
         for entry in std::fs::read_dir(&dir).map_err(|e| format!("{}: {e}", dir.display()))?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let section = name.rsplit('.').next().unwrap_or_default();
             let page = stage.join(format!("usr/share/man/man{section}")).join(&name);
             write(&page, read(&entry.path())?, 0o644)?;
-            pack(&page)?;
+            compress(&page)?;
         }
     }
     Ok(())
 }
 
-/// Whose package it is: as Debian's own tools are told.
+/// Returns the maintainer, from the same environment variables that Debian's tools use.
 fn maintainer() -> String {
-    let var = |name: &str, usual: &str| std::env::var(name).unwrap_or_else(|_| usual.into());
+    let var = |name: &str, default: &str| std::env::var(name).unwrap_or_else(|_| default.into());
     format!("{} <{}>", var("DEBFULLNAME", "pstorage"), var("DEBEMAIL", "pstorage@example.org"))
 }
 
-/// What dpkg wants to know; then the package itself.
-fn describe(root: &Path, out: &Path, stage: &Path) -> Result<PathBuf, String> {
+/// Writes the documentation and control files, then builds the package.
+fn assemble(root: &Path, out: &Path, stage: &Path) -> Result<PathBuf, String> {
     let version = env!("CARGO_PKG_VERSION");
-    let architecture = tool(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
-    let date = tool(Command::new("git").args(["log", "-1", "--format=%aD"]).current_dir(root))?;
+    let architecture = run_tool(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
+    let date = run_tool(Command::new("git").args(["log", "-1", "--format=%aD"]).current_dir(root))?;
     let doc = stage.join("usr/share/doc/pstorage");
     let log = format!(
-        "pstorage ({version}) unstable; urgency=medium\n\n  * Everything that users notice is in CHANGELOG.md.gz.\n\n -- {}  {}\n",
+        "pstorage ({version}) unstable; urgency=medium\n\n  * See CHANGELOG.md.gz for user-visible changes.\n\n -- {}  {}\n",
         maintainer(),
         date.trim()
     );
     for (name, text) in [
         ("changelog", log.into_bytes()),
         ("CHANGELOG.md", read(&root.join("CHANGELOG.md"))?),
-        ("libraries", libraries(root)?.into_bytes()),
+        ("libraries", license_notices(root)?.into_bytes()),
     ] {
         write(&doc.join(name), text, 0o644)?;
-        pack(&doc.join(name))?;
+        compress(&doc.join(name))?;
     }
-    // It wants a source package around it, of which it reads the names only.
+    // dpkg-shlibdeps requires a source package, but reads only the names in its control file.
     let source = out.join("source");
     write(&source.join("debian/control"), "Source: pstorage\n\nPackage: pstorage\nArchitecture: any\n", 0o644)?;
     let exe = stage.join("usr/bin/pstorage");
-    let depends = tool(Command::new("dpkg-shlibdeps").args(["-O", "-e"]).arg(exe).current_dir(&source))?;
-    let depends = depends.trim().strip_prefix("shlibs:Depends=").ok_or("dpkg-shlibdeps named no libraries")?.to_owned();
-    let size = tool(Command::new("du").args(["-sk", "--exclude=DEBIAN"]).arg(stage))?;
+    let depends = run_tool(Command::new("dpkg-shlibdeps").args(["-O", "-e"]).arg(exe).current_dir(&source))?;
+    let depends =
+        depends.trim().strip_prefix("shlibs:Depends=").ok_or("dpkg-shlibdeps reported no dependencies")?.to_owned();
+    let size = run_tool(Command::new("du").args(["-sk", "--exclude=DEBIAN"]).arg(stage))?;
     let control = String::from_utf8_lossy(&read(&root.join("package/debian/control"))?)
         .replace("@VERSION@", version)
         .replace("@ARCHITECTURE@", &architecture)
@@ -178,33 +179,34 @@ fn describe(root: &Path, out: &Path, stage: &Path) -> Result<PathBuf, String> {
         .replace("@SIZE@", size.split_whitespace().next().unwrap_or("0"))
         .replace("@DEPENDS@", &depends);
     write(&stage.join("DEBIAN/control"), control, 0o644)?;
-    let files = tool(Command::new("find").args([".", "-type", "f", "-not", "-path", "./DEBIAN/*"]).current_dir(stage))?;
+    let files =
+        run_tool(Command::new("find").args([".", "-type", "f", "-not", "-path", "./DEBIAN/*"]).current_dir(stage))?;
     let mut files: Vec<&str> = files.lines().map(|f| f.trim_start_matches("./")).collect();
     files.sort();
-    // Whoever changes these keeps the changes.
-    let kept: String = files.iter().filter(|f| f.starts_with("etc/")).map(|f| format!("/{f}\n")).collect();
-    write(&stage.join("DEBIAN/conffiles"), kept, 0o644)?;
-    let sums = tool(Command::new("md5sum").args(&files).current_dir(stage))?;
+    // dpkg preserves local changes to conffiles across upgrades.
+    let conffiles: String = files.iter().filter(|f| f.starts_with("etc/")).map(|f| format!("/{f}\n")).collect();
+    write(&stage.join("DEBIAN/conffiles"), conffiles, 0o644)?;
+    let sums = run_tool(Command::new("md5sum").args(&files).current_dir(stage))?;
     write(&stage.join("DEBIAN/md5sums"), sums, 0o644)?;
     let package = out.join(format!("pstorage_{version}_{architecture}.deb"));
-    tool(Command::new("dpkg-deb").args(["--root-owner-group", "--build"]).arg(stage).arg(&package))?;
+    run_tool(Command::new("dpkg-deb").args(["--root-owner-group", "--build"]).arg(stage).arg(&package))?;
     Ok(package)
 }
 
-/// Names, licences and notices of the libraries in the program; each text once.
-fn libraries(root: &Path) -> Result<String, String> {
+/// Returns the names, licences and notices of the crates linked into the binary. Identical texts appear once.
+fn license_notices(root: &Path) -> Result<String, String> {
     let tree = ["tree", "-p", "pstorage", "-e", "normal", "--prefix", "none", "--format", "{p}", "--locked"];
-    let tree = tool(step::program(&cargo()).args(tree).current_dir(root))?;
-    let inside: BTreeSet<(&str, &str)> =
+    let tree = run_tool(step::command(&cargo()).args(tree).current_dir(root))?;
+    let linked: BTreeSet<(&str, &str)> =
         tree.lines().filter_map(|l| l.split_once(" v")).map(|(n, v)| (n, v.split(' ').next().unwrap_or(v))).collect();
     let metadata =
-        tool(step::program(&cargo()).args(["metadata", "--format-version=1", "--locked"]).current_dir(root))?;
+        run_tool(step::command(&cargo()).args(["metadata", "--format-version=1", "--locked"]).current_dir(root))?;
     let metadata: Value = serde_json::from_str(&metadata).map_err(|e| format!("cargo metadata: {e}"))?;
     let mut names = String::new();
     let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for p in metadata["packages"].as_array().into_iter().flatten().filter(|p| !p["source"].is_null()) {
         let field = |name: &str| p[name].as_str().unwrap_or_default();
-        if !inside.contains(&(field("name"), field("version"))) {
+        if !linked.contains(&(field("name"), field("version"))) {
             continue;
         }
         let name = format!("{} {}", field("name"), field("version"));
@@ -218,6 +220,6 @@ fn libraries(root: &Path) -> Result<String, String> {
             }
         }
     }
-    let texts = texts.iter().map(|(text, who)| format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), who.join(", ")));
+    let texts = texts.iter().map(|(text, crates)| format!("\n{}\n{}\n\n{text}\n", "=".repeat(80), crates.join(", ")));
     Ok(names + &texts.collect::<String>())
 }

@@ -1,11 +1,11 @@
-//! Documents against each other and against the code: links lead somewhere, every page is in the index, pages of formats
-//! speak of the version that the code writes.
+//! Checks the documentation: links resolve, every page is listed in an index, and each format page mentions the version
+//! that the code writes.
 
 use std::path::{Component, Path, PathBuf};
 
-/// The index of all pages.
+/// The main index. A page may instead be listed in the `README.md` of its own directory, as design decisions are.
 const INDEX: &str = "docs/README.md";
-/// A page, the file of code it describes, and the constant in there that carries the version; a page may have several.
+/// A format page, the source file it describes, and the version constant in that file. A page may have several entries.
 type Format = (&'static str, &'static str, &'static str);
 const FORMATS: &[Format] = &[
     ("docs/internals/formats/frame.md", "crates/base/wire/src/frame.rs", "FRAME_VERSION"),
@@ -21,61 +21,68 @@ const FORMATS: &[Format] = &[
     ("docs/internals/formats/enrolment.md", "crates/base/trust/src/password.rs", "VERSION"),
     ("docs/internals/formats/sealed-frames.md", "crates/base/trust/src/sealed.rs", "SEALED_VERSION"),
     ("docs/internals/formats/repository.md", "crates/ports/cli/src/repo.rs", "REPO_VERSION"),
-    ("docs/internals/formats/repository.md", "crates/ports/cli/src/register.rs", "REGISTER_VERSION"),
+    ("docs/internals/formats/repository.md", "crates/ports/cli/src/registry.rs", "REGISTRY_VERSION"),
 ];
-const FORMATS_FOLDER: &str = "docs/internals/formats/";
-/// Written by `cargo xtask bench`, so it may be absent; the page beside it speaks of it.
-const FIGURES: &str = "docs/performance/figures.md";
+const FORMATS_DIR: &str = "docs/internals/formats/";
 
-/// Returns what is wrong.
+/// Returns one message per problem.
 pub fn run(root: &Path) -> Vec<String> {
     let mut files = Vec::new();
     if let Err(e) = crate::tidy::walk(root, Path::new(""), &mut files) {
         return vec![e];
     }
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     let read = |p: &Path| std::fs::read_to_string(root.join(p)).unwrap_or_default();
     let pages: Vec<(PathBuf, String)> =
         files.iter().filter(|p| p.extension().is_some_and(|e| e == "md")).map(|p| (p.clone(), read(p))).collect();
     for (path, text) in &pages {
         for target in links(text) {
             let Some(to) = resolve(path, target) else {
-                wrong.push(format!("{}: the link `{target}` leaves the workspace", path.display()));
+                problems.push(format!("{}: link `{target}` points outside the workspace", path.display()));
                 continue;
             };
             if !root.join(&to).exists() {
-                wrong.push(format!("{}: the link `{target}` leads nowhere", path.display()));
+                problems.push(format!("{}: broken link `{target}`", path.display()));
             }
         }
     }
-    let index = read(Path::new(INDEX));
-    let listed: Vec<PathBuf> = links(&index).filter_map(|t| resolve(Path::new(INDEX), t)).collect();
-    let apart = [INDEX, FIGURES].map(Path::new);
-    for (path, _) in pages.iter().filter(|(p, _)| p.starts_with("docs") && !apart.contains(&p.as_path())) {
-        if !listed.contains(path) {
-            wrong.push(format!("{}: not in {INDEX}; add a line there", path.display()));
-        }
+    for path in unlisted_pages(&pages) {
+        problems.push(format!("{}: page is not listed in {INDEX} or in its directory's README.md", path.display()));
     }
-    for (path, text) in pages.iter().filter(|(p, _)| p.starts_with(FORMATS_FOLDER)) {
+    for (path, text) in pages.iter().filter(|(p, _)| p.starts_with(FORMATS_DIR)) {
         let mut described = FORMATS.iter().filter(|(page, ..)| Path::new(page) == path).peekable();
         if described.peek().is_none() {
-            wrong.push(format!("{}: of which constant? add it to FORMATS in xtask/src/docs.rs", path.display()));
+            problems.push(format!(
+                "{}: no version constant is known for this page; add it to FORMATS in xtask/src/docs.rs",
+                path.display()
+            ));
         }
-        for (_, place, constant) in described {
-            match value_of(&read(Path::new(place)), constant) {
-                None => wrong.push(format!("{}: {place} has no constant {constant} with a number", path.display())),
-                Some(version) if !speaks_of(text, version) => wrong.push(format!(
-                    "{}: the code writes version {version} ({constant} in {place}), the page does not speak of it",
+        for (_, file, constant) in described {
+            match constant_value(&read(Path::new(file)), constant) {
+                None => problems.push(format!("{}: {file} has no numeric constant {constant}", path.display())),
+                Some(version) if !mentions_version(text, version) => problems.push(format!(
+                    "{}: the code writes version {version} ({constant} in {file}), but the page does not mention it",
                     path.display()
                 )),
                 Some(_) => {}
             }
         }
     }
-    wrong
+    problems
 }
 
-/// Targets of links in the workspace, without their place within the page.
+/// Returns the pages under `docs` that no index links to.
+fn unlisted_pages(pages: &[(PathBuf, String)]) -> Vec<&Path> {
+    let is_listed_in = |index: &Path, page: &Path| {
+        let text = pages.iter().find(|(path, _)| path == index).map_or("", |(_, text)| text);
+        index != page && links(text).any(|target| resolve(index, target).is_some_and(|to| to == page))
+    };
+    let index = Path::new(INDEX);
+    let paths = pages.iter().map(|(path, _)| path.as_path()).filter(|path| path.starts_with("docs") && *path != index);
+    paths.filter(|path| !is_listed_in(index, path) && !is_listed_in(&path.with_file_name("README.md"), path)).collect()
+}
+
+/// Returns the targets of a page's relative links, without fragments.
 fn links(text: &str) -> impl Iterator<Item = &str> {
     text.match_indices("](").filter_map(|(at, _)| {
         let target = text[at + 2..].split(')').next()?.split('#').next()?.trim();
@@ -83,7 +90,8 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// A link of the page `from` as a path from the workspace; None above it.
+/// Resolves a link in the page `from` to a path relative to the workspace root. Returns `None` if it leaves the
+/// workspace.
 fn resolve(from: &Path, target: &str) -> Option<PathBuf> {
     let mut out = from.parent()?.to_path_buf();
     for part in Path::new(target).components() {
@@ -101,18 +109,18 @@ fn resolve(from: &Path, target: &str) -> Option<PathBuf> {
     Some(out)
 }
 
-/// The number of `const NAME: TYPE = NUMBER;`.
-fn value_of(code: &str, constant: &str) -> Option<u64> {
+/// Returns the value in `const NAME: TYPE = NUMBER;`.
+fn constant_value(code: &str, constant: &str) -> Option<u64> {
     let start = format!("const {constant}:");
     let rest = code.split(&start).nth(1)?;
     rest.split_once('=')?.1.split(';').next()?.trim().parse().ok()
 }
 
-/// A line has both the word version and the number.
-fn speaks_of(text: &str, version: u64) -> bool {
+/// Returns true if one line contains both the word "version" and the number.
+fn mentions_version(text: &str, version: u64) -> bool {
     let number = version.to_string();
-    let is_word = |c: char| !c.is_alphanumeric();
-    text.to_lowercase().lines().any(|l| l.contains("version") && l.split(is_word).any(|w| w == number))
+    let is_separator = |c: char| !c.is_alphanumeric();
+    text.to_lowercase().lines().any(|l| l.contains("version") && l.split(is_separator).any(|w| w == number))
 }
 
 #[cfg(test)]
@@ -125,18 +133,34 @@ mod tests {
         assert_eq!(links(text).collect::<Vec<_>>(), ["x.md", "../y/z.md", "e.png"]);
         let at = |t| resolve(Path::new("docs/internals/formats/a.md"), t);
         assert_eq!(at("x.md"), Some("docs/internals/formats/x.md".into()));
-        assert_eq!(at("../../ARCHITECTURE.md"), Some("ARCHITECTURE.md".into()));
-        assert_eq!(at("../../../x"), None);
+        assert_eq!(at("../../../ARCHITECTURE.md"), Some("ARCHITECTURE.md".into()));
+        assert_eq!(at("../../../../x"), None);
         assert_eq!(at("/etc/passwd"), None);
+    }
+
+    #[test]
+    fn a_page_may_be_listed_in_the_index_of_its_directory() {
+        let pages = [
+            ("README.md", ""),
+            (INDEX, "[a](a.md) [decisions](decisions/README.md)"),
+            ("docs/a.md", "[b](b.md)"),
+            ("docs/b.md", ""),
+            ("docs/decisions/README.md", "[1](1.md)"),
+            ("docs/decisions/1.md", ""),
+            ("docs/decisions/2.md", ""),
+            ("docs/other/README.md", "[self](README.md)"),
+        ]
+        .map(|(path, text)| (PathBuf::from(path), text.to_string()));
+        assert_eq!(unlisted_pages(&pages), ["docs/b.md", "docs/decisions/2.md", "docs/other/README.md"].map(Path::new));
     }
 
     #[test]
     fn versions_are_compared() {
         let code = "pub const OTHER: u8 = 9;\npub(crate) const FORMAT: u16 = 12;\n";
-        assert_eq!(value_of(code, "FORMAT"), Some(12));
-        assert_eq!(value_of(code, "MISSING"), None);
-        assert!(speaks_of("## History\nVersion 12: first.\n", 12));
-        assert!(speaks_of("| version | u16 | 12 |", 12));
-        assert!(!speaks_of("Version 1: first.\n12 bytes\n", 12));
+        assert_eq!(constant_value(code, "FORMAT"), Some(12));
+        assert_eq!(constant_value(code, "MISSING"), None);
+        assert!(mentions_version("## History\nVersion 12: first.\n", 12));
+        assert!(mentions_version("| version | u16 | 12 |", 12));
+        assert!(!mentions_version("Version 1: first.\n12 bytes\n", 12));
     }
 }

@@ -1,13 +1,14 @@
-//! Starts an end-to-end test or a benchmark. Both use a release build, because timings of a debug build mean little.
+//! Starts the simulator, an end-to-end test or a benchmark in a release build.
 
 use crate::step;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 
-/// Replaces this process with the binary of `package`, so that Ctrl-C reaches it and it can clean up. Returns only on error.
-pub fn run(root: &Path, package: &str, args: &[String]) -> String {
-    let mut cargo = step::program(&step::cargo());
-    cargo.args(["run", "--release", "--package", package, "--manifest-path"]).arg(root.join("Cargo.toml"));
-    cargo.arg("--").args(args);
-    format!("cannot start cargo: {}", cargo.exec())
+/// Replaces this process with the binary that `cargo_args` select, so that Ctrl-C reaches it and it can clean up.
+/// Returns only on error.
+pub fn exec(root: &Path, cargo_args: &[&str], subcommand: Option<&str>, args: &[String]) -> String {
+    let mut cargo = step::command(&step::cargo());
+    cargo.args(["run", "--release"]).args(cargo_args).arg("--manifest-path").arg(root.join("Cargo.toml"));
+    cargo.arg("--").args(subcommand).args(args);
+    format!("failed to start cargo: {}", cargo.exec())
 }

@@ -1,17 +1,13 @@
-//! `cargo xtask TASK`: everything that is done to this workspace by machine. A star: each task is a module, `main` routes,
-//! `step` runs commands for all of them and `source` reads Rust for the checks.
+//! `cargo xtask`: the workspace's test, check, benchmark and packaging tasks.
 #![forbid(unsafe_code)]
 
-mod budget;
 mod ci;
 mod counts;
 mod deb;
-mod direction;
 mod docs;
-mod evidence;
 mod fuzz;
 mod launch;
-mod ledger;
+mod layers;
 mod setup;
 mod soak;
 mod source;
@@ -19,93 +15,121 @@ mod step;
 mod suite;
 mod tidy;
 
+use clap::{Args, Parser};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use step::{Report, Step};
+use step::Report;
 
-const USAGE: &str = "\
-usage: cargo xtask TASK
-  test              installs what is missing, then all tests: workspace, simulator seeds, crash images
-  ci                formatting, lints, tidy, documentation, test; with the minutes of .ci/budget.toml
-  soak              long tests: 2,000 simulator seeds in each of two sizes
-  tidy              direction of dependencies and rules for sources and documents
-  sim ARGS          the simulator, release build (seeds, run, scenarios, mutants)
-  images ARGS       crash images, release build
-  e2e NAME [--only PART] [--keep]
-                    one end-to-end test, release build; `cargo xtask e2e --help` lists them
-  bench [--peers NAME,...] [--only ROW,...] [--all] [--rounds N] [--seconds N] [--size MIB] [--out FOLDER] [--busy]
-        [--profile NAME]
-                    pstorage beside other systems in turns, as a table in docs/performance
-  bench NAME        another benchmark; `cargo xtask bench help` lists them
-  counts [--record] instructions of the paths of every I/O: at most 3 % more than are written down
-  fuzz [--minutes N] [--seed S] [TARGET...]
-                    everything that reads bytes from outside, guided by coverage; what fails is kept in fuzz/corpus
-  deb [--program FILE]
-                    the Debian package, into target/deb
-  evidence NAME [--only ID] [--again]
-                    runs the measurements of that name, appends to docs/evidence/NAME.jsonl, skips what is proven
-                    at this commit";
+/// Tests, checks, benchmarks and packaging for the pstorage workspace.
+#[derive(Parser, Debug)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask")]
+enum Task {
+    /// Install missing packages, then run the workspace tests, simulator seeds and crash images
+    Test,
+    /// Check formatting, lints, tidy rules and documentation, then run `test`
+    Ci,
+    /// Run long tests: thousands of seeds, mutants, end-to-end tests and fuzzing
+    Soak(soak::Options),
+    /// Check crate layering, source rules and documentation links
+    Tidy,
+    /// Install the system packages that all tests and benchmarks need
+    Setup,
+    /// Run the simulator in a release build (seeds, run, scenarios, mutants)
+    #[command(disable_help_flag = true)]
+    Sim(Forwarded),
+    /// Check recovery from crash images in a release build
+    #[command(disable_help_flag = true)]
+    Images(Forwarded),
+    /// Run one end-to-end test in a release build; `cargo xtask e2e --help` lists them
+    #[command(name = "e2e", disable_help_flag = true)]
+    EndToEnd(Forwarded),
+    /// Compare pstorage with other systems, or run a named benchmark; `cargo xtask bench help` lists them
+    #[command(disable_help_flag = true)]
+    Bench(Forwarded),
+    /// Count instructions on the I/O paths and fail if a count exceeds its baseline by more than 3%
+    Counts {
+        /// Save the counts as the new baseline
+        #[arg(long)]
+        record: bool,
+    },
+    /// Fuzz the decoders with libFuzzer; failing inputs are saved in fuzz/corpus
+    Fuzz(fuzz::Options),
+    /// Build the Debian package in target/deb
+    Deb {
+        /// Package this pstorage binary instead of building one
+        #[arg(long, value_name = "FILE")]
+        program: Option<PathBuf>,
+    },
+}
+
+#[derive(Args, Debug)]
+struct Forwarded {
+    /// Arguments for the program
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<String>,
+}
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let (task, rest) = args.split_first().map_or(("", &args[..]), |(t, r)| (t.as_str(), r));
-    let root = root();
-    let result = match task {
-        "test" => none(rest).map(|()| suite::run(&root, None)),
-        "ci" => none(rest).and_then(|()| ci::run(&root)),
-        "soak" => none(rest).map(|()| soak::run(&root)),
-        "tidy" => none(rest).map(|()| tidy_alone(&root)),
-        "sim" => Ok(pass_through(&root, "sim", &[], rest)),
-        "images" => Ok(pass_through(&root, "sim", &["images"], rest)),
-        "bench" => Err(match rest.first() {
-            Some(name) if !name.starts_with('-') => launch::run(&root, "bench", rest),
-            _ => launch::run(&root, "bench", &[&["compare".into()], rest].concat()),
-        }),
-        "e2e" => Err(launch::run(&root, "e2e", rest)),
-        "counts" => none(rest.strip_prefix(&["--record".into()]).unwrap_or(rest)).map(|()| {
-            let mut report = Report::default();
-            report.check("counts", None, || counts::run(&root, !rest.is_empty()));
-            report
-        }),
-        "fuzz" => Ok(fuzz::run(&root, rest)),
-        "deb" => deb::run(&root, rest).map(|package| {
-            println!("{}", package.display());
-            Report::quiet()
-        }),
-        "evidence" => evidence::run(&root, rest),
-        "" | "help" | "--help" => Err(USAGE.into()),
-        other => Err(format!("no task is called `{other}`\n{USAGE}")),
-    };
-    match result {
+    match run(&root(), Task::parse()) {
         Ok(report) => report.finish(),
-        Err(why) => {
-            eprintln!("{why}");
+        Err(error) => {
+            eprintln!("{error}");
             ExitCode::from(2)
         }
     }
 }
 
-fn none(rest: &[String]) -> Result<(), String> {
-    rest.first().map_or(Ok(()), |a| Err(format!("unexpected argument `{a}`\n{USAGE}")))
-}
-
-/// The folder of the workspace: one above this package.
-fn root() -> PathBuf {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.parent().expect("the package lies in a folder of the workspace").to_path_buf()
-}
-
-fn tidy_alone(root: &Path) -> Report {
+fn run(root: &Path, task: Task) -> Result<Report, String> {
+    const SIM: &[&str] = &["--package", "sim", "--all-features"];
     let mut report = Report::default();
-    report.check("tidy", None, || tidy::run(root));
-    report.check("documents", None, || docs::run(root));
-    report
+    match task {
+        Task::Test => suite::run(root, &mut report),
+        Task::Ci => ci::run(root, &mut report),
+        Task::Soak(options) => return soak::run(root, &options),
+        Task::Tidy => ci::run_tidy(root, &mut report),
+        Task::Setup => report.check("setup", setup::for_end_to_end),
+        Task::Sim(Forwarded { args }) => return Err(launch::exec(root, SIM, None, &args)),
+        Task::Images(Forwarded { args }) => return Err(launch::exec(root, SIM, Some("images"), &args)),
+        Task::EndToEnd(Forwarded { args }) => return Err(launch::exec(root, &["--package", "e2e"], None, &args)),
+        Task::Bench(Forwarded { args }) => {
+            let default = args.first().is_none_or(|arg| arg.starts_with('-')).then_some("compare");
+            return Err(launch::exec(root, &["--package", "bench"], default, &args));
+        }
+        Task::Counts { record } => report.check("counts", || counts::run(root, record)),
+        Task::Fuzz(options) => return fuzz::run(root, &options),
+        Task::Deb { program } => {
+            // The `debian-package` test reads the path from the last line of output.
+            println!("{}", deb::build(root, program)?.display());
+            return Ok(Report::default());
+        }
+    }
+    Ok(report)
 }
 
-fn pass_through(root: &Path, package: &str, first: &[&str], rest: &[String]) -> Report {
-    let mut report = Report::quiet();
-    let fixed = ["run", "--release", "--package", package, "--all-features", "--"];
-    let args = fixed.iter().chain(first).map(|s| s.to_string()).chain(rest.iter().cloned()).collect();
-    report.run(root, Step { name: package.into(), program: step::cargo(), args, minutes: None, env: Vec::new() });
-    report
+/// Returns the workspace root.
+fn root() -> PathBuf {
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    package.parent().expect("xtask is a subdirectory of the workspace").to_path_buf()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use clap::CommandFactory;
+
+    #[test]
+    fn the_command_line_definition_is_valid() {
+        Task::command().debug_assert();
+    }
+
+    #[test]
+    fn options_are_forwarded_unchanged() {
+        for line in ["e2e --help", "e2e posix --only fsx --keep", "bench --rounds 3", "bench help", "sim seeds -h"] {
+            let words: Vec<&str> = line.split(' ').collect();
+            match Task::try_parse_from(["xtask"].iter().chain(&words)).unwrap() {
+                Task::EndToEnd(f) | Task::Bench(f) | Task::Sim(f) => assert_eq!(f.args, words[1..]),
+                other => panic!("`{line}` was parsed as {other:?}"),
+            }
+        }
+    }
 }

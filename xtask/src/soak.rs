@@ -1,17 +1,200 @@
-//! Tests that take too long for CI, in release builds: thousands of simulator seeds.
+//! `cargo xtask soak`: tests that take too long for CI.
 
-use crate::step::{Report, Step, cargo};
+use crate::step::{Report, Step};
+use crate::{setup, suite};
+use clap::Args;
 use std::path::Path;
+use std::time::Duration;
 
-/// Runs every step, also after one has failed.
-pub fn run(root: &Path) -> Report {
+/// Guards against hangs. The longest tests take about two hours on two cores.
+const TIMEOUT: Duration = Duration::from_secs(8 * 3600);
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// List the selected tests and their commands without running them
+    #[arg(long)]
+    list: bool,
+    /// Tests, or the groups `sim`, `e2e` and `other`; everything by default
+    #[arg(value_name = "NAME")]
+    names: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Run {
+    /// Arguments for the simulator.
+    Sim(&'static str),
+    /// Arguments for the `e2e` binary.
+    EndToEnd(&'static str),
+    /// Arguments for cargo.
+    Cargo(&'static str),
+    /// Workspace tests that are marked `#[ignore]` and have `soak_` in their name. Other ignored tests must not run:
+    /// they are child processes of a test, or they regenerate golden files.
+    IgnoredTests,
+    /// Checks the dependencies against the RustSec advisory database.
+    Advisories,
+}
+use Run::{Advisories, Cargo, EndToEnd, IgnoredTests, Sim};
+
+/// Every test enforces its own limits and exits with a non-zero status if it misses one.
+const TESTS: &[(&str, Run)] = &[
+    ("seeds", Sim("seeds --count 2000")),
+    ("more-seeds", Sim("seeds --first 2001 --count 8000")),
+    ("large-seeds", Sim("seeds --large --count 2000")),
+    ("damage", Sim("seeds --damage --count 1000")),
+    ("clocks", Sim("seeds --clocks 10 --count 1000")),
+    ("quorum", Sim("seeds --system quorum --count 2000")),
+    ("scenarios", Sim("scenarios")),
+    ("images", Sim("images --count 50000")),
+    ("mutants", Sim("mutants --limit 2000 --images 50000")),
+    // Faults.
+    ("bit-rot", EndToEnd("bit-rot")),
+    ("client-partition", EndToEnd("client-partition")),
+    ("disk-full", EndToEnd("disk-full --size 3072")),
+    ("failing-disk", EndToEnd("failing-disk")),
+    ("host-loss", EndToEnd("host-loss")),
+    ("linearizability", EndToEnd("linearizability")),
+    ("power-loss", EndToEnd("power-loss --rounds 30")),
+    ("rebuild-offline", EndToEnd("rebuild --only offline")),
+    ("rebuild-lost", EndToEnd("rebuild --only lost")),
+    ("rebuild-layouts", EndToEnd("rebuild --only layouts")),
+    ("restart-storm", EndToEnd("restart-storm --rounds 50")),
+    ("server-kill", EndToEnd("server-kill")),
+    ("server-rejoin", EndToEnd("server-rejoin")),
+    // The file system.
+    ("databases", EndToEnd("databases")),
+    ("memory-limits", EndToEnd("memory-limits")),
+    ("mount-workloads", EndToEnd("mount-workloads")),
+    ("mount-workloads-usr", EndToEnd("mount-workloads --only /usr")),
+    ("posix", EndToEnd("posix")),
+    ("posix-classic-queue", EndToEnd("posix --only pjdfstest,fsx,fio --options queue=device")),
+    ("shared-access", EndToEnd("shared-access")),
+    ("shared-access-uncached", EndToEnd("shared-access --options cache=none --only cells,records")),
+    ("transfer-resume", EndToEnd("transfer-resume")),
+    ("tree-copy", EndToEnd("tree-copy")),
+    ("virtualization", EndToEnd("virtualization")),
+    // Operations.
+    ("admin-commands", EndToEnd("admin-commands")),
+    ("debian-package", EndToEnd("debian-package")),
+    ("discovery", EndToEnd("discovery")),
+    ("drain", EndToEnd("drain")),
+    ("event-durability", EndToEnd("event-durability")),
+    ("event-log", EndToEnd("event-log")),
+    ("first-use", EndToEnd("first-use")),
+    ("hwflush-check", EndToEnd("hwflush-check")),
+    ("manual-examples", EndToEnd("manual-examples")),
+    ("mds-membership", EndToEnd("mds-membership --rounds 10")),
+    ("security", EndToEnd("security")),
+    ("ssd", EndToEnd("ssd")),
+    // A release build checks 1,500 random topologies instead of 60.
+    ("placement", Cargo("test --release --package placement --lib -- --nocapture")),
+    ("ignored-tests", IgnoredTests),
+    ("counts", Cargo("xtask counts")),
+    ("advisories", Advisories),
+    ("fuzz", Cargo("xtask fuzz --minutes 10 --jobs 2")),
+];
+
+/// Text that a test must print in order to pass. A mount silently falls back to the classic FUSE queue if the kernel
+/// lacks io_uring support, so these tests must confirm which transport they covered.
+const REQUIRED_OUTPUT: [(&str, &str); 2] = [("posix", "io_uring"), ("posix-classic-queue", "classic queue")];
+
+impl Run {
+    fn group(self) -> &'static str {
+        match self {
+            Sim(_) => "sim",
+            EndToEnd(_) => "e2e",
+            Cargo(_) | IgnoredTests | Advisories => "other",
+        }
+    }
+
+    fn step(self, name: &str) -> Step {
+        let step = match self {
+            Sim(args) => Step::cargo(name, &format!("run --release --package sim --all-features -- {args}")),
+            EndToEnd(args) => Step::cargo(name, &format!("run --release --package e2e -- {args}")),
+            Cargo(args) => Step::cargo(name, args),
+            IgnoredTests => suite::workspace_tests(name).args(["--", "--ignored", "soak_"]),
+            Advisories => Step::cargo(name, "deny check advisories"),
+        };
+        let required_output = REQUIRED_OUTPUT.iter().find(|(test, _)| *test == name).map(|(_, text)| *text);
+        Step { timeout: TIMEOUT, required_output, ..step }
+    }
+}
+
+/// Installs what the selected tests need and runs all of them, even after a failure.
+pub fn run(root: &Path, options: &Options) -> Result<Report, String> {
+    let tests = select(&options.names)?;
     let mut report = Report::default();
-    let mut step = |name: &str, args: &[&str]| {
-        let args = args.iter().map(|s| s.to_string()).collect();
-        report.run(root, Step { name: name.into(), program: cargo(), args, minutes: None, env: Vec::new() });
-    };
-    let seeds = ["run", "--release", "--package", "sim", "--all-features", "--", "seeds", "--count", "2000"];
-    step("seeds", &seeds);
-    step("large-seeds", &[&seeds[..], &["--large"]].concat());
-    report
+    if options.list {
+        for (name, run) in tests {
+            println!("{name:24}{:7}cargo {}", run.group(), run.step(name).args.join(" "));
+        }
+        return Ok(report);
+    }
+    report.check("setup", || {
+        let needs = |matches: fn(&Run) -> bool| tests.iter().any(|(_, run)| matches(run));
+        let mut problems = Vec::new();
+        if needs(|run| matches!(run, EndToEnd(_))) {
+            problems.extend(setup::for_end_to_end());
+        } else if needs(|run| matches!(run, IgnoredTests)) {
+            problems.extend(setup::for_tests());
+        }
+        if needs(|run| matches!(run, Advisories)) {
+            problems.extend(setup::for_advisories());
+        }
+        problems
+    });
+    for (name, run) in tests {
+        report.run(root, &run.step(name));
+    }
+    Ok(report)
+}
+
+fn select(names: &[String]) -> Result<Vec<(&'static str, Run)>, String> {
+    let is_named = |(test, run): &(&str, Run), name: &String| name == test || name == run.group();
+    if let Some(unknown) = names.iter().find(|name| !TESTS.iter().any(|test| is_named(test, name))) {
+        return Err(format!("unknown soak test `{unknown}`; `cargo xtask soak --list` lists them"));
+    }
+    Ok(TESTS.iter().filter(|test| names.is_empty() || names.iter().any(|name| is_named(test, name))).copied().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn selected(names: &[&str]) -> Result<Vec<&'static str>, String> {
+        let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
+        Ok(select(&names)?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    #[test]
+    fn each_name_selects_exactly_one_test() {
+        for name in TESTS.iter().map(|test| test.0).chain(REQUIRED_OUTPUT.map(|test| test.0)) {
+            assert_eq!(selected(&[name]).unwrap(), [name]);
+        }
+    }
+
+    #[test]
+    fn groups_are_expanded_and_unknown_names_rejected() {
+        assert_eq!(selected(&[]).unwrap(), selected(&["sim", "e2e", "other"]).unwrap());
+        assert_eq!(selected(&["sim"]).unwrap(), selected(&["sim", "seeds"]).unwrap());
+        assert!(selected(&["seeds", "sedes"]).unwrap_err().contains("`sedes`"));
+    }
+
+    #[test]
+    fn every_end_to_end_test_is_included() {
+        let source = std::fs::read_to_string(crate::root().join("tests/e2e/src/main.rs")).unwrap();
+        let lines: Vec<&str> = source.lines().map(str::trim).collect();
+        let mut subcommands: Vec<&str> = lines
+            .windows(2)
+            .filter(|pair| pair[1].ends_with("(Flags),"))
+            .filter_map(|pair| pair[0].split('"').nth(1))
+            .collect();
+        subcommands.sort();
+        let mut included: Vec<&str> = TESTS
+            .iter()
+            .filter_map(|(_, run)| if let EndToEnd(args) = run { args.split(' ').next() } else { None })
+            .collect();
+        included.sort();
+        included.dedup();
+        assert_eq!(included, subcommands);
+    }
 }

@@ -1,20 +1,21 @@
-//! Reads Rust just far enough for the checks: what is code and what is comment or text, and which lines are tests.
+//! A minimal Rust scanner for the tidy rules. It separates code from comments and literals, and finds test code.
 
-/// A file of Rust.
+/// A scanned Rust source file.
 pub struct Source {
-    /// The file with comments, strings and characters blanked out; same length, same lines.
+    /// The text with comments, strings and character literals replaced by spaces. Offsets and line numbers are
+    /// preserved.
     pub code: String,
-    /// For each line whether it belongs to an item under `#[cfg(test)]` or `#[test]`.
+    /// For each line, whether it belongs to an item marked `#[cfg(test)]` or `#[test]`.
     pub in_test: Vec<bool>,
 }
 
 impl Source {
-    /// Never fails: what is no Rust gives some answer.
+    /// Scans `text`. Invalid Rust gives an arbitrary result but never a panic.
     pub fn parse(text: &str) -> Source {
         let code = blank(text);
         let mut in_test = vec![false; text.lines().count()];
-        for mark in ["#[cfg(test)]", "#[cfg(all(test", "#[test]"] {
-            for (at, _) in code.match_indices(mark) {
+        for attribute in ["#[cfg(test)]", "#[cfg(all(test", "#[test]"] {
+            for (at, _) in code.match_indices(attribute) {
                 let end = item_end(&code, at);
                 let first = code[..at].matches('\n').count();
                 let last = first + code[at..end].matches('\n').count();
@@ -23,18 +24,18 @@ impl Source {
         }
         Source { code, in_test }
     }
-    /// Lines outside tests.
+    /// Returns the number of lines outside test code.
     pub fn lines_without_tests(&self) -> usize {
         self.in_test.iter().filter(|t| !**t).count()
     }
-    /// Numbers, from 1, of the lines outside tests whose code contains `what`.
-    pub fn lines_with(&self, what: &str) -> Vec<usize> {
+    /// Returns the 1-based numbers of the non-test lines whose code contains `needle`.
+    pub fn lines_with(&self, needle: &str) -> Vec<usize> {
         let lines = self.code.lines().zip(&self.in_test).enumerate();
-        lines.filter(|(_, (l, t))| !**t && l.contains(what)).map(|(i, _)| i + 1).collect()
+        lines.filter(|(_, (l, t))| !**t && l.contains(needle)).map(|(i, _)| i + 1).collect()
     }
 }
 
-/// Where the item that starts with the attribute at `at` ends: behind its block, or its semicolon.
+/// Returns the offset just past the block or semicolon that ends the item whose attribute starts at `at`.
 fn item_end(code: &str, at: usize) -> usize {
     let mut depth = 0usize;
     for (i, b) in code.bytes().enumerate().skip(at) {
@@ -74,11 +75,11 @@ fn blank(text: &str) -> String {
             i += 1;
         }
     }
-    // Whole characters were replaced byte by byte, the rest is untouched, so this is UTF-8 still.
+    // Only whole characters were replaced, so the result is still valid UTF-8.
     String::from_utf8_lossy(&out).into_owned()
 }
-fn find(bytes: &[u8], from: usize, what: &[u8]) -> usize {
-    bytes[from..].windows(what.len()).position(|w| w == what).map_or(bytes.len(), |p| from + p)
+fn find(bytes: &[u8], from: usize, needle: &[u8]) -> usize {
+    bytes[from..].windows(needle.len()).position(|w| w == needle).map_or(bytes.len(), |p| from + p)
 }
 fn block_comment_end(bytes: &[u8], from: usize) -> usize {
     let (mut i, mut depth) = (from, 0usize);
@@ -109,7 +110,7 @@ fn string_end(bytes: &[u8], from: usize) -> usize {
     }
     bytes.len()
 }
-/// How many hashes a raw string that starts with the `r` at `at` has.
+/// Returns the number of `#` delimiters if the `r` at `at` starts a raw string.
 fn raw_hashes(bytes: &[u8], at: usize) -> Option<usize> {
     let hashes = bytes[at + 1..].iter().take_while(|b| **b == b'#').count();
     (bytes.get(at + 1 + hashes) == Some(&b'"')).then_some(hashes)
@@ -122,13 +123,13 @@ fn raw_end(bytes: &[u8], at: usize) -> usize {
 fn is_word_before(bytes: &[u8], at: usize) -> bool {
     let word = |b: &u8| b.is_ascii_alphanumeric() || *b == b'_';
     match at.checked_sub(1).map(|i| bytes[i]) {
-        // br"…" and cr"…" are raw strings, bar"…" is none.
+        // `br"…"` and `cr"…"` are raw strings, but `bar"…"` is not.
         Some(b'b' | b'c') => at >= 2 && word(&bytes[at - 2]),
         Some(b) => word(&b),
         None => false,
     }
 }
-/// The end of a character, or `at` itself for a lifetime.
+/// Returns the end of the character literal at `at`, or `at` itself if the quote starts a lifetime.
 fn char_end(bytes: &[u8], at: usize) -> usize {
     match bytes.get(at + 1) {
         Some(b'\\') => find(bytes, (at + 3).min(bytes.len()), b"'") + 1,
@@ -151,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_no_code() {
+    fn comments_and_literals_are_blanked() {
         let cases = [
             "a /* x /* y */ z */ b",
             "a // unwrap()\nb",
@@ -169,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_tests_are_known() {
+    fn test_lines_are_identified() {
         let text = "fn a() { x.unwrap() }\n\
                     #[cfg(test)]\nuse std::fs;\n\
                     fn b() { \"}\"; y.unwrap() }\n\
@@ -181,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bytes_are_survived() {
+    fn invalid_source_does_not_panic() {
         for text in ["'", "\"", "r#", "r\"", "/*", "'\\", "#[cfg(test)]", "b'", "'ä", "*/", "}", "r###\"x\"#", "'\\u"]
         {
             for n in 0..=text.len() {

@@ -1,213 +1,213 @@
-//! Named steps: a command or a check, its time, its tests; and the report that sums them up.
+//! Runs commands and checks as named steps, and reports their results and durations.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
-use std::sync::mpsc;
+use std::process::{Child, Command, ExitCode, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// A step is killed when it has taken this many times its minutes: then it hangs. Before that it is only called slow, for other
-/// work on the machine must not turn good changes away.
-const PATIENCE: f64 = 4.0;
+/// Guards against hangs only. It is far above any step's usual time, so that a busy machine does not fail a good change.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Prefixes of the variables in which cargo describes the xtask package. Some build scripts rerun when these change,
+/// so inheriting them would make builds started by xtask and builds started by hand invalidate each other.
+const PACKAGE_VARIABLES: [&str; 5] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
 
 /// A command to run.
 pub struct Step {
-    /// What the report calls it.
+    /// The name shown in the report.
     pub name: String,
-    /// The program.
     pub program: String,
-    /// Its arguments.
     pub args: Vec<String>,
-    /// Minutes it should take at most.
-    pub minutes: Option<f64>,
-    /// Added to the environment.
+    /// Variables added to the environment.
     pub env: Vec<(String, String)>,
+    /// The command and its children are killed after this time.
+    pub timeout: Duration,
+    /// If set, the step fails unless a line of standard output contains this text.
+    pub required_output: Option<&'static str>,
 }
 
-/// What cargo says to this program about its own package. Some build scripts look at it, and run again when it is another one,
-/// with everything that is built on them: whoever calls cargo here or by hand is to find the same builds.
-const OF_ITS_PACKAGE: [&str; 5] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
+impl Step {
+    /// Creates a step whose arguments are the whitespace-separated words of `args`.
+    pub fn new(name: &str, program: &str, args: &str) -> Step {
+        Step {
+            name: name.into(),
+            program: program.into(),
+            args: args.split_whitespace().map(String::from).collect(),
+            env: Vec::new(),
+            timeout: DEFAULT_TIMEOUT,
+            required_output: None,
+        }
+    }
+    pub fn cargo(name: &str, args: &str) -> Step {
+        Step::new(name, &cargo(), args)
+    }
+    /// Appends arguments, which may contain whitespace.
+    pub fn args(mut self, args: impl IntoIterator<Item = impl Into<String>>) -> Step {
+        self.args.extend(args.into_iter().map(Into::into));
+        self
+    }
+    pub fn env(mut self, name: &str, value: &str) -> Step {
+        self.env.push((name.into(), value.into()));
+        self
+    }
+}
 
-/// A program that hears nothing of our own package.
-pub fn program(name: &str) -> Command {
-    let mut command = Command::new(name);
+/// Returns a command that does not inherit cargo's variables about the xtask package.
+pub fn command(program: &str) -> Command {
+    let mut command = Command::new(program);
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    for name in names.filter(|n| OF_ITS_PACKAGE.iter().any(|p| n.starts_with(p))) {
+    for name in names.filter(|name| PACKAGE_VARIABLES.iter().any(|prefix| name.starts_with(prefix))) {
         command.env_remove(name);
     }
     command
 }
-/// The cargo that runs us.
+
+/// Returns the cargo executable that started xtask.
 pub fn cargo() -> String {
     std::env::var("CARGO").unwrap_or_else(|_| "cargo".into())
 }
 
-/// How a command ended.
-pub struct Outcome {
-    /// Exit code 0, without hanging.
-    pub ok: bool,
-    /// Why not.
-    pub why: String,
-    /// All lines of standard output.
-    pub lines: Vec<String>,
-    /// How long it took.
-    pub took: Duration,
-}
-
-/// Runs a command without input; its output appears as it comes, standard output is also kept.
-pub fn execute(root: &Path, step: &Step) -> Outcome {
-    let start = Instant::now();
-    let fail = |why: String, lines, took| Outcome { ok: false, why, lines, took };
-    let mut command = program(&step.program);
+/// Runs a step without standard input. Its standard output is echoed as it arrives and appended to `lines`.
+pub fn execute(root: &Path, step: &Step, lines: &mut Vec<String>) -> Result<(), String> {
+    let deadline = Instant::now() + step.timeout;
+    let mut command = command(&step.program);
     command.args(&step.args).current_dir(root).stdin(Stdio::null()).stdout(Stdio::piped());
-    command.envs(step.env.iter().map(|(k, v)| (k, v)));
-    // A group of its own, so that a step out of time goes with everything it started.
-    let mut child = match command.process_group(0).spawn() {
-        Ok(child) => child,
-        Err(e) => return fail(format!("cannot start {}: {e}", step.program), Vec::new(), start.elapsed()),
-    };
-    let out = child.stdout.take().expect("standard output was asked to be piped");
-    let (send, lines) = mpsc::channel();
+    command.envs(step.env.iter().map(|(name, value)| (name, value)));
+    // A separate process group lets a timeout kill everything that the step started.
+    let mut child = command.process_group(0).spawn().map_err(|e| format!("failed to start {}: {e}", step.program))?;
+    let stdout = child.stdout.take().expect("standard output is piped");
+    let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
-        for line in BufReader::new(out).split(b'\n').map_while(Result::ok) {
-            if send.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
+        for line in BufReader::new(stdout).split(b'\n').map_while(Result::ok) {
+            if sender.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
                 break;
             }
         }
     });
-    let deadline = step.minutes.map(|m| start + Duration::from_secs_f64(m * PATIENCE * 60.0));
-    let mut kept = Vec::new();
+    let time_out = |child: &mut Child| {
+        kill_group(child);
+        Err(format!("timed out after {:?}", step.timeout))
+    };
     loop {
-        let left = deadline.map_or(Duration::from_secs(3600), |d| d.saturating_duration_since(Instant::now()));
-        match lines.recv_timeout(left) {
+        match receiver.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(line) => {
                 println!("{line}");
-                kept.push(line);
+                lines.push(line);
             }
-            Err(mpsc::RecvTimeoutError::Disconnected) => break,
-            Err(mpsc::RecvTimeoutError::Timeout) if deadline.is_some_and(|d| Instant::now() >= d) => {
-                kill_group(child.id());
-                let _ = child.wait();
-                let minutes = step.minutes.unwrap_or_default();
-                return fail(format!("hangs: took {PATIENCE} times its {minutes} minutes"), kept, start.elapsed());
-            }
-            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+            Err(RecvTimeoutError::Timeout) => return time_out(&mut child),
         }
     }
-    // Standard output is closed; a process that lives on without it is still waited for, within its time.
+    // The process may keep running after it has closed its standard output.
     loop {
-        match child.try_wait() {
-            Ok(Some(status)) if status.success() => {
-                return Outcome { ok: true, why: String::new(), lines: kept, took: start.elapsed() };
-            }
-            Ok(Some(status)) => return fail(format!("ended with {status}"), kept, start.elapsed()),
-            Err(e) => return fail(format!("cannot be waited for: {e}"), kept, start.elapsed()),
-            Ok(None) if deadline.is_some_and(|d| Instant::now() >= d) => {
-                kill_group(child.id());
-                let _ = child.wait();
-                return fail("closed its output and ran out of time".into(), kept, start.elapsed());
-            }
-            Ok(None) => std::thread::sleep(Duration::from_millis(5)),
+        match child.try_wait().map_err(|e| format!("failed to wait for {}: {e}", step.program))? {
+            Some(status) if status.success() => break,
+            Some(status) => return Err(status.to_string()),
+            None if Instant::now() >= deadline => return time_out(&mut child),
+            None => std::thread::sleep(Duration::from_millis(5)),
         }
     }
-}
-
-fn kill_group(leader: u32) {
-    // The group is ours alone: it was made for this child, which has not been waited for yet.
-    if let Err(e) = Command::new("kill").args(["-9", "--", &format!("-{leader}")]).status() {
-        eprintln!("cannot run kill: {e}");
+    match step.required_output {
+        Some(text) if !lines.iter().any(|line| line.contains(text)) => Err(format!("output does not mention `{text}`")),
+        _ => Ok(()),
     }
 }
 
-/// Sums the tests that cargo's test runner reports, passed and failed; None where it reported nothing. Other programs' own
-/// totals (seeds, images) are no tests and are left out.
-pub fn count_tests(lines: &[String]) -> Option<(u64, u64)> {
-    let mut found = None;
+fn kill_group(leader: &mut Child) {
+    // The group id cannot have been reused, because its leader has not been reaped yet.
+    if let Err(e) = Command::new("kill").args(["-9", "--", &format!("-{}", leader.id())]).status() {
+        eprintln!("failed to run kill: {e}");
+    }
+    let _ = leader.wait();
+}
+
+/// Sums the passed and failed tests in the summary lines of `cargo test`, or returns `None` if there are no such lines.
+/// Totals that other programs print, such as seeds and images, are not counted.
+fn count_tests(lines: &[String]) -> Option<(u64, u64)> {
+    let mut totals = None;
     for line in lines.iter().filter_map(|l| l.trim().strip_prefix("test result: ")) {
         let words: Vec<&str> = line.split([' ', ';', '.']).filter(|w| !w.is_empty()).collect();
-        let before = |word: &str| {
+        let number_before = |word: &str| {
             let at = words.iter().position(|w| *w == word)?;
             words.get(at.checked_sub(1)?)?.parse::<u64>().ok()
         };
-        if let (Some(p), Some(f)) = (before("passed"), before("failed")) {
-            let (sum_p, sum_f) = found.unwrap_or((0, 0));
-            found = Some((sum_p + p, sum_f + f));
+        if let (Some(passed), Some(failed)) = (number_before("passed"), number_before("failed")) {
+            let (all_passed, all_failed) = totals.unwrap_or((0, 0));
+            totals = Some((all_passed + passed, all_failed + failed));
         }
     }
-    found
+    totals
 }
 
 #[derive(Debug)]
-struct Done {
+struct StepResult {
     name: String,
-    took: Duration,
-    minutes: Option<f64>,
+    duration: Duration,
     passed: u64,
     failed: u64,
-    why: String,
+    error: Option<String>,
 }
 
-/// What was run and how it went.
+impl std::fmt::Display for StepResult {
+    fn fmt(&self, f: &mut std::fmt::Formatter) -> std::fmt::Result {
+        let verdict = if self.failed == 0 { "ok" } else { "FAILED" };
+        write!(f, "{verdict:6} {:22} {:8.1} s", self.name, self.duration.as_secs_f64())?;
+        if self.passed + self.failed > 1 {
+            write!(f, " [{} of {} tests passed]", self.passed, self.passed + self.failed)?;
+        }
+        self.error.iter().try_for_each(|error| write!(f, ": {error}"))
+    }
+}
+
+/// The results of the steps that have run so far.
 #[derive(Default, Debug)]
 pub struct Report {
-    quiet: bool,
-    done: Vec<Done>,
+    results: Vec<StepResult>,
 }
 
 impl Report {
-    /// A report that prints nothing of its own: only the exit code tells.
-    pub fn quiet() -> Report {
-        Report { quiet: true, done: Vec::new() }
+    /// Runs a command. A command that reports no test totals counts as one test.
+    pub fn run(&mut self, root: &Path, step: &Step) {
+        println!("== {}: {} {}", step.name, step.program, step.args.join(" "));
+        let (start, mut lines) = (Instant::now(), Vec::new());
+        let error = execute(root, step, &mut lines).err();
+        let (passed, failed) = count_tests(&lines).unwrap_or((u64::from(error.is_none()), 0));
+        // A build error or a crash fails the step without any test being reported as failed.
+        let failed = failed.max(u64::from(error.is_some()));
+        self.push(StepResult { name: step.name.clone(), duration: start.elapsed(), passed, failed, error });
     }
-    /// Runs a command. A command that counts no tests counts as one.
-    pub fn run(&mut self, root: &Path, step: Step) -> bool {
-        if !self.quiet {
-            println!("== {}: {} {}", step.name, step.program, step.args.join(" "));
-        }
-        let o = execute(root, &step);
-        let (passed, mut failed) = count_tests(&o.lines).unwrap_or((u64::from(o.ok), 0));
-        if !o.ok && failed == 0 {
-            // It broke otherwise: did not build, was killed, lost its totals.
-            failed = 1;
-        }
-        let ok = o.ok && failed == 0;
-        self.push(Done { name: step.name, took: o.took, minutes: step.minutes, passed, failed, why: o.why });
-        ok
-    }
-    /// Runs a check, which returns what it found wrong.
-    pub fn check(&mut self, name: &str, minutes: Option<f64>, check: impl FnOnce() -> Vec<String>) -> bool {
+    /// Runs a check, which returns one message per problem.
+    pub fn check(&mut self, name: &str, check: impl FnOnce() -> Vec<String>) {
         println!("== {name}");
         let start = Instant::now();
-        let wrong = check();
-        for w in &wrong {
-            println!("{w}");
+        let problems = check();
+        for problem in &problems {
+            println!("{problem}");
         }
-        let took = start.elapsed();
-        let why = if wrong.is_empty() { String::new() } else { format!("{} found", wrong.len()) };
-        let ok = why.is_empty();
-        self.push(Done { name: name.into(), took, minutes, passed: u64::from(ok), failed: u64::from(!ok), why });
-        ok
+        let ok = problems.is_empty();
+        let error = (!ok).then(|| format!("{} problem(s)", problems.len()));
+        let (passed, failed) = (u64::from(ok), u64::from(!ok));
+        self.push(StepResult { name: name.into(), duration: start.elapsed(), passed, failed, error });
     }
-    fn push(&mut self, done: Done) {
-        if !self.quiet {
-            println!("== {}", line(&done));
-        }
+    fn push(&mut self, result: StepResult) {
+        println!("== {result}");
         let _ = std::io::stdout().flush();
-        self.done.push(done);
+        self.results.push(result);
     }
-    /// Takes over the steps of another report.
+    /// Appends the results of another report.
     pub fn extend(&mut self, other: Report) {
-        self.done.extend(other.done);
+        self.results.extend(other.results);
     }
-    /// Prints all steps and, alone on the last line, the sum of their tests.
+    /// Prints every step's result, with the test totals alone on the last line. An empty report prints nothing.
     pub fn finish(self) -> ExitCode {
-        let passed: u64 = self.done.iter().map(|d| d.passed).sum();
-        let failed: u64 = self.done.iter().map(|d| d.failed).sum();
-        if !self.quiet {
+        let passed: u64 = self.results.iter().map(|r| r.passed).sum();
+        let failed: u64 = self.results.iter().map(|r| r.failed).sum();
+        if !self.results.is_empty() {
             println!();
-            for d in &self.done {
-                println!("{}", line(d));
+            for result in &self.results {
+                println!("{result}");
             }
             println!("{passed} passed, {failed} failed");
         }
@@ -215,30 +215,16 @@ impl Report {
     }
 }
 
-fn line(d: &Done) -> String {
-    let late = d.minutes.is_some_and(|m| d.took.as_secs_f64() > m * 60.0);
-    let verdict = match (d.failed, late) {
-        (0, false) => "ok",
-        (0, true) => "slow",
-        _ => "FAILED",
-    };
-    let of = d.minutes.map_or(String::new(), |m| format!(" of {:.0}", m * 60.0));
-    let counts = if d.passed + d.failed > 1 { format!(" [{} + {}]", d.passed, d.failed) } else { String::new() };
-    let why = if d.why.is_empty() { String::new() } else { format!(": {}", d.why) };
-    format!("{verdict:6} {:18} {:8.1}{of} s{counts}{why}", d.name, d.took.as_secs_f64())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn sh(script: &str, minutes: Option<f64>) -> Step {
-        let args = ["-c", script].map(String::from).to_vec();
-        Step { name: "sh".into(), program: "sh".into(), args, minutes, env: Vec::new() }
+    fn sh(script: &str) -> Step {
+        Step::new("sh", "sh", "-c").args([script])
     }
 
     #[test]
-    fn counts_of_test_runners_are_summed() {
+    fn test_totals_are_summed() {
         let lines = [
             "running 3 tests",
             "test a ... ok",
@@ -252,27 +238,31 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_breaks_counts_as_a_failed_test() {
-        let root = std::env::temp_dir();
-        let said = |p, f, code| format!("echo 'test result: x. {p} passed; {f} failed; 0 ignored'; exit {code}");
-        let mut r = Report::default();
-        assert!(r.run(&root, sh("echo fine", None)));
-        assert!(r.run(&root, sh(&said(5, 0, 0), None)));
-        assert!(!r.run(&root, sh(&said(5, 0, 3), None)));
-        assert!(!r.run(&root, sh(&said(5, 2, 0), None)));
-        assert!(!r.run(&root, Step { program: "/no/such/program".into(), ..sh("", None) }));
-        let sums: Vec<_> = r.done.iter().map(|d| (d.passed, d.failed)).collect();
-        assert_eq!(sums, [(1, 0), (5, 0), (5, 1), (5, 2), (0, 1)]);
-        assert!(r.done[2].why.contains('3'), "{:?}", r.done[2]);
-        assert_eq!(r.finish(), ExitCode::FAILURE);
+    fn a_failed_command_counts_as_a_failed_test() {
+        let runner = |p, f, code| sh(&format!("echo 'test result: x. {p} passed; {f} failed; 0 ignored'; exit {code}"));
+        let steps = [
+            sh("echo fine"),
+            runner(5, 0, 0),
+            runner(5, 0, 3),
+            runner(5, 2, 0),
+            Step::new("missing", "/no/such/program", ""),
+            Step { required_output: Some("fine"), ..sh("echo all fine") },
+            Step { required_output: Some("fine"), ..sh("echo other") },
+        ];
+        let mut report = Report::default();
+        steps.iter().for_each(|step| report.run(&std::env::temp_dir(), step));
+        let totals: Vec<_> = report.results.iter().map(|r| (r.passed, r.failed)).collect();
+        assert_eq!(totals, [(1, 0), (5, 0), (5, 1), (5, 2), (0, 1), (1, 0), (0, 1)]);
+        assert_eq!(report.results[2].error.as_deref(), Some("exit status: 3"));
+        assert_eq!(report.finish(), ExitCode::FAILURE);
     }
 
     #[test]
-    fn a_step_out_of_time_is_killed_with_its_children() {
-        let start = Instant::now();
-        let o = execute(&std::env::temp_dir(), &sh("echo begun; sleep 1000 & sleep 1000", Some(0.005)));
-        assert!(!o.ok && o.why.contains("minutes"), "{}", o.why);
-        assert_eq!(o.lines, ["begun"]);
-        assert!(start.elapsed() < Duration::from_secs(30));
+    fn a_step_that_times_out_is_killed_with_its_children() {
+        let (start, mut lines) = (Instant::now(), Vec::new());
+        let step = Step { timeout: Duration::from_secs(1), ..sh("echo started; sleep 1000 & sleep 1000") };
+        assert_eq!(execute(&std::env::temp_dir(), &step, &mut lines), Err("timed out after 1s".into()));
+        assert_eq!(lines, ["started"]);
+        assert!(start.elapsed() < Duration::from_secs(300));
     }
 }

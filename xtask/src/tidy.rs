@@ -1,43 +1,55 @@
-//! Rules for sources that the compiler does not check.
+//! Rules for source files and documentation that the compiler does not check.
 
-use crate::direction::{self, EMPTY_NAMES};
+use crate::layers::{self, VAGUE_NAMES};
 use crate::source::Source;
 use std::path::{Path, PathBuf};
 
-/// Lines a file may have, tests left out.
-const LINES_MAX: usize = 800;
-/// Marks of work left undone; whole words.
-const UNFINISHED: [&str; 4] = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("HA", "CK")];
-/// Code of work left undone.
+/// Maximum lines in a Rust file, excluding tests.
+const MAX_LINES: usize = 800;
+/// Markers of unfinished work, matched as whole words. This and the following lists are written with `concat!` so that
+/// this file passes its own rules.
+const UNFINISHED_MARKERS: [&str; 4] =
+    [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("XX", "X"), concat!("HA", "CK")];
+/// Macros that mark unfinished code.
 const UNFINISHED_CODE: [&str; 2] = [concat!("todo", "!("), concat!("unimplemented", "!(")];
-/// Folders of somebody's machine.
+/// Words to avoid, and what to write instead. They are matched in any case, also as parts of identifiers.
+const BANNED_WORDS: [(&str, &str); 5] = [
+    (concat!("who", "ever"), "name the subject, such as the client or the leader"),
+    (concat!("some", "body"), "name the subject, such as the client or the leader"),
+    (concat!("an", "ew"), "write \"again\", or use a verb such as \"recreate\""),
+    (concat!("sto", "ry"), "write \"end-to-end test\""),
+    (concat!("sto", "ries"), "write \"end-to-end tests\""),
+];
+/// Exempt from [`BANNED_WORDS`]: this event text is part of the replicated state, so all versions must produce it.
+const REPLICATED_TEXT: &str = concat!("its copies are made an", "ew on others");
+/// Path prefixes that are specific to one developer's machine.
 const MACHINE_PATHS: [&str; 3] = [concat!("/wo", "rk/"), concat!("/ho", "me/"), concat!("/ro", "ot/")];
-/// Floors in which a peer, a disk or a user can reach every line, so that none may panic on what it gets.
+/// Layers that process input from peers, disks and users, and must not panic on it.
 const NO_UNWRAP: [&str; 3] = ["crates/core/", "crates/data/", "crates/nodes/"];
-/// Files whose presence other rules build on.
-const REQUIRED: [&str; 2] = ["crates/core/clippy.toml", "crates/data/clippy.toml"];
-/// Kinds of files that are read as text.
-const TEXT: [&str; 5] = ["rs", "md", "toml", "sh", "yml"];
+/// Clippy configurations that forbid clocks and threads in their layers.
+const REQUIRED_FILES: [&str; 2] = ["crates/core/clippy.toml", "crates/data/clippy.toml"];
+/// Extensions of the files that are checked.
+const TEXT_EXTENSIONS: [&str; 5] = ["rs", "md", "toml", "sh", "yml"];
 
-/// Returns what is wrong, one line each.
+/// Returns one message per problem.
 pub fn run(root: &Path) -> Vec<String> {
-    let mut wrong = direction::run(root);
-    let required = REQUIRED.iter().filter(|f| !root.join(f).is_file());
-    wrong.extend(required.map(|f| format!("{f} is missing: it names the calls that this floor must not make")));
+    let mut problems = layers::run(root);
+    let required = REQUIRED_FILES.iter().filter(|f| !root.join(f).is_file());
+    problems.extend(required.map(|f| format!("{f} is missing: it lists the calls that are forbidden in this layer")));
     let mut files = Vec::new();
     if let Err(e) = walk(root, Path::new(""), &mut files) {
-        wrong.push(e);
+        problems.push(e);
     }
     for path in files {
         match std::fs::read_to_string(root.join(&path)) {
-            Ok(text) => wrong.extend(check(&path, &text)),
-            Err(e) => wrong.push(format!("{}: {e}", path.display())),
+            Ok(text) => problems.extend(check(&path, &text)),
+            Err(e) => problems.push(format!("{}: {e}", path.display())),
         }
     }
-    wrong
+    problems
 }
 
-/// All text files of the workspace, sorted, with paths from its root; build output and history left out.
+/// Appends the text files under `below` to `out`, sorted and relative to `root`. Skips build output and `.git`.
 pub fn walk(root: &Path, below: &Path, out: &mut Vec<PathBuf>) -> Result<(), String> {
     let dir = root.join(below);
     let fail = |e: std::io::Error| format!("{}: {e}", dir.display());
@@ -51,7 +63,9 @@ pub fn walk(root: &Path, below: &Path, out: &mut Vec<PathBuf>) -> Result<(), Str
             if name != ".git" && !(below.as_os_str().is_empty() && name.starts_with("target")) {
                 walk(root, &path, out)?;
             }
-        } else if path.extension().is_some_and(|e| TEXT.iter().any(|t| e == *t)) || path == Path::new(".ci/run") {
+        } else if path.extension().is_some_and(|e| TEXT_EXTENSIONS.iter().any(|t| e == *t))
+            || path == Path::new(".ci/run")
+        {
             out.push(path);
         }
     }
@@ -59,38 +73,44 @@ pub fn walk(root: &Path, below: &Path, out: &mut Vec<PathBuf>) -> Result<(), Str
 }
 
 fn check(path: &Path, text: &str) -> Vec<String> {
-    let mut wrong = Vec::new();
+    let mut problems = Vec::new();
     let name = path.display();
     for (i, line) in text.lines().enumerate() {
         let n = i + 1;
-        for word in UNFINISHED.iter().filter(|w| has_word(line, w)) {
-            wrong.push(format!("{name}:{n}: {word}: finish it, or write down in docs why it is left out"));
+        for word in UNFINISHED_MARKERS.iter().filter(|w| has_word(line, w)) {
+            problems.push(format!("{name}:{n}: {word} marker; finish the work, or document the limitation"));
         }
-        for place in MACHINE_PATHS.iter().filter(|p| has_path(line, p)) {
-            wrong.push(format!("{name}:{n}: {place} is a folder of one machine"));
+        let checked = line.replace(REPLICATED_TEXT, "");
+        for word in split_words(&checked) {
+            if let Some((_, advice)) = BANNED_WORDS.iter().find(|(banned, _)| word.eq_ignore_ascii_case(banned)) {
+                problems.push(format!("{name}:{n}: avoid the word `{word}`; {advice}"));
+            }
+        }
+        for prefix in MACHINE_PATHS.iter().filter(|p| has_path(line, p)) {
+            problems.push(format!("{name}:{n}: {prefix} is a machine-specific path"));
         }
     }
     if path.extension().is_some_and(|e| e == "rs") {
-        rust(path, text, &mut wrong);
+        check_rust(path, text, &mut problems);
     }
-    wrong
+    problems
 }
 
-fn rust(path: &Path, text: &str, wrong: &mut Vec<String>) {
+fn check_rust(path: &Path, text: &str, problems: &mut Vec<String>) {
     let name = path.to_string_lossy();
     let first = text.lines().next().unwrap_or_default();
     if first.strip_prefix("//!").is_none_or(|rest| rest.trim().is_empty()) {
-        wrong.push(format!("{name}:1: a file begins with `//!` and one sentence on what it holds"));
+        problems.push(format!("{name}:1: missing `//!` comment that says what the file contains"));
     }
     let stem = path.file_stem().and_then(|s| s.to_str()).unwrap_or_default();
-    let folder = path.parent().and_then(|p| p.file_name()).and_then(|s| s.to_str()).unwrap_or_default();
-    if EMPTY_NAMES.iter().any(|e| *e == stem || *e == folder) {
-        wrong.push(format!("{name}: the name says nothing; name the module after the one thing it holds"));
+    let dir = path.parent().and_then(|p| p.file_name()).and_then(|s| s.to_str()).unwrap_or_default();
+    if VAGUE_NAMES.iter().any(|e| *e == stem || *e == dir) {
+        problems.push(format!("{name}: name is too vague; name the module after what it contains"));
     }
     let source = Source::parse(text);
     for code in UNFINISHED_CODE {
         for n in source.lines_with(code) {
-            wrong.push(format!("{name}:{n}: {code}…): finish it"));
+            problems.push(format!("{name}:{n}: {code}…) marks unfinished code"));
         }
     }
     // The top-level `tests` directory holds whole packages, whose sources follow the same rules as any other.
@@ -100,14 +120,31 @@ fn rust(path: &Path, text: &str, wrong: &mut Vec<String>) {
         return;
     }
     let lines = source.lines_without_tests();
-    if lines > LINES_MAX {
-        wrong.push(format!("{name}: {lines} lines without tests; split it by verb, {LINES_MAX} are the limit"));
+    if lines > MAX_LINES {
+        problems.push(format!("{name}: {lines} lines excluding tests, but the limit is {MAX_LINES}; split the file"));
     }
     if NO_UNWRAP.iter().any(|f| name.starts_with(f)) {
         for n in source.lines_with(".unwrap()") {
-            wrong.push(format!("{name}:{n}: unwrap: return a typed error, or `expect` with why it cannot happen"));
+            problems.push(format!(
+                "{name}:{n}: unwrap is not allowed here; return an error, or use `expect` with a reason"
+            ));
         }
     }
+}
+
+/// Splits a line into runs of letters, and `CamelCase` names into their parts.
+fn split_words(line: &str) -> Vec<&str> {
+    let mut words = Vec::new();
+    for run in line.split(|c: char| !c.is_ascii_alphabetic()) {
+        let bytes = run.as_bytes();
+        let mut start = 0;
+        for end in (1..run.len()).filter(|&i| bytes[i - 1].is_ascii_lowercase() && bytes[i].is_ascii_uppercase()) {
+            words.push(&run[start..end]);
+            start = end;
+        }
+        words.push(&run[start..]);
+    }
+    words
 }
 
 fn has_word(line: &str, word: &str) -> bool {
@@ -116,9 +153,9 @@ fn has_word(line: &str, word: &str) -> bool {
         .any(|(at, _)| !line[..at].ends_with(is_word) && !line[at + word.len()..].starts_with(is_word))
 }
 
-/// A path that starts there, not one that passes through a folder of that name.
-fn has_path(line: &str, place: &str) -> bool {
-    line.match_indices(place)
+/// Returns true if the line has a path that starts with `prefix`, rather than one that merely contains it.
+fn has_path(line: &str, prefix: &str) -> bool {
+    line.match_indices(prefix)
         .any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || "._-~*}".contains(c)))
 }
 
@@ -131,35 +168,45 @@ mod tests {
     }
 
     #[test]
-    fn each_rule_finds_its_case() {
+    fn each_rule_reports_its_violation() {
         let head = "//! Holds a thing.\n";
         assert_eq!(found("crates/core/x/src/a.rs", &format!("{head}fn f() {{ g().expect(\"why\") }}\n")), [""; 0]);
         let one = |path: &str, text: &str, what: &str| {
             let w = found(path, text);
-            assert!(w.len() == 1 && w[0].contains(what), "{path}: {w:?} is not one of {what}");
+            assert!(
+                w.len() == 1 && w[0].contains(what),
+                "{path}: expected one problem containing `{what}`, found {w:?}"
+            );
         };
-        one("crates/core/x/src/a.rs", "fn f() {}\n", "begins with");
-        one("crates/core/x/src/a.rs", "//!\nfn f() {}\n", "begins with");
+        one("crates/core/x/src/a.rs", "fn f() {}\n", "missing `//!`");
+        one("crates/core/x/src/a.rs", "//!\nfn f() {}\n", "missing `//!`");
         one("crates/data/x/src/a.rs", &format!("{head}fn f() {{ g().unwrap() }}\n"), ":2: unwrap");
-        one("crates/base/x/src/util.rs", head, "says nothing");
-        one("crates/base/x/src/misc/a.rs", head, "says nothing");
-        one("xtask/src/a.rs", &format!("{head}// {}: later\n", UNFINISHED[0]), ":2: ");
-        one("xtask/src/a.rs", &format!("{head}fn f() {{ {}) }}\n", UNFINISHED_CODE[0]), "finish it");
-        one("docs/a.md", &format!("see {}me/x\n", MACHINE_PATHS[1]), "one machine");
-        one("crates/base/x/src/a.rs", &format!("{head}{}", "fn f() {}\n".repeat(LINES_MAX)), "801 lines");
+        one("crates/base/x/src/util.rs", head, "too vague");
+        one("crates/base/x/src/misc/a.rs", head, "too vague");
+        one("xtask/src/a.rs", &format!("{head}// {}: later\n", UNFINISHED_MARKERS[0]), ":2: ");
+        one("xtask/src/a.rs", &format!("{head}fn f() {{ {}) }}\n", UNFINISHED_CODE[0]), "unfinished code");
+        one("docs/a.md", &format!("see {}me/x\n", MACHINE_PATHS[1]), "machine-specific");
+        for (word, _) in BANNED_WORDS {
+            let capitalised = word[..1].to_uppercase() + &word[1..];
+            for text in [format!("a {word}."), format!("run_{word}"), format!("Long{capitalised}Name")] {
+                one("docs/a.md", &text, "avoid the word");
+            }
+        }
+        one("crates/base/x/src/a.rs", &format!("{head}{}", "fn f() {}\n".repeat(MAX_LINES)), "801 lines");
     }
 
     #[test]
-    fn and_leaves_others_alone() {
+    fn valid_files_are_accepted() {
         let head = "//! Holds a thing.\n";
         let none = |path: &str, text: String| assert_eq!(found(path, &text), [""; 0]);
         none("crates/data/x/tests/a.rs", format!("{head}fn f() {{ g().unwrap() }}\n"));
         none("crates/data/x/src/a.rs", format!("{head}#[cfg(test)]\nmod t {{ fn f() {{ g().unwrap() }} }}\n"));
         none("crates/data/x/src/a.rs", format!("{head}// .unwrap() panics\nfn f() {{ \".unwrap()\"; }}\n"));
         none("crates/base/x/src/a.rs", format!("{head}fn f() {{ g().unwrap() }}\n"));
-        none("crates/base/x/src/a.rs", format!("{head}const A{}B: u8 = 1;\n", UNFINISHED[0]));
+        none("crates/base/x/src/a.rs", format!("{head}const A{}B: u8 = 1;\n", UNFINISHED_MARKERS[0]));
         none("docs/a.md", format!("net{}x\n", MACHINE_PATHS[0]));
-        let long = format!("{head}#[cfg(test)]\nmod t {{\n{}}}\n", "fn f() {}\n".repeat(LINES_MAX));
+        none("docs/a.md", format!("History, histories, Vec::new, {REPLICATED_TEXT}\n"));
+        let long = format!("{head}#[cfg(test)]\nmod t {{\n{}}}\n", "fn f() {}\n".repeat(MAX_LINES));
         none("crates/base/x/src/a.rs", long);
     }
 }

@@ -1,5 +1,5 @@
-//! The metadata group's commands and snapshots: any bytes give a value or an error, and applying any command gives an
-//! outcome and a state that is consistent.
+//! Metadata commands and snapshots. Decoding must never panic, and applying any command must leave the state
+//! consistent.
 
 use super::Target;
 use meta_state::{Command, MemoryKv, State};
@@ -8,8 +8,8 @@ use wire::names::{MetaOp, NewInode};
 
 pub fn all() -> Vec<Target> {
     vec![
-        Target { name: "command", seeds: commands, mend: None, run: command },
-        Target { name: "snapshot", seeds: snapshots, mend: None, run: snapshot },
+        Target { name: "command", seeds: commands, fix_up: None, run: command },
+        Target { name: "snapshot", seeds: snapshots, fix_up: None, run: snapshot },
     ]
 }
 
@@ -39,9 +39,10 @@ fn command(b: &[u8]) -> Result<(), String> {
     let Ok(c) = Command::decode(b) else { return Ok(()) };
     match Command::decode(&c.encode()) {
         Ok(again) if again == c => {}
-        other => return Err(format!("{c:?} is read back as {other:?}")),
+        other => return Err(format!("{c:?} round-trips to {other:?}")),
     }
-    let mut state = State::<MemoryKv>::load(SNAPSHOT).map_err(|e| format!("the golden snapshot: {e}"))?;
+    let mut state =
+        State::<MemoryKv>::load(SNAPSHOT).map_err(|e| format!("failed to load the golden snapshot: {e}"))?;
     let index = state.position().index + 1;
     state.apply(index, &c);
     state.check().map_err(|e| format!("after {c:?}: {e}"))
@@ -53,12 +54,12 @@ fn snapshots() -> Vec<Vec<u8>> {
 
 fn snapshot(b: &[u8]) -> Result<(), String> {
     let Ok(state) = State::<MemoryKv>::load(b) else { return Ok(()) };
-    // It may be inconsistent, which only bytes with a right checksum can be; looking must not end the process.
+    // A crafted snapshot with a valid checksum may be inconsistent, but checking it must not panic.
     let _ = state.check();
     let bytes = state.snapshot();
     match State::<MemoryKv>::load(&bytes) {
         Ok(again) if again.hash() == state.hash() => Ok(()),
-        Ok(_) => Err("a snapshot is read back as another state".into()),
-        Err(e) => Err(format!("a snapshot that was read cannot be read back: {e}")),
+        Ok(_) => Err("the state changed after saving and reloading a snapshot".into()),
+        Err(e) => Err(format!("failed to reload a saved snapshot: {e}")),
     }
 }

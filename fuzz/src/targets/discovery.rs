@@ -1,5 +1,5 @@
-//! What anybody on the network may tell whoever looks for a cluster: DNS answers, zone transfers, multicast packets; and
-//! bootstrap lists, which people write.
+//! Cluster discovery input: DNS replies, zone transfers and multicast packets, which any host on the network can send,
+//! and bootstrap lists.
 
 use super::Target;
 use discovery::dns::message::{Answer, Kind, Question};
@@ -9,21 +9,21 @@ use discovery::zeroconf::responder::{Responder, Service};
 use discovery::{CLUSTERS_MAX, SERVERS_MAX, list};
 use std::time::Duration;
 
-/// The number of every question here.
+/// The DNS message id of every query.
 const ID: u16 = 7;
 const SRV: &str = "_pstorage._tcp.my-cluster.pstorage.test";
 const TXT: &str = "pstorage_clusters.pstorage.test";
 
 pub fn all() -> Vec<Target> {
     vec![
-        Target { name: "dns", seeds: answers, mend: Some(number), run: answer },
-        Target { name: "axfr", seeds: streams, mend: None, run: transfer },
-        Target { name: "mdns", seeds: packets, mend: None, run: packet },
-        Target { name: "bslist", seeds: lists, mend: None, run: bootstrap },
+        Target { name: "dns", seeds: answers, fix_up: Some(fix_reply_header), run: answer },
+        Target { name: "axfr", seeds: streams, fix_up: None, run: transfer },
+        Target { name: "mdns", seeds: packets, fix_up: None, run: packet },
+        Target { name: "bslist", seeds: lists, fix_up: None, run: bootstrap },
     ]
 }
 
-/// Answers of BIND 9 to questions about the zone that the manual prints.
+/// Returns replies from BIND 9 for the example zone in the manual.
 fn answers() -> Vec<Vec<u8>> {
     let all: [&[u8]; 3] = [
         include_bytes!("../../corpus/dns/bind-srv"),
@@ -32,9 +32,9 @@ fn answers() -> Vec<Vec<u8>> {
     ];
     all.map(<[u8]>::to_vec).to_vec()
 }
-/// An answer to another question is not read at all.
-#[expect(clippy::ptr_arg, reason = "other targets change the length")]
-fn number(b: &mut Vec<u8>) {
+/// Sets the message id and the response flag, without which a reply is ignored.
+#[expect(clippy::ptr_arg, reason = "the signature is shared with fix-ups that resize the input")]
+fn fix_reply_header(b: &mut Vec<u8>) {
     if let Some(id) = b.get_mut(..2) {
         id.copy_from_slice(&ID.to_be_bytes());
     }
@@ -46,7 +46,9 @@ fn answer(b: &[u8]) -> Result<(), String> {
     for (name, kind) in [(SRV, Kind::Srv), (TXT, Kind::Txt), ("s1.pstorage.test", Kind::A)] {
         let q = Question::new(ID, name, kind).map_err(|e| e.to_string())?;
         match q.answer(b) {
-            Some(Ok(Answer::Records(all))) if all.is_empty() => return Err("an answer without a record".into()),
+            Some(Ok(Answer::Records(all))) if all.is_empty() => {
+                return Err("a reply was accepted with an empty record list".into());
+            }
             Some(Err(e)) => drop(e.to_string()),
             _ => {}
         }
@@ -57,7 +59,7 @@ fn answer(b: &[u8]) -> Result<(), String> {
 fn streams() -> Vec<Vec<u8>> {
     vec![include_bytes!("../../corpus/axfr/bind-zone").to_vec()]
 }
-/// Messages with their length in front.
+/// Parses the input as a stream of length-prefixed DNS messages.
 fn transfer(mut b: &[u8]) -> Result<(), String> {
     let (mut t, _) = Transfer::begin(ID, "pstorage.test", None, 0).map_err(|e| e.to_string())?;
     while let Some((len, rest)) = b.split_first_chunk::<2>() {
@@ -70,7 +72,7 @@ fn transfer(mut b: &[u8]) -> Result<(), String> {
     }
     let zone = t.zone();
     let fits = zone.clusters.len() <= CLUSTERS_MAX && zone.clusters.values().all(|s| s.len() <= SERVERS_MAX);
-    if fits { Ok(()) } else { Err("a zone without bounds".into()) }
+    if fits { Ok(()) } else { Err("the zone exceeds the cluster or server limit".into()) }
 }
 
 fn service() -> Service {
@@ -78,29 +80,29 @@ fn service() -> Service {
 }
 fn packets() -> Vec<Vec<u8>> {
     let mut r = Responder::new(&service());
-    let asked = Browser::default().questions();
-    let answered = r.answer(&asked, 5353, Duration::ZERO).map(|a| a.bytes);
-    [asked, r.announcement(false, Duration::ZERO), r.announcement(true, Duration::ZERO)]
+    let query = Browser::default().questions();
+    let reply = r.answer(&query, 5353, Duration::ZERO).map(|a| a.bytes);
+    [query, r.announcement(false, Duration::ZERO), r.announcement(true, Duration::ZERO)]
         .into_iter()
-        .chain(answered)
+        .chain(reply)
         .collect()
 }
 fn packet(b: &[u8]) -> Result<(), String> {
     let mut browser = Browser::default();
-    // It may speak of what is known already.
+    // Add a known service first, so that the input can refer to it.
     browser.packet(&Responder::new(&service()).announcement(false, Duration::ZERO), None);
     browser.packet(b, Some(1));
     if browser.clusters().iter().any(|c| !discovery::is_name(&c.name)) {
-        return Err("a cluster without a name".into());
+        return Err("a cluster with an invalid name was accepted".into());
     }
-    let asked = browser.questions();
+    let query = browser.questions();
     for port in [5353, 4000] {
         let mut r = Responder::new(&service());
-        r.answer(&asked, port, Duration::ZERO);
+        r.answer(&query, port, Duration::ZERO);
         if let Some(reply) = r.answer(b, port, Duration::from_secs(9))
             && r.answer(&reply.bytes, port, Duration::from_secs(99)).is_some()
         {
-            return Err("an answer is answered".into());
+            return Err("the responder replied to its own reply".into());
         }
     }
     Ok(())
@@ -119,6 +121,6 @@ fn bootstrap(b: &[u8]) -> Result<(), String> {
     if again.addresses == read.addresses && again.bad.is_empty() {
         Ok(())
     } else {
-        Err(format!("{read:?} becomes {again:?}"))
+        Err(format!("{read:?} round-trips to {again:?}"))
     }
 }

@@ -1,7 +1,7 @@
-//! What stands on disks: batches of a journal, segments of a log, superblocks, leaves. A folder that was changed opens, or
-//! is refused; it never ends the process, and what opens opens again as the same.
+//! On-disk formats: journal batches, Raft log segments, superblocks and map leaves. A corrupted directory must either
+//! be rejected or open with the same contents every time, and must never cause a panic.
 
-use super::{Target, number, own_crc, put};
+use super::{Target, embedded_crc, read_u32, write_u32};
 use host::disk::Folder;
 use host::memory::MemoryDisk;
 use journal::{BatchHeader, RecordHead, Start, encode_batch};
@@ -9,11 +9,11 @@ use types::BootVerifier;
 
 pub fn all() -> Vec<Target> {
     vec![
-        Target { name: "journal", seeds: batches, mend: Some(mend_batch), run: batch },
-        Target { name: "raft-log", seeds: log_changes, mend: None, run: log },
-        Target { name: "superblock", seeds: || changes(8), mend: None, run: |b| open_store(b, Some("super")) },
-        Target { name: "leaves", seeds: || changes(24), mend: None, run: |b| open_store(b, Some("map-")) },
-        Target { name: "store", seeds: || changes(24), mend: None, run: |b| open_store(b, None) },
+        Target { name: "journal", seeds: batches, fix_up: Some(fix_batch), run: batch },
+        Target { name: "raft-log", seeds: log_edits, fix_up: None, run: log },
+        Target { name: "superblock", seeds: || edits(8), fix_up: None, run: |b| open_store(b, Some("super")) },
+        Target { name: "leaves", seeds: || edits(24), fix_up: None, run: |b| open_store(b, Some("map-")) },
+        Target { name: "store", seeds: || edits(24), fix_up: None, run: |b| open_store(b, None) },
     ]
 }
 
@@ -28,8 +28,9 @@ const LOG: [(&str, &[u8]); 3] = [
     ),
 ];
 
-/// A golden image of the chunk store as a disk. Per file: length of the name u8, name, size u64, count u32; per block that
-/// is not zero: number u32, n u16, n bytes; n = 65535 is one byte that fills the block.
+/// Loads a golden chunk store image into a memory disk. Each file is encoded as name length (u8), name, size (u64) and
+/// block count (u32). Each non-zero block follows as block number (u32), n (u16) and n bytes; n = 65535 means that a
+/// single byte fills the block.
 pub fn store(which: &str) -> MemoryDisk {
     let mut left = if which == "running" { RUNNING } else { STOPPED };
     let mut disk = MemoryDisk::new();
@@ -43,26 +44,26 @@ pub fn store(which: &str) -> MemoryDisk {
         let name = String::from_utf8_lossy(take(n).0).into_owned();
         let mut size = [0; 8];
         size.copy_from_slice(take(8).0);
-        let file = disk.create(&name, u64::from_le_bytes(size)).expect("a disk in memory has room");
+        let file = disk.create(&name, u64::from_le_bytes(size)).expect("failed to create a file on the memory disk");
         let (count, mut end) = take(4);
-        for _ in 0..number(count, 0) {
-            let at = number(take(4).0, 0);
+        for _ in 0..read_u32(count, 0) {
+            let at = read_u32(take(4).0, 0);
             let n = take(2).0;
             let n = u16::from_le_bytes([n[0], n[1]]);
             let (bytes, e) = take(if n == u16::MAX { 1 } else { n.into() });
             let mut block = vec![if n == u16::MAX { bytes[0] } else { 0 }; 4096];
             block[..bytes.len()].copy_from_slice(bytes);
-            disk.write(file, u64::from(at) * 4096, &block).expect("a disk in memory writes");
+            disk.write(file, u64::from(at) * 4096, &block).expect("failed to write to the memory disk");
             end = e;
         }
-        disk.flush(file).expect("a disk in memory flushes");
+        disk.flush(file).expect("failed to flush the memory disk");
         if end {
             return disk;
         }
     }
 }
-/// All of a file.
-pub fn bytes_of(disk: &MemoryDisk, name: &str) -> Vec<u8> {
+/// Returns the contents of a file.
+pub fn read_file(disk: &MemoryDisk, name: &str) -> Vec<u8> {
     let mut disk = disk.clone();
     let size = disk.list().unwrap_or_default().into_iter().find(|f| f.0 == name).map_or(0, |f| f.1);
     match disk.open(name) {
@@ -71,25 +72,26 @@ pub fn bytes_of(disk: &MemoryDisk, name: &str) -> Vec<u8> {
     }
 }
 
-/// Changes to files, eight bytes each: file u8, what u8 (even: one byte; odd: a word; 128 and more: and mend the block's
-/// own checksum, where it has one at 4 or 8), place u16 among the blocks that are used, place in the block u16, value u16.
-fn changes(n: usize) -> Vec<Vec<u8>> {
+/// Returns seeds that are lists of eight-byte edits. An edit consists of a file index (u8), flags (u8), an index among
+/// the non-zero blocks (u16), an offset in the block (u16) and a value (u16). Flag bit 0 writes both bytes of the value
+/// instead of one. Bit 7 recomputes the block's checksum, at offset 8 if bit 6 is set and otherwise at offset 4.
+fn edits(n: usize) -> Vec<Vec<u8>> {
     let mut all = vec![Vec::new()];
     for i in 0..n as u8 {
-        let what = if i % 2 == 0 { 129 } else { 1 };
-        all.push(vec![i % 5, what, i, 0, i.wrapping_mul(8), 0, 255 - i, 1]);
+        let flags = if i % 2 == 0 { 129 } else { 1 };
+        all.push(vec![i % 5, flags, i, 0, i.wrapping_mul(8), 0, 255 - i, 1]);
     }
     all
 }
 
-fn apply(disk: &mut MemoryDisk, names: &[String], b: &[u8]) {
+fn apply_edits(disk: &mut MemoryDisk, names: &[String], b: &[u8]) {
     for c in b.chunks_exact(8).take(64) {
         let Some(name) = names.get(usize::from(c[0]) % names.len().max(1)) else { return };
-        let bytes = bytes_of(disk, name);
+        let bytes = read_file(disk, name);
         let used: Vec<usize> =
             bytes.chunks(4096).enumerate().filter(|(_, x)| x.iter().any(|y| *y != 0)).map(|(i, _)| i).collect();
-        let place = usize::from(u16::from_le_bytes([c[2], c[3]]));
-        let Some(block) = used.get(place % used.len().max(1)) else { continue };
+        let index = usize::from(u16::from_le_bytes([c[2], c[3]]));
+        let Some(block) = used.get(index % used.len().max(1)) else { continue };
         let mut data = bytes[block * 4096..(block * 4096 + 4096).min(bytes.len())].to_vec();
         let at = usize::from(u16::from_le_bytes([c[4], c[5]])) % data.len();
         data[at] = c[6];
@@ -98,16 +100,16 @@ fn apply(disk: &mut MemoryDisk, names: &[String], b: &[u8]) {
         }
         if c[1] >= 128 && data.len() == 4096 {
             let crc_at = if c[1] & 64 == 0 { 4 } else { 8 };
-            let crc = own_crc(&data, crc_at);
-            put(&mut data, crc_at, crc);
+            let crc = embedded_crc(&data, crc_at);
+            write_u32(&mut data, crc_at, crc);
         }
         if let Ok(f) = disk.open(name) {
             let written = disk.write(f, *block as u64 * 4096, &data).and_then(|()| disk.flush(f));
-            written.expect("a disk in memory writes");
+            written.expect("failed to write to the memory disk");
         }
     }
 }
-fn names(disk: &MemoryDisk, only: Option<&str>) -> Vec<String> {
+fn file_names(disk: &MemoryDisk, only: Option<&str>) -> Vec<String> {
     let all = disk.clone().list().unwrap_or_default().into_iter().map(|f| f.0);
     let chosen: Vec<String> = all.filter(|n| only.is_none_or(|o| n.starts_with(o))).collect();
     chosen
@@ -116,11 +118,11 @@ fn names(disk: &MemoryDisk, only: Option<&str>) -> Vec<String> {
 fn open_store(b: &[u8], only: Option<&str>) -> Result<(), String> {
     let which = if b.len().is_multiple_of(2) { "running" } else { "stopped" };
     let mut disk = store(which);
-    let mut found = names(&disk, only);
+    let mut found = file_names(&disk, only);
     if found.is_empty() {
-        found = names(&disk, None);
+        found = file_names(&disk, None);
     }
-    apply(&mut disk, &found, b);
+    apply_edits(&mut disk, &found, b);
     let options = || chunk_store::OpenOptions::new(BootVerifier(77));
     let Ok((first, _)) = chunk_store::open(&mut disk.clone(), None, options()) else { return Ok(()) };
     let was: Vec<_> = first.copies().map(|c| (c.chunk, c.copy, c.last)).collect();
@@ -128,64 +130,64 @@ fn open_store(b: &[u8], only: Option<&str>) -> Result<(), String> {
     match chunk_store::open(&mut disk.clone(), None, options()) {
         Ok((second, _)) => {
             let now: Vec<_> = second.copies().map(|c| (c.chunk, c.copy, c.last)).collect();
-            if was == now { Ok(()) } else { Err(format!("it held {was:?} and holds {now:?} at the next start")) }
+            if was == now { Ok(()) } else { Err(format!("reopening changed the replicas from {was:?} to {now:?}")) }
         }
-        Err(e) => Err(format!("a folder that was opened is refused at the next start: {e}")),
+        Err(e) => Err(format!("failed to reopen a store that opened once: {e}")),
     }
 }
 
-fn log_changes() -> Vec<Vec<u8>> {
-    changes(30)
+fn log_edits() -> Vec<Vec<u8>> {
+    edits(30)
 }
 fn log(b: &[u8]) -> Result<(), String> {
     let mut disk = MemoryDisk::new();
     for (name, bytes) in LOG {
-        let file = disk.create(name, bytes.len() as u64).expect("a disk in memory has room");
-        disk.write(file, 0, bytes).and_then(|()| disk.flush(file)).expect("a disk in memory writes");
+        let file = disk.create(name, bytes.len() as u64).expect("failed to create a file on the memory disk");
+        disk.write(file, 0, bytes).and_then(|()| disk.flush(file)).expect("failed to write to the memory disk");
     }
-    let found = names(&disk, None);
-    apply(&mut disk, &found, b);
+    let found = file_names(&disk, None);
+    apply_edits(&mut disk, &found, b);
     let options = raft_log::OpenOptions::default();
     let Ok((_, was)) = raft_log::open(&mut disk.clone(), &options) else { return Ok(()) };
     match raft_log::open(&mut disk.clone(), &options) {
         Ok((_, now)) if (now.hard, now.base, &now.entries) == (was.hard, was.base, &was.entries) => Ok(()),
-        Ok(_) => Err("the log holds something else at the next start".into()),
-        Err(e) => Err(format!("a log that was opened is refused at the next start: {e}")),
+        Ok(_) => Err("reopening changed the log's contents".into()),
+        Err(e) => Err(format!("failed to reopen a log that opened once: {e}")),
     }
 }
 
 fn batches() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     for which in ["running", "stopped"] {
-        let bytes = bytes_of(&store(which), "journal");
+        let bytes = read_file(&store(which), "journal");
         let blocks = bytes.chunks(4096).filter(|b| BatchHeader::peek(b).is_ok());
         all.extend(blocks.take(16).map(<[u8]>::to_vec));
     }
     all.push(vec![0; 4096]);
     all
 }
-fn mend_batch(b: &mut Vec<u8>) {
+fn fix_batch(b: &mut Vec<u8>) {
     b.resize(b.len().next_multiple_of(4096).max(4096), 0);
     let len = b.len() as u32;
-    put(b, 52, len);
-    let crc = own_crc(b, 8);
-    put(b, 8, crc);
+    write_u32(b, 52, len);
+    let crc = embedded_crc(b, 8);
+    write_u32(b, 8, crc);
 }
 fn batch(b: &[u8]) -> Result<(), String> {
     if let Ok((r, n)) = RecordHead::decode(b) {
         let mut out = vec![0; r.encoded_len()];
         r.encode_into(&mut out);
         if out[..] != b[..n] {
-            return Err(format!("{r:?} is written as something else than it was read from"));
+            return Err(format!("{r:?} re-encodes to different bytes"));
         }
     }
     if let Ok((h, records)) = BatchHeader::decode(b) {
         let (again, bytes) = encode_batch(h, &records.iter().collect::<Vec<_>>());
         if again != h || bytes[..] != *b {
-            return Err(format!("{h:?} is written as something else than it was read from"));
+            return Err(format!("{h:?} re-encodes to different bytes"));
         }
     }
-    // As a ring of its own, read from its beginning.
+    // Also scan the input as a complete journal ring.
     let size = (b.len() / 4096 * 4096) as u64;
     if size > 0 {
         let mut disk = MemoryDisk::new();

@@ -1,6 +1,6 @@
-//! Frames and the messages in them, hellos among them: what is read is written again as the same message.
+//! Network frames, the messages in them (including Hello) and write headers. Anything that decodes must round-trip.
 
-use super::{Target, number, own_crc, put};
+use super::{Target, embedded_crc, read_u32, write_u32};
 use bytes::Bytes;
 use types::{
     ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, OpId, Seq, SessionId, ViewVer,
@@ -13,12 +13,12 @@ use wire::{CopyReq, DataCtl, Encoded, LeaseKind, MdsToCs, Msg, ToMds, WRITE_HEAD
 
 pub fn all() -> Vec<Target> {
     vec![
-        Target { name: "frame", seeds: frames, mend: Some(mend), run: frame },
-        Target { name: "header", seeds: headers, mend: None, run: header },
+        Target { name: "frame", seeds: frames, fix_up: Some(fix_frame), run: frame },
+        Target { name: "header", seeds: headers, fix_up: None, run: header },
     ]
 }
 
-fn flat(e: &Encoded) -> Vec<u8> {
+fn flatten(e: &Encoded) -> Vec<u8> {
     [&e.head[..], &e.payload[..]].concat()
 }
 
@@ -62,8 +62,8 @@ fn frames() -> Vec<Vec<u8>> {
                 .with(Bytes::from_static(&[7; 100])),
         ),
     ];
-    let mut all: Vec<Vec<u8>> = messages.iter().map(|m| flat(&m.encode())).collect();
-    // Every kind of body, though most of these are none.
+    let mut all: Vec<Vec<u8>> = messages.iter().map(|m| flatten(&m.encode())).collect();
+    // Cover every opcode, although most of these bodies are invalid.
     for opcode in 1..=14 {
         for body in [&[0u8; 40][..], &[1; 90], &[2, 0, 1, 3]] {
             let h =
@@ -74,26 +74,26 @@ fn frames() -> Vec<Vec<u8>> {
     all
 }
 
-/// Lengths and checksums as they must be for what stands there.
-#[expect(clippy::ptr_arg, reason = "other targets change the length")]
-fn mend(b: &mut Vec<u8>) {
+/// Makes the frame header's lengths and checksums match the contents.
+#[expect(clippy::ptr_arg, reason = "the signature is shared with fix-ups that resize the input")]
+fn fix_frame(b: &mut Vec<u8>) {
     if b.len() < FRAME_HEADER_LEN {
         return;
     }
     let rest = (b.len() - FRAME_HEADER_LEN) as u32;
-    let payload = number(b, 16).min(rest) / 4096 * 4096;
-    put(b, 16, payload);
-    put(b, 12, rest - payload);
+    let payload = read_u32(b, 16).min(rest) / 4096 * 4096;
+    write_u32(b, 16, payload);
+    write_u32(b, 12, rest - payload);
     let crc = checksum::crc32c(&b[FRAME_HEADER_LEN..FRAME_HEADER_LEN + (rest - payload) as usize]);
-    put(b, 20, crc);
-    let crc = own_crc(&b[..FRAME_HEADER_LEN], 8);
-    put(b, 8, crc);
+    write_u32(b, 20, crc);
+    let crc = embedded_crc(&b[..FRAME_HEADER_LEN], 8);
+    write_u32(b, 8, crc);
 }
 
 fn frame(b: &[u8]) -> Result<(), String> {
     let Ok(h) = FrameHeader::decode(b) else { return Ok(()) };
     if h.encode() != b[..FRAME_HEADER_LEN] {
-        return Err(format!("{h:?} is written as something else than it was read from"));
+        return Err(format!("{h:?} re-encodes to different bytes"));
     }
     let rest = &b[FRAME_HEADER_LEN..];
     let body = h.body_len as usize;
@@ -104,16 +104,16 @@ fn frame(b: &[u8]) -> Result<(), String> {
     let Ok(msg) = Msg::decode(&h, &rest[..body], payload) else { return Ok(()) };
     match Msg::decode_frame(&msg.encode()) {
         Ok(again) if again == msg => Ok(()),
-        other => Err(format!("{msg:?} is read back as {other:?}")),
+        other => Err(format!("{msg:?} round-trips to {other:?}")),
     }
 }
 
 fn headers() -> Vec<Vec<u8>> {
-    // Zeros with the magic in front are near enough to begin with: most fields stand for themselves.
+    // Most fields are validated independently, so an all-zero header is a useful seed.
     let mut all = vec![vec![0; WRITE_HEADER_LEN]];
     for (file, n) in [("running", 64), ("stopped", 64)] {
         let disk = super::files::store(file);
-        let journal = super::files::bytes_of(&disk, "journal");
+        let journal = super::files::read_file(&disk, "journal");
         let blocks = journal.chunks(4096).filter(|b| b.iter().any(|x| *x != 0)).take(n);
         all.extend(blocks.filter_map(|b| Some(b.get(64..64 + WRITE_HEADER_LEN)?.to_vec())));
     }
@@ -125,6 +125,6 @@ fn header(b: &[u8]) -> Result<(), String> {
     let again = h.encode();
     match WriteHeader::decode(&again) {
         Ok(x) if x == h && again[..] == b[..WRITE_HEADER_LEN] => Ok(()),
-        _ => Err(format!("{h:?} is written as something else than it was read from")),
+        _ => Err(format!("{h:?} re-encodes to different bytes")),
     }
 }

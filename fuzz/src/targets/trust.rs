@@ -1,4 +1,5 @@
-//! What strangers and files say about who belongs to a cluster: handshakes, proofs of a password, certificates, keys.
+//! Authentication input from files and unauthenticated peers: key files, certificates, handshakes, password proofs and
+//! sealed frames.
 
 use super::Target;
 use std::net::IpAddr;
@@ -10,15 +11,15 @@ use wire::TrustMsg;
 
 pub fn all() -> Vec<Target> {
     vec![
-        Target { name: "key-file", seeds: || vec![host().text.clone().into_bytes()], mend: None, run: key_file },
-        Target { name: "certificate", seeds: || vec![host().key.certificate.clone()], mend: None, run: certificate },
-        Target { name: "handshake", seeds: hellos, mend: None, run: handshake },
-        Target { name: "enrolment", seeds: || vec![vec![0; 96], vec![1; 300], vec![]], mend: None, run: enrolment },
-        Target { name: "sealed-frame", seeds: frames, mend: None, run: sealed_frame },
+        Target { name: "key-file", seeds: || vec![host().text.clone().into_bytes()], fix_up: None, run: key_file },
+        Target { name: "certificate", seeds: || vec![host().key.certificate.clone()], fix_up: None, run: certificate },
+        Target { name: "handshake", seeds: hellos, fix_up: None, run: handshake },
+        Target { name: "enrolment", seeds: || vec![vec![0; 96], vec![1; 300], vec![]], fix_up: None, run: enrolment },
+        Target { name: "sealed-frame", seeds: frames, fix_up: None, run: sealed_frame },
     ]
 }
 
-/// A cluster and a host of it, made once for all inputs.
+/// The credentials of a cluster and one of its hosts, generated once and shared by all inputs.
 struct Host {
     authority: Vec<u8>,
     record: Vec<u8>,
@@ -29,33 +30,35 @@ fn host() -> &'static Host {
     static HOST: OnceLock<Host> = OnceLock::new();
     HOST.get_or_init(|| {
         let cluster = ClusterId(7);
-        let authority = Authority::found(cluster).expect("a new authority").encode();
-        let record = Record::of(b"password").expect("a good password").encode();
-        let ground = ground(&authority, &record).expect("what was just made");
+        let authority = Authority::found(cluster).expect("failed to create the authority").encode();
+        let record = Record::of(b"password").expect("failed to hash the password").encode();
+        let state = trust_state(&authority, &record).expect("failed to load the trust state");
         let facts = Facts { cluster, host: "h".into(), role: Role::Server, number: 0, until: 0 };
-        let key = ground.own_key(facts, 1_800_000_000).expect("a key of it");
+        let key = state.own_key(facts, 1_800_000_000).expect("failed to issue the host key");
         Host { authority, record, text: key.text("fuzzed"), key }
     })
 }
-fn ground(authority: &[u8], record: &[u8]) -> Result<Ground, String> {
+fn trust_state(authority: &[u8], record: &[u8]) -> Result<Ground, String> {
     let (authority, password) = (authority.to_vec(), record.to_vec());
     Ground::new(Agreed { number: 1, since: 1, authority, password, ..Agreed::default() }).map_err(|e| e.to_string())
 }
 fn keeper() -> Keeper {
-    Keeper::new(host().key.clone(), Box::new(|_: &Key| {})).expect("a good key")
+    Keeper::new(host().key.clone(), Box::new(|_: &Key| {})).expect("failed to load the host key")
 }
 
 fn key_file(b: &[u8]) -> Result<(), String> {
     let Ok(key) = Key::parse(&String::from_utf8_lossy(b)) else { return Ok(()) };
     match Key::parse(&key.text("again")) {
         Ok(again) if again == key => Ok(()),
-        other => Err(format!("{key:?} is read back as {other:?}")),
+        other => Err(format!("{key:?} round-trips to {other:?}")),
     }
 }
 
 fn certificate(b: &[u8]) -> Result<(), String> {
     match Facts::of(b) {
-        Ok(f) if Facts::parse(&f.uri()).as_ref() != Some(&f) => Err(format!("{f:?} is written as something else")),
+        Ok(f) if Facts::parse(&f.uri()).as_ref() != Some(&f) => {
+            Err(format!("{f:?} does not round-trip through its URI"))
+        }
         _ => Ok(()),
     }
 }
@@ -66,12 +69,12 @@ fn hellos() -> Vec<Vec<u8>> {
 }
 fn handshake(b: &[u8]) -> Result<(), String> {
     thread_local!(static KEEPER: Keeper = keeper());
-    let Ok(mut shake) = KEEPER.with(Keeper::accept) else { return Err("no handshake begins".into()) };
+    let Ok(mut session) = KEEPER.with(Keeper::accept) else { return Err("failed to start a handshake".into()) };
     let mut rest = b;
     while !rest.is_empty() {
-        match shake.take(&mut rest) {
+        match session.take(&mut rest) {
             Ok(trust::Step::More) => {}
-            Ok(trust::Step::Done) => return Err("somebody without a key was let in".into()),
+            Ok(trust::Step::Done) => return Err("a peer without a key was authenticated".into()),
             Err(_) => break,
         }
     }
@@ -81,13 +84,13 @@ fn handshake(b: &[u8]) -> Result<(), String> {
 fn enrolment(b: &[u8]) -> Result<(), String> {
     let h = host();
     let mut keeper = keeper();
-    keeper.set_ground(ground(&h.authority, &h.record)?, 1_800_000_000).map_err(|e| e.to_string())?;
-    let (mut waits, from) = (None, IpAddr::from([10, 0, 0, 1]));
+    keeper.set_ground(trust_state(&h.authority, &h.record)?, 1_800_000_000).map_err(|e| e.to_string())?;
+    let (mut pending, from) = (None, IpAddr::from([10, 0, 0, 1]));
     let (ask, proof) = b.split_at(b.len().min(96));
-    let _ = keeper.stranger(&mut waits, TrustMsg::Ask(ask.to_vec()), from, Nanos::from_secs(1), 1_800_000_000);
+    let _ = keeper.stranger(&mut pending, TrustMsg::Ask(ask.to_vec()), from, Nanos::from_secs(1), 1_800_000_000);
     let prove = TrustMsg::Prove { proof: proof.to_vec(), wish: proof.to_vec() };
-    match keeper.stranger(&mut waits, prove, from, Nanos::from_secs(2), 1_800_000_000) {
-        Ok(_) => Err("a key without the password".into()),
+    match keeper.stranger(&mut pending, prove, from, Nanos::from_secs(2), 1_800_000_000) {
+        Ok(_) => Err("a key was issued without the password".into()),
         Err(_) => Ok(()),
     }
 }
@@ -105,7 +108,9 @@ fn sealed_frame(b: &[u8]) -> Result<(), String> {
     }
     let (mut front, genuine) = (b[..prefix.front()].to_vec(), frames());
     match Opener::new(SECRET).open_front(&prefix, &mut front) {
-        Ok(_) if !genuine.iter().any(|g| g.starts_with(&b[..prefix.front()])) => Err("a forged frame was taken".into()),
+        Ok(_) if !genuine.iter().any(|g| g.starts_with(&b[..prefix.front()])) => {
+            Err("a forged frame was accepted".into())
+        }
         _ => Ok(()),
     }
 }

@@ -1,37 +1,36 @@
-//! Changes to an input: bits, numbers, pieces that vanish, come twice, or come from another input.
+//! Deterministic input mutations for the smoke test, which runs without libFuzzer.
 
-/// Reproducible numbers (splitmix64).
+/// A SplitMix64 generator.
 #[derive(Clone, Debug)]
 pub struct Rng(pub u64);
 
 impl Rng {
-    /// 64 random bits.
     pub fn bits(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let z = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let z = (z ^ z >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ z >> 31
     }
-    /// A number below `n`; 0 if there is none.
+    /// Returns a number below `n`, or 0 if `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
         if n == 0 { 0 } else { (self.bits() % n as u64) as usize }
     }
 }
 
-/// Numbers at which lengths and counters go wrong.
-const NUMBERS: [u64; 14] =
+/// Boundary values for lengths and counters.
+const BOUNDARY_VALUES: [u64; 14] =
     [0, 1, 7, 8, 63, 64, 255, 4095, 4096, 65_535, 65_536, u32::MAX as u64, i64::MAX as u64, u64::MAX];
-/// Inputs grow up to this many bytes by themselves; given ones may be longer.
-const GROW_MAX: usize = 1 << 16;
+/// Mutations stop growing an input at this length. Seeds may be longer.
+const MAX_LEN: usize = 1 << 16;
 
-/// Changes `input` in one to four places; `other` is where pieces may come from.
+/// Applies one to four mutations to `input`, some of which splice in bytes from `other`.
 pub fn mutate(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
     for _ in 0..1 + rng.below(4) {
-        once(rng, input, other);
+        mutate_once(rng, input, other);
     }
 }
 
-fn once(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
+fn mutate_once(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
     let n = input.len();
     if n == 0 {
         return input.extend(std::iter::repeat_with(|| rng.bits() as u8).take(1 + (n ^ 15)).collect::<Vec<_>>());
@@ -45,14 +44,14 @@ fn once(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
             let size = [1, 2, 4, 8][rng.below(4)].min(n - at);
             let number = match rng.below(3) {
                 0 => rng.bits(),
-                1 => NUMBERS[rng.below(NUMBERS.len())].wrapping_add(rng.bits() % 3).wrapping_sub(1),
+                1 => BOUNDARY_VALUES[rng.below(BOUNDARY_VALUES.len())].wrapping_add(rng.bits() % 3).wrapping_sub(1),
                 _ => rng.bits() % 20,
             };
             input[at..at + size].copy_from_slice(&number.to_le_bytes()[..size]);
         }
         5 => drop(input.drain(at..at + len)),
         6 => input.truncate(at),
-        7 if n + len <= GROW_MAX => {
+        7 if n + len <= MAX_LEN => {
             let piece = input[at..at + len].to_vec();
             let to = rng.below(n);
             input.splice(to..to, piece);
@@ -60,7 +59,7 @@ fn once(rng: &mut Rng, input: &mut Vec<u8>, other: &[u8]) {
         8 if !other.is_empty() => {
             let from = rng.below(other.len());
             let piece = &other[from..from + 1 + rng.below((other.len() - from).min(256))];
-            let end = if rng.below(2) == 0 && n < GROW_MAX { at } else { (at + piece.len()).min(n) };
+            let end = if rng.below(2) == 0 && n < MAX_LEN { at } else { (at + piece.len()).min(n) };
             input.splice(at..end, piece.iter().copied());
         }
         _ => {
@@ -76,12 +75,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_follow_from_the_seed_and_stay_in_bounds() {
+    fn mutations_are_deterministic_and_bounded() {
         let run = |seed| {
             let (mut rng, mut input) = (Rng(seed), b"some input that is changed".to_vec());
             for _ in 0..20_000 {
                 mutate(&mut rng, &mut input, b"another one");
-                assert!(input.len() <= GROW_MAX + 256);
+                assert!(input.len() <= MAX_LEN + 256);
             }
             input
         };
