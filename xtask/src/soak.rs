@@ -95,7 +95,7 @@ const TESTS: &[(&str, Run)] = &[
 
 /// Text that a test must print in order to pass. A mount silently falls back to the classic FUSE queue if the kernel
 /// lacks io_uring support, so these tests must confirm which transport they covered.
-const REQUIRED_OUTPUT: [(&str, &str); 2] = [("posix", "io_uring"), ("posix-classic-queue", "classic queue")];
+const REQUIRED_OUTPUT: [(&str, &str); 2] = [("posix", "by io_uring"), ("posix-classic-queue", "by the classic queue")];
 
 impl Run {
     fn group(self) -> &'static str {
