@@ -1,6 +1,7 @@
-//! What programs rely on from a mount, tried through the real kernel: no silent loss, signals, locks, permissions, submounts.
+//! Tests the guarantees of a mount through the real kernel: no silent data loss, signals, locks, permissions and
+//! submounts.
 
-#[allow(dead_code, reason = "other tests use the rest of the yard")]
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
 
 use fixture::{NOBODY, PATIENCE, Yard};
@@ -27,18 +28,19 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// None where the test may not mount. `disk`: size of the chunk server's disk in MiB.
+    /// Starts a cluster whose chunk server has a disk of `disk` MiB. Returns `None` if the test is not permitted to
+    /// mount.
     fn new(name: &str, disk: u32) -> Option<Cluster> {
-        let mut yard = Yard::new(name);
-        yard.small_disk("cs", disk).then(|| Cluster::start(yard))
+        let mut fixture = Yard::new(name);
+        fixture.small_disk("cs", disk).then(|| Cluster::start(fixture))
     }
     /// Starts the servers; the chunk server's disk is mounted at `cs`.
-    fn start(mut yard: Yard) -> Cluster {
-        yard.found(NAME, "mds", 0);
-        yard.make_cs(NAME, "cs", 0, 1).good();
-        yard.start("cs", &["csd", "-r", "cs"], "listens at");
-        yard.wait_servers(NAME, 0, 1);
-        Cluster { yard, points: vec![] }
+    fn start(mut fixture: Yard) -> Cluster {
+        fixture.found(NAME, "mds", 0);
+        fixture.make_cs(NAME, "cs", 0, 1).good();
+        fixture.start("cs", &["csd", "-r", "cs"], "is listening on");
+        fixture.wait_servers(NAME, 0, 1);
+        Cluster { yard: fixture, points: vec![] }
     }
     fn mount(&mut self, name: &str, options: &str) -> PathBuf {
         let (point, address) = (self.yard.at(name), self.yard.address(0).to_string());
@@ -98,17 +100,17 @@ fn a_full_cluster_fails_write_or_close_of_every_file_it_does_not_store() {
     }
     assert!(!stored.is_empty() && refused > 0);
     for name in stored {
-        assert!(fs::read(b.join(&name)).unwrap() == content, "file {name} was accepted and lost");
+        assert!(fs::read(b.join(&name)).unwrap() == content, "file {name} was written successfully but lost");
     }
 }
 
 #[test]
 fn overwrites_do_not_fill_a_btrfs_disk() {
-    let mut yard = Yard::new("btrfs");
-    if !yard.btrfs_disk("cs", 512) {
+    let mut fixture = Yard::new("btrfs");
+    if !fixture.btrfs_disk("cs", 512) {
         return;
     }
-    let mut c = Cluster::start(yard);
+    let mut c = Cluster::start(fixture);
     let (path, disk) = (c.mount("a", "rw").join("image"), c.yard.at("cs"));
     let free = || {
         nix::unistd::syncfs(File::open(&disk).unwrap()).unwrap();
@@ -126,7 +128,7 @@ fn overwrites_do_not_fill_a_btrfs_disk() {
     let before = free();
     (2..18).for_each(overwrite);
     let taken = before.saturating_sub(free());
-    assert!(taken <= 32 << 20, "overwriting a file of 16 MiB took {} MiB more", taken >> 20);
+    assert!(taken <= 32 << 20, "overwriting a 16 MiB file used {} MiB of additional space", taken >> 20);
     for entry in fs::read_dir(disk.join("store")).unwrap() {
         let path = entry.unwrap().path();
         assert_eq!(host::cow::overwrite_of(&path).unwrap(), host::cow::Overwrite::InPlaceUnlessShared, "{path:?}");
@@ -143,7 +145,10 @@ fn closed_files_survive_the_mount_process() {
     }
     c.signal("a", Signal::SIGKILL);
     for size in sizes {
-        assert!(fs::read(b.join(size.to_string())).unwrap() == vec![7; size], "the file of {size} bytes");
+        assert!(
+            fs::read(b.join(size.to_string())).unwrap() == vec![7; size],
+            "the file of {size} bytes has the wrong content"
+        );
     }
 }
 
@@ -151,7 +156,8 @@ fn closed_files_survive_the_mount_process() {
 fn close_reports_writes_lost_with_the_lease() {
     let Some(mut c) = Cluster::new("lease", 400) else { return };
     let (a, b) = (c.mount("a", "rw"), c.mount("b", "rw"));
-    // In a process of its own: a child that another test spawns would inherit the descriptor and write it out at exec.
+    // Write from a separate process. Otherwise a child spawned by another test would inherit the descriptor and flush
+    // it on exec.
     let mut dd = Command::new("dd");
     dd.arg("bs=64k").arg(format!("of={}", a.join("f").display()));
     let mut dd = dd.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -168,7 +174,7 @@ fn close_reports_writes_lost_with_the_lease() {
 }
 
 #[test]
-fn a_signal_does_not_repeat_a_change_and_a_killed_process_ends() {
+fn signal_does_not_repeat_a_write_and_sigkill_interrupts_it() {
     let Some(mut c) = Cluster::new("signal", 400) else { return };
     let a = c.mount("a", "rw");
     fs::write(a.join("log"), "").unwrap();
@@ -188,12 +194,12 @@ fn a_signal_does_not_repeat_a_change_and_a_killed_process_ends() {
     for dd in [&mut handled, &mut killed] {
         dd.stdin.take().unwrap().write_all(b"again").unwrap();
         let system_call = || fs::read_to_string(format!("/proc/{}/syscall", dd.id())).unwrap();
-        wait_until("dd blocks in write", PATIENCE, || system_call().starts_with(&format!("{} ", libc::SYS_write)))
+        wait_until("dd to block in write", PATIENCE, || system_call().starts_with(&format!("{} ", libc::SYS_write)))
             .unwrap();
     }
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(handled.id().cast_signed()), Signal::SIGUSR1).unwrap();
     killed.kill().unwrap();
-    let ended = wait_until("the killed process ends", PATIENCE, || killed.try_wait().unwrap().is_some());
+    let ended = wait_until("the killed process to exit", PATIENCE, || killed.try_wait().unwrap().is_some());
     // The stall must outlast the delivery of the interrupt.
     std::thread::sleep(Duration::from_millis(500));
     c.signal("mds", Signal::SIGCONT);

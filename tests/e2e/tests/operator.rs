@@ -1,7 +1,7 @@
-//! What operators ask of single processes: levels of logs, metrics, events in syslog, another user, files taken from a mount, a disk
-//! put to the test.
+//! Tests operator features of individual processes: log levels, metrics, events in syslog, running as another user,
+//! `revoke` and `hwflush-check`.
 
-#[allow(dead_code, reason = "other tests use the rest of the yard")]
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
 
 use fixture::{NOBODY, PATIENCE, Yard};
@@ -14,7 +14,7 @@ use testkit::process::wait_until;
 
 const NAME: &str = "operator";
 
-/// What a port answers; nothing where it closes the connection.
+/// Sends `request` to a TCP port and returns the response, which is empty if the server just closes the connection.
 fn asked(at: &str, request: &str) -> String {
     let (mut stream, mut answer) = (TcpStream::connect(at).unwrap(), String::new());
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -24,22 +24,22 @@ fn asked(at: &str, request: &str) -> String {
 
 #[test]
 fn servers_follow_their_options_and_the_settings() {
-    let mut y = Yard::new("options");
-    let (address, socket) = (y.address(0), y.at("syslog"));
+    let mut fx = Yard::new("options");
+    let (address, socket) = (fx.address(0), fx.at("syslog"));
     let syslog = UnixDatagram::bind(&socket).unwrap();
     syslog.set_read_timeout(Some(PATIENCE)).unwrap();
-    fs::create_dir(y.at("etc")).unwrap();
+    fs::create_dir(fx.at("etc")).unwrap();
     let metrics = format!("metrics = {address}:2530-2531\n");
-    fs::write(y.at("etc/mds.config"), format!("{metrics}colour = red\nsyslog = {}", socket.display())).unwrap();
-    fs::write(y.at("etc/cs.config"), format!("{metrics}log-level = 1")).unwrap();
-    y.found(NAME, "mds", 0);
-    y.make_cs(NAME, "cs", 0, 1).good();
-    y.start("cs", &["csd", "-r", "cs", "-vv"], "log level is 3");
-    assert!(y.process("mds").output().unwrap().contains("line 2 is left out: `colour`"));
+    fs::write(fx.at("etc/mds.config"), format!("{metrics}colour = red\nsyslog = {}", socket.display())).unwrap();
+    fs::write(fx.at("etc/cs.config"), format!("{metrics}log-level = 1")).unwrap();
+    fx.found(NAME, "mds", 0);
+    fx.make_cs(NAME, "cs", 0, 1).good();
+    fx.start("cs", &["csd", "-r", "cs", "-vv"], "log level changed to 3");
+    assert!(fx.process("mds").output().unwrap().contains("line 2: unknown option `colour`"));
 
-    y.ask(NAME, 0, &["set-config", "mds.log.level=4", "cs.log.level=4"]).good();
+    fx.ask(NAME, 0, &["set-config", "mds.log.level=4", "cs.log.level=4"]).good();
     for (role, id, port, message) in [("mds", 1, 2530, "message CsToMds."), ("cs", 1025, 2531, "message MdsToCs.")] {
-        y.process(role).wait_for(message, 0, PATIENCE).unwrap();
+        fx.process(role).wait_for(message, 0, PATIENCE).unwrap();
         let at = format!("{address}:{port}");
         assert_eq!(asked(&at, &"x".repeat(100_000)), "");
         assert!(asked(&at, "GET /metricsx HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 404"));
@@ -48,7 +48,7 @@ fn servers_follow_their_options_and_the_settings() {
         assert!(page.contains(&level), "{page}");
     }
 
-    // Each event once, though a server that starts applies them all again.
+    // Each event must be logged once, although a restarting server applies them all again.
     let mut seq = 0;
     let mut read_until = |words: &str| loop {
         let mut buffer = [0; 4096];
@@ -61,65 +61,65 @@ fn servers_follow_their_options_and_the_settings() {
         }
     };
     assert!(read_until(" setting: ").starts_with("<30>pstorage-event["));
-    y.stop("mds");
-    y.start("mds", &["mdsd", "-r", "mds"], "leading in term");
-    y.ask(NAME, 0, &["set-config", "cs.scrub.days=7"]).good();
+    fx.stop("mds");
+    fx.start("mds", &["mdsd", "-r", "mds"], "leading in term");
+    fx.ask(NAME, 0, &["set-config", "cs.scrub.days=7"]).good();
     read_until("cs.scrub.days");
 }
 
 #[test]
 fn a_server_runs_as_another_user() {
-    let mut y = Yard::new("user");
-    if !y.as_nobody() {
+    let mut fx = Yard::new("user");
+    if !fx.as_nobody() {
         return eprintln!("skipped: changing the user needs root");
     }
-    y.call(&["-c", NAME, "make-mds", "-I", "-a", &y.address(0).to_string(), "-r", "mds"]).good();
-    y.call(&["mdsd", "-r", "mds", "-u", "root"]).refused(&["`mds` does not belong to `root`", "chown"]);
-    y.as_oneself();
-    y.call(&["mdsd", "-r", "mds", "-u", "no-such-user"]).refused(&["adduser"]);
-    let pid = y.start("mds", &["mdsd", "-r", "mds", "-u", "nobody"], "leading in term").pid();
+    fx.call(&["-c", NAME, "make-mds", "-I", "-a", &fx.address(0).to_string(), "-r", "mds"]).good();
+    fx.call(&["mdsd", "-r", "mds", "-u", "root"]).refused(&["`mds` is not owned by `root`", "chown"]);
+    fx.as_oneself();
+    fx.call(&["mdsd", "-r", "mds", "-u", "no-such-user"]).refused(&["adduser"]);
+    let pid = fx.start("mds", &["mdsd", "-r", "mds", "-u", "nobody"], "leading in term").pid();
     for thread in fs::read_dir(format!("/proc/{pid}/task")).unwrap() {
         assert_eq!(thread.unwrap().metadata().unwrap().uid(), NOBODY);
     }
-    y.stop("mds");
+    fx.stop("mds");
 }
 
 #[test]
-fn a_locked_file_is_taken_only_by_force_and_keeps_what_was_written() {
+fn revoking_a_locked_file_requires_force_and_preserves_its_data() {
     if !nix::unistd::geteuid().is_root() {
         return eprintln!("skipped: mounting needs root");
     }
-    let mut y = Yard::new("revoke");
-    y.found(NAME, "mds", 0);
-    fs::create_dir(y.at("mnt")).unwrap();
-    y.start("mount", &["-c", NAME, "-b", &y.address(0).to_string(), "mount", "-f", "mnt"], "mounted");
-    let mut file = fs::File::create(y.at("mnt/image")).unwrap();
-    y.ask(NAME, 0, &["revoke", "mnt/image"]).good();
+    let mut fx = Yard::new("revoke");
+    fx.found(NAME, "mds", 0);
+    fs::create_dir(fx.at("mnt")).unwrap();
+    fx.start("mount", &["-c", NAME, "-b", &fx.address(0).to_string(), "mount", "-f", "mnt"], "mounted");
+    let mut file = fs::File::create(fx.at("mnt/image")).unwrap();
+    fx.ask(NAME, 0, &["revoke", "mnt/image"]).good();
     file.lock().unwrap();
-    y.ask(NAME, 0, &["revoke", "-R", "mnt"]).refused(&["has locked `mnt/image`", "--force"]);
+    fx.ask(NAME, 0, &["revoke", "-R", "mnt"]).refused(&["has locked `mnt/image`", "--force"]);
     file.write_all(b"kept").unwrap();
-    y.ask(NAME, 0, &["revoke", "-pRf", "/"]).good();
+    fx.ask(NAME, 0, &["revoke", "-pRf", "/"]).good();
     assert!(file.write_all(b"stale").and_then(|()| file.sync_all()).is_err());
-    y.ask(NAME, 0, &["revoke", "-p", "/image"]).good();
+    fx.ask(NAME, 0, &["revoke", "-p", "/image"]).good();
     drop(file);
-    wait_until("the mount goes on", PATIENCE, || fs::read(y.at("mnt/image")).is_ok_and(|b| b == b"kept")).unwrap();
-    y.stop("mount");
+    wait_until("the mount to recover", PATIENCE, || fs::read(fx.at("mnt/image")).is_ok_and(|b| b == b"kept")).unwrap();
+    fx.stop("mount");
 }
 
 #[test]
-fn a_disk_is_convicted_by_what_it_lacks_and_not_cleared_without_a_power_cut() {
-    let mut y = Yard::new("hwflush");
-    let address = y.address(0).to_string();
+fn hwflush_check_detects_lost_blocks_and_is_inconclusive_without_a_power_cut() {
+    let mut fx = Yard::new("hwflush");
+    let address = fx.address(0).to_string();
     let check = ["hwflush-check", "-s", &address, "-d", ".", "-b", "4096", "-n", "8", "-t", "2"];
-    y.call(&check).refused(&["pstorage-hwflush-check -l"]);
-    y.start("witness", &["hwflush-check", "-l", "-a", &address], "listens at");
-    y.start("first", &check, "Cut the power");
-    y.call(&check).refused(&["end the check that runs"]);
-    y.process("first").kill9().unwrap();
-    y.call(&check).refused(&["nothing is proved", "has not been off"]);
-    y.start("second", &check, "Cut the power").kill9().unwrap();
-    fs::write(y.at("hwflush-1"), [0; 8 * 4096]).unwrap();
-    let said = y.call(&check);
-    assert!(said.code == Some(3) && said.text.contains("7 of the last 14"), "{said:?}");
-    y.process("witness").wait_for("FAILED", 0, PATIENCE).unwrap();
+    fx.call(&check).refused(&["pstorage-hwflush-check -l"]);
+    fx.start("witness", &["hwflush-check", "-l", "-a", &address], "Listening on");
+    fx.start("first", &check, "Cut the power");
+    fx.call(&check).refused(&["stop the check that is running"]);
+    fx.process("first").kill9().unwrap();
+    fx.call(&check).refused(&["inconclusive", "was not powered off"]);
+    fx.start("second", &check, "Cut the power").kill9().unwrap();
+    fs::write(fx.at("hwflush-1"), [0; 8 * 4096]).unwrap();
+    let output = fx.call(&check);
+    assert!(output.code == Some(3) && output.text.contains("7 of the last 14"), "{output:?}");
+    fx.process("witness").wait_for("FAILED", 0, PATIENCE).unwrap();
 }

@@ -1,15 +1,15 @@
-//! Parts of the story `shared-access` that only a real kernel can fail, in short.
+//! Runs a short version of the parts of the `shared-access` end-to-end test that depend on a real kernel.
 
 use std::process::Command;
 
 #[test]
-fn appends_stay_whole_and_those_who_wait_for_a_lock_keep_nobody_out() {
-    let mut story = Command::new(env!("CARGO_BIN_EXE_e2e"));
-    story.args(["shared-access", "--only", "borders", "--only", "waiters", "--rounds", "150"]);
+fn appends_are_atomic_and_lock_waiters_do_not_block_others() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_e2e"));
+    command.args(["shared-access", "--only", "borders", "--only", "waiters", "--rounds", "150"]);
     if std::env::var_os("PSTORAGE_BIN").is_some() {
-        // The program is built already.
-        story.env_remove("CARGO");
+        // The binary is already built, so skip the rebuild.
+        command.env_remove("CARGO");
     }
-    let out = story.output().expect("the story starts");
+    let out = command.output().expect("failed to start the e2e binary");
     assert!(out.status.success(), "{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr));
 }

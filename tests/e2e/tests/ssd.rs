@@ -1,6 +1,6 @@
-//! Journals on another device and the read cache, by the commands that people use.
+//! Tests external journals and the read cache through the command line.
 
-#[allow(dead_code, reason = "other tests use the rest of the yard")]
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
 
 use fixture::{Yard, files, program};
@@ -11,101 +11,101 @@ use std::path::PathBuf;
 const NAME: &str = "fast";
 const CSD: [&str; 3] = ["csd", "-r", "cs"];
 
-/// A cluster whose only chunk server has its journal below `ssd` and holds the file `/f`, a copy of `in`.
+/// Starts a cluster whose only chunk server has its journal in `ssd`, and uploads the local file `in` as `/f`.
 fn yard(name: &str) -> Yard {
-    let mut y = Yard::new(name);
-    y.found(NAME, "mds", 0);
+    let mut fx = Yard::new(name);
+    fx.found(NAME, "mds", 0);
     let make = ["make-cs", "-r", "cs", "--segment=8", "--ring=1", "-j", "ssd", "-s", "72"];
-    y.ask(NAME, 0, &make).refused(&["`ssd`", "mount"]);
-    fs::create_dir(y.at("ssd")).unwrap();
-    y.ask(NAME, 0, &make).good();
-    y.start("cs", &CSD, "listens at");
-    y.wait_servers(NAME, 0, 1);
-    fs::write(y.at("in"), (0..30_000u32).flat_map(u32::to_le_bytes).collect::<Vec<_>>()).unwrap();
-    y.ask(NAME, 0, &["fs", "put", "in", "/f"]).good();
-    y
+    fx.ask(NAME, 0, &make).refused(&["`ssd`", "mount"]);
+    fs::create_dir(fx.at("ssd")).unwrap();
+    fx.ask(NAME, 0, &make).good();
+    fx.start("cs", &CSD, "is listening on");
+    fx.wait_servers(NAME, 0, 1);
+    fs::write(fx.at("in"), (0..30_000u32).flat_map(u32::to_le_bytes).collect::<Vec<_>>()).unwrap();
+    fx.ask(NAME, 0, &["fs", "put", "in", "/f"]).good();
+    fx
 }
-/// The only journal that there is, and its MiB.
-fn journal(y: &Yard) -> (PathBuf, u64) {
+/// Asserts that exactly one journal file exists, and returns its path and size in MiB.
+fn journal(fx: &Yard) -> (PathBuf, u64) {
     let is_one = |p: &PathBuf| !p.is_symlink() && p.file_name().unwrap().to_string_lossy().starts_with("journal");
-    let all: Vec<_> = files(&y.at("")).into_iter().filter(|f| is_one(&f.0)).collect();
+    let all: Vec<_> = files(&fx.at("")).into_iter().filter(|f| is_one(&f.0)).collect();
     let [(path, bytes)] = &all[..] else { panic!("{all:?}") };
     (path.clone(), bytes >> 20)
 }
-fn serves(y: &mut Yard) {
-    y.start("again", &CSD, "listens at");
-    y.ask(NAME, 0, &["fs", "get", "/f", "out"]).good();
-    assert!(fs::read(y.at("out")).unwrap() == fs::read(y.at("in")).unwrap());
-    fs::remove_file(y.at("out")).unwrap();
-    y.stop("again");
+fn serves(fx: &mut Yard) {
+    fx.start("again", &CSD, "is listening on");
+    fx.ask(NAME, 0, &["fs", "get", "/f", "out"]).good();
+    assert!(fs::read(fx.at("out")).unwrap() == fs::read(fx.at("in")).unwrap());
+    fs::remove_file(fx.at("out")).unwrap();
+    fx.stop("again");
 }
-fn configure(y: &Yard, words: &[&str]) -> fixture::Said {
-    y.call(&[&["configure-cs", "-r", "cs"], words].concat())
+fn configure(fx: &Yard, words: &[&str]) -> fixture::Said {
+    fx.call(&[&["configure-cs", "-r", "cs"], words].concat())
 }
 
 #[test]
 fn a_journal_is_resized_dropped_and_attached_and_leaves_nothing_behind() {
-    let mut y = yard("moved");
-    configure(&y, &["-d"]).refused(&["in use", "service csd stop"]);
-    y.stop("cs");
-    // As an interrupted change leaves it.
-    let next = journal(&y).0.with_file_name("journal-2");
-    std::os::unix::fs::symlink(&next, y.at("cs/store/journal-2")).unwrap();
+    let mut fx = yard("moved");
+    configure(&fx, &["-d"]).refused(&["in use", "service csd stop"]);
+    fx.stop("cs");
+    // Create the files that an interrupted `configure-cs` leaves behind.
+    let next = journal(&fx).0.with_file_name("journal-2");
+    std::os::unix::fs::symlink(&next, fx.at("cs/store/journal-2")).unwrap();
     fs::write(next.with_extension("creating"), "half").unwrap();
-    fs::create_dir(y.at("other")).unwrap();
+    fs::create_dir(fx.at("other")).unwrap();
     for (words, place) in [(&["-s", "73"][..], "ssd"), (&["-m", "other"], "other"), (&["-d"], "cs/store")] {
-        configure(&y, words).good();
-        let (file, mib) = journal(&y);
-        assert!(file.starts_with(y.at(place)) && mib == 73, "{words:?}: {file:?}, {mib} MiB");
+        configure(&fx, words).good();
+        let (file, mib) = journal(&fx);
+        assert!(file.starts_with(fx.at(place)) && mib == 73, "{words:?}: {file:?}, {mib} MiB");
     }
-    assert_eq!(fs::read_dir(y.at("ssd")).unwrap().count(), 0);
-    if y.small_disk("small ssd", 100) {
-        configure(&y, &["-a", "small ssd", "-s", "200"]).refused(&["small ssd", "room"]);
-        assert!(journal(&y).0.starts_with(y.at("cs")));
-        let advice = y.ask(NAME, 0, &["advise-configuration", "--cs", "cs", "--ssd", "small ssd"]).good().text;
+    assert_eq!(fs::read_dir(fx.at("ssd")).unwrap().count(), 0);
+    if fx.small_disk("small ssd", 100) {
+        configure(&fx, &["-a", "small ssd", "-s", "200"]).refused(&["small ssd", "needs free space"]);
+        assert!(journal(&fx).0.starts_with(fx.at("cs")));
+        let advice = fx.ask(NAME, 0, &["advise-configuration", "--cs", "cs", "--ssd", "small ssd"]).good().text;
         let script = format!("pstorage() {{ {:?} \"$@\"; }}\n{advice}pstorage service csd stop", program());
         let mut sh = std::process::Command::new("sh");
-        sh.args(["-ec", &script]).env("PSTORAGE_CONFIG", y.at("etc")).env("PSTORAGE_FIND_BY", "list");
+        sh.args(["-ec", &script]).env("PSTORAGE_CONFIG", fx.at("etc")).env("PSTORAGE_FIND_BY", "list");
         assert!(sh.output().unwrap().status.success(), "{script}");
-        assert!(journal(&y).0.starts_with(y.at("small ssd")) && journal(&y).1 == 80, "{advice}");
-        assert!(fs::read_to_string(y.at("etc/services.json")).unwrap().contains("small ssd"));
+        assert!(journal(&fx).0.starts_with(fx.at("small ssd")) && journal(&fx).1 == 80, "{advice}");
+        assert!(fs::read_to_string(fx.at("etc/services.json")).unwrap().contains("small ssd"));
     }
-    serves(&mut y);
+    serves(&mut fx);
 }
 
 #[test]
-fn without_its_journal_a_server_says_what_to_do() {
-    let mut y = yard("lost");
-    y.process("cs").kill9().unwrap();
-    fs::rename(y.at("ssd"), y.at("away")).unwrap();
-    y.call(&CSD).refused(&["/ssd/cs-", "Mount the right device", "rm-cs"]);
-    configure(&y, &["-d"]).refused(&["may hold writes"]);
-    fs::rename(y.at("away"), y.at("ssd")).unwrap();
-    serves(&mut y);
-    fs::remove_dir_all(y.at("ssd")).unwrap();
-    y.call(&CSD).refused(&["held nothing", "configure-cs"]);
-    configure(&y, &["-d"]).good();
-    serves(&mut y);
+fn missing_journal_error_explains_recovery() {
+    let mut fx = yard("lost");
+    fx.process("cs").kill9().unwrap();
+    fs::rename(fx.at("ssd"), fx.at("away")).unwrap();
+    fx.call(&CSD).refused(&["/ssd/cs-", "Mount the correct device", "rm-cs"]);
+    configure(&fx, &["-d"]).refused(&["may still hold writes"]);
+    fs::rename(fx.at("away"), fx.at("ssd")).unwrap();
+    serves(&mut fx);
+    fs::remove_dir_all(fx.at("ssd")).unwrap();
+    fx.call(&CSD).refused(&["held no writes", "configure-cs"]);
+    configure(&fx, &["-d"]).good();
+    serves(&mut fx);
 }
 
 #[test]
-fn a_mount_reads_from_its_cache_what_is_whole_and_current() {
+fn read_cache_never_serves_corrupt_or_stale_blocks() {
     if !nix::unistd::geteuid().is_root() {
         return eprintln!("skipped: mounting needs root");
     }
-    let mut y = yard("cache");
-    y.ask(NAME, 0, &["mount", "-C", "ssd/cache", "a"]).refused(&["-R"]);
-    y.ask(NAME, 0, &["mount", "-o", "cache=/c,cachesize=1,cache=none", "a"]).refused(&["cache=none"]);
-    let (address, content) = (y.address(0).to_string(), fs::read(y.at("in")).unwrap());
+    let mut fx = yard("cache");
+    fx.ask(NAME, 0, &["mount", "-C", "ssd/cache", "a"]).refused(&["-R"]);
+    fx.ask(NAME, 0, &["mount", "-o", "cache=/c,cachesize=1,cache=none", "a"]).refused(&["cache=none"]);
+    let (address, content) = (fx.address(0).to_string(), fs::read(fx.at("in")).unwrap());
     for (point, cache) in [("a", "ssd/cache"), ("b", "in")] {
-        fs::create_dir(y.at(point)).unwrap();
-        y.start(point, &["-c", NAME, "-b", &address, "mount", "-f", "-C", cache, "-R", "1", point], "mounted");
+        fs::create_dir(fx.at(point)).unwrap();
+        fx.start(point, &["-c", NAME, "-b", &address, "mount", "-f", "-C", cache, "-R", "1", point], "mounted");
     }
-    assert!(y.process("b").output().unwrap().contains("without the read cache"));
-    assert!(fs::read(y.at("in")).unwrap() == content, "a file that is no cache was overwritten");
+    assert!(fx.process("b").output().unwrap().contains("without the read cache"));
+    assert!(fs::read(fx.at("in")).unwrap() == content, "a file that is not a cache was overwritten");
 
-    let file = fs::File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(y.at("a/f")).unwrap();
-    let twice = |right: &[u8]| {
+    let file = fs::File::options().read(true).custom_flags(nix::libc::O_DIRECT).open(fx.at("a/f")).unwrap();
+    let read_twice = |right: &[u8]| {
         for _ in 0..2 {
             let mut block = host::buffer::AlignedBuf::zeroed(4096);
             file.read_exact_at(&mut block, 0).unwrap();
@@ -113,18 +113,18 @@ fn a_mount_reads_from_its_cache_what_is_whole_and_current() {
         }
     };
     let write = |path, byte, at| {
-        let file = fs::File::options().write(true).open(y.at(path)).unwrap();
+        let file = fs::File::options().write(true).open(fx.at(path)).unwrap();
         file.write_all_at(&[byte; 4096], at).and_then(|()| file.sync_all()).unwrap();
     };
-    twice(&content[..4096]);
+    read_twice(&content[..4096]);
     write("ssd/cache", 9, 4096);
-    twice(&content[..4096]);
+    read_twice(&content[..4096]);
     for (path, byte) in [("b/f", 1), ("a/f", 2), ("a/f", 3)] {
         write(path, byte, 0);
-        twice(&[byte; 4096]);
+        read_twice(&[byte; 4096]);
     }
     drop(file);
-    ["a", "b"].into_iter().for_each(|point| y.stop(point));
-    let log = fs::read_to_string(y.at("a.log")).unwrap();
+    ["a", "b"].into_iter().for_each(|point| fx.stop(point));
+    let log = fs::read_to_string(fx.at("a.log")).unwrap();
     assert!(log.contains(" 1 found damaged") && !log.contains("cache: 0 of"), "{log}");
 }

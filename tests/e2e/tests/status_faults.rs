@@ -1,4 +1,5 @@
-//! `status` and the other commands tell the truth when servers fail, keep names as text, and survive their environment.
+//! Tests that `status` and other commands report server failures accurately, escape control characters in names, and
+//! tolerate closed pipes and clock changes.
 
 #[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
@@ -20,55 +21,55 @@ const HOSTILE: &str = "a\nFORGED\x1b[2J\x7f\u{9b}\u{202e}z";
 const ESCAPED: &str = r"a\nFORGED\u001b[2J\u007f\u009b\u202ez";
 
 /// One metadata server, and chunk servers `DIR/cs0`, `DIR/cs1`, … on hosts named `HOST0`, `HOST1`, ….
-fn start_cluster(y: &mut Yard, replicas: &str, servers: usize, dir: &str, host: &str) {
-    let address = y.address(0).to_string();
-    y.call(&["-c", NAME, "make-mds", "-I", "-a", &address, "-r", "mds", "--replicas", replicas]).good();
-    y.start("mds", &["mdsd", "-r", "mds"], "leading in term");
+fn start_cluster(fx: &mut Yard, replicas: &str, servers: usize, dir: &str, host: &str) {
+    let address = fx.address(0).to_string();
+    fx.call(&["-c", NAME, "make-mds", "-I", "-a", &address, "-r", "mds", "--replicas", replicas]).good();
+    fx.start("mds", &["mdsd", "-r", "mds"], "leading in term");
     for n in 0..servers {
         let (repo, host) = (format!("{dir}/cs{n}"), format!("{host}{n}"));
         let sizes = ["--journal", "72", "--segment", "8", "--ring", "1", "--cache", "1"];
-        run(y, &[&["make-cs", "-a", &address, "-r", &repo, "--host", &host], &sizes[..]].concat()).good();
-        y.start(&format!("cs{n}"), &["csd", "-r", &repo], "listens at");
+        run(fx, &[&["make-cs", "-a", &address, "-r", &repo, "--host", &host], &sizes[..]].concat()).good();
+        fx.start(&format!("cs{n}"), &["csd", "-r", &repo], "is listening on");
     }
-    y.wait_servers(NAME, 0, servers);
+    fx.wait_servers(NAME, 0, servers);
 }
 
-fn run(y: &Yard, args: &[&str]) -> Said {
-    y.ask(NAME, 0, args)
+fn run(fx: &Yard, args: &[&str]) -> Said {
+    fx.ask(NAME, 0, args)
 }
 
-fn command(y: &Yard, args: &[&str]) -> Command {
-    y.command(&[&["-c", NAME, "-b", &y.address(0).to_string()], args].concat())
+fn command(fx: &Yard, args: &[&str]) -> Command {
+    fx.command(&[&["-c", NAME, "-b", &fx.address(0).to_string()], args].concat())
 }
 
-fn json(y: &Yard, args: &[&str]) -> Value {
-    let text = run(y, args).text;
+fn json(fx: &Yard, args: &[&str]) -> Value {
+    let text = run(fx, args).text;
     serde_json::from_str(text.lines().next().unwrap_or_default()).unwrap_or_else(|e| panic!("{args:?}: {e}: {text}"))
 }
 
 #[track_caller]
-fn wait_status(y: &Yard, wanted: impl Fn(&Value) -> bool) -> Value {
+fn wait_status(fx: &Yard, wanted: impl Fn(&Value) -> bool) -> Value {
     let mut status = Value::Null;
-    let found = wait_until("the wanted status", PATIENCE, || {
-        status = json(y, &["status", "--json"]);
+    let found = wait_until("the expected status", PATIENCE, || {
+        status = json(fx, &["status", "--json"]);
         wanted(&status)
     });
     assert!(found.is_ok(), "{status:#}");
     status
 }
 
-fn put(y: &Yard, path: &str, bytes: usize) -> Said {
-    fs::write(y.at("data"), vec![7; bytes]).unwrap();
-    run(y, &["fs", "put", "-q", "data", path])
+fn put(fx: &Yard, path: &str, bytes: usize) -> Said {
+    fs::write(fx.at("data"), vec![7; bytes]).unwrap();
+    run(fx, &["fs", "put", "-q", "data", path])
 }
 
-fn start_web(y: &mut Yard) {
-    let (address, listen) = (y.address(0).to_string(), format!("{}:2520", y.address(0)));
-    y.start("web", &["-c", NAME, "-b", &address, "web", "--listen", &listen], "is shown at");
+fn start_web(fx: &mut Yard) {
+    let (address, listen) = (fx.address(0).to_string(), format!("{}:2520", fx.address(0)));
+    fx.start("web", &["-c", NAME, "-b", &address, "web", "--listen", &listen], "Serving the status of cluster");
 }
 
-fn get(y: &Yard, path: &str) -> String {
-    let (mut stream, mut page) = (TcpStream::connect((y.address(0), 2520)).unwrap(), String::new());
+fn get(fx: &Yard, path: &str) -> String {
+    let (mut stream, mut page) = (TcpStream::connect((fx.address(0), 2520)).unwrap(), String::new());
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
     stream.read_to_string(&mut page).unwrap();
@@ -76,146 +77,146 @@ fn get(y: &Yard, path: &str) -> String {
 }
 
 #[track_caller]
-fn wait_metric(y: &Yard, name: &str, labels: &str, value: u64) {
+fn wait_metric(fx: &Yard, name: &str, labels: &str, value: u64) {
     let line = format!("pstorage_{name}{{cluster=\"{NAME}\"{labels}}} {value}\n");
-    let found = wait_until(&line, PATIENCE, || get(y, "/metrics").contains(&line));
-    assert!(found.is_ok(), "{line}is not in\n{}", get(y, "/metrics"));
+    let found = wait_until(&line, PATIENCE, || get(fx, "/metrics").contains(&line));
+    assert!(found.is_ok(), "{line}is not in\n{}", get(fx, "/metrics"));
 }
 
 #[test]
 fn chunk_states_are_disjoint_and_count_reachable_replicas() {
-    let mut y = Yard::new("states");
-    start_cluster(&mut y, "3:2", 3, ".", "host");
-    put(&y, "/file", 1 << 20).good();
-    start_web(&mut y);
+    let mut fx = Yard::new("states");
+    start_cluster(&mut fx, "3:2", 3, ".", "host");
+    put(&fx, "/file", 1 << 20).good();
+    start_web(&mut fx);
     let keys = ["healthy", "standby", "degraded", "blocked", "offline", "single"];
     let counts = |status: &Value| keys.map(|key| status["report"][key].as_u64().unwrap());
-    wait_status(&y, |s| counts(s) == [1, 0, 0, 0, 0, 0]);
+    wait_status(&fx, |s| counts(s) == [1, 0, 0, 0, 0, 0]);
 
-    y.stop("cs0");
-    wait_status(&y, |s| counts(s) == [0, 1, 0, 0, 0, 0]);
+    fx.stop("cs0");
+    wait_status(&fx, |s| counts(s) == [0, 1, 0, 0, 0, 0]);
     // This file gets two replicas, and no server can take the third.
-    put(&y, "/second", 1 << 20).good();
-    let status = wait_status(&y, |s| s["safe"].as_str().unwrap().contains("no chunk server can take"));
+    put(&fx, "/second", 1 << 20).good();
+    let status = wait_status(&fx, |s| s["safe"].as_str().unwrap().contains("no chunk server can take"));
     assert_eq!(counts(&status), [0, 1, 1, 0, 0, 0]);
     assert!(status["next"].to_string().contains("[no-place]"), "{status}");
 
-    y.stop("cs1");
-    wait_status(&y, |s| counts(s) == [0, 0, 0, 2, 0, 2]);
-    let stat = run(&y, &["stat", "-V"]).good().text;
+    fx.stop("cs1");
+    wait_status(&fx, |s| counts(s) == [0, 0, 0, 2, 0, 2]);
+    let stat = run(&fx, &["stat", "-V"]).good().text;
     assert!(["0 (0 %) healthy", "2 (100 %) blocked", "2 with a single"].iter().all(|w| stat.contains(w)), "{stat}");
-    wait_metric(&y, "chunks", ",state=\"healthy\"", 0);
-    wait_metric(&y, "chunks", ",state=\"single\"", 2);
+    wait_metric(&fx, "chunks", ",state=\"healthy\"", 0);
+    wait_metric(&fx, "chunks", ",state=\"single\"", 2);
 
-    y.stop("cs2");
-    let status = wait_status(&y, |s| counts(s) == [0, 0, 0, 2, 2, 0]);
+    fx.stop("cs2");
+    let status = wait_status(&fx, |s| counts(s) == [0, 0, 0, 2, 2, 0]);
     assert!(status["safe"].as_str().unwrap().starts_with("unknown"), "{status}");
 }
 
 #[test]
 fn a_shared_disk_counts_once_and_a_full_one_is_not_available() {
     const DISK_MIB: u32 = 320;
-    let mut y = Yard::new("shared");
-    if !y.small_disk("disk", DISK_MIB) {
+    let mut fx = Yard::new("shared");
+    if !fx.small_disk("disk", DISK_MIB) {
         return;
     }
-    start_cluster(&mut y, "2:2", 2, "disk", "host");
+    start_cluster(&mut fx, "2:2", 2, "disk", "host");
     // The journals take 144 MiB, and the servers leave an eighth of the disk free.
     let usable = u64::from(DISK_MIB - 144 - DISK_MIB / 8) << 20;
     let capacity =
         |s: &Value| s["report"]["cs"].as_array().unwrap().iter().map(|c| c["capacity"].as_u64().unwrap()).sum();
-    wait_status(&y, |s| (usable / 2..=usable).contains(&capacity(s)) && s["available"] == "yes");
+    wait_status(&fx, |s| (usable / 2..=usable).contains(&capacity(s)) && s["available"] == "yes");
 
-    put(&y, "/fits", 1 << 20).good();
-    run(&y, &["set-config", &format!("mds.alloc.free_space_margin={DISK_MIB}")]).good();
-    let status = wait_status(&y, |s| s["available"].as_str().unwrap().starts_with("partly"));
-    put(&y, "/does-not-fit", 1 << 20).refused(&["space"]);
+    put(&fx, "/fits", 1 << 20).good();
+    run(&fx, &["set-config", &format!("mds.alloc.free_space_margin={DISK_MIB}")]).good();
+    let status = wait_status(&fx, |s| s["available"].as_str().unwrap().starts_with("partly"));
+    put(&fx, "/does-not-fit", 1 << 20).refused(&["space"]);
     assert!(status["healthy"] == false && status["next"].to_string().contains("[full]"), "{status}");
 }
 
 #[test]
 fn a_layout_that_gets_enospc_limits_availability() {
-    let mut y = Yard::new("layout");
-    start_cluster(&mut y, "1:1", 1, ".", "host");
-    run(&y, &["fs", "mkdir", "/two"]).good();
-    run(&y, &["set-attr", "-p", "/two", "replicas=2:2"]).good();
-    put(&y, "/two/file", 1 << 20).refused(&["space"]);
-    let status = json(&y, &["status", "--json"]);
+    let mut fx = Yard::new("layout");
+    start_cluster(&mut fx, "1:1", 1, ".", "host");
+    run(&fx, &["fs", "mkdir", "/two"]).good();
+    run(&fx, &["set-attr", "-p", "/two", "replicas=2:2"]).good();
+    put(&fx, "/two/file", 1 << 20).refused(&["space"]);
+    let status = json(&fx, &["status", "--json"]);
     assert!(status["available"].as_str().unwrap().starts_with("partly: files that need 2 replicas"), "{status}");
 }
 
 #[test]
 fn without_a_quorum_the_servers_that_are_down_are_named() {
-    let mut y = Yard::new("quorum");
-    y.found(NAME, "mds1", 0);
+    let mut fx = Yard::new("quorum");
+    fx.found(NAME, "mds1", 0);
     for n in 1..3 {
         let repo = format!("mds{}", n + 1);
-        run(&y, &["make-mds", "-a", &y.address(n).to_string(), "-r", &repo]).good();
-        y.start(&repo, &["mdsd", "-r", &repo], "listens at");
+        run(&fx, &["make-mds", "-a", &fx.address(n).to_string(), "-r", &repo]).good();
+        fx.start(&repo, &["mdsd", "-r", &repo], "is listening on");
     }
-    testkit::dev_cluster::wait_voters(3, PATIENCE, || Ok(json(&y, &["status", "--json"]))).unwrap();
-    start_web(&mut y);
-    wait_metric(&y, "leader", "", 1);
+    testkit::dev_cluster::wait_voters(3, PATIENCE, || Ok(json(&fx, &["status", "--json"]))).unwrap();
+    start_web(&mut fx);
+    wait_metric(&fx, "leader", "", 1);
 
-    y.process("mds2").kill9().unwrap();
-    y.process("mds3").kill9().unwrap();
-    wait_metric(&y, "leader", "", 0);
+    fx.process("mds2").kill9().unwrap();
+    fx.process("mds3").kill9().unwrap();
+    wait_metric(&fx, "leader", "", 0);
     for (mds, answers) in [(1, 1), (2, 0), (3, 0)] {
-        wait_metric(&y, "mds_answers", &format!(",mds=\"{mds}\""), answers);
+        wait_metric(&fx, "mds_answers", &format!(",mds=\"{mds}\""), answers);
     }
-    let down = [1, 2].map(|n| format!("{} ({}:2511)", n + 1, y.address(n)));
-    let said = run(&y, &["status", "--json"]).refused(&["no quorum", &down[0], &down[1], "pstorage-mdsd start"]);
-    let status: Value = serde_json::from_str(said.text.lines().next().unwrap()).unwrap();
+    let down = [1, 2].map(|n| format!("{} ({}:2511)", n + 1, fx.address(n)));
+    let output = run(&fx, &["status", "--json"]).refused(&["no quorum", &down[0], &down[1], "pstorage-mdsd start"]);
+    let status: Value = serde_json::from_str(output.text.lines().next().unwrap()).unwrap();
     let alive: Vec<&Value> = status["mds"].as_array().unwrap().iter().map(|m| &m["alive"]).collect();
     assert!(status["quorum"] == false && alive == [true, false, false], "{status}");
 }
 
 #[test]
 fn web_serves_metrics_while_the_cluster_is_down() {
-    let mut y = Yard::new("web");
-    y.found(NAME, "mds", 0);
-    y.stop("mds");
-    start_web(&mut y);
-    wait_metric(&y, "answers", "", 0);
-    y.start("mds", &["mdsd", "-r", "mds"], "leading in term");
-    wait_metric(&y, "leader", "", 1);
-    y.process("mds").signal(Signal::SIGSTOP).unwrap();
-    wait_metric(&y, "answers", "", 0);
-    y.process("mds").signal(Signal::SIGCONT).unwrap();
-    wait_metric(&y, "leader", "", 1);
-    y.stop("web");
+    let mut fx = Yard::new("web");
+    fx.found(NAME, "mds", 0);
+    fx.stop("mds");
+    start_web(&mut fx);
+    wait_metric(&fx, "answers", "", 0);
+    fx.start("mds", &["mdsd", "-r", "mds"], "leading in term");
+    wait_metric(&fx, "leader", "", 1);
+    fx.process("mds").signal(Signal::SIGSTOP).unwrap();
+    wait_metric(&fx, "answers", "", 0);
+    fx.process("mds").signal(Signal::SIGCONT).unwrap();
+    wait_metric(&fx, "leader", "", 1);
+    fx.stop("web");
 }
 
 #[test]
-fn make_report_ends_when_the_servers_of_a_mount_are_down() {
-    let mut y = Yard::new("report");
+fn make_report_finishes_when_the_servers_of_a_mount_are_down() {
+    let mut fx = Yard::new("report");
     if !nix::unistd::geteuid().is_root() || File::open("/dev/fuse").is_err() {
         return eprintln!("skipped: mounting needs root and /dev/fuse");
     }
-    y.found(NAME, "mds", 0);
-    let point = y.at("mnt");
+    fx.found(NAME, "mds", 0);
+    let point = fx.at("mnt");
     fs::create_dir(&point).unwrap();
-    let mut mount = Process::start("mount", command(&y, &["mount", "-f", "mnt"]), &y.at("mount.log")).unwrap();
+    let mut mount = Process::start("mount", command(&fx, &["mount", "-f", "mnt"]), &fx.at("mount.log")).unwrap();
     mount.wait_for("mounted", 0, PATIENCE).unwrap();
-    y.stop("mds");
+    fx.stop("mds");
     let mut report =
-        Process::start("report", command(&y, &["make-report", "-o", "r.tgz"]), &y.at("report.log")).unwrap();
+        Process::start("report", command(&fx, &["make-report", "-o", "r.tgz"]), &fx.at("report.log")).unwrap();
     let ended = report.wait(2 * PATIENCE);
     mount.kill9().unwrap();
     testkit::mounts::clean_up(&point);
-    let said = report.output().unwrap();
-    assert!(ended.unwrap().success() && y.at("r.tgz").exists(), "{said}");
-    assert!(said.contains("not in the report: the cluster"), "{said}");
+    let output = report.output().unwrap();
+    assert!(ended.unwrap().success() && fx.at("r.tgz").exists(), "{output}");
+    assert!(output.contains("omitted from the report: the cluster"), "{output}");
 }
 
 #[test]
-fn control_characters_in_names_stay_text() {
-    let mut y = Yard::new("names");
-    start_cluster(&mut y, "1:1", 1, ".", HOSTILE);
+fn control_characters_in_names_are_escaped() {
+    let mut fx = Yard::new("names");
+    start_cluster(&mut fx, "1:1", 1, ".", HOSTILE);
     let path = format!("/{HOSTILE}");
-    put(&y, &path, 1 << 20).good();
-    start_web(&mut y);
-    wait_until("the event", PATIENCE, || run(&y, &["get-event"]).text.contains("has started")).unwrap();
+    put(&fx, &path, 1 << 20).good();
+    start_web(&mut fx);
+    wait_until("the event", PATIENCE, || run(&fx, &["get-event"]).text.contains("has started")).unwrap();
 
     let missing = format!("{path}/missing");
     let commands: [&[&str]; 13] = [
@@ -233,14 +234,14 @@ fn control_characters_in_names_stay_text() {
         &["stat", "-X"],
         &["status", HOSTILE],
     ];
-    let mut outputs: Vec<String> = commands.iter().map(|args| run(&y, args).text).collect();
-    outputs.extend([get(&y, "/"), get(&y, "/status.json"), y.process("mds").output().unwrap()]);
+    let mut outputs: Vec<String> = commands.iter().map(|args| run(&fx, args).text).collect();
+    outputs.extend([get(&fx, "/"), get(&fx, "/status.json"), fx.process("mds").output().unwrap()]);
     for text in outputs {
         let raw = text.contains(['\x1b', '\x7f', '\u{9b}', '\u{202e}']) || text.contains("\nFORGED");
         assert!(!raw && text.contains(ESCAPED), "{text:?}");
     }
-    assert_eq!(json(&y, &["fs", "ls", "--json"])[0]["name"], HOSTILE);
-    assert_eq!(json(&y, &["stat", "--json"])["cs"][0]["host"], format!("{HOSTILE}0"));
+    assert_eq!(json(&fx, &["fs", "ls", "--json"])[0]["name"], HOSTILE);
+    assert_eq!(json(&fx, &["stat", "--json"])["cs"][0]["host"], format!("{HOSTILE}0"));
 }
 
 fn closed_pipe() -> std::io::PipeWriter {
@@ -249,9 +250,9 @@ fn closed_pipe() -> std::io::PipeWriter {
 
 #[test]
 fn commands_and_daemons_survive_output_that_cannot_be_written() {
-    let mut y = Yard::new("pipes");
-    start_cluster(&mut y, "1:1", 1, ".", "host");
-    put(&y, "/file", 1 << 20).good();
+    let mut fx = Yard::new("pipes");
+    start_cluster(&mut fx, "1:1", 1, ".", "host");
+    put(&fx, "/file", 1 << 20).good();
     let commands: [&[&str]; 9] = [
         &["status"],
         &["stat", "-X"],
@@ -264,17 +265,17 @@ fn commands_and_daemons_survive_output_that_cannot_be_written() {
         &["--help"],
     ];
     for args in commands {
-        let out = command(&y, args).stdout(closed_pipe()).output().unwrap();
+        let out = command(&fx, args).stdout(closed_pipe()).output().unwrap();
         assert!(out.status.success() && out.stderr.is_empty(), "{args:?}: {out:?}");
-        let out = command(&y, args).stdout(File::options().write(true).open("/dev/full").unwrap()).output().unwrap();
+        let out = command(&fx, args).stdout(File::options().write(true).open("/dev/full").unwrap()).output().unwrap();
         let error = String::from_utf8_lossy(&out.stderr);
         assert!(out.status.code() == Some(1) && error.contains("standard output: No space left"), "{args:?}: {out:?}");
     }
 
-    y.stop("mds");
-    let mut mds = y.command(&["mdsd", "-r", "mds"]).stdout(closed_pipe()).stderr(closed_pipe()).spawn().unwrap();
+    fx.stop("mds");
+    let mut mds = fx.command(&["mdsd", "-r", "mds"]).stdout(closed_pipe()).stderr(closed_pipe()).spawn().unwrap();
     let served = wait_until("a leader", PATIENCE, || {
-        mds.try_wait().unwrap().is_some() || run(&y, &["fs", "ls"]).code == Some(0)
+        mds.try_wait().unwrap().is_some() || run(&fx, &["fs", "ls"]).code == Some(0)
     });
     let ended = mds.try_wait().unwrap();
     mds.kill().and_then(|()| mds.wait()).unwrap();
@@ -296,16 +297,17 @@ int clock_gettime(clockid_t id, struct timespec *t) {
 
 #[test]
 fn time_stamps_follow_a_corrected_clock() {
-    let mut y = Yard::new("clock");
-    start_cluster(&mut y, "1:1", 1, ".", "host");
-    y.stop("mds");
-    fs::write(y.at("shim.c"), CLOCK_SHIM).unwrap();
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o", "shim.so", "shim.c"]).current_dir(y.at("")).status();
+    let mut fx = Yard::new("clock");
+    start_cluster(&mut fx, "1:1", 1, ".", "host");
+    fx.stop("mds");
+    fs::write(fx.at("shim.c"), CLOCK_SHIM).unwrap();
+    let built =
+        Command::new("cc").args(["-shared", "-fPIC", "-o", "shim.so", "shim.c"]).current_dir(fx.at("")).status();
     assert!(built.unwrap().success());
     let start = |args: &[&str], ready: &str| {
-        let mut c = command(&y, args);
-        c.env("LD_PRELOAD", y.at("shim.so")).env("CLOCK_IS_SET", y.at("set"));
-        let mut process = Process::start(args[0], c, &y.at(&format!("{}-skewed.log", args[0]))).unwrap();
+        let mut c = command(&fx, args);
+        c.env("LD_PRELOAD", fx.at("shim.so")).env("CLOCK_IS_SET", fx.at("set"));
+        let mut process = Process::start(args[0], c, &fx.at(&format!("{}-skewed.log", args[0]))).unwrap();
         process.wait_for(ready, 0, PATIENCE).unwrap();
         process
     };
@@ -316,25 +318,25 @@ fn time_stamps_follow_a_corrected_clock() {
     let mut made = 0;
     let mut server_is_current = || {
         made += 1;
-        run(&y, &["fs", "mkdir", &format!("/{made}")]).good();
-        let info = json(&y, &["fs", "info", "--json", &format!("/{made}")]);
+        run(&fx, &["fs", "mkdir", &format!("/{made}")]).good();
+        let info = json(&fx, &["fs", "info", "--json", &format!("/{made}")]);
         is_current(info["attr"]["ctime_ns"].as_i64().unwrap() / 1_000_000_000)
     };
     assert!(!server_is_current(), "the shim has no effect");
     let can_mount = nix::unistd::geteuid().is_root() && File::open("/dev/fuse").is_ok();
-    fs::create_dir(y.at("mnt")).unwrap();
+    fs::create_dir(fx.at("mnt")).unwrap();
     let mount = can_mount.then(|| start(&["mount", "-f", "mnt"], "mounted"));
 
-    fs::write(y.at("set"), "").unwrap();
+    fs::write(fx.at("set"), "").unwrap();
     let server = wait_until("the server's clock", PATIENCE, server_is_current);
     let client = mount.map(|mut mount| {
         let followed = wait_until("the mount's clock", PATIENCE, || {
-            let mut file = File::options().create(true).append(true).open(y.at("mnt/file")).unwrap();
+            let mut file = File::options().create(true).append(true).open(fx.at("mnt/file")).unwrap();
             file.write_all(&[1; 8192]).and_then(|()| file.sync_all()).unwrap();
             is_current(file.metadata().unwrap().mtime())
         });
         mount.kill9().unwrap();
-        testkit::mounts::clean_up(&y.at("mnt"));
+        testkit::mounts::clean_up(&fx.at("mnt"));
         followed
     });
     server.unwrap();

@@ -1,28 +1,28 @@
-//! What a story is told on the command line.
+//! Command-line arguments shared by all end-to-end tests and benchmarks.
 
 use anyhow::{Context, Result, bail};
 use clap::{Parser, value_parser};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// How to run a story. Each story has its own defaults for rounds and size.
+/// The settings of one test run. Each test has its own defaults for the number of rounds and the size.
 #[derive(Clone, Debug)]
 pub struct Arguments {
-    /// A folder that the story makes, fills and removes.
+    /// The work directory, which the test creates and removes.
     pub dir: PathBuf,
-    /// Rounds, where a story has them.
+    /// The number of rounds, for tests that repeat.
     pub rounds: Option<u64>,
     /// Size of the large file in MiB.
     pub size: Option<u64>,
-    /// Seconds, where a story lasts for some time.
+    /// The duration of a timed load, in seconds.
     pub seconds: Option<u64>,
-    /// Decides every choice of the story.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// Only these parts; empty = all.
+    /// The parts to run. Empty selects all parts.
     pub only: Vec<String>,
-    /// Mount options, where a story mounts by itself.
+    /// Mount options, for tests that mount the file system themselves.
     pub options: String,
-    /// Leave the folder behind.
+    /// Whether to keep the work directory after success.
     pub keep: bool,
 }
 
@@ -70,14 +70,14 @@ impl Arguments {
     pub fn parse(name: &str, args: &[OsString]) -> Result<Arguments> {
         Arguments::new(name, Flags::try_parse_from([&OsString::from(name)].into_iter().chain(args))?)
     }
-    /// Refuses `--only` with what is no part of the story.
+    /// Fails if `--only` names a part that is not in `parts`.
     pub fn parts(&self, parts: &[&str]) -> Result<()> {
         match self.only.iter().find(|o| !parts.contains(&o.as_str())) {
-            Some(other) => bail!("--only {other}: the story has the parts {}", parts.join(", ")),
+            Some(other) => bail!("unknown part in --only {other}; valid parts are {}", parts.join(", ")),
             None => Ok(()),
         }
     }
-    /// Is this part wanted?
+    /// Returns whether `part` should run.
     pub fn wants(&self, part: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|o| o == part)
     }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn options_are_read_and_wrong_ones_named() {
+    fn options_are_parsed_and_invalid_ones_are_reported() {
         let a = parse(&["--rounds", "3", "--keep", "--only", "sync", "--dir", "/a"]).unwrap();
         assert_eq!((a.rounds, a.keep, a.size), (Some(3), true, None));
         assert!(a.parts(&["flush", "sync"]).is_ok() && parse(&[]).unwrap().parts(&[]).is_ok());

@@ -1,4 +1,4 @@
-//! Files on a mount that somebody reads all the time while other things happen, and what they hold.
+//! A set of files on a mount that a host reads continuously during a test, with checksums to verify them.
 
 use crate::hosts::{Cluster, Host, Hosts};
 use anyhow::{Context, Result, bail};
@@ -8,14 +8,14 @@ use std::time::Duration;
 const SMALL: usize = 500;
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// A large file and many small ones.
+/// One large file and many small files.
 pub struct Files {
     point: PathBuf,
     sums: PathBuf,
 }
 
 impl Files {
-    /// Makes them by a host in the folder `point` of its mount, `mib` MiB in the large one. What they hold is noted below
+    /// Creates the files in the directory `point` on `host`, the large one with `mib` MiB. Stores their checksums in
     /// `scratch`.
     pub fn make(host: &Host, point: &Path, scratch: &Path, mib: u64) -> Result<Files> {
         let sums = scratch.join("sums");
@@ -29,7 +29,7 @@ impl Files {
         host.must(&["sh", "-c", &script], PATIENCE)?;
         Ok(Files { point: point.into(), sums })
     }
-    /// From now on the host reads them all, again and again.
+    /// Starts a process on `host` that reads all files in a loop.
     pub fn read(&self, host: &mut Host) -> Result<()> {
         let p = self.point.display();
         let script = format!("while :; do cat {p}/large {p}/small/* > /dev/null || exit 1; sleep 0.2; done");
@@ -38,16 +38,16 @@ impl Files {
         host.daemon("reader", command)?;
         Ok(())
     }
-    /// It reads no more. Errors: it met one.
+    /// Stops the reader. Fails if it has already exited because of a read error.
     pub fn were_read(&self, host: &mut Host) -> Result<()> {
-        let reader = host.process("reader").context("no reader")?;
+        let reader = host.process("reader").context("the reader was not started on this host")?;
         if let Some(status) = reader.ended()? {
-            bail!("the reader ended with {status}: {}", reader.output()?.trim());
+            bail!("the reader exited with {status}: {}", reader.output()?.trim());
         }
         reader.kill9()?;
         Ok(())
     }
-    /// Every byte of the large one is what it was, read past the page cache in pieces of 64 KiB.
+    /// Verifies the checksum of the large file, using 64 KiB direct reads.
     pub fn compare_large(&self, host: &Host) -> Result<()> {
         let script = format!(
             "cd {} && test \"$(dd if=large iflag=direct bs=64k status=none | sha256sum | cut -c1-64)\" = \"$(head -c64 {})\"",
@@ -56,13 +56,13 @@ impl Files {
         );
         host.must(&["sh", "-c", &script], PATIENCE).map(drop)
     }
-    /// The same by a host that has mounted the cluster there, without what that mount keeps.
+    /// Remounts the cluster on a host to drop its caches, then verifies all files.
     pub fn compare_anew(&self, cluster: &Cluster, hosts: &mut Hosts, number: usize) -> Result<()> {
         cluster.unmount(hosts, number)?;
         cluster.mount(hosts, number, "")?;
         self.compare(hosts.host(number))
     }
-    /// Every byte is what it was, as this host sees them at the same place.
+    /// Verifies the checksums of all files from `host`, which must have the cluster mounted at the same path.
     pub fn compare(&self, host: &Host) -> Result<()> {
         let script = format!("cd {} && sha256sum --quiet -c {}", self.point.display(), self.sums.display());
         host.must(&["sh", "-c", &script], PATIENCE).map(drop)

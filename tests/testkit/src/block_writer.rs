@@ -1,5 +1,5 @@
-//! Single blocks written one after the other, anywhere in a large file, by a client of the library. What was acknowledged is
-//! known, and is compared in the end.
+//! A load that writes random blocks of a large file through the client library, one at a time. It records acknowledged
+//! writes and verifies them at the end.
 
 use crate::library_client::{Link, Place};
 use crate::rng::Chance;
@@ -15,40 +15,45 @@ use std::time::{Duration, Instant};
 use types::InodeId;
 use wire::LeaseKind;
 
-/// Between writes, so that the file is dirty in places and not everywhere.
+/// The pause between writes, which keeps most of the file unmodified.
 const STEP: Duration = Duration::from_millis(10);
 const BLOCK: u64 = 4096;
-/// What a copy that is away lacks is remembered in pieces of so many bytes.
+/// The granularity, in bytes, at which replicas track the writes that an offline replica has missed.
 pub const REGION: u64 = 64 << 10;
-/// No operation takes longer, or the story fails.
+/// The test fails if an operation takes longer than this.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Who writes.
+/// Writes random blocks on the calling thread.
 pub struct Blocks {
     link: Link,
     ino: InodeId,
     blocks: u64,
     chance: Chance,
-    /// What was written to which block last.
+    /// The value last written to each block.
     known: BTreeMap<u64, u64>,
-    /// Regions that were written since somebody emptied this.
+    /// The indexes of the regions written since the caller last cleared this set.
     pub regions: BTreeSet<u64>,
-    /// Writes so far.
+    /// The number of writes so far.
     pub writes: u64,
 }
 
 impl Blocks {
-    /// Takes the lease to write `file`, which is `mib` MiB long and stands in the root folder.
-    pub fn open(place: &Place, file: &str, mib: u64, chance: Chance) -> Result<Blocks> {
+    /// Acquires the write lease of `file`, which is in the root directory and `mib` MiB long.
+    pub fn open(place: &Place, file: &str, mib: u64, rng: Chance) -> Result<Blocks> {
         let mut link = Link::open(place, PATIENCE)?;
         let ino = link.look_up(file, LeaseKind::Write, PATIENCE)?;
         let (known, regions) = (BTreeMap::new(), BTreeSet::new());
-        Ok(Blocks { link, ino, blocks: (mib << 20) / BLOCK, chance, known, regions, writes: 0 })
+        Ok(Blocks { link, ino, blocks: (mib << 20) / BLOCK, chance: rng, known, regions, writes: 0 })
     }
-    /// Writes for so long, or until `done` says so, which is asked before each write; whether it did.
-    pub fn go_on(&mut self, most: Duration, mut done: impl FnMut(&mut BTreeSet<u64>) -> Result<bool>) -> Result<bool> {
-        let begun = Instant::now();
-        while begun.elapsed() < most {
+    /// Writes until `timeout` expires or `done`, which is called before each write, returns true. Returns true in the
+    /// second case.
+    pub fn go_on(
+        &mut self,
+        timeout: Duration,
+        mut done: impl FnMut(&mut BTreeSet<u64>) -> Result<bool>,
+    ) -> Result<bool> {
+        let started = Instant::now();
+        while started.elapsed() < timeout {
             if done(&mut self.regions)? {
                 return Ok(true);
             }
@@ -66,27 +71,27 @@ impl Blocks {
         }
         Ok(false)
     }
-    /// Makes durable what was written.
+    /// Makes all writes durable.
     pub fn flush(&mut self) -> Result<()> {
         self.ask(ClientOp::Flush { ino: Some(self.ino) }).map(drop)
     }
-    /// Every block that was written holds what was written last. How many there are.
+    /// Verifies that every written block holds its last value. Returns the number of blocks verified.
     pub fn compare(&mut self) -> Result<usize> {
         let known = std::mem::take(&mut self.known);
         for (block, value) in &known {
             let op = ClientOp::Read { ino: self.ino, offset: block * BLOCK, length: BLOCK as u32 };
-            let ClientAnswer::Data(found) = self.ask(op)? else { bail!("a read was answered by something else") };
+            let ClientAnswer::Data(found) = self.ask(op)? else { bail!("unexpected reply to a read") };
             let same = found.len() as u64 == BLOCK && found.chunks(8).all(|w| w == value.to_le_bytes());
-            ensure!(same, "WRONG BYTES in block {block}, whose last write was acknowledged");
+            ensure!(same, "DATA CORRUPTION in block {block}, whose last write was acknowledged");
         }
         Ok(known.len())
     }
-    /// Gives everything back.
+    /// Releases the lease and closes the session.
     pub fn close(self) -> Result<()> {
         self.link.close()
     }
     fn ask(&mut self, op: ClientOp) -> Result<ClientAnswer> {
-        self.link.run(op, PATIENCE)?.map_err(|e| anyhow!("an operation on blocks failed: {e}"))
+        self.link.run(op, PATIENCE)?.map_err(|e| anyhow!("block operation failed: {e}"))
     }
 }
 
@@ -97,14 +102,14 @@ struct Shared {
     flushes: AtomicBool,
 }
 
-/// The same on a thread of its own, in the network of whoever starts it.
+/// Runs a [`BlockWriter`] on its own thread, in the network namespace of the thread that starts it.
 pub struct Steady {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<Result<usize>>>,
 }
 
 impl Steady {
-    /// Starts it.
+    /// Starts writing to `file`.
     pub fn begin(place: Place, file: &str, mib: u64, seed: u64) -> Result<Steady> {
         let shared = Arc::new(Shared::default());
         let (mine, file) = (shared.clone(), file.to_owned());
@@ -112,9 +117,9 @@ impl Steady {
             let mut b = Blocks::open(&place, &file, mib, Chance::of(&[seed, mib]))?;
             while !mine.times.is_enough() {
                 let flushes = mine.flushes.load(Ordering::Relaxed);
-                b.go_on(STEP * 10, |news| {
+                b.go_on(STEP * 10, |new_regions| {
                     mine.times.ended()?;
-                    mine.regions.lock().unwrap_or_else(PoisonError::into_inner).append(news);
+                    mine.regions.lock().unwrap_or_else(PoisonError::into_inner).append(new_regions);
                     Ok(mine.times.is_enough())
                 })?;
                 if flushes {
@@ -127,34 +132,34 @@ impl Steady {
         })?;
         Ok(Steady { shared, thread: Some(thread) })
     }
-    /// When its writes ended.
+    /// Returns the completion times of the writes.
     pub fn times(&self) -> &Times {
         &self.shared.times
     }
-    /// From now on it makes durable what it writes, every tenth of a second; or no more.
+    /// Enables or disables flushing every 100 ms.
     pub fn flushes(&self, on: bool) {
         self.shared.flushes.store(on, Ordering::Relaxed);
     }
-    /// Bytes of the regions that were written since this was asked last.
+    /// Returns the total size in bytes of the regions written since the previous call.
     pub fn dirty(&self) -> u64 {
         std::mem::take(&mut *self.shared.regions.lock().unwrap_or_else(PoisonError::into_inner)).len() as u64 * REGION
     }
-    /// An error if it met one.
+    /// Fails if the writer has stopped unexpectedly.
     pub fn check(&mut self) -> Result<()> {
         if self.thread.as_ref().is_some_and(|t| t.is_finished()) {
             self.join()?;
-            bail!("the writer of blocks ended by itself");
+            bail!("the block writer stopped unexpectedly");
         }
         Ok(())
     }
-    /// Ends it. How many blocks were compared with what was written.
+    /// Stops the writer and verifies its writes. Returns the number of blocks verified.
     pub fn end(mut self) -> Result<usize> {
         self.join()
     }
     fn join(&mut self) -> Result<usize> {
         self.shared.times.enough();
-        let thread = self.thread.take().context("the writer of blocks has ended")?;
-        thread.join().map_err(|_| anyhow!("the writer of blocks panicked"))?
+        let thread = self.thread.take().context("the block writer has already stopped")?;
+        thread.join().map_err(|_| anyhow!("the block writer panicked"))?
     }
 }
 impl Drop for Steady {

@@ -128,29 +128,30 @@ pub fn exit_code(result: Result<ExitCode>) -> ExitCode {
 }
 
 fn serve_forgetfs(mountpoint: &Path, backing: &Path, options: &Options) -> Result<()> {
-    // Blocked before any thread starts, so that each of them inherits it and only the loop below takes them.
+    // Block the signals before any thread starts. Threads inherit the mask, so only the loop below receives them.
     let mut signals = SigSet::empty();
     for s in [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGTERM, Signal::SIGINT] {
         signals.add(s);
     }
-    signals.thread_block().context("blocking signals")?;
+    signals.thread_block().context("failed to block signals")?;
     let disk = Forgetting::mount(backing, mountpoint, options).map_err(|e| anyhow!("{e}"))?;
-    println!("ready: {} forgets at SIGUSR1, seed {}", disk.path().display(), options.seed);
+    println!("ready: SIGUSR1 simulates a power cut on {}, seed {}", disk.path().display(), options.seed);
     let disk = std::sync::Arc::new(disk);
     let watched = std::sync::Arc::downgrade(&disk);
     std::thread::spawn(move || {
-        // An unmount from outside ends this process too; sigwait has no other way to learn of it.
+        // Exit after an external unmount too. Only a signal can wake the loop below from sigwait.
         while watched.upgrade().is_some_and(|d| !d.is_gone()) {
             std::thread::sleep(Duration::from_millis(100));
         }
         let _ = nix::sys::signal::kill(nix::unistd::Pid::this(), Signal::SIGTERM);
     });
     loop {
-        match signals.wait().context("waiting for signals")? {
+        match signals.wait().context("failed to wait for signals")? {
             Signal::SIGUSR1 => {
                 let r = disk.power_cut().map_err(|e| anyhow!("{e}"))?;
                 println!(
-                    "forgot: {} blocks lost, {} kept, {} torn, {} lengths; {} changes of names lost, {} kept",
+                    "power cut: {} blocks lost, {} kept, {} torn, {} file lengths reverted; {} namespace \
+                     changes lost, {} kept",
                     r.data.lost, r.data.kept, r.data.torn, r.data.lengths, r.names_lost, r.names_kept
                 );
             }
@@ -164,7 +165,7 @@ fn serve_forgetfs(mountpoint: &Path, backing: &Path, options: &Options) -> Resul
     }
     let mut disk = disk;
     loop {
-        // The watcher holds it for an instant at a time.
+        // The watcher thread holds its reference only briefly.
         match std::sync::Arc::try_unwrap(disk) {
             Ok(d) => return d.unmount().map_err(|e| anyhow!("{e}")),
             Err(d) => disk = d,

@@ -1,4 +1,4 @@
-//! Contents that tell where they belong, and comparison of files.
+//! Generates seeded random files and compares files.
 
 use crate::rng::Chance;
 use anyhow::{Context, Result, bail};
@@ -8,27 +8,27 @@ use std::path::Path;
 
 const PIECE: usize = 1 << 20;
 
-/// Writes a file of `mib` MiB that no compression makes smaller and that no other seed gives.
+/// Writes `mib` MiB of incompressible data determined by `seed`.
 pub fn random_file(path: &Path, mib: u64, seed: u64) -> Result<()> {
-    let mut file = File::create(path).with_context(|| format!("create `{}`", path.display()))?;
-    let chance = Chance::of(&[seed, mib]);
+    let mut file = File::create(path).with_context(|| format!("failed to create `{}`", path.display()))?;
+    let rng = Chance::of(&[seed, mib]);
     let mut piece = vec![0; PIECE];
     for _ in 0..mib {
         for word in piece.chunks_exact_mut(8) {
-            word.copy_from_slice(&chance.next().to_le_bytes());
+            word.copy_from_slice(&rng.next().to_le_bytes());
         }
-        file.write_all(&piece).with_context(|| format!("write `{}`", path.display()))?;
+        file.write_all(&piece).with_context(|| format!("failed to write `{}`", path.display()))?;
     }
     Ok(())
 }
 
-/// An error that names the first difference, unless both files hold the same.
+/// Fails with the position of the first difference unless both files have the same content.
 pub fn must_be_equal(a: &Path, b: &Path) -> Result<()> {
-    let open = |p: &Path| File::open(p).with_context(|| format!("open `{}`", p.display()));
+    let open = |p: &Path| File::open(p).with_context(|| format!("failed to open `{}`", p.display()));
     let (mut fa, mut fb) = (open(a)?, open(b)?);
     let (la, lb) = (fa.metadata()?.len(), fb.metadata()?.len());
     if la != lb {
-        bail!("`{}` has {la} bytes, `{}` {lb}", a.display(), b.display());
+        bail!("`{}` has {la} bytes, but `{}` has {lb}", a.display(), b.display());
     }
     let (mut pa, mut pb) = (vec![0; PIECE], vec![0; PIECE]);
     let mut at = 0;
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_is_found_where_it_is() {
+    fn first_difference_is_reported() {
         let dir = std::env::temp_dir().join(format!("content-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let (a, b) = (dir.join("a"), dir.join("b"));

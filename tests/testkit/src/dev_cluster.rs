@@ -1,4 +1,4 @@
-//! A cluster that `pstorage dev` runs: started, asked, stopped, and cleaned up whatever happens.
+//! Starts, queries and stops a `pstorage dev` cluster, and cleans it up even if the test fails.
 
 use crate::library_client::Place;
 use crate::process::{Process, wait_until};
@@ -13,13 +13,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use types::{ClusterId, MdsId};
 
-/// Start and stop take at most so long before a story gives up.
+/// The timeout for starting, stopping and querying the cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Looks at counts are so far apart, and so many at most.
+/// The interval and maximum number of polls while waiting for a counter to settle.
 const APART: Duration = Duration::from_secs(2);
 const SETTLING: u32 = 20;
 
-/// The cluster.
+/// A cluster run by `pstorage dev`. Dropping it stops the cluster.
 pub struct Dev {
     product: Product,
     name: String,
@@ -31,154 +31,163 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// A cluster in the folder `dir`, which need not exist. It does not run yet.
+    /// Describes a cluster in `dir`, which need not exist, without starting it.
     pub fn new(product: &Product, dir: &Path, durability: &'static str) -> Dev {
         let name = format!("e2e-{}-{durability}", std::process::id());
         Dev { product: product.clone(), name, dir: dir.into(), durability, mount: None, process: None, readies: 0 }
     }
-    /// Mounted on `point`, which exists, while it runs.
+    /// Makes the cluster mount itself on the existing directory `point` while it runs.
     pub fn mounted_on(mut self, point: &Path) -> Dev {
         self.mount = Some(point.into());
         self
     }
-    /// Its folder.
+    /// Returns the cluster's directory.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
     fn log(&self) -> PathBuf {
         self.dir.with_extension("log")
     }
-    /// Starts it. Returns the time until it says that it is ready.
+    /// Starts the cluster and returns the time it took to become ready.
     pub fn start(&mut self) -> Result<Duration> {
         self.start_by(|c| c)
     }
-    /// The same, by a command that starts this one.
-    pub fn start_by(&mut self, by: impl FnOnce(Command) -> Command) -> Result<Duration> {
+    /// Like [`Self::start`], but lets `wrap` modify or wrap the `pstorage dev` command.
+    pub fn start_by(&mut self, wrap: impl FnOnce(Command) -> Command) -> Result<Duration> {
         let mut c = Command::new(self.product.exe());
         c.args(["dev", "--name", &self.name, "--durability", self.durability, "--dir"]).arg(&self.dir);
         if let Some(point) = &self.mount {
             c.arg("--mount").arg(point);
         }
-        let begun = Instant::now();
-        let p = self.process.insert(Process::start("dev", by(c), &self.dir.with_extension("log"))?);
+        let started = Instant::now();
+        let p = self.process.insert(Process::start("dev", wrap(c), &self.dir.with_extension("log"))?);
         p.wait_for(" is ready ", self.readies, PATIENCE)?;
-        let took = begun.elapsed();
+        let elapsed = started.elapsed();
         self.readies += 1;
-        Ok(took)
+        Ok(elapsed)
     }
-    /// SIGINT, as from a terminal; waits for the end.
+    /// Stops the cluster with SIGINT and returns the time it took to exit.
     pub fn stop(&mut self) -> Result<Duration> {
-        let Some(mut p) = self.process.take() else { bail!("dev does not run") };
-        let begun = Instant::now();
+        let Some(mut p) = self.process.take() else { bail!("`pstorage dev` is not running") };
+        let started = Instant::now();
         p.signal(Signal::SIGINT)?;
         let status = p.wait(PATIENCE)?;
-        let took = begun.elapsed();
-        let said = p.output()?;
-        if !status.success() || said.contains("does not stop; killing it") {
-            bail!("dev ended with {status}; it said last: {}", tail(&said));
+        let elapsed = started.elapsed();
+        let output = p.output()?;
+        if !status.success() || output.contains("did not stop in time; killing it") {
+            bail!("`pstorage dev` exited with {status}; last output: {}", tail(&output));
         }
         match servers_below(&self.dir).first() {
-            Some((repo, pid)) => bail!("dev has ended, but {} ({pid}) still runs", repo.display()),
-            None => Ok(took),
+            Some((repo, pid)) => {
+                bail!("`pstorage dev` has exited, but {} (pid {pid}) is still running", repo.display())
+            }
+            None => Ok(elapsed),
         }
     }
-    /// An error if it has ended by itself.
+    /// Fails if `pstorage dev` has exited unexpectedly.
     pub fn check(&mut self) -> Result<()> {
-        let Some(p) = &mut self.process else { bail!("dev does not run") };
+        let Some(p) = &mut self.process else { bail!("`pstorage dev` is not running") };
         match p.ended()? {
-            Some(status) => bail!("dev ended by itself with {status}; it said last: {}", tail(&p.output()?)),
+            Some(status) => {
+                bail!("`pstorage dev` exited unexpectedly with {status}; last output: {}", tail(&p.output()?))
+            }
             None => Ok(()),
         }
     }
-    /// `pstorage -c NAME ARGS`; an error unless it succeeds.
-    pub fn must(&self, args: &[&str], most: Duration) -> Result<Said> {
+    /// Runs `pstorage -c NAME ARGS` and fails unless it succeeds.
+    pub fn must(&self, args: &[&str], timeout: Duration) -> Result<Said> {
         let all: Vec<&str> = ["-c", &self.name].into_iter().chain(args.iter().copied()).collect();
-        self.product.must(&all, most)
+        self.product.must(&all, timeout)
     }
-    /// `pstorage -c NAME`, to be started by whoever adds more.
+    /// Builds the command `pstorage -c NAME`, to which the caller adds arguments.
     pub fn command(&self) -> Command {
         let mut c = Command::new(self.product.exe());
         c.args(["-c", &self.name]);
         c
     }
-    /// Starts `pstorage -c NAME ARGS` and goes on.
+    /// Starts `pstorage -c NAME ARGS` in the background.
     pub fn begin(&self, what: &str, args: &[&str]) -> Result<Process> {
         let mut c = self.command();
         c.args(args);
         Ok(Process::start(what, c, &self.log().with_file_name("begun.log"))?)
     }
-    /// `status --json`, healthy or not.
+    /// Returns the output of `status --json`, whether or not the cluster is healthy.
     pub fn status(&self) -> Result<Value> {
-        let said = self.product.call(&["-c", &self.name, "status", "--json"], PATIENCE)?;
-        serde_json::from_str(&said.out)
-            .with_context(|| format!("`status` ended with {} and said no JSON: {}", said.status, said.err.trim()))
+        let output = self.product.call(&["-c", &self.name, "status", "--json"], PATIENCE)?;
+        serde_json::from_str(&output.out).with_context(|| {
+            format!("`status` exited with {} and printed no valid JSON: {}", output.status, output.err.trim())
+        })
     }
-    /// Waits until `status` finds everything healthy: all servers answer, all chunks have all copies.
-    pub fn wait_healthy(&self, most: Duration) -> Result<Duration> {
-        wait_healthy(most, || self.status())
+    /// Waits until `status` reports a healthy cluster: all servers respond and all chunks are fully replicated.
+    pub fn wait_healthy(&self, timeout: Duration) -> Result<Duration> {
+        wait_healthy(timeout, || self.status())
     }
-    /// A count that chunk servers tell in `status`, of the one whose repository has that name or of all together, once two
-    /// looks agree that are further apart than servers take to tell and mounts to write out.
+    /// Returns a chunk server counter from `status`, for the repository named `of` or summed over all servers. Waits
+    /// until two consecutive polls agree. The polls are further apart than the servers' reporting interval and the
+    /// mounts' write-back delay.
     pub fn settled(&self, of: Option<&str>, count: &str) -> Result<u64> {
         let id = of.map(|name| self.server_id(name)).transpose()?;
-        let look = || {
+        let poll = || {
             let status = self.status()?;
             let servers = status["report"]["cs"].as_array().context("status lists no chunk servers")?;
-            let meant = servers.iter().filter(|c| id.as_ref().is_none_or(|id| c["id"] == *id));
-            let counts = meant.map(|c| c[count].as_u64().with_context(|| format!("status tells no `{count}`")));
+            let selected = servers.iter().filter(|c| id.as_ref().is_none_or(|id| c["id"] == *id));
+            let counts =
+                selected.map(|c| c[count].as_u64().with_context(|| format!("status has no counter `{count}`")));
             counts.sum::<Result<u64>>()
         };
-        let mut before = look()?;
+        let mut before = poll()?;
         for _ in 0..SETTLING {
             std::thread::sleep(APART);
-            let now = look()?;
+            let now = poll()?;
             if now == before {
                 return Ok(now);
             }
             before = now;
         }
-        bail!("`{count}` changes for {} s after the last write", (APART * SETTLING).as_secs())
+        bail!("`{count}` was still changing {} s after the last write", (APART * SETTLING).as_secs())
     }
     fn server_id(&self, name: &str) -> Result<Value> {
         let text = std::fs::read_to_string(self.dir.join(name).join("cs.json"))?;
         Ok(serde_json::from_str::<Value>(&text)?["id"].clone())
     }
-    /// Number of the metadata server that leads.
+    /// Returns the id of the metadata leader.
     pub fn leader(&self) -> Result<u64> {
         let status = self.status()?;
         let servers = status["report"]["mds"].as_array().context("status lists no metadata servers")?;
         let leader = servers.iter().find(|m| m["leader"] == true).and_then(|m| m["id"].as_u64());
-        leader.context("status names no leader")
+        leader.context("status reports no leader")
     }
-    /// kill -9 for the server whose repository is `name` below the folder. Returns when that was.
+    /// Sends SIGKILL to the server whose repository is `name`, and returns the time of the kill.
     pub fn kill9(&self, name: &str) -> Result<Instant> {
-        let pid = self.pid(name).with_context(|| format!("{name} does not run"))?;
-        kill(pid, Signal::SIGKILL).with_context(|| format!("kill {name}"))?;
+        let pid = self.pid(name).with_context(|| format!("{name} is not running"))?;
+        kill(pid, Signal::SIGKILL).with_context(|| format!("failed to kill {name}"))?;
         Ok(Instant::now())
     }
-    /// Stops the process that starts servers again, so that one stays dead; the servers go on. Until [`Self::tend`].
+    /// Suspends the `pstorage dev` process so that it does not restart dead servers, until [`Self::resume_restarts`].
+    /// The servers keep running.
     pub fn neglect(&self) -> Result<()> {
         self.tell_parent(Signal::SIGSTOP)
     }
-    /// Dead servers are started again from now on.
+    /// Lets `pstorage dev` restart dead servers again.
     pub fn tend(&self) -> Result<()> {
         self.tell_parent(Signal::SIGCONT)
     }
     fn tell_parent(&self, signal: Signal) -> Result<()> {
-        let p = self.process.as_ref().context("dev does not run")?;
-        kill(Pid::from_raw(p.pid().cast_signed()), signal).with_context(|| format!("{signal} for dev"))
+        let p = self.process.as_ref().context("`pstorage dev` is not running")?;
+        kill(Pid::from_raw(p.pid().cast_signed()), signal)
+            .with_context(|| format!("failed to send {signal} to `pstorage dev`"))
     }
-    /// What the server whose repository is `name` below the folder has said.
+    /// Returns the log of the server whose repository is `name`.
     pub fn said(&self, name: &str) -> Result<String> {
         let path = self.dir.join(format!("{name}.log"));
-        std::fs::read_to_string(&path).with_context(|| format!("read `{}`", path.display()))
+        std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))
     }
-    /// Process of the server whose repository is `name` below the folder, as `mds1` or `cs2`.
+    /// Returns the process id of the server whose repository is `name`, such as `mds1` or `cs2`.
     pub fn pid(&self, name: &str) -> Option<Pid> {
         let repo = self.dir.join(name);
         servers_below(&self.dir).into_iter().find(|(r, _)| *r == repo).map(|(_, p)| p)
     }
-    /// Where clients find it.
+    /// Returns what a client needs to connect to the cluster.
     pub fn place(&self) -> Result<Place> {
         read_place(&self.dir.join("mds1"))
     }
@@ -189,7 +198,7 @@ impl Drop for Dev {
         if self.process.is_some()
             && let Err(e) = self.stop()
         {
-            eprintln!("stopping the cluster: {e:#}");
+            eprintln!("failed to stop the cluster: {e:#}");
         }
         self.process = None;
         kill_servers_below(&self.dir);
@@ -200,39 +209,39 @@ impl Drop for Dev {
     }
 }
 
-/// Waits until a status says `healthy`.
-pub fn wait_healthy(most: Duration, mut status: impl FnMut() -> Result<Value>) -> Result<Duration> {
-    let begun = Instant::now();
+/// Polls `status` until it reports `healthy`, and returns the time this took.
+pub fn wait_healthy(timeout: Duration, mut status: impl FnMut() -> Result<Value>) -> Result<Duration> {
+    let started = Instant::now();
     loop {
-        // While servers come back nobody may answer; that is what is waited for.
+        // Errors are expected while servers restart, so keep polling.
         let now = status();
         if let Ok(s) = &now
             && s["healthy"] == Value::Bool(true)
         {
-            return Ok(begun.elapsed());
+            return Ok(started.elapsed());
         }
-        if begun.elapsed() > most {
-            bail!("the cluster is not healthy after {} s: {now:#?}", most.as_secs());
+        if started.elapsed() > timeout {
+            bail!("timed out after {} s waiting for a healthy cluster: {now:#?}", timeout.as_secs());
         }
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// Waits until a status has so many metadata servers that vote and answer.
-pub fn wait_voters(count: usize, most: Duration, mut status: impl FnMut() -> Result<Value>) -> Result<()> {
-    let decides = |m: &&Value| m["voter"] == true && m["alive"] == true;
-    wait_until("metadata servers that decide", most, || {
+/// Polls `status` until exactly `count` metadata servers are voting and alive.
+pub fn wait_voters(count: usize, timeout: Duration, mut status: impl FnMut() -> Result<Value>) -> Result<()> {
+    let is_live_voter = |m: &&Value| m["voter"] == true && m["alive"] == true;
+    wait_until("the metadata servers to become voters", timeout, || {
         let status = status().unwrap_or_default();
-        status["report"]["mds"].as_array().is_some_and(|all| all.iter().filter(decides).count() == count)
+        status["report"]["mds"].as_array().is_some_and(|all| all.iter().filter(is_live_voter).count() == count)
     })?;
     Ok(())
 }
 
-/// Where clients find the cluster of a metadata server's repository.
+/// Reads the cluster's identity and client addresses from a metadata server's repository.
 pub fn read_place(repo: &Path) -> Result<Place> {
     let path = repo.join("mds.json");
-    let text = std::fs::read_to_string(&path).with_context(|| format!("read `{}`", path.display()))?;
-    let v: Value = serde_json::from_str(&text).with_context(|| format!("`{}`", path.display()))?;
+    let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
+    let v: Value = serde_json::from_str(&text).with_context(|| format!("failed to parse `{}`", path.display()))?;
     let parse = || -> Option<Place> {
         let cluster = ClusterId(u128::from_str_radix(v["cluster_id"].as_str()?, 16).ok()?);
         let mut mds = Vec::new();
@@ -243,10 +252,10 @@ pub fn read_place(repo: &Path) -> Result<Place> {
         }
         Some(Place { cluster, name: v["cluster"].as_str()?.into(), mds })
     };
-    parse().with_context(|| format!("`{}` does not say where the cluster is", path.display()))
+    parse().with_context(|| format!("`{}` has no valid cluster id, name or peer list", path.display()))
 }
 
-/// Removes what `dev` wrote for a name outside its folder.
+/// Removes the configuration that `pstorage dev` wrote for cluster `name` outside its directory.
 fn forget_name(name: &str) {
     let var = |v: &str| std::env::var_os(v).map(PathBuf::from);
     let user = var("XDG_CONFIG_HOME").or_else(|| var("HOME").map(|h| h.join(".config"))).map(|d| d.join("pstorage"));
@@ -255,12 +264,12 @@ fn forget_name(name: &str) {
         if own.exists()
             && let Err(e) = std::fs::remove_dir_all(&own)
         {
-            eprintln!("removing {}: {e}", own.display());
+            eprintln!("failed to remove {}: {e}", own.display());
         }
     }
 }
 
-fn tail(said: &str) -> String {
-    let lines: Vec<&str> = said.lines().collect();
+fn tail(output: &str) -> String {
+    let lines: Vec<&str> = output.lines().collect();
     lines[lines.len().saturating_sub(8)..].join("\n")
 }

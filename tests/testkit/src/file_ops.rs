@@ -1,4 +1,4 @@
-//! Many files of one folder: what is done to each of them, by several threads.
+//! Runs file operations on many files from several threads.
 
 use anyhow::{Context, Result, bail};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -7,63 +7,63 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What is done to a file; the bytes are those that it has or gets.
+/// An operation on one file. The bytes are the content to write or to expect.
 pub type Step = fn(&Path, &[u8]) -> Result<()>;
 
-/// Does it with so many files of a folder, shared out among threads; how long that takes.
+/// Runs `step` on the files `f0`, `f1`, ... of a directory from `threads` threads. Returns the elapsed time.
 pub fn each(
-    folder: &Path,
+    directory: &Path,
     files: usize,
     threads: usize,
     step: impl Fn(&Path) -> Result<()> + Sync,
 ) -> Result<Duration> {
-    let paths: Vec<PathBuf> = (0..files).map(|i| folder.join(format!("f{i}"))).collect();
+    let paths: Vec<PathBuf> = (0..files).map(|i| directory.join(format!("f{i}"))).collect();
     each_of(&paths, threads, step)
 }
-/// The same with these files: the first thread gets the first one, the second thread the second, and so on around.
+/// Runs `step` on `paths`, which are assigned to the threads round-robin. Returns the elapsed time.
 pub fn each_of(paths: &[PathBuf], threads: usize, step: impl Fn(&Path) -> Result<()> + Sync) -> Result<Duration> {
-    let begun = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|s| {
         let share = |t| paths.iter().skip(t).step_by(threads).try_for_each(|p| step(p));
         let workers: Vec<_> = (0..threads).map(|t| s.spawn(move || share(t))).collect();
-        workers.into_iter().try_for_each(|w| w.join().expect("steps do not panic"))
+        workers.into_iter().try_for_each(|w| w.join().expect("a file operation panicked"))
     })?;
-    Ok(begun.elapsed())
+    Ok(started.elapsed())
 }
 
-/// Makes it, empty.
+/// Creates an empty file.
 pub fn create(path: &Path, _: &[u8]) -> Result<()> {
-    File::create_new(path).map(drop).with_context(|| format!("create `{}`", path.display()))
+    File::create_new(path).map(drop).with_context(|| format!("failed to create `{}`", path.display()))
 }
-/// Asks for its attributes.
+/// Reads the file's attributes.
 pub fn look(path: &Path, _: &[u8]) -> Result<()> {
-    std::fs::metadata(path).map(drop).with_context(|| format!("look at `{}`", path.display()))
+    std::fs::metadata(path).map(drop).with_context(|| format!("failed to stat `{}`", path.display()))
 }
-/// Removes it.
+/// Removes the file.
 pub fn unlink(path: &Path, _: &[u8]) -> Result<()> {
-    std::fs::remove_file(path).with_context(|| format!("remove `{}`", path.display()))
+    std::fs::remove_file(path).with_context(|| format!("failed to remove `{}`", path.display()))
 }
-/// Writes it anew.
+/// Replaces the file's content with `data`.
 pub fn write(path: &Path, data: &[u8]) -> Result<()> {
-    let mut f = File::create(path).with_context(|| format!("create `{}`", path.display()))?;
-    f.write_all(data).with_context(|| format!("write `{}`", path.display()))
+    let mut f = File::create(path).with_context(|| format!("failed to create `{}`", path.display()))?;
+    f.write_all(data).with_context(|| format!("failed to write `{}`", path.display()))
 }
-/// Reads it and compares.
+/// Reads the file and verifies that it contains `data`.
 pub fn read(path: &Path, data: &[u8]) -> Result<()> {
-    let mut f = File::open(path).with_context(|| format!("open `{}`", path.display()))?;
-    // What this kernel has of it in memory goes first.
+    let mut f = File::open(path).with_context(|| format!("failed to open `{}`", path.display()))?;
+    // Evict the file from the page cache first.
     posix_fadvise(&f, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
     let mut got = Vec::with_capacity(data.len() + 1);
-    f.read_to_end(&mut got).with_context(|| format!("read `{}`", path.display()))?;
+    f.read_to_end(&mut got).with_context(|| format!("failed to read `{}`", path.display()))?;
     if got != data {
-        bail!("`{}` has {} bytes that differ from what was written", path.display(), got.len());
+        bail!("`{}` ({} bytes) differs from what was written", path.display(), got.len());
     }
     Ok(())
 }
 
-/// Names and attributes leave the kernel's memory; only root can ask for that.
+/// Drops the kernel's dentry and inode caches. Requires root.
 pub fn forget_names() -> Result<()> {
-    std::fs::write("/proc/sys/vm/drop_caches", "2\n").context("drop the kernel's names; run this as root")
+    std::fs::write("/proc/sys/vm/drop_caches", "2\n").context("failed to drop the dentry and inode caches; run as root")
 }
 
 #[cfg(test)]
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_step_is_done_to_every_file() {
+    fn every_operation_runs_on_every_file() {
         let dir = std::env::temp_dir().join(format!("many-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         let data = vec![7; 64 << 10];

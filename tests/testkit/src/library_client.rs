@@ -1,4 +1,4 @@
-//! A client of the cluster on the calling thread, through the library.
+//! A blocking wrapper that runs the client library's event loop on the calling thread.
 
 use anyhow::{Context, Result, anyhow, bail};
 use client::{Client, ClientAnswer, ClientConfig, ClientError, ClientOp};
@@ -11,24 +11,24 @@ use wire::LeaseKind;
 use wire::hello::Hello;
 use wire::names::{MetaOp, MetaOutcome, NewInode};
 
-/// The root folder.
+/// The root directory.
 pub const ROOT: InodeId = InodeId(1);
 
-/// Where a cluster is.
+/// What a client needs to connect to a cluster.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Hidden id.
+    /// The cluster id.
     pub cluster: ClusterId,
-    /// Name.
+    /// The cluster name.
     pub name: String,
-    /// Metadata servers with their addresses for clients.
+    /// The metadata servers and their client addresses.
     pub mds: Vec<(MdsId, SocketAddr)>,
 }
 
-/// What came of an operation, with its ticket.
+/// The ticket and result of a completed operation.
 pub type Answer = (u64, std::result::Result<ClientAnswer, ClientError>);
 
-/// A client with a session.
+/// A client with an open session.
 pub struct Link {
     inner: Loop<Client>,
     next: u64,
@@ -36,9 +36,9 @@ pub struct Link {
 }
 
 impl Link {
-    /// Connects; waits for a session.
-    pub fn open(place: &Place, patience: Duration) -> Result<Link> {
-        let me = Incarnation(::host::random::nonzero_u64().context("random numbers")?);
+    /// Connects to the cluster and waits for a session.
+    pub fn open(place: &Place, timeout: Duration) -> Result<Link> {
+        let me = Incarnation(::host::random::nonzero_u64().context("failed to get random numbers")?);
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos() as i64);
         let now = ::host::clock::now();
         let ids = place.mds.iter().map(|m| m.0).collect();
@@ -51,17 +51,21 @@ impl Link {
             }
         });
         let inner = Loop::new(node, config).map_err(|e| anyhow!("{e}"))?;
-        let mut link = Link { inner, next: 1, done: VecDeque::new() };
-        let begun = Instant::now();
-        while !link.inner.node().attached() {
-            if begun.elapsed() > patience {
-                bail!("no session with cluster `{}` within {} s", place.name, patience.as_secs());
+        let mut client = Link { inner, next: 1, done: VecDeque::new() };
+        let started = Instant::now();
+        while !client.inner.node().attached() {
+            if started.elapsed() > timeout {
+                bail!(
+                    "failed to open a session with cluster `{}`: timed out after {} s",
+                    place.name,
+                    timeout.as_secs()
+                );
             }
-            link.turn(Duration::from_millis(20))?;
+            client.turn(Duration::from_millis(20))?;
         }
-        Ok(link)
+        Ok(client)
     }
-    /// Begins an operation.
+    /// Submits an operation and returns its ticket.
     pub fn submit(&mut self, op: ClientOp) -> u64 {
         let ticket = self.next;
         self.next += 1;
@@ -71,21 +75,21 @@ impl Link {
         self.inner.apply(fx);
         ticket
     }
-    /// One turn of the loop, at most this long.
+    /// Runs one iteration of the event loop, blocking for at most `limit`.
     pub fn turn(&mut self, limit: Duration) -> Result<()> {
         self.inner.turn(Some(limit)).map_err(|e| anyhow!("{e}"))?;
         self.done.extend(self.inner.node_mut().finished());
         Ok(())
     }
-    /// An answer that has come, in the order of coming.
+    /// Returns the oldest completion that has not been taken yet.
     pub fn take(&mut self) -> Option<Answer> {
         self.done.pop_front()
     }
-    /// Carries out one operation while no other is under way.
-    pub fn run(&mut self, op: ClientOp, most: Duration) -> Result<std::result::Result<ClientAnswer, ClientError>> {
+    /// Runs one operation to completion. No other operation may be in flight, because its result would be discarded.
+    pub fn run(&mut self, op: ClientOp, timeout: Duration) -> Result<std::result::Result<ClientAnswer, ClientError>> {
         let what = format!("{op:?}");
         let ticket = self.submit(op);
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             if let Some((t, a)) = self.take() {
                 if t == ticket {
@@ -93,39 +97,39 @@ impl Link {
                 }
                 continue;
             }
-            if begun.elapsed() > most {
+            if started.elapsed() > timeout {
                 let short: String = what.chars().take(120).collect();
-                bail!("no answer within {} s to {short}", most.as_secs());
+                bail!("timed out after {} s waiting for {short}", timeout.as_secs());
             }
             self.turn(Duration::from_millis(20))?;
         }
     }
-    /// The file of that name in the root folder, with a lease of that kind if one is wanted.
-    pub fn look_up(&mut self, name: &str, want: LeaseKind, most: Duration) -> Result<InodeId> {
+    /// Looks up `name` in the root directory and requests the lease `want`.
+    pub fn look_up(&mut self, name: &str, want: LeaseKind, timeout: Duration) -> Result<InodeId> {
         let op = MetaOp::Lookup { parent: ROOT, name: name.as_bytes().to_vec() };
-        match self.run(ClientOp::Meta { op, want }, most)? {
+        match self.run(ClientOp::Meta { op, want }, timeout)? {
             Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) => Ok(attr.ino),
-            other => bail!("looking `{name}` up: {other:?}"),
+            other => bail!("failed to look up `{name}`: {other:?}"),
         }
     }
-    /// Makes a file and holds the lease to write it.
-    pub fn create(&mut self, name: &str, most: Duration) -> Result<InodeId> {
+    /// Creates a file in the root directory and acquires its write lease.
+    pub fn create(&mut self, name: &str, timeout: Duration) -> Result<InodeId> {
         let op = ClientOp::Meta { op: create(name, None), want: LeaseKind::Write };
-        match self.run(op, most)? {
+        match self.run(op, timeout)? {
             Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) => Ok(attr.ino),
-            Ok(other) => bail!("creating {name}: answered {other:?}"),
-            Err(e) => bail!("creating {name}: {e}"),
+            Ok(other) => bail!("failed to create {name}: unexpected reply {other:?}"),
+            Err(e) => bail!("failed to create {name}: {e}"),
         }
     }
-    /// Gives everything back.
+    /// Releases all leases and closes the session.
     pub fn close(mut self) -> Result<()> {
-        // After two seconds without an answer the session ends by itself.
+        // Give up after two seconds; the session then expires on its own.
         let _ = self.run(ClientOp::Detach, Duration::from_secs(2));
         self.turn(Duration::ZERO)
     }
 }
 
-/// Creation of a file in the root folder.
+/// Builds the operation that creates a file in the root directory, with optional inline data.
 pub fn create(name: &str, body: Option<Vec<u8>>) -> MetaOp {
     let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
     MetaOp::Create { parent: ROOT, name: name.as_bytes().to_vec(), new, body, layout: None, exclusive: true }

@@ -5,7 +5,7 @@ use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The process that serves this mount point.
+/// Returns the process that serves the mount at `point`.
 pub fn mount_process(point: &Path) -> Result<Pid> {
     let point = point.as_os_str().as_encoded_bytes();
     for e in std::fs::read_dir("/proc")? {
@@ -19,7 +19,7 @@ pub fn mount_process(point: &Path) -> Result<Pid> {
     bail!("no process serves the mount")
 }
 
-/// Where a mount may be left behind by a story that failed.
+/// Lazily unmounts `point` in case a failed test left it mounted. Errors are ignored.
 pub fn clean_up(point: &Path) {
     let _ = Command::new("umount").arg("-l").arg(PathBuf::from(point)).stderr(Stdio::null()).status();
 }

@@ -1,4 +1,4 @@
-//! Three hosts, each with a metadata server and a chunk server on a disk that forgets.
+//! A cluster of three hosts that can lose power, each with a metadata server and a chunk server on a forgetfs disk.
 
 use crate::dev_cluster::Dev;
 use crate::forgetfs::{Forgetting, Options};
@@ -14,16 +14,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use types::{BootVerifier, ChunkId, CsId, View};
 
-/// Hosts.
+/// The number of hosts.
 pub const HOSTS: usize = 3;
-/// Kinds of server on each, as their repositories are named.
+/// The server kinds on each host, which are also the prefixes of their repository names.
 pub const KINDS: [&str; 2] = ["mds", "cs"];
-/// Bytes under one checksum.
+/// The number of bytes that one checksum covers.
 const BLOCK: usize = 4096;
 const STOP_MAX: Duration = Duration::from_secs(30);
 
 struct Machine {
-    /// Before the disk, because its processes use it.
+    /// Declared before the disk, so that its processes are killed before the unmount.
     host: Host,
     disk: Option<Forgetting>,
     backing: PathBuf,
@@ -31,7 +31,7 @@ struct Machine {
     number: usize,
 }
 
-/// All of them, and the name of their cluster.
+/// The three hosts and their cluster.
 pub struct Machines {
     machines: Vec<Machine>,
     dev: Dev,
@@ -39,22 +39,23 @@ pub struct Machines {
 }
 
 impl Machines {
-    /// Makes a cluster with the program's own means in `dir`, spreads it over hosts, starts it.
+    /// Creates a cluster in `dir` with `pstorage dev`, moves its repositories to the hosts and starts the servers.
     pub fn new(product: &Product, dir: &Path, durability: &'static str, seed: u64) -> Result<Machines> {
-        std::fs::create_dir(dir).with_context(|| format!("make `{}`", dir.display()))?;
+        std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let mut dev = Dev::new(product, &dir.join("dev"), durability);
         dev.start()?;
         dev.stop()?;
-        let tool = std::env::current_exe().context("this program's own path")?;
+        let tool = std::env::current_exe().context("failed to locate the current executable")?;
         let mut machines = Vec::new();
         for number in 1..=HOSTS {
             let (backing, mnt) = (dir.join(format!("backing{number}")), dir.join(format!("mnt{number}")));
             for d in [&backing, &mnt] {
-                std::fs::create_dir(d).with_context(|| format!("make `{}`", d.display()))?;
+                std::fs::create_dir(d).with_context(|| format!("failed to create `{}`", d.display()))?;
             }
             for kind in KINDS {
                 let repo = format!("{kind}{number}");
-                std::fs::rename(dev.dir().join(&repo), backing.join(&repo)).with_context(|| format!("move {repo}"))?;
+                std::fs::rename(dev.dir().join(&repo), backing.join(&repo))
+                    .with_context(|| format!("failed to move {repo}"))?;
             }
             let host = Host::new(&format!("{durability}{number}"), &tool, &dir.join(format!("logs{number}")))?;
             let options = Options { seed: seed.wrapping_mul(31).wrapping_add(number as u64), ..Options::default() };
@@ -65,16 +66,16 @@ impl Machines {
         m.start_all()?;
         Ok(m)
     }
-    /// Repository of a metadata server.
+    /// Returns the repository of the first metadata server.
     pub fn repo(&self) -> PathBuf {
         let m = &self.machines[0];
         m.mnt.join(format!("mds{}", m.number))
     }
-    /// Where the commands find the cluster.
+    /// Returns a handle for running commands against the cluster.
     pub fn dev(&self) -> &Dev {
         &self.dev
     }
-    /// Starts every server that does not run.
+    /// Starts every server that is not running.
     pub fn start_all(&mut self) -> Result<()> {
         for m in &mut self.machines {
             for kind in KINDS {
@@ -92,22 +93,22 @@ impl Machines {
         }
         Ok(())
     }
-    /// An error if a server has ended by itself.
+    /// Fails if a server has exited unexpectedly.
     pub fn check(&mut self) -> Result<()> {
         for m in &mut self.machines {
             for kind in KINDS {
                 if let Some(p) = m.host.process(kind)
                     && let Some(status) = p.ended()?
                 {
-                    let said = p.output()?;
-                    let last = said.lines().last().unwrap_or_default();
-                    bail!("{kind}{} ended by itself with {status}; it said last: {last}", m.number);
+                    let output = p.output()?;
+                    let last = output.lines().last().unwrap_or_default();
+                    bail!("{kind}{} exited unexpectedly with {status}; last output: {last}", m.number);
                 }
             }
         }
         Ok(())
     }
-    /// kill -9 for these (host from 0, kind), all at once.
+    /// Kills these servers simultaneously. Each is given as a zero-based host index and a kind.
     pub fn kill(&mut self, victims: &[(usize, &str)]) -> Result<()> {
         for (h, kind) in victims {
             if let Some(p) = self.machines[*h].host.process(kind) {
@@ -121,13 +122,14 @@ impl Machines {
         }
         Ok(())
     }
-    /// All hosts, as [`Machines::power_loss`] numbers them.
+    /// Returns the indexes of all hosts, for [`Self::power_loss`].
     pub fn all() -> Vec<usize> {
         (0..HOSTS).collect()
     }
-    /// These hosts (from 0) lose power at once; their disks come back with what they had not forgotten.
+    /// Cuts the power of these hosts (zero-based) simultaneously, then powers their disks on again with the data that
+    /// survived.
     pub fn power_loss(&mut self, hosts: &[usize]) -> Result<()> {
-        // At one moment for all; what follows takes its time and concerns only the dead.
+        // Kill all processes first, so that the hosts fail together. Rolling back the disks is slow.
         for h in hosts {
             for kind in KINDS {
                 if let Some(p) = self.machines[*h].host.process(kind) {
@@ -144,14 +146,15 @@ impl Machines {
         }
         Ok(())
     }
-    /// Stops all servers in order and compares all copies of these chunks, `bytes` of each. Returns blocks compared.
+    /// Stops all servers cleanly and checks that all replicas of `chunks` agree in their first `bytes` bytes. Returns
+    /// the number of blocks compared.
     pub fn compare_copies(mut self, chunks: &[(ChunkId, View)], bytes: u32) -> Result<u64> {
         for kind in ["cs", "mds"] {
             for m in &mut self.machines {
                 let Some(p) = m.host.process(kind) else { bail!("{kind}{} was never started", m.number) };
                 let status = p.terminate(STOP_MAX)?;
                 if !status.success() {
-                    bail!("{kind}{} ended with {status} at a stop in order", m.number);
+                    bail!("{kind}{} exited with {status} during a clean shutdown", m.number);
                 }
             }
         }
@@ -160,14 +163,14 @@ impl Machines {
             if let Some(d) = m.disk.take() {
                 d.unmount()?;
             }
-            let folder = m.backing.join(format!("cs{}", m.number));
-            let text = std::fs::read_to_string(folder.join("cs.json"))?;
+            let directory = m.backing.join(format!("cs{}", m.number));
+            let text = std::fs::read_to_string(directory.join("cs.json"))?;
             let desc: serde_json::Value = serde_json::from_str(&text)?;
             let id = desc["id"].as_u64().and_then(|i| u32::try_from(i).ok()).context("cs.json has no id")?;
-            let disk = RealDisk::open(&folder.join("store"), ::host::real::Options::default())?;
+            let disk = RealDisk::open(&directory.join("store"), ::host::real::Options::default())?;
             let (store, report) = chunk_store::open(&mut disk.folder(), None, OpenOptions::new(BootVerifier(1)))?;
             if report.memory_lost {
-                bail!("cs{} stopped in order, but its store does not say so", m.number);
+                bail!("cs{} was shut down cleanly, but its store reports an unclean shutdown", m.number);
             }
             stores.insert(CsId(id), (disk, store));
         }
@@ -175,23 +178,31 @@ impl Machines {
         for (chunk, view) in chunks {
             let mut first: Option<(CsId, Vec<u8>)> = None;
             for member in &view.members {
-                let (disk, store) = stores.get(&member.cs).with_context(|| format!("no store of cs {}", member.cs))?;
-                let copy = store.copy(*chunk).with_context(|| format!("cs {} has no copy of {chunk}", member.cs))?;
-                if copy.copy != member.copy || copy.unclean || copy.joining.is_some() {
-                    bail!("cs {} is a member of chunk {chunk} with copy {}, but has {copy:?}", member.cs, member.copy);
+                let (disk, store) =
+                    stores.get(&member.cs).with_context(|| format!("no store found for chunk server {}", member.cs))?;
+                let replica = store
+                    .copy(*chunk)
+                    .with_context(|| format!("chunk server {} has no replica of chunk {chunk}", member.cs))?;
+                if replica.copy != member.copy || replica.unclean || replica.joining.is_some() {
+                    bail!(
+                        "chunk server {} should have a clean member of chunk {chunk} with replica id {}, but \
+                         has {replica:?}",
+                        member.cs,
+                        member.copy
+                    );
                 }
                 let (data, crcs) = store.read_now(&mut disk.folder(), *chunk, 0, bytes)?;
                 if let Some(i) = (0..crcs.len()).find(|i| {
                     let block = &data[i * BLOCK..(i + 1) * BLOCK];
                     checksum::crc32c(block) != crcs[*i]
                 }) {
-                    bail!("cs {} chunk {chunk} block {i}: wrong checksum", member.cs);
+                    bail!("checksum mismatch on chunk server {} in chunk {chunk}, block {i}", member.cs);
                 }
                 match &first {
                     None => first = Some((member.cs, data.to_vec())),
                     Some((cs, one)) => {
                         if let Some(i) = (0..one.len()).find(|i| one[*i] != data[*i]) {
-                            bail!("chunk {chunk} differs between cs {cs} and cs {} at byte {i}", member.cs);
+                            bail!("chunk {chunk} differs between chunk servers {cs} and {} at byte {i}", member.cs);
                         }
                         compared += u64::from(bytes) / BLOCK as u64;
                     }

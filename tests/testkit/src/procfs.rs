@@ -1,67 +1,69 @@
-//! What /proc tells of processes (proc(5)).
+//! Reads process information from `/proc` (see proc(5)).
 
 use anyhow::{Context, Result};
 use nix::unistd::Pid;
 
-/// Fields of `stat` behind the name, which stands in brackets and may hold anything: state, parent and so on. None when it
-/// is gone.
+/// Returns the fields of `/proc/PID/stat` after the parenthesized command name, which may contain any character.
+/// Returns `None` if the process does not exist.
 fn stat(pid: Pid) -> Option<Vec<String>> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     Some(text.rsplit_once(')')?.1.split_whitespace().map(str::to_string).collect())
 }
 
-/// Does this process run? One that only waits to be buried does not.
+/// Returns whether the process exists and is not a zombie.
 pub fn runs(pid: Pid) -> bool {
     state(pid).is_some_and(|state| !["Z", "X"].contains(&state.as_str()))
 }
 
-/// One letter that says what it does (`T`: stopped). None when it is gone.
+/// Returns the one-letter process state, such as `T` for stopped, or `None` if the process does not exist.
 pub fn state(pid: Pid) -> Option<String> {
     stat(pid)?.into_iter().next()
 }
 
-/// All processes of the machine.
+/// Returns all processes on the machine.
 pub fn all() -> Vec<Pid> {
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|e| e.file_name().to_str()?.parse::<i32>().ok()).map(Pid::from_raw).collect()
 }
 
-/// Processes that this one started.
+/// Returns the direct children of `parent`.
 pub fn children(parent: Pid) -> Vec<Pid> {
     let of = |pid: Pid| stat(pid)?.get(1)?.parse::<i32>().ok();
     all().into_iter().filter(|p| of(*p) == Some(parent.as_raw())).collect()
 }
 
-/// Processor time of these processes so far, in ticks of the system's clock.
+/// Returns the total CPU time of these processes, in clock ticks.
 pub fn ticks(pids: &[Pid]) -> Result<u64> {
     let mut sum = 0;
     for p in pids {
-        let fields = stat(*p).with_context(|| format!("process {p} has ended"))?;
+        let fields = stat(*p).with_context(|| format!("process {p} has exited"))?;
         sum += fields.iter().skip(11).take(2).filter_map(|f| f.parse::<u64>().ok()).sum::<u64>();
     }
     Ok(sum)
 }
 
-/// Ticks of a process and of all children that it has waited for. 0 when it is gone: they are its parent's then.
+/// Returns the CPU ticks of a process and its reaped children. Returns 0 if it no longer exists, because its parent
+/// then accounts for them.
 pub fn ticks_with_children(pid: Pid) -> u64 {
     stat(pid).iter().flatten().skip(11).take(4).filter_map(|f| f.parse::<u64>().ok()).sum()
 }
 
-/// Memory of a process in KiB: a line of its `status`, such as `VmRSS` or `VmHWM`. None when it has ended.
+/// Returns a field of `/proc/PID/status` in KiB, such as `VmRSS` or `VmHWM`, or `None` if the process has exited.
 pub fn memory(pid: Pid, line: &str) -> Option<u64> {
     in_kib(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, line)
 }
 
-/// Its share of memory in KiB, with what several processes use divided among them. None when it has ended.
+/// Returns the proportional set size in KiB, or `None` if the process has exited.
 pub fn proportional(pid: Pid) -> Option<u64> {
     in_kib(&std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?, "Pss")
 }
 
-/// Bytes that a process has moved so far, sockets not counted: a line of its `io`, such as `rchar` or `wchar`.
+/// Returns a byte counter from `/proc/PID/io`, such as `rchar` or `wchar`. Socket sends and receives are not counted.
 pub fn moved(pid: Pid, line: &str) -> Result<u64> {
-    let io = std::fs::read_to_string(format!("/proc/{pid}/io")).context("counts of a process")?;
+    let io =
+        std::fs::read_to_string(format!("/proc/{pid}/io")).context("failed to read the I/O counters of a process")?;
     let value = io.lines().find_map(|l| l.strip_prefix(line)?.strip_prefix(": "));
-    Ok(value.context("counts of a process without files")?.parse()?)
+    Ok(value.context("I/O counter not found in /proc/PID/io")?.parse()?)
 }
 
 fn in_kib(text: &str, line: &str) -> Option<u64> {
@@ -76,12 +78,12 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn children_are_found_until_they_are_gone() {
+    fn children_are_listed_until_reaped() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = Pid::from_raw(child.id().cast_signed());
         assert!(children(Pid::this()).contains(&pid) && runs(pid));
         child.kill().unwrap();
-        wait_until("the child to end", Duration::from_secs(5), || !runs(pid)).unwrap();
+        wait_until("the child to exit", Duration::from_secs(5), || !runs(pid)).unwrap();
         child.wait().unwrap();
         assert!(!children(Pid::this()).contains(&pid));
     }
@@ -92,8 +94,8 @@ mod tests {
         assert!(memory(me, "VmHWM").unwrap() >= 1024);
         assert!(memory(me, "VmRSS").unwrap() <= memory(me, "VmHWM").unwrap() + 4096);
         assert!(proportional(me).unwrap() > 0 && ticks(&[me]).is_ok() && moved(me, "rchar").unwrap() > 0);
-        let nobody = Pid::from_raw(-1);
-        assert_eq!((memory(me, "VmNone"), memory(nobody, "VmRSS"), proportional(nobody)), (None, None, None));
-        assert!(ticks(&[nobody]).is_err() && moved(nobody, "rchar").is_err() && moved(me, "none").is_err());
+        let missing = Pid::from_raw(-1);
+        assert_eq!((memory(me, "VmNone"), memory(missing, "VmRSS"), proportional(missing)), (None, None, None));
+        assert!(ticks(&[missing]).is_err() && moved(missing, "rchar").is_err() && moved(me, "none").is_err());
     }
 }

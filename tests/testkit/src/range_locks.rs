@@ -1,8 +1,9 @@
-//! Locks of fcntl(2) on ranges of bytes, as the kernel takes them.
+//! Builds the `flock` structure for fcntl(2) byte-range locks.
 
 use nix::libc;
 
-/// A lock of that kind (`F_RDLCK`, `F_WRLCK`, `F_UNLCK`) from byte `start` on, on `length` bytes; 0 = to the end.
+/// Describes a lock of type `kind` (`F_RDLCK`, `F_WRLCK` or `F_UNLCK`) on `length` bytes at `start`. A length of 0
+/// extends to the end of the file.
 pub fn range(kind: libc::c_int, start: i64, length: i64) -> libc::flock {
     libc::flock {
         l_type: kind as libc::c_short,

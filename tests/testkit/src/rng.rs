@@ -1,32 +1,32 @@
-//! Choices that a seed decides: the same seed, asked the same questions in the same order, answers alike.
+//! A seeded random number generator for reproducible tests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const STEP: u64 = 0x9E37_79B9_7F4A_7C15;
 
-/// A stream of choices (splitmix64), shared between threads without a lock.
+/// A SplitMix64 generator that threads can share without a lock.
 #[derive(Debug)]
 pub struct Chance(AtomicU64);
 
 impl Chance {
-    /// The stream of `seed`.
+    /// Creates a generator from a seed.
     pub fn seeded(seed: u64) -> Chance {
         Chance(AtomicU64::new(seed))
     }
-    /// The stream that belongs to `parts` alone, whatever was asked of other streams before.
+    /// Creates an independent generator whose seed is a hash of `parts`.
     pub fn of(parts: &[u64]) -> Chance {
         Chance::seeded(parts.iter().fold(STEP, |h, p| mix(h ^ mix(p.wrapping_add(STEP)))))
     }
-    /// The next 64 bits.
+    /// Returns 64 random bits.
     pub fn next(&self) -> u64 {
         mix(self.0.fetch_add(STEP, Ordering::Relaxed).wrapping_add(STEP))
     }
-    /// A number below `n`; 0 when `n` is 0.
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     pub fn below(&self, n: u64) -> u64 {
-        // The bias of the remainder is below 2^-40 for every n used here.
+        // The modulo bias is below 2^-40 for every `n` used here.
         self.next().checked_rem(n).unwrap_or(0)
     }
-    /// True once in `n` times.
+    /// Returns true with probability 1/`n`.
     pub fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_repeats_and_seeds_differ() {
+    fn output_depends_only_on_the_seed() {
         let take = |seed| {
             let c = Chance::seeded(seed);
             (0..8).map(|_| c.next()).collect::<Vec<_>>()

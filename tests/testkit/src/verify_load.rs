@@ -1,4 +1,4 @@
-//! A load that compares what it has written: `fio`, again and again, and how long its requests took.
+//! A background load that runs `fio` repeatedly, verifies what it wrote and records latencies.
 
 use crate::hosts::Host;
 use anyhow::{Context, Result, ensure};
@@ -6,19 +6,19 @@ use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// One run of it lasts so many seconds, and the time that comparing takes.
+/// The duration of one fio run in seconds, excluding verification.
 const RUN: u64 = 5;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The load on one host.
+/// A load running on one host.
 pub struct Verify {
     enough: PathBuf,
     said: PathBuf,
 }
 
 impl Verify {
-    /// Starts it in a folder of a mount: 4K writes at random in two files of 32 MiB, `rate` of each a second, every 64th flushed.
-    /// The figures go below `scratch`.
+    /// Starts the load in the mounted directory `point`: random 4 KiB writes to two 32 MiB files, `rate` per second
+    /// each, with an fsync every 64 writes. Results are stored in `scratch`.
     pub fn begin(host: &mut Host, point: &Path, scratch: &Path, rate: u32) -> Result<Verify> {
         let job = format!(
             "--size=32m --numjobs=2 --rw=randwrite --rate_iops={rate} --fsync=64 --verify=crc32c --verify_fatal=1 \
@@ -26,41 +26,42 @@ impl Verify {
         );
         Verify::start(host, point, scratch, &job)
     }
-    /// One that compares nothing: 4K reads and writes at random past the page cache, `rate` of each a second, every 16th write
-    /// flushed, in a file of 256 MiB.
+    /// Starts a load without verification: random 4 KiB direct reads and writes in a 256 MiB file, `rate` per second
+    /// each, with an fsync every 16 writes.
     pub fn mixed(host: &mut Host, point: &Path, scratch: &Path, rate: u32) -> Result<Verify> {
         let job = format!("--size=256m --rw=randrw --direct=1 --rate_iops={rate},{rate} --fsync=16");
         Verify::start(host, point, scratch, &job)
     }
     fn start(host: &mut Host, point: &Path, scratch: &Path, job: &str) -> Result<Verify> {
-        let (enough, said) = (scratch.join("enough"), scratch.join("fio"));
-        std::fs::create_dir_all(&said)?;
+        let (stop_file, results_dir) = (scratch.join("enough"), scratch.join("fio"));
+        std::fs::create_dir_all(&results_dir)?;
         let script = format!(
             "mkdir -p {p}/fio && n=0; while [ ! -e {e} ]; do n=$((n+1)); fio --name=verify --directory={p}/fio {job} --bs=4k \
              --time_based --runtime={RUN} --group_reporting --output-format=json --output={s}/$n.part || exit 1; \
              mv {s}/$n.part {s}/$n.json; done",
             p = point.display(),
-            e = enough.display(),
-            s = said.display()
+            e = stop_file.display(),
+            s = results_dir.display()
         );
         let mut command = host.command("sh")?;
         command.args(["-c", &script]);
         host.daemon("fio", command)?;
-        Ok(Verify { enough, said })
+        Ok(Verify { enough: stop_file, said: results_dir })
     }
-    /// Ends it. Errors: it met an error, or something else than it had written.
+    /// Stops the load. Fails if fio hit an I/O or verification error.
     pub fn end(&self, host: &mut Host) -> Result<()> {
         std::fs::write(&self.enough, "")?;
-        let fio = host.process("fio").context("no fio")?;
+        let fio = host.process("fio").context("fio was not started on this host")?;
         let status = fio.wait(PATIENCE)?;
-        ensure!(status.success(), "fio ended with {status}: {}", fio.output()?);
+        ensure!(status.success(), "fio failed with {status}: {}", fio.output()?);
         Ok(())
     }
-    /// The 99th percentile of writes in µs: the median over all runs that lie between these times, and how many there were.
+    /// Returns the median of the p99 write latencies, in µs, of the runs between `from` and `to`, and the number of
+    /// those runs.
     pub fn p99(&self, from: SystemTime, to: SystemTime) -> Result<(f64, usize)> {
         self.p99_of("write", from, to)
     }
-    /// The same of `read`, `write` or `sync`.
+    /// Like [`Self::p99`], for the operation `what`: `read`, `write` or `sync`.
     pub fn p99_of(&self, what: &str, from: SystemTime, to: SystemTime) -> Result<(f64, usize)> {
         let mut all = Vec::new();
         for entry in std::fs::read_dir(&self.said)? {
@@ -70,14 +71,14 @@ impl Verify {
                 continue;
             }
             let text = std::fs::read_to_string(&path)?;
-            // Warnings may stand before it.
+            // fio may print warnings before the JSON.
             let json: Value = serde_json::from_str(&text[text.find('{').unwrap_or(0)..])
-                .with_context(|| format!("what fio says in `{}`", path.display()))?;
+                .with_context(|| format!("failed to parse fio's output in `{}`", path.display()))?;
             let times = if what == "sync" { "lat_ns" } else { "clat_ns" };
             let p99 = json["jobs"][0][what][times]["percentile"]["99.000000"].as_f64();
             all.push(p99.with_context(|| format!("`{}` has no 99th percentile of {what}", path.display()))? / 1000.0);
         }
-        ensure!(!all.is_empty(), "no run of fio lies in this time");
+        ensure!(!all.is_empty(), "no fio run falls within the interval");
         all.sort_by(f64::total_cmp);
         Ok((all[all.len() / 2], all.len()))
     }

@@ -1,10 +1,10 @@
-//! The folder in which a story plays: new at the beginning, gone after success, left for a look after failure.
+//! The work directory of a test, which is removed after success and kept for debugging after failure.
 
 use crate::arguments::Arguments;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
 
-/// The folder.
+/// A test's work directory.
 #[derive(Debug)]
 pub struct Stage {
     dir: PathBuf,
@@ -13,32 +13,33 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Makes the folder; it must not exist.
+    /// Creates the directory, which must not exist yet.
     pub fn set(a: &Arguments) -> Result<Stage> {
-        std::fs::create_dir(&a.dir).with_context(|| format!("make the story's folder `{}`", a.dir.display()))?;
+        std::fs::create_dir(&a.dir)
+            .with_context(|| format!("failed to create the work directory `{}`", a.dir.display()))?;
         Ok(Stage { dir: a.dir.clone(), keep: a.keep, cleared: false })
     }
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
-    /// Removes it after success.
+    /// Removes the directory after a successful test, unless `--keep` was given.
     pub fn clear(mut self) -> Result<()> {
         self.cleared = true;
         if self.keep {
             eprintln!("kept {}", self.dir.display());
             return Ok(());
         }
-        std::fs::remove_dir_all(&self.dir).with_context(|| format!("remove `{}`", self.dir.display()))
+        std::fs::remove_dir_all(&self.dir).with_context(|| format!("failed to remove `{}`", self.dir.display()))
     }
-    /// Ends a story of independent parts with one line about all, so that a missed figure hides no other. The line is an error,
-    /// and the folder stays, if any part has failed.
+    /// Combines the results of independent parts into one line, so that one failure does not hide the others. If any
+    /// part failed, returns the line as an error and keeps the directory.
     pub fn conclude(self, parts: &[(&str, Result<String>)]) -> Result<String> {
-        let tell = |(name, outcome): &(&str, Result<String>)| match outcome {
+        let describe = |(name, outcome): &(&str, Result<String>)| match outcome {
             Ok(line) => format!("[{name}] {line}"),
             Err(e) => format!("[{name}] FAILED: {e:#}"),
         };
-        let line = parts.iter().map(tell).collect::<Vec<_>>().join("; ");
+        let line = parts.iter().map(describe).collect::<Vec<_>>().join("; ");
         anyhow::ensure!(parts.iter().all(|(_, outcome)| outcome.is_ok()), "{line}");
         self.clear()?;
         Ok(line)

@@ -1,4 +1,4 @@
-//! The forgetting disk against its promises: synced data stays, unsynced data is old, new or torn, and nothing else.
+//! Tests the guarantees of forgetfs: synced data survives a power cut, and unsynced data is old, new or torn.
 
 use nix::fcntl::{FallocateFlags, Flock, FlockArg, OFlag, fallocate};
 use nix::sys::signal::Signal;
@@ -31,7 +31,7 @@ impl Scratch {
         self.0.join("mnt")
     }
     fn mount(&self, options: Options) -> Forgetting {
-        // A machine without FUSE fails here, and the error says what is missing.
+        // On a machine without FUSE this fails with an error that explains what is missing.
         Forgetting::mount(&self.backing(), &self.mnt(), &options).unwrap_or_else(|e| panic!("{e}"))
     }
 }
@@ -60,7 +60,7 @@ fn errno<T>(r: std::io::Result<T>) -> Option<i32> {
 }
 
 #[test]
-fn synced_stays_and_unsynced_goes() {
+fn synced_data_survives_and_unsynced_data_is_lost() {
     let s = Scratch::new("plain");
     let disk = s.mount(all(1));
     let path = s.mnt().join("file");
@@ -69,12 +69,12 @@ fn synced_stays_and_unsynced_goes() {
     f.sync_all().unwrap();
     f.write_all_at(&[2; 3_000], 5_000).unwrap();
     f.write_all_at(&[2; 50_000], 20_000).unwrap();
-    assert_eq!(fs::read(&path).unwrap().len(), 70_000, "what is written is served before it is synced");
+    assert_eq!(fs::read(&path).unwrap().len(), 70_000, "unsynced writes must be visible to reads");
     let report = cut(&disk);
     assert_eq!((report.data.kept, report.data.torn, report.data.lengths), (0, 0, 1));
     assert_eq!(fs::read(&path).unwrap(), vec![1; 10_000]);
 
-    // A sync of the content alone keeps it too, and so does a file opened for synced writes.
+    // fdatasync and `O_DSYNC` writes also make data durable.
     drop(f);
     let f = rw(&path);
     f.write_all_at(&[3; 12_000], 0).unwrap();
@@ -105,7 +105,7 @@ fn while_the_power_is_off_everything_fails() {
     assert_eq!(errno(fs::create_dir(s.mnt().join("dir"))), eio);
     disk.power_on();
     assert_eq!(fs::read(&path).unwrap(), b"here");
-    assert_eq!(errno(f.write_at(b"x", 0)), eio, "who held a file open over the cut would be dead");
+    assert_eq!(errno(f.write_at(b"x", 0)), eio, "handles opened before the power cut must stay invalid");
     rw(&path).write_all_at(b"back", 0).unwrap();
 }
 
@@ -135,8 +135,8 @@ fn unsynced_blocks_are_old_new_or_torn_at_sectors() {
 }
 
 #[test]
-fn a_seed_loses_the_same_again() {
-    // `made` is the order in which the disk below made the files: their inode numbers must not matter.
+fn same_seed_loses_the_same_data() {
+    // `made` is the order in which the backing files are created. Their inode numbers must not affect the result.
     let run = |seed, made: [&str; 2]| {
         let s = Scratch::new(&format!("seed{seed}"));
         for name in made {
@@ -163,9 +163,9 @@ fn direct_io_is_served() {
     let path = s.mnt().join("file");
     let flags = OFlag::O_DIRECT.bits();
     let f = File::options().read(true).write(true).create_new(true).custom_flags(flags).open(&path).unwrap();
-    let mut room = vec![0u8; 5 * BLOCK_LEN];
-    let at = room.as_ptr().align_offset(BLOCK_LEN);
-    let buf = &mut room[at..at + 4 * BLOCK_LEN];
+    let mut storage = vec![0u8; 5 * BLOCK_LEN];
+    let at = storage.as_ptr().align_offset(BLOCK_LEN);
+    let buf = &mut storage[at..at + 4 * BLOCK_LEN];
     buf.fill(7);
     f.write_all_at(buf, 0).unwrap();
     f.sync_data().unwrap();
@@ -176,7 +176,7 @@ fn direct_io_is_served() {
     assert!(buf.iter().all(|b| *b == 8));
     cut(&disk);
     let f = File::options().read(true).custom_flags(flags).open(&path).unwrap();
-    let buf = &mut room[at..at + 4 * BLOCK_LEN];
+    let buf = &mut storage[at..at + 4 * BLOCK_LEN];
     f.read_exact_at(buf, 0).unwrap();
     assert!(buf.iter().all(|b| *b == 7));
     assert_eq!(f.metadata().unwrap().len(), 4 * BLOCK);
@@ -206,7 +206,7 @@ fn allocation_and_holes() {
 }
 
 #[test]
-fn names_fall_back_until_their_folder_is_synced() {
+fn directory_changes_are_undone_unless_synced() {
     let s = Scratch::new("names");
     let disk = s.mount(all(1));
     let m = s.mnt();
@@ -238,7 +238,7 @@ fn names_fall_back_until_their_folder_is_synced() {
     let read = |n: &str| fs::read_to_string(m.join(n)).unwrap();
     assert_eq!((read("keep"), read("old"), read("target")), ("k".into(), "o".into(), "t".into()));
 
-    // The usual way to replace a file: written, synced, renamed, folder synced.
+    // Replace a file the usual way: write, fsync, rename, and fsync the directory.
     fs::write(m.join("next"), "2").unwrap();
     sync(&m.join("next"));
     fs::rename(m.join("next"), m.join("target")).unwrap();
@@ -248,18 +248,18 @@ fn names_fall_back_until_their_folder_is_synced() {
     cut(&disk);
     assert_eq!(list(&m), ["old", "target"]);
     assert_eq!(read("target"), "2");
-    // A synced file has its name, though nobody synced the folder.
+    // Syncing a file makes its name durable even without an fsync of the directory.
     let f = rw(&m.join("alone"));
     f.sync_all().unwrap();
     cut(&disk);
     assert_eq!(list(&m), ["alone", "old", "target"]);
     drop(f);
     disk.unmount().unwrap();
-    assert_eq!(list(&s.backing()), ["alone", "old", "target"], "nothing of its own stays behind");
+    assert_eq!(list(&s.backing()), ["alone", "old", "target"], "forgetfs must leave no internal files behind");
 }
 
 #[test]
-fn renames_take_turns_in_a_tail() {
+fn surviving_directory_changes_are_a_prefix() {
     for seed in 0..8 {
         let s = Scratch::new(&format!("tail{seed}"));
         let disk = s.mount(mixed(seed));
@@ -270,21 +270,21 @@ fn renames_take_turns_in_a_tail() {
         let left: Vec<bool> = (0..10).map(|i| s.mnt().join(format!("f{i}")).exists()).collect();
         let count = left.iter().filter(|b| **b).count();
         assert_eq!(count as u64, report.names_kept);
-        assert!(left[..count].iter().all(|b| *b), "seed {seed}: {left:?} is not a beginning");
+        assert!(left[..count].iter().all(|b| *b), "seed {seed}: the surviving files {left:?} are not a prefix");
     }
 }
 
 #[test]
-fn files_written_side_by_side() {
+fn concurrent_writers_keep_synced_data() {
     let s = Scratch::new("side");
     let disk = s.mount(mixed(9));
     let rounds = |t: u64, disk: &Forgetting| {
         let f = rw(&disk.path().join(format!("f{t}")));
-        let chance = Chance::of(&[t]);
+        let rng = Chance::of(&[t]);
         let mut durable = vec![0u8; 64];
         let mut newer: Vec<Vec<u8>> = vec![Vec::new(); 64];
         for v in 1..=120u8 {
-            let b = chance.below(64);
+            let b = rng.below(64);
             f.write_all_at(&[v; BLOCK_LEN], b * BLOCK).unwrap();
             newer[b as usize].push(v);
             if v % 25 == 0 {
@@ -311,13 +311,13 @@ fn files_written_side_by_side() {
             let b = i * SECTOR / BLOCK_LEN;
             let ok =
                 sector.iter().all(|x| *x == sector[0]) && (sector[0] == durable[b] || newer[b].contains(&sector[0]));
-            assert!(ok, "file {t} sector {i}: {} is neither {} nor of {:?}", sector[0], durable[b], newer[b]);
+            assert!(ok, "file {t} sector {i}: {} is neither {} nor one of {:?}", sector[0], durable[b], newer[b]);
         }
     }
 }
 
 #[test]
-fn locks_are_the_kernels() {
+fn flock_is_handled_by_the_kernel() {
     let s = Scratch::new("lock");
     let _disk = s.mount(all(1));
     let path = s.mnt().join("lock");
@@ -328,7 +328,7 @@ fn locks_are_the_kernels() {
 }
 
 #[test]
-fn a_missing_folder_is_named() {
+fn missing_directory_is_reported() {
     let s = Scratch::new("missing");
     let gone = s.0.join("gone");
     let e = Forgetting::mount(&gone, &s.mnt(), &all(1)).err().unwrap().to_string();
@@ -344,7 +344,7 @@ fn start(s: &Scratch, log: &str, more: &[&str]) -> Process {
 }
 
 #[test]
-fn the_tool_obeys_signals() {
+fn forgetfs_command_handles_signals() {
     let s = Scratch::new("tool");
     let mut p = start(&s, "first.log", &["--seed", "3", "--lose", "all"]);
     let path = s.mnt().join("file");
@@ -353,7 +353,7 @@ fn the_tool_obeys_signals() {
     f.sync_all().unwrap();
     f.write_all_at(b"later", 0).unwrap();
     p.signal(Signal::SIGUSR1).unwrap();
-    p.wait_for("forgot: 1 blocks lost", 0, WAIT).unwrap();
+    p.wait_for("power cut: 1 blocks lost", 0, WAIT).unwrap();
     assert!(File::open(&path).is_err());
     drop(f);
     p.signal(Signal::SIGUSR2).unwrap();
@@ -362,20 +362,20 @@ fn the_tool_obeys_signals() {
     assert!(p.terminate(WAIT).unwrap().success());
     assert_eq!(fs::read(s.backing().join("file")).unwrap(), b"first");
 
-    // An unmount from outside ends it as well.
+    // An external unmount also stops the process.
     let mut p = start(&s, "second.log", &[]);
     nix::mount::umount(&s.mnt()).unwrap();
     assert!(p.wait(WAIT).unwrap().success());
 }
 
 #[test]
-fn a_gibibyte_in_bounded_memory() {
+fn writing_a_gibibyte_uses_bounded_memory() {
     let s = Scratch::new("big");
     let mut p = start(&s, "log", &["--memory", "32"]);
     let path = s.mnt().join("big");
     let mut f = rw(&path);
     let mut piece = vec![0u8; 1 << 20];
-    // Once into a new file, once over synced content: the second would need a gibibyte to be taken back whole.
+    // Write a new file, then overwrite it after a sync. Undoing the whole second pass would need 1 GiB of memory.
     for round in 1..=2u8 {
         let f = &mut f;
         std::io::Seek::rewind(f).unwrap();
@@ -398,7 +398,7 @@ fn a_gibibyte_in_bounded_memory() {
     println!("peak memory {} MiB", peak >> 10);
     assert!(peak >> 10 < 160, "{} MiB", peak >> 10);
     p.signal(Signal::SIGUSR1).unwrap();
-    p.wait_for("forgot:", 0, WAIT).unwrap();
+    p.wait_for("power cut:", 0, WAIT).unwrap();
     drop(f);
     p.signal(Signal::SIGUSR2).unwrap();
     p.wait_for("serving", 0, WAIT).unwrap();

@@ -1,4 +1,4 @@
-//! Hosts with a network between them: what is a host's own, links that are cut or slow, and how hosts end.
+//! Tests simulated hosts: isolation, partitions, slow links, freezing and termination.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -14,7 +14,7 @@ use testkit::process::wait_until;
 use testkit::procfs;
 
 const WAIT: Duration = Duration::from_secs(20);
-/// What does not come within this does not come.
+/// A packet that has not arrived within this time counts as dropped.
 const NEVER: Duration = Duration::from_millis(300);
 const PORT: u16 = 7000;
 
@@ -26,7 +26,7 @@ fn folder(name: &str) -> PathBuf {
 fn hosts(dir: &Path, count: usize) -> Hosts {
     Hosts::new(dir, count, &Make::default()).unwrap_or_else(|e| panic!("{e:#}"))
 }
-/// What a script says on a host.
+/// Runs a script on a host and returns its output.
 fn says(h: &mut Hosts, host: usize, script: &str) -> String {
     h.host(host).must(&["sh", "-c", script], WAIT).unwrap().out.trim().to_string()
 }
@@ -35,12 +35,13 @@ fn udp(h: &mut Hosts, host: usize) -> UdpSocket {
     socket.set_read_timeout(Some(NEVER)).unwrap();
     socket
 }
-/// Does a packet arrive?
+/// Sends a packet to `host` and returns whether it arrived.
 fn arrives(from: &UdpSocket, to: &UdpSocket, host: usize) -> bool {
     from.send_to(b"x", (address(host), PORT)).unwrap();
     to.recv(&mut [0; 8]).is_ok()
 }
-/// A connection from beside the hosts to a listener on one of them.
+/// Connects from the bridge to a listener on `host`. Returns the listener and the inner and outer ends of the
+/// connection.
 fn connected(h: &mut Hosts, host: usize) -> (TcpListener, TcpStream, TcpStream) {
     let space = h.host(host).space().unwrap();
     let listener = space.within(|| Ok(TcpListener::bind((address(host), PORT))?)).unwrap();
@@ -52,7 +53,7 @@ fn connected(h: &mut Hosts, host: usize) -> (TcpListener, TcpStream, TcpStream) 
 }
 
 #[test]
-fn each_has_a_name_files_processes_and_memory_of_its_own() {
+fn hosts_have_private_names_files_processes_and_memory() {
     let dir = folder("own");
     let mut h = hosts(&dir, 2);
     assert_eq!(says(&mut h, 1, "uname -n; getent hosts host1 | cut -d' ' -f1"), "host1\n192.168.0.1");
@@ -63,16 +64,19 @@ fn each_has_a_name_files_processes_and_memory_of_its_own() {
     says(&mut h, 1, "mkdir /mnt/point; mount -t tmpfs none /mnt/point; touch /mnt/point/x /dev/shm/x /etc/pstorage/x");
     assert_eq!(says(&mut h, 1, "ls /mnt/point /dev/shm /etc/pstorage | grep -c x"), "3");
     assert_eq!(says(&mut h, 2, "ls /mnt /dev/shm /etc/pstorage"), "/dev/shm:\n\n/etc/pstorage:\n\n/mnt:");
-    assert!(!Path::new("/etc/pstorage/x").exists() && !Path::new("/mnt/point").exists(), "nor on the machine");
+    assert!(
+        !Path::new("/etc/pstorage/x").exists() && !Path::new("/mnt/point").exists(),
+        "the machine must not see the host's files"
+    );
     let mut sleep = h.host(1).command("sleep").unwrap();
     sleep.arg("100");
     h.host(1).daemon("sleeper", sleep).unwrap();
-    says(&mut h, 1, "until cat /proc/[0-9]*/comm | grep -q sleep; do :; done"); // its usher needs a moment
+    says(&mut h, 1, "until cat /proc/[0-9]*/comm | grep -q sleep; do :; done"); // Wait until `host-exec` has started the command.
     let sleepers = "tr '\\0' ' ' < /proc/1/cmdline | grep -c host-init; cat /proc/[0-9]*/comm | grep -c sleep || true";
     assert_eq!(says(&mut h, 1, sleepers), "1\n1");
     assert_eq!(says(&mut h, 2, sleepers), "1\n0");
     let other = hosts(&dir.with_extension("2"), 2);
-    assert!(arrives(&udp(&mut h, 1), &udp(&mut h, 2), 2), "two stories at once");
+    assert!(arrives(&udp(&mut h, 1), &udp(&mut h, 2), 2), "two sets of hosts must not interfere");
     drop(other);
     let e = h.host(1).must(&["sh", "-c", "echo broken >&2; exit 3"], WAIT).unwrap_err().to_string();
     assert!(e.contains("broken") && e.contains('3'), "{e}");
@@ -82,24 +86,24 @@ fn each_has_a_name_files_processes_and_memory_of_its_own() {
 }
 
 #[test]
-fn a_cut_link_is_silent_one_way() {
+fn cut_link_silently_drops_one_direction() {
     let dir = folder("cut");
     let mut h = hosts(&dir, 3);
     let [one, two, three] = [1, 2, 3].map(|n| udp(&mut h, n));
     assert!(arrives(&one, &two, 2) && arrives(&two, &one, 1));
     h.cut(1, 2).unwrap();
     h.cut(1, 2).unwrap();
-    assert!(!arrives(&one, &two, 2), "cut");
-    assert!(arrives(&two, &one, 1), "the other way it is not");
-    assert!(arrives(&one, &three, 3) && arrives(&three, &two, 2), "nor with others");
+    assert!(!arrives(&one, &two, 2), "the cut direction must drop packets");
+    assert!(arrives(&two, &one, 1), "the opposite direction must work");
+    assert!(arrives(&one, &three, 3) && arrives(&three, &two, 2), "other links must work");
     let connect = |h: &mut Hosts| {
         let to = (address(2), PORT).into();
         h.host(1).space().unwrap().within(|| Ok(TcpStream::connect_timeout(&to, NEVER).unwrap_err().kind())).unwrap()
     };
-    assert_eq!(connect(&mut h), ErrorKind::TimedOut, "no reset and no error");
+    assert_eq!(connect(&mut h), ErrorKind::TimedOut, "a cut link must cause no reset or error");
     h.mend(1, 2).unwrap();
     assert!(arrives(&one, &two, 2));
-    assert_eq!(connect(&mut h), ErrorKind::ConnectionRefused, "nobody listens there");
+    assert_eq!(connect(&mut h), ErrorKind::ConnectionRefused, "no process listens on that port");
     h.cut_off(2).unwrap();
     assert!(!arrives(&one, &two, 2) && !arrives(&two, &three, 3));
     h.rejoin(2).unwrap();
@@ -109,7 +113,7 @@ fn a_cut_link_is_silent_one_way() {
 }
 
 #[test]
-fn a_killed_host_leaves_nothing_and_comes_back() {
+fn killed_host_leaves_no_processes_and_can_restart() {
     let dir = folder("kill");
     let mut h = hosts(&dir, 2);
     says(&mut h, 1, "setsid sleep 1000 >/dev/null 2>&1 & touch /dev/shm/x /mnt/x /etc/pstorage/x");
@@ -120,9 +124,9 @@ fn a_killed_host_leaves_nothing_and_comes_back() {
     h.kill(1).unwrap();
     assert!(all.iter().all(|p| !procfs::runs(*p)), "{all:?}");
     let uses = |p: &Pid| fs::read_link(format!("/proc/{p}/ns/net")).is_ok_and(|n| n == space);
-    assert!(!procfs::all().iter().any(uses), "somebody still uses its network");
+    assert!(!procfs::all().iter().any(uses), "a process still uses the host's network namespace");
     assert!(h.host(1).must(&["true"], WAIT).unwrap_err().to_string().contains("down"));
-    assert_eq!(outer.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock, "the other host is as it was");
+    assert_eq!(outer.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock, "the other host must be unaffected");
     drop(inner);
     let boot = h.host(1).boot_id().to_string();
     h.start(1).unwrap();
@@ -163,7 +167,7 @@ fn killed_processes_close_their_connections_and_a_power_cut_does_not() {
                 assert!(!power, "a host without power reset a connection")
             }
             Err(e) => assert!(power && e.kind() == ErrorKind::WouldBlock, "{e}"),
-            Ok(_) => panic!("nobody said anything"),
+            Ok(_) => panic!("received data that was never sent"),
         }
         h.start(host).unwrap();
         let kept = if power { "kept" } else { "kept\nlost" };
@@ -175,7 +179,7 @@ fn killed_processes_close_their_connections_and_a_power_cut_does_not() {
 }
 
 #[test]
-fn a_frozen_host_does_and_answers_nothing_and_goes_on() {
+fn frozen_host_is_unresponsive_until_thawed() {
     let dir = folder("freeze");
     let mut h = hosts(&dir, 2);
     let counter = dir.join("counter");
@@ -183,7 +187,7 @@ fn a_frozen_host_does_and_answers_nothing_and_goes_on() {
     command.arg("-c").arg(format!("while :; do echo x >> {}; sleep 0.01; done", counter.display()));
     h.host(1).daemon("counter", command).unwrap();
     let count = || fs::metadata(&counter).map_or(0, |m| m.len());
-    wait_until("a count", WAIT, || count() > 5).unwrap();
+    wait_until("the counter to advance", WAIT, || count() > 5).unwrap();
     let (_listener, mut inner, mut outer) = connected(&mut h, 1);
     h.freeze(1).unwrap();
     let before = count();
@@ -191,21 +195,25 @@ fn a_frozen_host_does_and_answers_nothing_and_goes_on() {
     let to = (address(1), PORT).into();
     let kind = h.beside().within(|| Ok(TcpStream::connect_timeout(&to, NEVER).unwrap_err().kind())).unwrap();
     assert_eq!(kind, ErrorKind::TimedOut);
-    assert_eq!(count(), before, "it stands still");
+    assert_eq!(count(), before, "a frozen host must not run");
     inner.set_read_timeout(Some(NEVER)).unwrap();
-    assert_eq!(inner.read(&mut [0; 8]).unwrap_err().kind(), ErrorKind::WouldBlock, "it hears nothing");
+    assert_eq!(
+        inner.read(&mut [0; 8]).unwrap_err().kind(),
+        ErrorKind::WouldBlock,
+        "a frozen host must not receive data"
+    );
     h.thaw(1).unwrap();
-    wait_until("a count that goes on", WAIT, || count() > before + 4).unwrap();
+    wait_until("the counter to advance again", WAIT, || count() > before + 4).unwrap();
     inner.set_read_timeout(Some(WAIT)).unwrap();
-    let mut said = [0; 4];
-    inner.read_exact(&mut said).unwrap();
-    assert_eq!(&said, b"late", "what was sent meanwhile arrives");
+    let mut output = [0; 4];
+    inner.read_exact(&mut output).unwrap();
+    assert_eq!(&output, b"late", "data sent during the freeze must arrive");
     drop(h);
     fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn a_slow_link_takes_its_time_both_ways() {
+fn slow_link_delays_both_directions() {
     let dir = folder("slow");
     let mut h = hosts(&dir, 3);
     let (delay, bytes_per_s) = (Duration::from_millis(300), 4 << 20);
@@ -215,46 +223,49 @@ fn a_slow_link_takes_its_time_both_ways() {
         let at = (address(to), PORT).into();
         let mut there = h.host(from).space().unwrap().within(|| Ok(TcpStream::connect_timeout(&at, WAIT)?)).unwrap();
         let (mut here, peer) = listener.accept().unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         there.write_all(b"x").unwrap();
         here.read_exact(&mut [0]).unwrap();
         here.write_all(b"y").unwrap();
         there.read_exact(&mut [0]).unwrap();
-        let took = begun.elapsed();
+        let elapsed = started.elapsed();
         if (from, to) == (2, 3) {
-            assert!(took < delay, "other hosts are as fast as ever: {took:?}");
+            assert!(elapsed < delay, "other hosts must not be slowed: {elapsed:?}");
             continue;
         }
-        assert!(took >= 2 * delay && took < WAIT, "{from} to {to}: {took:?}");
+        assert!(elapsed >= 2 * delay && elapsed < WAIT, "{from} to {to}: {elapsed:?}");
         if to == 2 {
-            assert_eq!(peer.ip(), address(1), "it comes from where it is said to come from");
+            assert_eq!(peer.ip(), address(1), "the proxy must preserve the source address");
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         let writer = std::thread::spawn(move || there.write_all(&vec![7; 2 << 20]).map(|()| there));
         here.read_exact(&mut vec![0; 2 << 20]).unwrap();
-        let took = begun.elapsed();
-        assert!(took >= Duration::from_millis(450) && took < Duration::from_secs(10), "2 MiB took {took:?}");
+        let elapsed = started.elapsed();
+        assert!(elapsed >= Duration::from_millis(450) && elapsed < Duration::from_secs(10), "2 MiB took {elapsed:?}");
         let there = writer.join().unwrap().unwrap();
         drop(there);
-        assert_eq!(here.read(&mut [0]).unwrap(), 0, "the end arrives too");
+        assert_eq!(here.read(&mut [0]).unwrap(), 0, "the end of the stream must be forwarded");
     }
     drop(h);
     fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn nothing_outlives_a_story_that_is_killed() {
+fn hosts_die_when_their_test_is_killed() {
     let tool = env!("CARGO_BIN_EXE_testkit");
     let script = format!("{tool} host-supervisor $$ lonely 0 & wait");
-    let mut story = Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).spawn().unwrap();
-    let pid = Pid::from_raw(story.id().cast_signed());
+    let mut parent = Command::new("sh").args(["-c", &script]).stdout(Stdio::null()).spawn().unwrap();
+    let pid = Pid::from_raw(parent.id().cast_signed());
     let below = |p: Pid| procfs::children(p).first().copied();
     wait_until("the host", WAIT, || below(pid).and_then(below).is_some()).unwrap();
-    let keeper = below(pid).unwrap();
-    let first = below(keeper).unwrap();
+    let supervisor = below(pid).unwrap();
+    let init = below(supervisor).unwrap();
     kill(pid, Signal::SIGKILL).unwrap();
-    story.wait().unwrap();
-    wait_until("the end of its host", WAIT, || !procfs::runs(keeper) && !procfs::runs(first)).unwrap();
+    parent.wait().unwrap();
+    wait_until("the host to exit", WAIT, || !procfs::runs(supervisor) && !procfs::runs(init)).unwrap();
     let e = Command::new(tool).args(["host-supervisor", "1", "lonely", "0"]).output().unwrap();
-    assert!(String::from_utf8_lossy(&e.stderr).contains("has ended"), "a keeper without its story does not begin");
+    assert!(
+        String::from_utf8_lossy(&e.stderr).contains("has exited"),
+        "a supervisor must not start without its parent"
+    );
 }

@@ -1,4 +1,4 @@
-//! Hosts of one's own: boot id and shared memory are theirs, and go with their power.
+//! Tests that an isolated host has its own boot id and shared memory, and that a power cut resets both.
 
 use std::ffi::OsString;
 use std::fs;
@@ -15,19 +15,19 @@ fn folder(name: &str) -> PathBuf {
     fs::create_dir_all(&dir).unwrap();
     dir
 }
-fn host(name: &str, folder: &Path) -> Host {
-    Host::new(name, Path::new(env!("CARGO_BIN_EXE_testkit")), &folder.join(name)).unwrap()
+fn host(name: &str, directory: &Path) -> Host {
+    Host::new(name, Path::new(env!("CARGO_BIN_EXE_testkit")), &directory.join(name)).unwrap()
 }
 fn sh(script: &str) -> [OsString; 3] {
     ["sh", "-c", script].map(OsString::from)
 }
-/// What a script says on that host.
+/// Runs a script on a host and returns its output.
 fn says(h: &mut Host, name: &str, script: &str) -> String {
     let p = h.start(name, &sh(script)).unwrap();
     let status = p.wait(WAIT).unwrap();
-    let said = p.output().unwrap();
-    assert!(status.success(), "{said}");
-    said.trim().to_string()
+    let output = p.output().unwrap();
+    assert!(status.success(), "{output}");
+    output.trim().to_string()
 }
 
 #[test]
@@ -43,16 +43,16 @@ fn boot_id_and_memory_belong_to_the_host() {
     assert_ne!(first, says(&mut b, "boot", &read));
 
     says(&mut a, "write", "echo hello > /dev/shm/note; test -d /tmp && ls -d /tmp > /dev/null");
-    assert_eq!(says(&mut a, "read", "cat /dev/shm/note"), "hello", "survives the process");
-    assert_eq!(says(&mut b, "read", "ls /dev/shm"), "", "another host does not see it");
-    assert!(!Path::new("/dev/shm/note").exists(), "nor does the machine");
+    assert_eq!(says(&mut a, "read", "cat /dev/shm/note"), "hello", "shared memory must outlive the process");
+    assert_eq!(says(&mut b, "read", "ls /dev/shm"), "", "another host must not see the file");
+    assert!(!Path::new("/dev/shm/note").exists(), "the machine must not see the file");
     assert_eq!(fs::read_to_string(BOOT_ID).unwrap(), real);
 
     a.start("sleeper", &sh("sleep 1000")).unwrap();
     let pid = a.process("sleeper").unwrap().pid();
     a.power_cut().unwrap();
-    assert!(!Path::new("/proc").join(pid.to_string()).exists(), "all processes are dead");
-    assert_eq!(says(&mut a, "after", "ls /dev/shm"), "", "memory went with the power");
+    assert!(!Path::new("/proc").join(pid.to_string()).exists(), "a power cut must kill all processes");
+    assert_eq!(says(&mut a, "after", "ls /dev/shm"), "", "a power cut must empty the shared memory");
     let second = says(&mut a, "boot2", &read);
     assert_ne!(second, first);
     assert_eq!(second, a.boot_id());
@@ -63,7 +63,7 @@ fn boot_id_and_memory_belong_to_the_host() {
 }
 
 #[test]
-fn kill_and_start_again_keeps_boot_and_memory() {
+fn killing_a_process_keeps_boot_id_and_shared_memory() {
     let dir = folder("kill");
     let mut h = host("h", &dir);
     let boot = h.boot_id().to_string();
@@ -74,13 +74,13 @@ fn kill_and_start_again_keeps_boot_and_memory() {
     assert_eq!(says(&mut h, "again", &format!("cat {BOOT_ID}; wc -l < /dev/shm/pid")), format!("{boot}\n1"));
     let e = h.start("wrong", &["/no/such/program".into()]).unwrap().wait(WAIT).unwrap();
     assert!(!e.success());
-    assert!(h.process("wrong").unwrap().output().unwrap().contains("starting /no/such/program"));
+    assert!(h.process("wrong").unwrap().output().unwrap().contains("failed to start /no/such/program"));
     drop(h);
     fs::remove_dir_all(&dir).unwrap();
 }
 
 #[test]
-fn a_host_sees_the_forgetting_disk_and_does_not_pin_it() {
+fn host_sees_forgetfs_and_does_not_keep_it_busy() {
     let dir = folder("disk");
     let (backing, mnt) = (dir.join("backing"), dir.join("mnt"));
     fs::create_dir_all(&backing).unwrap();

@@ -1,10 +1,12 @@
-//! A file system over a folder that forgets, on demand, what was not synced: what a power cut does to a real disk, for real
-//! processes. A staircase: `undo` and `names` hold what is to be forgotten, `tree` the open things, `serve` answers the
-//! kernel, `ailment` makes it worse, `mount` is the handle.
+//! A FUSE file system that simulates power loss for real processes by discarding unsynced changes on demand.
 //!
-//! Writes go through to the folder at once; kept in memory is the *old* content of each 4 KiB block written since the last
-//! sync of its file. A sync drops it, a power cut puts it back, block by block as the seed decides. So a large sequential
-//! write costs no more memory than its index, and what is served is always what the folder holds.
+//! `undo` records unsynced data and `namespace` unsynced directory changes. `tree` holds the open files, `serve`
+//! handles kernel requests, `faults` injects delays and errors, and `mount` is the public handle.
+//!
+//! Writes go straight to a backing directory, and reads are served from it. The *previous* content of each 4 KiB block
+//! written since the file's last sync is held in memory. A sync drops that content, and a power cut restores it for a
+//! seeded random subset of the blocks. A large sequential write to a new file therefore needs memory only for its
+//! index.
 
 mod faults;
 mod mount;

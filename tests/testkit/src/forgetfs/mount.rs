@@ -1,4 +1,4 @@
-//! The mounted file system as a handle: cut the power, switch it on again, unmount.
+//! The handle of a mounted forgetfs, which cuts and restores power, injects faults and unmounts.
 
 use super::faults::Ailment;
 use super::serve::Serve;
@@ -7,27 +7,26 @@ use super::undo::Loss;
 use fuser::{BackgroundSession, Config, INodeNo, MountOption, SessionACL};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The device of the FUSE protocol.
 const DEVICE: &str = "/dev/fuse";
 /// How long an unmount waits for other users of the mount.
 const UNMOUNT_MAX: Duration = Duration::from_secs(10);
 
-/// How to forget.
+/// Settings of the power-loss simulation.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Decides what is lost.
+    /// The seed that decides which unsynced data is lost.
     pub seed: u64,
-    /// How much is lost.
+    /// How much unsynced data a power cut discards.
     pub loss: Loss,
-    /// Old contents held at most, bytes; beyond it the disk takes blocks over by itself, as real ones do.
+    /// The memory limit, in bytes, for previous block contents. Above it, blocks become durable early, like background
+    /// write-back on a real disk.
     pub memory: usize,
-    /// Threads that answer the kernel.
+    /// The number of threads that serve FUSE requests.
     pub threads: usize,
 }
 impl Default for Options {
@@ -36,66 +35,27 @@ impl Default for Options {
     }
 }
 
-/// Why a file system could not be mounted, used or unmounted.
-#[derive(Debug)]
+/// An error while mounting, using or unmounting a forgetfs.
+#[derive(Debug, thiserror::Error)]
 pub enum MountError {
-    /// The kernel offers no FUSE device.
+    /// The FUSE device does not exist.
+    #[error("{DEVICE} not found; load the kernel module `fuse`, or pass the device into the container")]
     NoFuse,
-    /// One of the folders cannot be used.
-    Folder {
-        /// Which.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    /// The backing directory or the mount point is unusable.
+    #[error("cannot use directory {}: {cause}; it must exist and be a writable directory", path.display())]
+    Folder { path: PathBuf, cause: io::Error },
     /// The kernel refused the mount.
-    Mount {
-        /// Where.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// Somebody still uses the mount.
-    Busy {
-        /// Which.
-        path: PathBuf,
-    },
-    /// Forgetting failed half-way: what the folder holds is no state a disk could be in.
-    Forget {
-        /// Which folder.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    #[error("failed to mount on {}: {cause}; run as root, or install fusermount3", path.display())]
+    Mount { path: PathBuf, cause: io::Error },
+    /// A process is still using the mount.
+    #[error("{} is busy; stop the processes that have files open there", path.display())]
+    Busy { path: PathBuf },
+    /// A simulated power cut failed partway, leaving the backing directory in a state that no real disk could reach.
+    #[error("failed to simulate a power cut in {}: {cause}; start again with an empty directory", path.display())]
+    Forget { path: PathBuf, cause: io::Error },
 }
-impl fmt::Display for MountError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MountError::NoFuse => {
-                write!(f, "{DEVICE} is missing: load the kernel module `fuse`, or pass the device into the container")
-            }
-            MountError::Folder { path, source } => {
-                write!(f, "folder {}: {source}; it must exist, be a folder and be writable", path.display())
-            }
-            MountError::Mount { path, source } => {
-                write!(f, "mounting on {}: {source}; run as root, or install fusermount3", path.display())
-            }
-            MountError::Busy { path } => {
-                write!(f, "{} is still in use: end the processes that have files open there", path.display())
-            }
-            MountError::Forget { path, source } => {
-                write!(
-                    f,
-                    "forgetting in {}: {source}; the folder is of no use any more, start from an empty one",
-                    path.display()
-                )
-            }
-        }
-    }
-}
-impl std::error::Error for MountError {}
 
-/// A mounted file system that forgets. Dropping it unmounts.
+/// A mounted file system that simulates power loss. Dropping it unmounts it.
 pub struct Forgetting {
     tree: Arc<Tree>,
     backing: PathBuf,
@@ -104,27 +64,27 @@ pub struct Forgetting {
 }
 
 impl Forgetting {
-    /// Serves the folder `backing` at the folder `mountpoint`.
+    /// Mounts the directory `backing` at `mountpoint`.
     pub fn mount(backing: &Path, mountpoint: &Path, options: &Options) -> Result<Forgetting, MountError> {
         if !Path::new(DEVICE).exists() {
             return Err(MountError::NoFuse);
         }
-        let folder = |path: &Path| {
-            let real = path.canonicalize().map_err(|source| MountError::Folder { path: path.into(), source })?;
+        let directory = |path: &Path| {
+            let real = path.canonicalize().map_err(|cause| MountError::Folder { path: path.into(), cause })?;
             if real.is_dir() {
                 Ok(real)
             } else {
-                let source = io::Error::from(io::ErrorKind::NotADirectory);
-                Err(MountError::Folder { path: path.into(), source })
+                let cause = io::Error::from(io::ErrorKind::NotADirectory);
+                Err(MountError::Folder { path: path.into(), cause })
             }
         };
-        let (backing, mountpoint) = (folder(backing)?, folder(mountpoint)?);
-        // Each known file costs a descriptor. If the limit stays low, opening says so when it is reached.
+        let (backing, mountpoint) = (directory(backing)?, directory(mountpoint)?);
+        // Every tracked file uses a descriptor. If raising the limit fails, a later open reports the error.
         if let Ok((_, hard)) = getrlimit(Resource::RLIMIT_NOFILE) {
             let _ = setrlimit(Resource::RLIMIT_NOFILE, hard, hard);
         }
         let tree = Tree::new(&backing, options.seed, options.loss, options.memory)
-            .map_err(|source| MountError::Folder { path: backing.clone(), source })?;
+            .map_err(|cause| MountError::Folder { path: backing.clone(), cause })?;
         let tree = Arc::new(tree);
         let mut config = Config::default();
         config.mount_options =
@@ -132,41 +92,43 @@ impl Forgetting {
         config.acl = SessionACL::All;
         config.n_threads = Some(options.threads.max(1));
         let session = fuser::spawn_mount(Serve(tree.clone()), &mountpoint, &config)
-            .map_err(|source| MountError::Mount { path: mountpoint.clone(), source })?;
+            .map_err(|cause| MountError::Mount { path: mountpoint.clone(), cause })?;
         Ok(Forgetting { tree, backing, mountpoint, session: Some(session) })
     }
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> &Path {
         &self.mountpoint
     }
-    /// Old contents held now, bytes.
+    /// Returns the memory used for previous block contents, in bytes.
     pub fn held(&self) -> usize {
         self.tree.held()
     }
-    /// True when somebody unmounted it from outside.
+    /// Returns true once the file system has been unmounted, including by another process.
     pub fn is_gone(&self) -> bool {
         self.session.as_ref().is_none_or(|s| s.guard.is_finished())
     }
-    /// The power goes: what was not synced is forgotten, and everything is answered with EIO. Files open now stay dead.
+    /// Simulates a power cut: discards unsynced changes and fails all requests with EIO. Files that are open now keep
+    /// failing after [`Self::power_on`].
     pub fn power_cut(&self) -> Result<CutReport, MountError> {
-        self.tree.power_cut().map_err(|source| MountError::Forget { path: self.backing.clone(), source })
+        self.tree.power_cut().map_err(|cause| MountError::Forget { path: self.backing.clone(), cause })
     }
-    /// The power comes back: what survived is served.
+    /// Restores power and serves the data that survived.
     pub fn power_on(&self) {
         let nodes = self.tree.power_on();
         if let Some(session) = &self.session {
             let notifier = session.notifier();
             for ino in nodes {
-                // Pages of private mappings are all the kernel could still hold; one it does not know is no error.
+                // The kernel can only be caching pages of private mappings. An error means that it no longer knows the
+                // inode.
                 let _ = notifier.inval_inode(INodeNo(ino), 0, 0);
             }
         }
     }
-    /// From now on this is wrong with it.
+    /// Replaces the injected faults.
     pub fn ail(&self, a: Ailment) {
         self.tree.ailing.set(a);
     }
-    /// Unmounts; everything counts as durable. Waits until nobody uses the mount.
+    /// Unmounts and waits until no process uses the mount. All changes become durable.
     pub fn unmount(mut self) -> Result<(), MountError> {
         self.detach();
         let deadline = Instant::now() + UNMOUNT_MAX;
@@ -177,12 +139,12 @@ impl Forgetting {
             std::thread::sleep(Duration::from_millis(2));
         }
         self.session = None;
-        self.tree.finish().map_err(|source| MountError::Folder { path: self.backing.clone(), source })
+        self.tree.finish().map_err(|cause| MountError::Folder { path: self.backing.clone(), cause })
     }
     fn detach(&self) {
         self.ail(Ailment::default());
         if !self.is_gone() {
-            // Detached at once, gone with its last user. An error means that it is not mounted any more.
+            // A lazy unmount completes when the last user leaves. An error means that it is already unmounted.
             let _ = umount2(&self.mountpoint, MntFlags::MNT_DETACH);
         }
     }

@@ -1,7 +1,7 @@
-//! Changes of names that no sync has made durable yet, in order, each with the way back.
+//! An undo log of the directory changes that are not yet durable.
 //!
-//! Modelled on a journal of metadata: changes become durable in order, so a sync makes everything durable up to the last
-//! change of what it names, and a power cut takes a tail of the list, never something out of its middle.
+//! It models a metadata journal, in which changes become durable in order. A sync makes everything durable up to the
+//! last change of the synced file or directory, and a power cut loses only a suffix of the log.
 
 use crate::forgetfs::Loss;
 use crate::rng::Chance;
@@ -14,18 +14,16 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-/// Device and inode number in the folder below: which file, whatever its name.
+/// Identifies a file by its device and inode number in the backing file system.
 pub type Key = (u64, u64);
 
-/// Most changes remembered; older ones count as durable.
+/// The maximum length of the log. When it is exceeded, the oldest changes become durable.
 const CHANGES_MAX: usize = 1 << 16;
 
-/// A name in a folder.
+/// A directory entry: a parent directory and a name.
 #[derive(Clone)]
 pub struct Place {
-    /// The folder, opened.
     pub dir: Arc<OwnedFd>,
-    /// The name in it.
     pub name: OsString,
 }
 impl Place {
@@ -35,25 +33,25 @@ impl Place {
 }
 
 enum Change {
-    /// A file, folder or link appeared.
+    /// A file, directory or link was created.
     Made { at: Place, is_dir: bool },
-    /// One went; it waits in the attic under this name.
+    /// An entry was removed. It is held in the trash directory under the given name.
     Removed { at: Place, attic: OsString, is_dir: bool },
-    /// One moved; what it replaced waits in the attic.
+    /// An entry was renamed. Any entry it replaced is held in the trash directory.
     Moved { from: Place, to: Place, replaced: Option<(OsString, bool)> },
-    /// Two changed places.
+    /// Two entries were swapped.
     Exchanged { a: Place, b: Place },
 }
 
 struct Entry {
     change: Change,
-    /// The folders it touched.
+    /// The directories that changed.
     dirs: [Key; 2],
-    /// What was made or moved.
+    /// The file that was created, removed or renamed.
     file: Key,
 }
 
-/// The list, and the attic: a folder beside the served ones where removed things wait until their removal is durable.
+/// The undo log, and a hidden trash directory that holds removed entries until their removal is durable.
 pub struct Names {
     attic: Arc<OwnedFd>,
     next: u64,
@@ -61,22 +59,22 @@ pub struct Names {
 }
 
 impl Names {
-    /// `attic` is an empty folder on the same file system as everything served.
-    pub fn new(attic: OwnedFd) -> Names {
-        Names { attic: Arc::new(attic), next: 0, log: VecDeque::new() }
+    /// `trash` must be an empty directory on the backing file system.
+    pub fn new(trash: OwnedFd) -> Names {
+        Names { attic: Arc::new(trash), next: 0, log: VecDeque::new() }
     }
-    /// Notes that `file` has just been made at `at`.
+    /// Records that `file` was just created at `at`.
     pub fn made(&mut self, at: Place, file: Key, is_dir: bool) -> io::Result<()> {
         let dir = at.key()?;
         self.push(Change::Made { at, is_dir }, [dir; 2], file)
     }
-    /// Takes the name `at` away from `file`.
+    /// Removes the entry `at`, which refers to `file`.
     pub fn remove(&mut self, at: Place, file: Key, is_dir: bool) -> io::Result<()> {
         let dir = at.key()?;
-        let attic = self.stow(&at)?;
-        self.push(Change::Removed { at, attic, is_dir }, [dir; 2], file)
+        let trash = self.stow(&at)?;
+        self.push(Change::Removed { at, attic: trash, is_dir }, [dir; 2], file)
     }
-    /// Moves `file`; `replaced` says what stands at `to` now, and whether that is a folder.
+    /// Renames `file`. `replaced` is the existing entry at `to`, if any, and whether it is a directory.
     pub fn rename(&mut self, from: Place, to: Place, file: Key, replaced: Option<(Key, bool)>) -> io::Result<()> {
         let dirs = [from.key()?, to.key()?];
         let Some((other, is_dir)) = replaced else {
@@ -85,39 +83,39 @@ impl Names {
             return self.push(Change::Moved { from, to, replaced: None }, dirs, file);
         };
         if other == file {
-            // Two names of one file: POSIX leaves both.
+            // POSIX specifies that renaming one hard link onto another of the same file does nothing.
             return Ok(());
         }
-        // Exchanged first, so that the new name is never missing to somebody who looks.
+        // Exchange first, so that a concurrent lookup never finds the target missing.
         let flags = RenameFlags::RENAME_EXCHANGE;
         renameat2(&from.dir, from.name.as_os_str(), &to.dir, to.name.as_os_str(), flags)?;
-        let attic = self.stow(&from)?;
-        self.push(Change::Moved { from, to, replaced: Some((attic, is_dir)) }, dirs, file)
+        let trash = self.stow(&from)?;
+        self.push(Change::Moved { from, to, replaced: Some((trash, is_dir)) }, dirs, file)
     }
-    /// Swaps two names.
+    /// Swaps two entries.
     pub fn exchange(&mut self, a: Place, b: Place, file: Key) -> io::Result<()> {
         let dirs = [a.key()?, b.key()?];
         renameat2(&a.dir, a.name.as_os_str(), &b.dir, b.name.as_os_str(), RenameFlags::RENAME_EXCHANGE)?;
         self.push(Change::Exchanged { a, b }, dirs, file)
     }
 
-    /// A folder was synced. Returns whether changes became durable.
+    /// Handles an fsync of a directory. Returns whether any changes became durable.
     pub fn sync_dir(&mut self, dir: Key) -> io::Result<bool> {
         self.sync_where(|e| e.dirs.contains(&dir) || e.file == dir)
     }
-    /// A file was synced: so is its newest name.
+    /// Handles an fsync of a file, which also makes its latest name durable.
     pub fn sync_file(&mut self, file: Key) -> io::Result<bool> {
         self.sync_where(|e| e.file == file)
     }
-    /// Everything becomes durable.
+    /// Makes all changes durable.
     pub fn sync_all(&mut self) -> io::Result<()> {
         self.settle(self.log.len())
     }
-    /// The power goes: a tail of the list is taken back. Returns (kept, taken back).
-    pub fn forget(&mut self, loss: Loss, chance: &Chance) -> io::Result<(u64, u64)> {
+    /// Undoes a suffix of the log for a power cut. Returns the numbers of changes kept and undone.
+    pub fn forget(&mut self, loss: Loss, rng: &Chance) -> io::Result<(u64, u64)> {
         let keep = match loss {
             Loss::All => 0,
-            Loss::Mixed => chance.below(self.log.len() as u64 + 1) as usize,
+            Loss::Mixed => rng.below(self.log.len() as u64 + 1) as usize,
         };
         self.settle(keep)?;
         let mut undone = 0;
@@ -146,10 +144,10 @@ impl Names {
     }
     fn settle(&mut self, count: usize) -> io::Result<()> {
         for entry in self.log.drain(..count) {
-            if let Change::Removed { attic, is_dir, .. } | Change::Moved { replaced: Some((attic, is_dir)), .. } =
-                entry.change
+            if let Change::Removed { attic: trash, is_dir, .. }
+            | Change::Moved { replaced: Some((trash, is_dir)), .. } = entry.change
             {
-                unlink(&self.attic, &attic, is_dir)?;
+                unlink(&self.attic, &trash, is_dir)?;
             }
         }
         Ok(())
@@ -157,10 +155,10 @@ impl Names {
     fn take_back(&self, change: Change) -> io::Result<()> {
         match change {
             Change::Made { at, is_dir } => unlink(&at.dir, &at.name, is_dir),
-            Change::Removed { at, attic, .. } => self.bring_back(&attic, &at),
+            Change::Removed { at, attic: trash, .. } => self.bring_back(&trash, &at),
             Change::Moved { from, to, replaced } => {
                 renameat(&to.dir, to.name.as_os_str(), &from.dir, from.name.as_os_str())?;
-                replaced.map_or(Ok(()), |(attic, _)| self.bring_back(&attic, &to))
+                replaced.map_or(Ok(()), |(trash, _)| self.bring_back(&trash, &to))
             }
             Change::Exchanged { a, b } => {
                 let flags = RenameFlags::RENAME_EXCHANGE;
@@ -168,8 +166,8 @@ impl Names {
             }
         }
     }
-    fn bring_back(&self, attic: &OsStr, to: &Place) -> io::Result<()> {
-        Ok(renameat(&self.attic, attic, &to.dir, to.name.as_os_str())?)
+    fn bring_back(&self, trash: &OsStr, to: &Place) -> io::Result<()> {
+        Ok(renameat(&self.attic, trash, &to.dir, to.name.as_os_str())?)
     }
 }
 

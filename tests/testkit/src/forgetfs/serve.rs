@@ -1,4 +1,4 @@
-//! Answers the kernel: each request is one call into the tree.
+//! Translates FUSE requests into calls on the [`Tree`].
 
 use super::faults::Io;
 use super::tree::{Handle, ROOT, Tree, proc_path};
@@ -23,18 +23,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// Largest write the kernel sends in one piece, bytes.
+/// The largest write that the kernel may send in one request, in bytes.
 const WRITE_MAX: u32 = 1 << 20;
-/// Nothing is cached in the kernel: after a power cut it must not know more than the disk.
+/// The kernel must cache nothing, or it could serve state that a power cut has discarded.
 const NO_TIME: Duration = Duration::ZERO;
-/// No page cache, and writers need not take turns.
+/// Bypass the page cache and allow concurrent writes.
 const OPENED: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES);
 
-/// The tree as a file system.
+/// The FUSE interface of a [`Tree`].
 pub struct Serve(pub Arc<Tree>);
 
-/// Before the power is looked at: a request that waits on an ailing disk keeps no power cut waiting.
-macro_rules! suffer {
+/// Injects faults. This runs before the power lock is taken, so that a delayed request does not block a power cut.
+macro_rules! inject_faults {
     ($self:ident, $io:expr, $reply:ident) => {
         if let Err(e) = $self.0.suffer($io) {
             return $reply.error(e.into());
@@ -42,9 +42,9 @@ macro_rules! suffer {
     };
 }
 
-macro_rules! answer {
+macro_rules! respond {
     ($self:ident, $reply:ident, $work:expr, $ok:expr) => {{
-        // The guard outlives the work and ends before the answer: a power cut waits for the work alone.
+        // Hold the power lock during the work but not during the reply, so that a power cut waits only for the work.
         let result: io::Result<_> = $self.0.enter().and_then(|_on| $work);
         match result {
             Ok(value) => $ok($reply, value),
@@ -99,7 +99,7 @@ impl Serve {
     }
     fn add(&self, file: File, ino: u64, flags: i32) -> io::Result<u64> {
         let (_, key) = self.0.node(ino)?;
-        // O_DSYNC is a bit of O_SYNC.
+        // O_SYNC includes the O_DSYNC bit, so this covers both.
         let sync = flags & OFlag::O_DSYNC.bits() != 0;
         Ok(self.0.add_handle(Handle { file, key, sync }))
     }
@@ -134,20 +134,20 @@ impl Serve {
 
 impl Filesystem for Serve {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        // Limits and features the kernel does not have are left out; nothing depends on them.
+        // These settings are optimizations, so it does not matter if the kernel lacks them.
         let _ = config.set_max_write(WRITE_MAX);
         let _ = config.add_capabilities(InitFlags::FUSE_ASYNC_DIO);
         let _ = config.add_capabilities(InitFlags::FUSE_PARALLEL_DIROPS);
         Ok(())
     }
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        answer!(self, reply, self.entry(req, parent, name, false), send_entry)
+        respond!(self, reply, self.entry(req, parent, name, false), send_entry)
     }
     fn forget(&self, _: &Request, ino: INodeNo, nlookup: u64) {
         self.0.forget_node(ino.0, nlookup);
     }
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        answer!(self, reply, self.0.stat(ino.0), |r: ReplyAttr, s| r.attr(&NO_TIME, &attr(ino.0, &s)))
+        respond!(self, reply, self.0.stat(ino.0), |r: ReplyAttr, s| r.attr(&NO_TIME, &attr(ino.0, &s)))
     }
     fn setattr(
         &self,
@@ -167,18 +167,18 @@ impl Filesystem for Serve {
         _: Option<fuser::BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        answer!(self, reply, self.set(ino.0, mode, uid, gid, size, atime, mtime), |r: ReplyAttr, s| {
+        respond!(self, reply, self.set(ino.0, mode, uid, gid, size, atime, mtime), |r: ReplyAttr, s| {
             r.attr(&NO_TIME, &attr(ino.0, &s))
         })
     }
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
         let work = || Ok(readlinkat(&self.0.node(ino.0)?.0, "")?);
-        answer!(self, reply, work(), |r: ReplyData, target: std::ffi::OsString| r.data(target.as_bytes()))
+        respond!(self, reply, work(), |r: ReplyData, target: std::ffi::OsString| r.data(target.as_bytes()))
     }
     fn mknod(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, rdev: u32, reply: ReplyEntry) {
         let kind = SFlag::from_bits_truncate(mode & SFlag::S_IFMT.bits());
         let perm = Mode::from_bits_truncate(mode);
-        answer!(
+        respond!(
             self,
             reply,
             self.make(req, parent, name, |dir| mknodat(dir, name, kind, perm, u64::from(rdev))),
@@ -187,10 +187,10 @@ impl Filesystem for Serve {
     }
     fn mkdir(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, reply: ReplyEntry) {
         let perm = Mode::from_bits_truncate(mode);
-        answer!(self, reply, self.make(req, parent, name, |dir| mkdirat(dir, name, perm)), send_entry)
+        respond!(self, reply, self.make(req, parent, name, |dir| mkdirat(dir, name, perm)), send_entry)
     }
     fn symlink(&self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, reply: ReplyEntry) {
-        answer!(self, reply, self.make(req, parent, name, |dir| symlinkat(target, dir, name)), send_entry)
+        respond!(self, reply, self.make(req, parent, name, |dir| symlinkat(target, dir, name)), send_entry)
     }
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
         let work = || {
@@ -199,13 +199,13 @@ impl Filesystem for Serve {
             self.0.make(&at, |at| Ok(linkat(&*fd, "", &*at.dir, newname, AtFlags::AT_EMPTY_PATH)?))?;
             self.entry(req, newparent, newname, false)
         };
-        answer!(self, reply, work(), send_entry)
+        respond!(self, reply, work(), send_entry)
     }
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(self, reply, self.0.place(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
+        respond!(self, reply, self.0.place(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
     }
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer!(self, reply, self.0.place(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
+        respond!(self, reply, self.0.place(parent.0, name).and_then(|at| self.0.remove(at)), send_ok)
     }
     fn rename(
         &self,
@@ -225,15 +225,15 @@ impl Filesystem for Serve {
                 self.0.rename(from, to, !flags.contains(RenameFlags::RENAME_NOREPLACE))
             }
         };
-        answer!(self, reply, work(), send_ok)
+        respond!(self, reply, work(), send_ok)
     }
     fn open(&self, _: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let write = flags.0 & OFlag::O_ACCMODE.bits() != OFlag::O_RDONLY.bits();
         let work = || self.0.open_file(ino.0, write).and_then(|f| self.add(f, ino.0, flags.0));
-        answer!(self, reply, work(), |r: ReplyOpen, fh| r.opened(FileHandle(fh), OPENED))
+        respond!(self, reply, work(), |r: ReplyOpen, fh| r.opened(FileHandle(fh), OPENED))
     }
     fn create(&self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _: u32, flags: i32, reply: ReplyCreate) {
-        answer!(self, reply, Serve::create(self, req, parent, name, mode, flags), |r: ReplyCreate, (ino, s, fh)| {
+        respond!(self, reply, Serve::create(self, req, parent, name, mode, flags), |r: ReplyCreate, (ino, s, fh)| {
             r.created(&NO_TIME, &attr(ino, &s), Generation(0), FileHandle(fh), OPENED)
         })
     }
@@ -248,7 +248,7 @@ impl Filesystem for Serve {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        suffer!(self, Io::Read, reply);
+        inject_faults!(self, Io::Read, reply);
         let work = || {
             let h = self.0.handle(fh.0)?;
             let mut buf = vec![0; size as usize];
@@ -262,7 +262,7 @@ impl Filesystem for Serve {
             buf.truncate(have);
             Ok(buf)
         };
-        answer!(self, reply, work(), |r: ReplyData, buf: Vec<u8>| r.data(&buf))
+        respond!(self, reply, work(), |r: ReplyData, buf: Vec<u8>| r.data(&buf))
     }
     fn write(
         &self,
@@ -276,13 +276,13 @@ impl Filesystem for Serve {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        suffer!(self, Io::Write, reply);
+        inject_faults!(self, Io::Write, reply);
         let work = || self.0.handle(fh.0).and_then(|h| self.0.write(&h, offset, data));
-        answer!(self, reply, work(), |r: ReplyWrite, ()| r.written(data.len() as u32))
+        respond!(self, reply, work(), |r: ReplyWrite, ()| r.written(data.len() as u32))
     }
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         // Closing a file makes nothing durable.
-        answer!(self, reply, Ok(()), send_ok)
+        respond!(self, reply, Ok(()), send_ok)
     }
     fn release(
         &self,
@@ -298,14 +298,14 @@ impl Filesystem for Serve {
         reply.ok();
     }
     fn fsync(&self, _: &Request, _: INodeNo, fh: FileHandle, _: bool, reply: ReplyEmpty) {
-        suffer!(self, Io::Flush, reply);
+        inject_faults!(self, Io::Flush, reply);
         if self.0.ailing.now().drops_flushes {
             return reply.ok();
         }
-        answer!(self, reply, self.0.handle(fh.0).and_then(|h| self.0.sync_file(h.key)), send_ok)
+        respond!(self, reply, self.0.handle(fh.0).and_then(|h| self.0.sync_file(h.key)), send_ok)
     }
     fn opendir(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        answer!(self, reply, self.0.add_listing(ino.0), |r: ReplyOpen, fh| {
+        respond!(self, reply, self.0.add_listing(ino.0), |r: ReplyOpen, fh| {
             r.opened(FileHandle(fh), FopenFlags::empty())
         })
     }
@@ -332,11 +332,11 @@ impl Filesystem for Serve {
         reply.ok();
     }
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        answer!(self, reply, self.0.sync_dir(ino.0), send_ok)
+        respond!(self, reply, self.0.sync_dir(ino.0), send_ok)
     }
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let work = || Ok(fstatvfs(&*self.0.node(ino.0)?.0)?);
-        answer!(self, reply, work(), |r: ReplyStatfs, s: nix::sys::statvfs::Statvfs| {
+        respond!(self, reply, work(), |r: ReplyStatfs, s: nix::sys::statvfs::Statvfs| {
             let (size, name, fragment) = (s.block_size() as u32, s.name_max() as u32, s.fragment_size() as u32);
             r.statfs(s.blocks(), s.blocks_free(), s.blocks_available(), s.files(), s.files_free(), size, name, fragment)
         })
@@ -356,14 +356,14 @@ impl Filesystem for Serve {
             let how = FallocateFlags::from_bits(mode).ok_or(Code::EOPNOTSUPP)?;
             let zeroing = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE;
             if (how - zeroing - FallocateFlags::FALLOC_FL_KEEP_SIZE).bits() != 0 {
-                // Ranges that move are beyond what can be taken back.
+                // Collapsing or inserting a range cannot be undone.
                 return Err(Code::EOPNOTSUPP.into());
             }
             let (at, len) = (off_t(offset)?, off_t(length)?);
             let touched = if how.intersects(zeroing) { length } else { 0 };
             self.0.alter(&h, offset, touched, |f| Ok(fallocate(f, how, at, len)?))
         };
-        answer!(self, reply, work(), send_ok)
+        respond!(self, reply, work(), send_ok)
     }
     fn lseek(&self, _: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
         let work = || {
@@ -373,10 +373,10 @@ impl Filesystem for Serve {
                 w if w == Whence::SeekHole as i32 => Whence::SeekHole,
                 _ => return Err(Code::EINVAL.into()),
             };
-            // The offset of the descriptor is used by nobody: all reads and writes name theirs.
+            // Moving the descriptor's offset is harmless, because all reads and writes are positional.
             Ok(lseek(&h.file, offset, whence)?)
         };
-        answer!(self, reply, work(), |r: ReplyLseek, at| r.offset(at))
+        respond!(self, reply, work(), |r: ReplyLseek, at| r.offset(at))
     }
 }
 

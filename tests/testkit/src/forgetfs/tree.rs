@@ -1,4 +1,4 @@
-//! The folder that is served: what the kernel has open, what is unsynced, and whether the power is on.
+//! The state of a forgetfs: open files, unsynced changes and power.
 
 use super::faults::{Ailing, Io};
 use super::namespace::{Key, Names, Place};
@@ -15,42 +15,41 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
-/// Folder at the top of the backing folder where removed things wait; never shown.
+/// A hidden directory at the top of the backing directory that holds entries whose removal is not yet durable.
 pub const ATTIC: &str = ".forgetfs-attic";
-/// Number of the root, fixed by the protocol.
+/// The root's inode number, which FUSE fixes.
 pub const ROOT: u64 = 1;
-/// Files remembered before the clean ones are closed.
+/// Once this many files are tracked, those without unsynced changes are closed.
 const FILES_KEPT: usize = 256;
-/// Most files with something unsynced; each costs a descriptor.
+/// The maximum number of files with unsynced changes. Each uses a descriptor.
 const FILES_MAX: usize = 4096;
 
-/// What a power cut did.
+/// What a power cut discarded and kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CutReport {
-    /// Blocks and lengths.
+    /// The effect on file contents and lengths.
     pub data: Lost,
-    /// Unsynced changes of names that had reached the disk.
+    /// The number of unsynced directory changes that survived.
     pub names_kept: u64,
-    /// Those that were taken back.
+    /// The number of unsynced directory changes that were undone.
     pub names_lost: u64,
 }
 
-/// Something the kernel knows by a number.
+/// An inode that the kernel holds a reference to.
 pub struct Node {
-    /// Opened as a mere place (O_PATH).
+    /// An `O_PATH` descriptor.
     pub fd: Arc<OwnedFd>,
-    /// Which file it is below.
+    /// The file's identity in the backing file system.
     pub key: Key,
     lookups: u64,
 }
 
 /// An open file.
 pub struct Handle {
-    /// In the backing folder; for reading, or for both.
+    /// The backing file, opened read-only or read-write.
     pub file: File,
-    /// Which file it is.
     pub key: Key,
-    /// Every write is synced (O_SYNC, O_DSYNC).
+    /// Whether every write is synced (`O_SYNC` or `O_DSYNC`).
     pub sync: bool,
 }
 
@@ -63,7 +62,7 @@ struct Open {
     next: u64,
 }
 
-/// Whether requests are served, and how often they were not.
+/// Whether the power is on, and the number of power cuts so far.
 pub struct Power {
     on: bool,
     cuts: u64,
@@ -77,7 +76,8 @@ pub struct Tree {
     memory: usize,
     chance: Chance,
     open: Mutex<Open>,
-    /// With the place each took in the order of first changes: keys are inode numbers, which differ from run to run.
+    /// Files with unsynced changes, each with its position in the order of first modification. The position seeds the
+    /// file's losses, because inode numbers differ between runs.
     files: Mutex<BTreeMap<Key, (u64, Arc<Mutex<Unsynced>>)>>,
     changed: AtomicU64,
     names: Mutex<Names>,
@@ -87,7 +87,7 @@ pub struct Tree {
 }
 
 fn lock<T>(m: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic in one request must not turn every later one into a panic.
+    // Ignore poisoning, so that one panicking request does not make all later ones panic.
     m.lock().unwrap_or_else(PoisonError::into_inner)
 }
 fn key_of(s: &FileStat) -> Key {
@@ -103,14 +103,14 @@ const ENOTEMPTY: i32 = nix::errno::Errno::ENOTEMPTY as i32;
 const ESTALE: i32 = nix::errno::Errno::ESTALE as i32;
 
 impl Tree {
-    /// Serves `backing`. `memory` bounds the old contents held, in bytes.
+    /// Serves `backing`. `memory` limits the previous block contents held, in bytes.
     pub fn new(backing: &Path, seed: u64, loss: Loss, memory: usize) -> io::Result<Tree> {
-        let attic = backing.join(ATTIC);
-        if attic.exists() {
-            // Left by a run that was killed: what is in there had been removed.
-            std::fs::remove_dir_all(&attic)?;
+        let trash = backing.join(ATTIC);
+        if trash.exists() {
+            // A killed run left this behind. It contains only removed entries.
+            std::fs::remove_dir_all(&trash)?;
         }
-        std::fs::create_dir(&attic)?;
+        std::fs::create_dir(&trash)?;
         let dir = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let root = open(backing, dir, Mode::empty())?;
         let key = key_of(&fstatat(&root, "", AtFlags::AT_EMPTY_PATH)?);
@@ -126,24 +126,24 @@ impl Tree {
             open: Mutex::new(known),
             files: Mutex::default(),
             changed: AtomicU64::new(0),
-            names: Mutex::new(Names::new(open(&attic, dir, Mode::empty())?)),
+            names: Mutex::new(Names::new(open(&trash, dir, Mode::empty())?)),
             held: AtomicUsize::new(0),
             power: RwLock::new(Power { on: true, cuts: 0 }),
             ailing: Ailing::default(),
         })
     }
 
-    /// Held while a request is served; refused with EIO while the power is off.
+    /// Returns a guard to hold while serving a request. Fails with EIO while the power is off.
     pub fn enter(&self) -> io::Result<RwLockReadGuard<'_, Power>> {
         let power = self.power.read().unwrap_or_else(PoisonError::into_inner);
         if power.on { Ok(power) } else { Err(errno(EIO)) }
     }
-    /// What an ailing disk does to a request before it is served.
+    /// Applies the injected faults to a request before it is served.
     pub(super) fn suffer(&self, io: Io) -> io::Result<()> {
         self.ailing.suffer(io, &self.chance)
     }
-    /// Waits for the requests being served, forgets, and answers EIO from then on. Files that were open stay refused for
-    /// ever: whoever held them would be dead.
+    /// Waits for requests in flight, discards unsynced changes, and fails later requests with EIO. Open handles stay
+    /// invalid permanently, because a real power cut would kill their processes.
     pub fn power_cut(&self) -> io::Result<CutReport> {
         let mut power = self.power.write().unwrap_or_else(PoisonError::into_inner);
         power.on = false;
@@ -155,41 +155,41 @@ impl Tree {
             open.listings.clear();
         }
         let mut report = CutReport::default();
-        // The same seed and the same changes in the same order lose the same.
+        // The same seed and the same sequence of changes produce the same losses.
         for (nth, file) in std::mem::take(&mut *lock(&self.files)).into_values() {
             report.data += lock(&file).forget(&Chance::of(&[self.seed, cut, nth]))?;
         }
         self.held.store(0, Ordering::Relaxed);
-        let chance = Chance::of(&[self.seed, cut, u64::MAX]);
-        (report.names_kept, report.names_lost) = lock(&self.names).forget(self.loss, &chance)?;
+        let rng = Chance::of(&[self.seed, cut, u64::MAX]);
+        (report.names_kept, report.names_lost) = lock(&self.names).forget(self.loss, &rng)?;
         Ok(report)
     }
-    /// Serves what survived.
+    /// Restores power. Returns the inodes that the kernel knows, whose caches the caller must invalidate.
     pub fn power_on(&self) -> Vec<u64> {
         self.power.write().unwrap_or_else(PoisonError::into_inner).on = true;
         lock(&self.open).nodes.keys().copied().collect()
     }
-    /// A clean end: everything is durable, the attic goes.
+    /// Shuts down cleanly: makes all changes durable and removes the trash directory.
     pub fn finish(&self) -> io::Result<()> {
         lock(&self.names).sync_all()?;
         std::fs::remove_dir_all(self.backing.join(ATTIC))
     }
-    /// Bytes of old contents held now.
+    /// Returns the memory used for previous block contents, in bytes.
     pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// The node of that number.
+    /// Returns the descriptor and identity of an inode.
     pub fn node(&self, ino: u64) -> io::Result<(Arc<OwnedFd>, Key)> {
         let open = lock(&self.open);
         let n = open.nodes.get(&ino).ok_or_else(|| errno(ESTALE))?;
         Ok((n.fd.clone(), n.key))
     }
-    /// Attributes of a node.
+    /// Returns the attributes of an inode.
     pub fn stat(&self, ino: u64) -> io::Result<FileStat> {
         Ok(fstatat(&self.node(ino)?.0, "", AtFlags::AT_EMPTY_PATH)?)
     }
-    /// Finds a name and counts the kernel's reference.
+    /// Looks up a name and increments the kernel's reference count.
     pub fn look_up(&self, parent: u64, name: &OsStr) -> io::Result<(u64, FileStat)> {
         if parent == ROOT && name == ATTIC {
             return Err(errno(ENOENT));
@@ -215,7 +215,7 @@ impl Tree {
         }
         Ok((ino, stat))
     }
-    /// The kernel drops `count` references.
+    /// Releases `count` kernel references to an inode.
     pub fn forget_node(&self, ino: u64, count: u64) {
         let mut open = lock(&self.open);
         let Some(n) = open.nodes.get_mut(&ino) else { return };
@@ -227,21 +227,21 @@ impl Tree {
         }
     }
 
-    /// A name as the list of changes wants it.
+    /// Resolves a parent inode and a name to an [`EntryPath`].
     pub fn place(&self, parent: u64, name: &OsStr) -> io::Result<Place> {
         if parent == ROOT && name == ATTIC {
             return Err(errno(ENOENT));
         }
         Ok(Place { dir: self.node(parent)?.0, name: name.to_os_string() })
     }
-    /// Runs `make`, which creates a name, and notes what came of it.
+    /// Runs `make`, which creates the entry `at`, and logs the creation.
     pub fn make(&self, at: &Place, make: impl FnOnce(&Place) -> io::Result<()>) -> io::Result<()> {
         let mut names = lock(&self.names);
         make(at)?;
         let (key, is_dir) = self.what(at)?;
         names.made(at.clone(), key, is_dir)
     }
-    /// Removes a name.
+    /// Removes a directory entry.
     pub fn remove(&self, at: Place) -> io::Result<()> {
         let mut names = lock(&self.names);
         let (key, is_dir) = self.what(&at)?;
@@ -250,7 +250,7 @@ impl Tree {
         }
         names.remove(at, key, is_dir)
     }
-    /// Renames; `replace` allows something to stand at `to`.
+    /// Renames an entry. Fails if `to` exists, unless `replace` is set.
     pub fn rename(&self, from: Place, to: Place, replace: bool) -> io::Result<()> {
         let mut names = lock(&self.names);
         let (key, _) = self.what(&from)?;
@@ -265,13 +265,13 @@ impl Tree {
         }
         names.rename(from, to, key, there)
     }
-    /// Swaps two names.
+    /// Swaps two directory entries.
     pub fn exchange(&self, a: Place, b: Place) -> io::Result<()> {
         let mut names = lock(&self.names);
         let (key, _) = self.what(&a)?;
         names.exchange(a, b, key)
     }
-    /// A folder was synced.
+    /// Handles an fsync of a directory.
     pub fn sync_dir(&self, ino: u64) -> io::Result<()> {
         let (_, key) = self.node(ino)?;
         lock(&self.names).sync_dir(key).map(drop)
@@ -285,7 +285,8 @@ impl Tree {
         Ok(std::fs::read_dir(dir.join(&at.name))?.next().is_none())
     }
 
-    /// Opens a node; for writing means for both, because old contents must be read before they are overwritten.
+    /// Opens an inode. A writable file is also readable, because previous contents are read before they are
+    /// overwritten.
     pub fn open_file(&self, ino: u64, write: bool) -> io::Result<File> {
         let (fd, _) = self.node(ino)?;
         File::options().read(true).write(write).open(proc_path(&fd))
@@ -298,15 +299,15 @@ impl Tree {
         open.handles.insert(fh, Arc::new(handle));
         fh
     }
-    /// An open file; one from before a power cut is gone.
+    /// Returns an open file. Fails with EIO for a handle from before a power cut.
     pub fn handle(&self, fh: u64) -> io::Result<Arc<Handle>> {
         lock(&self.open).handles.get(&fh).cloned().ok_or_else(|| errno(EIO))
     }
-    /// Forgets an open file.
+    /// Closes an open file.
     pub fn drop_handle(&self, fh: u64) {
         lock(&self.open).handles.remove(&fh);
     }
-    /// Reads a folder as it is now and keeps the list until it is dropped.
+    /// Takes a snapshot of a directory's entries and returns its handle.
     pub fn add_listing(&self, ino: u64) -> io::Result<u64> {
         let (fd, _) = self.node(ino)?;
         let mut list = std::fs::read_dir(proc_path(&fd))?.collect::<Result<Vec<_>, _>>()?;
@@ -319,11 +320,11 @@ impl Tree {
         open.listings.insert(fh, Arc::new(list));
         Ok(fh)
     }
-    /// A list of a folder.
+    /// Returns a directory snapshot.
     pub fn listing(&self, fh: u64) -> io::Result<Arc<Vec<DirEntry>>> {
         lock(&self.open).listings.get(&fh).cloned().ok_or_else(|| errno(EBADF))
     }
-    /// Forgets a list.
+    /// Releases a directory snapshot.
     pub fn drop_listing(&self, fh: u64) {
         lock(&self.open).listings.remove(&fh);
     }
@@ -340,7 +341,7 @@ impl Tree {
     pub fn set_len(&self, key: Key, file: &File, len: u64) -> io::Result<()> {
         self.change(key, file, |u| u.set_len(len, &self.chance, self.memory))
     }
-    /// Changes a range by `how`.
+    /// Modifies a range with `how`, after saving its previous content.
     pub fn alter(
         &self,
         h: &Handle,
@@ -350,7 +351,7 @@ impl Tree {
     ) -> io::Result<()> {
         self.change(h.key, &h.file, |u| u.alter(offset, len, &self.chance, self.memory, how))
     }
-    /// A file was synced: its content and its newest name are durable.
+    /// Handles an fsync of a file, which makes its content and its latest name durable.
     pub fn sync_file(&self, key: Key) -> io::Result<()> {
         let known = lock(&self.files).get(&key).cloned();
         if let Some((_, file)) = known {
@@ -367,7 +368,7 @@ impl Tree {
         let mut u = lock(&entry);
         let before = u.cost();
         let result = how(&mut u);
-        // The writer pays for what it added, so the sum never stays above the bound.
+        // Write back blocks of this file until the total is within the memory limit again.
         let mut held = self.held.load(Ordering::Relaxed).saturating_add(u.cost()).saturating_sub(before);
         while held > self.memory {
             let cost = u.cost();
@@ -390,7 +391,7 @@ impl Tree {
             return Ok(u.clone());
         }
         if files.len() >= FILES_KEPT {
-            // Nobody else can get at an entry while the table is locked, so a count of one means unused.
+            // No other thread can clone an entry while the table is locked, so a count of one means that it is unused.
             files.retain(|_, (_, u)| Arc::strong_count(u) > 1 || !lock(u).is_clean().unwrap_or(false));
         }
         if files.len() >= FILES_MAX {
@@ -405,7 +406,7 @@ impl Tree {
     }
 }
 
-/// A way to name an open file so that it can be opened again.
+/// Returns a `/proc` path through which an open file can be reopened.
 pub fn proc_path(fd: &OwnedFd) -> PathBuf {
     Path::new("/proc/self/fd").join(fd.as_raw_fd().to_string())
 }

@@ -1,4 +1,4 @@
-//! What one file would fall back to: old contents of the blocks written since its last sync, and its length then.
+//! The undo state of one file: its length at the last sync, and the previous contents of the blocks written since.
 
 use crate::rng::Chance;
 use std::collections::BTreeMap;
@@ -7,41 +7,41 @@ use std::io;
 use std::ops::AddAssign;
 use std::os::unix::fs::FileExt;
 
-/// Bytes that are lost or kept together, unless torn.
+/// The unit that a power cut loses or keeps, unless it tears it.
 pub const BLOCK: u64 = 4096;
-/// Bytes that a disk never tears.
+/// The unit that a disk writes atomically.
 pub const SECTOR: usize = 512;
 
 const BLOCK_LEN: usize = BLOCK as usize;
-/// Memory charged for an entry of the index, content apart: a B-tree slot with its share of half-full nodes.
+/// The estimated memory of one index entry without its content: a B-tree slot in half-full nodes.
 const ENTRY_COST: usize = 48;
-/// Bytes looked at in one go when a range is preserved.
+/// The size of each read when saving the previous content of a range.
 const PIECE: u64 = 1 << 20;
 
 static ZEROS: [u8; BLOCK_LEN] = [0; BLOCK_LEN];
 
-/// How much a power cut takes.
+/// How much unsynced data a power cut discards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum Loss {
-    /// Everything that was not synced.
+    /// Discard all unsynced data.
     #[value(name = "all")]
     All,
-    /// Block by block and sector by sector, as the seed decides.
+    /// Discard a seeded random subset of blocks and sectors.
     #[default]
     #[value(name = "mixed")]
     Mixed,
 }
 
-/// What became of the unsynced blocks at a power cut.
+/// What a power cut did to the unsynced blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Lost {
-    /// Blocks that fell back to their old content.
+    /// Blocks that reverted to their previous content.
     pub lost: u64,
-    /// Blocks that had reached the disk on their own.
+    /// Blocks that survived although they were not synced.
     pub kept: u64,
-    /// Blocks of which some sectors are old and some new.
+    /// Blocks with a mix of old and new sectors.
     pub torn: u64,
-    /// Files whose length fell back.
+    /// Files whose length reverted.
     pub lengths: u64,
 }
 impl AddAssign for Lost {
@@ -53,11 +53,10 @@ impl AddAssign for Lost {
     }
 }
 
-/// A block before it was written.
+/// The content of a block before it was overwritten.
 enum Old {
-    /// Zeros, or nothing at all behind the end of the file.
+    /// All zeros, or beyond the end of the file.
     Zero,
-    /// These bytes.
     Bytes(Box<[u8]>),
 }
 impl Old {
@@ -78,64 +77,67 @@ impl Old {
     }
 }
 
-/// One file with what it would lose.
+/// A file and the information needed to undo its unsynced changes.
 pub struct Unsynced {
     /// Open for reading and writing.
     file: File,
-    /// Length at the last sync, or at the last moment the disk may have taken over by itself.
+    /// The length at the last sync, or after the last truncation that became durable early.
     durable_len: u64,
-    /// The shortest the file has been since, if shorter than `durable_len`: a truncation not yet synced. It is lost or kept
-    /// as a whole, as a journal of metadata would do it, and nothing written behind it is kept without it.
+    /// The minimum length since then, if an unsynced truncation made it shorter than `durable_len`. As with a metadata
+    /// journal, the truncation is lost or kept atomically, and data written beyond it survives only if the truncation
+    /// does.
     shrunk_to: Option<u64>,
     blocks: BTreeMap<u64, Old>,
     cost: usize,
     loss: Loss,
-    /// The block in which the newest write ended between two sectors. The kernel cuts long writes of unaligned buffers at
-    /// any byte, so the rest of that sector may be on its way, and half a sector must not count as having reached the disk.
+    /// The block in which the latest write ended in the middle of a sector. The kernel splits long writes from
+    /// unaligned buffers at any byte, so the rest of the sector may still arrive, and a partial sector must not become
+    /// durable.
     unfinished: Option<u64>,
 }
 
 impl Unsynced {
-    /// A file of which everything is durable now. `file` must be open for reading and writing.
+    /// Starts tracking a file whose content is all durable. `file` must be open for reading and writing.
     pub fn new(file: File, loss: Loss) -> io::Result<Unsynced> {
         let durable_len = file.metadata()?.len();
         let blocks = BTreeMap::new();
         Ok(Unsynced { file, durable_len, shrunk_to: None, blocks, cost: 0, loss, unfinished: None })
     }
-    /// Memory held, bytes.
+    /// Returns the memory used, in bytes.
     pub fn cost(&self) -> usize {
         self.cost
     }
-    /// Nothing would be lost.
+    /// Returns true if the file has no unsynced changes.
     pub fn is_clean(&self) -> io::Result<bool> {
         Ok(self.blocks.is_empty() && self.shrunk_to.is_none() && self.file.metadata()?.len() == self.durable_len)
     }
 
     /// Writes all of `data`.
-    pub fn write(&mut self, offset: u64, data: &[u8], chance: &Chance) -> io::Result<()> {
+    pub fn write(&mut self, offset: u64, data: &[u8], rng: &Chance) -> io::Result<()> {
         let end = offset.saturating_add(data.len() as u64);
-        self.preserve(offset, end, chance, usize::MAX)?;
+        self.preserve(offset, end, rng, usize::MAX)?;
         self.unfinished = (!end.is_multiple_of(SECTOR as u64)).then_some(end / BLOCK);
         self.file.write_all_at(data, offset)
     }
-    /// Lets `change` alter the content of `len` bytes at `offset` (punch a hole, zero a range). Old contents are kept up to
-    /// `memory` bytes; beyond it the change counts as durable at once.
+    /// Runs `change`, which modifies `len` bytes at `offset`, for example by punching a hole. Up to `memory` bytes of
+    /// previous content are saved; the rest of the change is durable immediately.
     pub fn alter(
         &mut self,
         offset: u64,
         len: u64,
-        chance: &Chance,
+        rng: &Chance,
         memory: usize,
         change: impl FnOnce(&File) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.preserve(offset, offset.saturating_add(len), chance, memory)?;
+        self.preserve(offset, offset.saturating_add(len), rng, memory)?;
         change(&self.file)
     }
-    /// Grows by zeros or cuts off. Old contents are kept up to `memory` bytes; beyond it a cut counts as durable at once.
-    pub fn set_len(&mut self, len: u64, chance: &Chance, memory: usize) -> io::Result<()> {
+    /// Extends or truncates the file. A truncation whose previous content exceeds `memory` bytes is durable
+    /// immediately.
+    pub fn set_len(&mut self, len: u64, rng: &Chance, memory: usize) -> io::Result<()> {
         let now = self.file.metadata()?.len();
         if len < self.durable_len && len < now {
-            self.preserve(len, now.min(self.durable_len), chance, memory)?;
+            self.preserve(len, now.min(self.durable_len), rng, memory)?;
             self.shrunk_to = Some(self.shrunk_to.map_or(len, |s| s.min(len)));
         }
         self.file.set_len(len)?;
@@ -144,7 +146,7 @@ impl Unsynced {
         }
         Ok(())
     }
-    /// Everything is durable from now on.
+    /// Makes all changes durable.
     pub fn sync(&mut self) -> io::Result<()> {
         self.durable_len = self.file.metadata()?.len();
         self.shrunk_to = None;
@@ -153,10 +155,11 @@ impl Unsynced {
         self.unfinished = None;
         Ok(())
     }
-    /// The disk takes one block over by itself, as it may at any time. False if there is none that it could take.
-    pub fn write_back_one(&mut self, chance: &Chance) -> bool {
+    /// Makes one random block durable, as background write-back may do at any time. Returns false if no block is
+    /// eligible.
+    pub fn write_back_one(&mut self, rng: &Chance) -> bool {
         let Some((&top, _)) = self.blocks.last_key_value() else { return false };
-        let from = chance.below(top + 1);
+        let from = rng.below(top + 1);
         let may = |b: &u64| Some(*b) != self.unfinished;
         let (behind, before) = (self.blocks.range(from..), self.blocks.range(..from));
         let Some(block) = behind.chain(before).map(|(b, _)| *b).find(may) else { return false };
@@ -167,17 +170,17 @@ impl Unsynced {
         true
     }
 
-    /// The power goes: each unsynced block falls back or not.
-    pub fn forget(&mut self, chance: &Chance) -> io::Result<Lost> {
+    /// Simulates a power cut, in which each unsynced block is reverted, kept or torn.
+    pub fn forget(&mut self, rng: &Chance) -> io::Result<Lost> {
         let mut out = Lost::default();
         let all = self.loss == Loss::All;
-        if self.shrunk_to.is_some() && !all && chance.one_in(2) {
+        if self.shrunk_to.is_some() && !all && rng.one_in(2) {
             self.settle_truncation();
         }
         let now = self.file.metadata()?.len();
-        // Blocks that end behind this keep nothing new, because the truncation before them was lost.
+        // If the truncation was lost, every block that ends beyond it must revert too.
         let bound = self.shrunk_to;
-        let end = if bound.is_some() || all || chance.one_in(2) { self.durable_len } else { now };
+        let end = if bound.is_some() || all || rng.one_in(2) { self.durable_len } else { now };
         if end != now {
             out.lengths += 1;
         }
@@ -189,15 +192,16 @@ impl Unsynced {
                 continue;
             }
             let forced = all || bound.is_some_and(|s| at + BLOCK > s);
-            match if forced { 0 } else { chance.below(3) } {
+            match if forced { 0 } else { rng.below(3) } {
                 0 => {
                     self.file.write_all_at(old.bytes(), at)?;
                     out.lost += 1;
                 }
                 1 => out.kept += 1,
                 _ => {
-                    // One bit a sector; all and none are left out, they would not be torn.
-                    let mask = 1 + chance.below((1 << (BLOCK_LEN / SECTOR)) - 2);
+                    // Choose one bit per sector. All zeros and all ones are excluded, because the block would not be
+                    // torn.
+                    let mask = 1 + rng.below((1 << (BLOCK_LEN / SECTOR)) - 2);
                     for (i, sector) in old.bytes().chunks(SECTOR).enumerate() {
                         if mask >> i & 1 == 1 {
                             self.file.write_all_at(sector, at + (i * SECTOR) as u64)?;
@@ -212,9 +216,9 @@ impl Unsynced {
         Ok(out)
     }
 
-    /// Keeps the old content of the blocks in [`from`, `to`) that are not kept yet. A block written again before a sync may
-    /// have reached the disk in between: then that content is what it falls back to.
-    fn preserve(&mut self, from: u64, to: u64, chance: &Chance, memory: usize) -> io::Result<()> {
+    /// Saves the previous content of the blocks in `from..to` that have none saved. A block that is rewritten before a
+    /// sync may have been written back in between, so its saved content is sometimes replaced with the current one.
+    fn preserve(&mut self, from: u64, to: u64, rng: &Chance, memory: usize) -> io::Result<()> {
         let len = self.file.metadata()?.len();
         let mut at = from / BLOCK * BLOCK;
         let mut buf = Vec::new();
@@ -229,7 +233,7 @@ impl Unsynced {
             for (i, content) in buf.chunks(BLOCK_LEN).enumerate() {
                 let block = at / BLOCK + i as u64;
                 let known = self.blocks.contains_key(&block);
-                if !known || (self.may_settle(block, from) && chance.one_in(4)) {
+                if !known || (self.may_settle(block, from) && rng.one_in(4)) {
                     self.drop_old(block);
                     let old = Old::of(content);
                     self.cost += old.cost();
@@ -243,7 +247,8 @@ impl Unsynced {
         }
         Ok(())
     }
-    /// Whether what stands in `block` may have reached the disk before a change that starts at `from`.
+    /// Returns whether the current content of `block` could have been written back before a change that starts at
+    /// `from`.
     fn may_settle(&self, block: u64, from: u64) -> bool {
         let behind_truncation = self.shrunk_to.is_some_and(|s| (block + 1) * BLOCK > s);
         let in_mid_sector = from > block * BLOCK && !from.is_multiple_of(SECTOR as u64);
@@ -254,7 +259,7 @@ impl Unsynced {
             self.cost -= old.cost();
         }
     }
-    /// The truncation is durable from now on: what stood behind it is gone for good.
+    /// Makes the pending truncation durable, so the content beyond it can no longer be restored.
     fn settle_truncation(&mut self) {
         let Some(len) = self.shrunk_to.take() else { return };
         self.durable_len = len;
@@ -281,29 +286,29 @@ mod tests {
         (path, file)
     }
 
-    /// Every byte of each sector is from one of the versions written to it since its last sync, and a synced one stays.
+    /// After a power cut, each sector holds either its synced version or one complete version written since.
     #[test]
-    fn each_sector_is_a_version_it_had() {
+    fn each_sector_holds_a_previously_written_version() {
         for seed in 0..60 {
             let (path, file) = scratch(&format!("versions{seed}"));
-            let chance = Chance::seeded(seed);
+            let rng = Chance::seeded(seed);
             let mut u = Unsynced::new(file.try_clone().unwrap(), Loss::Mixed).unwrap();
-            u.write(0, &[1; 16 << 12], &chance).unwrap();
+            u.write(0, &[1; 16 << 12], &rng).unwrap();
             u.sync().unwrap();
             let mut versions = vec![vec![1u8]; 16];
             for v in 2..40u8 {
-                let block = chance.below(16);
-                u.write(block * BLOCK, &[v; BLOCK_LEN], &chance).unwrap();
+                let block = rng.below(16);
+                u.write(block * BLOCK, &[v; BLOCK_LEN], &rng).unwrap();
                 versions[block as usize].push(v);
                 if v == 20 {
                     u.sync().unwrap();
                     versions.iter_mut().for_each(|v| *v = vec![*v.last().unwrap()]);
                 }
                 if v % 7 == 0 {
-                    u.write_back_one(&chance);
+                    u.write_back_one(&rng);
                 }
             }
-            u.forget(&chance).unwrap();
+            u.forget(&rng).unwrap();
             assert!(u.is_clean().unwrap());
             let content = std::fs::read(&path).unwrap();
             std::fs::remove_file(&path).unwrap();
@@ -318,34 +323,34 @@ mod tests {
     #[test]
     fn losing_all_restores_content_and_length() {
         let (path, file) = scratch("all");
-        let chance = Chance::seeded(3);
+        let rng = Chance::seeded(3);
         let mut u = Unsynced::new(file.try_clone().unwrap(), Loss::All).unwrap();
         let first: Vec<u8> = (0..50_000u32).map(|i| (i % 251) as u8 + 1).collect();
-        u.write(0, &first, &chance).unwrap();
+        u.write(0, &first, &rng).unwrap();
         u.sync().unwrap();
-        u.set_len(10_001, &chance, usize::MAX).unwrap();
-        u.write(9_000, &[9; 70_000], &chance).unwrap();
-        u.set_len(5, &chance, usize::MAX).unwrap();
-        u.set_len(60_000, &chance, usize::MAX).unwrap();
-        let lost = u.forget(&chance).unwrap();
+        u.set_len(10_001, &rng, usize::MAX).unwrap();
+        u.write(9_000, &[9; 70_000], &rng).unwrap();
+        u.set_len(5, &rng, usize::MAX).unwrap();
+        u.set_len(60_000, &rng, usize::MAX).unwrap();
+        let lost = u.forget(&rng).unwrap();
         assert_eq!(std::fs::read(&path).unwrap(), first);
         assert!(lost.kept == 0 && lost.torn == 0 && lost.lengths == 1, "{lost:?}");
         std::fs::remove_file(&path).unwrap();
     }
 
-    /// A truncation is lost or kept as a whole: never the old length with holes where the old content was.
+    /// A power cut must never leave the old length with holes in place of the old content.
     #[test]
-    fn a_truncation_is_whole() {
+    fn truncation_is_atomic() {
         let (mut kept, mut lost) = (0, 0);
         for seed in 0..60 {
             let (path, file) = scratch(&format!("trunc{seed}"));
-            let chance = Chance::seeded(seed);
+            let rng = Chance::seeded(seed);
             let mut u = Unsynced::new(file.try_clone().unwrap(), Loss::Mixed).unwrap();
-            u.write(0, &[7; 64 << 10], &chance).unwrap();
+            u.write(0, &[7; 64 << 10], &rng).unwrap();
             u.sync().unwrap();
-            u.set_len(0, &chance, usize::MAX).unwrap();
-            u.write(0, &[8; 32 << 10], &chance).unwrap();
-            u.forget(&chance).unwrap();
+            u.set_len(0, &rng, usize::MAX).unwrap();
+            u.write(0, &[8; 32 << 10], &rng).unwrap();
+            u.forget(&rng).unwrap();
             let content = std::fs::read(&path).unwrap();
             std::fs::remove_file(&path).unwrap();
             if content.len() == 64 << 10 {
@@ -362,19 +367,19 @@ mod tests {
     #[test]
     fn memory_is_bounded_by_early_write_back() {
         let (path, file) = scratch("memory");
-        let chance = Chance::seeded(3);
+        let rng = Chance::seeded(3);
         let mut u = Unsynced::new(file, Loss::Mixed).unwrap();
-        u.write(0, &[1; 1 << 20], &chance).unwrap();
-        assert!(u.cost() <= 256 * ENTRY_COST, "zeros cost only their entry: {}", u.cost());
+        u.write(0, &[1; 1 << 20], &rng).unwrap();
+        assert!(u.cost() <= 256 * ENTRY_COST, "zero blocks should use only an index entry: {}", u.cost());
         u.sync().unwrap();
-        u.write(0, &[2; 1 << 20], &chance).unwrap();
+        u.write(0, &[2; 1 << 20], &rng).unwrap();
         assert!(u.cost() > 1 << 20);
         while u.cost() > 1 << 16 {
-            assert!(u.write_back_one(&chance));
+            assert!(u.write_back_one(&rng));
         }
         u.sync().unwrap();
-        u.set_len(0, &chance, 1 << 16).unwrap();
-        assert!(u.cost() <= 256 * ENTRY_COST, "a large truncation settles early: {}", u.cost());
+        u.set_len(0, &rng, 1 << 16).unwrap();
+        assert!(u.cost() <= 256 * ENTRY_COST, "a large truncation should become durable early: {}", u.cost());
         std::fs::remove_file(&path).unwrap();
     }
 }

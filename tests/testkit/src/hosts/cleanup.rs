@@ -1,5 +1,4 @@
-//! What stories that were killed have left on this machine: processes of hosts whose story is gone, and dead mounts in
-//! folders of stories.
+//! Cleans up after killed tests: the hosts they left running and the stale mounts in their work directories.
 
 use crate::procfs;
 use nix::mount::{MntFlags, umount2};
@@ -7,45 +6,46 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 
-/// Ends and unmounts it.
+/// Kills orphaned hosts and unmounts stale mounts.
 pub fn clear() {
-    for keeper in orphans() {
-        eprintln!("a host of a story that has ended is killed (process {keeper})");
-        // It may just have ended by itself.
-        let _ = kill(keeper, Signal::SIGKILL);
+    for supervisor in orphans() {
+        eprintln!("killing a host left behind by an earlier test (pid {supervisor})");
+        // The process may have just exited.
+        let _ = kill(supervisor, Signal::SIGKILL);
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    // The last mount of a point is the first to go.
+    // Unmount in reverse order, because mounts can be stacked.
     for point in dead_points(&mounts, procfs::runs).iter().rev() {
-        eprintln!("{} was left mounted by a story that has ended", point.display());
+        eprintln!("unmounting {}, which an earlier test left behind", point.display());
         if let Err(e) = umount2(point, MntFlags::MNT_DETACH) {
-            eprintln!("unmounting {}: {e}", point.display());
+            eprintln!("failed to unmount {}: {e}", point.display());
         }
     }
 }
 
-/// Keepers of hosts whose story is not their parent any more.
+/// Returns the host supervisors that are no longer children of the test that started them.
 fn orphans() -> Vec<Pid> {
     let all = procfs::all().into_iter();
     all.filter(|pid| {
         let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let words: Vec<&[u8]> = line.split(|b| *b == 0).collect();
-        let [_, b"host-supervisor", story, ..] = words[..] else { return false };
-        let story = std::str::from_utf8(story).ok().and_then(|s| s.parse().ok()).map(Pid::from_raw);
-        story.is_none_or(|s| !procfs::children(s).contains(pid))
+        let [_, b"host-supervisor", parent, ..] = words[..] else { return false };
+        let parent = std::str::from_utf8(parent).ok().and_then(|s| s.parse().ok()).map(Pid::from_raw);
+        parent.is_none_or(|s| !procfs::children(s).contains(pid))
     })
     .collect()
 }
 
-/// Mount points in folders of stories (see [`crate::arguments::Arguments::new`]) of which `runs` says that they have ended.
-fn dead_points(mountinfo: &str, runs: impl Fn(Pid) -> bool) -> Vec<PathBuf> {
+/// Returns the mount points in default work directories (see [`crate::arguments::Arguments::new`]) whose test process
+/// has exited according to `is_running`.
+fn dead_points(mountinfo: &str, is_running: impl Fn(Pid) -> bool) -> Vec<PathBuf> {
     let points = mountinfo.lines().filter_map(|l| l.split(' ').nth(4)).map(PathBuf::from);
-    points.filter(|p| story(p).is_some_and(|pid| !runs(pid))).collect()
+    points.filter(|p| story(p).is_some_and(|pid| !is_running(pid))).collect()
 }
-/// The process whose story's folder holds this path.
+/// Returns the process id of the test whose default work directory contains `path`.
 fn story(path: &Path) -> Option<Pid> {
-    let folder = path.strip_prefix("/var/tmp").ok()?.iter().next()?.to_str()?;
-    let (_, pid) = folder.strip_prefix("pstorage-e2e-")?.rsplit_once('-')?;
+    let directory = path.strip_prefix("/var/tmp").ok()?.iter().next()?.to_str()?;
+    let (_, pid) = directory.strip_prefix("pstorage-e2e-")?.rsplit_once('-')?;
     pid.parse().ok().map(Pid::from_raw)
 }
 
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_dead_stories_left_is_taken() {
+    fn only_mounts_of_exited_tests_are_stale() {
         let mounts = "30 1 0:1 / / rw - ext4 /dev/vda rw\n\
                       41 30 0:40 / /var/tmp/pstorage-e2e-two-hosts-7/host1/disk rw - fuse forgetfs rw\n\
                       42 30 0:41 / /var/tmp/pstorage-e2e-shared-8/mount rw - fuse pstorage rw\n\

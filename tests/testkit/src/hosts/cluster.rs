@@ -1,7 +1,8 @@
-//! A cluster across hosts, found by a list of addresses on each, served and mounted by the commands that people use.
+//! A cluster on simulated hosts, managed with the ordinary `pstorage` commands and found through an address list on
+//! each host.
 //!
-//! There are two ways to make one: by the manual, server after server, or at once by
-//! `pstorage dev`: it runs once, with the hosts' addresses, and what it made is carried to the hosts.
+//! A cluster is created either server by server, as in the manual, or by running `pstorage dev` once with the hosts'
+//! addresses and moving the resulting repositories to the hosts.
 
 use super::init::{Own, POINTS};
 use super::links::feed;
@@ -18,25 +19,25 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use types::{ClusterId, MdsId};
 
-/// Commands and stops take at most so long.
+/// The timeout for commands and for stopping a server.
 const PATIENCE: Duration = Duration::from_secs(60);
 const HEALTHY_MAX: Duration = Duration::from_secs(60);
-/// Copies are made within this.
+/// The timeout for re-replication.
 const REST_MAX: Duration = Duration::from_secs(600);
-/// Nothing was made for so long: nothing more will be.
+/// Replication counts as finished after this long without activity.
 const QUIET: Duration = Duration::from_secs(5);
-/// Sizes for tests, MiB: what a cluster of three occupies on one machine's disk is three times these.
+/// Small chunk server sizes in MiB, because all servers of a test share one machine's disk.
 pub(super) const SIZES: [&str; 8] = ["--journal", "72", "--segment", "32", "--ring", "8", "--cache", "16"];
 /// The host with the first metadata server.
 const FIRST: usize = 1;
-/// Metadata and chunk servers that `dev` makes.
+/// The number of metadata servers and of chunk servers that `pstorage dev` creates.
 const THREE: usize = 3;
-/// Kinds of server, as their repositories are named.
+/// The server kinds, which are also the default repository names.
 const KINDS: [&str; 2] = ["mds", "cs"];
-/// How the program is called to mount.
+/// The name under which the binary acts as the mount command.
 const MOUNTER: &str = "pstorage-mount";
 
-/// The cluster.
+/// A cluster whose servers run on [`Hosts`].
 pub struct Cluster {
     name: String,
     exe: PathBuf,
@@ -48,17 +49,18 @@ impl Cluster {
         let exe = product.exe().to_path_buf();
         let mounter = exe.with_file_name(MOUNTER);
         if !mounter.exists() {
-            std::os::unix::fs::symlink(&exe, &mounter).with_context(|| format!("make `{}`", mounter.display()))?;
+            std::os::unix::fs::symlink(&exe, &mounter)
+                .with_context(|| format!("failed to create `{}`", mounter.display()))?;
         }
         Ok(Cluster { name: name.into(), exe, mounter })
     }
-    /// Makes one as the manual does, and starts its servers: a metadata server on the first host, a chunk server on each. Of
-    /// each chunk there are `replicas` copies, as `3:2`.
+    /// Creates and starts a cluster as the manual describes, with a metadata server on the first host and a chunk
+    /// server on every host. `replicas` is the layout, such as `3:2`.
     pub fn by_the_manual(hosts: &mut Hosts, product: &Product, name: &str, replicas: &str) -> Result<Cluster> {
         let all = hosts.count();
         Cluster::on_some(hosts, product, name, replicas, all)
     }
-    /// The same with chunk servers on the first `servers` hosts only.
+    /// Like [`Self::create`], with chunk servers on only the first `servers` hosts.
     pub fn on_some(
         hosts: &mut Hosts,
         product: &Product,
@@ -69,14 +71,15 @@ impl Cluster {
         let cluster = Cluster::named(name, product)?;
         let first = address(FIRST).to_string();
         cluster.list(hosts, &[FIRST])?;
-        let found = ["make-mds", "-I", "--no-password", "-a", &first, "--replicas", replicas, "-r"];
-        cluster.says(hosts, FIRST, &found, "mds")?;
+        let init = ["make-mds", "-I", "--no-password", "-a", &first, "--replicas", replicas, "-r"];
+        cluster.says(hosts, FIRST, &init, "mds")?;
         cluster.start(hosts, FIRST, "mds")?;
         (1..=servers).try_for_each(|n| cluster.make_cs(hosts, n).map(drop))?;
         cluster.wait_servers(hosts, servers)?;
         Ok(cluster)
     }
-    /// A cluster that was made with chunk servers on three hosts gets a second one on each, and a metadata server on each.
+    /// Expands a cluster with three chunk servers so that each of the three hosts has two chunk servers and a metadata
+    /// server.
     pub fn double(&self, hosts: &mut Hosts) -> Result<()> {
         self.list(hosts, &[1, 2, 3])?;
         for n in 1..=THREE {
@@ -90,40 +93,41 @@ impl Cluster {
         self.wait_voters(hosts, FIRST, THREE)?;
         self.wait_servers(hosts, 2 * THREE)
     }
-    /// Waits until it is healthy with so many chunk servers: it does not miss one that has never been there.
+    /// Waits until the cluster has `count` chunk servers and is healthy. Health alone is not enough, because it ignores
+    /// servers that have never registered.
     fn wait_servers(&self, hosts: &mut Hosts, count: usize) -> Result<()> {
         wait_until("new chunk servers", PATIENCE, || self.servers(hosts, FIRST).is_ok_and(|all| all.len() >= count))?;
         self.wait_healthy(hosts, FIRST).map(drop)
     }
-    /// Waits until so many metadata servers decide and answer, as asked on a host.
+    /// Waits until host `number` sees exactly `count` metadata servers voting and alive.
     pub fn wait_voters(&self, hosts: &mut Hosts, number: usize, count: usize) -> Result<()> {
         wait_voters(count, PATIENCE, || self.status(hosts, number))
     }
-    /// Makes a metadata server in this folder of a host's disk, and does not start it; its id.
+    /// Creates a metadata server in the directory `repo` on a host's disk, without starting it. Returns its id.
     pub fn make_mds_only(&self, hosts: &mut Hosts, number: usize, repo: &str, port: u16) -> Result<u64> {
         let at = format!("{}:{port}", address(number));
-        let said = self.says(hosts, number, &["make-mds", "-a", &at, "-r"], repo)?;
-        let id = said.out.split_whitespace().nth(2).and_then(|w| w.parse().ok());
-        id.with_context(|| format!("`make-mds` named no id: {}", said.out))
+        let output = self.says(hosts, number, &["make-mds", "-a", &at, "-r"], repo)?;
+        let id = output.out.split_whitespace().find_map(|w| w.parse().ok());
+        id.with_context(|| format!("`make-mds` printed no server id: {}", output.out))
     }
-    /// Makes a chunk server on a host, and starts it; its id.
+    /// Creates and starts a chunk server on a host. Returns its id.
     pub fn make_cs(&self, hosts: &mut Hosts, number: usize) -> Result<u64> {
         let id = self.make_cs_only(hosts, number, "cs")?;
         self.start(hosts, number, "cs")?;
         Ok(id)
     }
-    /// Makes one in this folder of a host's disk, and does not start it; its id.
+    /// Creates a chunk server in the directory `repo` on a host's disk, without starting it. Returns its id.
     pub fn make_cs_only(&self, hosts: &mut Hosts, number: usize, repo: &str) -> Result<u64> {
         self.make_cs_as(hosts, number, repo, &SIZES)
     }
-    /// The same with these options of `make-cs`, and the usual sizes unless they say others.
+    /// Like [`Self::make_cs_only`], with these `make-cs` options in place of the small test sizes.
     pub fn make_cs_as(&self, hosts: &mut Hosts, number: usize, repo: &str, options: &[&str]) -> Result<u64> {
-        let words = [&["make-cs"], options, &["-r"]].concat();
-        let said = self.says(hosts, number, &words, repo)?;
-        let id = said.out.split_whitespace().find_map(|w| w.parse().ok());
-        id.with_context(|| format!("`make-cs` named no id: {}", said.out))
+        let args = [&["make-cs"], options, &["-r"]].concat();
+        let output = self.says(hosts, number, &args, repo)?;
+        let id = output.out.split_whitespace().find_map(|w| w.parse().ok());
+        id.with_context(|| format!("`make-cs` printed no server id: {}", output.out))
     }
-    /// Makes one with a metadata server and a chunk server on each of three hosts, and starts them. Layout 3:2.
+    /// Creates and starts a cluster with layout 3:2, with a metadata server and a chunk server on each of three hosts.
     pub fn of_three(hosts: &mut Hosts, product: &Product, name: &str, durability: &str) -> Result<Cluster> {
         let cluster = Cluster::named(name, product)?;
         let dir = hosts.dir().join("made");
@@ -138,7 +142,7 @@ impl Cluster {
         cluster.wait_healthy(hosts, FIRST)?;
         Ok(cluster)
     }
-    /// Lets `dev` make a cluster, in a network in which one host has all addresses.
+    /// Creates the repositories by running `pstorage dev` in a network namespace that has the addresses of all hosts.
     fn dev(&self, dir: &Path, durability: &str) -> Result<()> {
         let (etc, log) = (dir.with_extension("etc"), dir.with_extension("log"));
         [dir, &etc].into_iter().try_for_each(std::fs::create_dir)?;
@@ -157,11 +161,11 @@ impl Cluster {
         dev.signal(Signal::SIGINT)?;
         let status = dev.wait(PATIENCE)?;
         if !status.success() {
-            bail!("`dev` ended with {status}: {}", dev.output()?.trim());
+            bail!("`pstorage dev` exited with {status}: {}", dev.output()?.trim());
         }
         space.end()
     }
-    /// Writes on all hosts that the metadata servers are on these.
+    /// Writes a `bs.list` on every host that lists metadata servers on the hosts `on`.
     pub fn list(&self, hosts: &mut Hosts, on: &[usize]) -> Result<()> {
         let addresses: Vec<String> = on.iter().map(|n| format!("{}:2510", address(*n))).collect();
         let addresses = addresses.join(" ");
@@ -169,26 +173,27 @@ impl Cluster {
         let script = format!("mkdir -p {dir} && echo {addresses} > {dir}/bs.list");
         (1..=hosts.count()).try_for_each(|n| hosts.host(n).must(&["sh", "-c", &script], PATIENCE).map(drop))
     }
-    fn says(&self, hosts: &mut Hosts, number: usize, words: &[&str], repo: &str) -> Result<Said> {
+    fn says(&self, hosts: &mut Hosts, number: usize, args: &[&str], repo: &str) -> Result<Said> {
         let host = hosts.host(number);
         let repo = host.disk().join(repo).display().to_string();
         let exe = self.exe.display().to_string();
         let all: Vec<&str> =
-            [&exe, "-c", &self.name].into_iter().chain(words.iter().copied()).chain([repo.as_str()]).collect();
+            [&exe, "-c", &self.name].into_iter().chain(args.iter().copied()).chain([repo.as_str()]).collect();
         host.must(&all, PATIENCE)
     }
-    /// Starts the server whose repository has that name on a host's disk: `mds` and `cs` are the first ones of their kind.
+    /// Starts the server in the repository `repo` on a host's disk. The first repositories of each kind are `mds` and
+    /// `cs`.
     pub fn start(&self, hosts: &mut Hosts, number: usize, repo: &str) -> Result<()> {
         let host = hosts.host(number);
         let dir = host.disk().join(repo);
         let kind = KINDS.into_iter().find(|kind| is_a(&dir, kind));
-        let kind = kind.with_context(|| format!("`{}` is no repository", dir.display()))?;
+        let kind = kind.with_context(|| format!("`{}` is not a repository", dir.display()))?;
         let mut command = host.command(&self.exe)?;
         command.args([&format!("{kind}d"), "-r"]).arg(dir);
         host.daemon(repo, command)?;
         Ok(())
     }
-    /// Starts the servers that a host has, after it was down.
+    /// Starts all servers on a host, for example after a reboot.
     pub fn start_all(&self, hosts: &mut Hosts, number: usize) -> Result<()> {
         for kind in KINDS {
             for repo in repos(&hosts.host(number).disk(), kind)? {
@@ -197,7 +202,8 @@ impl Cluster {
         }
         Ok(())
     }
-    /// Mounts it on a host, as people do; `options` as mount(8) takes them, or none. Where it is, on that host.
+    /// Mounts the cluster on a host with `pstorage-mount` and returns the mount point. `options` is a mount(8) option
+    /// string and may be empty.
     pub fn mount(&self, hosts: &mut Hosts, number: usize, options: &str) -> Result<PathBuf> {
         let point = self.point();
         let host = hosts.host(number);
@@ -208,17 +214,17 @@ impl Cluster {
             command.args(["-o", options]);
         }
         command.arg(&point);
-        let said = host.run(command, PATIENCE)?;
-        if !said.status.success() {
-            bail!("mounting on host{number} ended with {}: {}", said.status, said.err.trim());
+        let output = host.run(command, PATIENCE)?;
+        if !output.status.success() {
+            bail!("mount on host{number} failed with {}: {}", output.status, output.err.trim());
         }
         Ok(point)
     }
-    /// Where it is mounted on every host.
+    /// Returns the mount point, which is the same on every host.
     pub fn point(&self) -> PathBuf {
         Path::new(POINTS).join(&self.name)
     }
-    /// Unmounts it there and waits for the end of what served it: what was written is durable then.
+    /// Unmounts the cluster on a host and waits for the mount process to exit, after which all its writes are durable.
     pub fn unmount(&self, hosts: &mut Hosts, number: usize) -> Result<()> {
         let host = hosts.host(number);
         host.must(&["umount".as_ref(), self.point().as_os_str()], PATIENCE)?;
@@ -227,39 +233,40 @@ impl Cluster {
             let line = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             line.split(|b| *b == 0).next().is_some_and(|name| name.ends_with(MOUNTER.as_bytes()))
         };
-        wait_until("the end of a mount", PATIENCE, || !space.processes().into_iter().any(serves))?;
+        wait_until("the mount process to exit", PATIENCE, || !space.processes().into_iter().any(serves))?;
         Ok(())
     }
-    /// `pstorage -c NAME WORDS`, to be started on that host.
-    pub fn command(&self, host: &super::Host, words: &[&str]) -> Result<std::process::Command> {
+    /// Builds the command `pstorage -c NAME ARGS` for a host.
+    pub fn command(&self, host: &super::Host, args: &[&str]) -> Result<std::process::Command> {
         let mut command = host.command(&self.exe)?;
-        command.args(["-c", &self.name]).args(words);
+        command.args(["-c", &self.name]).args(args);
         Ok(command)
     }
-    /// `pstorage -c NAME WORDS` on a host, whatever it answers.
-    pub fn call(&self, hosts: &mut Hosts, number: usize, words: &[&str], most: Duration) -> Result<Said> {
+    /// Runs `pstorage -c NAME ARGS` on a host and returns its output, whatever the exit status.
+    pub fn call(&self, hosts: &mut Hosts, number: usize, args: &[&str], timeout: Duration) -> Result<Said> {
         let host = hosts.host(number);
-        host.run(self.command(host, words)?, most)
+        host.run(self.command(host, args)?, timeout)
     }
-    /// The same; an error unless it succeeds.
-    pub fn must(&self, hosts: &mut Hosts, number: usize, words: &[&str], most: Duration) -> Result<Said> {
-        let said = self.call(hosts, number, words, most)?;
+    /// Like [`Self::run`], but fails unless the command succeeds.
+    pub fn must(&self, hosts: &mut Hosts, number: usize, args: &[&str], timeout: Duration) -> Result<Said> {
+        let output = self.call(hosts, number, args, timeout)?;
         ensure!(
-            said.status.success(),
-            "`{}` on host{number} ended with {}: {}",
-            words.join(" "),
-            said.status,
-            said.err.trim()
+            output.status.success(),
+            "`{}` on host{number} failed with {}: {}",
+            args.join(" "),
+            output.status,
+            output.err.trim()
         );
-        Ok(said)
+        Ok(output)
     }
-    /// `status --json` asked on a host, healthy or not.
+    /// Returns the output of `status --json` on a host, whether or not the cluster is healthy.
     pub fn status(&self, hosts: &mut Hosts, number: usize) -> Result<Value> {
-        let said = self.call(hosts, number, &["status", "--json"], PATIENCE)?;
-        serde_json::from_str(&said.out)
-            .with_context(|| format!("`status` ended with {} and said no JSON: {}", said.status, said.err.trim()))
+        let output = self.call(hosts, number, &["status", "--json"], PATIENCE)?;
+        serde_json::from_str(&output.out).with_context(|| {
+            format!("`status` exited with {} and printed no valid JSON: {}", output.status, output.err.trim())
+        })
     }
-    /// Where clients find it, as asked on a host.
+    /// Returns what a client needs to connect to the cluster, from `status` on a host.
     pub fn place(&self, hosts: &mut Hosts, number: usize) -> Result<Place> {
         let status = self.status(hosts, number)?;
         let report = &status["report"];
@@ -269,22 +276,23 @@ impl Cluster {
             let mds = report["mds"].as_array()?.iter().map(one).collect::<Option<_>>()?;
             Some(Place { cluster, name: self.name.clone(), mds })
         };
-        parse().with_context(|| format!("`status` does not say where the cluster is: {report}"))
+        parse().with_context(|| format!("`status` has no valid cluster id or metadata server list: {report}"))
     }
-    /// Its chunk servers, as `status` on a host tells of them.
+    /// Returns the chunk servers listed by `status` on a host.
     pub fn servers(&self, hosts: &mut Hosts, number: usize) -> Result<Vec<Value>> {
         let status = self.status(hosts, number)?;
-        Ok(status["report"]["cs"].as_array().context("`status` names no chunk servers")?.clone())
+        Ok(status["report"]["cs"].as_array().context("`status` lists no chunk servers")?.clone())
     }
-    /// Ids of those that listen on the host `on`.
+    /// Returns the ids of the chunk servers on host `on`, as seen from host `number`.
     pub fn servers_on(&self, hosts: &mut Hosts, number: usize, on: usize) -> Result<Vec<u64>> {
         let at = format!("{}:", address(on));
         let here = |c: &&Value| c["addr"].as_str().is_some_and(|a| a.starts_with(&at));
         Ok(self.servers(hosts, number)?.iter().filter(here).filter_map(|c| c["id"].as_u64()).collect())
     }
-    /// Waits until no copy is lacking or being made, and none was for a while. How long that took without the while.
+    /// Waits until no chunk is degraded and no replica has been resyncing for `QUIET_PERIOD`. Returns the time this
+    /// took, excluding the quiet period.
     pub fn rest(&self, hosts: &mut Hosts, number: usize, what: &str) -> Result<Duration> {
-        let (begun, mut quiet, mut last) = (Instant::now(), Instant::now(), 0);
+        let (started, mut quiet, mut last) = (Instant::now(), Instant::now(), 0);
         loop {
             let status = self.status(hosts, number)?;
             let r = &status["report"];
@@ -294,17 +302,17 @@ impl Cluster {
             if busy {
                 quiet = Instant::now();
             } else if quiet.elapsed() >= QUIET {
-                return Ok(quiet.duration_since(begun));
+                return Ok(quiet.duration_since(started));
             }
-            ensure!(begun.elapsed() < REST_MAX, "{what}: there is still something to do: {r}");
+            ensure!(started.elapsed() < REST_MAX, "{what}: timed out waiting for replication to finish: {r}");
             std::thread::sleep(Duration::from_millis(300));
         }
     }
-    /// Waits until everything is healthy, as asked on a host.
+    /// Waits until `status` on a host reports a healthy cluster.
     pub fn wait_healthy(&self, hosts: &mut Hosts, number: usize) -> Result<Duration> {
         wait_healthy(HEALTHY_MAX, || self.status(hosts, number))
     }
-    /// Stops all servers in order. They must run, and nobody may have mounted the cluster.
+    /// Stops all servers cleanly. They must be running, and the cluster must not be mounted.
     pub fn stop(&self, hosts: &mut Hosts) -> Result<()> {
         for kind in ["cs", "mds"] {
             for n in 1..=hosts.count() {
@@ -312,7 +320,7 @@ impl Cluster {
                     let Some(p) = hosts.host(n).process(&repo) else { continue };
                     let status = p.terminate(PATIENCE)?;
                     if !status.success() {
-                        bail!("{} ended with {status} at a stop in order: {}", p.name(), p.output()?.trim());
+                        bail!("{} exited with {status} during a clean shutdown: {}", p.name(), p.output()?.trim());
                     }
                 }
             }
@@ -321,13 +329,13 @@ impl Cluster {
     }
 }
 
-/// Is it the repository of such a server?
+/// Returns whether `dir` is the repository of a server of this kind.
 fn is_a(dir: &Path, kind: &str) -> bool {
     dir.join(format!("{kind}.json")).exists()
 }
-/// Repositories of that kind on a disk, by name.
+/// Returns the sorted names of the repositories of this kind on a disk.
 fn repos(disk: &Path, kind: &str) -> Result<Vec<String>> {
-    let entries = std::fs::read_dir(disk).with_context(|| format!("list `{}`", disk.display()))?;
+    let entries = std::fs::read_dir(disk).with_context(|| format!("failed to list `{}`", disk.display()))?;
     let made = entries.flatten().filter(|e| is_a(&e.path(), kind));
     let mut names: Vec<String> = made.map(|e| e.file_name().to_string_lossy().into_owned()).collect();
     names.sort();
@@ -336,9 +344,9 @@ fn repos(disk: &Path, kind: &str) -> Result<Vec<String>> {
 
 /// Moves a repository to another disk.
 pub fn carry(from: &Path, to: &Path) -> Result<()> {
-    let status = std::process::Command::new("mv").args([from, to]).status().context("mv")?;
+    let status = std::process::Command::new("failed to run mv").args([from, to]).status().context("mv")?;
     if !status.success() {
-        bail!("`{}` cannot be carried to `{}`", from.display(), to.display());
+        bail!("failed to move `{}` to `{}`", from.display(), to.display());
     }
     Ok(())
 }

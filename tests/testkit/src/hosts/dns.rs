@@ -1,4 +1,4 @@
-//! BIND on a host, and hosts that ask it.
+//! Runs BIND on a host and configures other hosts to use it.
 
 use super::{Hosts, address};
 use anyhow::Result;
@@ -6,15 +6,15 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What `/etc/resolv.conf` says on a host that searches these domains with the help of these hosts.
+/// Returns a `resolv.conf` with these search domains and with the hosts `servers` as name servers.
 pub fn resolver(domains: &str, servers: &[usize]) -> String {
     let servers: String = servers.iter().map(|n| format!("nameserver {}\n", address(*n))).collect();
-    // So that `host` looks a service up where it is meant.
+    // With `ndots:3`, the `host` command applies the search domains to service names.
     format!("search {domains}\n{servers}options ndots:3 timeout:1 attempts:1\n")
 }
 
 impl Hosts {
-    /// Gives a host these domains to search, and the DNS servers on hosts of these numbers.
+    /// Sets a host's search domains, and makes it use the DNS servers on the hosts `servers`.
     pub fn searches(&mut self, host: usize, domains: &str, servers: &[usize]) -> Result<()> {
         let file = self.host(host).disk().join("resolv.conf");
         let new = !file.exists();
@@ -24,8 +24,8 @@ impl Hosts {
         }
         Ok(())
     }
-    /// Starts BIND on a host: zones by their names, with the text of each and options of its own. `keys` as its configuration writes
-    /// them.
+    /// Starts BIND on a host. Each zone is given as its name, zone file and extra options. `keys` is added verbatim to
+    /// `named.conf`.
     pub fn named(&mut self, host: usize, zones: &[(&str, &str, &str)], keys: &str) -> Result<()> {
         let dir = self.host(host).disk().join("named");
         std::fs::create_dir(&dir)?;

@@ -1,4 +1,4 @@
-//! `fio` on a host: one job on one file, past the page cache.
+//! Runs a `fio` job with direct I/O on one file of a host.
 
 use super::Host;
 use anyhow::{Context, Result, ensure};
@@ -6,15 +6,15 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// For one job, on a machine that does other things too.
+/// The timeout for one job, which allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(600);
 const ALWAYS: &str = "--direct=1 --verify_fatal=1 --verify_state_save=0 --output-format=json";
 
-/// A job that has been started.
+/// A running job.
 pub struct Fio(String);
 
 impl Fio {
-    /// Starts one under a name that is new on this host; `options` are separated by blanks.
+    /// Starts a job. `name` must be unique on the host, and `options` are separated by whitespace.
     pub fn begin(host: &mut Host, name: &str, file: &Path, options: &str) -> Result<Fio> {
         let mut command = host.command("fio")?;
         command.args(["--name", name, "--filename"]).arg(file).args(ALWAYS.split(' ')).args(options.split_whitespace());
@@ -22,47 +22,48 @@ impl Fio {
         host.daemon(&name, command)?;
         Ok(Fio(name))
     }
-    /// An error if it has ended: what was to happen meanwhile came too late.
+    /// Fails if the job has already finished, which means that it did not overlap with the event under test.
     pub fn must_run(&self, host: &mut Host) -> Result<()> {
-        let process = host.process(&self.0).context("fio runs on another host")?;
-        ensure!(process.ended()?.is_none(), "{} has ended early: {}", self.0, process.output()?);
+        let process = host.process(&self.0).context("the fio job was not started on this host")?;
+        ensure!(process.ended()?.is_none(), "{} finished too early: {}", self.0, process.output()?);
         Ok(())
     }
-    /// Waits for its end; its figures, or an error if it failed or read something wrong.
+    /// Waits for the job and returns its statistics. Fails on an I/O or verification error.
     pub fn end(self, host: &mut Host) -> Result<Figures> {
-        let process = host.process(&self.0).context("fio runs on another host")?;
-        let (status, said) = (process.wait(PATIENCE)?, process.output()?);
-        let (notes, json) = said.split_at(said.find('{').unwrap_or(said.len()));
-        ensure!(status.success(), "{} ended with {status}: {notes}", self.0);
-        let job = serde_json::from_str::<Value>(json).context("fio's figures")?["jobs"][0].take();
+        let process = host.process(&self.0).context("the fio job was not started on this host")?;
+        let (status, output) = (process.wait(PATIENCE)?, process.output()?);
+        let (notes, json) = output.split_at(output.find('{').unwrap_or(output.len()));
+        ensure!(status.success(), "{} failed with {status}: {notes}", self.0);
+        let job = serde_json::from_str::<Value>(json).context("failed to parse fio's output")?["jobs"][0].take();
         ensure!(job["error"] == 0, "{}: error {}: {notes}", self.0, job["error"]);
-        let way = |v: &Value| {
+        let stats = |v: &Value| {
             let longest = Duration::from_nanos(v["lat_ns"]["max"].as_u64()?);
             Some(Way { count: v["total_ios"].as_u64()?, per_second: v["iops"].as_f64()?, longest })
         };
-        let (read, write) = way(&job["read"]).zip(way(&job["write"])).context("fio's figures are incomplete")?;
-        ensure!(read.count + write.count > 0, "{} did nothing", self.0);
+        let (read, write) =
+            stats(&job["read"]).zip(stats(&job["write"])).context("fio's output lacks read or write statistics")?;
+        ensure!(read.count + write.count > 0, "{} performed no I/O", self.0);
         Ok(Figures { read, write })
     }
-    /// Runs one to its end.
+    /// Runs a job to completion.
     pub fn run(host: &mut Host, name: &str, file: &Path, options: &str) -> Result<Figures> {
         Fio::begin(host, name, file, options)?.end(host)
     }
 }
 
-/// What a job did.
+/// The statistics of a finished job.
 pub struct Figures {
-    /// Its reads, those that verify included.
+    /// Reads, including those for verification.
     pub read: Way,
-    /// Its writes.
+    /// Writes.
     pub write: Way,
 }
-/// Reads or writes.
+/// Statistics for either reads or writes.
 pub struct Way {
-    /// How many.
+    /// The number of operations.
     pub count: u64,
-    /// How many a second.
+    /// Operations per second.
     pub per_second: f64,
-    /// The slowest.
+    /// The latency of the slowest operation.
     pub longest: Duration,
 }

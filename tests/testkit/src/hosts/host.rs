@@ -1,4 +1,4 @@
-//! One host: what it keeps through its lives, the processes of the present one, and its disk.
+//! One simulated host: its disk, its configuration, and the processes that currently run on it.
 
 use super::image::Image;
 use super::init::Own;
@@ -16,23 +16,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-/// What hosts are made of.
+/// Settings for the disks of the hosts.
 #[derive(Clone, Debug, Default)]
 pub struct Make {
-    /// Their disks forget at a power cut what was not flushed; None = nothing is ever forgotten.
+    /// If set, each disk is a forgetfs that loses unsynced data at a power cut. Otherwise nothing is lost.
     pub forget: Option<Options>,
-    /// Size of each disk, MiB; None = what there is.
+    /// The size of each disk in MiB. With `None`, hosts share the machine's free space.
     pub disk_mib: Option<u64>,
 }
 
-/// A host.
+/// A simulated host.
 pub struct Host {
     number: usize,
     tool: PathBuf,
     dir: PathBuf,
     pub(super) life: u32,
     boot_id: String,
-    /// Before what they run in.
+    /// Declared before the namespaces and the disk, so that they are dropped first.
     processes: Vec<Process>,
     space: Option<Space>,
     disk: Option<Forgetting>,
@@ -40,18 +40,18 @@ pub struct Host {
 }
 
 impl Host {
-    /// One that is down yet.
-    pub(super) fn new(number: usize, tool: &Path, dir: &Path, make: &Make) -> Result<Host> {
+    /// Creates the directories and disk of a host, without starting it.
+    pub(super) fn new(number: usize, tool: &Path, dir: &Path, host_options: &Make) -> Result<Host> {
         let dir = dir.join(format!("host{number}"));
-        for folder in ["disk", "etc", "logs"] {
-            std::fs::create_dir_all(dir.join(folder))?;
+        for directory in ["disk", "etc", "logs"] {
+            std::fs::create_dir_all(dir.join(directory))?;
         }
-        // Where it is not there, hosts' folders could not stand in its place.
-        std::fs::create_dir_all(CONFIG).with_context(|| format!("make `{CONFIG}`"))?;
-        let backing = dir.join(if make.forget.is_some() { "backing" } else { "disk" });
+        // The bind mount of each host's configuration needs an existing target.
+        std::fs::create_dir_all(CONFIG).with_context(|| format!("failed to create `{CONFIG}`"))?;
+        let backing = dir.join(if host_options.forget.is_some() { "backing" } else { "disk" });
         std::fs::create_dir_all(&backing)?;
-        let image = make.disk_mib.map(|mib| Image::mount(&dir.join("image"), mib, &backing)).transpose()?;
-        let disk = match &make.forget {
+        let image = host_options.disk_mib.map(|mib| Image::mount(&dir.join("image"), mib, &backing)).transpose()?;
+        let disk = match &host_options.forget {
             None => None,
             Some(o) => {
                 let options = Options { seed: o.seed.wrapping_mul(31).wrapping_add(number as u64), ..*o };
@@ -61,39 +61,42 @@ impl Host {
         let (tool, boot_id) = (tool.to_path_buf(), new_boot_id());
         Ok(Host { number, tool, dir, life: 0, boot_id, processes: Vec::new(), space: None, disk, _image: image })
     }
-    /// Its name.
+    /// Returns the host name.
     pub fn name(&self) -> String {
         format!("host{}", self.number)
     }
-    /// Its address.
+    /// Returns the host's IP address.
     pub fn address(&self) -> Ipv4Addr {
         super::address(self.number)
     }
-    /// Its disk: a folder, with the same path inside and outside.
+    /// Returns the directory that serves as the host's disk. Its path is the same inside and outside the host.
     pub fn disk(&self) -> PathBuf {
         self.dir.join("disk")
     }
-    /// From now on this is wrong with its disk, which has to be one that forgets.
+    /// Injects faults into the host's disk, which must be a forgetfs.
     pub fn ail(&self, a: Ailment) -> Result<()> {
-        self.disk.as_ref().with_context(|| format!("the disk of {} is a plain one", self.name()))?.ail(a);
+        self.disk
+            .as_ref()
+            .with_context(|| format!("cannot inject faults: the disk of {} is not a forgetfs", self.name()))?
+            .ail(a);
         Ok(())
     }
-    /// Where what its daemons say goes.
+    /// Returns the directory that holds the logs of the host's daemons.
     pub fn logs(&self) -> PathBuf {
         self.dir.join("logs")
     }
-    /// Its present boot id.
+    /// Returns the current boot id.
     pub fn boot_id(&self) -> &str {
         &self.boot_id
     }
-    /// Its namespaces; an error while it is down.
+    /// Returns the host's namespaces. Fails while the host is down.
     pub fn space(&self) -> Result<&Space> {
         self.space.as_ref().with_context(|| format!("{} is down", self.name()))
     }
 
     pub(super) fn begin(&mut self) -> Result<(u32, Pid)> {
         if self.space.is_some() {
-            bail!("{} is up", self.name());
+            bail!("{} is already running", self.name());
         }
         let names = self.dir.with_file_name("names");
         let binds = vec![(self.dir.join("etc"), PathBuf::from(CONFIG)), (names, PathBuf::from("/etc/hosts"))];
@@ -105,7 +108,7 @@ impl Host {
     pub(super) fn end(&mut self) -> Result<()> {
         let space = self.space.take().with_context(|| format!("{} is down", self.name()))?;
         let ended = space.end();
-        // Each is waited for when dropped.
+        // Dropping a process reaps it.
         self.processes.clear();
         ended
     }
@@ -119,50 +122,51 @@ impl Host {
         Ok(())
     }
 
-    /// A command that runs on it once it is started; its arguments are the caller's to add. Its folder is the one it is
-    /// given, or this process's own.
+    /// Builds a command that runs on this host. The caller adds the arguments. It inherits the working directory unless
+    /// the caller sets one.
     pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Result<Command> {
         Ok(self.space()?.command(program))
     }
-    /// Runs a command made by [`Host::command`], whatever it answers. Longer than `most` = killed, an error.
-    pub fn run(&self, command: Command, most: Duration) -> Result<Said> {
-        // Behind the usher and the process it enters.
-        let words: Vec<_> = command.get_args().skip(2).map(|w| w.to_string_lossy().into_owned()).collect();
-        product::call(command, &words.join(" "), &self.dir.join("logs"), most)
+    /// Runs a command built by [`Host::command`] and returns its output, whatever the exit status. Kills it and fails
+    /// after `timeout`.
+    pub fn run(&self, command: Command, timeout: Duration) -> Result<Said> {
+        // Omit `host-exec` and its process id from the name used in errors.
+        let args: Vec<_> = command.get_args().skip(2).map(|w| w.to_string_lossy().into_owned()).collect();
+        product::call(command, &args.join(" "), &self.dir.join("logs"), timeout)
             .with_context(|| format!("on {}", self.name()))
     }
-    /// The same; an error unless it succeeds.
-    pub fn must<S: AsRef<std::ffi::OsStr>>(&self, words: &[S], most: Duration) -> Result<Said> {
-        let [program, args @ ..] = words else { bail!("no command") };
+    /// Runs a program with arguments on this host, and fails unless it succeeds.
+    pub fn must<S: AsRef<std::ffi::OsStr>>(&self, argv: &[S], timeout: Duration) -> Result<Said> {
+        let [program, args @ ..] = argv else { bail!("empty command") };
         let mut command = self.command(program)?;
         command.args(args);
-        let said = self.run(command, most)?;
-        if !said.status.success() {
-            let words: Vec<_> = words.iter().map(|w| w.as_ref().to_string_lossy()).collect();
-            bail!("{}: `{}` ended with {}: {}", self.name(), words.join(" "), said.status, said.err.trim());
+        let output = self.run(command, timeout)?;
+        if !output.status.success() {
+            let argv: Vec<_> = argv.iter().map(|w| w.as_ref().to_string_lossy()).collect();
+            bail!("{}: `{}` failed with {}: {}", self.name(), argv.join(" "), output.status, output.err.trim());
         }
-        Ok(said)
+        Ok(output)
     }
-    /// Starts a command made by [`Host::command`] under a name and goes on; its output is appended to `logs/NAME.log` in the
-    /// host's folder. It ends with the host at the latest. Signals for it reach what it started too.
+    /// Starts a command built by [`Host::command`] in the background, appending its output to `logs/NAME.log`. It dies
+    /// when the host does. Signals sent to it also reach its children.
     pub fn daemon(&mut self, name: &str, command: Command) -> Result<&mut Process> {
         let log = self.dir.join("logs").join(format!("{name}.log"));
         let process = Process::start(&format!("{}/{name}", self.name()), command, &log)?;
         self.processes.push(process);
-        Ok(self.processes.last_mut().expect("one was pushed in the line above"))
+        Ok(self.processes.last_mut().expect("a process was just pushed"))
     }
-    /// Starts one of our servers like that, and waits until it listens.
-    pub fn server(&mut self, name: &str, command: Command, most: Duration) -> Result<()> {
-        const LISTENS: &str = "listens at";
+    /// Starts a pstorage server like [`Host::spawn`] and waits until it is listening.
+    pub fn server(&mut self, name: &str, command: Command, timeout: Duration) -> Result<()> {
+        const LISTENS: &str = "is listening on";
         let before = self.process(name).map_or(Ok(0), |p| p.output().map(|o| o.matches(LISTENS).count()))?;
-        Ok(self.daemon(name, command)?.wait_for(LISTENS, before, most)?)
+        Ok(self.daemon(name, command)?.wait_for(LISTENS, before, timeout)?)
     }
-    /// The newest daemon of that name.
+    /// Returns the most recently started daemon called `name`.
     pub fn process(&mut self, name: &str) -> Option<&mut Process> {
         let full = format!("{}/{name}", self.name());
         self.processes.iter_mut().rev().find(|p| p.name() == full)
     }
-    /// A shell on it.
+    /// Starts a shell on this host.
     pub fn shell(&self) -> Result<Shell> {
         Shell::start(&self.name(), self.command("sh")?)
     }
@@ -176,11 +180,11 @@ impl Host {
 }
 impl Drop for Host {
     fn drop(&mut self) {
-        // First the namespaces: what is left of the processes then are their ushers.
+        // Destroy the namespaces first. Only the `host-exec` wrappers of the processes remain after that.
         self.space = None;
         self.processes.clear();
     }
 }
 
-/// Where clusters' names and keys are kept.
+/// The directory that holds cluster addresses and keys.
 pub(super) const CONFIG: &str = "/etc/pstorage";

@@ -1,9 +1,9 @@
-//! What runs inside of a host: its first process, and the way in for every other one. Started by [`super::namespaces`] only.
+//! The helper processes of a simulated host. Only [`super::namespaces`] starts them.
 //!
-//! Three processes stand in a row. The *keeper* makes the namespaces and lives outside of the last of them, the one of
-//! process ids; it dies with the story. The *first* process is number 1 inside, mounts what a host has of its own and buries
-//! the dead; when it dies, by the story's hand or because its keeper is gone, the kernel ends everything else inside. An
-//! *usher* enters the namespaces, starts one command there and ends as that did.
+//! - The *supervisor* creates the namespaces. It stays outside the new PID namespace and dies with the test.
+//! - *Init* is process 1 of the host. It mounts the host's private file systems and reaps orphans. When it dies,
+//!   because the test kills it or the supervisor exits, the kernel kills all other processes of the host.
+//! - An *exec* wrapper enters the namespaces, runs one command and exits with its status.
 
 use crate::isolated_host::{at, keep_mounts, own_boot_id, own_memory};
 use anyhow::{Context, Result, bail};
@@ -20,24 +20,23 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
-/// Said by the first process once everything stands.
+/// The line that init prints once the host is set up.
 pub(super) const READY: &str = "this host is up";
-/// A folder in which each host mounts what it likes.
+/// The directory for each host's private mount points.
 pub const POINTS: &str = "/mnt";
 
-/// What a host has of its own.
+/// What distinguishes a host from the machine it runs on.
 #[derive(Clone, Debug, Default)]
 pub struct Own {
-    /// Its name.
+    /// The host name.
     pub name: String,
-    /// Its boot id.
     pub boot_id: String,
-    /// Files or folders that stand in the place of others: (what, where).
+    /// Bind mounts, as pairs of source and target.
     pub binds: Vec<(PathBuf, PathBuf)>,
 }
 
 impl Own {
-    /// As arguments, for [`HostArguments`].
+    /// Returns the arguments that [`HostArguments`] parses.
     pub(super) fn arguments(&self) -> Vec<OsString> {
         let mut all: Vec<OsString> = vec![(&self.name).into(), (&self.boot_id).into()];
         all.extend(self.binds.iter().flat_map(|(what, place)| [what.into(), place.into()]));
@@ -45,7 +44,7 @@ impl Own {
     }
 }
 
-/// The command-line form of [`Own`].
+/// The command-line form of [`HostIdentity`].
 #[derive(Debug, clap::Parser)]
 pub struct HostArguments {
     name: String,
@@ -60,89 +59,90 @@ impl From<HostArguments> for Own {
     }
 }
 
-/// `host-supervisor STORY NAME BOOT-ID [WHAT WHERE]...`: makes a host and waits for its end. This process must not have
-/// started a thread.
-pub fn keeper(story: i32, own: &Own) -> Result<ExitCode> {
-    set_pdeathsig(Signal::SIGKILL).context("asking to die with the story")?;
-    if story != getppid().as_raw() {
-        bail!("the story that wanted a host has ended");
+/// Implements `host-supervisor PARENT NAME BOOT-ID [SOURCE TARGET]...`, which creates a host and waits until it exits.
+/// This process must not have started a thread.
+pub fn keeper(parent: i32, identity: &Own) -> Result<ExitCode> {
+    set_pdeathsig(Signal::SIGKILL).context("failed to set the parent-death signal")?;
+    if parent != getppid().as_raw() {
+        bail!("the test that requested this host has exited");
     }
     let all = CloneFlags::CLONE_NEWNET
         | CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWPID;
-    at("namespaces of its own", unshare(all))?;
-    at("a name", sethostname(&own.name))?;
+    at("failed to create namespaces", unshare(all))?;
+    at("failed to set the host name", sethostname(&identity.name))?;
     keep_mounts()?;
-    let mut first = Command::new(std::env::current_exe().context("this program's own path")?)
+    let mut init = Command::new(std::env::current_exe().context("failed to locate the current executable")?)
         .arg("host-init")
-        .args(own.arguments())
+        .args(identity.arguments())
         .stdin(Stdio::piped())
         .spawn()
-        .context("start the host's first process")?;
-    // `wait` would close the pipe, by whose end the first process learns that its keeper is gone.
-    let pipe = first.stdin.take();
-    let status = first.wait()?;
+        .context("failed to start the host's init process")?;
+    // Init detects the supervisor's death by the end of this pipe, and `wait` would close it.
+    let pipe = init.stdin.take();
+    let status = init.wait()?;
     drop(pipe);
     Ok(code(status))
 }
 
-/// `host-init NAME BOOT-ID [WHAT WHERE]...`: process 1 of a host.
-pub fn first(own: &Own) -> Result<ExitCode> {
+/// Implements `host-init NAME BOOT-ID [SOURCE TARGET]...`, which runs as process 1 of a host.
+pub fn first(identity: &Own) -> Result<ExitCode> {
     let mut children = SigSet::empty();
     children.add(Signal::SIGCHLD);
-    children.thread_block().context("block SIGCHLD")?;
+    children.thread_block().context("failed to block SIGCHLD")?;
     std::thread::spawn(|| {
-        // Nothing ever comes; the end does when the keeper dies.
+        // Nothing is written to this pipe. The read returns when the supervisor dies.
         let _ = std::io::stdin().read(&mut [0]);
         std::process::exit(1);
     });
-    mounts(own)?;
+    mounts(identity)?;
     println!("{READY}");
     loop {
         while matches!(waitpid(None::<Pid>, Some(WaitPidFlag::WNOHANG)), Ok(s) if s != WaitStatus::StillAlive) {}
-        children.wait().context("wait for SIGCHLD")?;
+        children.wait().context("failed to wait for SIGCHLD")?;
     }
 }
 
-fn mounts(own: &Own) -> Result<()> {
+fn mounts(identity: &Own) -> Result<()> {
     let quiet = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let none: Option<&str> = None;
-    at("its processes", mount(Some("proc"), "/proc", Some("proc"), quiet | MsFlags::MS_NOEXEC, none))?;
+    at("failed to mount /proc", mount(Some("proc"), "/proc", Some("proc"), quiet | MsFlags::MS_NOEXEC, none))?;
     own_memory()?;
-    own_boot_id(&own.boot_id)?;
-    at("a place for mounts", mount(Some("tmpfs"), POINTS, Some("tmpfs"), quiet, Some("mode=0755")))?;
-    for (what, place) in &own.binds {
-        let step = format!("putting {} in the place of {}", what.display(), place.display());
+    own_boot_id(&identity.boot_id)?;
+    at("failed to mount a tmpfs on /mnt", mount(Some("tmpfs"), POINTS, Some("tmpfs"), quiet, Some("mode=0755")))?;
+    for (what, place) in &identity.binds {
+        let step = format!("failed to bind-mount {} on {}", what.display(), place.display());
         at(&step, mount(Some(what), place, none, MsFlags::MS_BIND, none))?;
     }
     Ok(())
 }
 
-/// `host-exec FIRST -- COMMAND...`: runs a command in the namespaces of the process FIRST, in the same folder as this one, and
-/// ends as it does. Signals for the group reach the command alone, but SIGKILL. This process must not have started a thread.
-pub fn usher(first: i32, command: &[OsString]) -> Result<ExitCode> {
+/// Implements `host-exec PID -- COMMAND...`, which runs a command in the namespaces of process PID, in the current
+/// directory, and exits with its status. The wrapper blocks signals, so those sent to the process group affect only the
+/// command, except for SIGKILL. This process must not have started a thread.
+pub fn usher(init_pid: i32, command: &[OsString]) -> Result<ExitCode> {
     let [program, rest @ ..] = command else { bail!("host-exec takes a process id and a command") };
-    set_pdeathsig(Signal::SIGKILL).context("asking to die with the story")?;
-    let here = std::env::current_dir().context("this folder")?;
-    enter(Path::new("/proc").join(first.to_string()).as_path())?;
+    set_pdeathsig(Signal::SIGKILL).context("failed to set the parent-death signal")?;
+    let here = std::env::current_dir().context("failed to get the current directory")?;
+    enter(Path::new("/proc").join(init_pid.to_string()).as_path())?;
     let mut child = Command::new(program)
         .args(rest)
         .current_dir(here)
         .spawn()
-        .with_context(|| format!("start {}", program.display()))?;
+        .with_context(|| format!("failed to start {}", program.display()))?;
     let mut signals = SigSet::all();
     signals.remove(Signal::SIGCHLD);
-    signals.thread_block().context("leave signals to the command")?;
+    signals.thread_block().context("failed to block signals")?;
     Ok(code(child.wait()?))
 }
 
-/// Enters all namespaces of a process, the one of mounts last, since it changes what paths mean.
+/// Enters all namespaces of a process. The mount namespace comes last, because it changes how paths resolve.
 fn enter(process: &Path) -> Result<()> {
     let open = |kind: &str| {
         let path = process.join("ns").join(kind);
-        File::open(&path).with_context(|| format!("`{}`: the host is down", path.display()))
+        File::open(&path).with_context(|| format!("failed to open `{}`: the host is down", path.display()))
     };
     let all = [
         (open("net")?, CloneFlags::CLONE_NEWNET),
@@ -152,15 +152,15 @@ fn enter(process: &Path) -> Result<()> {
         (open("mnt")?, CloneFlags::CLONE_NEWNS),
     ];
     for (file, kind) in all {
-        setns(file, kind).context("enter the host")?;
+        setns(file, kind).context("failed to enter the host's namespaces")?;
     }
     Ok(())
 }
 
-/// How a shell would tell it.
+/// Converts an exit status as a shell does: death by signal N becomes 128 + N.
 fn code(status: std::process::ExitStatus) -> ExitCode {
-    let told = status.code().or_else(|| status.signal().map(|s| 128 + s)).unwrap_or(1);
-    ExitCode::from(u8::try_from(told).unwrap_or(1))
+    let output = status.code().or_else(|| status.signal().map(|s| 128 + s)).unwrap_or(1);
+    ExitCode::from(u8::try_from(output).unwrap_or(1))
 }
 
 #[cfg(test)]
@@ -173,10 +173,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_host_owns_survives_the_command_line() {
-        let own = Own { name: "host1".into(), boot_id: "x".into(), binds: vec![("/a b".into(), "/c".into())] };
-        let back = parse(&own.arguments()).unwrap();
-        assert_eq!((back.name, back.boot_id, back.binds), (own.name, own.boot_id, own.binds));
+    fn host_identity_round_trips_through_arguments() {
+        let identity = Own { name: "host1".into(), boot_id: "x".into(), binds: vec![("/a b".into(), "/c".into())] };
+        let back = parse(&identity.arguments()).unwrap();
+        assert_eq!((back.name, back.boot_id, back.binds), (identity.name, identity.boot_id, identity.binds));
         assert!(parse(&["host1".into()]).is_err());
     }
 }

@@ -1,14 +1,14 @@
-//! Hosts with a network between them, for tests with real processes. Each has its own network, mounts, name, processes and
-//! System V memory (namespaces), and its own `/etc/pstorage`, `/dev/shm`, `/mnt` and boot id, so that clusters' files, rings
-//! and keys are not shared. Links can be cut one way or both, and slowed; a host can be killed, frozen, and lose its power.
+//! Simulated hosts and the network between them, for tests with real processes.
 //!
-//! A staircase: `inside` runs in the namespaces and `space` is a handle for one set of them, `links` is the bridge, `slow` a
-//! link that takes its time, `host` one host, `shell` a way to do many things in it one after the other, `player` a
-//! program of a story in it; [`Hosts`] is all of
-//! them, `cluster` a cluster on them, `operator` one that is run by command lines alone.
+//! Each host has its own network, mount, UTS, PID and IPC namespaces. It also has its own `/etc/pstorage`, `/dev/shm`,
+//! `/mnt` and boot id, so hosts share no configuration, rings or keys. Links can be slowed, or cut in one or both
+//! directions. A host can be killed, frozen or powered off.
 //!
-//! Nothing is left behind, however a story ends: namespaces live as long as their first process, which dies with its keeper,
-//! which dies with the story. What a killed story has mounted outside of them is cleaned up by the next one.
+//! [`Hosts`] is the entry point and [`Host`] a single host. [`Shell`] and [`WorkerProcess`] run commands on a host.
+//! [`Cluster`] runs a cluster on the hosts, and [`Operator`] runs one with shell commands only.
+//!
+//! No process outlives the test: the namespaces die with the host's init process, which dies with its supervisor, which
+//! dies with the test. Mounts that a killed test left outside the namespaces are removed by the next test.
 
 mod cleanup;
 mod cluster;
@@ -38,108 +38,109 @@ use anyhow::{Context, Result};
 use links::Links;
 use std::path::{Path, PathBuf};
 
-/// All hosts and the network between them. Hosts are numbered from 1, as their names and addresses are: host 2 is `host2`,
+/// A set of hosts and their network. Hosts are numbered from 1: host 2 has the name `host2` and the address
 /// 192.168.0.2.
 pub struct Hosts {
-    /// Before the bridge, which outlives them.
+    /// Declared before the bridge, so that the hosts are dropped first.
     hosts: Vec<Host>,
     links: Links,
     dir: PathBuf,
 }
 
 impl Hosts {
-    /// Makes so many hosts and starts them. What they keep, say and have as a disk goes to the folder `dir`, which is made.
-    pub fn new(dir: &Path, count: usize, make: &Make) -> Result<Hosts> {
+    /// Creates and starts `count` hosts. Their disks, configuration and logs go into the new directory `dir`.
+    pub fn new(dir: &Path, count: usize, options: &Make) -> Result<Hosts> {
         cleanup::clear();
-        std::fs::create_dir(dir).with_context(|| format!("make `{}`", dir.display()))?;
+        std::fs::create_dir(dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let tool = tool()?;
         let links = Links::new(&tool, &dir.join("bridge.log"))?;
         let names: String = (1..=count).map(|n| format!("{} host{n}\n", address(n))).collect();
         std::fs::write(dir.join("names"), format!("127.0.0.1 localhost\n{names}"))?;
         let mut hosts = Hosts { hosts: Vec::new(), links, dir: dir.into() };
         for number in 1..=count {
-            hosts.hosts.push(Host::new(number, &tool, dir, make)?);
+            hosts.hosts.push(Host::new(number, &tool, dir, options)?);
             hosts.start(number)?;
         }
         Ok(hosts)
     }
-    /// The folder that it was made with.
+    /// Returns the directory passed to [`Hosts::new`].
     pub fn dir(&self) -> &Path {
         &self.dir
     }
-    /// How many there are.
+    /// Returns the number of hosts.
     pub fn count(&self) -> usize {
         self.hosts.len()
     }
-    /// One of them.
+    /// Returns the host with this number.
     ///
     /// # Panics
-    /// If there is none of that number: a mistake of the story.
+    /// Panics if there is no such host.
     pub fn host(&mut self, number: usize) -> &mut Host {
         &mut self.hosts[number - 1]
     }
-    /// The namespaces of the bridge, at the address [`BESIDE`]: for clients that belong to no host.
+    /// Returns the bridge's namespaces, for clients that run outside any host. They use [`BRIDGE_ADDRESS`].
     pub fn beside(&self) -> &Space {
         self.links.space()
     }
 
-    /// Starts a host that is down, and connects it.
+    /// Starts a host that is down and connects it to the network.
     pub fn start(&mut self, number: usize) -> Result<()> {
         let host = &mut self.hosts[number - 1];
-        let (life, first) = host.begin()?;
-        self.links.plug(number, life, first)?;
+        let (generation, init_pid) = host.begin()?;
+        self.links.plug(number, generation, init_pid)?;
         self.links.unsilence(number)
     }
-    /// All its processes are killed at one moment. Its kernel lives on just long enough to close their connections.
+    /// Kills all processes of a host at once. The kernel still closes their connections, so peers notice.
     pub fn kill(&mut self, number: usize) -> Result<()> {
         self.hosts[number - 1].end()
     }
-    /// Its power goes: it falls silent at once, all processes are gone, memory too; what was not flushed to its disk is
-    /// forgotten.
+    /// Simulates a power cut. The host is disconnected first, so peers get no notice. Its processes die, and its shared
+    /// memory and unsynced disk writes are lost.
     pub fn power_cut(&mut self, number: usize) -> Result<()> {
         self.links.silence(number)?;
         self.hosts[number - 1].power_cut()
     }
-    /// It stands still, as a virtual machine that is paused: no process runs, no packet comes or goes.
+    /// Freezes a host like a paused virtual machine: no process runs and no packet passes.
     pub fn freeze(&mut self, number: usize) -> Result<()> {
         self.links.silence(number)?;
         self.hosts[number - 1].space()?.freeze()
     }
-    /// It goes on where it stood still.
+    /// Resumes a frozen host.
     pub fn thaw(&mut self, number: usize) -> Result<()> {
         self.links.unsilence(number)?;
         self.hosts[number - 1].space()?.thaw()
     }
-    /// Whatever one sends to the other is lost from now on; the other way nothing changes.
+    /// Drops all packets from one host to another. The opposite direction is unaffected.
     pub fn cut(&mut self, from: usize, to: usize) -> Result<()> {
         self.links.cut(from, to)
     }
-    /// It arrives again.
+    /// Reverts [`Self::cut`].
     pub fn mend(&mut self, from: usize, to: usize) -> Result<()> {
         self.links.mend(from, to)
     }
-    /// A host is cut off from all others, both ways; nothing else of it changes.
+    /// Drops all packets to and from a host. Its processes keep running.
     pub fn cut_off(&mut self, number: usize) -> Result<()> {
         self.links.silence(number)
     }
-    /// It is back.
+    /// Reverts [`Self::isolate`].
     pub fn rejoin(&mut self, number: usize) -> Result<()> {
         self.links.unsilence(number)
     }
-    /// Its link carries so many Mbit/s each way, until the host is started anew.
+    /// Limits a host's link to `megabits` per second in each direction, until the host is restarted.
     pub fn narrow(&mut self, number: usize, megabits: u32) -> Result<()> {
         let host = &self.hosts[number - 1];
         self.links.narrow(number, host.life, host.space()?, megabits)
     }
-    /// Connections that begin from now on, from this host or to it, take their time.
+    /// Adds latency and a bandwidth limit to new TCP connections from and to a host.
     pub fn slow(&mut self, number: usize, slow: Slow) -> Result<()> {
         self.hosts[number - 1].slow(slow)
     }
 }
 
-/// A binary that offers [`crate::cli::Tool`]: the current one, or `testkit` if this process is a cargo test harness.
+/// Returns a binary that offers [`crate::cli::Tool`]: the current one, or `testkit` if this process is a cargo test
+/// harness.
 fn tool() -> Result<PathBuf> {
-    let me = std::env::current_exe().context("this program's own path")?;
+    let me = std::env::current_exe().context("failed to locate the current executable")?;
     let Some(deps) = me.parent().filter(|dir| dir.ends_with("deps")) else { return Ok(me) };
     Some(deps.with_file_name("testkit")).filter(|b| b.is_file()).context("the `testkit` binary is not built")
 }

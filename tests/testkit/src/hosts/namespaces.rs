@@ -1,4 +1,4 @@
-//! A set of namespaces as a handle: begun, entered, stopped and let go on, ended with everything that runs in it.
+//! A handle for the namespaces of one host, which runs commands in them and freezes or kills their processes.
 
 use super::init::{Own, READY};
 use crate::process::{Process, wait_until};
@@ -19,7 +19,7 @@ const BEGIN_MAX: Duration = Duration::from_secs(20);
 const END_MAX: Duration = Duration::from_secs(20);
 const STILL_MAX: Duration = Duration::from_secs(10);
 
-/// The namespaces. Dropping it ends them.
+/// A set of namespaces. Dropping it kills all processes in them.
 #[derive(Debug)]
 pub struct Space {
     tool: PathBuf,
@@ -28,92 +28,95 @@ pub struct Space {
 }
 
 impl Space {
-    /// Makes them; `tool` is this package's binary, what goes wrong stands in the file `log`.
+    /// Creates the namespaces. `tool` is a binary that offers [`crate::cli::Tool`], and its errors go to the file
+    /// `log`.
     pub fn begin(tool: &Path, own: &Own, log: &Path) -> Result<Space> {
         let mut c = Command::new(tool);
         c.arg("host-supervisor").arg(std::process::id().to_string()).args(own.arguments());
         let up = |log: &Path| std::fs::read_to_string(log).unwrap_or_default().matches(READY).count();
         let before = up(log);
-        let mut keeper = Process::start(&own.name, c, log)?;
-        keeper.wait_for(READY, before, BEGIN_MAX)?;
-        let pid = Pid::from_raw(keeper.pid().cast_signed());
-        let first =
-            procfs::children(pid).first().copied().with_context(|| format!("{} has no first process", own.name))?;
-        Ok(Space { tool: tool.into(), keeper, first })
+        let mut supervisor = Process::start(&own.name, c, log)?;
+        supervisor.wait_for(READY, before, BEGIN_MAX)?;
+        let pid = Pid::from_raw(supervisor.pid().cast_signed());
+        let init_pid =
+            procfs::children(pid).first().copied().with_context(|| format!("{} has no init process", own.name))?;
+        Ok(Space { tool: tool.into(), keeper: supervisor, first: init_pid })
     }
-    /// Its first process, as seen from outside.
+    /// Returns the id of the init process in the caller's PID namespace.
     pub fn first(&self) -> Pid {
         self.first
     }
-    /// A command that runs in it once it is started; its arguments are the caller's to add.
+    /// Builds a command that runs in these namespaces. The caller adds the arguments.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut c = Command::new(&self.tool);
         c.args(["host-exec", &self.first.to_string(), "--"]).arg(program);
         c
     }
-    /// A command that uses its network, and is outside otherwise.
+    /// Builds a command that enters only the network namespace.
     pub fn on_network(&self, program: impl AsRef<OsStr>) -> Command {
         let mut c = Command::new("nsenter");
         c.arg(format!("--net=/proc/{}/ns/net", self.first)).arg(program);
         c
     }
-    /// Runs `f` on a thread that uses its network: sockets that are made there belong to it.
+    /// Runs `f` on a thread in the network namespace. Sockets that it creates stay in that namespace.
     pub fn within<T: Send>(&self, f: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-        let network = File::open(format!("/proc/{}/ns/net", self.first)).context("the network of a host")?;
+        let network = File::open(format!("/proc/{}/ns/net", self.first))
+            .context("failed to open the host's network namespace")?;
         let inside = || {
-            setns(network, CloneFlags::CLONE_NEWNET).context("enter the network of a host")?;
+            setns(network, CloneFlags::CLONE_NEWNET).context("failed to enter the host's network namespace")?;
             f()
         };
-        std::thread::scope(|s| s.spawn(inside).join()).map_err(|_| anyhow!("what was to be done in a host panicked"))?
+        std::thread::scope(|s| s.spawn(inside).join())
+            .map_err(|_| anyhow!("the thread in the host's network namespace panicked"))?
     }
-    /// Everything that runs in it, the first process included, as seen from outside.
+    /// Returns the ids, in the caller's PID namespace, of all processes including init.
     pub fn processes(&self) -> BTreeSet<Pid> {
         let space = |pid: Pid| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
         let own = space(self.first);
         procfs::all().into_iter().filter(|p| own.is_some() && space(*p) == own).collect()
     }
-    /// Stops everything in it (SIGSTOP). Returns when all stand still.
+    /// Stops all processes with SIGSTOP and waits until they have stopped.
     pub fn freeze(&self) -> Result<()> {
-        let mut told = BTreeSet::new();
-        // Whoever was not told yet may start others meanwhile; the round that finds nobody new is the last one.
+        let mut signalled = BTreeSet::new();
+        // A process can fork before it is signalled, so repeat until a pass finds no new process.
         loop {
-            let new: Vec<Pid> = self.processes().into_iter().filter(|p| told.insert(*p)).collect();
+            let new: Vec<Pid> = self.processes().into_iter().filter(|p| signalled.insert(*p)).collect();
             if new.is_empty() {
                 break;
             }
             new.into_iter().try_for_each(|p| signal(p, Signal::SIGSTOP))?;
         }
-        // One that waits in the kernel stops on its way out, and does nothing before.
-        let still = |p: &Pid| procfs::state(*p).is_none_or(|s| "TDZX".contains(&s));
-        wait_until("a host that stands still", STILL_MAX, || told.iter().all(still))?;
+        // A process in uninterruptible sleep counts as stopped, because it stops before it returns to user space.
+        let is_stopped = |p: &Pid| procfs::state(*p).is_none_or(|s| "TDZX".contains(&s));
+        wait_until("the host to freeze", STILL_MAX, || signalled.iter().all(is_stopped))?;
         Ok(())
     }
-    /// Lets everything in it go on.
+    /// Resumes all processes.
     pub fn thaw(&self) -> Result<()> {
         self.processes().into_iter().try_for_each(|p| signal(p, Signal::SIGCONT))
     }
-    /// kill -9 for everything in it at one moment. Returns when nothing of it is left.
+    /// Kills all processes at once and waits until they have exited.
     pub fn end(mut self) -> Result<()> {
         signal(self.first, Signal::SIGKILL)?;
-        self.keeper.wait(END_MAX).context("the end of a host")?;
+        self.keeper.wait(END_MAX).context("failed to wait for the host to exit")?;
         Ok(())
     }
 }
 impl Drop for Space {
     fn drop(&mut self) {
         if matches!(self.keeper.ended(), Ok(Some(_))) {
-            return; // the number of its first process may belong to somebody else by now
+            return; // The init process's id may have been reused.
         }
         if signal(self.first, Signal::SIGKILL).is_err() || self.keeper.wait(END_MAX).is_err() {
-            eprintln!("{} does not end; its keeper is killed", self.keeper.name());
+            eprintln!("{} did not exit; killing its supervisor", self.keeper.name());
         }
     }
 }
 
-/// A process that has ended meanwhile needs no signal.
+/// Sends a signal. It is not an error if the process has already exited.
 fn signal(pid: Pid, signal: Signal) -> Result<()> {
     match kill(pid, signal) {
         Ok(()) | Err(Errno::ESRCH) => Ok(()),
-        Err(e) => bail!("{signal} for process {pid}: {e}"),
+        Err(e) => bail!("failed to send {signal} to process {pid}: {e}"),
     }
 }

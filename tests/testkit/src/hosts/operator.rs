@@ -1,4 +1,5 @@
-//! Hosts as an operator sees them: lines for a shell that finds the program, and a cluster `mycl` with a password, run as services.
+//! Runs shell commands on hosts as an operator would, and sets up a password-protected cluster `mycl` whose servers run
+//! as services.
 
 use super::cluster::SIZES;
 use super::host::CONFIG;
@@ -10,77 +11,80 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// The cluster's.
+/// The password of the cluster `mycl`.
 pub const PASSWORD: &str = "correct-horse-battery";
 const PATIENCE: Duration = Duration::from_secs(120);
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Root on all hosts.
+/// A root shell on every host, with `pstorage` on its path.
 pub struct Operator {
-    /// The hosts.
     pub hosts: Hosts,
     path: String,
 }
 
 impl Operator {
-    /// So many hosts below the folder `dir`, with the program and nothing else.
-    pub fn new(dir: &Path, count: usize, make: &Make) -> Result<Operator> {
+    /// Creates `count` hosts in `dir`, with the binary installed but no cluster.
+    pub fn new(dir: &Path, count: usize, options: &Make) -> Result<Operator> {
         std::fs::create_dir_all(dir)?;
         let product = Product::copied(dir)?;
         for link in ["pstorage-mount", "pstorage-eventlog", "pstorage-hwflush-check"] {
             std::os::unix::fs::symlink(product.exe(), dir.join(link))?;
         }
-        let path = format!("{}:{}", dir.display(), std::env::var("PATH").context("PATH")?);
-        Ok(Operator { hosts: Hosts::new(&dir.join("hosts"), count, make)?, path })
+        let path = format!("{}:{}", dir.display(), std::env::var("PATH").context("PATH is not set")?);
+        Ok(Operator { hosts: Hosts::new(&dir.join("hosts"), count, options)?, path })
     }
-    /// A script for a host, which runs in the folder of its disk and ends at its first error.
+    /// Builds a command that runs `script` on a host, in its disk directory, and stops at the first error.
     pub fn command(&mut self, host: usize, script: &str) -> Result<Command> {
         let host = self.hosts.host(host);
         let mut command = host.command("sh")?;
-        // With a folder named, services log into it and not into the machine's /var/log.
+        // With `PSTORAGE_CONFIG` set, services log there instead of in the machine's /var/log.
         command.args(["-ec", script]).env("PATH", &self.path).env("PSTORAGE_CONFIG", CONFIG).current_dir(host.disk());
         Ok(command)
     }
-    /// Runs it, whatever it answers.
+    /// Runs a script and returns its output, whatever the exit status.
     pub fn call(&mut self, host: usize, script: &str) -> Result<Said> {
         let command = self.command(host, script)?;
         self.hosts.host(host).run(command, PATIENCE)
     }
-    /// Its output; an error unless it succeeds.
+    /// Runs a script and returns its standard output. Fails unless it succeeds.
     pub fn must(&mut self, host: usize, script: &str) -> Result<String> {
         self.within(host, script, Duration::ZERO)
     }
-    /// Repeats it until it succeeds.
+    /// Repeats a script until it succeeds, and returns its standard output.
     pub fn until(&mut self, host: usize, script: &str) -> Result<String> {
         self.within(host, script, PATIENCE)
     }
-    fn within(&mut self, host: usize, script: &str, most: Duration) -> Result<String> {
-        let begun = Instant::now();
+    fn within(&mut self, host: usize, script: &str, timeout: Duration) -> Result<String> {
+        let started = Instant::now();
         loop {
             let Said { status, out, err, .. } = self.call(host, script)?;
             if status.success() {
                 return Ok(out);
             }
-            ensure!(begun.elapsed() < most, "host{host}: `{script}` ended with {status}: {out}{err}");
+            ensure!(started.elapsed() < timeout, "host{host}: `{script}` failed with {status}: {out}{err}");
             std::thread::sleep(AGAIN);
         }
     }
-    /// It ends with this code and says these words; all that it said.
-    pub fn says(&mut self, host: usize, script: &str, code: i32, words: &str) -> Result<String> {
+    /// Checks that a script exits with `code` and prints `expected`. Returns its standard output and standard error.
+    pub fn says(&mut self, host: usize, script: &str, code: i32, expected: &str) -> Result<String> {
         let Said { status, out, err, .. } = self.call(host, script)?;
         let all = out + &err;
-        let good = status.code() == Some(code) && all.contains(words);
-        ensure!(good, "host{host}: `{script}` should end with {code} and say `{words}`; {status}: {all}");
+        let good = status.code() == Some(code) && all.contains(expected);
+        ensure!(
+            good,
+            "host{host}: expected `{script}` to exit with {code} and print `{expected}`, but got {status}: {all}"
+        );
         Ok(all)
     }
-    /// Its output as JSON.
+    /// Runs a script and parses its output as JSON.
     pub fn json(&mut self, host: usize, script: &str) -> Result<Value> {
         let out = self.must(host, script)?;
-        serde_json::from_str(&out).with_context(|| format!("`{script}` said no JSON: {out}"))
+        serde_json::from_str(&out).with_context(|| format!("`{script}` printed no valid JSON: {out}"))
     }
 
-    /// Makes the cluster: all hosts are let in, host N of the first three has metadata server N in `mds` and chunk server 1024 + N
-    /// in `cs`; three copies. Metrics are at the ports 2521 and 2530 of each, events go to the socket `/etc/pstorage/syslog`.
+    /// Creates a cluster with three replicas and authenticates all hosts. Host N of the first three runs metadata
+    /// server N in `mds` and chunk server 1024 + N in `cs`. They serve metrics on ports 2521 and 2530, and events go to
+    /// the socket `/etc/pstorage/syslog`.
     pub fn found(&mut self) -> Result<()> {
         for n in 1..=self.hosts.count() {
             self.must(
@@ -102,21 +106,21 @@ impl Operator {
         self.until(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
         self.must(1, "pstorage set-attr -p -R / replicas=3:2").map(drop)
     }
-    /// Makes a chunk server in `cs` and starts it.
+    /// Creates and starts a chunk server in `cs`.
     pub fn add_cs(&mut self, host: usize) -> Result<()> {
         self.must(host, &format!("pstorage -c mycl make-cs -r cs {}; pstorage service csd start", SIZES.join(" ")))
             .map(drop)
     }
-    /// Mounts the cluster at `/mnt/mycl`, with metrics at port 2590 and a log beside those of the servers.
+    /// Mounts the cluster at `/mnt/mycl`, with metrics on port 2590 and its log next to the servers' logs.
     pub fn mount(&mut self, host: usize) -> Result<()> {
         self.must(host, "mkdir -p /mnt/mycl /etc/pstorage/log")?;
         self.must(host, "pstorage-mount -c mycl -l /etc/pstorage/log/mount.log -o metrics=127.0.0.1:2590 /mnt/mycl")
             .map(drop)
     }
-    /// The metadata server that leads, as a host is told.
+    /// Returns the id of the metadata leader as seen from `host`.
     pub fn leader(&mut self, host: usize) -> Result<usize> {
         let report: Value =
             serde_json::from_str(&self.until(host, r#"pstorage stat --json | grep '"current":true'"#)?)?;
-        Ok(report["answered_by"].as_u64().context("`stat` does not say who answered")? as usize)
+        Ok(report["answered_by"].as_u64().context("`stat` output has no `answered_by`")? as usize)
     }
 }

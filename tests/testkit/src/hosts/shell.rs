@@ -1,4 +1,4 @@
-//! A shell on a host that does one thing after the other as it is told, so that a command takes no longer than its program.
+//! A persistent shell on a host, which runs commands without the overhead of entering the namespaces each time.
 
 use anyhow::{Context, Result, bail};
 use std::io::{BufRead, BufReader, Write};
@@ -6,27 +6,27 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-/// Stands in front of the status of a command that has ended.
+/// Precedes the exit status that the shell prints after each command.
 const END: &[u8] = b"\x01end ";
 
-/// What a command said.
+/// The output and exit status of a shell command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// Standard output and standard error as they came.
+    /// Standard output and standard error, interleaved.
     pub out: Vec<u8>,
-    /// How it ended, as a shell tells it.
+    /// The exit status as the shell reports it.
     pub status: i32,
-    /// How long it took.
+    /// The time the command took.
     pub took: Duration,
 }
 impl Told {
-    /// What it said, for people.
+    /// Returns the output as text, without trailing whitespace.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&self.out).trim_end().to_string()
     }
 }
 
-/// The shell. Dropping it ends it.
+/// A running shell. Dropping it kills it.
 pub struct Shell {
     host: String,
     child: Child,
@@ -35,10 +35,10 @@ pub struct Shell {
 }
 
 impl Shell {
-    /// Starts `command`, which is a shell.
+    /// Starts `command`, which must be a shell.
     pub(super) fn start(host: &str, mut command: Command) -> Result<Shell> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-        let mut child = command.spawn().with_context(|| format!("start a shell on {host}"))?;
+        let mut child = command.spawn().with_context(|| format!("failed to start a shell on {host}"))?;
         let (Some(input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
             bail!("the shell on {host} was started without pipes")
         };
@@ -51,28 +51,28 @@ impl Shell {
         });
         Ok(Shell { host: host.into(), child, input, answers })
     }
-    /// Runs a script in a process of its own, whatever comes of it. Longer than `most`: an error, and the shell is of no use
-    /// any more.
-    pub fn run(&mut self, script: &str, most: Duration) -> Result<Told> {
-        let begun = Instant::now();
-        let gone = || format!("the shell on {} has ended before `{script}`", self.host);
+    /// Runs a script in a subshell and returns its output, whatever the exit status. After `timeout` it fails and
+    /// leaves the shell unusable.
+    pub fn run(&mut self, script: &str, timeout: Duration) -> Result<Told> {
+        let started = Instant::now();
+        let gone = || format!("the shell on {} exited before running `{script}`", self.host);
         writeln!(self.input, "( {script}\n) 2>&1 </dev/null; printf '\\1end %d\\n' $?").with_context(gone)?;
         self.input.flush().with_context(gone)?;
-        match self.answers.recv_timeout(most) {
-            Ok((out, status)) => Ok(Told { out, status, took: begun.elapsed() }),
+        match self.answers.recv_timeout(timeout) {
+            Ok((out, status)) => Ok(Told { out, status, took: started.elapsed() }),
             Err(RecvTimeoutError::Timeout) => {
-                bail!("{}: `{script}` did not end within {:.1} s", self.host, most.as_secs_f64())
+                bail!("{}: `{script}` timed out after {:.1} s", self.host, timeout.as_secs_f64())
             }
-            Err(RecvTimeoutError::Disconnected) => bail!("{}: the shell ended in `{script}`", self.host),
+            Err(RecvTimeoutError::Disconnected) => bail!("{}: the shell exited while running `{script}`", self.host),
         }
     }
-    /// The same; an error unless it succeeds.
-    pub fn must(&mut self, script: &str, most: Duration) -> Result<Told> {
-        let told = self.run(script, most)?;
-        if told.status != 0 {
-            bail!("{}: `{script}` ended with {}: {}", self.host, told.status, told.text());
+    /// Like [`Self::run`], but fails unless the script succeeds.
+    pub fn must(&mut self, script: &str, timeout: Duration) -> Result<Told> {
+        let output = self.run(script, timeout)?;
+        if output.status != 0 {
+            bail!("{}: `{script}` failed with status {}: {}", self.host, output.status, output.text());
         }
-        Ok(told)
+        Ok(output)
     }
 }
 impl Drop for Shell {
@@ -82,7 +82,7 @@ impl Drop for Shell {
     }
 }
 
-/// Reads up to the end of one command. None: the shell has ended.
+/// Reads the output and exit status of one command. Returns `None` if the shell has exited.
 fn answer(output: &mut impl BufRead) -> Option<(Vec<u8>, i32)> {
     let mut out = Vec::new();
     loop {
@@ -107,13 +107,17 @@ mod tests {
     const MOST: Duration = Duration::from_secs(10);
 
     #[test]
-    fn one_command_after_the_other() {
+    fn commands_run_in_sequence() {
         let mut s = Shell::start("here", Command::new("sh")).unwrap();
-        let told = s.run("printf 'a\\nb'; exit 3", MOST).unwrap();
-        assert_eq!((told.out.as_slice(), told.status), (&b"a\nb"[..], 3));
-        assert_eq!(s.must("cat; echo said >&2", MOST).unwrap().text(), "said", "no input, one output");
-        assert!(s.must("false", MOST).unwrap_err().to_string().contains("`false` ended with 1"));
+        let output = s.run("printf 'a\\nb'; exit 3", MOST).unwrap();
+        assert_eq!((output.out.as_slice(), output.status), (&b"a\nb"[..], 3));
+        assert_eq!(
+            s.must("cat; echo said >&2", MOST).unwrap().text(),
+            "said",
+            "stdin must be empty and stderr captured"
+        );
+        assert!(s.must("false", MOST).unwrap_err().to_string().contains("`false` failed with status 1"));
         assert_eq!(s.run("head -c 200000 /dev/zero", MOST).unwrap().out.len(), 200_000);
-        assert!(s.run("sleep 5", Duration::from_millis(50)).unwrap_err().to_string().contains("did not end"));
+        assert!(s.run("sleep 5", Duration::from_millis(50)).unwrap_err().to_string().contains("timed out"));
     }
 }

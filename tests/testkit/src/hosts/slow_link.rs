@@ -1,10 +1,9 @@
-//! A slow link: TCP connections of a host are led through a process of its own that hands on what they carry later, and
-//! no faster than it may.
+//! Simulates a slow link with a transparent TCP proxy that adds latency and limits bandwidth.
 //!
-//! The host's kernel diverts connections that begin (both those it makes and those made to it) to that process, which asks
-//! where each was meant to go and connects there. Its own connections carry a mark and are left alone. Connections that
-//! stood before are not diverted. A connection counts as made when the process has it, so a peer that is gone is noticed by
-//! the connection's end.
+//! nftables redirects the host's new incoming and outgoing connections to the proxy, which looks up the original
+//! destination and connects to it. The proxy's own connections carry a firewall mark and are not redirected, nor are
+//! existing connections. A connect succeeds as soon as the proxy accepts it, so an unreachable peer shows up as a
+//! closed connection.
 
 use super::links::feed;
 use super::namespaces::Space;
@@ -19,22 +18,22 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Where the process listens in its host.
+/// The port on which the proxy listens.
 const PORT: u16 = 2;
-/// Mark of its own connections.
+/// The firewall mark of the proxy's own connections.
 const MARK: u32 = 0x510;
-/// Said once it listens.
-pub(super) const READY: &str = "slow connections are taken";
-/// Bytes read at once, and pieces under way in one direction of a connection.
+/// The line that the proxy prints once it is listening.
+pub(super) const READY: &str = "slow link proxy is ready";
+/// The size of each read, and the number of buffers queued per direction of a connection.
 const PIECE: usize = 64 << 10;
 const PIECES: usize = 256;
 
-/// How slow.
+/// The latency and bandwidth of a slow link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slow {
-    /// Everything arrives so much later, in each direction.
+    /// The added latency in each direction.
     pub delay: Duration,
-    /// Bytes a second for all connections together, in each direction; 0 = as fast as it goes.
+    /// The bandwidth in each direction, shared by all connections. 0 means unlimited.
     pub bytes_per_s: u64,
 }
 
@@ -44,7 +43,7 @@ impl Slow {
     }
 }
 
-/// Diverts the connections of a host to its process.
+/// Redirects the host's new TCP connections to the proxy.
 pub(super) fn divert(space: &Space) -> Result<()> {
     let rules = format!(
         "table ip slow {{
@@ -62,16 +61,16 @@ pub(super) fn divert(space: &Space) -> Result<()> {
     feed(space.on_network("nft").args(["-f", "-"]), &rules)
 }
 
-/// `host-slow-link MICROSECONDS BYTES-PER-SECOND`: takes connections until it is killed.
+/// Implements `host-slow-link MICROSECONDS BYTES-PER-SECOND`, which proxies connections until it is killed.
 pub fn serve(slow: Slow) -> Result<ExitCode> {
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("listen for slow connections")?;
+    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).context("failed to bind the slow link proxy")?;
     println!("{READY}");
     let lanes = [Arc::new(Lane::new(slow)), Arc::new(Lane::new(slow))];
     for inner in listener.incoming() {
-        let inner = inner.context("take a connection")?;
+        let inner = inner.context("failed to accept a connection")?;
         let lanes = lanes.clone();
         std::thread::spawn(move || {
-            // One that leads nowhere ends, which is all that its maker can be told.
+            // If the destination is unreachable, closing the connection is the only way to report it.
             if let Ok(outer) = onward(&inner) {
                 join(inner, outer, lanes);
             }
@@ -80,12 +79,12 @@ pub fn serve(slow: Slow) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Connects to where a diverted connection was meant to go.
+/// Connects to the original destination of a redirected connection.
 fn onward(inner: &TcpStream) -> Result<TcpStream> {
-    let meant = getsockopt(inner, OriginalDst)?;
-    let to = SocketAddrV4::new(Ipv4Addr::from(u32::from_be(meant.sin_addr.s_addr)), u16::from_be(meant.sin_port));
+    let original = getsockopt(inner, OriginalDst)?;
+    let to = SocketAddrV4::new(Ipv4Addr::from(u32::from_be(original.sin_addr.s_addr)), u16::from_be(original.sin_port));
     if to.port() == PORT {
-        bail!("a connection to the slow link itself");
+        bail!("refusing to proxy a connection to the proxy itself");
     }
     let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
     setsockopt(&socket, Mark, &MARK)?;
@@ -94,7 +93,7 @@ fn onward(inner: &TcpStream) -> Result<TcpStream> {
     Ok(TcpStream::from(socket))
 }
 
-/// Hands on what both say until both have ended.
+/// Starts forwarding data in both directions.
 fn join(inner: TcpStream, outer: TcpStream, lanes: [Arc<Lane>; 2]) {
     let _ = (inner.set_nodelay(true), outer.set_nodelay(true));
     let (Ok(inner_too), Ok(outer_too)) = (inner.try_clone(), outer.try_clone()) else { return };
@@ -103,7 +102,7 @@ fn join(inner: TcpStream, outer: TcpStream, lanes: [Arc<Lane>; 2]) {
     carry(outer, inner_too, back);
 }
 
-/// One direction of a connection: a thread that reads, and one that writes later.
+/// Forwards one direction of a connection, with a reader thread and a writer thread that applies the delay.
 fn carry(mut from: TcpStream, to: TcpStream, lane: Arc<Lane>) {
     let (send, receive) = sync_channel(PIECES);
     let delay = lane.slow.delay;
@@ -111,7 +110,7 @@ fn carry(mut from: TcpStream, to: TcpStream, lane: Arc<Lane>) {
     std::thread::spawn(move || {
         loop {
             let mut piece = vec![0; PIECE];
-            // A broken connection is handed on as its end.
+            // A read error is forwarded as the end of the stream.
             let n = from.read(&mut piece).unwrap_or(0);
             piece.truncate(n);
             if !sent(&send, (Instant::now() + delay, piece)) || n == 0 {
@@ -134,7 +133,7 @@ fn deliver(mut to: TcpStream, pieces: &Receiver<(Instant, Vec<u8>)>, lane: &Lane
     let _ = to.shutdown(Shutdown::Write);
 }
 
-/// What all connections of one direction share.
+/// The bandwidth limit that all connections in one direction share.
 struct Lane {
     slow: Slow,
     free: Mutex<Instant>,
@@ -143,7 +142,7 @@ impl Lane {
     fn new(slow: Slow) -> Lane {
         Lane { slow, free: Mutex::new(Instant::now()) }
     }
-    /// When so many bytes have passed that come now.
+    /// Reserves bandwidth for `bytes` and returns the time at which they have been transmitted.
     fn turn(&self, bytes: usize) -> Instant {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         let nanos = (bytes as u64).saturating_mul(1_000_000_000).checked_div(self.slow.bytes_per_s).unwrap_or(0);
