@@ -1,4 +1,4 @@
-//! Story: a mounted cluster after load, with nothing to do: processor time and memory of all its processes.
+//! Measures the CPU and memory usage of a mounted cluster that is idle after a load.
 
 use anyhow::{Context, Result, bail};
 use std::time::Duration;
@@ -16,48 +16,54 @@ const SIZE_MIB: u64 = 512;
 const REST: Duration = Duration::from_secs(60);
 const WATCHED: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Thousandths of one processor.
+/// The limit on CPU usage, in thousandths of one CPU.
 const CPU_MAX: u64 = 20;
 const MEMORY_MAX_MIB: u64 = 300;
 const SERVERS: [&str; 6] = ["mds1", "mds2", "mds3", "cs1", "cs2", "cs3"];
 
-/// Runs it; the line to print.
+/// Runs the benchmark and returns its result line.
 pub fn run(a: &Arguments) -> Result<String> {
-    let stage = Stage::set(a)?;
-    let product = Product::copied(stage.dir())?;
-    let point = stage.dir().join("mount");
+    let work_dir = Stage::set(a)?;
+    let product = Product::copied(work_dir.dir())?;
+    let point = work_dir.dir().join("mount");
     std::fs::create_dir(&point)?;
     allow_ring();
-    let mut dev = Dev::new(&product, &stage.dir().join("dev"), "flush").mounted_on(&point);
+    let mut dev = Dev::new(&product, &work_dir.dir().join("dev"), "flush").mounted_on(&point);
     dev.start()?;
-    let file = stage.dir().join("file");
+    let file = work_dir.dir().join("file");
     random_file(&file, a.size.unwrap_or(SIZE_MIB), a.seed)?;
     let load = "cp -r file /usr/share/doc mount && sync -f mount && dd if=mount/file bs=1M iflag=direct | cmp - file";
-    run_in(stage.dir(), "sh", ["-c", load])?;
+    run_in(work_dir.dir(), "sh", ["-c", load])?;
     dev.wait_healthy(PATIENCE)?;
     std::thread::sleep(REST);
-    let mut pids =
-        SERVERS.iter().map(|s| dev.pid(s).with_context(|| format!("{s} does not run"))).collect::<Result<Vec<_>>>()?;
+    let mut pids = SERVERS
+        .iter()
+        .map(|s| dev.pid(s).with_context(|| format!("{s} is not running")))
+        .collect::<Result<Vec<_>>>()?;
     pids.push(mount_process(&point)?);
     let before = ticks(&pids)?;
     std::thread::sleep(WATCHED);
-    let per_second = nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("ticks a second")? as u64;
+    let per_second =
+        nix::unistd::sysconf(nix::unistd::SysconfVar::CLK_TCK)?.context("failed to get the clock tick rate")? as u64;
     let used = (ticks(&pids)? - before) * 1000 / per_second / WATCHED.as_secs();
-    let each = pids.iter().map(|p| proportional(*p).context("a process has ended")).collect::<Result<Vec<_>>>()?;
+    let each = pids
+        .iter()
+        .map(|p| proportional(*p).context("a server or the mount has exited"))
+        .collect::<Result<Vec<_>>>()?;
     let memory = each.iter().sum::<u64>() >> 10;
     dev.check()?;
     dev.stop()?;
     let parts: Vec<String> =
         SERVERS.iter().chain(&["mount"]).zip(&each).map(|(s, kib)| format!("{s} {}", kib >> 10)).collect();
     let line = format!(
-        "{}.{} % of one processor, {memory} MiB (proportional, shared memory included; {})",
+        "{}.{} % of one CPU, {memory} MiB (PSS, including shared memory; {})",
         used / 10,
         used % 10,
         parts.join(", ")
     );
     if used > CPU_MAX || memory > MEMORY_MAX_MIB {
-        bail!("{line}; at most {} % and {MEMORY_MAX_MIB} MiB", CPU_MAX / 10);
+        bail!("{line}; the limits are {} % and {MEMORY_MAX_MIB} MiB", CPU_MAX / 10);
     }
-    stage.clear()?;
+    work_dir.clear()?;
     Ok(line)
 }

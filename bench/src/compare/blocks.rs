@@ -1,4 +1,4 @@
-//! Reads and writes in a large file, by fio.
+//! Runs read and write loads on one large file with fio.
 
 use super::measurement::Done;
 use super::sandbox::Site;
@@ -9,60 +9,60 @@ use std::process::Command;
 use std::time::Duration;
 use testkit::product::call;
 
-/// The file; made once for each system.
+/// The name of the test file, which is created once per system.
 pub const FILE: &str = "large";
-/// Loads that are to be served from a cache keep to so many MiB of it.
+/// The size, in MiB, of the part of the file that cached loads use.
 pub const CACHED_MIB: u64 = 16;
-/// A slow system takes so long to fill the file, or to write out what a measurement left.
+/// The timeout for one fio run. A slow system needs this long to fill the file or to write back after a measurement.
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// A load.
+/// The parameters of a fio job.
 #[derive(Clone, Copy, Debug)]
 pub struct Blocks {
-    /// fio's name for the order: `read`, `randwrite` and so on.
+    /// The I/O pattern, as fio names it: `read`, `randwrite` and so on.
     pub how: &'static str,
-    /// Bytes of one operation.
+    /// The size of each operation.
     pub bytes: u64,
-    /// Operations under way at once, for each writer.
+    /// The queue depth of each process.
     pub depth: u32,
-    /// Processes at once.
+    /// The number of concurrent processes.
     pub writers: u32,
-    /// An fsync follows after so many writes; 0 = never. With 1, both are one operation.
+    /// The number of writes between fsyncs, or 0 for none. With 1, a write and its fsync count as one operation.
     pub fsync: u32,
-    /// Past the page cache (O_DIRECT).
+    /// Whether to bypass the page cache with `O_DIRECT`.
     pub direct: bool,
-    /// In a part of the file that servers can keep in memory.
+    /// Whether to use only a part of the file small enough for the servers' caches.
     pub cached: bool,
 }
 
-/// How long and on how much.
+/// The file size, duration and seed of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// Size of the file.
+    /// The size of the file in MiB.
     pub mib: u64,
-    /// Length of the measurement.
+    /// The duration of the measurement.
     pub seconds: u64,
-    /// Decides which places are read and written.
+    /// The seed for random offsets.
     pub seed: u64,
 }
 
-/// How fio gets at the file.
+/// How fio accesses the file.
 pub enum Door<'a> {
-    /// It is in this folder, and this engine goes past the page cache.
+    /// The file is in this directory, and direct I/O uses this fio engine.
     Folder(PathBuf, &'static str),
-    /// Within a site, by these arguments.
+    /// fio runs in this sandbox with these arguments.
     Inside(&'a Site, Vec<String>),
 }
 
-/// Writes all of the file. `scratch` is a folder outside of the system.
-pub fn fill(door: &Door<'_>, e: &Extent, scratch: &Path) -> Result<()> {
+/// Writes the whole file. `scratch` is a directory outside the system under test.
+pub fn fill(access: &Door<'_>, e: &Extent, scratch: &Path) -> Result<()> {
     let fill = ["--rw=write", "--bs=1m", "--iodepth=8", "--direct=1", "--end_fsync=1", "--fallocate=none"];
-    fio(door, e, &fill.map(String::from), scratch).context("fill the file").map(drop)
+    fio(access, e, &fill.map(String::from), scratch).context("failed to fill the test file").map(drop)
 }
 
 impl Blocks {
-    /// Loads the file.
-    pub fn run(&self, door: &Door<'_>, e: &Extent, scratch: &Path) -> Result<Done> {
+    /// Runs the load on the file.
+    pub fn run(&self, access: &Door<'_>, e: &Extent, scratch: &Path) -> Result<Done> {
         let e = &Extent { mib: if self.cached { CACHED_MIB.min(e.mib) } else { e.mib }, ..*e };
         let mut args = vec![
             format!("--rw={}", self.how),
@@ -77,36 +77,44 @@ impl Blocks {
         if !self.direct {
             args.push("--ioengine=psync".into());
         }
-        let said = fio(door, e, &args, scratch)?;
-        done(&said, self.how.contains("read"), self.fsync == 1)
-            .with_context(|| format!("fio's answer is not as expected; version 3 is needed: {said}"))
+        let output = fio(access, e, &args, scratch)?;
+        done(&output, self.how.contains("read"), self.fsync == 1)
+            .with_context(|| format!("unexpected fio output (version 3 is required): {output}"))
     }
 }
 
-fn fio(door: &Door<'_>, e: &Extent, args: &[String], scratch: &Path) -> Result<Value> {
-    let mut command = match door {
+fn fio(access: &Door<'_>, e: &Extent, args: &[String], scratch: &Path) -> Result<Value> {
+    let mut command = match access {
         Door::Folder(..) => Command::new("fio"),
-        Door::Inside(site, _) => site.command("fio"),
+        Door::Inside(sandbox, _) => sandbox.command("fio"),
     };
-    // Its own clock would be calibrated first, by a processor that spins.
+    // fio's default clock source needs a calibration that busy-loops on a CPU.
     command.args(["--clocksource=clock_gettime", "--name=load", "--group_reporting", "--output-format=json"]);
     command.args(["--lat_percentiles=1", "--clat_percentiles=0"]);
-    match door {
-        Door::Folder(folder, engine) => command.current_dir(folder).args(["--filename", FILE, "--ioengine", engine]),
+    match access {
+        Door::Folder(directory, engine) => {
+            command.current_dir(directory).args(["--filename", FILE, "--ioengine", engine])
+        }
         Door::Inside(_, words) => command.args(words),
     };
     command.args([format!("--size={}m", e.mib), format!("--randseed={}", e.seed)]).args(args);
-    let said = call(command, "fio", scratch, PATIENCE)?;
-    if !said.status.success() {
-        bail!("fio ended with {}: {} {}", said.status, said.err.trim(), said.out.lines().next().unwrap_or_default());
+    let output = call(command, "fio", scratch, PATIENCE)?;
+    if !output.status.success() {
+        bail!(
+            "fio failed with {}: {} {}",
+            output.status,
+            output.err.trim(),
+            output.out.lines().next().unwrap_or_default()
+        );
     }
-    // Warnings may stand in front.
-    let from = said.out.find('{').context("fio said nothing")?;
-    let all: Value = serde_json::from_str(&said.out[from..]).context("what fio said")?;
+    // fio may print warnings before the JSON.
+    let from = output.out.find('{').context("fio printed no JSON")?;
+    let all: Value = serde_json::from_str(&output.out[from..]).context("failed to parse fio's output")?;
     Ok(all["jobs"][0].clone())
 }
 
-/// A write and its fsync are told apart by fio. The sum of their percentiles is what both take together, or a little more.
+/// Extracts the result of a fio job. fio reports write and fsync latencies separately, so with `fsync` their
+/// percentiles are added, which slightly overestimates the combined latency.
 fn done(job: &Value, reads: bool, fsync: bool) -> Option<Done> {
     let main = &job[if reads { "read" } else { "write" }];
     let parts = if fsync { vec![&main["lat_ns"], &job["sync"]["lat_ns"]] } else { vec![&main["lat_ns"]] };
@@ -126,7 +134,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_write_and_its_fsync_are_one() {
+    fn write_and_fsync_latencies_are_added() {
         let lat = |p50, p99, max| json!({"max": max, "percentile": {"50.000000": p50, "99.000000": p99}});
         let job = json!({
             "read": {"total_ios": 9, "iops": 3.0, "lat_ns": lat(1000, 2000, 3000)},

@@ -1,27 +1,28 @@
-//! The table as a picture: a bar for each system that keeps copies, as long as its rate beside the highest one of its row.
+//! Draws the results as a bar chart. Each replicated system gets a bar whose length is its rate relative to the fastest
+//! system in that workload.
 
 use super::systems::{self, OWN};
 use super::table::{Line, rate};
 
 const WIDTH: u32 = 900;
-/// Where bars begin and how long they get; titles stand before, rates behind.
+/// The x position at which bars start. Titles are to the left of the bars and rates to the right.
 const LEFT: u32 = 290;
 const LONGEST: f64 = 440.0;
 const BAR: u32 = 14;
-/// Between the bars of two rows.
+/// The vertical gap between workloads.
 const GAP: u32 = 12;
-/// Colours of pstorage and of everybody else.
+/// The colours of pstorage and of all other systems.
 const COLOURS: [&str; 2] = ["#1f5fa8", "#b9bec6"];
 
-/// The picture, as SVG.
+/// Returns the chart as SVG.
 pub fn draw(lines: &[Line<'_>]) -> String {
     let mut shapes = String::new();
     let mut y = GAP;
-    // Limits would leave the others no length.
+    // Omit the reference systems, which are so fast that the other bars would be invisible.
     let shown: Vec<&Line<'_>> = lines.iter().filter(|l| systems::keeps_copies(l.system)).collect();
-    for row in shown.chunk_by(|a, b| a.row.name == b.row.name) {
-        let highest = row.iter().map(|l| l.per_s).fold(f64::MIN_POSITIVE, f64::max);
-        for (i, l) in row.iter().enumerate() {
+    for workload in shown.chunk_by(|a, b| a.row.name == b.row.name) {
+        let highest = workload.iter().map(|l| l.per_s).fold(f64::MIN_POSITIVE, f64::max);
+        for (i, l) in workload.iter().enumerate() {
             let length = l.per_s / highest * LONGEST;
             let colour = COLOURS[usize::from(l.system != OWN)];
             let text = y + BAR - 3;
@@ -53,9 +54,9 @@ mod tests {
     use systems::LOCAL;
 
     #[test]
-    fn the_fastest_has_the_longest_bar() {
-        let cells = [cell(OWN, 0, 50.0, 0.0), cell("gluster", 0, 100.0, 0.0), cell(LOCAL, 0, 900.0, 0.0)];
-        let svg = draw(&lines(&cells));
+    fn fastest_system_has_the_longest_bar() {
+        let measurements = [cell(OWN, 0, 50.0, 0.0), cell("gluster", 0, 100.0, 0.0), cell(LOCAL, 0, 900.0, 0.0)];
+        let svg = draw(&lines(&measurements));
         assert!(svg.contains("width=\"220.0\"") && svg.contains("width=\"440.0\""), "{svg}");
         assert!(svg.contains(">gluster 100/s<") && !svg.contains(LOCAL), "{svg}");
         assert_eq!(svg.matches("4K random read, QD1").count(), 1);

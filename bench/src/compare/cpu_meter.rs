@@ -1,4 +1,5 @@
-//! Processor time during a measurement: of the system, of what loads it, and of everybody else.
+//! Measures CPU time during a benchmark, separately for the system under test with its load generator and for
+//! everything else.
 
 use anyhow::{Context, Result};
 use nix::sys::resource::{UsageWho, getrusage};
@@ -7,57 +8,58 @@ use nix::unistd::{Pid, SysconfVar, sysconf};
 use std::time::{Duration, Instant};
 use testkit::procfs;
 
-/// Kernel threads are children of this one.
+/// The parent of all kernel threads.
 const KTHREADD: Pid = Pid::from_raw(2);
-/// Fields of `/proc/stat`: ticks in which a processor only waited for a disk, and in which the host had taken it.
+/// The indexes of the iowait and steal fields in `/proc/stat`.
 const IO_WAIT: usize = 5;
 const STOLEN: usize = 8;
 
-/// What was spent.
+/// CPU usage during one measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Spent {
-    /// Seconds of the system and of what loads it.
+    /// The CPU seconds of the system under test and its load generator.
     pub both: f64,
-    /// Processors that processes outside of the benchmark kept busy, on the average. Interrupts and the kernel's own threads are not among them: they
-    /// work for whoever is measured.
+    /// The average number of CPUs used by processes outside the benchmark. Interrupts and kernel threads are excluded,
+    /// because they work for the system under test.
     pub others: f64,
-    /// Processors that the host of this machine took away, for its other guests or to be this one's disk.
+    /// The average number of CPUs stolen by the hypervisor, for other guests or to emulate this machine's disk.
     pub stolen: f64,
-    /// Processors of the systems that wait for their turn.
+    /// The average number of CPUs used by the systems that are not being measured.
     pub resting: f64,
 }
 
-/// A measurement that has begun.
+/// A measurement in progress.
 pub struct Meter {
     system: Vec<Pid>,
     resting: Vec<Pid>,
     begun: Instant,
-    /// Seconds of others, of the host, of resting systems, of the system, of the load.
+    /// CPU seconds at the start: other processes, steal time, idle systems, the system under test, and the load
+    /// generator.
     before: [f64; 5],
 }
 
 impl Meter {
-    /// Begins; `system` are the processes of the system, `every` those of all systems.
+    /// Starts measuring. `system` holds the processes of the system under test, and `every` those of all systems.
     pub fn start(system: Vec<Pid>, every: &[Pid]) -> Result<Meter> {
         let resting: Vec<Pid> = every.iter().copied().filter(|p| !system.contains(p)).collect();
         let before = all(&system, &resting)?;
         Ok(Meter { system, resting, begun: Instant::now(), before })
     }
-    /// Ends. Every process of the system must still run.
+    /// Stops measuring. All processes of the system under test must still be running.
     pub fn stop(self) -> Result<Spent> {
         let seconds = self.begun.elapsed().as_secs_f64();
-        let after = all(&self.system, &self.resting).context("the system under test")?;
+        let after = all(&self.system, &self.resting).context("failed to read the CPU time of the system under test")?;
         let [others, stolen, resting, system, load] = std::array::from_fn(|i| after[i] - self.before[i]);
         let others = others.max(0.0) / seconds;
         Ok(Spent { both: system + load, others, stolen: stolen / seconds, resting: resting.max(0.0) / seconds })
     }
 }
 
-/// Waits until processors and disks have next to nothing to do, or for as long as that can be expected.
+/// Waits up to three seconds for the CPUs and disks to become idle.
 pub fn rest() -> Result<()> {
     const LOOK: Duration = Duration::from_millis(200);
     const LOOKS: u32 = 15;
-    /// Processors. Idle peers poll.
+    /// The CPU usage that counts as idle. It is not zero, because some systems poll.
     const QUIET: f64 = 0.3;
     let waited = || Ok::<_, anyhow::Error>(machine()? + seconds(field(&stat()?, IO_WAIT))?);
     let mut before = waited()?;
@@ -72,13 +74,13 @@ pub fn rest() -> Result<()> {
 }
 
 fn seconds(ticks: u64) -> Result<f64> {
-    Ok(ticks as f64 / sysconf(SysconfVar::CLK_TCK)?.context("ticks a second")? as f64)
+    Ok(ticks as f64 / sysconf(SysconfVar::CLK_TCK)?.context("failed to get the clock tick rate")? as f64)
 }
 fn machine() -> Result<f64> {
     seconds(busy(&stat()?)?)
 }
 fn stat() -> Result<String> {
-    std::fs::read_to_string("/proc/stat").context("read `/proc/stat`")
+    std::fs::read_to_string("/proc/stat").context("failed to read `/proc/stat`")
 }
 fn field(stat: &str, which: usize) -> u64 {
     stat.split_whitespace().nth(which).and_then(|n| n.parse().ok()).unwrap_or(0)
@@ -97,17 +99,17 @@ fn all(system: &[Pid], resting: &[Pid]) -> Result<[f64; 5]> {
     ])
 }
 
-/// Ticks in which a processor of this machine worked, or was taken away by the one that hosts it.
+/// Returns the ticks in which any CPU was busy or stolen by the hypervisor.
 fn busy(stat: &str) -> Result<u64> {
     let line = stat.lines().next().context("`/proc/stat` is empty")?;
     let fields: Vec<u64> = line.split_whitespace().skip(1).map_while(|f| f.parse().ok()).collect();
     let [user, nice, system, _idle, _iowait, irq, softirq, steal, ..] = fields[..] else {
-        anyhow::bail!("`/proc/stat` begins with `{line}`");
+        anyhow::bail!("unexpected first line in `/proc/stat`: `{line}`");
     };
     Ok(user + nice + system + irq + softirq + steal)
 }
 
-/// Seconds of this process and of the programs that it ran to their ends.
+/// Returns the CPU seconds of this process and its reaped children.
 fn load() -> Result<f64> {
     let mut sum = 0.0;
     for who in [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN] {
@@ -122,17 +124,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_is_no_work() {
+    fn idle_and_iowait_do_not_count_as_busy() {
         assert_eq!(busy("cpu  1 2 4 800 900 8 16 32 7 7\ncpu0 9 9 9\n").unwrap(), 63);
         assert!(busy("").is_err() && busy("cpu 1 2").is_err());
     }
 
     #[test]
-    fn own_work_is_not_that_of_others() {
+    fn own_cpu_time_counts_as_load() {
         let meter = Meter::start(Vec::new(), &[]).unwrap();
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut n = 0u64;
-        while begun.elapsed().as_millis() < 200 {
+        while started.elapsed().as_millis() < 200 {
             n = std::hint::black_box(n + 1);
         }
         assert!(meter.stop().unwrap().both > 0.0);

@@ -1,5 +1,5 @@
-//! Ctrl-C and its like end a benchmark in order: what was started is taken down, what was written removed. A second one ends it at
-//! once; its systems go with it, its folder stays.
+//! Handles SIGINT, SIGTERM and SIGHUP. The first signal stops the benchmark cleanly and removes its data. A second one
+//! exits immediately, which kills the systems but leaves the work directory.
 
 use anyhow::{Context, Error, Result, anyhow, bail};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -9,25 +9,26 @@ use std::sync::{Arc, LazyLock};
 
 static ASKED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
-/// From now on they are noted.
+/// Installs the signal handlers.
 pub fn watch() -> Result<()> {
     for signal in [SIGINT, SIGTERM, SIGHUP] {
-        flag::register_conditional_shutdown(signal, 128 + signal, ASKED.clone()).context("watch for signals")?;
-        flag::register(signal, ASKED.clone()).context("watch for signals")?;
+        flag::register_conditional_shutdown(signal, 128 + signal, ASKED.clone())
+            .context("failed to install a signal handler")?;
+        flag::register(signal, ASKED.clone()).context("failed to install a signal handler")?;
     }
     Ok(())
 }
 
-/// An error once the benchmark is to end.
+/// Fails if a signal has been received.
 pub fn check() -> Result<()> {
     if ASKED.load(Ordering::Relaxed) {
-        bail!("ended by a signal; nothing was written");
+        bail!("interrupted by a signal; no results were written");
     }
     Ok(())
 }
 
-/// That error in the place of another one, which is most likely its consequence: programs of the terminal's group are
-/// interrupted too.
+/// Replaces `error` with the interruption error if a signal has been received. The signal probably caused `error`,
+/// because it also reaches child processes in the terminal's process group.
 pub fn or_this(error: Error) -> Error {
     check().err().unwrap_or(anyhow!(error))
 }

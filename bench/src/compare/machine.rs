@@ -1,4 +1,4 @@
-//! On what was measured, and when: the head of the table.
+//! Describes the machine, commit and settings of a run, for the header of the report.
 
 use super::options::Options;
 use anyhow::{Context, Result};
@@ -7,24 +7,25 @@ use std::path::Path;
 use std::time::Duration;
 use testkit::tools::run_in;
 
-/// Pairs of what it is and its value, in order.
+/// The header's names and values, in display order.
 pub struct Machine(pub Vec<(&'static str, String)>);
 
 impl Machine {
-    /// Looks, after a run that `took` so long.
-    pub fn look(options: &Options, took: Duration) -> Result<Machine> {
-        let read = |path: &str| std::fs::read_to_string(path).with_context(|| format!("read `{path}`"));
+    /// Collects the description after a run that lasted `elapsed`.
+    pub fn look(options: &Options, elapsed: Duration) -> Result<Machine> {
+        let read = |path: &str| std::fs::read_to_string(path).with_context(|| format!("failed to read `{path}`"));
         let processors = read("/proc/cpuinfo")?;
         let count = processors.lines().filter(|l| l.starts_with("processor")).count();
         let memory: u64 = value(&read("/proc/meminfo")?, "MemTotal")
             .and_then(|m| m.trim_end_matches("kB").trim().parse().ok())
-            .context("`/proc/meminfo` tells no MemTotal")?;
+            .context("`/proc/meminfo` has no MemTotal")?;
         let model = value(&processors, "model name").unwrap_or_else(|| std::env::consts::ARCH.into());
         let kernel = uname().context("uname")?.release().to_string_lossy().into_owned();
         let date = run_in(Path::new("/"), "date", ["-u", "+%Y-%m-%d %H:%M UTC"])?.trim().to_owned();
         let load = format!(
-            "in {:.0} minutes; rounds: {}, near a bar {}, in turns; {} s for each load of blocks, in a file of {} MiB",
-            took.as_secs_f64() / 60.0,
+            "{:.0} minutes; {} interleaved rounds, {} if close to a target; {} s per block workload on a {} \
+             MiB file",
+            elapsed.as_secs_f64() / 60.0,
             options.rounds(),
             options.rounds_when_close(),
             options.seconds(),
@@ -40,17 +41,17 @@ impl Machine {
     }
 }
 
-/// The value of a line `NAME : VALUE`.
+/// Returns the value of the line `NAME : VALUE` in `text`.
 fn value(text: &str, name: &str) -> Option<String> {
     text.lines().find_map(|l| Some(l.strip_prefix(name)?.trim_start().strip_prefix(':')?.trim().to_owned()))
 }
 
-/// The commit of the workspace that this program was built from.
+/// Returns the current commit of the workspace that this program was built from.
 fn commit() -> Result<String> {
     let workspace = testkit::tools::workspace();
     let commit = run_in(workspace, "git", ["rev-parse", "--short=12", "HEAD"])?.trim().to_owned();
     let clean = run_in(workspace, "git", ["status", "--porcelain", "--", ":/", ":/!docs"])?.trim().is_empty();
-    Ok(if clean { commit } else { format!("{commit} with changes") })
+    Ok(if clean { commit } else { format!("{commit} with uncommitted changes") })
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! One system under one load, once.
+//! Measures one system under one workload for one round.
 
 use super::blocks::Extent;
 use super::cpu_meter::{self, Meter};
@@ -14,120 +14,127 @@ use std::path::Path;
 use std::time::Duration;
 use testkit::process::wait_until;
 
-/// How often a load is put on a system that loses copies under it.
+/// How many times a measurement is attempted if the system loses replicas during it.
 const TRIES: u32 = 3;
-/// Copies are back within this time; a server whose disk was slow gets none for five minutes.
+/// The timeout for re-replication. A server whose disk was slow receives no replicas for five minutes.
 const RECOVERY_MAX: Duration = Duration::from_secs(420);
 
-/// What a load has got done. Times that its program does not tell are NaN.
+/// The throughput and latencies of a load. Latencies that the load generator does not report are NaN.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Done {
-    /// Operations.
+    /// The number of completed operations.
     pub count: u64,
     /// Operations per second.
     pub per_s: f64,
-    /// Microseconds that half of them took at most.
+    /// The median latency in microseconds.
     pub p50_us: f64,
-    /// Microseconds that all but one in a hundred took at most.
+    /// The 99th percentile latency in microseconds.
     pub p99_us: f64,
-    /// Microseconds of the longest.
+    /// The maximum latency in microseconds.
     pub max_us: f64,
 }
 
 impl Done {
-    /// Of operations that took so many microseconds each, and so long together.
-    pub fn of(mut times: Vec<f64>, took: Duration) -> Done {
+    /// Summarizes operations with these latencies in microseconds, which completed within `elapsed`.
+    pub fn of(mut times: Vec<f64>, elapsed: Duration) -> Done {
         times.sort_by(f64::total_cmp);
         let at =
             |part: f64| times.get((times.len().saturating_sub(1) as f64 * part) as usize).copied().unwrap_or(f64::NAN);
-        let per_s = times.len() as f64 / took.as_secs_f64();
+        let per_s = times.len() as f64 / elapsed.as_secs_f64();
         Done { count: times.len() as u64, per_s, p50_us: at(0.5), p99_us: at(0.99), max_us: at(1.0) }
     }
 }
 
-/// A measurement.
+/// The result of one round of one workload on one system.
 #[derive(Clone, Debug)]
 pub struct Cell {
-    /// Name of the row.
+    /// The workload's name.
     pub row: &'static str,
-    /// Name of the system.
+    /// The system's name.
     pub system: &'static str,
-    /// How it was set up.
+    /// How the system was configured.
     pub mode: String,
-    /// From 0.
+    /// The zero-based round.
     pub round: u64,
-    /// What was done.
     pub done: Done,
-    /// Processor time for each operation, microseconds: servers, mount and load.
+    /// The CPU time per operation of the servers, mount and load generator, in microseconds.
     pub cpu_us: f64,
-    /// Processors that others kept busy meanwhile.
+    /// The average number of CPUs used by unrelated processes.
     pub others: f64,
-    /// Processors that the machine's host took away.
+    /// The average number of CPUs stolen by the hypervisor.
     pub stolen: f64,
-    /// Processors of the systems that waited for their turn.
+    /// The average number of CPUs used by the systems that were not being measured.
     pub resting: f64,
 }
 
-/// Measures. `every`: processes of all systems; `scratch` is a folder outside of the system.
+/// Runs one measurement. `every` holds the processes of all systems, and `scratch` is a directory outside the system.
 pub fn measure(
     s: &mut dyn System,
     every: &[Pid],
-    row: &Row,
+    workload: &Row,
     round: u64,
     options: &Options,
     scratch: &Path,
 ) -> Result<Cell> {
-    s.suit(row)?;
-    with_all_copies(s, System::copies, |s| once(s, every, row, round, options, scratch))
+    s.suit(workload)?;
+    with_all_copies(s, System::copies, |s| once(s, every, workload, round, options, scratch))
 }
 
-/// A system that goes on without a server has less to write, so what it does meanwhile does not count.
+/// Repeats `measure` until the system stays fully replicated throughout. A degraded system writes less, which would
+/// inflate its result.
 fn with_all_copies<S: ?Sized, T>(
     s: &mut S,
-    copies: impl Fn(&mut S) -> Result<Copies>,
+    replicas: impl Fn(&mut S) -> Result<Copies>,
     mut measure: impl FnMut(&mut S) -> Result<T>,
 ) -> Result<T> {
     for _ in 0..TRIES {
         let mut before = Ok(Copies::default());
-        wait_until("all copies", RECOVERY_MAX, || {
-            before = copies(s);
+        wait_until("full replication", RECOVERY_MAX, || {
+            before = replicas(s);
             !before.as_ref().is_ok_and(|c| c.lacking > 0)
         })?;
         let (before, measured) = (before?, measure(s)?);
-        if copies(s)? == before {
+        if replicas(s)? == before {
             return Ok(measured);
         }
-        println!("a copy was lacking meanwhile, so this does not count");
+        println!("discarding the measurement because the system was degraded during it");
     }
-    bail!("copies were lost in each of {TRIES} tries: does the disk stand still for seconds?")
+    bail!("replicas were lost in all {TRIES} attempts; check whether the disk stalls for seconds at a time")
 }
 
-fn once(s: &mut dyn System, every: &[Pid], row: &Row, round: u64, options: &Options, scratch: &Path) -> Result<Cell> {
-    let folder = s.folder();
+fn once(
+    s: &mut dyn System,
+    every: &[Pid],
+    workload: &Row,
+    round: u64,
+    options: &Options,
+    scratch: &Path,
+) -> Result<Cell> {
+    let directory = s.folder();
     let extent = Extent { mib: options.mib(), seconds: options.seconds(), seed: round + 1 };
-    match &row.load {
+    match &workload.load {
         Load::Blocks(_) => s.fill(&extent, scratch)?,
-        Load::Names(n) => n.prepare(&folder)?,
+        Load::Names(n) => n.prepare(&directory)?,
     }
-    // What one system has left in the page cache is not to be written out in the time of the next one.
+    // Write back the previous system's dirty pages now, so that they do not slow this one down.
     nix::unistd::sync();
     cpu_meter::rest()?;
     let recording = options.profile.as_ref().map(|_| Recording::begin(scratch)).transpose()?;
     let meter = Meter::start(s.processes(), every)?;
-    let done = match &row.load {
+    let done = match &workload.load {
         Load::Blocks(b) => s.load(b, &extent, scratch)?,
-        Load::Names(n) => n.run(&folder)?,
+        Load::Names(n) => n.run(&directory)?,
     };
     if let Some((recording, name)) = recording.zip(options.profile.as_ref()) {
-        let to = options.out.join(format!("profiles/{}-{name}.svg", row.name));
-        recording.draw(&format!("{}, {name}: {:.0}/s", row.title, done.per_s), &to)?;
+        let to = options.out.join(format!("profiles/{}-{name}.svg", workload.name));
+        recording.draw(&format!("{}, {name}: {:.0}/s", workload.title, done.per_s), &to)?;
     }
-    // What a system puts off until later costs as much.
+    // Include the CPU time of work that the system defers.
     cpu_meter::rest()?;
     let spent = meter.stop()?;
     let cpu_us = spent.both * 1e6 / done.count.max(1) as f64;
     Ok(Cell {
-        row: row.name,
+        row: workload.name,
         system: s.name(),
         mode: s.mode(),
         round,
@@ -140,7 +147,7 @@ fn once(s: &mut dyn System, every: &[Pid], row: &Row, round: u64, options: &Opti
 }
 
 impl Cell {
-    /// A line of the raw figures.
+    /// Returns the measurement as a line of `figures.jsonl`.
     pub fn json(&self) -> Value {
         let d = &self.done;
         json!({
@@ -166,24 +173,32 @@ impl fmt::Display for Cell {
 mod tests {
     use super::*;
 
-    /// Which try counts for a system that says this, one after the other: (lacking, fetched).
-    fn counted(said: &[(u64, u64)]) -> Result<u32> {
-        let (mut said, mut tries) = (said.iter(), 0);
-        let next = |said: &mut std::slice::Iter<'_, _>| {
-            let &(lacking, fetched) = said.next().expect("it is asked once too often");
+    /// Returns the number of the accepted attempt, for a system that reports these (degraded, fetched) states in turn.
+    fn counted(states: &[(u64, u64)]) -> Result<u32> {
+        let (mut states, mut tries) = (states.iter(), 0);
+        let next = |states: &mut std::slice::Iter<'_, _>| {
+            let &(lacking, fetched) = states.next().expect("the state was queried too often");
             Ok(Copies { lacking, fetched })
         };
-        with_all_copies(&mut said, next, |_| {
+        with_all_copies(&mut states, next, |_| {
             tries += 1;
             Ok(tries)
         })
     }
 
     #[test]
-    fn only_what_was_done_with_all_copies_counts() {
-        assert_eq!(counted(&[(1, 0), (0, 5), (0, 5)]).unwrap(), 1, "it waits for what was lost before");
-        assert_eq!(counted(&[(0, 0), (1, 0), (0, 5), (0, 5)]).unwrap(), 2, "one is lacking afterwards");
-        assert_eq!(counted(&[(0, 0), (0, 5), (0, 5), (0, 5)]).unwrap(), 2, "one was lost, and is back already");
+    fn only_fully_replicated_attempts_count() {
+        assert_eq!(counted(&[(1, 0), (0, 5), (0, 5)]).unwrap(), 1, "an earlier loss must be repaired before measuring");
+        assert_eq!(
+            counted(&[(0, 0), (1, 0), (0, 5), (0, 5)]).unwrap(),
+            2,
+            "the system is degraded after the first attempt"
+        );
+        assert_eq!(
+            counted(&[(0, 0), (0, 5), (0, 5), (0, 5)]).unwrap(),
+            2,
+            "a replica was lost and repaired during the first attempt"
+        );
         assert!(counted(&[(0, 0), (0, 1), (0, 1), (0, 2), (0, 2), (0, 3)]).is_err());
     }
 }

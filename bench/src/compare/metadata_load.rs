@@ -1,4 +1,4 @@
-//! Something done to many files of one folder, or of one for each thread.
+//! Runs one operation on many files, in a shared directory or in one directory per thread.
 
 use super::interrupt;
 use super::measurement::Done;
@@ -9,49 +9,48 @@ use std::time::Instant;
 use testkit::file_ops::{self, each_of, forget_names};
 
 const FOLDER: &str = "many";
-/// Bytes of a file that has any.
+/// The size of a non-empty file, in bytes.
 const LEN: usize = 64 << 10;
 
-/// A load.
+/// The parameters of a metadata or small-file load.
 #[derive(Clone, Copy, Debug)]
 pub struct Names {
-    /// What is done to each file.
+    /// The operation to run on each file.
     pub step: file_ops::Step,
-    /// To how many.
+    /// The number of files.
     pub files: usize,
-    /// By how many threads.
+    /// The number of threads.
     pub threads: usize,
-    /// Each thread has a folder of its own: the kernel lets only one at a time change a folder.
+    /// Whether each thread uses its own directory. The kernel serializes changes within one directory.
     pub apart: bool,
-    /// What has to be there.
     pub needs: Needs,
 }
 
-/// What a folder holds before a load.
+/// What the directory must contain before a load runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing.
     Nothing,
-    /// All files, empty.
+    /// All files exist and are empty.
     Names,
-    /// All files, with their bytes.
+    /// All files exist and have their content.
     Bytes,
 }
 
 impl Names {
-    /// Sees to it that the folder holds what is needed, and that this kernel remembers none of its names.
+    /// Establishes the precondition below `top`, and drops the kernel's cached entries for existing files.
     pub fn prepare(&self, top: &Path) -> Result<()> {
-        let folder = top.join(FOLDER);
-        let paths = self.paths(&folder);
-        // Not by a listing, from which a mount would learn all that is asked next.
+        let directory = top.join(FOLDER);
+        let paths = self.paths(&directory);
+        // Check one file instead of listing the directory, which would warm the mount's cache for the load.
         let length = |at: Option<&PathBuf>| at.and_then(|p| std::fs::metadata(p).ok()).map(|m| m.len());
         let wanted = if self.needs == Needs::Bytes { LEN as u64 } else { 0 };
         if self.needs == Needs::Nothing || length(paths.last()) != Some(wanted) {
-            if folder.exists() {
-                std::fs::remove_dir_all(&folder).with_context(|| format!("remove `{}`", folder.display()))?;
+            if directory.exists() {
+                std::fs::remove_dir_all(&directory)
+                    .with_context(|| format!("failed to remove `{}`", directory.display()))?;
             }
             for own in paths.iter().take(self.threads).filter_map(|p| p.parent()) {
-                std::fs::create_dir_all(own).with_context(|| format!("make `{}`", own.display()))?;
+                std::fs::create_dir_all(own).with_context(|| format!("failed to create `{}`", own.display()))?;
             }
             let make = match self.needs {
                 Needs::Nothing => return Ok(()),
@@ -63,28 +62,28 @@ impl Names {
         }
         forget_names()
     }
-    /// Does it to all files. Paths begin in the system's own folder, so that the way there costs nothing.
+    /// Runs the load with `top` as the working directory, so that resolving the path to it is not measured.
     pub fn run(&self, top: &Path) -> Result<Done> {
-        let back = std::env::current_dir().context("this folder")?;
-        std::env::set_current_dir(top).with_context(|| format!("enter `{}`", top.display()))?;
+        let back = std::env::current_dir().context("failed to get the current directory")?;
+        std::env::set_current_dir(top).with_context(|| format!("failed to change to `{}`", top.display()))?;
         let done = self.measure();
-        std::env::set_current_dir(&back).with_context(|| format!("go back to `{}`", back.display()))?;
+        std::env::set_current_dir(&back).with_context(|| format!("failed to change back to `{}`", back.display()))?;
         done
     }
     fn measure(&self) -> Result<Done> {
         let (data, times) = (data(), Mutex::new(Vec::with_capacity(self.files)));
-        let took = each_of(&self.paths(Path::new(FOLDER)), self.threads, |p| {
+        let elapsed = each_of(&self.paths(Path::new(FOLDER)), self.threads, |p| {
             interrupt::check()?;
-            let begun = Instant::now();
+            let started = Instant::now();
             (self.step)(p, &data)?;
-            times.lock().map_err(|_| anyhow!("another thread panicked"))?.push(begun.elapsed().as_secs_f64() * 1e6);
+            times.lock().map_err(|_| anyhow!("another thread panicked"))?.push(started.elapsed().as_secs_f64() * 1e6);
             Ok(())
         })?;
-        Ok(Done::of(times.into_inner().map_err(|_| anyhow!("a thread panicked"))?, took))
+        Ok(Done::of(times.into_inner().map_err(|_| anyhow!("a thread panicked"))?, elapsed))
     }
-    fn paths(&self, folder: &Path) -> Vec<PathBuf> {
+    fn paths(&self, directory: &Path) -> Vec<PathBuf> {
         let name = |i| if self.apart { format!("d{}/f{i}", i % self.threads) } else { format!("f{i}") };
-        (0..self.files).map(|i| folder.join(name(i))).collect()
+        (0..self.files).map(|i| directory.join(name(i))).collect()
     }
 }
 
@@ -97,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_needed_is_made_and_what_is_there_is_used() {
+    fn prepare_removes_leftover_files() {
         let top = std::env::temp_dir().join(format!("versus-names-{}", std::process::id()));
         std::fs::create_dir_all(top.join(FOLDER)).unwrap();
         std::fs::write(top.join(FOLDER).join("left"), "x").unwrap();

@@ -1,10 +1,10 @@
-//! pstorage beside the systems that people would take instead: on one machine, under the same loads, in turns, so that
-//! whatever else the machine does meets all of them alike.
+//! Compares pstorage with other storage systems on one machine. The systems run the same workloads in interleaved
+//! rounds, so background noise affects all of them equally.
 //!
-//! A staircase: `interrupt` and `meter` know nothing of the others, `site` is where a system runs, `systems` has a file for each,
-//! `rows` says what is compared, `blocks`, `library` and `names` are loads, `cell` measures one system under one load, `bars` judges,
-//! `table`, `chart` and `profile` show what came out, and `publish` decides whether it may be shown to others. `transport` is
-//! what the system `memory` runs.
+//! `workloads` defines what is compared, and `blocks`, `library` and `metadata_load` generate the load. `systems`
+//! starts each system in a `sandbox`, and `measurement` measures it. `targets` evaluates the results, `table`, `chart`
+//! and `profile` present them, and `publish` writes them unless the machine was busy. `transport` implements the
+//! reference system `memory`.
 
 mod blocks;
 mod chart;
@@ -33,57 +33,58 @@ use std::time::Instant;
 use systems::System;
 use testkit::work_dir::Stage;
 
-/// Everything that was measured, and on what.
+/// All measurements of a run, and the machine they were made on.
 struct Outcome {
     machine: Machine,
-    /// A line for each system: name, version, how it keeps files.
+    /// One line per system with its name, version and configuration.
     systems: Vec<String>,
     cells: Vec<Cell>,
 }
 
-/// Measures, prints the table, and writes it if it may be shown to others.
+/// Runs the comparison, prints the report and writes it if the results are valid.
 pub fn run(flags: CompareFlags) -> Result<()> {
     let options = Options::new(flags)?;
     interrupt::watch()?;
-    let stage = Stage::set(&options.story)?;
-    let measured = measure(&stage, &options);
-    // Copies of everything on all systems are too much to leave behind, whatever happened.
-    let cleared = stage.clear();
+    let work_dir = Stage::set(&options.story)?;
+    let measured = measure(&work_dir, &options);
+    // Remove the data even after a failure, because the replicas of all systems use too much space to keep.
+    let cleared = work_dir.clear();
     let outcome = measured.map_err(interrupt::or_this)?;
     cleared?;
     if options.profile.is_some() {
-        // Sampling takes its share of the processors.
+        // Profiling uses CPU time, so these results are not reported.
         return Ok(());
     }
     publish::publish(&outcome, &options)
 }
 
-fn measure(stage: &Stage, options: &Options) -> Result<Outcome> {
-    let (mut rows, begun) = (options.rows(), Instant::now());
-    let mut all = systems::start(stage, options, &rows)?;
-    let mut cells = Vec::new();
+fn measure(work_dir: &Stage, options: &Options) -> Result<Outcome> {
+    let (mut rows, started) = (options.rows(), Instant::now());
+    let mut all = systems::start(work_dir, options, &rows)?;
+    let mut measurements = Vec::new();
     for round in 0..options.rounds_when_close() {
         if round == options.rounds() {
-            let verdicts = targets::judge(&cells);
-            rows.retain(|row| verdicts.iter().any(|v| v.row.name == row.name && v.is_close()));
+            let verdicts = targets::judge(&measurements);
+            rows.retain(|workload| verdicts.iter().any(|v| v.row.name == workload.name && v.is_close()));
         }
-        for row in &rows {
+        for workload in &rows {
             let every: Vec<_> = all.iter().flat_map(|s| s.processes()).collect();
             let mut turns: Vec<&mut Box<dyn System>> =
-                all.iter_mut().filter(|s| options.takes_part(s.name(), row)).collect();
-            turns.retain(|s| round < options.rounds() || targets::depend_on(row, s.name()));
+                all.iter_mut().filter(|s| options.takes_part(s.name(), workload)).collect();
+            turns.retain(|s| round < options.rounds() || targets::depend_on(workload, s.name()));
             if round % 2 == 1 {
                 turns.reverse();
             }
             for system in turns {
                 interrupt::check()?;
-                let cell = measurement::measure(system.as_mut(), &every, row, round, options, stage.dir())
-                    .with_context(|| format!("{} on {}", row.name, system.name()))?;
-                println!("{cell}");
-                cells.push(cell);
+                let measurement =
+                    measurement::measure(system.as_mut(), &every, workload, round, options, work_dir.dir())
+                        .with_context(|| format!("failed to measure {} on {}", workload.name, system.name()))?;
+                println!("{measurement}");
+                measurements.push(measurement);
             }
         }
     }
     let systems = all.iter().map(|s| s.about()).collect::<Result<_>>()?;
-    Ok(Outcome { machine: Machine::look(options, begun.elapsed())?, systems, cells })
+    Ok(Outcome { machine: Machine::look(options, started.elapsed())?, systems, cells: measurements })
 }

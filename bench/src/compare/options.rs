@@ -1,4 +1,4 @@
-//! What the benchmark is told on the command line.
+//! The command-line options of `bench compare`.
 
 use super::systems::{self, BASELINE, OWN, PEERS};
 use super::workloads::{self, Row};
@@ -10,7 +10,7 @@ const ROUNDS: u64 = 3;
 const ROUNDS_WHEN_CLOSE: u64 = 5;
 const SECONDS: u64 = 3;
 const MIB: u64 = 1024;
-/// In the workspace.
+/// The default output directory, relative to the workspace.
 const OUT: &str = "docs/performance";
 
 /// The command-line options of `bench compare`.
@@ -40,21 +40,21 @@ pub struct CompareFlags {
     common: Flags,
 }
 
-/// What to compare, how long, and where to write it.
+/// The validated settings of a comparison.
 pub struct Options {
-    /// What it shares with stories.
+    /// The arguments shared with the end-to-end tests.
     pub story: Arguments,
-    /// Compared with these.
+    /// The systems to compare with.
     pub peers: Vec<String>,
     /// The binary of the system [`BASELINE`].
     pub baseline: Option<PathBuf>,
-    /// Where table, chart and figures go.
+    /// The directory for the report, chart and raw measurements.
     pub out: PathBuf,
-    /// Write them though others kept the machine busy.
+    /// Whether to write the results even if other processes kept the machine busy.
     pub busy: bool,
-    /// pstorage alone is measured, once, and a flame graph of each row is written under this name.
+    /// If set, only pstorage is measured, once, and a flame graph of each workload is written under this name.
     pub profile: Option<String>,
-    /// Every row against every peer.
+    /// Whether to run every workload on every peer that supports it.
     all: bool,
 }
 
@@ -65,48 +65,51 @@ impl Options {
         let peers = peers.map_or_else(|| PEERS.map(String::from).to_vec(), |names| list(&names));
         let default_out = if baseline.is_some() { "target/baseline" } else { OUT };
         let out = out.unwrap_or_else(|| testkit::tools::workspace().join(default_out));
-        let story = Arguments::new("compare", common)?;
-        story.parts(&workloads::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
+        let arguments = Arguments::new("compare", common)?;
+        arguments.parts(&workloads::ALL.iter().map(|r| r.name).collect::<Vec<_>>())?;
         if let Some(other) = peers.iter().find(|p| !PEERS.contains(&p.as_str())) {
-            bail!("--peers {other}: there are {}", PEERS.join(", "));
+            bail!("unknown system in --peers {other}; valid systems are {}", PEERS.join(", "));
         }
         let out = std::path::absolute(out).context("--out")?;
         let (peers, all) = if baseline.is_some() { (vec![BASELINE.into()], true) } else { (peers, all) };
-        let options = Options { story, peers, baseline, out, busy, profile, all };
+        let options = Options { story: arguments, peers, baseline, out, busy, profile, all };
         if options.rows().is_empty() {
-            bail!("no row that was asked for is meant for {}; --all compares them", options.peers.join(", "));
+            bail!(
+                "none of the selected workloads runs on {} by default; use --all to run them anyway",
+                options.peers.join(", ")
+            );
         }
         Ok(options)
     }
-    /// What is measured, in order.
+    /// Returns the selected workloads in execution order.
     pub fn rows(&self) -> Vec<&'static Row> {
         let meant = |r: &&Row| r.others().next().is_none() || self.peers.iter().any(|p| self.is_meant(p, r));
         workloads::ALL.iter().filter(|r| self.story.wants(r.name)).filter(meant).collect()
     }
-    /// Is this system measured in that row?
-    pub fn takes_part(&self, system: &str, row: &Row) -> bool {
+    /// Returns whether `system` is measured in this workload.
+    pub fn takes_part(&self, system: &str, workload: &Row) -> bool {
         system == OWN
-            || (self.profile.is_none() && self.peers.iter().any(|p| p == system) && self.is_meant(system, row))
+            || (self.profile.is_none() && self.peers.iter().any(|p| p == system) && self.is_meant(system, workload))
     }
-    fn is_meant(&self, system: &str, row: &Row) -> bool {
-        row.others().any(|other| other == system) || (self.all && systems::can(system, row))
+    fn is_meant(&self, system: &str, workload: &Row) -> bool {
+        workload.others().any(|other| other == system) || (self.all && systems::can(system, workload))
     }
-    /// How often each row is measured.
+    /// Returns the number of rounds per workload.
     pub fn rounds(&self) -> u64 {
         self.rounds_or(ROUNDS)
     }
-    /// How often a row is measured that comes out near a bar.
+    /// Returns the number of rounds for a workload whose result is close to a target.
     pub fn rounds_when_close(&self) -> u64 {
         self.rounds_or(ROUNDS_WHEN_CLOSE)
     }
     fn rounds_or(&self, usual: u64) -> u64 {
         if self.profile.is_some() { 1 } else { self.story.rounds.unwrap_or(usual) }
     }
-    /// How long a large file is read or written each time.
+    /// Returns the duration of each block workload, in seconds.
     pub fn seconds(&self) -> u64 {
         self.story.seconds.unwrap_or(SECONDS)
     }
-    /// Its size.
+    /// Returns the size of the test file in MiB.
     pub fn mib(&self) -> u64 {
         self.story.size.unwrap_or(MIB)
     }
@@ -126,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_follow_from_peers_unless_all_are_wanted() {
+    fn workloads_depend_on_peers_unless_all_is_given() {
         let names = |args: &[&str]| parse(args).unwrap().rows().iter().map(|r| r.name).collect::<Vec<_>>();
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--seconds", "1"]), ["stat-1"]);
         assert_eq!(names(&["--peers", "moosefs", "--only", "fsync-1,stat-1", "--all"]), ["fsync-1", "stat-1"]);

@@ -1,5 +1,5 @@
-//! Where the processors spend their time during one load, as a flame graph: by process, within the kernel by call, outside of it
-//! by the function that ran. What ships has no frame pointers, and it is what is measured.
+//! Records a CPU flame graph of one workload, grouped by process. Kernel samples show the full stack. User-space
+//! samples show only the running function, because the release build being measured has no frame pointers.
 
 use super::systems::packages;
 use anyhow::{Context, Result};
@@ -15,23 +15,23 @@ const DRAWS: (&str, &str, &str) = ("inferno", "0.12.8", "inferno-flamegraph");
 const PATIENCE: Duration = Duration::from_secs(60);
 const SAMPLES: &str = "perf.data";
 
-/// Samples are being taken.
+/// A running `perf record`.
 pub struct Recording {
     perf: Process,
     scratch: PathBuf,
 }
 
 impl Recording {
-    /// Begins; `scratch` is a folder for them.
+    /// Starts sampling into the directory `scratch`.
     pub fn begin(scratch: &Path) -> Result<Recording> {
         packages::install(&["linux-perf"])?;
         let (mut command, samples) = (Command::new("perf"), scratch.join(SAMPLES));
         command.args(["record", "--all-cpus", "-g", "--no-buildid-cache", "--freq=997", "--output"]).arg(&samples);
         let perf = Process::start("perf", command, &scratch.join("perf.log"))?;
-        wait_until("perf", PATIENCE, || samples.metadata().is_ok_and(|m| m.len() > 0))?;
+        wait_until("perf to start recording", PATIENCE, || samples.metadata().is_ok_and(|m| m.len() > 0))?;
         Ok(Recording { perf, scratch: scratch.into() })
     }
-    /// Ends, and writes the picture.
+    /// Stops sampling and writes the flame graph to `to`.
     pub fn draw(mut self, title: &str, to: &Path) -> Result<()> {
         self.perf.signal(Signal::SIGINT)?;
         self.perf.wait(PATIENCE)?;
@@ -41,17 +41,18 @@ impl Recording {
         let draws = tools::program_of_crate(DRAWS.0, DRAWS.1, DRAWS.2)?;
         let svg = run_in(&self.scratch, draws, ["--title", title, "--minwidth=0.4", "--deterministic", "stacks"])?;
         to.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        std::fs::write(to, svg).with_context(|| format!("write `{}`", to.display()))
+        std::fs::write(to, svg).with_context(|| format!("failed to write `{}`", to.display()))
     }
 }
 
-/// What a process of pstorage is.
+/// Returns the role of a pstorage process, or `None` for other processes.
 fn role(pid: &str) -> Option<&'static str> {
     let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
     ["mdsd", "csd", "mount"].into_iter().find(|role| line.split('\0').any(|word| word == *role))
 }
 
-/// A line for each stack, outermost call first, with the number of its samples. Those of processors that sleep are left out.
+/// Converts `perf script` output to folded stacks: one line per stack, outermost call first, with its sample count.
+/// Samples of idle CPUs are omitted.
 fn fold(samples: &str, role: impl Fn(&str) -> Option<&'static str>) -> String {
     let mut stacks: BTreeMap<String, u64> = BTreeMap::new();
     for sample in samples.split("\n\n") {

@@ -1,5 +1,6 @@
-//! Where a system runs: namespaces of its own, in which folders of the machine are covered by empty ones, and a folder for what it
-//! keeps. It can change nothing outside, has all addresses and ports for itself, and ends with this process at the latest.
+//! The sandbox in which a system under test runs: its own namespaces and data directory, with empty directories mounted
+//! over the machine's state directories. The system has all addresses and ports to itself, and it dies with this
+//! process.
 
 use anyhow::{Context, Result, bail};
 use nix::unistd::Pid;
@@ -13,13 +14,13 @@ use testkit::isolated_host::new_boot_id;
 use testkit::process::Process;
 use testkit::product::call;
 
-/// The address of everything in it: servers of other makers refuse those that are for the loopback alone.
+/// The address of all servers in a sandbox. Some systems refuse to use loopback addresses.
 pub const ADDRESS: &str = "10.77.0.1";
-/// What programs write to whatever else they are told.
+/// Directories that programs write to regardless of their configuration.
 const COVERED: [&str; 2] = ["/run", "/var/log"];
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// The place.
+/// The namespaces and data directory of one system.
 pub struct Site {
     name: &'static str,
     dir: PathBuf,
@@ -27,74 +28,76 @@ pub struct Site {
 }
 
 impl Site {
-    /// Makes the folder `below/NAME` and what surrounds it. Empty folders cover `covered` and [`COVERED`], which must exist.
+    /// Creates the sandbox with the directory `below/NAME`. Empty directories are mounted over `covered` and
+    /// [`HIDDEN_DIRS`], which must exist.
     pub fn new(name: &'static str, below: &Path, covered: &[&str]) -> Result<Site> {
         let dir = below.join(name);
-        std::fs::create_dir(&dir).with_context(|| format!("make `{}`", dir.display()))?;
+        std::fs::create_dir(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         let cover = |place: &&str| -> Result<(PathBuf, PathBuf)> {
             let own = dir.join("covers").join(place.replace('/', "-"));
-            std::fs::create_dir_all(&own).with_context(|| format!("make `{}`", own.display()))?;
+            std::fs::create_dir_all(&own).with_context(|| format!("failed to create `{}`", own.display()))?;
             Ok((own, PathBuf::from(place)))
         };
         let binds = COVERED.iter().chain(covered).map(cover).collect::<Result<_>>()?;
         let own = Own { name: name.into(), boot_id: new_boot_id(), binds };
-        let tool = std::env::current_exe().context("this program's own path")?;
-        let site = Site { name, space: Space::begin(&tool, &own, &dir.join("site.log"))?, dir };
-        site.must(&["ip", "link", "set", "lo", "up"])?;
-        site.must(&["ip", "address", "add", &format!("{ADDRESS}/32"), "dev", "lo"])?;
-        site.must(&["mkdir", &site.point()])?;
-        Ok(site)
+        let tool = std::env::current_exe().context("failed to locate the current executable")?;
+        let sandbox = Site { name, space: Space::begin(&tool, &own, &dir.join("sandbox.log"))?, dir };
+        sandbox.must(&["ip", "link", "set", "lo", "up"])?;
+        sandbox.must(&["ip", "address", "add", &format!("{ADDRESS}/32"), "dev", "lo"])?;
+        sandbox.must(&["mkdir", &sandbox.point()])?;
+        Ok(sandbox)
     }
-    /// A new folder for what the system keeps; the same path inside and outside.
+    /// Creates a data directory and returns its path, which is the same inside and outside the sandbox.
     pub fn make(&self, name: &str) -> Result<String> {
         let dir = self.dir.join(name);
-        std::fs::create_dir(&dir).with_context(|| format!("make `{}`", dir.display()))?;
+        std::fs::create_dir(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
         Ok(dir.display().to_string())
     }
-    /// A new file with this text.
+    /// Writes a file in the sandbox's directory and returns its path.
     pub fn write(&self, name: &str, text: &str) -> Result<String> {
         let path = self.dir.join(name);
-        std::fs::write(&path, text).with_context(|| format!("write `{}`", path.display()))?;
+        std::fs::write(&path, text).with_context(|| format!("failed to write `{}`", path.display()))?;
         Ok(path.display().to_string())
     }
-    /// Where the system is to be mounted, as seen from inside.
+    /// Returns the system's mount point as seen inside the sandbox.
     pub fn point(&self) -> String {
         format!("{POINTS}/{}", self.name)
     }
-    /// The same folder as seen from outside.
+    /// Returns the mount point as seen from this process.
     pub fn folder(&self) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{}", self.space.first(), self.point()))
     }
-    /// Everything that runs in it.
+    /// Returns all processes in the sandbox.
     pub fn processes(&self) -> Vec<Pid> {
         self.space.processes().into_iter().collect()
     }
-    /// A command that runs in it once it is started.
+    /// Builds a command that runs in the sandbox.
     pub fn command(&self, program: &str) -> Command {
         let mut command = self.space.command(program);
         command.current_dir(&self.dir);
         command
     }
-    /// Runs a command to its end; daemons that it leaves behind go on. Returns what it said; an error unless it succeeds.
-    pub fn must(&self, words: &[&str]) -> Result<String> {
-        let [program, args @ ..] = words else { bail!("no command") };
+    /// Runs a command to completion and returns its standard output. Fails unless it succeeds. Daemons that it starts
+    /// keep running.
+    pub fn must(&self, argv: &[&str]) -> Result<String> {
+        let [program, args @ ..] = argv else { bail!("empty command") };
         let mut command = self.command(program);
         command.args(args);
-        let said = call(command, &words.join(" "), &self.dir, PATIENCE)?;
-        if !said.status.success() {
-            let all = format!("{} {}", said.err.trim(), said.out.trim());
-            bail!("`{}` ended with {}: {}", words.join(" "), said.status, all.trim());
+        let output = call(command, &argv.join(" "), &self.dir, PATIENCE)?;
+        if !output.status.success() {
+            let all = format!("{} {}", output.err.trim(), output.out.trim());
+            bail!("`{}` failed with {}: {}", argv.join(" "), output.status, all.trim());
         }
-        Ok(said.out)
+        Ok(output.out)
     }
-    /// The same for words that have no blanks in them.
-    pub fn line(&self, words: &str) -> Result<String> {
-        self.must(&words.split_whitespace().collect::<Vec<_>>())
+    /// Like [`Self::run_ok`], for a command line that is split at whitespace.
+    pub fn line(&self, command_line: &str) -> Result<String> {
+        self.must(&command_line.split_whitespace().collect::<Vec<_>>())
     }
-    /// Starts a command that goes on until the place ends.
+    /// Starts a command in the background. It dies with the sandbox.
     pub fn begin(&self, program: impl AsRef<OsStr>, args: &[&str]) -> Result<Process> {
         let mut command = self.space.command(program);
         command.args(args);
-        Ok(Process::start(self.name, command, &self.dir.join("said.log"))?)
+        Ok(Process::start(self.name, command, &self.dir.join("output.log"))?)
     }
 }

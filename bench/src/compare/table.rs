@@ -1,48 +1,48 @@
-//! What came out, as a table: medians over the rounds, and how pstorage compares within each of them.
+//! Formats the results as a Markdown report, with medians over the rounds and per-round ratios to pstorage.
 
 use super::measurement::Cell;
 use super::systems::{OWN, PEERS};
 use super::workloads::{self, Load, Row};
 use super::{Outcome, publish, targets};
 
-/// One system under one load, all rounds together.
+/// The results of one workload on one system, aggregated over all rounds.
 pub struct Line<'a> {
-    /// Which load.
     pub row: &'static Row,
-    /// Which system.
     pub system: &'static str,
-    /// How it was set up.
+    /// How the system was configured.
     pub mode: &'a str,
     /// Operations per second.
     pub per_s: f64,
-    /// Microseconds: half, all but one in a hundred, the longest of all rounds.
+    /// Latencies in microseconds: the medians of p50 and p99, and the maximum over all rounds.
     pub wait_us: [f64; 3],
-    /// Processor time for each operation, microseconds.
+    /// The CPU time per operation, in microseconds.
     pub cpu_us: f64,
-    /// Processors that others kept busy.
+    /// The number of CPUs used by unrelated processes.
     pub others: f64,
-    /// Processors that the machine's host took away.
+    /// The number of CPUs stolen by the hypervisor.
     pub stolen: f64,
-    /// Processors of the systems that waited for their turn.
+    /// The number of CPUs used by the systems that were not being measured.
     pub resting: f64,
-    /// pstorage's operations per second divided by this system's in the same round.
+    /// The median of pstorage's rate divided by this system's rate in the same round.
     pub ratio: Option<f64>,
 }
 
-/// All lines; the systems of a row follow each other, pstorage first.
-pub fn lines(cells: &[Cell]) -> Vec<Line<'_>> {
+/// Aggregates the measurements. The result is grouped by workload, with pstorage first in each group.
+pub fn lines(measurements: &[Cell]) -> Vec<Line<'_>> {
     let mut lines = Vec::new();
-    for row in workloads::ALL {
-        let taken = |s: &&str| cells.iter().any(|c| c.row == row.name && c.system == *s);
+    for workload in workloads::ALL {
+        let taken = |s: &&str| measurements.iter().any(|c| c.row == workload.name && c.system == *s);
         for system in [OWN].into_iter().chain(PEERS).filter(taken) {
-            let of = |system: &'static str| cells.iter().filter(move |c| c.row == row.name && c.system == system);
+            let of = |system: &'static str| {
+                measurements.iter().filter(move |c| c.row == workload.name && c.system == system)
+            };
             let middle = |what: fn(&Cell) -> f64| median(of(system).map(what).collect());
             let pairs = of(system).filter_map(|c| {
                 let own = of(OWN).find(|o| o.round == c.round)?;
                 Some(own.done.per_s / c.done.per_s)
             });
             lines.push(Line {
-                row,
+                row: workload,
                 system,
                 mode: of(system).next().map_or("", |c| &c.mode),
                 per_s: middle(|c| c.done.per_s),
@@ -62,7 +62,7 @@ pub fn lines(cells: &[Cell]) -> Vec<Line<'_>> {
     lines
 }
 
-/// The middle one, or what lies between the two in the middle; 0 of nothing.
+/// Returns the median, or 0 for an empty list.
 pub fn median(mut all: Vec<f64>) -> f64 {
     all.sort_by(f64::total_cmp);
     match all.len() {
@@ -72,9 +72,9 @@ pub fn median(mut all: Vec<f64>) -> f64 {
     }
 }
 
-/// The page; `chart` is the name of the picture beside it.
+/// Returns the report. `chart` is the file name of the chart that it embeds.
 pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
-    let mut out = String::from("# pstorage beside other systems\n\n");
+    let mut out = String::from("# pstorage compared with other systems\n\n");
     if let Some(why) = publish::busy(lines) {
         out += &format!("**Not for publication: {why}.**\n\n");
     }
@@ -87,15 +87,17 @@ pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
         out += &format!("* {system}\n");
     }
     out += &format!("\n![operations per second]({chart})\n\n");
-    out += "## Bars\n\nOf rivals the better one counts, of limits the lower one.\n\n";
-    out += "| load | what | reached | at least | |\n|---|---|---:|---:|---|\n";
+    out += "## Targets\n\nA target uses the best competitor, or the lowest limit.\n\n";
+    out += "| workload | metric | measured | target | |\n|---|---|---:|---:|---|\n";
     for v in targets::judge(&outcome.cells) {
-        let word = if v.holds() { "holds" } else { "**missed**" };
+        let word = if v.holds() { "met" } else { "**missed**" };
         out += &format!("| {} | {} | {:.2} | {} | {word} |\n", v.row.title, v.what, v.reached, v.needed);
     }
-    out += "\n## All figures\n\n";
-    out += "Medians over the rounds, but the longest wait, which is that of all. The ratio is that of the same round; above 1 pstorage does more.\n\n";
-    out += "| load | system | mode | rate | p50 ms | p99 ms | longest ms | CPU µs each | CPUs: others | resting | stolen | ratio |\n";
+    out += "\n## All measurements\n\n";
+    out += "Values are medians over the rounds, except for the maximum latency. The ratio compares rates within \
+         the same round; above 1, pstorage is faster.\n\n";
+    out += "| workload | system | mode | rate | p50 ms | p99 ms | max ms | CPU µs/op | CPUs: others | idle \
+         systems | stolen | ratio |\n";
     out += "|---|---|---|---:|---:|---:|---:|---:|---:|---:|---:|---:|\n";
     for l in lines {
         let title = if l.system == OWN { l.row.title } else { "" };
@@ -106,7 +108,7 @@ pub fn page(outcome: &Outcome, lines: &[Line<'_>], chart: &str) -> String {
     out
 }
 
-/// Operations per second, or MB/s where they are large.
+/// Formats the rate in operations per second, or in MB/s for operations larger than 4 KiB.
 pub fn rate(l: &Line<'_>) -> String {
     match &l.row.load {
         Load::Blocks(b) if b.bytes > 4096 => format!("{:.0} MB/s", l.per_s * b.bytes as f64 / 1e6),
@@ -114,7 +116,7 @@ pub fn rate(l: &Line<'_>) -> String {
     }
 }
 
-/// Where pstorage does less than a rival, that is said.
+/// Formats the ratio, highlighting it if pstorage is slower than a competitor.
 fn ratio(l: &Line<'_>) -> String {
     match l.ratio {
         Some(r) if r < 1.0 && l.row.rivals.contains(&l.system) => format!("**{r:.2}: slower**"),
@@ -123,10 +125,10 @@ fn ratio(l: &Line<'_>) -> String {
     }
 }
 
-/// Three digits that mean something, where there are fractions.
+/// Formats a number with about three significant digits.
 fn digits(n: f64) -> String {
     match n {
-        _ if n.is_nan() => "not told".into(),
+        _ if n.is_nan() => "n/a".into(),
         _ if n < 1.0 => format!("{n:.3}"),
         _ if n < 10.0 => format!("{n:.2}"),
         _ if n < 100.0 => format!("{n:.1}"),
@@ -159,11 +161,11 @@ pub(super) mod tests {
     #[test]
     fn ratios_are_those_of_the_same_round() {
         let rounds = [(0, 100.0, 50.0), (1, 10.0, 20.0), (2, 60.0, 50.0)];
-        let cells: Vec<Cell> = rounds
+        let measurements: Vec<Cell> = rounds
             .iter()
             .flat_map(|(r, own, other)| [cell("gluster", *r, *other, 0.0), cell(OWN, *r, *own, 0.0)])
             .collect();
-        let lines = lines(&cells);
+        let lines = lines(&measurements);
         let found: Vec<_> = lines.iter().map(|l| (l.system, l.per_s, l.ratio)).collect();
         assert_eq!(found, [(OWN, 60.0, None), ("gluster", 50.0, Some(1.2))]);
         assert_eq!(lines[0].wait_us[2], 100.0);
@@ -171,11 +173,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_page_says_where_pstorage_is_slower_and_whether_others_disturbed() {
+    fn report_highlights_slower_results_and_interference() {
         let all = |others| {
-            let cells = [(OWN, 10.0), ("gluster", 20.0), (LOCAL, 90.0)].map(|(s, n)| cell(s, 0, n, others)).to_vec();
+            let measurements =
+                [(OWN, 10.0), ("gluster", 20.0), (LOCAL, 90.0)].map(|(s, n)| cell(s, 0, n, others)).to_vec();
             let machine = Machine(vec![("kernel", "1.2".into())]);
-            let outcome = Outcome { machine, systems: vec!["GlusterFS 10".into()], cells };
+            let outcome = Outcome { machine, systems: vec!["GlusterFS 10".into()], cells: measurements };
             page(&outcome, &lines(&outcome.cells), "x.svg")
         };
         let quiet = all(0.1);

@@ -1,5 +1,6 @@
-//! The transport of a mount and nothing else: the same queue of the kernel, the same loop, frames and sockets, three servers. They
-//! answer reads from memory and forget what is written; nobody computes checksums of blocks or keeps any rule.
+//! A FUSE mount with pstorage's transport but no storage: the same kernel queue, event loop, framing and sockets, with
+//! three servers. The servers answer reads from memory and discard writes. There are no block checksums and no
+//! replication protocol.
 
 use super::blocks::{CACHED_MIB, FILE};
 use anyhow::{Result, bail};
@@ -23,24 +24,24 @@ use types::{BLOCK, ChunkId, ClusterId, CsId, Incarnation, Nanos, NodeId};
 use wire::hello::Hello;
 use wire::{CopyAns, CopyReq, DataCtl, DataMsg, Msg, WriteHeader, WriteKind, WriteMsg};
 
-/// Their numbers begin with 1.
+/// The number of servers, which are numbered from 1.
 pub const SERVERS: u32 = 3;
-/// What each process says when it can be used.
+/// The line that each process prints when it is ready.
 pub const READY: &str = "ready";
 const MOUNT: NodeId = NodeId::Client(Incarnation(1));
 const VALID: Duration = Duration::from_secs(60);
-/// Node id of the only file.
+/// The FUSE node id of the only file.
 const NODE: u64 = 2;
 
-/// `memory-transport NUMBER` is a server, `memory-transport POINT` the mount.
+/// Runs a server for `memory-transport NUMBER`, or the mount for `memory-transport MOUNTPOINT`.
 pub fn serve(what: &Path) -> Result<ExitCode> {
     host::allocator::keep_freed_memory();
     let Some(number) = what.to_str().and_then(|n| n.parse().ok()) else { return mount(what) };
     let server = Server { cs: CsId(number), content: vec![7; (CACHED_MIB as usize + 1) << 20].into() };
     let config = LoopConfig { listen: vec![address(number)], ..config(server.id()) };
-    let mut looped = Loop::new(server, config)?;
+    let mut event_loop = Loop::new(server, config)?;
     println!("{READY}");
-    looped.run()?;
+    event_loop.run()?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -87,7 +88,7 @@ impl Node for Server {
 
 struct Front {
     queue: Box<dyn Queue>,
-    /// By request: the right to answer it, its bytes, and the answers that it lacks.
+    /// The pending requests by id, each with its reply ticket, its size and the number of server replies outstanding.
     waiting: BTreeMap<u64, (Ticket, u32, u32)>,
 }
 
@@ -97,24 +98,24 @@ fn mount(point: &Path) -> Result<ExitCode> {
     let features = handshake(&mut queue, &Wishes { over_io_uring: ring.is_some(), ..Wishes::default() }, VALID)?;
     let front = Front { queue: RingQueue::over(queue, ring, &features)?, waiting: BTreeMap::new() };
     let addresses = (1..=SERVERS).map(|n| (NodeId::Cs(CsId(n)), address(n).to_string())).collect();
-    let mut looped = Loop::new(front, LoopConfig { addresses, ..config(MOUNT) })?;
-    looped.watch(looped.node().queue.as_fd())?;
+    let mut event_loop = Loop::new(front, LoopConfig { addresses, ..config(MOUNT) })?;
+    event_loop.watch(event_loop.node().queue.as_fd())?;
     println!("{READY}");
     loop {
-        looped.turn(None)?;
+        event_loop.turn(None)?;
         let mut fx = Effects::default();
-        while let Some(incoming) = looped.node_mut().queue.receive()? {
-            looped.node_mut().request(incoming, &mut fx)?;
+        while let Some(incoming) = event_loop.node_mut().queue.receive()? {
+            event_loop.node_mut().request(incoming, &mut fx)?;
         }
-        looped.apply(fx);
-        looped.settle()?;
-        looped.node_mut().queue.commit()?;
+        event_loop.apply(fx);
+        event_loop.settle()?;
+        event_loop.node_mut().queue.commit()?;
     }
 }
 
 impl Front {
     fn request(&mut self, incoming: Incoming, fx: &mut Effects) -> Result<()> {
-        let Ok(r) = incoming.request() else { bail!("the kernel's request cannot be read") };
+        let Ok(r) = incoming.request() else { bail!("failed to parse a FUSE request") };
         let attr = |ino| Attr {
             ino,
             size: 1 << 40,
@@ -126,8 +127,8 @@ impl Front {
         let reply = match r.op {
             Op::Read(read) => {
                 let offset = (read.offset % (CACHED_MIB << 20)) as u32;
-                let asked = DataCtl::Read { req: CopyReq::default(), id, offset, length: read.size };
-                fx.send.push((NodeId::Cs(CsId(1 + (offset >> 20) % SERVERS)), Msg::Data(asked)));
+                let request = DataCtl::Read { req: CopyReq::default(), id, offset, length: read.size };
+                fx.send.push((NodeId::Cs(CsId(1 + (offset >> 20) % SERVERS)), Msg::Data(request)));
                 self.waiting.insert(id, (incoming.ticket(), read.size, 1));
                 return Ok(());
             }
@@ -171,7 +172,7 @@ impl Node for Front {
         let (id, data) = match input {
             Input::Message(_, Msg::Read(d)) => (d.id, Some(d.payload)),
             Input::Message(_, Msg::Data(DataCtl::Ack(ans))) => (ans.stamp, None),
-            Input::Reset(server) => return fx.fatal = Some(format!("{server} is gone")),
+            Input::Reset(server) => return fx.fatal = Some(format!("lost the connection to {server}")),
             _ => return,
         };
         let Some((ticket, size, lacks)) = self.waiting.remove(&id) else { return };

@@ -1,4 +1,4 @@
-//! What is compared, row by row: a load, the systems that it is meant for, and what pstorage has to reach.
+//! The workloads of the comparison, each with its load, the systems it runs on, and pstorage's targets.
 
 use super::blocks::Blocks;
 use super::metadata_load::{Names, Needs};
@@ -8,47 +8,47 @@ use testkit::file_ops;
 
 type Systems = &'static [&'static str];
 
-/// A row of the table.
+/// One workload of the comparison.
 pub struct Row {
-    /// What the command line calls it.
+    /// The name used on the command line and in `figures.jsonl`.
     pub name: &'static str,
-    /// What people read.
+    /// The title in the report.
     pub title: &'static str,
-    /// pstorage has to do as much as the best of these.
+    /// pstorage must be at least as fast as the fastest of these systems.
     pub rivals: Systems,
-    /// These are shown too: limits, and systems that promise less.
+    /// Systems that are measured for reference: limits, and systems with weaker guarantees.
     pub beside: Systems,
-    /// What else it has to reach.
+    /// The targets in addition to [`Target::Rate`].
     pub bars: &'static [Bar],
-    /// How systems are set up for it.
+    /// How the systems are configured.
     pub setting: Setting,
-    /// What is done.
     pub load: Load,
 }
 
-/// How systems are set up.
+/// How the systems are configured for a workload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Setting {
-    /// As they come.
+    /// Default settings.
     Usual,
-    /// A write may return only when it is on all copies.
+    /// A write completes only when it has reached all replicas.
     OnAll,
-    /// Through a library instead of a mount, and a write returns when it is on all disks.
+    /// I/O goes through a client library instead of a mount, and a write completes only when it is durable on all
+    /// replicas.
     Library,
-    /// Client and servers on hosts of their own, each behind a link of 1 Gbit/s.
+    /// The client and the servers run on separate hosts with 1 Gbit/s links.
     Gigabit,
 }
 
-/// The two kinds of loads.
+/// The kind of load that a workload generates.
 pub enum Load {
-    /// Reading and writing a large file.
+    /// Reads or writes in one large file.
     Blocks(Blocks),
-    /// Doing something to many files.
+    /// One operation on each of many files.
     Names(Names),
 }
 
 impl Row {
-    /// Who is measured beside pstorage, unless everybody is asked for.
+    /// Returns the systems that are measured besides pstorage, unless `--all` is given.
     pub fn others(&self) -> impl Iterator<Item = &'static str> {
         self.rivals.iter().chain(self.beside).copied()
     }
@@ -88,7 +88,7 @@ const FETCH: Names = Names { step: file_ops::read, needs: Needs::Bytes, ..FILL }
 
 const BOTH: Systems = &[GLUSTER, MOOSEFS];
 
-/// All rows, in an order in which each leaves behind what the next one needs.
+/// All workloads, ordered so that each leaves behind the files that the next one needs.
 pub const ALL: &[Row] = &[
     blocks("read-qd1", "4K random read, QD1", READ).against(BOTH, &[CLASSIC, MEMORY, LOCAL]).reaching(&[Bar::Cpu]),
     blocks("read-qd32", "4K random read, QD32", READ_32)
@@ -105,11 +105,11 @@ pub const ALL: &[Row] = &[
     blocks("large-cached", "1M read from the servers' cache, QD8", Blocks { cached: true, ..LARGE_READ })
         .against(&[], &[MEMORY])
         .reaching(&[Bar::Limit(0.7, &[(MEMORY, 1.0)])]),
-    blocks("write-qd1", "4K random write to all copies, QD1", WRITE)
+    blocks("write-qd1", "4K random write to all replicas, QD1", WRITE)
         .against(&[GLUSTER], &[CLASSIC, MEMORY, LOCAL])
         .reaching(&[Bar::Cpu])
         .set(Setting::OnAll),
-    blocks("write-qd32", "4K random write to all copies, QD32", WRITE_32)
+    blocks("write-qd32", "4K random write to all replicas, QD32", WRITE_32)
         .against(&[GLUSTER], &[CLASSIC, SEALED, MEMORY, LOCAL, NBDKIT])
         .reaching(&[Bar::Cpu])
         .set(Setting::OnAll),
@@ -139,8 +139,8 @@ pub const ALL: &[Row] = &[
     names("create-8", "create, 8 threads", 8, CREATE),
     names("stat-8", "stat, 8 threads", 8, STAT),
     names("unlink-8", "unlink, 8 threads", 8, UNLINK),
-    names("create-apart", "create, 8 threads in a folder each", 8, Names { apart: true, ..CREATE }),
-    names("unlink-apart", "unlink, 8 threads in a folder each", 8, Names { apart: true, ..UNLINK }),
+    names("create-apart", "create, 8 threads, one directory each", 8, Names { apart: true, ..CREATE }),
+    names("unlink-apart", "unlink, 8 threads, one directory each", 8, Names { apart: true, ..UNLINK }),
     names("small-write-1", "64 KiB files written, 1 thread", 1, FILL),
     names("small-read-1", "64 KiB files read, 1 thread", 1, FETCH),
     names("small-write-8", "64 KiB files written, 8 threads", 8, FILL),

@@ -1,6 +1,7 @@
 //! Tests user errors, corrupt repositories and malformed network traffic. Each must produce a clear error and exit code
 //! 1 without losing data.
 
+#[allow(dead_code, reason = "other tests use the rest of the fixture")]
 mod fixture;
 
 use fixture::{PATIENCE, Yard, addresses, everything, files, only_owner};
@@ -40,7 +41,8 @@ fn unusable_directories_are_rejected() {
     ];
     for maker in makers {
         let on = |dir: &str| fx.call(&maker.iter().copied().chain([dir]).collect::<Vec<_>>());
-        on("full").refused(&["full", "not empty", "letter", "specify a"]);
+        let remedy = if maker[0] == "dev" { "choose a different --dir" } else { "specify an empty directory" };
+        on("full").refused(&["full", "not empty", "letter", remedy]);
         on("file").refused(&["`file`", "specify a new or empty directory"]);
         on("file/below").refused(&["`file/below`", "specify a new or empty directory"]);
     }

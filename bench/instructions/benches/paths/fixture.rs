@@ -1,4 +1,4 @@
-//! What the paths begin with.
+//! Initial state and inputs for the instruction-count benchmarks.
 
 use chunk_store::{ChunkStore, Effects, OpenOptions, StoreConfig, Ticket};
 use consensus::{Consensus, Out};
@@ -14,10 +14,10 @@ use wire::{WriteHeader, WriteKind, WriteMsg};
 pub const TIMES: u32 = 1000;
 pub const CHUNK: ChunkId = ChunkId(1);
 const CLUSTER: ClusterId = ClusterId(1);
-/// MiB that the chunk holds.
+/// The amount of data in the chunk, in MiB.
 const FILLED: u32 = 16;
 
-/// Record `seq` of the chunk.
+/// Builds the write record with sequence number `seq`.
 pub fn write(seq: u32, offset: u32, length: u32) -> WriteMsg {
     let (seq, stable) = (Seq(seq.into()), Seq(u64::from(seq) - 1));
     let header =
@@ -25,16 +25,16 @@ pub fn write(seq: u32, offset: u32, length: u32) -> WriteMsg {
     let payload = AlignedBuf::from_slice(&vec![7; length as usize]).freeze();
     WriteMsg { header, crcs: payload.chunks(BLOCK as usize).map(checksum::crc32c).collect(), payload }
 }
-/// Offsets of blocks all over what is filled.
+/// Returns the `n`th of a series of block offsets scattered over the chunk's data.
 pub fn place(n: u32) -> u32 {
     n * 997 % ((FILLED << 20) / BLOCK) * BLOCK
 }
-/// The records that follow those of [`store`], a block each.
+/// Returns single-block writes whose sequence numbers follow those in [`store`].
 pub fn scattered() -> Vec<WriteMsg> {
     (1..=TIMES).map(|n| write(FILLED + n, place(n), BLOCK)).collect()
 }
 
-/// A store with the chunk in its data area.
+/// Returns a store whose data area holds the chunk.
 pub fn store() -> ChunkStore {
     let (mut disk, mut fx) = (MemoryDisk::new(), Effects::default());
     let config = StoreConfig {
@@ -44,15 +44,15 @@ pub fn store() -> ChunkStore {
         segment_bytes: 32 << 20,
         max_segments: Some(1),
     };
-    chunk_store::format(&mut disk, &config).expect("an empty disk");
+    chunk_store::format(&mut disk, &config).expect("the disk is empty");
     let ring = Box::new(MemoryRing::new(1 << 20));
-    let (mut store, _) =
-        chunk_store::open(&mut disk, Some(ring), OpenOptions::new(BootVerifier(1))).expect("just made");
+    let (mut store, _) = chunk_store::open(&mut disk, Some(ring), OpenOptions::new(BootVerifier(1)))
+        .expect("the store was just formatted");
     store
         .patch(Ticket(0), CHUNK, Some(CopyState::new(CHUNK, CopyId(1))), vec![], false, &mut fx)
-        .expect("there is room");
+        .expect("the store has free space");
     for w in (0..FILLED).map(|n| write(n + 1, n << 20, 1 << 20)) {
-        store.write(Ticket(w.header.seq.0), &w.header, w.crcs, w.payload, &mut fx).expect("there is room");
+        store.write(Ticket(w.header.seq.0), &w.header, w.crcs, w.payload, &mut fx).expect("the store has free space");
         while let Some((tag, op)) = fx.ops.pop() {
             store.complete(tag, disk.run(op), &mut fx);
         }
@@ -60,14 +60,14 @@ pub fn store() -> ChunkStore {
     store
 }
 
-/// `struct fuse_in_header` and `struct fuse_read_in` of a READ of 64 bytes.
+/// Encodes the `struct fuse_in_header` and `struct fuse_read_in` of a 64-byte READ.
 pub fn fuse_read() -> Vec<u8> {
     let header = [80, 15, 2, 0, 9, 0, 0, 0, 1, 0];
     let read = [1, 0, BLOCK, 0, 64, 0, 0, 0, 0, 0];
     header.into_iter().chain(read).flat_map(u32::to_le_bytes).collect()
 }
 
-/// Polls until the `disk` has nothing left to do.
+/// Polls `member` and completes its disk operations until none is left.
 pub fn turn(member: &mut Consensus, out: &mut Out, disk: impl Fn(DiskOp) -> DiskDone) {
     member.poll(out);
     while let Some((tag, op)) = out.disk.pop() {
@@ -75,24 +75,24 @@ pub fn turn(member: &mut Consensus, out: &mut Out, disk: impl Fn(DiskOp) -> Disk
         member.poll(out);
     }
 }
-/// The only member of a group.
+/// Returns the leader of a single-member Raft group.
 pub fn leader() -> Consensus {
     let mut disk = MemoryDisk::new();
     let config = consensus::Config { cluster: CLUSTER, me: MdsId(1), voters: vec![MdsId(1)], segment_bytes: 8 << 20 };
-    consensus::format(&mut disk, &config).expect("an empty disk");
-    let (mut member, _) = consensus::open(&mut disk, &Default::default()).expect("just made");
+    consensus::format(&mut disk, &config).expect("the disk is empty");
+    let (mut member, _) = consensus::open(&mut disk, &Default::default()).expect("the log was just formatted");
     member.campaign();
     turn(&mut member, &mut Out::default(), |op| disk.run(op));
     member
 }
 
-/// A new cluster, and commands that make files in its root.
+/// Returns the state of a new cluster, and encoded commands that create files in its root directory.
 pub fn creations() -> (State<MemoryKv>, Vec<Vec<u8>>) {
-    let (mut state, time) = (State::open(MemoryKv::default()).expect("an empty table"), 1_800_000_000_000_000_000);
+    let (mut state, time) = (State::open(MemoryKv::default()).expect("the table is empty"), 1_800_000_000_000_000_000);
     let mds = vec![(MdsId(1), "mds".into())];
     state.apply(1, &Command::Init { cluster: CLUSTER, name: "counts".into(), layout: Layout::default(), mds, time });
     let opened = state.apply(2, &Command::OpenSession { incarnation: Incarnation(1), may_cache: false, time });
-    let Outcome::Session(Ok(session)) = opened else { panic!("no session: {opened:?}") };
+    let Outcome::Session(Ok(session)) = opened else { panic!("failed to open a session: {opened:?}") };
     let create = |seq| {
         let new = NewInode { mode: 0o644, uid: 0, gid: 0, mtime: None, exact: false };
         let op = MetaOp::Create {

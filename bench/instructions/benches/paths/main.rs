@@ -1,5 +1,5 @@
-//! What `cargo xtask counts` counts. Each path is walked [`TIMES`] times, so that what happens once does not matter, and hands back
-//! what it was given, so that taking that apart is not counted.
+//! The benchmarks that `cargo xtask counts` runs. Each repeats its path [`ITERATIONS`] times, so that one-time costs
+//! are negligible, and returns its input, so that dropping it is not counted.
 
 mod fixture;
 
@@ -16,17 +16,17 @@ use std::hint::black_box;
 use types::BLOCK;
 use wire::{Msg, WriteMsg};
 
-// A write of 4 KiB becomes a frame, and the frame a write.
+// Encodes a 4 KiB write as a frame and decodes it.
 #[library_benchmark]
 #[bench::all(Msg::Write(fixture::write(1, 0, BLOCK)))]
 fn codec(msg: Msg) -> Msg {
     for _ in 0..TIMES {
-        black_box(Msg::decode_frame(&black_box(&msg).encode()).expect("its own frame"));
+        black_box(Msg::decode_frame(&black_box(&msg).encode()).expect("the frame was just encoded"));
     }
     msg
 }
 
-// The checksum of a block.
+// Computes the checksum of one block.
 #[library_benchmark]
 #[bench::all(fixture::write(1, 0, BLOCK).payload)]
 fn crc(block: Bytes) -> Bytes {
@@ -36,65 +36,66 @@ fn crc(block: Bytes) -> Bytes {
     block
 }
 
-// A write of 4 KiB is taken into the shared ring and into a batch of its own, and that is written.
+// Appends a 4 KiB write to the shared ring and to its own journal batch, and completes the batch.
 #[library_benchmark]
 #[bench::all(fixture::store(), fixture::scattered())]
 fn journal_append(mut store: ChunkStore, writes: Vec<WriteMsg>) -> ChunkStore {
     let mut fx = Effects::default();
     for w in writes {
-        store.write(Ticket(w.header.seq.0), &w.header, w.crcs, w.payload, &mut fx).expect("there is room");
+        store.write(Ticket(w.header.seq.0), &w.header, w.crcs, w.payload, &mut fx).expect("the store has free space");
         while let Some((tag, _)) = fx.ops.pop() {
             store.complete(tag, DiskDone::Ok, &mut fx);
         }
     }
-    assert_eq!(fx.done.len(), TIMES as usize, "all are answered");
+    assert_eq!(fx.done.len(), TIMES as usize, "every write must complete");
     store
 }
 
-// A block is looked up, and its read begun.
+// Looks up a block in the page map and issues its disk read.
 #[library_benchmark]
 #[bench::all(fixture::store())]
 fn page_map(mut store: ChunkStore) -> ChunkStore {
     let mut fx = Effects::default();
     for n in 0..TIMES {
-        store.read(Ticket(n.into()), CHUNK, fixture::place(n), BLOCK, false, &mut fx).expect("it is there");
-        fx.ops.pop().expect("it stands on the disk");
+        store.read(Ticket(n.into()), CHUNK, fixture::place(n), BLOCK, false, &mut fx).expect("the block was written");
+        fx.ops.pop().expect("the read goes to the disk");
     }
     store
 }
 
-// A READ of the kernel is understood, and its answer put together.
+// Parses a FUSE READ request and builds its reply.
 #[library_benchmark]
 #[bench::all(fixture::fuse_read())]
 fn fuse_request(bytes: Vec<u8>) -> Vec<u8> {
     for _ in 0..TIMES {
-        let r = Request::parse(black_box(&bytes), Dialect { setxattr_ext: true }).expect("a request");
-        let Op::Read(read) = r.op else { panic!("no read") };
+        let r = Request::parse(black_box(&bytes), Dialect { setxattr_ext: true }).expect("the request is valid");
+        let Op::Read(read) = r.op else { panic!("the request is not a READ") };
         black_box(Reply::data(&bytes[..read.size as usize]).message(r.unique));
     }
     bytes
 }
 
-// A command is proposed, written, flushed and handed out, in a group of one.
+// Proposes, writes, flushes and delivers a command in a single-member Raft group.
 #[library_benchmark]
 #[bench::all(fixture::leader(), fixture::creations().1)]
 fn raft_append(mut leader: Consensus, commands: Vec<Vec<u8>>) -> Consensus {
     let mut out = Out::default();
     for command in commands {
-        leader.propose(command).expect("it leads");
+        leader.propose(command).expect("this member is the leader");
         fixture::turn(&mut leader, &mut out, |_| DiskDone::Ok);
-        out.apply.pop().expect("it is committed");
+        out.apply.pop().expect("the entry is committed");
     }
     leader
 }
 
-// An entry that makes a file is read and applied.
+// Decodes and applies a log entry that creates a file.
 #[library_benchmark]
 #[bench::all(fixture::creations())]
 fn raft_apply(given: (State<MemoryKv>, Vec<Vec<u8>>)) -> State<MemoryKv> {
     let (mut state, commands) = given;
     for command in commands {
-        let outcome = state.apply(state.position().index + 1, &Command::decode(&command).expect("its own command"));
+        let outcome =
+            state.apply(state.position().index + 1, &Command::decode(&command).expect("the command was just encoded"));
         assert!(matches!(outcome, meta_state::Outcome::Op { result: Ok(_), .. }), "{outcome:?}");
     }
     state

@@ -1,4 +1,5 @@
-//! nbdkit and tgt: one local file served over TCP, by NBD and by iSCSI. Their loads use libraries, so no kernel stands between.
+//! nbdkit and tgt, which serve one local file over NBD and iSCSI. Their load generators use user-space libraries,
+//! bypassing the kernel's block layer.
 
 use super::{Blocks, Done, Door, Extent, FILE, NBDKIT, System, packages};
 use crate::compare::sandbox::{ADDRESS, Site};
@@ -11,32 +12,32 @@ use testkit::process::wait_until;
 
 const START_MAX: Duration = Duration::from_secs(30);
 const IQN: &str = "iqn.2026-01.test.pstorage:versus";
-/// Bytes of a block of its logical unit.
+/// The block size of the iSCSI logical unit, in bytes.
 const SECTOR: u64 = 512;
 
-/// One of the two; its name is that of its package.
+/// nbdkit or tgt. `name` is also the name of its Debian package.
 pub struct Target {
     name: &'static str,
     site: Site,
 }
 
 impl Target {
-    /// Installs it, and starts it on a file of so many MiB.
-    pub fn start(name: &'static str, stage: &Path, mib: u64) -> Result<Target> {
+    /// Installs the server and starts it on a file of `mib` MiB.
+    pub fn start(name: &'static str, work_dir: &Path, mib: u64) -> Result<Target> {
         packages::install(&[name, "libiscsi-bin"])?;
-        let site = Site::new(name, stage, &[])?;
-        let file = format!("{}/{FILE}", site.make("disk")?);
+        let sandbox = Site::new(name, work_dir, &[])?;
+        let file = format!("{}/{FILE}", sandbox.make("disk")?);
         random_file(Path::new(&file), mib, 1)?;
         if name == NBDKIT {
-            site.must(&["nbdkit", "--ipaddr", ADDRESS, "file", &file])?;
+            sandbox.must(&["nbdkit", "--ipaddr", ADDRESS, "file", &file])?;
         } else {
-            site.must(&["tgtd"])?;
-            let admin = |words: &[&str]| site.must(&[&["tgtadm", "--lld=iscsi", "--tid=1"], words].concat());
+            sandbox.must(&["tgtd"])?;
+            let admin = |words: &[&str]| sandbox.must(&[&["tgtadm", "--lld=iscsi", "--tid=1"], words].concat());
             wait_until("tgtd", START_MAX, || admin(&["--mode=target", "--op=new", "--targetname", IQN]).is_ok())?;
             admin(&["--mode=logicalunit", "--op=new", "--lun=1", "--bsoflags=direct", "--backing-store", &file])?;
             admin(&["--mode=target", "--op=bind", "--initiator-address=ALL"])?;
         }
-        Ok(Target { name, site })
+        Ok(Target { name, site: sandbox })
     }
 }
 
@@ -46,13 +47,13 @@ impl System for Target {
     }
     fn about(&self) -> Result<String> {
         let how = match self.name {
-            NBDKIT => "through the page cache; loaded by fio with libnbd",
-            _ => "with O_DIRECT; loaded by iscsi-perf, which only reads and tells no times",
+            NBDKIT => "through the page cache; load from fio with libnbd",
+            _ => "with O_DIRECT; load from iscsi-perf, which only reads and reports no latencies",
         };
         Ok(format!("{} {}: one local file {how}", self.name, packages::version(self.name)?))
     }
     fn mode(&self) -> String {
-        "one copy, no authentication".into()
+        "one replica, no authentication".into()
     }
     fn folder(&self) -> PathBuf {
         self.site.folder()
@@ -61,7 +62,7 @@ impl System for Target {
         self.site.processes()
     }
     fn fill(&mut self, _: &Extent, _: &Path) -> Result<()> {
-        Ok(()) // before it started
+        Ok(()) // The file was filled before the server started.
     }
     fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
         if self.name == NBDKIT {
@@ -75,9 +76,10 @@ impl System for Target {
             b.bytes / SECTOR,
             e.seconds
         );
-        let said = self.site.line(&line)?;
-        let rate = said.rsplit_once("iops average ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<u64>().ok());
-        let rate = rate.with_context(|| format!("iscsi-perf told no rate: {said}"))?;
+        let output = self.site.line(&line)?;
+        let rate =
+            output.rsplit_once("iops average ").and_then(|(_, rest)| rest.split(' ').next()?.parse::<u64>().ok());
+        let rate = rate.with_context(|| format!("iscsi-perf reported no rate: {output}"))?;
         Ok(Done { count: rate * e.seconds, per_s: rate as f64, p50_us: f64::NAN, p99_us: f64::NAN, max_us: f64::NAN })
     }
 }

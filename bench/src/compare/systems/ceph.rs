@@ -1,4 +1,5 @@
-//! Ceph: a monitor, three OSDs with BlueStore in a file each, three copies; an RBD image, and CephFS by its FUSE client.
+//! Ceph with one monitor, three file-backed BlueStore OSDs and three replicas. It serves an RBD image, and CephFS
+//! through its FUSE client.
 
 use super::{Blocks, CEPH, Done, Door, Extent, Row, Setting, System, blocks, fill_folder, mounted, packages};
 use crate::compare::sandbox::{ADDRESS, Site};
@@ -11,8 +12,8 @@ use testkit::process::wait_until;
 
 const OSDS: u32 = 3;
 const START_MAX: Duration = Duration::from_secs(120);
-/// Beside its defaults: one host, nobody proves anything, no write is answered by the client and no change of a name before it
-/// is in the journal, and the settings for SSDs also where a virtual disk calls itself rotating.
+/// Changes from Ceph's defaults: a single host, no authentication, no client write cache, no metadata replies before
+/// the journal commit, and the SSD tuning even if a virtual disk reports itself as rotational.
 const SETTINGS: &str = "
 auth cluster required = none
 auth service required = none
@@ -27,47 +28,49 @@ osd op num shards = 8
 osd op num threads per shard = 2
 ";
 
-/// A cluster.
+/// A running Ceph cluster.
 pub struct Ceph {
     site: Site,
-    /// The image is loaded, not the file system.
+    /// Whether the load goes to the RBD image instead of CephFS.
     library: bool,
     image_filled: bool,
 }
 
 impl Ceph {
-    /// Installs and starts it, with an image of so many MiB.
-    pub fn start(stage: &Path, mib: u64) -> Result<Ceph> {
+    /// Installs and starts Ceph, and creates an image of `mib` MiB.
+    pub fn start(work_dir: &Path, mib: u64) -> Result<Ceph> {
         packages::install(&["ceph-mon", "ceph-osd", "ceph-mds", "ceph-fuse", "ceph-common"])?;
-        let site = Site::new(CEPH, stage, &["/etc/ceph", "/var/lib/ceph"])?;
-        // Any UUID will do for the cluster and for each OSD.
+        let sandbox = Site::new(CEPH, work_dir, &["/etc/ceph", "/var/lib/ceph"])?;
+        // The cluster and each OSD need a random UUID, and a boot id has that format.
         let text = format!(
             "[global]\nfsid = {}\nmon host = {ADDRESS}\npublic addr = {ADDRESS}{SETTINGS}",
             new_boot_id().trim()
         );
-        site.must(&["cp", &site.write("ceph.conf", &text)?, "/etc/ceph"])?;
-        site.line("mkdir -p /run/ceph /var/log/ceph /var/lib/ceph/mon /var/lib/ceph/mds/ceph-one")?;
-        site.line("ceph-mon --mkfs --id one")?;
-        site.line("ceph-mon --id one")?;
+        sandbox.must(&["cp", &sandbox.write("ceph.conf", &text)?, "/etc/ceph"])?;
+        sandbox.line("mkdir -p /run/ceph /var/log/ceph /var/lib/ceph/mon /var/lib/ceph/mds/ceph-one")?;
+        sandbox.line("ceph-mon --mkfs --id one")?;
+        sandbox.line("ceph-mon --id one")?;
         for osd in 0..OSDS {
             let uuid = new_boot_id();
-            site.line(&format!("mkdir -p /var/lib/ceph/osd/ceph-{osd}"))?;
-            site.line(&format!("ceph osd new {uuid} {osd}"))?;
-            site.line(&format!("ceph-osd --id {osd} --mkfs --osd-uuid {uuid}"))?;
-            site.line(&format!("ceph-osd --id {osd}"))?;
+            sandbox.line(&format!("mkdir -p /var/lib/ceph/osd/ceph-{osd}"))?;
+            sandbox.line(&format!("ceph osd new {uuid} {osd}"))?;
+            sandbox.line(&format!("ceph-osd --id {osd} --mkfs --osd-uuid {uuid}"))?;
+            sandbox.line(&format!("ceph-osd --id {osd}"))?;
         }
         for pool in ["rbd 32", "names 8", "content 32"] {
-            site.line(&format!("ceph osd pool create {pool}"))?;
+            sandbox.line(&format!("ceph osd pool create {pool}"))?;
         }
-        site.line("ceph fs new versus names content")?;
-        site.line("ceph-mds --id one")?;
-        site.line(&format!("rbd create --size {mib} rbd/versus"))?;
+        sandbox.line("ceph fs new versus names content")?;
+        sandbox.line("ceph-mds --id one")?;
+        sandbox.line(&format!("rbd create --size {mib} rbd/versus"))?;
         wait_until("all OSDs", START_MAX, || {
-            site.line("ceph osd stat").is_ok_and(|s| s.contains(&format!("{OSDS} up")))
+            sandbox.line("ceph osd stat").is_ok_and(|s| s.contains(&format!("{OSDS} up")))
         })?;
-        wait_until("the file system", START_MAX, || site.line("ceph mds stat").is_ok_and(|s| s.contains("up:active")))?;
-        site.must(&["ceph-fuse", &site.point()])?;
-        Ok(Ceph { site, library: false, image_filled: false })
+        wait_until("the file system", START_MAX, || {
+            sandbox.line("ceph mds stat").is_ok_and(|s| s.contains("up:active"))
+        })?;
+        sandbox.must(&["ceph-fuse", &sandbox.point()])?;
+        Ok(Ceph { site: sandbox, library: false, image_filled: false })
     }
     fn door(&self) -> Door<'_> {
         let image = ["--ioengine=rbd", "--pool=rbd", "--rbdname=versus", "--clientname=admin"];
@@ -92,8 +95,8 @@ impl System for Ceph {
     fn processes(&self) -> Vec<Pid> {
         self.site.processes()
     }
-    fn suit(&mut self, row: &Row) -> Result<()> {
-        self.library = row.setting == Setting::Library;
+    fn suit(&mut self, workload: &Row) -> Result<()> {
+        self.library = workload.setting == Setting::Library;
         Ok(())
     }
     fn fill(&mut self, e: &Extent, scratch: &Path) -> Result<()> {

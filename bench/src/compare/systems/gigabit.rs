@@ -1,4 +1,4 @@
-//! pstorage on four hosts, each behind a link of 1 Gbit/s: three with the servers, one with the mount alone.
+//! pstorage on four hosts with 1 Gbit/s links: three run the servers, and the fourth only mounts the cluster.
 
 use anyhow::Result;
 use nix::unistd::Pid;
@@ -12,18 +12,18 @@ const CLIENT: usize = 4;
 const MEGABITS: u32 = 1000;
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The hosts, running.
+/// The running hosts and their cluster.
 pub struct Gigabit {
     hosts: Hosts,
     cluster: Cluster,
-    /// The mount, as seen from this process.
+    /// The mount point as seen from this process.
     pub folder: PathBuf,
-    /// Everything that runs on them.
+    /// All processes on the hosts.
     pub processes: Vec<Pid>,
 }
 
 impl Gigabit {
-    /// Makes the folder `dir` and everything in it.
+    /// Creates the hosts in the new directory `dir`, then starts and mounts the cluster.
     pub fn start(dir: &Path, product: &Product) -> Result<Gigabit> {
         let mut hosts = Hosts::new(dir, CLIENT, &Make::default())?;
         let cluster = Cluster::of_three(&mut hosts, product, "gigabit", "flush")?;
@@ -33,14 +33,14 @@ impl Gigabit {
             hosts.narrow(n, MEGABITS)?;
             processes.extend(hosts.host(n).space()?.processes());
         }
-        let folder = format!("/proc/{}/root{}", hosts.host(CLIENT).space()?.first(), point.display()).into();
-        Ok(Gigabit { hosts, cluster, folder, processes })
+        let directory = format!("/proc/{}/root{}", hosts.host(CLIENT).space()?.first(), point.display()).into();
+        Ok(Gigabit { hosts, cluster, folder: directory, processes })
     }
-    /// What `status` says there, healthy or not.
+    /// Returns the output of `status --json`, whether or not the cluster is healthy.
     pub fn status(&mut self) -> Result<Value> {
         self.cluster.status(&mut self.hosts, CLIENT)
     }
-    /// What a command of pstorage says on the host with the mount.
+    /// Runs a `pstorage` command on the client host and returns its output.
     pub fn say(&mut self, words: &str) -> Result<String> {
         let words: Vec<&str> = words.split(' ').collect();
         Ok(self.cluster.must(&mut self.hosts, CLIENT, &words, PATIENCE)?.out)

@@ -1,4 +1,4 @@
-//! GlusterFS: three bricks under one glusterd, a volume that keeps three copies, its FUSE mount.
+//! GlusterFS with three bricks under one glusterd, a volume with three replicas, and its FUSE mount.
 
 use super::{GLUSTER, System, packages};
 use crate::compare::sandbox::{ADDRESS, Site};
@@ -13,30 +13,31 @@ const VOLUME: &str = "versus";
 const BRICKS: [&str; 3] = ["brick1", "brick2", "brick3"];
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// A volume.
+/// A running, mounted volume.
 pub struct Gluster {
     site: Site,
-    /// The mount answers writes before they are on the bricks.
+    /// Whether the mount acknowledges writes before they reach the bricks.
     early: bool,
 }
 
 impl Gluster {
-    /// Installs and starts it.
-    pub fn start(stage: &Path) -> Result<Gluster> {
+    /// Installs and starts GlusterFS.
+    pub fn start(work_dir: &Path) -> Result<Gluster> {
         packages::install(&["glusterfs-server", "glusterfs-client"])?;
-        let site = Site::new(GLUSTER, stage, &["/var/lib/glusterd"])?;
-        site.must(&["mkdir", "-p", "/run/gluster", "/var/log/glusterfs"])?;
-        site.must(&["glusterd"])?;
-        let asked = || site.must(&["gluster", "--mode=script", "pool", "list"]);
-        wait_until("glusterd", START_MAX, || asked().is_ok())?;
-        let bricks = BRICKS.iter().map(|b| Ok(format!("{ADDRESS}:{}", site.make(b)?))).collect::<Result<Vec<_>>>()?;
+        let sandbox = Site::new(GLUSTER, work_dir, &["/var/lib/glusterd"])?;
+        sandbox.must(&["mkdir", "-p", "/run/gluster", "/var/log/glusterfs"])?;
+        sandbox.must(&["glusterd"])?;
+        let list_pool = || sandbox.must(&["gluster", "--mode=script", "pool", "list"]);
+        wait_until("glusterd", START_MAX, || list_pool().is_ok())?;
+        let bricks =
+            BRICKS.iter().map(|b| Ok(format!("{ADDRESS}:{}", sandbox.make(b)?))).collect::<Result<Vec<_>>>()?;
         let bricks: Vec<&str> = bricks.iter().map(String::as_str).collect();
-        // `force`: the bricks share a disk, and it is the one that the system is on.
-        let copies = [&["create", VOLUME, "replica", "3"][..], &bricks, &["force"]].concat();
-        volume(&site, &copies)?;
-        volume(&site, &["start", VOLUME])?;
-        mount(&site)?;
-        Ok(Gluster { site, early: true })
+        // `force` is needed because the bricks share a disk, which is also the root file system.
+        let create = [&["create", VOLUME, "replica", "3"][..], &bricks, &["force"]].concat();
+        volume(&sandbox, &create)?;
+        volume(&sandbox, &["start", VOLUME])?;
+        mount(&sandbox)?;
+        Ok(Gluster { site: sandbox, early: true })
     }
 }
 
@@ -46,7 +47,10 @@ impl System for Gluster {
     }
     fn about(&self) -> Result<String> {
         let version = packages::version("glusterfs-server")?;
-        Ok(format!("GlusterFS {version}: 3 bricks, replica 3, default options; rows to all copies: write-behind off"))
+        Ok(format!(
+            "GlusterFS {version}: 3 bricks, replica 3, default options; write-behind off for writes to all \
+             replicas"
+        ))
     }
     fn mode(&self) -> String {
         if self.early { "write-behind, no TLS" } else { "no write-behind, no TLS" }.into()
@@ -57,16 +61,16 @@ impl System for Gluster {
     fn processes(&self) -> Vec<Pid> {
         self.site.processes()
     }
-    /// Its cache for writes is an option of the volume, which a mount is sure to have once it is made anew.
-    fn suit(&mut self, row: &Row) -> Result<()> {
-        let on_all = row.setting == Setting::OnAll;
+    /// Write-behind is a volume option, and only a new mount is guaranteed to use the changed value.
+    fn suit(&mut self, workload: &Row) -> Result<()> {
+        let on_all = workload.setting == Setting::OnAll;
         if self.early == on_all {
             self.site.must(&["umount", &self.site.point()])?;
             let client = |p: &Pid| {
                 let line = std::fs::read(format!("/proc/{p}/cmdline")).unwrap_or_default();
                 line.split(|b| *b == 0).any(|w| w == self.site.point().as_bytes())
             };
-            wait_until("the end of the mount", START_MAX, || !self.site.processes().iter().any(client))?;
+            wait_until("the GlusterFS client to exit", START_MAX, || !self.site.processes().iter().any(client))?;
             let value = if on_all { "off" } else { "on" };
             volume(&self.site, &["set", VOLUME, "performance.write-behind", value])?;
             mount(&self.site)?;
@@ -76,9 +80,9 @@ impl System for Gluster {
     }
 }
 
-fn volume(site: &Site, args: &[&str]) -> Result<String> {
-    site.must(&[&["gluster", "--mode=script", "volume"], args].concat())
+fn volume(sandbox: &Site, args: &[&str]) -> Result<String> {
+    sandbox.must(&[&["gluster", "--mode=script", "volume"], args].concat())
 }
-fn mount(site: &Site) -> Result<String> {
-    site.must(&["mount", "-t", "glusterfs", &format!("{ADDRESS}:/{VOLUME}"), &site.point()])
+fn mount(sandbox: &Site) -> Result<String> {
+    sandbox.must(&["mount", "-t", "glusterfs", &format!("{ADDRESS}:/{VOLUME}"), &sandbox.point()])
 }

@@ -1,4 +1,4 @@
-//! A folder on the local disk: one copy, no network.
+//! The reference system `ext4`: a directory on the local disk, without replication or network.
 
 use super::{Blocks, Done, Door, Extent, LOCAL, System};
 use anyhow::{Context, Result, bail};
@@ -6,21 +6,21 @@ use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use testkit::tools::run_in;
 
-/// The folder.
+/// A directory on the local disk.
 pub struct Local {
     folder: PathBuf,
 }
 
 impl Local {
-    /// Makes it.
-    pub fn start(stage: &Path) -> Result<Local> {
-        let folder = stage.join("local");
-        std::fs::create_dir(&folder).with_context(|| format!("make `{}`", folder.display()))?;
-        let kind = run_in(&folder, "findmnt", ["-n", "-o", "FSTYPE", "-T", "."])?;
+    /// Creates the directory. Fails unless it is on ext4.
+    pub fn start(work_dir: &Path) -> Result<Local> {
+        let directory = work_dir.join("local");
+        std::fs::create_dir(&directory).with_context(|| format!("failed to create `{}`", directory.display()))?;
+        let kind = run_in(&directory, "findmnt", ["-n", "-o", "FSTYPE", "-T", "."])?;
         if kind.trim() != LOCAL {
-            bail!("`{}` is on {}; name a folder on {LOCAL} with --dir", folder.display(), kind.trim());
+            bail!("`{}` is on {}; use --dir to specify a directory on {LOCAL}", directory.display(), kind.trim());
         }
-        Ok(Local { folder })
+        Ok(Local { folder: directory })
     }
 }
 
@@ -30,11 +30,12 @@ impl System for Local {
     }
     fn about(&self) -> Result<String> {
         Ok(format!(
-            "{LOCAL}: a folder on the disk that all others use too, one copy, no network; by io_uring, as chunk servers use it"
+            "{LOCAL}: a directory on the disk that all systems use, one replica, no network; accessed with \
+             io_uring, as chunk servers do"
         ))
     }
     fn mode(&self) -> String {
-        "one copy".into()
+        "one replica".into()
     }
     fn folder(&self) -> PathBuf {
         self.folder.clone()

@@ -1,4 +1,4 @@
-//! The transport of pstorage without anything behind it: see [`crate::compare::transport`].
+//! The reference system `memory`: pstorage's transport without storage. See [`crate::compare::transport`].
 
 use super::{MEMORY, System};
 use crate::compare::sandbox::Site;
@@ -11,24 +11,24 @@ use testkit::process::Process;
 
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// Its servers and its mount.
+/// The running servers and mount.
 pub struct Memory {
     site: Site,
     _running: Vec<Process>,
 }
 
 impl Memory {
-    /// Starts them.
-    pub fn start(stage: &Path) -> Result<Memory> {
-        let site = Site::new(MEMORY, stage, &[])?;
-        let tool = std::env::current_exe().context("this program's own path")?;
+    /// Starts the servers and the mount.
+    pub fn start(work_dir: &Path) -> Result<Memory> {
+        let sandbox = Site::new(MEMORY, work_dir, &[])?;
+        let tool = std::env::current_exe().context("failed to locate the current executable")?;
         let mut running = Vec::new();
-        for what in (1..=SERVERS).map(|n| n.to_string()).chain([site.point()]) {
-            let mut process = site.begin(&tool, &["memory-transport", &what])?;
+        for what in (1..=SERVERS).map(|n| n.to_string()).chain([sandbox.point()]) {
+            let mut process = sandbox.begin(&tool, &["memory-transport", &what])?;
             process.wait_for(READY, running.len(), START_MAX)?;
             running.push(process);
         }
-        Ok(Memory { site, _running: running })
+        Ok(Memory { site: sandbox, _running: running })
     }
 }
 
@@ -38,11 +38,12 @@ impl System for Memory {
     }
     fn about(&self) -> Result<String> {
         Ok(format!(
-            "{MEMORY}: the FUSE queue, frames and sockets of pstorage; {SERVERS} servers that answer from memory and check nothing"
+            "{MEMORY}: pstorage's FUSE queue, framing and sockets, with {SERVERS} servers that reply from \
+             memory and verify nothing"
         ))
     }
     fn mode(&self) -> String {
-        "keeps nothing, protection none".into()
+        "stores nothing, protection none".into()
     }
     fn folder(&self) -> PathBuf {
         self.site.folder()

@@ -1,4 +1,4 @@
-//! The systems that are compared: each installs what it needs, starts, and is gone when dropped.
+//! The systems under comparison. Each installs its packages, starts, and stops when dropped.
 
 mod block_servers;
 mod ceph;
@@ -19,11 +19,11 @@ use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use testkit::work_dir::Stage;
 
-/// The name of the one that all others are compared with.
+/// The system that all others are compared with.
 pub const OWN: &str = "pstorage";
-/// The same with the classic queue of FUSE.
+/// pstorage with the classic FUSE queue instead of io_uring.
 pub const CLASSIC: &str = "classic";
-/// The same with a password, so that everything between its processes is encrypted.
+/// pstorage with a password, so that all its traffic is encrypted.
 pub const SEALED: &str = "sealed";
 /// Another build of pstorage, given with `--baseline`.
 pub const BASELINE: &str = "baseline";
@@ -32,20 +32,20 @@ pub const MOOSEFS: &str = "moosefs";
 pub const CEPH: &str = "ceph";
 pub const NBDKIT: &str = "nbdkit";
 pub const TGT: &str = "tgt";
-/// The transport of pstorage without anything behind it.
+/// pstorage's transport without storage.
 pub const MEMORY: &str = "memory";
-/// The disk that all of them use.
+/// The local disk that all systems use.
 pub const LOCAL: &str = "ext4";
-/// Names of all but [`OWN`].
+/// The systems that `--peers` accepts.
 pub const PEERS: [&str; 9] = [CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH, NBDKIT, TGT, MEMORY, LOCAL];
 
-/// The others are there to show what the machine can do.
+/// Returns whether a system replicates data. The others are references that show the machine's limits.
 pub fn keeps_copies(system: &str) -> bool {
     [OWN, BASELINE, CLASSIC, SEALED, GLUSTER, MOOSEFS, CEPH].contains(&system)
 }
-/// Can this peer be put under that load at all?
-pub fn can(system: &str, row: &Row) -> bool {
-    match (system, &row.load, row.setting) {
+/// Returns whether a peer can run this workload.
+pub fn can(system: &str, workload: &Row) -> bool {
+    match (system, &workload.load, workload.setting) {
         (_, _, Setting::Gigabit) | (NBDKIT | TGT | MEMORY, Load::Names(_), _) => false,
         (_, _, Setting::Library) => system == CEPH,
         (TGT, Load::Blocks(b), _) => b.how.contains("read") && !b.cached,
@@ -55,79 +55,80 @@ pub fn can(system: &str, row: &Row) -> bool {
     }
 }
 
-/// Whether a system keeps as many copies as it is said to. It did all the time between two of these that are equal and lack nothing.
+/// A sample of a system's replication state. If two samples are equal and not degraded, the system was fully replicated
+/// between them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Copies {
-    /// Chunks that lack one now.
+    /// The number of chunks that are missing a replica.
     pub lacking: u64,
-    /// Bytes that servers have fetched so far to make up for lost ones.
+    /// The total bytes that servers have fetched for re-replication.
     pub fetched: u64,
 }
 
-/// A system that runs.
+/// A running system under test.
 pub trait System {
-    /// How the command line calls it.
+    /// Returns the name used on the command line.
     fn name(&self) -> &'static str;
-    /// Name, version, and how it keeps files.
+    /// Returns the name, version and configuration for the report.
     fn about(&self) -> Result<String>;
-    /// In a few words what it promises of a write, and to whom it talks, as it is set up now.
+    /// Summarizes the current write guarantee and security settings in a few words.
     fn mode(&self) -> String;
-    /// Where its files are, as seen from this process.
+    /// Returns the directory with the system's files, as seen from this process.
     fn folder(&self) -> PathBuf;
-    /// Its servers and what serves its mount.
+    /// Returns the server and mount processes.
     fn processes(&self) -> Vec<Pid>;
-    /// Sets it up as the row wants it.
+    /// Configures the system for a workload.
     fn suit(&mut self, _: &Row) -> Result<()> {
         Ok(())
     }
-    /// What it says of its copies. Peers are not asked: one that does without a copy only gains by it.
+    /// Returns the replication state. Peers are not checked, because running degraded can only make them faster.
     fn copies(&mut self) -> Result<Copies> {
         Ok(Copies::default())
     }
-    /// Sees to it that its large file is written all over. `scratch` is a folder outside of it.
+    /// Ensures that the test file is fully written. `scratch` is a directory outside the system.
     fn fill(&mut self, e: &Extent, scratch: &Path) -> Result<()> {
         fill_folder(self.folder(), e, scratch)
     }
-    /// Puts that file under a load.
+    /// Runs a load on the test file.
     fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
         b.run(&mounted(self.folder()), e, scratch)
     }
 }
 
-fn mounted(folder: PathBuf) -> Door<'static> {
-    Door::Folder(folder, "libaio")
+fn mounted(directory: PathBuf) -> Door<'static> {
+    Door::Folder(directory, "libaio")
 }
-fn fill_folder(folder: PathBuf, e: &Extent, scratch: &Path) -> Result<()> {
-    if std::fs::metadata(folder.join(FILE)).is_ok_and(|m| m.len() >= e.mib << 20) {
+fn fill_folder(directory: PathBuf, e: &Extent, scratch: &Path) -> Result<()> {
+    if std::fs::metadata(directory.join(FILE)).is_ok_and(|m| m.len() >= e.mib << 20) {
         return Ok(());
     }
-    blocks::fill(&mounted(folder), e, scratch)
+    blocks::fill(&mounted(directory), e, scratch)
 }
 
-/// Starts those that take part in any of the rows, pstorage first.
-pub fn start(stage: &Stage, options: &Options, rows: &[&Row]) -> Result<Vec<Box<dyn System>>> {
+/// Starts every system that is measured in one of the workloads, pstorage first.
+pub fn start(work_dir: &Stage, options: &Options, selected: &[&Row]) -> Result<Vec<Box<dyn System>>> {
     packages::install(&["fio"])?;
     let mut all: Vec<Box<dyn System>> = Vec::new();
     for name in [OWN, BASELINE].into_iter().chain(PEERS) {
-        if !rows.iter().any(|r| options.takes_part(name, r)) {
+        if !selected.iter().any(|r| options.takes_part(name, r)) {
             continue;
         }
-        println!("{name} starts");
-        let begun = match name {
+        println!("starting {name}");
+        let started = match name {
             OWN | BASELINE | CLASSIC | SEALED => {
                 let binary = options.baseline.as_deref().filter(|_| name == BASELINE);
-                pstorage::Pstorage::start(name, binary, stage.dir()).map(|s| all.push(Box::new(s)))
+                pstorage::Pstorage::start(name, binary, work_dir.dir()).map(|s| all.push(Box::new(s)))
             }
-            GLUSTER => gluster::Gluster::start(stage.dir()).map(|s| all.push(Box::new(s))),
-            MOOSEFS => moosefs::Moosefs::start(stage.dir()).map(|s| all.push(Box::new(s))),
-            CEPH => ceph::Ceph::start(stage.dir(), options.mib()).map(|s| all.push(Box::new(s))),
+            GLUSTER => gluster::Gluster::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
+            MOOSEFS => moosefs::Moosefs::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
+            CEPH => ceph::Ceph::start(work_dir.dir(), options.mib()).map(|s| all.push(Box::new(s))),
             NBDKIT | TGT => {
-                block_servers::Target::start(name, stage.dir(), options.mib()).map(|s| all.push(Box::new(s)))
+                block_servers::Target::start(name, work_dir.dir(), options.mib()).map(|s| all.push(Box::new(s)))
             }
-            MEMORY => memory::Memory::start(stage.dir()).map(|s| all.push(Box::new(s))),
-            _ => local::Local::start(stage.dir()).map(|s| all.push(Box::new(s))),
+            MEMORY => memory::Memory::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
+            _ => local::Local::start(work_dir.dir()).map(|s| all.push(Box::new(s))),
         };
-        begun.with_context(|| format!("start {name}"))?;
+        started.with_context(|| format!("failed to start {name}"))?;
     }
     Ok(all)
 }

@@ -1,4 +1,4 @@
-//! MooseFS: a master, three chunk servers, three copies of everything, its FUSE mount.
+//! MooseFS with one master, three chunk servers, three replicas and its FUSE mount.
 
 use super::{MOOSEFS, System, packages};
 use crate::compare::sandbox::{ADDRESS, Site};
@@ -10,48 +10,52 @@ use testkit::process::wait_until;
 
 const SERVERS: u16 = 3;
 const START_MAX: Duration = Duration::from_secs(30);
-/// The state of a master that has never run.
+/// The initial metadata file of a new master.
 const EMPTY: &str = "/var/lib/mfs/metadata.mfs.empty";
-/// All run as whoever measures, and at the priority of the others: their own choice is the highest one.
+/// Runs all servers as root and at the same priority as the other systems. By default they choose the highest priority.
 const COMMON: &str = "WORKING_USER = root\nWORKING_GROUP = root\nNICE_LEVEL = 0\n";
 
-/// A cluster.
+/// A running MooseFS cluster.
 pub struct Moosefs {
     site: Site,
 }
 
 impl Moosefs {
-    /// Installs and starts it.
-    pub fn start(stage: &Path) -> Result<Moosefs> {
+    /// Installs and starts MooseFS.
+    pub fn start(work_dir: &Path) -> Result<Moosefs> {
         packages::install(&["moosefs-master", "moosefs-chunkserver", "moosefs-client", "moosefs-cli"])?;
-        let site = Site::new(MOOSEFS, stage, &[])?;
-        let state = site.make("master")?;
-        std::fs::copy(EMPTY, Path::new(&state).join("metadata.mfs")).with_context(|| format!("copy `{EMPTY}`"))?;
-        let exports = site.write("exports.cfg", "* / rw,alldirs,maproot=0\n")?;
-        let topology = site.write("topology.cfg", "")?;
+        let sandbox = Site::new(MOOSEFS, work_dir, &[])?;
+        let state = sandbox.make("master")?;
+        std::fs::copy(EMPTY, Path::new(&state).join("metadata.mfs"))
+            .with_context(|| format!("failed to copy `{EMPTY}`"))?;
+        let exports = sandbox.write("exports.cfg", "* / rw,alldirs,maproot=0\n")?;
+        let topology = sandbox.write("topology.cfg", "")?;
         let text =
             format!("{COMMON}DATA_PATH = {state}\nEXPORTS_FILENAME = {exports}\nTOPOLOGY_FILENAME = {topology}\n");
-        site.must(&["mfsmaster", "-c", &site.write("master.cfg", &text)?, "start"])?;
+        sandbox.must(&["mfsmaster", "-c", &sandbox.write("master.cfg", &text)?, "start"])?;
         for n in 1..=SERVERS {
-            let state = site.make(&format!("server{n}"))?;
-            let disks = site.write(&format!("disks{n}.cfg"), &format!("{}\n", site.make(&format!("disk{n}"))?))?;
+            let state = sandbox.make(&format!("server{n}"))?;
+            let disks =
+                sandbox.write(&format!("disks{n}.cfg"), &format!("{}\n", sandbox.make(&format!("disk{n}"))?))?;
             let text = format!(
                 "{COMMON}DATA_PATH = {state}\nHDD_CONF_FILENAME = {disks}\nMASTER_HOST = {ADDRESS}\n\
                  CSSERV_LISTEN_PORT = {}\n",
                 9500 + n
             );
-            site.must(&["mfschunkserver", "-c", &site.write(&format!("server{n}.cfg"), &text)?, "start"])?;
+            sandbox.must(&["mfschunkserver", "-c", &sandbox.write(&format!("server{n}.cfg"), &text)?, "start"])?;
         }
-        let there = || site.must(&["mfscli", "-H", ADDRESS, "-SCS", "-p", "-n"]);
-        wait_until("three chunk servers", START_MAX, || there().is_ok_and(|s| ready(&s) == usize::from(SERVERS)))?;
-        site.must(&["mfsmount", &site.point(), "-H", ADDRESS, "-o", "mfsnice=0"])?;
-        site.must(&["mfssetgoal", "-r", &SERVERS.to_string(), &site.point()])?;
-        Ok(Moosefs { site })
+        let list_servers = || sandbox.must(&["mfscli", "-H", ADDRESS, "-SCS", "-p", "-n"]);
+        wait_until("three chunk servers", START_MAX, || {
+            list_servers().is_ok_and(|s| ready(&s) == usize::from(SERVERS))
+        })?;
+        sandbox.must(&["mfsmount", &sandbox.point(), "-H", ADDRESS, "-o", "mfsnice=0"])?;
+        sandbox.must(&["mfssetgoal", "-r", &SERVERS.to_string(), &sandbox.point()])?;
+        Ok(Moosefs { site: sandbox })
     }
 }
 
-/// Servers that have told how large their disks are; no copy goes to the others. A line has these fields: what it is,
-/// address, port, id, labels, version, load, maintenance, chunks, bytes used, bytes in all, and more.
+/// Counts the servers that have reported their disk size; the others receive no replicas. The fields of a line are:
+/// type, address, port, id, labels, version, load, maintenance, chunks, used bytes, total bytes, and more.
 fn ready(list: &str) -> usize {
     let size = |l: &str| l.split('\t').nth(10).and_then(|s| s.trim().parse::<u64>().ok());
     list.lines().filter(|l| size(l).is_some_and(|s| s > 0)).count()

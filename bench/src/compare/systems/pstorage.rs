@@ -1,4 +1,4 @@
-//! pstorage as the manual sets it up, with the usual sizes: three metadata servers, three chunk servers, a mount.
+//! pstorage set up as in the manual, with default sizes: three metadata servers, three chunk servers and a mount.
 
 use super::gigabit::Gigabit;
 use super::{Blocks, CLASSIC, Copies, Done, Extent, FILE, Row, SEALED, Setting, System, mounted};
@@ -16,50 +16,62 @@ use testkit::hosts::PASSWORD;
 use testkit::product::Product;
 
 const CLUSTER: &str = "versus";
-/// Where clusters' names are written to.
+/// The directory in which pstorage registers clusters.
 const CONFIG: &str = "/etc/pstorage";
-/// The folder whose files have the durability `sync`.
+/// The directory whose files have durability `sync`.
 const SYNC: &str = "sync";
-/// Of each kind.
+/// The number of metadata servers and of chunk servers.
 const SERVERS: usize = 3;
-/// The exit code of a `status` that has its answer.
+/// The exit code of `status` when the cluster responds but is not healthy.
 const UNHEALTHY: u8 = 3;
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// A cluster.
+/// A running pstorage cluster.
 pub struct Pstorage {
     name: &'static str,
     site: Site,
     product: Product,
     exe: String,
     dir: String,
-    /// How the kernel's requests come.
+    /// The FUSE transport of the mount.
     queue: &'static str,
     protection: String,
     setting: Setting,
-    /// Of the setting's folder, by the cluster's own word.
+    /// The durability of the directory in use, as reported by the cluster.
     durability: String,
-    /// Another cluster, once a row has needed it.
+    /// A second cluster, started for the first workload that needs it.
     gigabit: Option<Gigabit>,
 }
 
 impl Pstorage {
-    /// Starts it from `binary`, or else from the one built beside this program; as [`CLASSIC`] with that queue, as [`SEALED`] with a password.
-    pub fn start(name: &'static str, binary: Option<&Path>, stage: &Path) -> Result<Pstorage> {
-        std::fs::create_dir_all(CONFIG).with_context(|| format!("make `{CONFIG}`, which is to be covered"))?;
+    /// Starts a cluster from `binary`, or else from the binary next to this program. [`CLASSIC`] uses the classic FUSE
+    /// queue, and [`SEALED`] uses a password.
+    pub fn start(name: &'static str, binary: Option<&Path>, work_dir: &Path) -> Result<Pstorage> {
+        std::fs::create_dir_all(CONFIG)
+            .with_context(|| format!("failed to create `{CONFIG}`, which the sandbox mounts over"))?;
         allow_ring();
-        let site = Site::new(name, stage, &[CONFIG])?;
-        let into = PathBuf::from(site.make("program")?);
+        let sandbox = Site::new(name, work_dir, &[CONFIG])?;
+        let into = PathBuf::from(sandbox.make("program")?);
         let product = binary.map_or_else(|| Product::copied(&into), |binary| Product::copied_from(binary, &into))?;
-        let (exe, dir) = (product.exe().display().to_string(), site.make("data")?);
+        let (exe, dir) = (product.exe().display().to_string(), sandbox.make("data")?);
         let (protection, durability, setting) = (String::new(), String::new(), Setting::Usual);
-        let mut own =
-            Pstorage { name, site, product, exe, dir, queue: "", protection, setting, durability, gigabit: None };
+        let mut own = Pstorage {
+            name,
+            site: sandbox,
+            product,
+            exe,
+            dir,
+            queue: "",
+            protection,
+            setting,
+            durability,
+            gigabit: None,
+        };
         own.make_servers()?;
         let servers = own.site.processes();
         own.say(&format!("mount -o queue={} {}", if name == CLASSIC { "device" } else { "auto" }, own.site.point()))?;
         own.queue = queue_of(own.site.processes().into_iter().filter(|p| !servers.contains(p)));
-        std::fs::create_dir(own.site.folder().join(SYNC)).context("make a folder on the mount")?;
+        std::fs::create_dir(own.site.folder().join(SYNC)).context("failed to create a directory on the mount")?;
         own.say(&format!("set-attr -p /{SYNC} durability=sync"))?;
         own.protection = own.status()?["protection"].as_str().unwrap_or("unknown").into();
         Ok(own)
@@ -76,7 +88,7 @@ impl Pstorage {
         wait_healthy(START_MAX, || self.status())?;
         wait_voters(SERVERS, START_MAX, || self.status())
     }
-    /// A command of pstorage, which may read the password.
+    /// Runs a `pstorage` command with the password on its standard input.
     fn say(&self, words: &str) -> Result<String> {
         self.site.must(&["sh", "-c", &format!("echo {PASSWORD} | \"$0\" -c {CLUSTER} -b {ADDRESS} {words}"), &self.exe])
     }
@@ -84,17 +96,17 @@ impl Pstorage {
         self.gigabit.as_ref().filter(|_| self.setting == Setting::Gigabit)
     }
     fn ask_durability(&mut self) -> Result<String> {
-        let question = format!("get-attr --json -p /{}", if self.setting == Setting::Library { SYNC } else { "" });
-        let said = match &mut self.gigabit {
-            Some(other) if self.setting == Setting::Gigabit => other.say(&question)?,
-            _ => self.say(&question)?,
+        let command = format!("get-attr --json -p /{}", if self.setting == Setting::Library { SYNC } else { "" });
+        let output = match &mut self.gigabit {
+            Some(other) if self.setting == Setting::Gigabit => other.say(&command)?,
+            _ => self.say(&command)?,
         };
-        let attributes: Value = serde_json::from_str(&said).context("what `get-attr` said")?;
-        Ok(attributes["durability"].as_str().context("`get-attr` names no durability")?.into())
+        let attributes: Value = serde_json::from_str(&output).context("failed to parse the output of `get-attr`")?;
+        Ok(attributes["durability"].as_str().context("`get-attr` reported no durability")?.into())
     }
     fn status(&self) -> Result<Value> {
-        let said = self.say(&format!("status --json || [ $? = {UNHEALTHY} ]"))?;
-        serde_json::from_str(&said).context("what `status` said")
+        let output = self.say(&format!("status --json || [ $? = {UNHEALTHY} ]"))?;
+        serde_json::from_str(&output).context("failed to parse the output of `status`")
     }
 }
 
@@ -108,7 +120,7 @@ impl System for Pstorage {
         let report = &status["report"];
         let servers = |kind: &str| report[kind].as_array().map_or(0, Vec::len);
         Ok(format!(
-            "{}: {}, {} metadata servers, {} chunk servers, replicas {}:{}, FUSE by {}, protection {}",
+            "{}: {}, {} metadata servers, {} chunk servers, replicas {}:{}, FUSE over {}, protection {}",
             self.name,
             version.trim(),
             servers("mds"),
@@ -132,9 +144,9 @@ impl System for Pstorage {
     fn processes(&self) -> Vec<Pid> {
         self.on_hosts().map_or_else(|| self.site.processes(), |g| g.processes.clone())
     }
-    fn suit(&mut self, row: &Row) -> Result<()> {
-        self.setting = row.setting;
-        if row.setting == Setting::Gigabit && self.gigabit.is_none() {
+    fn suit(&mut self, workload: &Row) -> Result<()> {
+        self.setting = workload.setting;
+        if workload.setting == Setting::Gigabit && self.gigabit.is_none() {
             self.gigabit = Some(Gigabit::start(&Path::new(&self.dir).with_file_name("hosts"), &self.product)?);
         }
         self.durability = self.ask_durability()?;
@@ -150,13 +162,13 @@ impl System for Pstorage {
             let fetched = report["cs"].as_array()?.iter().map(|cs| cs["fetched"].as_u64()).sum::<Option<u64>>()?;
             Some(Copies { lacking: report["degraded"].as_u64()?, fetched })
         };
-        read().context("`status` tells nothing of copies")
+        read().context("`status` reported no replication counters")
     }
     fn load(&self, b: &Blocks, e: &Extent, scratch: &Path) -> Result<Done> {
         if self.setting != Setting::Library {
             return b.run(&mounted(self.folder()), e, scratch);
         }
-        let ino = std::fs::metadata(self.folder().join(FILE)).context("the large file")?.ino();
+        let ino = std::fs::metadata(self.folder().join(FILE)).context("failed to stat the test file")?.ino();
         library::run(&self.site, &format!("{}/mds1", self.dir), ino, b, e)
     }
 }
