@@ -39,14 +39,14 @@ pub struct LoopConfig {
     /// The send queue limit per peer, in bytes. Above it, the connection is closed if the peer stops reading. At eight
     /// times the limit, it is closed in any case.
     pub max_queue: usize,
-    /// Receives log lines.
+    /// Receives log lines. By default they become `tracing` events at the `INFO` level.
     pub log: Box<dyn FnMut(&str) + Send>,
     /// Set if the cluster has a password: every connection then starts with a TLS handshake and is encrypted. If
     /// `None`, peers are not authenticated, and a peer that starts a handshake is refused.
     pub trust: Option<Keeper>,
 }
 impl LoopConfig {
-    /// Returns a configuration that opens connections, does not listen, has no disk, and logs to standard error.
+    /// Returns a configuration that opens connections, does not listen, has no disk, and logs through `tracing`.
     pub fn new(hello: Hello) -> LoopConfig {
         LoopConfig {
             hello,
@@ -56,7 +56,7 @@ impl LoopConfig {
             dial: true,
             max_connections: 4096,
             max_queue: 64 << 20,
-            log: Box::new(|line| eprintln!("{line}")),
+            log: Box::new(|line| tracing::info!("{line}")),
             trust: None,
         }
     }

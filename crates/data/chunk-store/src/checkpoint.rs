@@ -54,7 +54,7 @@ pub(crate) struct Checkpoint {
     old: Vec<u32>,
     pub dirty_maps: BTreeSet<usize>,
     next: Option<Superblock>,
-    tickets: Vec<Ticket>,
+    pub(crate) tickets: Vec<Ticket>,
     stop: Option<Ticket>,
 }
 impl Checkpoint {

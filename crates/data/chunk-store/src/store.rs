@@ -432,6 +432,7 @@ impl ChunkStore {
         tickets.extend(std::mem::take(&mut self.soft).into_values());
         tickets.extend(self.paced.drain(..).map(|p| p.ticket));
         tickets.append(&mut self.checkpoint_tickets);
+        tickets.append(&mut self.checkpoint.tickets);
         tickets.extend(self.stopping);
         tickets.extend(std::mem::take(&mut self.gathers).into_values().filter_map(|g| g.ticket()));
         fx.done.extend(tickets.into_iter().map(|t| (t, failed.clone())));

@@ -9,11 +9,11 @@ mod user;
 pub use options::file as options_file;
 
 use crate::cluster::{At, client_address, lower_address, parse_bootstrap};
-use crate::observe::{self, Observer, Ports};
+use crate::observe::{Observer, Ports};
 use crate::register::Kind;
 use crate::repo::{self, CsRepo, MdsRepo};
 use crate::vitals::Pulse;
-use crate::{find, founding, keys, link, notify, probe};
+use crate::{find, founding, keys, link, logging, notify, probe};
 use anyhow::{Context, Result, anyhow, bail};
 use chunk::{ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
@@ -65,7 +65,7 @@ pub struct Daemon {
     log: Option<PathBuf>,
     /// Log level: 1 startup and failures, 2 normal operation (default), 3 adds load statistics, 4 adds every network
     /// message.
-    #[arg(short = 'd', long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..=i64::from(observe::MESSAGES)))]
+    #[arg(short = 'd', long, value_name = "LEVEL", value_parser = clap::value_parser!(u8).range(1..=i64::from(logging::MAX_LEVEL)))]
     log_level: Option<u8>,
     /// Raise the log level by one. Can be repeated.
     #[arg(short = 'v', long, action = clap::ArgAction::Count)]
@@ -101,15 +101,6 @@ const STOP: Duration = Duration::from_secs(20);
 
 fn incarnation() -> Result<Incarnation> {
     Ok(Incarnation(host::random::nonzero_u64().context("failed to get random bytes")?))
-}
-fn log(prefix: String) -> Box<dyn FnMut(&str) + Send> {
-    Box::new(move |line| {
-        if !observe::logs() {
-            return;
-        }
-        let now = link::wall_base().saturating_add_unsigned(host::clock::now().0);
-        eprintln!("{} {prefix}: {line}", crate::units::time(now));
-    })
 }
 
 /// Announces readiness with the status line `banner`, then runs the event loop until a signal or an error. Calls
@@ -207,7 +198,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     config.listen = vec![own, client_address(own)];
     config.disk = Some(disk);
     config.addresses = peers.iter().filter(|p| p.0 != me).map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-    config.log = log(format!("mds {me}"));
+    logging::log_as_server(format!("mds {me}"));
     config.trust = trust;
     let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("metadata server {me}: {e}"))?;
     let begin = |wanted: bool| wanted.then(|| announce(&desc.cluster, cluster, me, own)).flatten();
@@ -266,7 +257,7 @@ fn announce(name: &str, cluster: types::ClusterId, me: MdsId, address: SocketAdd
         return None;
     }
     let service = Service { cluster: name.into(), id: cluster.0, mds: me.0, address };
-    let started = Announcement::begin(service, log(format!("mds {me}")));
+    let started = Announcement::begin(service);
     started.inspect_err(|e| eprintln!("metadata server {me}: failed to start multicast announcements: {e}")).ok()
 }
 
@@ -359,7 +350,7 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     config.listen = vec![listen];
     config.disk = Some(disk);
     config.addresses = peers;
-    config.log = log(format!("cs {cs}"));
+    logging::log_as_server(format!("cs {cs}"));
     config.trust = trust;
     let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("chunk server {cs}: {e}"))?;
     drop(reserved);
@@ -446,7 +437,8 @@ fn steward(
     let mut config = LoopConfig::new(Hello::new(cluster, name, NodeId::Client(incarnation_id), incarnation_id));
     config.listen = vec![SocketAddr::new(listen.ip(), 0)];
     config.addresses = mds.to_vec();
-    config.log = log(format!("cs {cs} write proxy"));
+    let span = tracing::info_span!("write proxy");
+    config.log = Box::new(move |line| tracing::info!(parent: &span, "{line}"));
     config.trust = trust;
     let mut event_loop = Loop::new(node, config)
         .map_err(|e| anyhow!("chunk server {cs} at {listen}: failed to start the write proxy: {e}"))?;

@@ -42,7 +42,7 @@ pub struct Dev {
     /// Durability of an acknowledged write: `flush` or `sync`.
     #[arg(long, default_value = "flush")]
     durability: String,
-    /// Also mount the cluster on DIR.
+    /// Also mount the cluster on DIR, which is created if it does not exist.
     #[arg(long, value_name = "DIR")]
     mount: Option<PathBuf>,
 }
@@ -85,6 +85,10 @@ pub fn dev(a: Dev) -> Result<()> {
         bail!("invalid --mds {}: a dev cluster has 1 or 3 metadata servers", a.mds);
     }
     let replicas = parse_replicas(&a.replicas)?;
+    if let Some(point) = a.mount.as_ref().filter(|point| matches!(point.try_exists(), Ok(false))) {
+        std::fs::create_dir_all(point)
+            .with_context(|| format!("failed to create mount point `{}`", point.display()))?;
+    }
     let dir = a.dir.clone().map_or_else(|| default_dir(&a.name), Ok)?;
     repo::make_folder(&dir)?;
     if !dir.join("dev.json").exists() {

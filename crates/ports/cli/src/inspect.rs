@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use types::{ChunkId, CsId, InodeId, Member, View};
 use wire::LeaseKind;
 use wire::integrity::{ChunkLook, Compared};
@@ -23,6 +23,8 @@ const LOOKS: usize = 64;
 const FILES: usize = 256;
 /// Maximum number of times that views are fetched again to pick up new members.
 const ROUNDS: usize = 5;
+/// Interval between progress lines when standard error is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The results of this scrub only, as opposed to the servers' cumulative counters.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -84,6 +86,8 @@ impl Chunk {
 struct Inspection<'a> {
     link: &'a mut Link,
     bar: ProgressBar,
+    /// When to print the next progress line. `None` if the bar is visible or the output is JSON.
+    next_progress: Option<Instant>,
     total: Total,
     /// Per server, the number of replicas that were not scrubbed because it did not reply or the view kept changing.
     missing: BTreeMap<CsId, u64>,
@@ -94,7 +98,15 @@ struct Inspection<'a> {
 pub fn inspect(link: &mut Link, path: &str, as_json: bool) -> Result<ExitCode> {
     let top = attributes(link, path)?;
     let bar = progress_bar(as_json, "scrubbing");
-    let mut i = Inspection { link, bar, total: Total::default(), missing: BTreeMap::new(), seen: BTreeSet::new() };
+    let next_progress = (!as_json && bar.is_hidden()).then(|| Instant::now() + PROGRESS_INTERVAL);
+    let mut i = Inspection {
+        link,
+        bar,
+        next_progress,
+        total: Total::default(),
+        missing: BTreeMap::new(),
+        seen: BTreeSet::new(),
+    };
     if top.kind == FileKind::Dir {
         i.tree(top.ino)?;
     } else {
@@ -193,6 +205,7 @@ impl Inspection<'_> {
                 requests.insert(t, (chunk, m));
             }
             self.link.turn(Duration::from_millis(50))?;
+            self.print_progress();
             for (t, a) in self.link.take() {
                 let Some((id, m)) = requests.remove(&t) else { continue };
                 let ClientAnswer::Inspected { look, silent } = a? else { bail!("unexpected reply to a scrub request") };
@@ -214,6 +227,17 @@ impl Inspection<'_> {
         Ok(())
     }
 
+    fn print_progress(&mut self) {
+        if let Some(next) = self.next_progress.as_mut().filter(|next| Instant::now() >= **next) {
+            *next = Instant::now() + PROGRESS_INTERVAL;
+            let bytes = crate::units::bytes(self.bar.position());
+            eprintln!(
+                "scrubbing: {} replicas ({bytes}) checked, {} files found so far",
+                self.total.copies, self.total.files
+            );
+        }
+    }
+
     fn tell(self, path: &str, as_json: bool) -> Result<ExitCode> {
         let t = &self.total;
         let servers = match self.missing.is_empty() {
@@ -232,7 +256,7 @@ impl Inspection<'_> {
             print(path, t);
             for (cs, n) in &self.missing {
                 println!(
-                    "  NOT SCRUBBED               {n} chunks on chunk server {cs} at {}: not responding",
+                    "  NOT SCRUBBED               {n} chunks on chunk server {cs} at {}: it did not respond, or its replicas kept changing",
                     addr(*cs)
                 );
             }

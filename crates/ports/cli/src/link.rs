@@ -107,11 +107,7 @@ impl Link {
         let mut config = LoopConfig::new(hello);
         config.trust = trust;
         config.addresses = group.mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-        config.log = Box::new(|line| {
-            if std::env::var_os("PSTORAGE_LOG").is_some() {
-                eprintln!("{line}");
-            }
-        });
+        config.log = Box::new(|line| tracing::info!(target: crate::logging::COMMAND_CONNECTION, "{line}"));
         let inner = Loop::new(node, config).map_err(|e| anyhow::anyhow!("{e}"))?;
         let cluster = group.cluster;
         known::remember(name, cluster, &group.mds);

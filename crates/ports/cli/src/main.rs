@@ -30,6 +30,7 @@ mod keys;
 mod known;
 mod link;
 mod locks;
+mod logging;
 mod maintenance;
 mod make;
 mod monitor;
@@ -155,6 +156,7 @@ enum Command {
 
 fn main() -> ExitCode {
     host::allocator::keep_freed_memory();
+    logging::init();
     let (args, helper) = by_name();
     let args = match Args::try_parse_from(&args) {
         Ok(args) => args,

@@ -4,9 +4,9 @@ mod cache;
 mod guard;
 
 use crate::cluster::At;
-use crate::link::{self, Front, Link};
-use crate::observe::{self, Observer, Ports};
-use crate::{known, notify};
+use crate::link::{Front, Link};
+use crate::observe::{Observer, Ports};
+use crate::{known, logging, notify};
 use anyhow::{Context, Result, anyhow, bail};
 use client::ClientError;
 use fuse::options::{Cache, Options};
@@ -122,7 +122,7 @@ pub fn mount(at: At, a: &MountArgs) -> Result<()> {
     }
     match std::env::var(BACKGROUND).as_deref() {
         Ok(SERVER) => run(a, wanted, |me| detach(&format!("{READY} {}", me.0))),
-        Ok(_) => guard::guard(&wanted.at, &mut log(a.log.as_deref())?),
+        Ok(_) => logging::log_to_file(a.log.as_deref()).and_then(|()| guard::guard(&wanted.at)),
         Err(_) => background(GUARD).map(drop),
     }
 }
@@ -262,9 +262,9 @@ fn detach(ready_line: &str) {
 
 fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> {
     crate::daemon::follow_parent(a.with_parent)?;
-    let (mut log, mut clients_log) = (log(a.log.as_deref())?, log(a.log.as_deref())?);
+    logging::log_to_file(a.log.as_deref())?;
     let read_cache = w.read_cache.open(|warning| {
-        log(warning);
+        tracing::warn!("{warning}");
         if a.log.is_some() {
             eprintln!("pstorage: {warning}");
         }
@@ -281,12 +281,8 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
     let stop = || stop.is_set();
     let (name, cluster) = (w.at.name()?.to_owned(), link.cluster);
     let (me, mut event_loop) = (link.me, link.into_loop());
-    event_loop.set_log(Box::new(move |line| {
-        if observe::logs() {
-            clients_log(line);
-        }
-    }));
-    let mut observer = Observer::new(&mut event_loop, &name, observe::USUAL, w.metrics.as_ref());
+    event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
+    let mut observer = Observer::new(&mut event_loop, &name, logging::DEFAULT_LEVEL, w.metrics.as_ref());
     let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
         observer.turned(event_loop);
         // Cache the new addresses, so that the next mount can find the metadata servers.
@@ -301,20 +297,8 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
         over_io_uring: w.over_io_uring,
         read_cache,
         stop: &stop,
-        log: &mut log,
         look: &mut on_iteration,
     };
     serve(event_loop, plan, || ready(me))?;
     Ok(())
-}
-
-/// Returns a logger that appends to the file `path`, or else writes to standard error.
-fn log(path: Option<&Path>) -> Result<Box<dyn FnMut(&str) + Send>> {
-    let Some(path) = path else { return Ok(Box::new(|line| eprintln!("pstorage: {line}"))) };
-    let mut file = notify::open_log(path)?;
-    Ok(Box::new(move |line| {
-        let now = link::wall_base().saturating_add_unsigned(host::clock::now().0);
-        // A log that cannot be written must not stop the mount.
-        let _ = writeln!(file, "{} {}", crate::units::time(now), crate::escape::text(line));
-    }))
 }

@@ -76,8 +76,6 @@ pub struct Plan<'a> {
     pub read_cache: Option<CacheFile>,
     /// Returns true when the file system should be unmounted.
     pub stop: &'a dyn Fn() -> bool,
-    /// Receives log messages.
-    pub log: &'a mut dyn FnMut(&str),
     /// Called after each loop iteration, to read what the client has learned about the cluster and to serve status
     /// queries.
     pub look: &'a mut dyn FnMut(&mut Loop<Client>),
@@ -88,14 +86,14 @@ pub struct Plan<'a> {
 pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> Result<(), ServeError> {
     let begun = match begin(&mut plan) {
         Err(ServeError::Queue(QueueError::System { what, errno })) if plan.over_io_uring => {
-            (plan.log)(&format!("{what}: {errno}; retrying without io_uring"));
+            tracing::warn!("{what}: {errno}; retrying without io_uring");
             plan.over_io_uring = false;
             begin(&mut plan)
         }
         begun => begun,
     };
     let Begun { mounted, device, queue, features } = begun?;
-    protect_memory(plan.log);
+    protect_memory();
     let (notifier, entry_notifier) = (Notifier::new(device.clone())?, Notifier::new(device)?);
     client.node_mut().flush_every(FLUSH_INTERVAL);
     client.watch(entry_notifier.bell().as_fd())?;
@@ -121,8 +119,8 @@ pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce())
     };
     server.files.start(server.kernel.client.now(), &mut server.kernel);
     ready();
-    let ended = server.run(plan.stop, plan.look, plan.log, mounted);
-    let finished = server.finish(plan.log);
+    let ended = server.run(plan.stop, plan.look, mounted);
+    let finished = server.finish();
     ended.and(finished)
 }
 
@@ -135,7 +133,8 @@ struct Begun {
 }
 
 fn begin(plan: &mut Plan<'_>) -> Result<Begun, ServeError> {
-    let (mounted, device) = mount(plan.point, plan.options, plan.log).map_err(ServeError::Mount)?;
+    let (mounted, device) =
+        mount(plan.point, plan.options, &mut |line| tracing::warn!("{line}")).map_err(ServeError::Mount)?;
     let mut queue = DeviceQueue::new(device.clone(), &QueueConfig::default())?;
     let ring = if plan.over_io_uring { Ring::new() } else { None };
     let requested = Wishes {
@@ -152,13 +151,13 @@ fn begin(plan: &mut Plan<'_>) -> Result<Begun, ServeError> {
 
 /// Locks this process's memory and marks it as an I/O flusher. Under memory pressure, other processes' dirty pages are
 /// written back through this process, so it must not block on memory itself.
-fn protect_memory(log: &mut dyn FnMut(&str)) {
+fn protect_memory() {
     let locked = mlockall(MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT);
     if let Err(e) = locked.and_then(|()| configure_io_flusher_behavior(true)) {
-        log(&format!(
+        tracing::warn!(
             "failed to lock memory and set PR_SET_IO_FLUSHER: {e}; this mount may be slow under memory \
              pressure; run it as root"
-        ));
+        );
     }
 }
 
@@ -258,13 +257,12 @@ impl Server {
         &mut self,
         stop: &dyn Fn() -> bool,
         on_turn: &mut dyn FnMut(&mut Loop<Client>),
-        log: &mut dyn FnMut(&str),
         mounted: Mount,
     ) -> Result<(), ServeError> {
         let mut mounted = Some(mounted);
         loop {
             self.turn(NAP)?;
-            self.loaded(log);
+            self.loaded();
             on_turn(&mut self.kernel.client);
             if stop()
                 && let Some(mut m) = mounted.take()
@@ -322,7 +320,7 @@ impl Server {
         }
     }
     /// Passes on the outcomes of reads that the read cache intercepted.
-    fn loaded(&mut self, log: &mut dyn FnMut(&str)) {
+    fn loaded(&mut self) {
         let Some((_, workers)) = &self.kernel.cache else { return };
         let (now, mut ended) = (self.kernel.client.now(), workers.reap().into_iter());
         while let Some((cache, _)) = &mut self.kernel.cache {
@@ -332,7 +330,7 @@ impl Server {
                     self.files.finished(now, ticket, Ok(client::ClientAnswer::Data(data)), &mut self.kernel)
                 }
                 Some(Outcome::Miss(ticket, op)) => self.kernel.ask_client(ticket, op),
-                None => return cache.notes.drain(..).for_each(|note| log(&format!("read cache: {note}"))),
+                None => return cache.notes.drain(..).for_each(|note| tracing::warn!("read cache: {note}")),
             }
             self.answers();
         }
@@ -401,17 +399,17 @@ impl Server {
     }
 
     /// Flushes buffered writes after the unmount, then ends the session.
-    fn finish(&mut self, log: &mut dyn FnMut(&str)) -> Result<(), ServeError> {
+    fn finish(&mut self) -> Result<(), ServeError> {
         // After an unmount the queue stays readable forever.
         self.kernel.client.unwatch(self.kernel.queue.as_fd())?;
         self.kernel.client.unwatch(self.kernel.notifier.bell().as_fd())?;
         self.kernel.client.unwatch(self.kernel.entry_notifier.bell().as_fd())?;
         if let Some((cache, workers)) = self.kernel.cache.take() {
             self.kernel.client.unwatch(workers.bell.as_fd())?;
-            log(&format!("read cache: {}", cache.summary()));
+            tracing::warn!("read cache: {}", cache.summary());
         }
-        let flushed = self.wait(ClientOp::Flush { ino: None }, PATIENCE, log)?;
-        self.wait(ClientOp::Detach, Duration::from_secs(3), log)?;
+        let flushed = self.wait(ClientOp::Flush { ino: None }, PATIENCE)?;
+        self.wait(ClientOp::Detach, Duration::from_secs(3))?;
         self.kernel.client.turn(Some(Duration::ZERO))?;
         let loss = flushed.and_then(Result::err).or(self.files.unreported_loss());
         loss.map_or(Ok(()), |e| Err(ServeError::Unwritten(e)))
@@ -422,7 +420,6 @@ impl Server {
         &mut self,
         op: ClientOp,
         limit: Duration,
-        log: &mut dyn FnMut(&str),
     ) -> Result<Option<Result<client::ClientAnswer, client::ClientError>>, ServeError> {
         let ticket = u64::MAX >> 1;
         let waits_forever = matches!(op, ClientOp::Flush { .. });
@@ -443,8 +440,10 @@ impl Server {
                 if !waits_forever {
                     return Ok(None);
                 }
-                log("unmounted; waiting for the cluster to accept the remaining writes (too few servers are \
-                     responding; a second termination signal discards the writes)");
+                tracing::warn!(
+                    "unmounted; waiting for the cluster to accept the remaining writes (too few servers are \
+                     responding; a second termination signal discards the writes)"
+                );
                 begun = Instant::now();
             }
         }

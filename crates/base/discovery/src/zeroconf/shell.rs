@@ -69,18 +69,12 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// Starts the announcement on its own thread, which sleeps between queries. `log` receives the interfaces in use,
-    /// or the reason why announcing is not possible.
-    pub fn begin(service: Service, log: impl FnMut(&str) + Send + 'static) -> io::Result<Announcement> {
+    /// Starts the announcement on its own thread, which sleeps between queries. It logs the interfaces in use, or the reason
+    /// why announcing is not possible.
+    pub fn begin(service: Service) -> io::Result<Announcement> {
         let (stop, waker) = (Arc::new(AtomicBool::new(false)), Waker::new()?);
-        let mut speaker = Speaker {
-            stop: stop.clone(),
-            bell: waker.clone(),
-            service,
-            log: Box::new(log),
-            begun: Instant::now(),
-            said: None,
-        };
+        let mut speaker =
+            Speaker { stop: stop.clone(), bell: waker.clone(), service, begun: Instant::now(), said: None };
         let thread = std::thread::Builder::new().name("zeroconf".into()).spawn(move || speaker.run())?;
         Ok(Announcement { stop, bell: waker, thread: Some(thread) })
     }
@@ -100,7 +94,6 @@ struct Speaker {
     stop: Arc<AtomicBool>,
     bell: Waker,
     service: Service,
-    log: Box<dyn FnMut(&str) + Send>,
     begun: Instant,
     /// The last line logged, so that it is not repeated every minute.
     said: Option<String>,
@@ -129,7 +122,7 @@ impl Speaker {
     }
     fn say(&mut self, line: String) {
         if self.said.as_ref() != Some(&line) {
-            (self.log)(&line);
+            tracing::info!("{line}");
             self.said = Some(line);
         }
     }

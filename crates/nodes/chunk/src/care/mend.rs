@@ -172,7 +172,8 @@ impl ChunkServer {
         match done {
             Ok(n) => {
                 if n > 0 {
-                    self.care_work(t, Task::Mended { chunk, blocks: n as u32 });
+                    let first = got.first().map_or(0, |(block, _)| *block);
+                    self.care_work(t, Task::Mended { chunk, first, blocks: n as u32 });
                 }
                 self.care.counts.overtaken += (got.len() - n) as u64;
                 let Some(m) = self.care.mends.get_mut(&chunk) else { return true };
@@ -197,10 +198,10 @@ impl ChunkServer {
         let got: Vec<(u32, Bytes)> = m.blocks.iter().filter(|b| *b.1 == crc).map(|b| (*b.0, zeros.clone())).collect();
         self.put_back(chunk, self.cfg.cs, &got);
     }
-    pub(crate) fn mended(&mut self, now: Nanos, chunk: ChunkId, blocks: u32, done: &Done) {
+    pub(crate) fn mended(&mut self, now: Nanos, chunk: ChunkId, first: u32, blocks: u32, done: &Done) {
         if *done == Done::Ok {
             self.care.counts.mended += u64::from(blocks);
-            self.care.news.mended(now, chunk, 0, u64::from(blocks));
+            self.care.news.mended(now, chunk, first, u64::from(blocks));
         }
     }
     pub(crate) fn care_reset(&mut self, now: Nanos, cs: CsId) {

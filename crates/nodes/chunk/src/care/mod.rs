@@ -49,6 +49,7 @@ pub(crate) enum Task {
     /// A write of repaired blocks.
     Mended {
         chunk: ChunkId,
+        first: u32,
         blocks: u32,
     },
     /// A read of a block that another server needs for a repair.
@@ -229,7 +230,7 @@ impl ChunkServer {
         match task {
             Task::Look { chunk, each, seen } => self.looked(now, chunk, (each, seen), done),
             Task::Structures => self.structures_looked(now, done),
-            Task::Mended { chunk, blocks } => self.mended(now, chunk, blocks, &done),
+            Task::Mended { chunk, first, blocks } => self.mended(now, chunk, first, blocks, &done),
             Task::Give { id, block } => self.give_read(id, block, done, fx),
             Task::Marked => {}
         }

@@ -4,7 +4,8 @@
 use super::Daemon;
 use crate::cluster::config_folders;
 use crate::defaults::assignments;
-use crate::observe::{MESSAGES, Ports, USUAL};
+use crate::logging::{DEFAULT_LEVEL, MAX_LEVEL};
+use crate::observe::Ports;
 use crate::register::Kind;
 use std::path::PathBuf;
 
@@ -35,7 +36,7 @@ impl HostOptions {
     pub fn read(kind: Kind, a: &Daemon) -> HostOptions {
         // Servers started by `dev` are not host services, so they ignore the host's files.
         let service = !a.with_parent;
-        let mut o = HostOptions { level: USUAL, metrics: None, syslog: service.then(|| SYSLOG.into()) };
+        let mut o = HostOptions { level: DEFAULT_LEVEL, metrics: None, syslog: service.then(|| SYSLOG.into()) };
         for path in config_folders().iter().rev().filter(|_| service).map(|d| d.join(file(kind))) {
             let text = std::fs::read_to_string(&path).unwrap_or_else(|e| {
                 if path.exists() {
@@ -52,15 +53,15 @@ impl HostOptions {
                 }
             }
         }
-        o.level = a.log_level.unwrap_or(o.level).saturating_add(a.verbose).min(MESSAGES);
+        o.level = a.log_level.unwrap_or(o.level).saturating_add(a.verbose).min(MAX_LEVEL);
         o.metrics = a.metrics.or(o.metrics);
         o
     }
     fn set(&mut self, kind: Kind, name: &str, value: &str) -> Result<(), String> {
         match (name, value, kind) {
             ("log-level", ..) => {
-                let level = value.parse().ok().filter(|l| (1..=MESSAGES).contains(l));
-                self.level = level.ok_or_else(|| format!("invalid log level `{value}`: expected 1 to {MESSAGES}"))?;
+                let level = value.parse().ok().filter(|l| (1..=MAX_LEVEL).contains(l));
+                self.level = level.ok_or_else(|| format!("invalid log level `{value}`: expected 1 to {MAX_LEVEL}"))?;
             }
             ("metrics", "off", _) => self.metrics = None,
             ("metrics", ..) => self.metrics = Some(value.parse()?),

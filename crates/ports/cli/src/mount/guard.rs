@@ -14,16 +14,16 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Starts the server process, reports that the mount is ready, and waits for the server to exit. Fails if it cannot be
 /// started.
-pub(super) fn guard(at: &At, log: &mut dyn FnMut(&str)) -> Result<()> {
+pub(super) fn guard(at: &At) -> Result<()> {
     let (mut server, me) = background(SERVER)?;
     let me = Incarnation(me.parse().context("the mount process did not report its client id")?);
     detach(super::READY);
     let status = server.wait()?;
     if !status.success() {
-        log(&format!("the mount process exited with {status}"));
+        tracing::warn!("the mount process exited with {status}");
         match attest(at, me) {
-            Ok(()) => log("reported the failure to the cluster; unmount and mount again"),
-            Err(e) => log(&format!("failed to report the failure to the cluster: {e:#}; unmount and mount again")),
+            Ok(()) => tracing::warn!("reported the failure to the cluster; unmount and mount again"),
+            Err(e) => tracing::warn!("failed to report the failure to the cluster: {e:#}; unmount and mount again"),
         }
     }
     Ok(())

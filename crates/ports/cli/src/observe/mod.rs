@@ -6,30 +6,14 @@ mod figures;
 pub use endpoint::Ports;
 pub use figures::Observed;
 
-use crate::units;
+use crate::{logging, units};
 use endpoint::Endpoint;
 use net::Loop;
-use std::sync::atomic::{AtomicU8, Ordering};
 use types::Nanos;
-
-/// The default log level, which covers normal operation. Below it, only startup and failures are logged.
-pub const USUAL: u8 = 2;
-/// The log level that adds load statistics.
-const LOAD: u8 = 3;
-/// The highest log level, which adds every network message.
-pub const MESSAGES: u8 = 4;
 
 /// Intervals between checks of the log level setting, and between load statistics lines.
 const LOOK: Nanos = Nanos::from_secs(1);
 const LOAD_EVERY: Nanos = Nanos::from_secs(10);
-
-/// The process-wide log level. All threads share one log.
-static LEVEL: AtomicU8 = AtomicU8::new(USUAL);
-
-/// Whether log lines from nodes and connections are enabled.
-pub fn logs() -> bool {
-    LEVEL.load(Ordering::Relaxed) >= USUAL
-}
 
 /// Serves metrics and updates the log level after each event loop iteration.
 pub struct Observer {
@@ -46,10 +30,10 @@ impl Observer {
     pub fn new<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, own_level: u8, ports: Option<&Ports>) -> Observer {
         let endpoint = ports.and_then(|ports| {
             let opened = Endpoint::open(ports, event_loop.stop_handle());
-            event_loop.log(&match &opened {
-                Ok(e) => format!("serving metrics at http://{}/metrics", e.address),
-                Err(e) => format!("metrics are disabled: {e:#}"),
-            });
+            match &opened {
+                Ok(e) => tracing::info!("serving metrics at http://{}/metrics", e.address),
+                Err(e) => tracing::info!("metrics are disabled: {e:#}"),
+            }
             opened.ok()
         });
         Observer { cluster: cluster.into(), own_level, endpoint, next_look: Nanos::ZERO, next_load: Nanos::ZERO }
@@ -57,7 +41,7 @@ impl Observer {
 
     /// Must be called after each event loop iteration.
     pub fn turned<N: Observed>(&mut self, event_loop: &mut Loop<N>) {
-        let level = LEVEL.load(Ordering::Relaxed);
+        let level = logging::level();
         if let Some(endpoint) = &self.endpoint {
             endpoint.answer(|| figures::page(event_loop, &self.cluster, level));
         }
@@ -68,23 +52,22 @@ impl Observer {
         self.next_look = now + LOOK;
         let wanted = u8::try_from(event_loop.node().log_level()).ok().filter(|l| *l > 0).unwrap_or(self.own_level);
         if wanted != level {
-            // Log the change whether the level goes up or down.
-            LEVEL.store(USUAL, Ordering::Relaxed);
-            event_loop.log(&format!("log level changed to {wanted}"));
-            LEVEL.store(wanted, Ordering::Relaxed);
-            event_loop.set_trace(wanted >= MESSAGES);
+            // A warning is logged at every level.
+            tracing::warn!("log level changed to {wanted}");
+            logging::set_level(wanted);
+            event_loop.set_trace(wanted >= logging::MAX_LEVEL);
         }
-        if wanted >= LOAD && now >= self.next_load {
+        if tracing::enabled!(tracing::Level::DEBUG) && now >= self.next_load {
             self.next_load = now + LOAD_EVERY;
             let (l, connections) = (N::load(event_loop), event_loop.connections());
             let [read, written] = [l.read_bytes, l.write_bytes].map(|b| units::bytes(l.rate(b) as u64));
-            event_loop.log(&format!(
+            tracing::debug!(
                 "load: read {read}/s, write {written}/s, {:.0} flushes/s, latency avg {} us, max {} us; \
                  {connections} connections",
                 l.rate(l.flushes),
                 l.average(),
                 l.slowest
-            ));
+            );
         }
     }
 }
