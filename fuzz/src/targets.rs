@@ -42,5 +42,5 @@ fn write_u32(b: &mut [u8], at: usize, n: u32) {
 }
 /// Returns the checksum of `b`, treating the four-byte checksum field at `at` as zero.
 fn embedded_crc(b: &[u8], at: usize) -> u32 {
-    checksum::around(b, at)
+    checksum::crc32c_with_zeroed_field(b, at)
 }

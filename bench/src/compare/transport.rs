@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use fuse::Errno;
 use fuse::device::{DeviceQueue, QueueConfig};
-use fuse::init::{Wishes, handshake};
+use fuse::init::{InitOptions, handshake};
 use fuse::queue::{Incoming, Queue, Ticket};
 use fuse::reply::{Attr, Entry, Opened, Reply};
 use fuse::request::Op;
@@ -22,7 +22,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use types::{BLOCK, ChunkId, ClusterId, CsId, Incarnation, Nanos, NodeId};
 use wire::hello::Hello;
-use wire::{CopyAns, CopyReq, DataCtl, DataMsg, Msg, WriteHeader, WriteKind, WriteMsg};
+use wire::{DataCtl, DataMsg, Msg, ReplicaReply, ReplicaRequest, WriteHeader, WriteKind, WriteMsg};
 
 /// The number of servers, which are numbered from 1.
 pub const SERVERS: u32 = 3;
@@ -64,12 +64,12 @@ impl Node for Server {
     fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
         let answer = match input {
             Input::Message(_, Msg::Write(w)) => {
-                Msg::Data(DataCtl::Ack(CopyAns { stamp: w.header.stamp, ..CopyAns::default() }))
+                Msg::Data(DataCtl::Ack(ReplicaReply { stamp: w.header.stamp, ..ReplicaReply::default() }))
             }
             Input::Message(_, Msg::Data(DataCtl::Read { id, offset, length, .. })) => {
                 let payload = self.content.slice(offset as usize..(offset + length) as usize);
                 Msg::Read(DataMsg {
-                    ans: CopyAns::default(),
+                    ans: ReplicaReply::default(),
                     id,
                     offset,
                     crcs: vec![0; (length / BLOCK) as usize],
@@ -95,8 +95,9 @@ struct Front {
 fn mount(point: &Path) -> Result<ExitCode> {
     let (_mounted, device) = fuse::mount::mount(point, &Default::default(), &mut |line| eprintln!("{line}"))?;
     let (mut queue, ring) = (DeviceQueue::new(device, &QueueConfig::default())?, Ring::new());
-    let features = handshake(&mut queue, &Wishes { over_io_uring: ring.is_some(), ..Wishes::default() }, VALID)?;
-    let front = Front { queue: RingQueue::over(queue, ring, &features)?, waiting: BTreeMap::new() };
+    let features =
+        handshake(&mut queue, &InitOptions { over_io_uring: ring.is_some(), ..InitOptions::default() }, VALID)?;
+    let front = Front { queue: RingQueue::upgrade(queue, ring, &features)?, waiting: BTreeMap::new() };
     let addresses = (1..=SERVERS).map(|n| (NodeId::Cs(CsId(n)), address(n).to_string())).collect();
     let mut event_loop = Loop::new(front, LoopConfig { addresses, ..config(MOUNT) })?;
     event_loop.watch(event_loop.node().queue.as_fd())?;
@@ -127,7 +128,7 @@ impl Front {
         let reply = match r.op {
             Op::Read(read) => {
                 let offset = (read.offset % (CACHED_MIB << 20)) as u32;
-                let request = DataCtl::Read { req: CopyReq::default(), id, offset, length: read.size };
+                let request = DataCtl::Read { req: ReplicaRequest::default(), id, offset, length: read.size };
                 fx.send.push((NodeId::Cs(CsId(1 + (offset >> 20) % SERVERS)), Msg::Data(request)));
                 self.waiting.insert(id, (incoming.ticket(), read.size, 1));
                 return Ok(());
@@ -156,7 +157,7 @@ impl Front {
             Op::Lookup { .. } => Reply::error(Errno::NOENT),
             Op::GetAttr { .. } => Reply::attr(&attr(r.nodeid), VALID),
             Op::Open { .. } => Reply::opened(Opened { fh: 1, flags: 0 }),
-            _ if !r.op.is_answered() => return Ok(()),
+            _ if !r.op.needs_reply() => return Ok(()),
             _ => Reply::error(Errno::NOSYS),
         };
         self.queue.reply(incoming.ticket(), &reply)?;

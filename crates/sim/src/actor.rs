@@ -1,7 +1,7 @@
 //! The interface of a simulated process: starting and stopping it, submitting application operations and inspecting it.
 
 use crate::block::Seen;
-use crate::lock_op::{LockOp, LockSaid};
+use crate::lock_op::{LockOp, LockResult};
 use host::memory::{MemoryDisk, MemoryRing};
 use host::node::{Effects, Node};
 use std::any::Any;
@@ -25,15 +25,15 @@ pub enum Role {
     /// Client.
     Client,
     /// The write proxy, a client that runs inside a chunk server's process.
-    Steward,
+    WriteProxy,
 }
 
 /// The environment given to a process when it starts.
-pub struct Birth {
+pub struct StartContext {
     /// The slot it runs in.
     pub slot: SlotId,
     /// The slot's generation, starting at 1.
-    pub life: u32,
+    pub generation: u32,
     /// The host's boot-time clock.
     pub now: Nanos,
     /// The host's wall clock, in nanoseconds since the Unix epoch.
@@ -51,12 +51,12 @@ pub struct Birth {
 }
 
 /// Starts a process, or returns why it cannot start.
-pub type Maker = Box<dyn FnMut(Birth) -> Result<Box<dyn Actor>, String>>;
+pub type ActorFactory = Box<dyn FnMut(StartContext) -> Result<Box<dyn Actor>, String>>;
 
 /// A process under simulation.
 pub trait Actor: Node {
     /// Sets whether the disk is out of free space during the next turn.
-    fn disk_is_full(&mut self, _full: bool) {}
+    fn set_disk_full(&mut self, _full: bool) {}
     /// Returns the application interface, if this process has one.
     fn app(&mut self) -> Option<&mut dyn App> {
         None
@@ -78,7 +78,7 @@ pub trait App {
     /// Starts an operation; `ticket` is unique within the process.
     fn submit(&mut self, now: Nanos, ticket: u64, op: AppOp, fx: &mut Effects);
     /// Returns the operations that completed since the last call.
-    fn finished(&mut self) -> Vec<(u64, AppAnswer)>;
+    fn finished(&mut self) -> Vec<(u64, AppResult)>;
 }
 
 /// An application operation. Files are identified by number, and a block is 4 KiB.
@@ -153,7 +153,7 @@ pub enum AppOp {
     /// A namespace operation.
     Name(NameOp),
     /// An administrative command. The checkers ignore it.
-    Operate(Operate),
+    Admin(AdminOp),
     /// A lock operation.
     Lock {
         /// The file number.
@@ -178,22 +178,22 @@ impl AppOp {
             | AppOp::Flush { file }
             | AppOp::Lock { file, .. }
             | AppOp::Close { file } => Some(*file),
-            AppOp::Name(_) | AppOp::Operate(_) => None,
+            AppOp::Name(_) | AppOp::Admin(_) => None,
         }
     }
 }
 
 /// An administrative command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Operate {
+pub enum AdminOp {
     /// Drains this chunk server and removes it from the cluster.
     Release(u32),
     /// Cancels the drain of this chunk server.
     Keep(u32),
     /// Sets the target and minimum replica counts of this file.
-    Copies(u64, (u8, u8)),
+    SetReplicas(u64, (u8, u8)),
     /// Assigns this inode to a tier.
-    Tier(u64, u8),
+    SetTier(u64, u8),
     /// Puts this chunk server into maintenance mode.
     Maintain(u32),
     /// Removes this metadata server from the Raft group.
@@ -284,7 +284,7 @@ pub enum NameOp {
         to: u32,
     },
     /// Looks a name up.
-    Find {
+    Lookup {
         /// Directory.
         dir: u32,
         /// Name.
@@ -314,7 +314,7 @@ pub enum NameOp {
         dir: u32,
     },
     /// Unlinks a numbered file. It remains as an orphan while a client has it open.
-    Lose {
+    UnlinkFile {
         /// The file number.
         file: u32,
     },
@@ -327,18 +327,18 @@ impl NameOp {
             NameOp::Create { dir, .. }
             | NameOp::Remove { dir, .. }
             | NameOp::Rename { dir, .. }
-            | NameOp::Find { dir, .. }
+            | NameOp::Lookup { dir, .. }
             | NameOp::Replace { dir, .. }
             | NameOp::Exchange { dir, .. }
             | NameOp::Tmp { dir } => Some(*dir),
-            NameOp::Lose { .. } => None,
+            NameOp::UnlinkFile { .. } => None,
         }
     }
 }
 
 /// The result of a namespace operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum NameAnswer {
+pub enum NameResult {
     /// Success, with the identity of the file that was created or found, or 0 if the operation returns none.
     Done(u64),
     /// The name (for Rename: the new one) exists.
@@ -349,7 +349,7 @@ pub enum NameAnswer {
 
 /// The result of an application operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum AppAnswer {
+pub enum AppResult {
     /// The operation succeeded and returns nothing.
     Done,
     /// A compare-and-write found a mismatch at this byte offset and wrote nothing.
@@ -365,9 +365,9 @@ pub enum AppAnswer {
     /// The offset and length of each extent, and whether it holds data rather than a hole.
     Extents(Vec<(u64, u64, bool)>),
     /// Outcome of a [`NameOp`].
-    Name(NameAnswer),
+    Name(NameResult),
     /// Outcome of a [`LockOp`].
-    Lock(LockSaid),
+    Lock(LockResult),
     /// The operation failed. A failed write may or may not have taken effect.
     Failed(String),
 }

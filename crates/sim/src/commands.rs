@@ -4,7 +4,7 @@ use crate::arguments::{Arguments, Command, RunOptions, SeedsArgs};
 use crate::mutants::{self, Limits};
 use sim::coverage::Coverage;
 use sim::quorum::{Bug, Quorum};
-use sim::run::{ASSUMED, Outcome, Plan, run};
+use sim::run::{MAX_ASSUMED_DRIFT, Outcome, Plan, run};
 use sim::system::System;
 use sim::world::MS;
 use std::cell::Cell;
@@ -28,9 +28,9 @@ struct Target {
 impl Target {
     /// Fails if the system has no such mutant.
     fn new(system: String, options: &RunOptions) -> Result<Target, String> {
-        let mut plan = Plan { damage: options.damage, large: options.large, ..Plan::default() };
+        let mut plan = Plan { corruption: options.damage, large: options.large, ..Plan::default() };
         if options.clocks > 0 {
-            plan.rates = options.clocks * 10_000;
+            plan.clock_drift = options.clocks * 10_000;
         }
         let target = Target { system, mutant: options.mutant.clone(), plan };
         target.make(0)?;
@@ -46,7 +46,7 @@ impl Target {
             }
             #[cfg(feature = "cluster")]
             ("cluster", m) => {
-                use sim::cluster::{Shape, Sizes, Switches};
+                use sim::cluster::{ClusterConfig, Sizes, Switches};
                 let switches = Switches::without(m).ok_or_else(|| unknown(m.unwrap_or_default()))?;
                 // Every third run has three clients.
                 let clients = if seed.is_multiple_of(3) { 3 } else { 2 };
@@ -58,19 +58,19 @@ impl Target {
                 let changing = seed % 7 < 2;
                 // Relaying and the servers' read caches are each enabled in about half of the runs.
                 let (relays, caches) = (seed % 11 < 6, seed % 13 < 6);
-                let damage = self.plan.damage;
+                let damage = self.plan.corruption;
                 let sizes = if self.plan.large { Sizes::LARGE } else { Sizes::SMALL };
-                let shape = Shape {
-                    changing,
+                let shape = ClusterConfig {
+                    membership_changes: changing,
                     switches,
                     clients,
-                    damage,
+                    corruption: damage,
                     pages,
-                    patient,
+                    waits_for_restarts: patient,
                     relays,
                     caches,
                     sizes,
-                    ..Shape::default()
+                    ..ClusterConfig::default()
                 };
                 Ok(Box::new(sim::cluster::Cluster::new(shape)))
             }
@@ -104,7 +104,7 @@ pub fn execute(Arguments { system, command }: Arguments) -> Result<bool, String>
         Command::Mutants { limit, images, jobs, only } => {
             let target = Target::new(system, &RunOptions::default())?;
             let limits = Limits { seeds: limit, images };
-            mutants::look(&target.system, target.mutants(), limits, jobs.max(1), only.as_deref())
+            mutants::search(&target.system, target.mutants(), limits, jobs.max(1), only.as_deref())
         }
         Command::Scenarios { mutant, only, trace } => {
             let target = Target::new(system, &RunOptions { mutant, ..RunOptions::default() })?;
@@ -121,13 +121,13 @@ pub fn execute(Arguments { system, command }: Arguments) -> Result<bool, String>
 /// Prints the coverage of the seeds next to that of the scenarios, which are run for this purpose.
 fn print_coverage(target: &Target, runs: &Coverage, json: bool) {
     // Discard this thread's earlier coverage marks, which are already in the totals.
-    Coverage::default().marks();
+    Coverage::default().collect_marks();
     let mut scripted = Coverage::default();
-    for (_, _, script) in sim::kept::scenarios(&target.system) {
+    for (_, _, script) in sim::catalog::scenarios(&target.system) {
         // Only coverage matters here. The `scenarios` subcommand reports failures.
         let _ = script(target.mutant.as_deref());
     }
-    scripted.marks();
+    scripted.collect_marks();
     if json {
         println!("{}", runs.json(&scripted));
     } else {
@@ -171,7 +171,7 @@ impl Totals {
         self.available += u64::from(o.stats.resumed.is_some());
         self.resumed = self.resumed.max(o.stats.resumed.unwrap_or(0));
         self.locked = self.locked.max(o.stats.locked.unwrap_or(0));
-        self.needs_operator += u64::from(o.stats.forsaken);
+        self.needs_operator += u64::from(o.stats.needs_operator);
         self.stale += o.stats.stale;
         self.coverage.add(&o.stats.coverage);
         if let Some(f) = &o.failure {
@@ -220,10 +220,10 @@ fn seeds(target: &Target, args: &SeedsArgs) -> bool {
     if t.needs_operator > 0 {
         println!("{} seeds ended early because a disk failed and a chunk had no other clean replica", t.needs_operator);
     }
-    if target.plan.rates > ASSUMED {
+    if target.plan.clock_drift > MAX_ASSUMED_DRIFT {
         println!("{} stale reads with clock drift beyond the design's assumptions", t.stale);
     }
-    if target.plan.damage {
+    if target.plan.corruption {
         println!("{} disk corruptions injected", t.corruptions);
     }
     println!(
@@ -255,7 +255,7 @@ fn single(target: &Target, seed: u64, trace: bool) -> Result<bool, String> {
     for (name, n) in &s.counts {
         println!("  {name}: {n}");
     }
-    if s.forsaken {
+    if s.needs_operator {
         println!("ended early because a disk failed and a chunk had no other clean replica");
     }
     let mut totals = Totals::default();
@@ -275,7 +275,7 @@ pub const WHY: &str = "    because: ";
 
 fn scenarios(target: &Target, only: Option<&str>) -> bool {
     let (mut all, mut failed) = (0, 0);
-    for (name, what, script) in sim::kept::scenarios(&target.system) {
+    for (name, what, script) in sim::catalog::scenarios(&target.system) {
         if only.is_some_and(|o| o != name) {
             continue;
         }

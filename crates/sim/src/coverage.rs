@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use wire::integrity::Care;
-use wire::share::{ShareCtl, ShareMsg, ShareOp, ShareSaid};
-use wire::{CopyAns, CsToMds, DataCtl, FromMds, MdsToCs, Msg, Refusal, ToMds};
+use wire::integrity::IntegrityMsg;
+use wire::share::{ShareCtl, ShareMsg, ShareOp, ShareReply};
+use wire::{CsToMds, DataCtl, FromMds, MdsToCs, Msg, Refusal, ReplicaReply, ToMds};
 
 macro_rules! kinds {
     ($($pattern:pat => $name:literal,)+) => {
@@ -25,14 +25,14 @@ kinds! {
     Msg::Hello(_) | Msg::Trust(_) => "Hello",
     Msg::Write(_) => "Write",
     Msg::Relay(_) => "Relay",
-    Msg::Read(_) => "Read (answer)",
-    Msg::Copy(_) => "Copy (answer)",
+    Msg::Read(_) => "Read (reply)",
+    Msg::ReplicaData(_) => "ReplicaData",
     Msg::Raft(_) => "Raft",
     Msg::Health(_) => "Health",
     Msg::Data(DataCtl::Read { .. }) => "Read",
     Msg::Data(DataCtl::Allocation { .. }) => "Allocation",
     Msg::Data(DataCtl::Allocated { .. }) => "Allocated",
-    Msg::Data(DataCtl::Promise(_)) => "Promise",
+    Msg::Data(DataCtl::ReadLease(_)) => "ReadLease",
     Msg::Data(DataCtl::Stable(_)) => "Stable",
     Msg::Data(DataCtl::Ack(_)) => "Ack",
     Msg::Data(DataCtl::Flush { .. }) => "Flush",
@@ -42,10 +42,10 @@ kinds! {
     Msg::Data(DataCtl::JoinStart { .. }) => "JoinStart",
     Msg::Data(DataCtl::Pull { .. }) => "Pull",
     Msg::Data(DataCtl::JoinState { .. }) => "JoinState",
-    Msg::Data(DataCtl::CopyList { .. }) => "CopyList",
+    Msg::Data(DataCtl::ListExtents { .. }) => "ListExtents",
     Msg::Data(DataCtl::Extents { .. }) => "Extents",
-    Msg::Data(DataCtl::CopyRead { .. }) => "CopyRead",
-    Msg::Data(DataCtl::CopyDigests { .. }) => "CopyDigests",
+    Msg::Data(DataCtl::ReplicaRead { .. }) => "ReplicaRead",
+    Msg::Data(DataCtl::PageDigests { .. }) => "PageDigests",
     Msg::Data(DataCtl::Digests { .. }) => "Digests",
     Msg::Data(DataCtl::Backlogged) => "Backlogged",
     Msg::ToMds(ToMds::Attach { .. }) => "Attach",
@@ -56,9 +56,9 @@ kinds! {
     Msg::ToMds(ToMds::Return { .. }) => "Return",
     Msg::ToMds(ToMds::ViewChange { .. }) => "ViewChange",
     Msg::ToMds(ToMds::Unsettled { .. }) => "Unsettled",
-    Msg::ToMds(ToMds::GoneOk { .. }) => "GoneOk",
-    Msg::ToMds(ToMds::Leaving { .. }) => "Leaving",
-    Msg::ToMds(ToMds::Forgot { .. }) => "Forgot",
+    Msg::ToMds(ToMds::RevokeAck { .. }) => "RevokeAck",
+    Msg::ToMds(ToMds::RecallProgress { .. }) => "RecallProgress",
+    Msg::ToMds(ToMds::InvalidateAck { .. }) => "InvalidateAck",
     Msg::ToMds(ToMds::Status { .. }) => "Status",
     Msg::ToMds(ToMds::Events { .. }) => "Events",
     Msg::ToMds(ToMds::Death { .. }) => "Death",
@@ -67,57 +67,57 @@ kinds! {
     Msg::FromMds(FromMds::SessionGone { .. }) => "SessionGone",
     Msg::FromMds(FromMds::NotLeader { .. }) => "NotLeader (client)",
     Msg::FromMds(FromMds::MetaOk { .. }) => "MetaOk",
-    Msg::FromMds(FromMds::Forget { .. }) => "Forget",
+    Msg::FromMds(FromMds::InvalidateAttrs { .. }) => "InvalidateAttrs",
     Msg::FromMds(FromMds::Locked { .. }) => "Locked",
     Msg::FromMds(FromMds::Shared { .. }) => "Shared",
-    Msg::FromMds(FromMds::Tell { .. }) => "Tell",
-    Msg::ToMds(ToMds::Told { .. }) => "Told",
+    Msg::FromMds(FromMds::QueryFileEnd { .. }) => "QueryFileEnd",
+    Msg::ToMds(ToMds::FileEndReply { .. }) => "FileEndReply",
     Msg::FromMds(FromMds::Grant(_)) => "Grant",
     Msg::FromMds(FromMds::Mapped { .. }) => "Mapped",
     Msg::FromMds(FromMds::Recall { .. }) => "Recall",
     Msg::FromMds(FromMds::ReturnOk { .. }) => "ReturnOk",
-    Msg::FromMds(FromMds::Gone { .. }) => "Gone",
-    Msg::FromMds(FromMds::Record { .. }) => "Record",
+    Msg::FromMds(FromMds::Revoke { .. }) => "Revoke",
+    Msg::FromMds(FromMds::ViewUpdate { .. }) => "ViewUpdate",
     Msg::FromMds(FromMds::Down { .. }) => "Down",
-    Msg::FromMds(FromMds::Nameless { .. }) => "Nameless",
-    Msg::FromMds(FromMds::Status { .. }) => "Status (answer)",
-    Msg::FromMds(FromMds::Events { .. }) => "Events (answer)",
+    Msg::FromMds(FromMds::Orphaned { .. }) => "Orphaned",
+    Msg::FromMds(FromMds::Status { .. }) => "Status (reply)",
+    Msg::FromMds(FromMds::Events { .. }) => "Events (reply)",
     Msg::ToMds(ToMds::Scrub { .. }) => "Scrub",
-    Msg::FromMds(FromMds::Scrubbing { .. }) => "Scrubbing",
+    Msg::FromMds(FromMds::ScrubStarted { .. }) => "ScrubStarted",
     Msg::CsToMds(CsToMds::Register { .. }) => "Register",
     Msg::CsToMds(CsToMds::Inventory { .. }) => "Inventory",
     Msg::CsToMds(CsToMds::Heartbeat { .. }) => "Heartbeat",
     Msg::CsToMds(CsToMds::SessionFenced { .. }) => "SessionFenced",
     Msg::CsToMds(CsToMds::Fenced { .. }) => "Fenced",
-    Msg::CsToMds(CsToMds::Cleared { .. }) => "Cleared",
-    Msg::MdsToCs(MdsToCs::Clear { .. }) => "Clear",
-    Msg::Care(Care::Report { .. }) => "Report (care)",
-    Msg::Care(Care::Heard { .. }) => "Heard (care)",
-    Msg::Care(Care::Whereabouts { .. }) => "Whereabouts (care)",
-    Msg::Care(Care::Members { .. }) => "Members (care)",
-    Msg::Care(Care::Doubt { .. }) => "Doubt (care)",
-    Msg::Care(Care::Mend { .. }) => "Mend (care)",
-    Msg::Care(Care::Digest { .. }) => "Digest (care)",
-    Msg::Care(Care::Digests { .. }) => "Digests (care)",
-    Msg::Care(Care::State { .. }) => "State (care)",
-    Msg::Care(Care::Differs { .. }) => "Differs (care)",
-    Msg::Care(Care::News { .. }) => "News (care)",
-    Msg::Care(Care::Left) => "Left (care)",
-    Msg::Care(Care::Vitals(_)) => "Vitals (care)",
-    Msg::Care(Care::Outvoted { .. }) => "Outvoted (care)",
-    Msg::Care(Care::Inspect { .. }) => "Inspect (care)",
-    Msg::Care(Care::Inspected { .. }) => "Inspected (care)",
-    Msg::Mend(_) => "Mend",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Ask(ShareOp::Write { .. }), .. }) => "Share (write)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Ask(ShareOp::CompareWrite { .. }), .. }) => "Share (compare)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Ask(ShareOp::Append { .. }), .. }) => "Share (append)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Ask(ShareOp::Read { .. }), .. }) => "Share (read)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Ask(ShareOp::Flush { .. }), .. }) => "Share (flush)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Answer(ShareSaid::Over), .. }) => "Share (over)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Answer(ShareSaid::Alone), .. }) => "Share (alone)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Answer(ShareSaid::Failed(_)), .. }) => "Share (failed)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Answer(ShareSaid::Differs { .. }), .. }) => "Share (differs)",
-    Msg::Share(ShareMsg { ctl: ShareCtl::Answer(_), .. }) => "Share (done)",
+    Msg::CsToMds(CsToMds::MarkedClean { .. }) => "MarkedClean",
+    Msg::MdsToCs(MdsToCs::MarkClean { .. }) => "MarkClean",
+    Msg::Integrity(IntegrityMsg::Report { .. }) => "Report",
+    Msg::Integrity(IntegrityMsg::ReportAck { .. }) => "ReportAck",
+    Msg::Integrity(IntegrityMsg::GetMembers { .. }) => "GetMembers",
+    Msg::Integrity(IntegrityMsg::Members { .. }) => "Members",
+    Msg::Integrity(IntegrityMsg::SuspectedCorruption { .. }) => "SuspectedCorruption",
+    Msg::Integrity(IntegrityMsg::FetchBlocks { .. }) => "FetchBlocks",
+    Msg::Integrity(IntegrityMsg::GetDigest { .. }) => "GetDigest",
+    Msg::Integrity(IntegrityMsg::DigestReply { .. }) => "DigestReply",
+    Msg::Integrity(IntegrityMsg::StateDigest { .. }) => "StateDigest",
+    Msg::Integrity(IntegrityMsg::StateDiverged { .. }) => "StateDiverged",
+    Msg::Integrity(IntegrityMsg::Event { .. }) => "Event",
+    Msg::Integrity(IntegrityMsg::Removed) => "Removed",
+    Msg::Integrity(IntegrityMsg::Vitals(_)) => "Vitals",
+    Msg::Integrity(IntegrityMsg::Outvoted { .. }) => "Outvoted",
+    Msg::Integrity(IntegrityMsg::ScrubChunk { .. }) => "ScrubChunk",
+    Msg::Integrity(IntegrityMsg::ScrubProgress { .. }) => "ScrubProgress",
+    Msg::Repair(_) => "Repair",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Request(ShareOp::Write { .. }), .. }) => "Share (write)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Request(ShareOp::CompareWrite { .. }), .. }) => "Share (compare)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Request(ShareOp::Append { .. }), .. }) => "Share (append)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Request(ShareOp::Read { .. }), .. }) => "Share (read)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Request(ShareOp::Flush { .. }), .. }) => "Share (flush)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Reply(ShareReply::Ended), .. }) => "Share (over)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Reply(ShareReply::NeedsLease), .. }) => "Share (alone)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Reply(ShareReply::Failed(_)), .. }) => "Share (failed)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Reply(ShareReply::Mismatch { .. }), .. }) => "Share (differs)",
+    Msg::Share(ShareMsg { ctl: ShareCtl::Reply(_), .. }) => "Share (done)",
     Msg::CsToMds(CsToMds::Converged { .. }) => "Converged",
     Msg::CsToMds(CsToMds::Replaced { .. }) => "Replaced",
     Msg::CsToMds(CsToMds::Deleted { .. }) => "Deleted",
@@ -132,24 +132,24 @@ kinds! {
     Msg::MdsToCs(MdsToCs::Replace { .. }) => "Replace",
     Msg::MdsToCs(MdsToCs::Delete { .. }) => "Delete",
     Msg::MdsToCs(MdsToCs::Dropped { .. }) => "Dropped",
-    Msg::MdsToCs(MdsToCs::Vouch { .. }) => "Vouch",
+    Msg::MdsToCs(MdsToCs::Verify { .. }) => "Verify",
     Msg::MdsToCs(MdsToCs::Probe) => "Probe",
     Msg::CsToMds(CsToMds::Lineage { .. }) => "Lineage",
     Msg::CsToMds(CsToMds::Progress { .. }) => "Progress",
     Msg::MdsToCs(MdsToCs::RolledBack { .. }) => "RolledBack",
     Msg::MdsToCs(MdsToCs::Duplicate { .. }) => "Duplicate",
-    Msg::CsToMds(CsToMds::Vouched { .. }) => "Vouched",
+    Msg::CsToMds(CsToMds::Verified { .. }) => "Verified",
 }
 
 /// Pairs an uncovered item with its known reason, or with an empty string.
-fn reasoned(what: String) -> (String, String) {
-    let why = OUTSIDE.iter().find(|o| o.0 == what).map_or("", |o| o.1);
+fn with_reason(what: String) -> (String, String) {
+    let why = EXPECTED_UNCOVERED.iter().find(|o| o.0 == what).map_or("", |o| o.1);
     (what, why.to_string())
 }
 
 /// All refusal reasons.
 const REFUSALS: [Refusal; 10] = [
-    Refusal::NoCopy,
+    Refusal::NoReplica,
     Refusal::Fenced,
     Refusal::Diverged,
     Refusal::Unclean,
@@ -180,12 +180,12 @@ pub enum Fate {
 const FATES: [&str; 6] = ["sent", "received", "lost", "late", "twice", "void"];
 
 /// Items that simulator runs never or rarely cover, with the reason.
-const OUTSIDE: &[(&str, &str)] = &[
+const EXPECTED_UNCOVERED: &[(&str, &str)] = &[
     ("message Hello", "the connection handshake is below the simulated network"),
     ("message Status", "sent by administrators, not by the workload"),
-    ("message Status (answer)", "requested by administrators, not by the workload"),
-    ("message Inspect (care)", "sent by administrators; covered by chunk server and end-to-end tests"),
-    ("message Inspected (care)", "requested by administrators; covered by chunk server and end-to-end tests"),
+    ("message Status (reply)", "requested by administrators, not by the workload"),
+    ("message ScrubChunk", "sent by administrators; covered by chunk server and end-to-end tests"),
+    ("message ScrubProgress", "requested by administrators; covered by chunk server and end-to-end tests"),
     ("message Detach", "simulated clients crash instead of detaching; covered by end-to-end tests"),
     ("message Death", "sent by a supervising parent process, which is not simulated; covered by end-to-end tests"),
     ("message Down", "follows a crash report from a parent process, which is not simulated"),
@@ -228,9 +228,9 @@ impl Default for Coverage {
 }
 
 /// Returns the replica replies contained in a message.
-fn answers(msg: &Msg) -> Vec<&CopyAns> {
+fn answers(msg: &Msg) -> Vec<&ReplicaReply> {
     match msg {
-        Msg::Read(d) | Msg::Copy(d) => vec![&d.ans],
+        Msg::Read(d) | Msg::ReplicaData(d) => vec![&d.ans],
         Msg::Data(DataCtl::FlushAck { answers, .. }) => answers.iter().collect(),
         Msg::Data(
             DataCtl::Ack(ans)
@@ -255,8 +255,8 @@ impl Coverage {
         }
     }
     /// Adds the coverage marks that this thread has hit since the last call.
-    pub fn marks(&mut self) {
-        self.marks.iter_mut().zip(marks::take()).for_each(|(sum, n)| *sum += n);
+    pub fn collect_marks(&mut self) {
+        self.marks.iter_mut().zip(marks::take_counts()).for_each(|(sum, n)| *sum += n);
     }
     /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
@@ -274,17 +274,17 @@ impl Coverage {
         self.messages.get(kind).map_or(0, |c| c[fate as usize])
     }
     /// Returns everything that the seeds never hit, each with its known reason or its count in the scenarios.
-    fn never(&self, elsewhere: &Coverage) -> Vec<(String, String)> {
+    fn uncovered(&self, elsewhere: &Coverage) -> Vec<(String, String)> {
         let mut out = Vec::new();
         for kind in KINDS.iter().filter(|k| self.count(k, Fate::Received) == 0) {
-            out.push(reasoned(format!("message {kind}")));
+            out.push(with_reason(format!("message {kind}")));
         }
         for reason in REFUSALS.iter().map(|r| format!("{r:?}")).filter(|r| !self.refusals.contains_key(r)) {
-            out.push(reasoned(format!("refusal {reason}")));
+            out.push(with_reason(format!("refusal {reason}")));
         }
         for (i, name) in marks::NAMES.iter().enumerate().filter(|(i, _)| self.marks[*i] == 0) {
             match elsewhere.marks[i] {
-                0 => out.push(reasoned(format!("branch {name}"))),
+                0 => out.push(with_reason(format!("branch {name}"))),
                 n => out.push((format!("branch {name}"), format!("hit {n} times by scenarios"))),
             }
         }
@@ -309,7 +309,7 @@ impl Coverage {
             writeln!(out, "{name:<36}{:>12}{:>12}", self.marks[i], scenarios.marks[i])
                 .expect("writing to a String cannot fail");
         }
-        let never = self.never(scenarios);
+        let never = self.uncovered(scenarios);
         let open = never.iter().filter(|n| n.1.is_empty()).count();
         writeln!(out, "not covered by seeds: {}; {open} of these have no scenario or known reason", never.len())
             .expect("writing to a String cannot fail");
@@ -330,8 +330,10 @@ impl Coverage {
         let branches = marks::NAMES.iter().enumerate();
         let branches = branches
             .map(|(i, n)| format!("\"{n}\":{{\"seeds\":{},\"scenarios\":{}}}", self.marks[i], scenarios.marks[i]));
-        let never =
-            self.never(scenarios).into_iter().map(|(what, why)| format!("{{\"what\":\"{what}\",\"why\":\"{why}\"}}"));
+        let never = self
+            .uncovered(scenarios)
+            .into_iter()
+            .map(|(what, why)| format!("{{\"what\":\"{what}\",\"why\":\"{why}\"}}"));
         format!(
             "{{\"messages\":{{{}}},\"refusals\":{{{}}},\"branches\":{{{}}},\"never\":[{}]}}",
             pairs(messages.collect()),
@@ -371,6 +373,6 @@ mod tests {
             Some(("branch", m)) => marks::NAMES.contains(&m),
             _ => false,
         };
-        assert!(OUTSIDE.iter().all(|o| known(o.0)));
+        assert!(EXPECTED_UNCOVERED.iter().all(|o| known(o.0)));
     }
 }

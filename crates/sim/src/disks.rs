@@ -23,7 +23,7 @@ pub enum Tear {
 
 /// A silent write fault: the disk reports success but does not store the data where it belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lie {
+pub enum WriteFault {
     /// The write is dropped.
     Lost,
     /// The write goes to this offset instead.
@@ -52,7 +52,7 @@ pub struct Disk {
     /// Operations submitted before this time are delayed until then.
     pub stuck_until: u64,
     /// A fault to apply to the next write to this file.
-    pub lie: Option<(FileId, Lie)>,
+    pub write_fault: Option<(FileId, WriteFault)>,
 }
 
 impl Disk {
@@ -66,14 +66,14 @@ impl Disk {
             failing: false,
             full_until: 0,
             stuck_until: 0,
-            lie: None,
+            write_fault: None,
         }
     }
 
     /// Starts an operation and returns its number and latency. Fails if the submission violates the disk interface's
     /// rules.
     pub fn submit(&mut self, tag: Tag, op: DiskOp, rng: &mut Rng) -> Result<(u64, u64), String> {
-        self.conflict(tag, &op)?;
+        self.check_conflicts(tag, &op)?;
         let covers = if let DiskOp::Flush { file } = op { self.memory.completed(file) } else { 0 };
         let time = match &op {
             DiskOp::Read { .. } => rng.range(40 * US, 200 * US),
@@ -90,7 +90,7 @@ impl Disk {
 
     /// Checks the rules that stores must follow: no write may overlap another in-flight read or write, and no tag may
     /// be in flight twice.
-    fn conflict(&self, tag: Tag, op: &DiskOp) -> Result<(), String> {
+    fn check_conflicts(&self, tag: Tag, op: &DiskOp) -> Result<(), String> {
         let Some((file, from, to, writes)) = range(op) else { return Ok(()) };
         for f in self.in_flight.values() {
             if f.tag == tag {
@@ -118,18 +118,18 @@ impl Disk {
             let detail = "simulated medium error (EIO)".to_string();
             return Some((f.tag, DiskDone::Failed(DiskError { kind: DiskErrorKind::Io, detail })));
         }
-        Some((f.tag, self.carry_out(f.op, f.covers)))
+        Some((f.tag, self.execute(f.op, f.covers)))
     }
 
-    fn carry_out(&mut self, op: DiskOp, covers: u64) -> DiskDone {
+    fn execute(&mut self, op: DiskOp, covers: u64) -> DiskDone {
         match op {
             DiskOp::Flush { file } => {
                 self.memory.flush_completed(file, covers);
                 DiskDone::Ok
             }
-            DiskOp::Write { file, offset, data } if self.lie.is_some_and(|l| l.0 == file) => {
-                match self.lie.take() {
-                    Some((_, Lie::Misplaced(at))) if at != offset => {
+            DiskOp::Write { file, offset, data } if self.write_fault.is_some_and(|l| l.0 == file) => {
+                match self.write_fault.take() {
+                    Some((_, WriteFault::Misplaced(at))) if at != offset => {
                         self.memory.run(DiskOp::Write { file, offset: at, data });
                     }
                     _ => {}
@@ -148,7 +148,7 @@ impl Disk {
             ops.into_values().partition(|f| matches!(f.op, DiskOp::Remove { .. }));
         for f in others.into_iter().chain(removals) {
             if !self.failing && rng.percent(50) {
-                self.carry_out(f.op, f.covers);
+                self.execute(f.op, f.covers);
             }
         }
     }
@@ -194,7 +194,7 @@ fn range(op: &DiskOp) -> Option<(FileId, u64, u64, bool)> {
 mod tests {
     use super::*;
     use bytes::Bytes;
-    use host::disk::Folder;
+    use host::disk::Directory;
 
     fn write(file: FileId, offset: u64, byte: u8) -> DiskOp {
         DiskOp::Write { file, offset, data: vec![Bytes::from(vec![byte; 4096])] }
@@ -235,14 +235,14 @@ mod tests {
         let mut rng = Rng::new(1);
         let mut d = Disk::new();
         let file = d.memory.clone().create("f", 16384).unwrap();
-        for (i, fault) in [Lie::Lost, Lie::Misplaced(8192)].into_iter().enumerate() {
-            d.lie = Some((file, fault));
+        for (i, fault) in [WriteFault::Lost, WriteFault::Misplaced(8192)].into_iter().enumerate() {
+            d.write_fault = Some((file, fault));
             for byte in [1, 2] {
                 let offset = 4096 * (byte - 1);
                 let (n, _) = d.submit(Tag(byte), write(file, offset, byte as u8 + 10 * i as u8), &mut rng).unwrap();
                 assert!(matches!(d.complete(n), Some((_, DiskDone::Ok))));
             }
-            assert_eq!(d.lie, None);
+            assert_eq!(d.write_fault, None);
         }
         let now = d.memory.clone().read(file, 0, 16384).unwrap();
         assert_eq!((now[0], now[4096], now[8192]), (0, 12, 11));

@@ -77,7 +77,7 @@ const WEIGHTS: [(Fault, u64); 19] = [
 ];
 
 /// First ticket for administrative commands. Application tickets are lower.
-const FROM_PEOPLE: u64 = 1 << 47;
+const FIRST_ADMIN_TICKET: u64 = 1 << 47;
 
 /// Chooses and injects the faults of a run.
 pub struct Faults {
@@ -86,7 +86,7 @@ pub struct Faults {
     /// Longest time between two faults.
     gap: u64,
     /// Number of administrative commands submitted so far.
-    asked: u64,
+    admin_commands: u64,
     /// Number of faults injected, by kind.
     pub counts: BTreeMap<Fault, u64>,
 }
@@ -107,7 +107,7 @@ impl Faults {
             let others: u64 = weights.iter().map(|w| w.1).sum();
             weights.push((Fault::Damage, others / 3 + 1));
         }
-        Faults { gap: rng.range(1_500, 4_000) * MS, weights, rng, asked: 0, counts: BTreeMap::new() }
+        Faults { gap: rng.range(1_500, 4_000) * MS, weights, rng, admin_commands: 0, counts: BTreeMap::new() }
     }
     /// Returns the number of faults injected so far.
     pub fn total(&self) -> u64 {
@@ -115,12 +115,12 @@ impl Faults {
     }
 
     /// Draws a fault and injects it if it is allowed now. Returns when the next fault is due.
-    pub fn strike(&mut self, world: &mut World, system: &mut dyn System, history: &mut History) -> u64 {
+    pub fn inject_next(&mut self, world: &mut World, system: &mut dyn System, history: &mut History) -> u64 {
         let all: u64 = self.weights.iter().map(|w| w.1).sum();
         let mut dice = self.rng.below(all);
         for (fault, w) in self.weights.clone() {
             if dice < w {
-                if self.cause(fault, world, system, history) {
+                if self.inject(fault, world, system, history) {
                     *self.counts.entry(fault).or_default() += 1;
                 }
                 break;
@@ -131,7 +131,7 @@ impl Faults {
         world.now() + if self.rng.percent(25) { self.rng.below(400 * MS) } else { self.rng.range(200 * MS, self.gap) }
     }
 
-    fn cause(&mut self, fault: Fault, world: &mut World, system: &mut dyn System, history: &mut History) -> bool {
+    fn inject(&mut self, fault: Fault, world: &mut World, system: &mut dyn System, history: &mut History) -> bool {
         let up = |world: &World, client: bool| -> Vec<SlotId> {
             let of = |s: &SlotId| !world.slot(*s).is_part && (world.slot(*s).role == Role::Client) == client;
             let fits = |s: &SlotId| world.is_up(*s) && of(s);
@@ -140,7 +140,7 @@ impl Faults {
         let servers = up(world, false);
         let clients = up(world, true);
         let everyone = world.all_slots();
-        system.look(world);
+        system.observe(world);
         world.note(|| format!("FAULT {fault:?}"));
         let until = world.now() + 50 * MS + self.rng.skewed(6 * S);
         let span = until - world.now();
@@ -181,7 +181,7 @@ impl Faults {
                     hosts = vec![one];
                 }
                 hosts.retain(|h| world.has_power(*h));
-                if hosts.is_empty() || !system.may_cut(world, &hosts) {
+                if hosts.is_empty() || !system.may_power_off(world, &hosts) {
                     return false;
                 }
                 let regions = system.losses(world, &hosts);
@@ -245,7 +245,7 @@ impl Faults {
             }
             Fault::SickDisk => {
                 let Some(slot) = self.rng.pick(&world.slots_of(Role::Cs)).copied() else { return false };
-                if !system.may_sicken(world) {
+                if !system.may_degrade_disk(world) {
                     return false;
                 }
                 world.slow_disk(slot, 800, self.rng.range(8 * S, 15 * S));
@@ -258,14 +258,14 @@ impl Faults {
             }
             Fault::Release => {
                 let Some(client) = self.rng.pick(&clients).copied() else { return false };
-                let Some(op) = system.operate(world, &mut self.rng) else { return false };
-                self.asked += 1;
-                return world.submit(client, FROM_PEOPLE + self.asked, AppOp::Operate(op));
+                let Some(op) = system.pick_admin_op(world, &mut self.rng) else { return false };
+                self.admin_commands += 1;
+                return world.submit(client, FIRST_ADMIN_TICKET + self.admin_commands, AppOp::Admin(op));
             }
-            Fault::Damage => return system.damage(world, &mut self.rng),
+            Fault::Damage => return system.corrupt_disk(world, &mut self.rng),
             Fault::LoseDisk => {
                 let Some(slot) = self.rng.pick(&servers).copied() else { return false };
-                let before = everyone.iter().any(|s| world.slot(*s).gone);
+                let before = everyone.iter().any(|s| world.slot(*s).disk_failed);
                 if before || !system.may_lose_disk(world, slot) {
                     return false;
                 }

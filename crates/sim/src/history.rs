@@ -1,6 +1,6 @@
 //! The history of application operations in global time, and the power losses that checkers must allow for.
 
-use crate::actor::{AppAnswer, AppOp, SlotId};
+use crate::actor::{AppOp, AppResult, SlotId};
 use crate::block::Seen;
 use crate::check::register::{NEVER, RegisterOp};
 use std::collections::BTreeMap;
@@ -11,13 +11,13 @@ pub struct Record {
     /// The client that ran it.
     pub slot: SlotId,
     /// The generation of that client's slot.
-    pub life: u32,
+    pub generation: u32,
     /// The operation.
     pub op: AppOp,
     /// When it was handed to the client.
     pub start: u64,
     /// The completion time and result, or `None` if it never completed.
-    pub end: Option<(u64, AppAnswer)>,
+    pub end: Option<(u64, AppResult)>,
 }
 
 /// A moment at which all replicas of some blocks lost their memory, so that unflushed writes to them may be lost.
@@ -50,7 +50,7 @@ pub struct History {
     /// The counter accesses, in order of submission.
     pub sections: Vec<Section>,
     /// Maps each ended session to a time by which it had ended. It is updated whenever a lock operation completes.
-    pub over: BTreeMap<u64, u64>,
+    pub ended_sessions: BTreeMap<u64, u64>,
 }
 
 /// A flush: start time, end time, and whether it succeeded.
@@ -61,11 +61,11 @@ type Register = (Vec<RegisterOp>, Vec<u64>);
 impl History {
     /// Counts the operations that succeeded.
     pub fn acknowledged(&self) -> usize {
-        self.records.iter().filter(|r| matches!(&r.end, Some((_, a)) if !matches!(a, AppAnswer::Failed(_)))).count()
+        self.records.iter().filter(|r| matches!(&r.end, Some((_, a)) if !matches!(a, AppResult::Failed(_)))).count()
     }
     /// Counts the operations matching `which` that succeeded after `from`.
     pub fn since(&self, from: u64, which: impl Fn(&Record) -> bool) -> usize {
-        let succeeded = |r: &&Record| matches!(&r.end, Some((t, a)) if *t > from && !matches!(a, AppAnswer::Failed(_)));
+        let succeeded = |r: &&Record| matches!(&r.end, Some((t, a)) if *t > from && !matches!(a, AppResult::Failed(_)));
         self.records.iter().filter(succeeded).filter(|r| which(r)).count()
     }
 
@@ -94,7 +94,7 @@ impl History {
         }
     }
     /// Returns the start times of the truncations that removed this block.
-    fn cuts_of(&self, file: u32, block: u32) -> Vec<u64> {
+    fn truncations_of(&self, file: u32, block: u32) -> Vec<u64> {
         let hit = |r: &&Record| matches!(r.op, AppOp::Truncate { file: f, blocks } if f == file && blocks <= block);
         self.records.iter().filter(hit).map(|r| r.start).collect()
     }
@@ -109,13 +109,13 @@ impl History {
         index: usize,
     ) {
         let entry = all.entry(at).or_insert_with(|| (Vec::new(), self.losses_of(at.0, at.1)));
-        let truncations = if entry.1.iter().any(|l| *l > end) { self.cuts_of(at.0, at.1) } else { Vec::new() };
+        let truncations = if entry.1.iter().any(|l| *l > end) { self.truncations_of(at.0, at.1) } else { Vec::new() };
         let durable = if end == NEVER { NEVER } else { Self::durable_at(end, mine, &entry.1, &truncations) };
         entry.0.push(RegisterOp { write: true, value: Seen::Value(value), start, end, durable, index });
     }
     /// Returns true if a buffered write acknowledged at `end` is known to have reached the servers: a later flush
     /// succeeded, and no flush that could have reported its loss failed before that.
-    fn written_out(start: u64, end: u64, flushes: &[FlushSpan]) -> bool {
+    fn is_written_out(start: u64, end: u64, flushes: &[FlushSpan]) -> bool {
         match flushes.iter().find(|f| f.2 && f.0 >= end) {
             Some(good) => !flushes.iter().any(|f| !f.2 && f.1 > start && f.0 < good.1),
             None => false,
@@ -123,10 +123,10 @@ impl History {
     }
     /// Returns true if the read saw its own client's buffered write that is not known to have been written out. Such a
     /// read says nothing about what other clients can see.
-    fn own_memory(read: &Record, written: Option<&Record>, mine: &[FlushSpan]) -> bool {
+    fn is_own_buffered_read(read: &Record, written: Option<&Record>, mine: &[FlushSpan]) -> bool {
         let Some(w) = written else { return false };
-        let own = w.slot == read.slot && w.life == read.life;
-        own && !matches!(&w.end, Some((t, AppAnswer::Done)) if Self::written_out(w.start, *t, mine))
+        let own = w.slot == read.slot && w.generation == read.generation;
+        own && !matches!(&w.end, Some((t, AppResult::Done)) if Self::is_written_out(w.start, *t, mine))
     }
 
     /// Returns the operations and loss times for each (file, block). Indexes refer to `records`.
@@ -136,10 +136,10 @@ impl History {
         for r in &self.records {
             if let AppOp::Flush { file } = r.op {
                 let (done, succeeded) = match &r.end {
-                    Some((t, a)) => (*t, *a == AppAnswer::Done),
+                    Some((t, a)) => (*t, *a == AppResult::Done),
                     None => (NEVER, false),
                 };
-                flushes.entry((r.slot, r.life, file)).or_default().push((r.start, done, succeeded));
+                flushes.entry((r.slot, r.generation, file)).or_default().push((r.start, done, succeeded));
             }
         }
         let mut buffered: BTreeMap<u64, &Record> = BTreeMap::new();
@@ -151,13 +151,13 @@ impl History {
         let mut all: BTreeMap<(u32, u32), Register> = BTreeMap::new();
         for (index, r) in self.records.iter().enumerate() {
             let none = Vec::new();
-            let mine = r.op.file().and_then(|f| flushes.get(&(r.slot, r.life, f))).unwrap_or(&none);
+            let mine = r.op.file().and_then(|f| flushes.get(&(r.slot, r.generation, f))).unwrap_or(&none);
             match (&r.op, &r.end) {
-                (AppOp::CompareWrite { .. }, Some((_, AppAnswer::Differs(_)))) => {}
+                (AppOp::CompareWrite { .. }, Some((_, AppResult::Differs(_)))) => {}
                 (AppOp::Write { file, block, values, .. } | AppOp::CompareWrite { file, block, values, .. }, end) => {
                     let buffered = matches!(r.op, AppOp::Write { buffered: true, .. });
                     let end = match end {
-                        Some((t, AppAnswer::Done)) if !buffered || Self::written_out(r.start, *t, mine) => *t,
+                        Some((t, AppResult::Done)) if !buffered || Self::is_written_out(r.start, *t, mine) => *t,
                         _ => NEVER,
                     };
                     for (i, value) in values.iter().enumerate() {
@@ -165,16 +165,16 @@ impl History {
                     }
                 }
                 (AppOp::Zero { file, block, count, .. }, end) => {
-                    let end = if let Some((t, AppAnswer::Done)) = end { *t } else { NEVER };
+                    let end = if let Some((t, AppResult::Done)) = end { *t } else { NEVER };
                     for b in *block..block + count {
                         self.add_write(&mut all, (*file, b), 0, (r.start, end), mine, index);
                     }
                 }
-                (AppOp::Read { file, block, .. }, Some((end, AppAnswer::Blocks(seen)))) => {
+                (AppOp::Read { file, block, .. }, Some((end, AppResult::Blocks(seen)))) => {
                     for (i, value) in seen.iter().enumerate() {
                         let at = (*file, block + i as u32);
                         let written = if let Seen::Value(v) = value { buffered.get(v).copied() } else { None };
-                        if Self::own_memory(r, written, mine) {
+                        if Self::is_own_buffered_read(r, written, mine) {
                             continue;
                         }
                         let entry = all.entry(at).or_insert_with(|| (Vec::new(), self.losses_of(at.0, at.1)));
@@ -188,7 +188,7 @@ impl History {
         // A truncation writes zeros to every block after the new end, and is durable as soon as it commits.
         for (index, r) in self.records.iter().enumerate() {
             let AppOp::Truncate { file, blocks } = r.op else { continue };
-            let end = if let Some((t, AppAnswer::Done)) = r.end { t } else { NEVER };
+            let end = if let Some((t, AppResult::Done)) = r.end { t } else { NEVER };
             for ((_, _), (ops, _)) in all.range_mut((file, blocks)..(file + 1, 0)) {
                 ops.push(RegisterOp { write: true, value: Seen::Value(0), start: r.start, end, durable: end, index });
             }
@@ -223,7 +223,7 @@ impl History {
                 (AppOp::Zero { file: f, block: b, count, .. }, _) if *f == file && touches(*b, *count as usize) => {
                     "zeros".into()
                 }
-                (AppOp::Read { file: f, block: b, .. }, Some((_, AppAnswer::Blocks(seen))))
+                (AppOp::Read { file: f, block: b, .. }, Some((_, AppResult::Blocks(seen))))
                     if *f == file && touches(*b, seen.len()) =>
                 {
                     format!("read  {:?}", seen[(block - b) as usize])
@@ -233,13 +233,13 @@ impl History {
             };
             let end = match &r.end {
                 None => "open".into(),
-                Some((t, AppAnswer::Differs(_))) => format!("{} differs", t / 1_000),
-                Some((t, AppAnswer::Failed(why))) => format!("{} failed: {why}", t / 1_000),
+                Some((t, AppResult::Differs(_))) => format!("{} differs", t / 1_000),
+                Some((t, AppResult::Failed(why))) => format!("{} failed: {why}", t / 1_000),
                 Some((t, _)) => (t / 1_000).to_string(),
             };
             lines.push((
                 r.start,
-                format!("    #{i} slot {} generation {} {what}: {} to {end}", r.slot.0, r.life, r.start / 1_000),
+                format!("    #{i} slot {} generation {} {what}: {} to {end}", r.slot.0, r.generation, r.start / 1_000),
             ));
         }
         lines.sort();

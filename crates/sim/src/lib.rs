@@ -5,6 +5,7 @@
 
 pub mod actor;
 pub mod block;
+pub mod catalog;
 pub mod check;
 #[cfg(feature = "cluster")]
 pub mod cluster;
@@ -12,10 +13,9 @@ pub mod coverage;
 pub mod disks;
 pub mod faults;
 pub mod history;
-pub mod kept;
 pub mod lock_op;
+pub mod lock_workload;
 pub mod network;
-pub mod programs;
 pub mod quorum;
 pub mod rng;
 pub mod run;

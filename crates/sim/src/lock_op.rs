@@ -1,6 +1,6 @@
 //! Lock operations as applications issue them: byte-range locks and whole-file locks.
 
-use wire::locks::{Family, LockKind};
+use wire::locks::{LockFamily, LockKind};
 
 /// A lock operation on a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -8,7 +8,7 @@ pub enum LockOp {
     /// Acquires a lock.
     Set {
         /// The lock family.
-        family: Family,
+        family: LockFamily,
         /// Read or write.
         kind: LockKind,
         /// First byte.
@@ -21,7 +21,7 @@ pub enum LockOp {
     /// Tests whether a lock could be acquired.
     Test {
         /// The lock family.
-        family: Family,
+        family: LockFamily,
         /// Read or write.
         kind: LockKind,
         /// First byte.
@@ -32,21 +32,21 @@ pub enum LockOp {
     /// Unlocks a range.
     Clear {
         /// The lock family.
-        family: Family,
+        family: LockFamily,
         /// First byte.
         start: u64,
         /// Exclusive end of the range.
         end: u64,
     },
     /// Cancels a wait, as a signal does.
-    GiveUp,
+    Cancel,
     /// Closes the file, which releases all of the owner's locks.
     Close,
 }
 
 /// The result of a [`LockOp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LockSaid {
+pub enum LockResult {
     /// The lock was granted or, for a test, is available.
     Held {
         /// The session that holds it, or 0 if that session has already ended.
@@ -55,7 +55,7 @@ pub enum LockSaid {
     /// Another owner holds a conflicting lock.
     Busy,
     /// The wait was cancelled.
-    GivenUp,
+    Cancelled,
     /// Waiting would deadlock.
-    Circle,
+    Deadlock,
 }

@@ -18,7 +18,7 @@ pub struct Limits {
 
 /// Returns the names of the stores' rule switches, as accepted by `images --mutant`.
 #[cfg(feature = "images")]
-fn of_stores(system: &str) -> Vec<String> {
+fn store_mutants(system: &str) -> Vec<String> {
     if system == "quorum" {
         return Vec::new();
     }
@@ -26,13 +26,13 @@ fn of_stores(system: &str) -> Vec<String> {
     store.chain(raft_log::LogRules::NAMES.iter().map(|n| format!("log.{n}"))).collect()
 }
 #[cfg(not(feature = "images"))]
-fn of_stores(_system: &str) -> Vec<String> {
+fn store_mutants(_system: &str) -> Vec<String> {
     Vec::new()
 }
 
 /// Searches for the first scenario, or else the first seed, that fails with each mutant and passes without it. One that
 /// also fails with all rules enabled proves nothing and is skipped. Returns true if all mutants were detected.
-pub fn look(
+pub fn search(
     system: &str,
     names: Vec<&'static str>,
     limits: Limits,
@@ -41,10 +41,10 @@ pub fn look(
 ) -> Result<bool, String> {
     let program = std::env::current_exe().map_err(|e| format!("failed to locate the sim executable: {e}"))?;
     // Start with the store mutants. They take longest, and would otherwise leave a single CPU busy at the end.
-    let mut names: Vec<String> = of_stores(system).into_iter().chain(names.into_iter().map(String::from)).collect();
+    let mut names: Vec<String> = store_mutants(system).into_iter().chain(names.into_iter().map(String::from)).collect();
     names.retain(|n| only.is_none_or(|o| o == n));
     let mut scripts = Vec::new();
-    for (name, ..) in sim::kept::scenarios(system) {
+    for (name, ..) in sim::catalog::scenarios(system) {
         match scenario_failure(&program, system, None, name)? {
             None => scripts.push(name),
             Some(why) => println!("skipping scenario {name}, which fails without a mutant: {why}"),
@@ -57,7 +57,7 @@ pub fn look(
             scope.spawn(|| {
                 while let Some(name) = names.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
                     let start = Instant::now();
-                    let what = match look_for(&program, system, name, &scripts, limits) {
+                    let what = match search_one(&program, system, name, &scripts, limits) {
                         Ok((Some(find), skipped)) => {
                             found.fetch_add(1, Ordering::Relaxed);
                             if skipped > 0 { format!("{find} ({skipped} seeds skipped)") } else { find }
@@ -83,7 +83,7 @@ pub fn look(
 
 /// Returns the first scenario or seed that fails only with the mutant, and the number of seeds skipped because they
 /// also fail without it.
-fn look_for(
+fn search_one(
     program: &Path,
     system: &str,
     mutant: &str,
@@ -94,7 +94,7 @@ fn look_for(
         return Ok((image_failure(program, mutant, limits.images)?, 0));
     }
     let limit = limits.seeds;
-    let first = sim::kept::finds(system, mutant);
+    let first = sim::catalog::scenarios_for_mutant(system, mutant);
     let rest = scripts.iter().copied().filter(|s| !first.contains(s));
     for name in first.iter().copied().filter(|s| scripts.contains(s)).chain(rest) {
         if let Some(why) = scenario_failure(program, system, Some(mutant), name)? {

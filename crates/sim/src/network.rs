@@ -21,12 +21,12 @@ pub struct NetConfig {
     /// Longest delay of a late frame, nanoseconds.
     pub late_max: u64,
     /// Frames with one flipped bit, per million.
-    pub damage: u32,
+    pub corrupt: u32,
 }
 
 impl NetConfig {
     /// A network that only delays frames.
-    pub const CALM: NetConfig = NetConfig { loss: 0, twice: 0, overtake: 0, late: 0, late_max: 0, damage: 0 };
+    pub const RELIABLE: NetConfig = NetConfig { loss: 0, twice: 0, overtake: 0, late: 0, late_max: 0, corrupt: 0 };
 
     /// Draws a random configuration.
     pub fn draw(rng: &mut Rng) -> NetConfig {
@@ -38,7 +38,7 @@ impl NetConfig {
             overtake: some(rng, 60, 300_000),
             late: some(rng, 60, 10_000),
             late_max: rng.range(5 * MS, 300 * MS),
-            damage: some(rng, 30, 300),
+            corrupt: some(rng, 30, 300),
         }
     }
 }
@@ -81,11 +81,11 @@ impl Network {
         *u = until.max(*u);
     }
     /// Restores one direction.
-    pub fn mend(&mut self, from: SlotId, to: SlotId) {
+    pub fn heal(&mut self, from: SlotId, to: SlotId) {
         self.cuts.remove(&(from, to));
     }
     /// Restores all links and ends any burst of loss.
-    pub fn mend_all(&mut self) {
+    pub fn heal_all(&mut self) {
         self.cuts.clear();
         self.burst = (0, 0);
     }
@@ -142,7 +142,7 @@ mod tests {
     fn frequencies_are_as_configured_and_order_is_kept_unless_overtaking_is_allowed() {
         let (a, b) = (SlotId(0), SlotId(1));
         let mut rng = Rng::new(3);
-        let mut n = Network::new(NetConfig { loss: 100_000, twice: 50_000, ..NetConfig::CALM });
+        let mut n = Network::new(NetConfig { loss: 100_000, twice: 50_000, ..NetConfig::RELIABLE });
         let mut last = 0;
         for i in 0..50_000 {
             if let [Some(at), _] = n.route(i * 100, a, b, false, &mut rng) {
@@ -155,7 +155,7 @@ mod tests {
         assert!((2_000..2_500).contains(&s.twice), "{s:?}");
         assert_eq!(s.arriving, s.sent - s.lost + s.twice);
 
-        n.config = NetConfig { overtake: 500_000, ..NetConfig::CALM };
+        n.config = NetConfig { overtake: 500_000, ..NetConfig::RELIABLE };
         let at: Vec<u64> = (0..1_000).filter_map(|i| n.route(last + i, a, b, false, &mut rng)[0]).collect();
         assert!(at.windows(2).any(|w| w[1] < w[0]), "nothing was reordered");
     }
@@ -164,13 +164,13 @@ mod tests {
     fn cuts_have_a_direction_and_an_end() {
         let (a, b) = (SlotId(0), SlotId(1));
         let mut rng = Rng::new(1);
-        let mut n = Network::new(NetConfig::CALM);
+        let mut n = Network::new(NetConfig::RELIABLE);
         n.cut(a, b, 1_000);
         assert_eq!(n.route(999, a, b, false, &mut rng), [None, None]);
         assert!(n.route(999, b, a, false, &mut rng)[0].is_some());
         assert!(n.route(1_000, a, b, false, &mut rng)[0].is_some());
         n.cut(a, b, u64::MAX);
-        n.mend_all();
+        n.heal_all();
         assert!(n.route(2_000, a, b, false, &mut rng)[0].is_some());
         assert_eq!(n.stats.cut, 1);
     }

@@ -1,12 +1,12 @@
 //! Runs one seed: builds the system, applies a workload and faults for a simulated minute, lets it recover, and checks
 //! the result.
 
-use crate::actor::{AppAnswer, AppOp, Role, SlotId};
+use crate::actor::{AppOp, AppResult, Role, SlotId};
 use crate::check;
 use crate::coverage::Coverage;
 use crate::faults::{Fault, Faults};
 use crate::history::{History, Record};
-use crate::lock_op::{LockOp, LockSaid};
+use crate::lock_op::{LockOp, LockResult};
 use crate::network::{NetConfig, NetStats};
 use crate::rng::Rng;
 use crate::slot::RATE_MAX;
@@ -21,33 +21,40 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     /// Duration of the phase with workload and faults.
-    pub storm: u64,
+    pub fault_phase: u64,
     /// Time limit for operations to resume after the last fault.
     pub recover: u64,
     /// Time limit for all repairs to finish after the workload stops.
     pub settle: u64,
     /// Maximum clock drift in parts per million. Above [`MAX_ASSUMED_DRIFT`], reads may be stale, but all other
     /// guarantees still hold.
-    pub rates: u64,
+    pub clock_drift: u64,
     /// Inject disk corruption, including lost and misdirected writes.
-    pub damage: bool,
+    pub corruption: bool,
     /// Use production sizes, and add bursts of large operations to the workload.
     pub large: bool,
 }
 
 impl Default for Plan {
     fn default() -> Self {
-        Plan { storm: 60 * S, recover: 60 * S, settle: 120 * S, rates: RATE_MAX, damage: false, large: false }
+        Plan {
+            fault_phase: 60 * S,
+            recover: 60 * S,
+            settle: 120 * S,
+            clock_drift: RATE_MAX,
+            corruption: false,
+            large: false,
+        }
     }
 }
 
 /// Maximum clock drift under which all guarantees hold, in parts per million. Two clocks then differ by up to 5%.
-pub const ASSUMED: u64 = 25_000;
+pub const MAX_ASSUMED_DRIFT: u64 = 25_000;
 /// Operations must resume within this time after the last fault, provided every chunk has enough clean replicas.
-const RESUME: u64 = 5 * S;
+const RESUME_LIMIT: u64 = 5 * S;
 
 /// Number of reads and of writes that each client must complete after the last fault.
-const FLOW: usize = 5;
+const MIN_OPS_AFTER_FAULTS: usize = 5;
 
 /// The reason a run failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,7 +91,7 @@ pub struct Stats {
     /// Time from the last fault until every client had acquired a lock, if no dead client held one.
     pub locked: Option<u64>,
     /// The run ended with a chunk that cannot recover without an operator accepting data loss.
-    pub forsaken: bool,
+    pub needs_operator: bool,
     /// Stale reads that were excused by excessive clock drift.
     pub stale: u64,
     /// Coverage counters.
@@ -113,34 +120,46 @@ struct Run<'a> {
     system: &'a mut dyn System,
     work: Workload,
     faults: Faults,
-    calm: bool,
+    faults_ended: bool,
     /// When the faults ended.
-    calm_at: u64,
+    faults_ended_at: u64,
     resumed: Option<u64>,
     locked: Option<u64>,
-    forsaken: bool,
+    needs_operator: bool,
     stale: Cell<u64>,
-    rates: u64,
+    clock_drift: u64,
 }
 
 /// Runs one seed. `listen` receives the trace lines.
 pub fn run(seed: u64, system: &mut dyn System, plan: Plan, listen: Option<Sink>) -> Outcome {
     let mut rng = Rng::new(seed);
     let config = NetConfig::draw(&mut rng.fork(1));
-    marks::take();
+    marks::take_counts();
     let mut world = World::new(rng.fork(2).next(), config);
-    world.rate_max = plan.rates;
+    world.rate_max = plan.clock_drift;
     if let Some(sink) = listen {
         world.trace.listen(sink);
     }
     system.build(&mut world);
     let work = Workload::new(system.load(), rng.fork(3));
-    let faults = Faults::new(rng.fork(4), plan.damage);
-    let rates = plan.rates;
+    let faults = Faults::new(rng.fork(4), plan.corruption);
+    let rates = plan.clock_drift;
     let (resumed, locked, forsaken, stale) = (None, None, false, Cell::new(0));
-    let mut run = Run { world, system, work, faults, calm: false, calm_at: 0, resumed, locked, forsaken, stale, rates };
-    let failure = run.all(plan).err().map(|mut f| {
-        let how = [(plan.damage, " --damage"), (plan.large, " --large")];
+    let mut run = Run {
+        world,
+        system,
+        work,
+        faults,
+        faults_ended: false,
+        faults_ended_at: 0,
+        resumed,
+        locked,
+        needs_operator: forsaken,
+        stale,
+        clock_drift: rates,
+    };
+    let failure = run.run_phases(plan).err().map(|mut f| {
+        let how = [(plan.corruption, " --damage"), (plan.large, " --large")];
         let how: String = how.iter().filter(|(on, _)| *on).map(|(_, flag)| *flag).collect();
         f.detail = format!("seed {seed}; replay with: sim run --seed {seed}{how} --trace\n{}", f.detail);
         f
@@ -153,7 +172,7 @@ fn failure(reason: impl Into<String>) -> Failure {
 }
 
 impl Run<'_> {
-    fn all(&mut self, plan: Plan) -> Result<(), Failure> {
+    fn run_phases(&mut self, plan: Plan) -> Result<(), Failure> {
         for slot in self.world.all_slots() {
             self.world.start_later(slot, MS);
         }
@@ -161,23 +180,23 @@ impl Run<'_> {
             self.world.mark(MS, MARK_SLOT + slot.0 as u64);
         }
         self.world.mark(2 * S, MARK_FAULT);
-        self.until(plan.storm, |_| false)?;
+        self.until(plan.fault_phase, |_| false)?;
 
-        self.calm = true;
+        self.faults_ended = true;
         self.world.note(|| "FAULTS ENDED".into());
-        self.world.calm();
+        self.world.clear_faults();
         let from = self.world.now();
-        self.calm_at = from;
+        self.faults_ended_at = from;
         self.work.eager = true;
         // The tight limit applies only if no chunk lacks clean replicas and no dead client holds a lock. Otherwise
         // recovery has to wait for a server or a timeout.
-        let available = self.system.whole(&mut self.world);
-        let owners_alive = self.system.locks_alive(&mut self.world);
-        if !self.until(from + plan.recover, |run| run.flows(from))? {
-            self.judge()?;
+        let available = self.system.is_available(&mut self.world);
+        let owners_alive = self.system.are_lock_owners_alive(&mut self.world);
+        if !self.until(from + plan.recover, |run| run.has_io_resumed(from))? {
+            self.check()?;
             // If recovery needs an operator, a stall violates no guarantee.
-            self.forsaken = self.system.forsaken(&mut self.world);
-            if self.forsaken {
+            self.needs_operator = self.system.needs_operator(&mut self.world);
+            if self.needs_operator {
                 return Ok(());
             }
             return Err(self.stalled("operations did not resume after the last fault", plan.recover));
@@ -186,29 +205,29 @@ impl Run<'_> {
         self.resumed = available.then_some(took);
         // Report a slow recovery only at the end, because any other failure is more important.
         let mut late = None;
-        if available && took > RESUME {
+        if available && took > RESUME_LIMIT {
             let ms = took / MS;
             let what = format!("every chunk had enough clean replicas, but operations resumed only after {ms} ms");
-            late = Some(self.stalled(&what, RESUME));
+            late = Some(self.stalled(&what, RESUME_LIMIT));
         }
-        if !self.until(from + plan.recover, |run| run.locks_flow(from))? {
-            self.judge()?;
+        if !self.until(from + plan.recover, |run| run.has_locking_resumed(from))? {
+            self.check()?;
             return Err(self.stalled("locks were not granted after the last fault", plan.recover));
         }
         let took = self.world.now() - from;
-        if available && owners_alive && took > RESUME && late.is_none() {
+        if available && owners_alive && took > RESUME_LIMIT && late.is_none() {
             let what = format!("no dead client held a lock, but locks were granted only after {} ms", took / MS);
-            late = Some(self.stalled(&what, RESUME));
+            late = Some(self.stalled(&what, RESUME_LIMIT));
         }
         self.locked = (available && owners_alive).then_some(took);
         self.work.quiet = true;
         self.world.note(|| "WORKLOAD STOPPED".into());
         let from = self.world.now();
         if !self.until(from + plan.settle, |run| run.work.outstanding() == 0)? {
-            self.judge()?;
+            self.check()?;
             return Err(self.stalled("an operation did not complete", plan.settle));
         }
-        self.judge()?;
+        self.check()?;
         let mut last = String::new();
         let settled = self.until(from + plan.settle, |run| match run.system.settled(&mut run.world) {
             Ok(()) => true,
@@ -236,9 +255,9 @@ impl Run<'_> {
             }
             match mark {
                 None => {}
-                Some(MARK_FAULT) if self.calm => {}
+                Some(MARK_FAULT) if self.faults_ended => {}
                 Some(MARK_FAULT) => {
-                    let next = self.faults.strike(&mut self.world, self.system, &mut self.work.history);
+                    let next = self.faults.inject_next(&mut self.world, self.system, &mut self.work.history);
                     self.world.mark(next, MARK_FAULT);
                 }
                 Some(MARK_PHASE) => {
@@ -258,11 +277,11 @@ impl Run<'_> {
     }
 
     /// Returns true if every client has completed enough reads and writes that began after `from`.
-    fn flows(&self, from: u64) -> bool {
+    fn has_io_resumed(&self, from: u64) -> bool {
         let files = self.system.load().files;
         let enough = |slot: SlotId, which: fn(&AppOp) -> bool| {
             let counts = |r: &Record| r.slot == slot && r.start > from && which(&r.op) && r.op.file() < Some(files);
-            self.work.history.since(from, counts) >= FLOW
+            self.work.history.since(from, counts) >= MIN_OPS_AFTER_FAULTS
         };
         self.world
             .slots_of(Role::Client)
@@ -271,20 +290,20 @@ impl Run<'_> {
     }
 
     /// Returns true if every client has acquired a lock that it requested after `from`.
-    fn locks_flow(&self, from: u64) -> bool {
+    fn has_locking_resumed(&self, from: u64) -> bool {
         let granted = |r: &&Record| {
-            let held = matches!(r.end, Some((_, AppAnswer::Lock(LockSaid::Held { .. }))));
+            let held = matches!(r.end, Some((_, AppResult::Lock(LockResult::Held { .. }))));
             held && r.start > from && matches!(r.op, AppOp::Lock { op: LockOp::Set { wait: true, .. }, .. })
         };
         let after = self.work.history.records.partition_point(|r| r.start <= from);
         let with: BTreeSet<SlotId> =
             self.work.history.records[after..].iter().filter(granted).map(|r| r.slot).collect();
-        self.system.load().guarded.is_none() || self.world.slots_of(Role::Client).iter().all(|s| with.contains(s))
+        self.system.load().counter_file.is_none() || self.world.slots_of(Role::Client).iter().all(|s| with.contains(s))
     }
 
     fn stalled(&mut self, what: &str, limit: u64) -> Failure {
         let mut detail = String::new();
-        if let Some(Record { slot, life: generation, op, start, .. }) = self.work.oldest() {
+        if let Some(Record { slot, generation, op, start, .. }) = self.work.oldest() {
             detail = format!(
                 "oldest pending operation: slot {} generation {generation} {op:?} since {} us\n",
                 slot.0,
@@ -297,12 +316,12 @@ impl Run<'_> {
         Failure { reason: format!("stall: {what} (within {} s)", limit / S), detail }
     }
 
-    fn judge(&self) -> Result<(), Failure> {
-        if self.rates <= ASSUMED {
-            return judge(&self.work.history);
+    fn check(&self) -> Result<(), Failure> {
+        if self.clock_drift <= MAX_ASSUMED_DRIFT {
+            return check_history(&self.work.history);
         }
-        let before = if self.calm { self.calm_at } else { u64::MAX };
-        self.stale.set(judge_loosely(&self.work.history, before)?);
+        let before = if self.faults_ended { self.faults_ended_at } else { u64::MAX };
+        self.stale.set(check_history_allowing_stale_reads(&self.work.history, before)?);
         Ok(())
     }
 
@@ -328,12 +347,12 @@ impl Run<'_> {
             counts: self.world.counts.clone(),
             time: self.world.now(),
             resumed: self.resumed,
-            forsaken: self.forsaken,
+            needs_operator: self.needs_operator,
             locked: self.locked,
             stale: self.stale.get(),
             coverage: {
                 let mut c = self.world.coverage.clone();
-                c.marks();
+                c.collect_marks();
                 c
             },
         }
@@ -347,30 +366,30 @@ fn anomaly(history: &History, (file, block): (u32, u32), a: &check::register::An
 
 /// Checks the history: each block is linearizable, namespace operations ran exactly once, locks are exclusive, and no
 /// counter update is lost.
-pub fn judge(history: &History) -> Result<(), Failure> {
+pub fn check_history(history: &History) -> Result<(), Failure> {
     for (at, (ops, losses)) in history.registers() {
         check::register::check(&ops, &losses).map_err(|a| anomaly(history, at, &a))?;
     }
-    judge_locks(history, true)?;
-    judge_names(history)
+    check_locks(history, true)?;
+    check_namespace(history)
 }
 
 /// Like [`check_history`], but reads that began before `before` may be stale. Returns the number of stale reads.
-pub fn judge_loosely(history: &History, before: u64) -> Result<u64, Failure> {
+pub fn check_history_allowing_stale_reads(history: &History, before: u64) -> Result<u64, Failure> {
     let mut stale = 0;
     for (at, (ops, losses)) in history.registers() {
         let slot = |index: usize| history.records[index].slot;
         stale += check::stale::check(ops, &losses, before, slot).map_err(|a| anomaly(history, at, &a))?;
     }
-    judge_locks(history, false)?;
-    judge_names(history)?;
+    check_locks(history, false)?;
+    check_namespace(history)?;
     Ok(stale)
 }
 
 /// Checks that locks are exclusive and that no counter update is lost. Unless `strict`, plain reads may be stale.
-fn judge_locks(history: &History, strict: bool) -> Result<(), Failure> {
+fn check_locks(history: &History, strict: bool) -> Result<(), Failure> {
     let file = |i: &usize| history.records[*i].op.file().unwrap_or_default();
-    check::exclusion::check(&history.records, &history.over).map_err(|(indexes, text)| Failure {
+    check::exclusion::check(&history.records, &history.ended_sessions).map_err(|(indexes, text)| Failure {
         detail: indexes.last().map_or(String::new(), |i| check::exclusion::print(&history.records, file(i), *i)),
         reason: format!("locks: {text} (operations {indexes:?})"),
     })?;
@@ -380,7 +399,7 @@ fn judge_locks(history: &History, strict: bool) -> Result<(), Failure> {
     })
 }
 
-fn judge_names(history: &History) -> Result<(), Failure> {
+fn check_namespace(history: &History) -> Result<(), Failure> {
     check::names::check(history)
         .map_err(|(index, text)| Failure { reason: format!("names: operation {index}: {text}"), detail: String::new() })
 }

@@ -1,13 +1,13 @@
 //! The driver for scenarios, in which a script controls exactly which messages are lost or delayed and when processes
 //! fail.
 
-use crate::actor::{AppAnswer, AppOp, ByteOp, HostId, SlotId};
+use crate::actor::{AppOp, AppResult, ByteOp, HostId, SlotId};
 use crate::block::Seen;
 use crate::disks::Tear;
 use crate::history::Loss;
 use crate::network::NetConfig;
 use crate::rng::Rng;
-use crate::run::judge;
+use crate::run::check_history;
 use crate::system::System;
 use crate::workload::Workload;
 use crate::world::{Envelope, MS, S, Verdict, World};
@@ -15,11 +15,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 /// How long a script waits for an operation.
-pub const PATIENCE: u64 = 60 * S;
+pub const OPERATION_TIMEOUT: u64 = 60 * S;
 
 /// How long the system must stay settled before the final checks. Newly started processes have not reported their state
 /// yet, so at first it only appears settled.
-const QUIET: u64 = 2 * S;
+const SETTLED_FOR: u64 = 2 * S;
 
 thread_local! {
     static PRINT: Cell<bool> = const { Cell::new(false) };
@@ -31,7 +31,7 @@ pub fn print_traces() {
 }
 
 /// A system on a reliable network, with the history of its application operations.
-pub struct Stage<Sys: System> {
+pub struct Driver<Sys: System> {
     /// The simulated world, for anything the methods below do not cover.
     pub world: World,
     /// The system under test.
@@ -40,10 +40,10 @@ pub struct Stage<Sys: System> {
     pub work: Workload,
 }
 
-impl<Sys: System> Stage<Sys> {
+impl<Sys: System> Driver<Sys> {
     /// Builds and starts the system. Delays are drawn from `seed`, and no frame is lost.
-    pub fn new(mut system: Sys, seed: u64) -> Stage<Sys> {
-        let mut world = World::new(seed, NetConfig::CALM);
+    pub fn new(mut system: Sys, seed: u64) -> Driver<Sys> {
+        let mut world = World::new(seed, NetConfig::RELIABLE);
         if PRINT.get() {
             world.trace.listen(Box::new(|now, line| println!("{:>12.6} {line}", now as f64 / 1e9)));
         }
@@ -52,7 +52,7 @@ impl<Sys: System> Stage<Sys> {
             world.start_later(slot, MS);
         }
         let work = Workload::new(system.load(), Rng::new(seed));
-        Stage { world, system, work }
+        Driver { world, system, work }
     }
 
     /// Advances simulated time by `time` nanoseconds.
@@ -84,13 +84,13 @@ impl<Sys: System> Stage<Sys> {
         self.work.submit(&mut self.world, slot, op).ok_or_else(|| format!("no process is running in slot {}", slot.0))
     }
     /// Waits for an operation.
-    pub fn wait(&mut self, index: usize) -> Result<AppAnswer, String> {
+    pub fn wait(&mut self, index: usize) -> Result<AppResult, String> {
         let what = format!("operation {index}: {:?}", self.work.history.records[index].op);
-        self.run_until(&what, PATIENCE, |s| s.work.history.records[index].end.is_some())?;
-        self.answer(index).ok_or(what)
+        self.run_until(&what, OPERATION_TIMEOUT, |s| s.work.history.records[index].end.is_some())?;
+        self.result(index).ok_or(what)
     }
     /// Returns an operation's result if it has completed.
-    pub fn answer(&self, index: usize) -> Option<AppAnswer> {
+    pub fn result(&self, index: usize) -> Option<AppResult> {
         self.work.history.records[index].end.as_ref().map(|e| e.1.clone())
     }
     /// Starts writing a fresh value to one block; returns the operation and the value.
@@ -106,7 +106,7 @@ impl<Sys: System> Stage<Sys> {
     pub fn write(&mut self, slot: SlotId, file: u32, block: u32) -> Result<u64, String> {
         let (index, value) = self.begin_write(slot, file, block)?;
         match self.wait(index)? {
-            AppAnswer::Done => Ok(value),
+            AppResult::Done => Ok(value),
             other => Err(format!("write of file {file} block {block}: {other:?}")),
         }
     }
@@ -114,7 +114,7 @@ impl<Sys: System> Stage<Sys> {
     pub fn read(&mut self, slot: SlotId, file: u32, block: u32) -> Result<Seen, String> {
         let index = self.begin(slot, AppOp::Read { file, block, count: 1 })?;
         match self.wait(index)? {
-            AppAnswer::Blocks(b) if b.len() == 1 => Ok(b[0]),
+            AppResult::Blocks(b) if b.len() == 1 => Ok(b[0]),
             other => Err(format!("read of file {file} block {block}: {other:?}")),
         }
     }
@@ -123,7 +123,7 @@ impl<Sys: System> Stage<Sys> {
         let value = self.work.value();
         let index = self.begin(slot, AppOp::Write { file, block, values: vec![value], buffered: true })?;
         match self.wait(index)? {
-            AppAnswer::Done => Ok(value),
+            AppResult::Done => Ok(value),
             other => Err(format!("buffered write of file {file} block {block}: {other:?}")),
         }
     }
@@ -131,15 +131,15 @@ impl<Sys: System> Stage<Sys> {
     pub fn truncate(&mut self, slot: SlotId, file: u32, blocks: u32) -> Result<(), String> {
         let index = self.begin(slot, AppOp::Truncate { file, blocks })?;
         match self.wait(index)? {
-            AppAnswer::Done => Ok(()),
+            AppResult::Done => Ok(()),
             other => Err(format!("truncation of file {file} to {blocks} blocks: {other:?}")),
         }
     }
     /// Performs a byte-level operation and waits.
-    pub fn bytes(&mut self, slot: SlotId, file: u32, op: ByteOp) -> Result<AppAnswer, String> {
+    pub fn bytes(&mut self, slot: SlotId, file: u32, op: ByteOp) -> Result<AppResult, String> {
         let index = self.begin(slot, AppOp::Bytes { file, op: op.clone() })?;
         match self.wait(index)? {
-            AppAnswer::Failed(why) => Err(format!("{op:?} of file {file}: {why}")),
+            AppResult::Failed(why) => Err(format!("{op:?} of file {file}: {why}")),
             other => Ok(other),
         }
     }
@@ -147,7 +147,7 @@ impl<Sys: System> Stage<Sys> {
     pub fn flush(&mut self, slot: SlotId, file: u32) -> Result<(), String> {
         let index = self.begin(slot, AppOp::Flush { file })?;
         match self.wait(index)? {
-            AppAnswer::Done => Ok(()),
+            AppResult::Done => Ok(()),
             other => Err(format!("flush of file {file}: {other:?}")),
         }
     }
@@ -162,9 +162,9 @@ impl<Sys: System> Stage<Sys> {
         self.world.network.cut(from, to, u64::MAX);
     }
     /// Restores both directions.
-    pub fn mend(&mut self, a: SlotId, b: SlotId) {
-        self.world.network.mend(a, b);
-        self.world.network.mend(b, a);
+    pub fn heal(&mut self, a: SlotId, b: SlotId) {
+        self.world.network.heal(a, b);
+        self.world.network.heal(b, a);
     }
     /// Passes all future messages through `rule`. Returns an id for [`World::remove_rule`].
     pub fn rule(&mut self, rule: impl FnMut(&Envelope<'_>) -> Verdict + 'static) -> u32 {
@@ -195,10 +195,10 @@ impl<Sys: System> Stage<Sys> {
 
     /// Clears all faults, waits for repairs to finish, and checks the history and the final state.
     pub fn finish(mut self) -> Result<(), String> {
-        self.world.calm();
+        self.world.clear_faults();
         self.work.refresh_all(&self.world);
         let (mut last, mut next, mut since) = (String::new(), 0, None);
-        let done = self.run_until("repairs to finish", 2 * PATIENCE, |s| {
+        let done = self.run_until("repairs to finish", 2 * OPERATION_TIMEOUT, |s| {
             let now = s.world.now();
             if now < next {
                 return false;
@@ -207,7 +207,7 @@ impl<Sys: System> Stage<Sys> {
             // Schedule an event so that time advances even if the system is idle.
             s.world.mark(next, 0);
             match s.system.settled(&mut s.world) {
-                Ok(()) if s.work.outstanding() == 0 => now - *since.get_or_insert(now) >= QUIET,
+                Ok(()) if s.work.outstanding() == 0 => now - *since.get_or_insert(now) >= SETTLED_FOR,
                 Ok(()) => {
                     since = None;
                     false
@@ -221,7 +221,7 @@ impl<Sys: System> Stage<Sys> {
         if let Some(v) = self.world.violations().first() {
             return Err(v.clone());
         }
-        judge(&self.work.history).map_err(|f| format!("{}\n{}", f.reason, f.detail))?;
+        check_history(&self.work.history).map_err(|f| format!("{}\n{}", f.reason, f.detail))?;
         done.map_err(|e| format!("{e} ({last})"))?;
         self.system.inspect(&mut self.world)
     }

@@ -1,6 +1,6 @@
 //! Slots, which run processes, and the hosts whose clocks they use.
 
-use crate::actor::{Actor, AppOp, HostId, Maker, Role, SlotId};
+use crate::actor::{Actor, ActorFactory, AppOp, HostId, Role, SlotId};
 use crate::disks::Disk;
 use crate::rng::Rng;
 use host::memory::MemoryRing;
@@ -80,13 +80,13 @@ pub struct Slot {
     /// The host it belongs to.
     pub host: HostId,
     /// Starts its processes.
-    pub maker: Maker,
+    pub factory: ActorFactory,
     /// The running process, if any.
     pub node: Option<Box<dyn Actor>>,
     /// The node id of the current or most recent process.
     pub id: Option<NodeId>,
     /// Incremented by every start and power loss. Events from earlier generations are ignored.
-    pub life: u32,
+    pub generation: u32,
     /// Work for the next turn.
     pub inbox: Vec<Work>,
     /// When the next turn runs, or `u64::MAX` if none is scheduled.
@@ -98,7 +98,7 @@ pub struct Slot {
     /// A clean shutdown has begun.
     pub stopping: bool,
     /// The disk has failed permanently, so no process starts here again.
-    pub gone: bool,
+    pub disk_failed: bool,
     /// Its disk.
     pub disk: Disk,
     /// Its shared memory.
@@ -110,35 +110,35 @@ pub struct Slot {
     /// This slot is the `part` of another slot.
     pub is_part: bool,
     /// Decides whether a voluntary exit with the given message is expected.
-    pub leaves: Option<Box<dyn FnMut(&str) -> bool>>,
+    pub may_exit: Option<Box<dyn FnMut(&str) -> bool>>,
     /// The nodes this process has exchanged messages with, and the time of the last exchange.
-    pub talked: BTreeMap<NodeId, u64>,
+    pub peers: BTreeMap<NodeId, u64>,
 }
 
 impl Slot {
     /// Creates a slot that has not run a process yet.
-    pub fn new(name: &str, role: Role, host: HostId, ring_size: usize, maker: Maker) -> Slot {
+    pub fn new(name: &str, role: Role, host: HostId, ring_size: usize, maker: ActorFactory) -> Slot {
         Slot {
             name: name.into(),
             role,
             host,
-            maker,
+            factory: maker,
             node: None,
             id: None,
-            life: 0,
+            generation: 0,
             inbox: Vec::new(),
             turn_at: u64::MAX,
             timer_at: u64::MAX,
             frozen_until: 0,
             stopping: false,
-            gone: false,
+            disk_failed: false,
             disk: Disk::new(),
             ring: MemoryRing::new(ring_size),
             part: None,
             is_part: false,
-            leaves: None,
+            may_exit: None,
             ring_size,
-            talked: BTreeMap::new(),
+            peers: BTreeMap::new(),
         }
     }
     /// Installs a newly started process.
@@ -157,7 +157,7 @@ impl Slot {
         self.inbox.clear();
         self.turn_at = u64::MAX;
         self.timer_at = u64::MAX;
-        std::mem::take(&mut self.talked)
+        std::mem::take(&mut self.peers)
     }
 }
 

@@ -1,9 +1,9 @@
 //! The random workload. Every client reads, writes, flushes and changes the namespace, and all operations are recorded
 //! in the history.
 
-use crate::actor::{AppAnswer, AppOp, NameAnswer, NameOp, Role, SlotId};
+use crate::actor::{AppOp, AppResult, NameOp, NameResult, Role, SlotId};
 use crate::history::{History, Record};
-use crate::programs::Programs;
+use crate::lock_workload::LockWorkload;
 use crate::rng::Rng;
 use crate::system::{Load, System};
 use crate::world::{Finished, MS, World};
@@ -18,7 +18,7 @@ const BURST_INTERVAL: u64 = 15_000 * MS;
 
 #[derive(Default)]
 struct Application {
-    life: u32,
+    generation: u32,
     /// Maps the tickets of pending operations to their history indexes.
     open: BTreeMap<u64, usize>,
     /// The file that most operations currently target.
@@ -39,12 +39,12 @@ pub struct Workload {
     mix: (u64, u64, u64),
     /// Percentage of writes that are truncations or zero writes. `buffered` is the percentage of the others that are
     /// buffered.
-    cuts: u64,
+    truncate_percent: u64,
     buffered: u64,
     /// A separate generator for choosing namespace operations.
-    turns: Rng,
+    name_rng: Rng,
     apps: BTreeMap<SlotId, Application>,
-    programs: Option<Programs>,
+    locks: Option<LockWorkload>,
     next_value: u64,
     next_ticket: u64,
     /// Stop submitting new operations.
@@ -63,20 +63,20 @@ impl Workload {
         let mix = (rng.range(25, 60), rng.range(1, 8), names);
         // Use a separate generator so that the rest of the run does not depend on these draws.
         let mut more = rng.fork(17);
-        let cuts = if load.cuts { more.below(3) * 6 } else { 0 };
-        let buffered = if load.cuts && more.percent(50) { more.range(20, 80) } else { 0 };
-        let lockers = load.guarded.map(|file| Programs::new(file, more.fork(19)));
+        let cuts = if load.truncations { more.below(3) * 6 } else { 0 };
+        let buffered = if load.truncations && more.percent(50) { more.range(20, 80) } else { 0 };
+        let lockers = load.counter_file.map(|file| LockWorkload::new(file, more.fork(19)));
         Workload {
             depth,
             pause: rng.range(20, 60) * MS * u64::from(load.clients.max(2)) / 2,
-            turns: rng.clone().fork(18),
+            name_rng: rng.clone().fork(18),
             mix,
-            cuts,
+            truncate_percent: cuts,
             buffered,
             load,
             rng,
             apps: BTreeMap::new(),
-            programs: lockers,
+            locks: lockers,
             next_value: 0,
             next_ticket: 0,
             quiet: false,
@@ -87,7 +87,7 @@ impl Workload {
 
     /// Counts the operations that can still complete, which excludes those of dead clients.
     pub fn outstanding(&self) -> usize {
-        let lockers = self.programs.as_ref().map_or(0, Programs::at_work);
+        let lockers = self.locks.as_ref().map_or(0, LockWorkload::active);
         self.apps.values().map(|a| a.open.len()).sum::<usize>() + lockers
     }
     /// Returns the oldest pending operation, for failure reports.
@@ -106,26 +106,26 @@ impl Workload {
     pub fn submit(&mut self, world: &mut World, slot: SlotId, op: AppOp) -> Option<usize> {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
-        let generation = world.slot(slot).life;
+        let generation = world.slot(slot).generation;
         if !world.submit(slot, ticket, op.clone()) {
             return None;
         }
         let app = self.apps.entry(slot).or_default();
-        if app.life != generation {
+        if app.generation != generation {
             // Operations left pending by an earlier process never complete.
-            *app = Application { life: generation, ..Application::default() };
+            *app = Application { generation, ..Application::default() };
         }
         if let AppOp::Name(op) = op {
             app.naming = Some(op.dir().unwrap_or(slot.0 as u32));
         }
         app.open.insert(ticket, self.history.records.len());
-        self.history.records.push(Record { slot, life: generation, op, start: world.now(), end: None });
+        self.history.records.push(Record { slot, generation, op, start: world.now(), end: None });
         Some(self.history.records.len() - 1)
     }
 
     /// Records the completion of an operation.
     pub fn finished(&mut self, now: u64, f: Finished) {
-        let Some(app) = self.apps.get_mut(&f.slot).filter(|a| a.life == f.life) else { return };
+        let Some(app) = self.apps.get_mut(&f.slot).filter(|a| a.generation == f.generation) else { return };
         let Some(index) = app.open.remove(&f.ticket) else { return };
         let r = &mut self.history.records[index];
         if matches!(r.op, AppOp::Name(_)) {
@@ -137,22 +137,22 @@ impl Workload {
     pub fn collect(&mut self, world: &mut World, system: &mut dyn System) {
         let mut locks = false;
         for f in world.take_finished() {
-            locks |= matches!(f.answer, AppAnswer::Lock(_));
+            locks |= matches!(f.answer, AppResult::Lock(_));
             self.finished(world.now(), f);
         }
         if locks {
-            for session in system.sessions_over() {
-                self.history.over.entry(session).or_insert(world.now());
+            for session in system.take_ended_sessions() {
+                self.history.ended_sessions.entry(session).or_insert(world.now());
             }
         }
     }
 
     /// Discards the pending operations of a client that has died or restarted.
     fn refresh(&mut self, world: &World, slot: SlotId) {
-        let generation = world.slot(slot).life;
+        let generation = world.slot(slot).generation;
         let up = world.is_up(slot);
         if let Some(app) = self.apps.get_mut(&slot)
-            && (app.life != generation || !up)
+            && (app.generation != generation || !up)
         {
             app.open.clear();
             app.naming = None;
@@ -170,12 +170,12 @@ impl Workload {
         // Shorten the pauses while recovery time is measured, so that the workload's own delays do not count.
         let pause = MS + self.rng.below(if self.eager && !self.quiet { self.pause.min(10 * MS) } else { self.pause });
         self.refresh(world, slot);
-        let mut lockers = self.programs.take();
+        let mut lockers = self.locks.take();
         if let Some(p) = &mut lockers {
             p.turn(self, world, slot);
         }
         let theirs = lockers.as_ref().map_or(0, |p| p.busy(slot));
-        self.programs = lockers;
+        self.locks = lockers;
         let open = self.apps.get(&slot).map_or(0, |a| a.open.len().saturating_sub(theirs) as u64);
         if !self.quiet && open < self.depth && world.is_up(slot) {
             let op = self.choose(slot);
@@ -225,10 +225,10 @@ impl Workload {
         let block = first + self.rng.below(u64::from(length - count + 1)) as u32;
         let dice = self.rng.below(100);
         let (w, f, n) = self.mix;
-        let cut = self.cuts > 0 && self.rng.below(100) < self.cuts;
+        let cut = self.truncate_percent > 0 && self.rng.below(100) < self.truncate_percent;
         let buffered = self.buffered > 0 && self.rng.below(100) < self.buffered;
         Some(if dice < w && cut {
-            self.cut(file, block, count)
+            self.truncate_or_zero(file, block, count)
         } else if dice < w {
             AppOp::Write { file, block, values: (0..count).map(|_| self.value()).collect(), buffered }
         } else if dice < w + f {
@@ -239,7 +239,7 @@ impl Workload {
             AppOp::Read { file, block, count }
         })
     }
-    fn cut(&mut self, file: u32, block: u32, count: u32) -> AppOp {
+    fn truncate_or_zero(&mut self, file: u32, block: u32, count: u32) -> AppOp {
         match self.rng.below(3) {
             0 => AppOp::Zero { file, block, count, discard: self.rng.percent(50) },
             _ => AppOp::Truncate { file, blocks: if self.rng.percent(15) { 0 } else { block + count - 1 } },
@@ -248,21 +248,21 @@ impl Workload {
     /// Picks an operation in the client's own directory or a shared one. Returns `None` if the shared directory is in
     /// use.
     fn name_op(&mut self, own: u32) -> Option<NameOp> {
-        if !self.turns.percent(50) {
+        if !self.name_rng.percent(50) {
             return Some(self.name_op_in(own));
         }
-        let dir = SHARED.start + self.turns.below(SHARED.len() as u64) as u32;
+        let dir = SHARED.start + self.name_rng.below(SHARED.len() as u64) as u32;
         if self.apps.values().any(|a| a.naming == Some(dir)) {
             return None;
         }
         // Use few names and many lookups, so that clients often change what others have cached.
-        let name = self.turns.below(2) as u32;
-        Some(match self.turns.below(10) {
+        let name = self.name_rng.below(2) as u32;
+        Some(match self.name_rng.below(10) {
             0..2 => NameOp::Create { dir, name },
             2 => NameOp::Remove { dir, name },
             3 => NameOp::Replace { dir, name, to: 1 - name },
             4 => NameOp::Exchange { dir, name, to: 1 - name },
-            _ => NameOp::Find { dir, name },
+            _ => NameOp::Lookup { dir, name },
         })
     }
     fn name_op_in(&mut self, dir: u32) -> NameOp {
@@ -272,19 +272,19 @@ impl Workload {
             4..6 => NameOp::Remove { dir, name },
             6..8 => {
                 let to = (name + 1 + self.rng.below(5) as u32) % 6;
-                match self.turns.below(4) {
+                match self.name_rng.below(4) {
                     0 | 1 => NameOp::Rename { dir, name, to },
                     2 => NameOp::Replace { dir, name, to },
                     _ => NameOp::Exchange { dir, name, to },
                 }
             }
-            _ if self.turns.percent(20) => NameOp::Tmp { dir },
-            _ => NameOp::Find { dir, name },
+            _ if self.name_rng.percent(20) => NameOp::Tmp { dir },
+            _ => NameOp::Lookup { dir, name },
         }
     }
 }
 
 /// Returns true if the application sees this result as a success.
-pub fn well(answer: &AppAnswer) -> bool {
-    !matches!(answer, AppAnswer::Failed(_) | AppAnswer::Name(NameAnswer::Exists | NameAnswer::Missing))
+pub fn is_success(answer: &AppResult) -> bool {
+    !matches!(answer, AppResult::Failed(_) | AppResult::Name(NameResult::Exists | NameResult::Missing))
 }

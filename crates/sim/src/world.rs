@@ -5,7 +5,7 @@ mod messages;
 
 pub use messages::{Envelope, Rule, Verdict};
 
-use crate::actor::{AppAnswer, AppOp, Birth, HostId, Maker, Role, SlotId};
+use crate::actor::{ActorFactory, AppOp, AppResult, HostId, Role, SlotId, StartContext};
 use crate::coverage::Coverage;
 use crate::disks::Tear;
 use crate::network::{NetConfig, Network};
@@ -31,13 +31,13 @@ const CONNECTED: u64 = 10 * S;
 enum Event {
     Deliver { from: NodeId, to: NodeId, frame: Encoded },
     Reset { to: NodeId, from: NodeId },
-    Disk { slot: SlotId, life: u32, number: u64 },
-    Turn { slot: SlotId, life: u32 },
-    Timer { slot: SlotId, life: u32 },
+    Disk { slot: SlotId, generation: u32, number: u64 },
+    Turn { slot: SlotId, generation: u32 },
+    Timer { slot: SlotId, generation: u32 },
     Start { slot: SlotId },
     PowerOn { host: HostId },
     DiskSpeed { slot: SlotId },
-    KillUnlessStopped { slot: SlotId, life: u32 },
+    KillUnlessStopped { slot: SlotId, generation: u32 },
     Mark(u64),
 }
 
@@ -47,11 +47,11 @@ pub struct Finished {
     /// The client that ran it.
     pub slot: SlotId,
     /// The generation of that client's slot.
-    pub life: u32,
+    pub generation: u32,
     /// Its ticket.
     pub ticket: u64,
     /// Its result.
-    pub answer: AppAnswer,
+    pub answer: AppResult,
 }
 
 /// All simulated hosts, processes and pending events.
@@ -120,7 +120,7 @@ impl World {
         HostId(self.hosts.len() - 1)
     }
     /// Adds a slot; the process is started by [`Self::start`]. `ring` is the size of its shared memory in bytes.
-    pub fn add_slot(&mut self, name: &str, role: Role, host: HostId, ring: usize, maker: Maker) -> SlotId {
+    pub fn add_slot(&mut self, name: &str, role: Role, host: HostId, ring: usize, maker: ActorFactory) -> SlotId {
         self.slots.push(Slot::new(name, role, host, ring, maker));
         SlotId(self.slots.len() - 1)
     }
@@ -216,29 +216,29 @@ impl World {
             Event::Reset { to, from } => {
                 self.trace.hash(at, 2, self.names.get(&to).map_or(u64::MAX, |s| s.0 as u64));
                 self.note(|| format!("{to} <- reset of {from}"));
-                self.give(to, Input::Reset(from));
+                self.send_input(to, Input::Reset(from));
             }
-            Event::Disk { slot, life: generation, number } => {
-                if self.slots[slot.0].life == generation
+            Event::Disk { slot, generation, number } => {
+                if self.slots[slot.0].generation == generation
                     && let Some((tag, done)) = self.slots[slot.0].disk.complete(number)
                 {
                     self.trace.hash(at, 3, tag.0);
-                    self.work(slot, Work::Input(Box::new(Input::Disk(tag, done))));
+                    self.enqueue(slot, Work::Input(Box::new(Input::Disk(tag, done))));
                 }
             }
-            Event::Turn { slot, life: generation } => self.turn(slot, generation),
-            Event::Timer { slot, life: generation } => {
+            Event::Turn { slot, generation } => self.turn(slot, generation),
+            Event::Timer { slot, generation } => {
                 let s = &mut self.slots[slot.0];
-                if s.life == generation && s.timer_at == at {
+                if s.generation == generation && s.timer_at == at {
                     s.timer_at = u64::MAX;
-                    self.work(slot, Work::Input(Box::new(Input::Time)));
+                    self.enqueue(slot, Work::Input(Box::new(Input::Time)));
                 }
             }
             Event::Start { slot } => self.start(slot),
             Event::PowerOn { host } => self.power_on(host),
             Event::DiskSpeed { slot } => self.slots[slot.0].disk.slowness = 1,
-            Event::KillUnlessStopped { slot, life: generation } => {
-                if self.slots[slot.0].life == generation && self.is_up(slot) {
+            Event::KillUnlessStopped { slot, generation } => {
+                if self.slots[slot.0].generation == generation && self.is_up(slot) {
                     self.count("stop.timeout");
                     self.kill(slot);
                 }
@@ -256,15 +256,15 @@ impl World {
 
     // ---- processes ----
 
-    fn give(&mut self, to: NodeId, input: Input) {
+    fn send_input(&mut self, to: NodeId, input: Input) {
         if let Some(slot) = self.names.get(&to).copied()
             && self.slots[slot.0].id == Some(to)
         {
-            self.work(slot, Work::Input(Box::new(input)));
+            self.enqueue(slot, Work::Input(Box::new(input)));
         }
     }
     /// Queues work for a process. Its event loop runs shortly afterwards, or when it is resumed.
-    fn work(&mut self, slot: SlotId, work: Work) {
+    fn enqueue(&mut self, slot: SlotId, work: Work) {
         let delay = self.rng.range(US, 15 * US);
         let now = self.now;
         let s = &mut self.slots[slot.0];
@@ -274,26 +274,26 @@ impl World {
         s.inbox.push(work);
         if s.turn_at == u64::MAX {
             s.turn_at = (now + delay).max(s.frozen_until);
-            let (at, generation) = (s.turn_at, s.life);
-            self.push(at, Event::Turn { slot, life: generation });
+            let (at, generation) = (s.turn_at, s.generation);
+            self.push(at, Event::Turn { slot, generation });
         }
     }
 
     fn turn(&mut self, slot: SlotId, generation: u32) {
         let now = self.now;
         let s = &mut self.slots[slot.0];
-        if s.life != generation || s.node.is_none() {
+        if s.generation != generation || s.node.is_none() {
             return;
         }
         if s.frozen_until > now {
             s.turn_at = s.frozen_until;
             let at = s.turn_at;
-            return self.push(at, Event::Turn { slot, life: generation });
+            return self.push(at, Event::Turn { slot, generation });
         }
         s.turn_at = u64::MAX;
         let local = self.hosts[s.host.0].local(now);
         let Some(node) = s.node.as_mut() else { return };
-        node.disk_is_full(now < s.disk.full_until);
+        node.set_disk_full(now < s.disk.full_until);
         let mut fx = Effects::default();
         let mut stopping = None;
         for work in std::mem::take(&mut s.inbox) {
@@ -323,19 +323,19 @@ impl World {
             let done = app.finished();
             self.finished.extend(done.into_iter().map(|(ticket, answer)| Finished {
                 slot,
-                life: generation,
+                generation,
                 ticket,
                 answer,
             }));
         }
-        self.carry_out(slot, fx);
+        self.apply_effects(slot, fx);
         if stopping == Some(false) {
             self.kill(slot);
         }
-        self.look_after(slot);
+        self.after_turn(slot);
     }
 
-    fn carry_out(&mut self, slot: SlotId, fx: Effects) {
+    fn apply_effects(&mut self, slot: SlotId, fx: Effects) {
         for line in fx.log {
             if let Some(name) = line.strip_prefix("cover ") {
                 self.count(name);
@@ -348,8 +348,8 @@ impl World {
             self.note(|| format!("{name} exits: {why}"));
             if self.slots[slot.0].disk.failing {
                 self.count("exited after a disk error");
-            } else if self.slots[slot.0].leaves.as_mut().is_some_and(|leaves| leaves(&why)) {
-                return self.renew(slot);
+            } else if self.slots[slot.0].may_exit.as_mut().is_some_and(|leaves| leaves(&why)) {
+                return self.replace_server(slot);
             } else {
                 self.violation(format!("{name} exited unexpectedly: {why}"));
             }
@@ -358,10 +358,10 @@ impl World {
         for (to, msg) in fx.send {
             self.send(slot, to, msg);
         }
-        let (generation, begins) = (self.slots[slot.0].life, self.slots[slot.0].disk.stuck_until.max(self.now));
+        let (generation, begins) = (self.slots[slot.0].generation, self.slots[slot.0].disk.stuck_until.max(self.now));
         for (tag, op) in fx.disk {
             match self.slots[slot.0].disk.submit(tag, op, &mut self.rng) {
-                Ok((number, time)) => self.push(begins + time, Event::Disk { slot, life: generation, number }),
+                Ok((number, time)) => self.push(begins + time, Event::Disk { slot, generation, number }),
                 Err(what) => {
                     let name = self.slots[slot.0].name.clone();
                     return self.violation(format!("{name}: {what}"));
@@ -371,7 +371,7 @@ impl World {
     }
 
     /// Replaces a server that has left the cluster with a new one on an empty disk.
-    fn renew(&mut self, slot: SlotId) {
+    fn replace_server(&mut self, slot: SlotId) {
         self.count("left");
         self.kill(slot);
         let s = &mut self.slots[slot.0];
@@ -384,12 +384,12 @@ impl World {
         self.start_later(slot, after);
     }
     /// Sets the callback that decides whether a voluntary exit is expected. If it is, a new server takes the slot.
-    pub fn may_leave(&mut self, slot: SlotId, leaves: Box<dyn FnMut(&str) -> bool>) {
-        self.slots[slot.0].leaves = Some(leaves);
+    pub fn allow_exit(&mut self, slot: SlotId, leaves: Box<dyn FnMut(&str) -> bool>) {
+        self.slots[slot.0].may_exit = Some(leaves);
     }
 
     /// Reschedules the process's timer after a turn, or ends the process if its clean shutdown is complete.
-    fn look_after(&mut self, slot: SlotId) {
+    fn after_turn(&mut self, slot: SlotId) {
         let s = &mut self.slots[slot.0];
         let Some(node) = &s.node else { return };
         if s.stopping && node.stopped() {
@@ -400,8 +400,8 @@ impl World {
         if at != s.timer_at {
             s.timer_at = at;
             if at != u64::MAX {
-                let generation = s.life;
-                self.push(at, Event::Timer { slot, life: generation });
+                let generation = s.generation;
+                self.push(at, Event::Timer { slot, generation });
             }
         }
     }
@@ -414,14 +414,14 @@ impl World {
     /// Starts a process in a slot that has none and whose host has power.
     pub fn start(&mut self, slot: SlotId) {
         if !self.slots[slot.0].is_part {
-            let part = self.slots[slot.0].part.filter(|_| !self.is_up(slot) && !self.slots[slot.0].gone);
+            let part = self.slots[slot.0].part.filter(|_| !self.is_up(slot) && !self.slots[slot.0].disk_failed);
             part.into_iter().for_each(|p| self.start_one(p));
             self.start_one(slot);
         }
     }
     fn start_one(&mut self, slot: SlotId) {
         let host = self.slots[slot.0].host;
-        if self.is_up(slot) || !self.hosts[host.0].power || self.slots[slot.0].gone {
+        if self.is_up(slot) || !self.hosts[host.0].power || self.slots[slot.0].disk_failed {
             return;
         }
         let (now, seed) = (self.now, self.rng.next());
@@ -429,17 +429,18 @@ impl World {
         let h = &self.hosts[host.0];
         let (local, wall, boot) = (h.local(now), h.wall(now), BootVerifier(h.boot));
         let s = &mut self.slots[slot.0];
-        s.life += 1;
+        s.generation += 1;
         let (disk, ring) = (s.disk.memory.clone(), s.ring.clone());
-        let ctx = Birth { slot, life: s.life, now: local, wall, incarnation, seed, boot, disk, ring };
-        match (s.maker)(ctx) {
+        let ctx =
+            StartContext { slot, generation: s.generation, now: local, wall, incarnation, seed, boot, disk, ring };
+        match (s.factory)(ctx) {
             Ok(node) => {
-                let (id, generation) = (node.id(), s.life);
+                let (id, generation) = (node.id(), s.generation);
                 s.begin(node);
                 self.names.insert(id, slot);
                 self.trace.hash(now, 4, slot.0 as u64);
                 self.note(|| format!("{id} starts, generation {generation}"));
-                self.work(slot, Work::Input(Box::new(Input::Time)));
+                self.enqueue(slot, Work::Input(Box::new(Input::Time)));
             }
             Err(why) => {
                 let name = s.name.clone();
@@ -480,9 +481,9 @@ impl World {
         let s = &mut self.slots[slot.0];
         if s.node.is_some() && !s.stopping {
             s.stopping = true;
-            let generation = s.life;
-            self.work(slot, Work::Stop);
-            self.push(self.now + 5 * S, Event::KillUnlessStopped { slot, life: generation });
+            let generation = s.generation;
+            self.enqueue(slot, Work::Stop);
+            self.push(self.now + 5 * S, Event::KillUnlessStopped { slot, generation });
         }
     }
     /// Pauses the process for `time`. It then receives all queued input at once.
@@ -502,7 +503,7 @@ impl World {
             s.end();
             s.disk.power_cut(tear, &mut self.rng);
             s.ring = MemoryRing::new(s.ring_size);
-            s.life += 1;
+            s.generation += 1;
         }
     }
     /// Boots a host with a new clock. Its processes start within half a second.
@@ -527,9 +528,9 @@ impl World {
     }
     /// Clears all faults: restores power, restarts processes, heals the network, and ends slowdowns and pauses. Failed
     /// disks stay failed.
-    pub fn calm(&mut self) {
-        self.network.config = NetConfig::CALM;
-        self.network.mend_all();
+    pub fn clear_faults(&mut self) {
+        self.network.config = NetConfig::RELIABLE;
+        self.network.heal_all();
         for host in (0..self.hosts.len()).map(HostId) {
             self.power_on(host);
         }
@@ -537,14 +538,14 @@ impl World {
             let now = self.now;
             let s = &mut self.slots[slot.0];
             s.disk.slowness = 1;
-            s.disk.lie = None;
+            s.disk.write_fault = None;
             s.disk.full_until = 0;
             let frozen = s.frozen_until > now;
             s.frozen_until = 0;
             if frozen && s.turn_at != u64::MAX {
                 s.turn_at = now + MS;
-                let generation = s.life;
-                self.push(now + MS, Event::Turn { slot, life: generation });
+                let generation = s.generation;
+                self.push(now + MS, Event::Turn { slot, generation });
             }
             if !self.is_up(slot) {
                 self.start_later(slot, MS);
@@ -554,12 +555,12 @@ impl World {
     /// The disk of a slot fails every write from now on.
     pub fn fail_disk(&mut self, slot: SlotId) {
         if let Some(part) = self.slots[slot.0].part {
-            self.slots[part.0].gone = true;
+            self.slots[part.0].disk_failed = true;
         }
         self.note(|| format!("the disk of slot {} fails", slot.0));
         let s = &mut self.slots[slot.0];
         s.disk.failing = true;
-        s.gone = true;
+        s.disk_failed = true;
     }
 
     /// Submits an operation to the slot's process. Returns false if none is running.
@@ -567,7 +568,7 @@ impl World {
         let up = self.is_up(slot);
         if up {
             self.note(|| format!("slot {} application: #{ticket} {op:?}", slot.0));
-            self.work(slot, Work::Submit(ticket, op));
+            self.enqueue(slot, Work::Submit(ticket, op));
         }
         up
     }

@@ -1,10 +1,10 @@
 //! Tests that idle mounts add no messages for an active one.
 #![cfg(feature = "cluster")]
 
-use sim::actor::{AppAnswer, AppOp, NameOp, Role};
-use sim::cluster::{Cluster, Shape};
+use sim::actor::{AppOp, AppResult, NameOp, Role};
+use sim::cluster::{Cluster, ClusterConfig};
 use sim::coverage::kind;
-use sim::scenario::Stage;
+use sim::scenario::Driver;
 use sim::world::{MS, S, Verdict};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ const SESSION: [&str; 2] = ["Renew", "RenewOk"];
 /// Counts messages by kind, for the first client while it works on its own files and for all other clients during that
 /// time. Each other client has written a file earlier and still holds its lease.
 fn messages(clients: u32) -> Result<(Counts, Counts), String> {
-    let shape = Shape { clients, files: clients, ..Shape::default() };
-    let mut stage = Stage::new(Cluster::new(shape), 7);
+    let shape = ClusterConfig { clients, files: clients, ..ClusterConfig::default() };
+    let mut stage = Driver::new(Cluster::new(shape), 7);
     let slots = stage.world.slots_of(Role::Client);
     stage.run_for(2 * S);
     for (file, slot) in (0..).zip(&slots) {
@@ -41,12 +41,12 @@ fn messages(clients: u32) -> Result<(Counts, Counts), String> {
             AppOp::Name(NameOp::Create { dir: 0, name: n }),
             AppOp::Write { file: 0, block: n, values: vec![1_000_000 + u64::from(n)], buffered: false },
             AppOp::Read { file: 0, block: n, count: 1 },
-            AppOp::Name(NameOp::Find { dir: 0, name: n }),
+            AppOp::Name(NameOp::Lookup { dir: 0, name: n }),
             AppOp::Flush { file: 0 },
         ];
         for op in ops {
             let index = stage.begin(active, op.clone())?;
-            if let AppAnswer::Failed(why) = stage.wait(index)? {
+            if let AppResult::Failed(why) = stage.wait(index)? {
                 return Err(format!("{op:?}: {why}"));
             }
             // Let follow-up messages go out before the next operation.

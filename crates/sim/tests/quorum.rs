@@ -27,7 +27,7 @@ fn the_correct_register_passes_under_substantial_load_and_faults() {
 
 #[test]
 fn runs_are_determined_by_their_seed() {
-    let once = |seed| run(seed, &mut Quorum::new(None), Plan { storm: 10 * S, ..Plan::default() }, None);
+    let once = |seed| run(seed, &mut Quorum::new(None), Plan { fault_phase: 10 * S, ..Plan::default() }, None);
     let (a, b, c) = (once(5), once(5), once(6));
     assert_eq!((a.hash, &a.stats), (b.hash, &b.stats));
     assert_ne!(a.hash, c.hash);
@@ -35,7 +35,7 @@ fn runs_are_determined_by_their_seed() {
     let lines = Rc::new(Cell::new(0));
     let counter = lines.clone();
     let sink = Box::new(move |_: u64, _: &str| counter.set(counter.get() + 1));
-    let watched = run(5, &mut Quorum::new(None), Plan { storm: 10 * S, ..Plan::default() }, Some(sink));
+    let watched = run(5, &mut Quorum::new(None), Plan { fault_phase: 10 * S, ..Plan::default() }, Some(sink));
     assert_eq!(watched.hash, a.hash);
     assert!(lines.get() > 1_000);
 }
@@ -44,7 +44,7 @@ fn runs_are_determined_by_their_seed() {
 fn every_planted_bug_is_found() {
     for (name, bug) in Bug::ALL {
         let found = (1..=60).find_map(|seed| {
-            let plan = Plan { storm: 40 * S, recover: 20 * S, settle: 20 * S, ..Plan::default() };
+            let plan = Plan { fault_phase: 40 * S, recover: 20 * S, settle: 20 * S, ..Plan::default() };
             let o = run(seed, &mut Quorum::new(Some(bug)), plan, None);
             o.failure.map(|f| (seed, f.reason))
         });
@@ -55,7 +55,7 @@ fn every_planted_bug_is_found() {
 
 #[test]
 fn a_script_finds_the_missing_write_back_and_passes_without_the_bug() {
-    let (_, _, script) = sim::kept::scenarios("quorum")[0];
+    let (_, _, script) = sim::catalog::scenarios("quorum")[0];
     assert_eq!(script(None), Ok(()));
     let e = script(Some("no-write-back")).unwrap_err();
     assert!(e.contains("has to be both before and after"), "{e}");

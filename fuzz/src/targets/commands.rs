@@ -18,7 +18,7 @@ const SNAPSHOT: &[u8] = include_bytes!("../../../crates/core/meta-state/tests/go
 fn commands() -> Vec<Vec<u8>> {
     let id = |seq| OpId { session: SessionId(1), slot: 0, seq };
     let new = || NewInode { mode: 0o755, uid: 0, gid: 0, mtime: None, exact: true };
-    let op = |seq, op| Command::Op { id: id(seq), time: 1, op, place: None, keepers: vec![] };
+    let op = |seq, op| Command::Op { id: id(seq), time: 1, op, place: None, openers: vec![] };
     let (parent, name) = (InodeId(1), b"a".to_vec());
     let layout = Layout::default();
     let all = [
@@ -28,7 +28,7 @@ fn commands() -> Vec<Vec<u8>> {
         op(2, MetaOp::Unlink { parent, name: name.clone(), keep: true }),
         op(3, MetaOp::Symlink { parent, name, new: new(), target: b"to".to_vec() }),
         Command::CloseSession { session: SessionId(1), time: 2 },
-        Command::MintCopies { chunk: types::ChunkId(1), count: 2 },
+        Command::MintReplicaIds { chunk: types::ChunkId(1), count: 2 },
         Command::SetSetting { key: "k".into(), value: "v".into() },
         Command::Batch(vec![Command::Event { time: 1, text: "t".into() }]),
     ];

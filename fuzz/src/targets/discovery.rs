@@ -2,7 +2,7 @@
 //! and bootstrap lists.
 
 use super::Target;
-use discovery::dns::message::{Answer, Kind, Question};
+use discovery::dns::message::{Answer, Question, RecordType};
 use discovery::dns::transfer::Transfer;
 use discovery::zeroconf::browser::Browser;
 use discovery::zeroconf::responder::{Responder, Service};
@@ -43,9 +43,9 @@ fn fix_reply_header(b: &mut Vec<u8>) {
     }
 }
 fn answer(b: &[u8]) -> Result<(), String> {
-    for (name, kind) in [(SRV, Kind::Srv), (TXT, Kind::Txt), ("s1.pstorage.test", Kind::A)] {
+    for (name, kind) in [(SRV, RecordType::Srv), (TXT, RecordType::Txt), ("s1.pstorage.test", RecordType::A)] {
         let q = Question::new(ID, name, kind).map_err(|e| e.to_string())?;
-        match q.answer(b) {
+        match q.parse_response(b) {
             Some(Ok(Answer::Records(all))) if all.is_empty() => {
                 return Err("a reply was accepted with an empty record list".into());
             }
@@ -65,12 +65,12 @@ fn transfer(mut b: &[u8]) -> Result<(), String> {
     while let Some((len, rest)) = b.split_first_chunk::<2>() {
         let len = usize::from(u16::from_be_bytes(*len)).min(rest.len());
         let (message, rest) = rest.split_at(len);
-        if !matches!(t.message(message.to_vec(), 0), Ok(false)) {
+        if !matches!(t.on_message(message.to_vec(), 0), Ok(false)) {
             break;
         }
         b = rest;
     }
-    let zone = t.zone();
+    let zone = t.into_zone();
     let fits = zone.clusters.len() <= CLUSTERS_MAX && zone.clusters.values().all(|s| s.len() <= SERVERS_MAX);
     if fits { Ok(()) } else { Err("the zone exceeds the cluster or server limit".into()) }
 }
@@ -80,7 +80,7 @@ fn service() -> Service {
 }
 fn packets() -> Vec<Vec<u8>> {
     let mut r = Responder::new(&service());
-    let query = Browser::default().questions();
+    let query = Browser::default().build_query();
     let reply = r.answer(&query, 5353, Duration::ZERO).map(|a| a.bytes);
     [query, r.announcement(false, Duration::ZERO), r.announcement(true, Duration::ZERO)]
         .into_iter()
@@ -90,12 +90,12 @@ fn packets() -> Vec<Vec<u8>> {
 fn packet(b: &[u8]) -> Result<(), String> {
     let mut browser = Browser::default();
     // Add a known service first, so that the input can refer to it.
-    browser.packet(&Responder::new(&service()).announcement(false, Duration::ZERO), None);
-    browser.packet(b, Some(1));
-    if browser.clusters().iter().any(|c| !discovery::is_name(&c.name)) {
+    browser.on_packet(&Responder::new(&service()).announcement(false, Duration::ZERO), None);
+    browser.on_packet(b, Some(1));
+    if browser.clusters().iter().any(|c| !discovery::is_valid_cluster_name(&c.name)) {
         return Err("a cluster with an invalid name was accepted".into());
     }
-    let query = browser.questions();
+    let query = browser.build_query();
     for port in [5353, 4000] {
         let mut r = Responder::new(&service());
         r.answer(&query, port, Duration::ZERO);
@@ -115,10 +115,10 @@ fn lists() -> Vec<Vec<u8>> {
 }
 fn bootstrap(b: &[u8]) -> Result<(), String> {
     let read = list::parse(&String::from_utf8_lossy(b));
-    read.bad.iter().for_each(|bad| drop(bad.to_string()));
+    read.invalid.iter().for_each(|bad| drop(bad.to_string()));
     let text: Vec<String> = read.addresses.iter().map(|a| a.to_string()).collect();
     let again = list::parse(&text.join(";"));
-    if again.addresses == read.addresses && again.bad.is_empty() {
+    if again.addresses == read.addresses && again.invalid.is_empty() {
         Ok(())
     } else {
         Err(format!("{read:?} round-trips to {again:?}"))

@@ -2,7 +2,7 @@
 //! be rejected or open with the same contents every time, and must never cause a panic.
 
 use super::{Target, embedded_crc, read_u32, write_u32};
-use host::disk::Folder;
+use host::disk::Directory;
 use host::memory::MemoryDisk;
 use journal::{BatchHeader, RecordHead, Start, encode_batch};
 use types::BootVerifier;
@@ -125,11 +125,11 @@ fn open_store(b: &[u8], only: Option<&str>) -> Result<(), String> {
     apply_edits(&mut disk, &found, b);
     let options = || chunk_store::OpenOptions::new(BootVerifier(77));
     let Ok((first, _)) = chunk_store::open(&mut disk.clone(), None, options()) else { return Ok(()) };
-    let was: Vec<_> = first.copies().map(|c| (c.chunk, c.copy, c.last)).collect();
+    let was: Vec<_> = first.replicas().map(|c| (c.chunk, c.copy, c.last)).collect();
     drop(first);
     match chunk_store::open(&mut disk.clone(), None, options()) {
         Ok((second, _)) => {
-            let now: Vec<_> = second.copies().map(|c| (c.chunk, c.copy, c.last)).collect();
+            let now: Vec<_> = second.replicas().map(|c| (c.chunk, c.copy, c.last)).collect();
             if was == now { Ok(()) } else { Err(format!("reopening changed the replicas from {was:?} to {now:?}")) }
         }
         Err(e) => Err(format!("failed to reopen a store that opened once: {e}")),
@@ -194,11 +194,11 @@ fn batch(b: &[u8]) -> Result<(), String> {
         let base = journal::JOURNAL_DATA_START;
         let f = disk.create("journal", base + size).map_err(|e| e.to_string())?;
         disk.write(f, base, &b[..size as usize]).map_err(|e| e.to_string())?;
-        let start = BatchHeader::peek(b).map_or(Start { pos: 0, seq: 1, record: 1, life: 0 }, |h| Start {
+        let start = BatchHeader::peek(b).map_or(Start { pos: 0, seq: 1, record: 1, open_count: 0 }, |h| Start {
             pos: 0,
             seq: h.seq,
             record: h.first,
-            life: h.life,
+            open_count: h.open_count,
         });
         journal::scan(&mut disk, f, size, start).map_err(|e| e.to_string())?;
     }

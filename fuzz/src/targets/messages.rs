@@ -3,13 +3,13 @@
 use super::{Target, embedded_crc, read_u32, write_u32};
 use bytes::Bytes;
 use types::{
-    ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, OpId, Seq, SessionId, ViewVer,
+    ChunkId, ClusterId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, OpId, ReplicaId, Seq, SessionId, ViewVer,
 };
 use wire::frame::{FRAME_HEADER_LEN, FrameHeader};
 use wire::hello::Hello;
 use wire::names::MetaOp;
 use wire::share::{ShareCtl, ShareMsg, ShareOp, Sharing};
-use wire::{CopyReq, DataCtl, Encoded, LeaseKind, MdsToCs, Msg, ToMds, WRITE_HEADER_LEN, WriteHeader};
+use wire::{DataCtl, Encoded, LeaseKind, MdsToCs, Msg, ReplicaRequest, ToMds, WRITE_HEADER_LEN, WriteHeader};
 
 pub fn all() -> Vec<Target> {
     vec![
@@ -23,14 +23,14 @@ fn flatten(e: &Encoded) -> Vec<u8> {
 }
 
 fn frames() -> Vec<Vec<u8>> {
-    let req = CopyReq {
+    let req = ReplicaRequest {
         chunk: ChunkId(3),
-        copy: CopyId(1),
+        replica: ReplicaId(1),
         member: true,
         session: SessionId(7),
         epoch: LeaseEpoch(9),
         ver: ViewVer(2),
-        short: false,
+        degraded: false,
         stable: Seq(5),
         flushed: Seq(4),
         stamp: Nanos(11).0,
@@ -39,7 +39,7 @@ fn frames() -> Vec<Vec<u8>> {
     let op = MetaOp::Lookup { parent: InodeId(1), name: b"name".to_vec() };
     let header = WriteHeader { kind: wire::WriteKind::Zero, chunk: req.chunk, length: 4096, ..WriteHeader::default() };
     let write = wire::WriteMsg { header, crcs: vec![], payload: Bytes::new() };
-    let onward = vec![types::Member { cs: CsId(1026), copy: req.copy }];
+    let onward = vec![types::Member { cs: CsId(1026), copy: req.replica }];
     let messages = [
         Msg::Hello(Box::new(Hello::new(ClusterId(1), "a cluster", NodeId::Cs(CsId(1025)), incarnation))),
         Msg::Relay(Box::new(wire::RelayMsg { write, holder: incarnation, onward })),
@@ -52,14 +52,20 @@ fn frames() -> Vec<Vec<u8>> {
             held: vec![],
             ends: vec![],
             may_cache: true,
-            sharing: Sharing::Sharer,
-            about: "host1 /mnt".into(),
+            sharing: Sharing::SharedWriter,
+            description: "host1 /mnt".into(),
             stamp: 1,
         }),
         Msg::MdsToCs(MdsToCs::FenceSession { session, epoch: LeaseEpoch(3), dead: true }),
         Msg::Share(
-            ShareMsg::bare(InodeId(2), LeaseEpoch(4), OpId::default(), 1, ShareCtl::Ask(ShareOp::Append { after: 5 }))
-                .with(Bytes::from_static(&[7; 100])),
+            ShareMsg::new(
+                InodeId(2),
+                LeaseEpoch(4),
+                OpId::default(),
+                1,
+                ShareCtl::Request(ShareOp::Append { after: 5 }),
+            )
+            .with_payload(Bytes::from_static(&[7; 100])),
         ),
     ];
     let mut all: Vec<Vec<u8>> = messages.iter().map(|m| flatten(&m.encode())).collect();

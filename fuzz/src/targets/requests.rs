@@ -1,7 +1,7 @@
 //! FUSE requests from the kernel.
 
 use super::{Target, write_u32};
-use fuse::request::{Dialect, Request};
+use fuse::request::{ParseOptions, Request};
 
 pub fn all() -> Vec<Target> {
     vec![Target { name: "request", seeds: requests, fix_up: Some(fix_length), run: request }]
@@ -32,7 +32,7 @@ fn fix_length(b: &mut Vec<u8>) {
 
 fn request(b: &[u8]) -> Result<(), String> {
     for setxattr_ext in [false, true] {
-        match Request::parse(b, Dialect { setxattr_ext }) {
+        match Request::parse(b, ParseOptions { setxattr_ext }) {
             // Formatting the result must not panic either.
             Ok(r) => drop(format!("{r:?} {}", r.is_resent())),
             Err(e) => drop(format!("{e} {:?}", e.errno())),

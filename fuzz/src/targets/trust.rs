@@ -5,7 +5,7 @@ use super::Target;
 use std::net::IpAddr;
 use std::sync::OnceLock;
 use trust::password::Record;
-use trust::{Agreed, Authority, Facts, Ground, Keeper, Key, Opener, Role, Sealer, sealed};
+use trust::{Authority, AuthorityState, Identity, Key, Opener, ReplicatedTrust, Role, Sealer, TrustManager, sealed};
 use types::{ClusterId, Nanos};
 use wire::TrustMsg;
 
@@ -30,33 +30,34 @@ fn host() -> &'static Host {
     static HOST: OnceLock<Host> = OnceLock::new();
     HOST.get_or_init(|| {
         let cluster = ClusterId(7);
-        let authority = Authority::found(cluster).expect("failed to create the authority").encode();
-        let record = Record::of(b"password").expect("failed to hash the password").encode();
+        let authority = Authority::generate(cluster).expect("failed to create the authority").encode();
+        let record = Record::new(b"password").expect("failed to hash the password").encode();
         let state = trust_state(&authority, &record).expect("failed to load the trust state");
-        let facts = Facts { cluster, host: "h".into(), role: Role::Server, number: 0, until: 0 };
-        let key = state.own_key(facts, 1_800_000_000).expect("failed to issue the host key");
-        Host { authority, record, text: key.text("fuzzed"), key }
+        let facts = Identity { cluster, host: "h".into(), role: Role::Server, number: 0, until: 0 };
+        let key = state.issue_own_key(facts, 1_800_000_000).expect("failed to issue the host key");
+        Host { authority, record, text: key.to_text("fuzzed"), key }
     })
 }
-fn trust_state(authority: &[u8], record: &[u8]) -> Result<Ground, String> {
+fn trust_state(authority: &[u8], record: &[u8]) -> Result<AuthorityState, String> {
     let (authority, password) = (authority.to_vec(), record.to_vec());
-    Ground::new(Agreed { number: 1, since: 1, authority, password, ..Agreed::default() }).map_err(|e| e.to_string())
+    AuthorityState::new(ReplicatedTrust { number: 1, since: 1, authority, password, ..ReplicatedTrust::default() })
+        .map_err(|e| e.to_string())
 }
-fn keeper() -> Keeper {
-    Keeper::new(host().key.clone(), Box::new(|_: &Key| {})).expect("failed to load the host key")
+fn keeper() -> TrustManager {
+    TrustManager::new(host().key.clone(), Box::new(|_: &Key| {})).expect("failed to load the host key")
 }
 
 fn key_file(b: &[u8]) -> Result<(), String> {
     let Ok(key) = Key::parse(&String::from_utf8_lossy(b)) else { return Ok(()) };
-    match Key::parse(&key.text("again")) {
+    match Key::parse(&key.to_text("again")) {
         Ok(again) if again == key => Ok(()),
         other => Err(format!("{key:?} round-trips to {other:?}")),
     }
 }
 
 fn certificate(b: &[u8]) -> Result<(), String> {
-    match Facts::of(b) {
-        Ok(f) if Facts::parse(&f.uri()).as_ref() != Some(&f) => {
+    match Identity::from_certificate(b) {
+        Ok(f) if Identity::parse(&f.uri()).as_ref() != Some(&f) => {
             Err(format!("{f:?} does not round-trip through its URI"))
         }
         _ => Ok(()),
@@ -68,11 +69,11 @@ fn hellos() -> Vec<Vec<u8>> {
     vec![first, vec![22, 3, 1, 0, 0], vec![0]]
 }
 fn handshake(b: &[u8]) -> Result<(), String> {
-    thread_local!(static KEEPER: Keeper = keeper());
-    let Ok(mut session) = KEEPER.with(Keeper::accept) else { return Err("failed to start a handshake".into()) };
+    thread_local!(static KEEPER: TrustManager = keeper());
+    let Ok(mut session) = KEEPER.with(TrustManager::accept) else { return Err("failed to start a handshake".into()) };
     let mut rest = b;
     while !rest.is_empty() {
-        match session.take(&mut rest) {
+        match session.feed(&mut rest) {
             Ok(trust::Step::More) => {}
             Ok(trust::Step::Done) => return Err("a peer without a key was authenticated".into()),
             Err(_) => break,
@@ -84,12 +85,13 @@ fn handshake(b: &[u8]) -> Result<(), String> {
 fn enrolment(b: &[u8]) -> Result<(), String> {
     let h = host();
     let mut keeper = keeper();
-    keeper.set_ground(trust_state(&h.authority, &h.record)?, 1_800_000_000).map_err(|e| e.to_string())?;
+    keeper.set_authority_state(trust_state(&h.authority, &h.record)?, 1_800_000_000).map_err(|e| e.to_string())?;
     let (mut pending, from) = (None, IpAddr::from([10, 0, 0, 1]));
     let (ask, proof) = b.split_at(b.len().min(96));
-    let _ = keeper.stranger(&mut pending, TrustMsg::Ask(ask.to_vec()), from, Nanos::from_secs(1), 1_800_000_000);
-    let prove = TrustMsg::Prove { proof: proof.to_vec(), wish: proof.to_vec() };
-    match keeper.stranger(&mut pending, prove, from, Nanos::from_secs(2), 1_800_000_000) {
+    let _ =
+        keeper.on_login_message(&mut pending, TrustMsg::Login(ask.to_vec()), from, Nanos::from_secs(1), 1_800_000_000);
+    let prove = TrustMsg::Prove { proof: proof.to_vec(), request: proof.to_vec() };
+    match keeper.on_login_message(&mut pending, prove, from, Nanos::from_secs(2), 1_800_000_000) {
         Ok(_) => Err("a key was issued without the password".into()),
         Err(_) => Ok(()),
     }
@@ -103,12 +105,12 @@ fn frames() -> Vec<Vec<u8>> {
 }
 fn sealed_frame(b: &[u8]) -> Result<(), String> {
     let Some(prefix) = b.first_chunk().and_then(sealed::Prefix::decode) else { return Ok(()) };
-    if b.len() < prefix.front() {
+    if b.len() < prefix.front_len() {
         return Ok(());
     }
-    let (mut front, genuine) = (b[..prefix.front()].to_vec(), frames());
+    let (mut front, genuine) = (b[..prefix.front_len()].to_vec(), frames());
     match Opener::new(SECRET).open_front(&prefix, &mut front) {
-        Ok(_) if !genuine.iter().any(|g| g.starts_with(&b[..prefix.front()])) => {
+        Ok(_) if !genuine.iter().any(|g| g.starts_with(&b[..prefix.front_len()])) => {
             Err("a forged frame was accepted".into())
         }
         _ => Ok(()),

@@ -168,7 +168,7 @@ impl Machines {
             let desc: serde_json::Value = serde_json::from_str(&text)?;
             let id = desc["id"].as_u64().and_then(|i| u32::try_from(i).ok()).context("cs.json has no id")?;
             let disk = RealDisk::open(&directory.join("store"), ::host::real::Options::default())?;
-            let (store, report) = chunk_store::open(&mut disk.folder(), None, OpenOptions::new(BootVerifier(1)))?;
+            let (store, report) = chunk_store::open(&mut disk.directory(), None, OpenOptions::new(BootVerifier(1)))?;
             if report.memory_lost {
                 bail!("cs{} was shut down cleanly, but its store reports an unclean shutdown", m.number);
             }
@@ -181,7 +181,7 @@ impl Machines {
                 let (disk, store) =
                     stores.get(&member.cs).with_context(|| format!("no store found for chunk server {}", member.cs))?;
                 let replica = store
-                    .copy(*chunk)
+                    .replica(*chunk)
                     .with_context(|| format!("chunk server {} has no replica of chunk {chunk}", member.cs))?;
                 if replica.copy != member.copy || replica.unclean || replica.joining.is_some() {
                     bail!(
@@ -191,7 +191,7 @@ impl Machines {
                         member.copy
                     );
                 }
-                let (data, crcs) = store.read_now(&mut disk.folder(), *chunk, 0, bytes)?;
+                let (data, crcs) = store.read_blocking(&mut disk.directory(), *chunk, 0, bytes)?;
                 if let Some(i) = (0..crcs.len()).find(|i| {
                     let block = &data[i * BLOCK..(i + 1) * BLOCK];
                     checksum::crc32c(block) != crcs[*i]

@@ -6,8 +6,8 @@ use host::buffer::AlignedBuf;
 use host::disk::{DiskDone, DiskOp};
 use host::memory::{MemoryDisk, MemoryRing};
 use meta_state::{Command, MemoryKv, Outcome, State};
-use replica::copy::CopyState;
-use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, Layout, MdsId, OpId, Seq};
+use replica::state::ReplicaState;
+use types::{BLOCK, BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId, Layout, MdsId, OpId, ReplicaId, Seq};
 use wire::names::{MetaOp, NewInode};
 use wire::{WriteHeader, WriteKind, WriteMsg};
 
@@ -49,7 +49,7 @@ pub fn store() -> ChunkStore {
     let (mut store, _) = chunk_store::open(&mut disk, Some(ring), OpenOptions::new(BootVerifier(1)))
         .expect("the store was just formatted");
     store
-        .patch(Ticket(0), CHUNK, Some(CopyState::new(CHUNK, CopyId(1))), vec![], false, &mut fx)
+        .patch(Ticket(0), CHUNK, Some(ReplicaState::new(CHUNK, ReplicaId(1))), vec![], false, &mut fx)
         .expect("the store has free space");
     for w in (0..FILLED).map(|n| write(n + 1, n << 20, 1 << 20)) {
         store.write(Ticket(w.header.seq.0), &w.header, w.crcs, w.payload, &mut fx).expect("the store has free space");
@@ -103,7 +103,7 @@ pub fn creations() -> (State<MemoryKv>, Vec<Vec<u8>>) {
             layout: None,
             exclusive: true,
         };
-        Command::Op { id: OpId { session, slot: 0, seq }, time, op, place: None, keepers: vec![] }.encode()
+        Command::Op { id: OpId { session, slot: 0, seq }, time, op, place: None, openers: vec![] }.encode()
     };
     (state, (1..=TIMES).map(create).collect())
 }

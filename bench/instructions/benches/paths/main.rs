@@ -8,7 +8,7 @@ use chunk_store::{ChunkStore, Effects, Ticket};
 use consensus::{Consensus, Out};
 use fixture::{CHUNK, TIMES};
 use fuse::reply::Reply;
-use fuse::request::{Dialect, Op, Request};
+use fuse::request::{Op, ParseOptions, Request};
 use gungraun::{library_benchmark, library_benchmark_group, main};
 use host::disk::DiskDone;
 use meta_state::{Command, MemoryKv, State};
@@ -68,7 +68,7 @@ fn page_map(mut store: ChunkStore) -> ChunkStore {
 #[bench::all(fixture::fuse_read())]
 fn fuse_request(bytes: Vec<u8>) -> Vec<u8> {
     for _ in 0..TIMES {
-        let r = Request::parse(black_box(&bytes), Dialect { setxattr_ext: true }).expect("the request is valid");
+        let r = Request::parse(black_box(&bytes), ParseOptions { setxattr_ext: true }).expect("the request is valid");
         let Op::Read(read) = r.op else { panic!("the request is not a READ") };
         black_box(Reply::data(&bytes[..read.size as usize]).message(r.unique));
     }

@@ -9,7 +9,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 /// The size of a checksum field in bytes.
 pub const LEN: usize = 4;
 /// Records of up to this many bytes are copied instead of being checksummed in parts.
-const SHORT: usize = 256;
+const COPY_THRESHOLD: usize = 256;
 
 /// Returns the CRC32C of `data`.
 pub fn crc32c(data: &[u8]) -> u32 {
@@ -17,7 +17,7 @@ pub fn crc32c(data: &[u8]) -> u32 {
 }
 
 /// Returns the CRC32C of the concatenation of `parts`.
-pub fn of_parts(parts: &[&[u8]]) -> u32 {
+pub fn crc32c_vectored(parts: &[&[u8]]) -> u32 {
     let mut d = Digest::new(CrcAlgorithm::Crc32Iscsi);
     parts.iter().for_each(|p| d.update(p));
     d.finalize() as u32
@@ -25,14 +25,14 @@ pub fn of_parts(parts: &[&[u8]]) -> u32 {
 
 /// Returns the CRC32C of a record, treating its own [`LEN`]-byte checksum field at offset `at` as zero. The field must
 /// lie within the record.
-pub fn around(record: &[u8], at: usize) -> u32 {
+pub fn crc32c_with_zeroed_field(record: &[u8], at: usize) -> u32 {
     // Every frame header takes this path. Copying a short record is faster than setting up a digest.
-    if let Some(copy) = [0; SHORT].get_mut(..record.len()) {
+    if let Some(copy) = [0; COPY_THRESHOLD].get_mut(..record.len()) {
         copy.copy_from_slice(record);
         copy[at..at + LEN].fill(0);
         return crc32c(copy);
     }
-    of_parts(&[&record[..at], &[0; LEN], &record[at + LEN..]])
+    crc32c_vectored(&[&record[..at], &[0; LEN], &record[at + LEN..]])
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     /// The bit-by-bit reference implementation.
-    fn plain(data: &[u8]) -> u32 {
+    fn bitwise_crc32c(data: &[u8]) -> u32 {
         !data.iter().fold(!0u32, |crc, byte| {
             (0..8).fold(crc ^ u32::from(*byte), |c, _| if c & 1 == 1 { (c >> 1) ^ 0x82f6_3b78 } else { c >> 1 })
         })
@@ -66,7 +66,7 @@ mod tests {
         for len in (0..1100).chain([2047, 2048, 2049, 4095, 4096, 4097, 8191, 8192, 8193]) {
             for start in [0, 1, 7, 8, 15, 33, 64] {
                 let d = &data[start..start + len];
-                assert_eq!(crc32c(d), plain(d), "{len} bytes from {start}");
+                assert_eq!(crc32c(d), bitwise_crc32c(d), "{len} bytes from {start}");
             }
         }
     }
@@ -75,10 +75,10 @@ mod tests {
     fn parts_are_concatenated_and_the_checksum_field_is_zeroed() {
         let mut data: Vec<u8> = (0..300u32).map(|i| (i * 31) as u8).collect();
         for cut in 0..data.len() {
-            assert_eq!(of_parts(&[&data[..cut], &data[cut..]]), crc32c(&data), "{cut}");
+            assert_eq!(crc32c_vectored(&[&data[..cut], &data[cut..]]), crc32c(&data), "{cut}");
         }
         for at in [0, 8, 100, 296] {
-            let found = around(&data, at);
+            let found = crc32c_with_zeroed_field(&data, at);
             let kept = data[at..at + LEN].to_vec();
             data[at..at + LEN].fill(0);
             assert_eq!(found, crc32c(&data), "{at}");

@@ -21,7 +21,7 @@ pub const CLUSTERS_MAX: usize = 256;
 
 /// Unverified addresses of a cluster's metadata servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Clue {
+pub struct Candidate {
     /// The cluster name as it was advertised.
     pub name: String,
     /// The addresses, with their base ports.
@@ -30,7 +30,7 @@ pub struct Clue {
 
 /// Whether `name` consists of 1 to 63 characters from `a-z A-Z 0-9 _ -`, which is safe in file names, DNS labels and
 /// shells.
-pub fn is_name(name: &str) -> bool {
+pub fn is_valid_cluster_name(name: &str) -> bool {
     let good = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
     (1..=63).contains(&name.len()) && name.chars().all(good)
 }
@@ -55,10 +55,10 @@ mod tests {
     fn names() {
         let long = "x".repeat(63);
         for good in ["my-cluster_2", "A", &long] {
-            assert!(super::is_name(good), "{good}");
+            assert!(super::is_valid_cluster_name(good), "{good}");
         }
         for bad in ["", "a b", "a/b", "ü", "../x", "a.b", &"x".repeat(64)] {
-            assert!(!super::is_name(bad), "{bad}");
+            assert!(!super::is_valid_cluster_name(bad), "{bad}");
         }
     }
 }

@@ -5,11 +5,11 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 /// The maximum number of invalid entries reported. A file that is not a list at all would have thousands.
-const BAD_MAX: usize = 8;
+const MAX_INVALID: usize = 8;
 
 /// An entry that is not a valid address.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Bad {
+pub struct InvalidEntry {
     /// The line number, starting at 1.
     pub line: usize,
     /// The text of the entry, truncated if it is long.
@@ -17,11 +17,11 @@ pub struct Bad {
     /// The entry is an IP address without a port.
     pub no_port: bool,
 }
-impl fmt::Display for Bad {
+impl fmt::Display for InvalidEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Bad { line, text, no_port } = self;
+        let InvalidEntry { line, text, no_port } = self;
         if *no_port {
-            let ip: Option<IpAddr> = bare(text);
+            let ip: Option<IpAddr> = parse_ip(text);
             let whole = ip.map_or(String::new(), |ip| SocketAddr::new(ip, MDS_PORT).to_string());
             return write!(f, "line {line}: `{text}` has no port; write `{whole}`");
         }
@@ -39,7 +39,7 @@ pub struct List {
     /// The distinct addresses in order, at most [`SERVERS_MAX`].
     pub addresses: Vec<SocketAddr>,
     /// Invalid entries. They do not affect the rest of the list.
-    pub bad: Vec<Bad>,
+    pub invalid: Vec<InvalidEntry>,
 }
 
 /// Parses a list of `MDS_IP:MDS_PORT` entries separated by commas, spaces, tabs, semicolons or newlines. IPv6 addresses
@@ -51,27 +51,27 @@ pub fn parse(text: &str) -> List {
         if line.trim_start().starts_with('#') {
             continue;
         }
-        for word in words(line) {
+        for word in split_entries(line) {
             match word.parse::<SocketAddr>() {
                 Ok(a) if a.port() != 0 => good.push(a),
-                _ if bad.len() < BAD_MAX => {
-                    let no_port = bare(word).is_some();
-                    bad.push(Bad { line: i + 1, text: word.chars().take(80).collect(), no_port });
+                _ if bad.len() < MAX_INVALID => {
+                    let no_port = parse_ip(word).is_some();
+                    bad.push(InvalidEntry { line: i + 1, text: word.chars().take(80).collect(), no_port });
                 }
                 _ => {}
             }
         }
     }
-    List { addresses: distinct(good, SERVERS_MAX), bad }
+    List { addresses: distinct(good, SERVERS_MAX), invalid: bad }
 }
 
 /// Splits a line into its entries.
-pub fn words(line: &str) -> impl Iterator<Item = &str> {
+pub fn split_entries(line: &str) -> impl Iterator<Item = &str> {
     line.split([',', ' ', '\t', ';', '\r']).filter(|w| !w.is_empty())
 }
 
 /// Parses an IP address without a port. IPv6 may be written with or without brackets.
-pub fn bare(word: &str) -> Option<IpAddr> {
+pub fn parse_ip(word: &str) -> Option<IpAddr> {
     let inner = word.strip_prefix('[').and_then(|w| w.strip_suffix(']'));
     match inner {
         Some(v6) => v6.parse().ok().map(IpAddr::V6),
@@ -85,7 +85,7 @@ mod tests {
 
     fn good(text: &str) -> Vec<String> {
         let list = parse(text);
-        assert_eq!(list.bad, []);
+        assert_eq!(list.invalid, []);
         list.addresses.iter().map(SocketAddr::to_string).collect()
     }
 
@@ -102,7 +102,7 @@ mod tests {
         let list = parse("10.0.0.1:1\n\n10.0.0.2 10.0.0.3:3 300.1.1.1:4\n1.2.3.4:99999 1.2.3.4:0 [fd00::1]\n");
         let text: Vec<String> = list.addresses.iter().map(SocketAddr::to_string).collect();
         assert_eq!(text, ["10.0.0.1:1", "10.0.0.3:3"]);
-        let said: Vec<String> = list.bad.iter().map(Bad::to_string).collect();
+        let said: Vec<String> = list.invalid.iter().map(InvalidEntry::to_string).collect();
         assert_eq!(said[0], "line 3: `10.0.0.2` has no port; write `10.0.0.2:2510`");
         assert!(said[1].starts_with("line 3: invalid address `300.1.1.1:4`"), "{}", said[1]);
         assert!(
@@ -111,6 +111,6 @@ mod tests {
         );
         assert_eq!(said[4], "line 4: `[fd00::1]` has no port; write `[fd00::1]:2510`");
         let noise = "x ".repeat(100_000);
-        assert_eq!(parse(&noise).bad.len(), BAD_MAX);
+        assert_eq!(parse(&noise).invalid.len(), MAX_INVALID);
     }
 }

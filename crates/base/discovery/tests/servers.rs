@@ -1,9 +1,9 @@
 //! Tests the resolver against in-process DNS servers on loopback, including misbehaving ones, and checks that it meets
 //! its deadline.
 
-use discovery::dns::message::{Data, Kind};
+use discovery::dns::message::{Data, RecordType};
 use discovery::dns::resolver::Resolver;
-use discovery::dns::{Conf, Fault, search};
+use discovery::dns::{Conf, DnsError, search};
 use domain::base::iana::{Class, Rcode, Rtype};
 use domain::base::message_builder::AnswerBuilder;
 use domain::base::name::ToName;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const ZONE: &str = "pstorage.test";
 /// A timeout that no test should reach.
-const LONG: Duration = Duration::from_secs(30);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn name(text: &str) -> Name<Vec<u8>> {
     Name::vec_from_str(text).unwrap()
@@ -24,18 +24,18 @@ fn name(text: &str) -> Name<Vec<u8>> {
 
 /// How a server behaves.
 #[derive(Clone, Copy, PartialEq)]
-enum Manner {
+enum Behavior {
     /// Serves the example zone from the manual.
     Good,
     /// Like `Good`, but truncates every UDP response.
-    Cut,
+    Truncating,
     /// Responds to every query with this error code.
-    Says(Rcode),
+    FailsWith(Rcode),
     /// Is not authoritative and offers no recursion.
     Lame,
     Silent,
     /// Sends responses to other queries before the real one.
-    Lying,
+    Spoofing,
     /// Never finishes a zone transfer.
     Endless,
 }
@@ -78,16 +78,16 @@ fn soa(b: &mut AnswerBuilder<Vec<u8>>) {
     b.push((name(ZONE), 300, Soa::new(name(ZONE), name(ZONE), Serial(1), t, t, t, t))).unwrap();
 }
 
-fn answer(behavior: Manner, zone: &Records, query: &[u8], tcp: bool) -> Vec<u8> {
+fn answer(behavior: Behavior, zone: &Records, query: &[u8], tcp: bool) -> Vec<u8> {
     let m = Message::from_slice(query).unwrap();
     let q = m.sole_question().unwrap();
-    let code = if let Manner::Says(c) = behavior { c } else { Rcode::NOERROR };
+    let code = if let Behavior::FailsWith(c) = behavior { c } else { Rcode::NOERROR };
     let mut b = MessageBuilder::new_vec().start_answer(m, code).unwrap();
-    b.header_mut().set_ra(behavior != Manner::Lame);
-    if matches!(behavior, Manner::Says(_) | Manner::Lame) {
+    b.header_mut().set_ra(behavior != Behavior::Lame);
+    if matches!(behavior, Behavior::FailsWith(_) | Behavior::Lame) {
         return b.finish();
     }
-    if behavior == Manner::Cut && !tcp {
+    if behavior == Behavior::Truncating && !tcp {
         b.header_mut().set_tc(true);
         return b.finish();
     }
@@ -102,7 +102,7 @@ fn answer(behavior: Manner, zone: &Records, query: &[u8], tcp: bool) -> Vec<u8> 
             push(&mut b, &name(owner));
         }
     }
-    if whole && behavior != Manner::Endless {
+    if whole && behavior != Behavior::Endless {
         soa(&mut b);
     }
     if !found {
@@ -112,7 +112,7 @@ fn answer(behavior: Manner, zone: &Records, query: &[u8], tcp: bool) -> Vec<u8> 
 }
 
 /// Starts a server that runs until the process exits.
-fn server(behavior: Manner) -> SocketAddr {
+fn server(behavior: Behavior) -> SocketAddr {
     let zone = Arc::new(zone());
     // UDP and TCP need the same port, and the UDP one may already be in use.
     let (udp, tcp) = (0..100)
@@ -126,11 +126,11 @@ fn server(behavior: Manner) -> SocketAddr {
     std::thread::spawn(move || {
         let mut buffer = [0; 1500];
         while let Ok((n, from)) = udp.recv_from(&mut buffer) {
-            if behavior == Manner::Silent {
+            if behavior == Behavior::Silent {
                 continue;
             }
             let good = answer(behavior, &records, &buffer[..n], false);
-            if behavior == Manner::Lying {
+            if behavior == Behavior::Spoofing {
                 let mut other = good.clone();
                 other[0] ^= 0x55;
                 let mut b = MessageBuilder::new_vec().question();
@@ -150,18 +150,18 @@ fn server(behavior: Manner) -> SocketAddr {
             s.read_exact(&mut len).unwrap();
             let mut query = vec![0; usize::from(u16::from_be_bytes(len))];
             s.read_exact(&mut query).unwrap();
-            if behavior == Manner::Silent {
-                std::thread::sleep(LONG);
+            if behavior == Behavior::Silent {
+                std::thread::sleep(LONG_TIMEOUT);
             }
             let mut all = answer(behavior, &zone, &query, true);
             loop {
                 let len = (all.len() as u16).to_be_bytes();
                 let sent = s.write_all(&[&len[..], &all].concat());
-                if behavior != Manner::Endless || sent.is_err() {
+                if behavior != Behavior::Endless || sent.is_err() {
                     break;
                 }
                 // Later messages omit the SOA record, which would end the transfer.
-                all = answer(Manner::Good, &zone, &query, true);
+                all = answer(Behavior::Good, &zone, &query, true);
                 let head = Message::from_slice(&all).unwrap().header().id();
                 let mut b = MessageBuilder::new_vec().answer();
                 b.header_mut().set_id(head);
@@ -174,12 +174,12 @@ fn server(behavior: Manner) -> SocketAddr {
     at
 }
 
-fn conf(servers: &[Manner]) -> Conf {
+fn conf(servers: &[Behavior]) -> Conf {
     let servers = servers.iter().map(|m| server(*m)).collect();
     Conf { servers, domains: vec!["nothing.test".into(), ZONE.into()], key: None }
 }
 fn found(all: &search::Found) -> Vec<(String, Vec<String>)> {
-    let mut out: Vec<_> = all.clues.iter().map(|c| (c.name.clone(), texts(&c.addresses))).collect();
+    let mut out: Vec<_> = all.candidates.iter().map(|c| (c.name.clone(), texts(&c.addresses))).collect();
     out.sort();
     out
 }
@@ -191,22 +191,22 @@ fn texts(all: &[SocketAddr]) -> Vec<String> {
 
 #[test]
 fn example_clusters_resolve() {
-    for behavior in [Manner::Good, Manner::Cut] {
+    for behavior in [Behavior::Good, Behavior::Truncating] {
         let conf = conf(&[behavior]);
-        let r = Resolver::new(&conf, Instant::now() + LONG);
+        let r = Resolver::new(&conf, Instant::now() + LONG_TIMEOUT);
         let first = search::find(&r, "my-cluster");
         let all = ["192.168.100.1:2510", "192.168.100.3:2510", "192.168.100.4:2510"];
-        assert_eq!(texts(&first.clues[0].addresses), all, "{:?}", first.troubles);
-        assert_eq!(texts(&search::find(&r, "my-second-cluster").clues[0].addresses).len(), 2);
+        assert_eq!(texts(&first.candidates[0].addresses), all, "{:?}", first.errors);
+        assert_eq!(texts(&search::find(&r, "my-second-cluster").candidates[0].addresses).len(), 2);
         let none = search::find(&r, "other");
-        assert!(none.clues.is_empty() && none.troubles.iter().all(|t| t.fault == Fault::NoName), "{none:?}");
+        assert!(none.candidates.is_empty() && none.errors.iter().all(|t| t.error == DnsError::NoName), "{none:?}");
     }
 }
 
 #[test]
 fn txt_lists_and_zone_transfers_find_all_clusters() {
-    let conf = conf(&[Manner::Good]);
-    let r = Resolver::new(&conf, Instant::now() + LONG);
+    let conf = conf(&[Behavior::Good]);
+    let r = Resolver::new(&conf, Instant::now() + LONG_TIMEOUT);
     let all = found(&search::list(&r));
     let names: Vec<&str> = all.iter().map(|a| a.0.as_str()).collect();
     let listed = ["cluster1", "cluster2", "cluster3", "cluster4", "cluster5", "cluster6"];
@@ -218,30 +218,30 @@ fn txt_lists_and_zone_transfers_find_all_clusters() {
 fn failing_server_is_skipped_and_named_in_the_error() {
     let name = format!("_pstorage._tcp.my-cluster.{ZONE}");
     let wrong = [
-        (Manner::Says(Rcode::SERVFAIL), Fault::Failed),
-        (Manner::Says(Rcode::REFUSED), Fault::Refused),
-        (Manner::Lame, Fault::Lame),
-        (Manner::Silent, Fault::Silent),
+        (Behavior::FailsWith(Rcode::SERVFAIL), DnsError::ServerFailure),
+        (Behavior::FailsWith(Rcode::REFUSED), DnsError::Refused),
+        (Behavior::Lame, DnsError::NotAuthoritative),
+        (Behavior::Silent, DnsError::Timeout),
     ];
     for (behavior, fault) in wrong {
         let alone = conf(&[behavior]);
-        let e = Resolver::new(&alone, Instant::now() + LONG).ask(&name, Kind::Srv).unwrap_err();
-        assert_eq!((e.fault.clone(), e.server), (fault, Some(alone.servers[0])));
+        let e = Resolver::new(&alone, Instant::now() + LONG_TIMEOUT).query(&name, RecordType::Srv).unwrap_err();
+        assert_eq!((e.error.clone(), e.server), (fault, Some(alone.servers[0])));
         assert!(e.to_string().starts_with("DNS server 127.0.0.1, SRV `_pstorage._tcp.my-cluster"), "{e}");
-        let two = conf(&[behavior, Manner::Good]);
-        let found = Resolver::new(&two, Instant::now() + LONG).ask(&name, Kind::Srv).unwrap();
+        let two = conf(&[behavior, Behavior::Good]);
+        let found = Resolver::new(&two, Instant::now() + LONG_TIMEOUT).query(&name, RecordType::Srv).unwrap();
         assert_eq!(found.len(), 3);
     }
-    let lying = conf(&[Manner::Lying]);
-    let found = Resolver::new(&lying, Instant::now() + LONG).ask(&name, Kind::Srv).unwrap();
+    let lying = conf(&[Behavior::Spoofing]);
+    let found = Resolver::new(&lying, Instant::now() + LONG_TIMEOUT).query(&name, RecordType::Srv).unwrap();
     assert!(found.iter().all(|d| matches!(d, Data::Server(s) if s.target.ends_with(ZONE))) && found.len() == 3);
 }
 
 #[test]
 fn endless_transfer_is_aborted_and_keeps_partial_results() {
-    let conf = conf(&[Manner::Endless]);
+    let conf = conf(&[Behavior::Endless]);
     let r = Resolver::new(&conf, Instant::now() + Duration::from_millis(500));
     let (zone, trouble) = r.transfer(conf.servers[0], ZONE);
     assert_eq!(zone.clusters.len(), 2);
-    assert!(matches!(trouble.unwrap().fault, Fault::Silent | Fault::Endless(_)));
+    assert!(matches!(trouble.unwrap().error, DnsError::Timeout | DnsError::TransferTooLarge(_)));
 }

@@ -6,11 +6,11 @@ use std::io;
 use std::time::Duration;
 
 /// Up to this many bytes of freed memory are retained.
-const KEEP: i32 = 16 << 20;
+const TRIM_THRESHOLD: i32 = 16 << 20;
 /// Allocations smaller than this many bytes come from the heap rather than from their own mapping.
-const HEAP_MAX: i32 = 4 << 20;
+const MMAP_THRESHOLD: i32 = 4 << 20;
 /// The heap grows in steps of this many bytes.
-const GROW: i32 = 1 << 20;
+const HEAP_GROWTH: i32 = 1 << 20;
 
 /// Configures glibc to retain freed memory. This affects the whole process, so call it once at the start of a daemon or
 /// benchmark, and never from a library.
@@ -20,7 +20,11 @@ const GROW: i32 = 1 << 20;
 /// µs.
 pub fn keep_freed_memory() {
     #[cfg(target_env = "gnu")]
-    for (what, value) in [(libc::M_TRIM_THRESHOLD, KEEP), (libc::M_MMAP_THRESHOLD, HEAP_MAX), (libc::M_TOP_PAD, GROW)] {
+    for (what, value) in [
+        (libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD),
+        (libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD),
+        (libc::M_TOP_PAD, HEAP_GROWTH),
+    ] {
         // SAFETY: `mallopt` sets a parameter under the allocator's own lock. On failure the slower default stays.
         unsafe { libc::mallopt(what, value) };
     }
@@ -29,34 +33,34 @@ pub fn keep_freed_memory() {
 /// The interval at which the resident size is polled. The allocator is queried only if that size has grown, or after
 /// [`POLLS_PER_TRIM`] polls, because the query walks all free lists and would be half of an idle server's CPU usage.
 #[cfg(target_env = "gnu")]
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[cfg(target_env = "gnu")]
-const LOOKS: u32 = 30;
+const POLLS_PER_TRIM: u32 = 30;
 /// A process that uses less CPU time than this between two polls is idle and retains no freed memory.
 #[cfg(target_env = "gnu")]
-const IDLE: types::Nanos = types::Nanos::from_millis(20);
+const IDLE_CPU_TIME: types::Nanos = types::Nanos::from_millis(20);
 
 /// Starts a thread that returns excess freed memory to the system. Fails if the thread cannot be spawned.
 ///
 /// On its own, the allocator only returns the top of its heap. If one small block remains there after a burst of large
 /// payloads, a server can hold 155 MiB while using 2 MiB.
-pub fn give_back_freed_memory() -> io::Result<()> {
+pub fn spawn_trim_thread() -> io::Result<()> {
     #[cfg(target_env = "gnu")]
     std::thread::Builder::new().name("memory".into()).spawn(|| {
         let (mut baseline, mut polls) = (0, 0);
         loop {
             let used = crate::clock::process_cpu();
-            std::thread::sleep(LOOK);
-            let now = resident();
+            std::thread::sleep(POLL_INTERVAL);
+            let now = resident_bytes();
             baseline = baseline.min(now);
             polls += 1;
-            if now >= baseline + KEEP as usize || polls >= LOOKS {
-                if polls >= LOOKS && crate::clock::process_cpu().since(used) < IDLE {
-                    give_back_all()
+            if now >= baseline + TRIM_THRESHOLD as usize || polls >= POLLS_PER_TRIM {
+                if polls >= POLLS_PER_TRIM && crate::clock::process_cpu().since(used) < IDLE_CPU_TIME {
+                    trim_all()
                 } else {
-                    give_back()
+                    trim()
                 }
-                (baseline, polls) = (resident(), 0);
+                (baseline, polls) = (resident_bytes(), 0);
             }
         }
     })?;
@@ -65,30 +69,30 @@ pub fn give_back_freed_memory() -> io::Result<()> {
 
 /// The resident size of this process in bytes (`statm` in proc(5)), or 0 if it is unavailable.
 #[cfg(target_env = "gnu")]
-fn resident() -> usize {
+fn resident_bytes() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: usize = text.split(' ').nth(1).and_then(|n| n.parse().ok()).unwrap_or(0);
     pages * crate::pages::PAGE
 }
 /// Free bytes held by the allocator.
 #[cfg(target_env = "gnu")]
-fn unused() -> usize {
+fn unused_bytes() -> usize {
     // SAFETY: reads counters under the allocator's own locks.
     unsafe { libc::mallinfo2() }.fordblks
 }
 #[cfg(target_env = "gnu")]
-fn give_back() {
-    if crate::large::unused() > 2 * KEEP as usize {
+fn trim() {
+    if crate::large::unused_bytes() > 2 * TRIM_THRESHOLD as usize {
         crate::large::release();
     }
-    if unused() > 2 * KEEP as usize {
+    if unused_bytes() > 2 * TRIM_THRESHOLD as usize {
         // SAFETY: `malloc_trim` releases only free pages, under the allocator's own locks.
-        unsafe { libc::malloc_trim(KEEP as usize) };
+        unsafe { libc::malloc_trim(TRIM_THRESHOLD as usize) };
     }
 }
 
 #[cfg(target_env = "gnu")]
-fn give_back_all() {
+fn trim_all() {
     crate::pages::release();
     crate::large::release();
     // SAFETY: as in `trim`.
@@ -105,10 +109,14 @@ mod tests {
         let burst: Vec<Vec<u8>> = (0..96).map(|_| vec![1; 1 << 20]).collect();
         // This block pins the top of the heap, which would otherwise shrink by itself.
         let last = vec![1u8; 5000];
-        let full = resident();
+        let full = resident_bytes();
         drop(burst);
-        give_back();
-        assert!(full > 64 << 20 && resident() + (64 << 20) < full, "{} of {full} bytes are still resident", resident());
+        trim();
+        assert!(
+            full > 64 << 20 && resident_bytes() + (64 << 20) < full,
+            "{} of {full} bytes are still resident",
+            resident_bytes()
+        );
         assert_eq!(last[4999], 1);
     }
 }

@@ -5,7 +5,7 @@ use std::{fmt, fs, io};
 
 /// The file that holds the boot id. It is read by path so that a mount namespace can substitute another file.
 pub const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
-const LONGEST: usize = 64;
+const MAX_LEN: usize = 64;
 
 /// A boot id in the kernel's text form: at most 64 letters, digits and dashes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,11 +22,11 @@ impl BootId {
             io::Error::new(e.kind(), format!("failed to read the boot id from `{}`: {e}; mount /proc", path.display()))
         })?;
         let id = text.trim_end_matches('\n');
-        if id.is_empty() || id.len() > LONGEST || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
+        if id.is_empty() || id.len() > MAX_LEN || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "invalid boot id in `{}` (expected at most {LONGEST} letters, digits and dashes)",
+                    "invalid boot id in `{}` (expected at most {MAX_LEN} letters, digits and dashes)",
                     path.display()
                 ),
             ));

@@ -11,7 +11,7 @@ pub const ALIGN: usize = 4096;
 
 /// Whether all bytes are zero. Uses memcmp, which is many times faster than a byte loop; this matters because logs are
 /// mostly padding.
-pub fn is_blank(bytes: &[u8]) -> bool {
+pub fn is_all_zeros(bytes: &[u8]) -> bool {
     static ZEROS: [u8; ALIGN] = [0; ALIGN];
     bytes.chunks(ALIGN).all(|piece| *piece == ZEROS[..piece.len()])
 }
@@ -38,9 +38,9 @@ impl AlignedBuf {
     /// them before they are read.
     pub fn unwritten(len: usize) -> AlignedBuf {
         if large::is_large(len) {
-            AlignedBuf { ptr: large::take(len), len }
+            AlignedBuf { ptr: large::allocate(len), len }
         } else if Self::is_page(len) {
-            AlignedBuf { ptr: pages::take(), len }
+            AlignedBuf { ptr: pages::allocate(), len }
         } else {
             Self::zeroed(len)
         }
@@ -93,11 +93,11 @@ impl Drop for AlignedBuf {
     fn drop(&mut self) {
         if Self::is_page(self.len) {
             // SAFETY: a buffer of this length came from the page pool in `unwritten`, and is not used again.
-            return unsafe { pages::give(self.ptr) };
+            return unsafe { pages::deallocate(self.ptr) };
         }
         if large::is_large(self.len) {
             // SAFETY: a buffer of this length came from a slab in `unwritten`, and is not used again.
-            return unsafe { large::give(self.ptr, self.len) };
+            return unsafe { large::deallocate(self.ptr, self.len) };
         }
         // SAFETY: allocated in `zeroed` with the same layout.
         unsafe { dealloc(self.ptr, Self::layout(self.len)) }

@@ -18,7 +18,7 @@ pub enum Overwrite {
     /// In place unless a snapshot shares the block: a copy-on-write file system with the NOCOW attribute set.
     InPlaceUnlessShared,
     /// By copy-on-write, so it needs free space.
-    Copies,
+    CopyOnWrite,
 }
 
 fn is_cow_file_system(fd: impl AsFd) -> bool {
@@ -41,6 +41,6 @@ pub fn overwrite_of(path: &Path) -> std::io::Result<Overwrite> {
     } else if ioctl_getflags(&file).is_ok_and(|flags| flags.contains(IFlags::NOCOW)) {
         Overwrite::InPlaceUnlessShared
     } else {
-        Overwrite::Copies
+        Overwrite::CopyOnWrite
     })
 }

@@ -78,7 +78,7 @@ pub enum DiskErrorKind {
 }
 
 /// Blocking access to a store's directory, used only while the store is formatted or opened.
-pub trait Folder {
+pub trait Directory {
     /// Names and sizes of all files, sorted by name.
     fn list(&mut self) -> Result<Vec<(String, u64)>, DiskError>;
     /// As [`DiskOp::Create`].

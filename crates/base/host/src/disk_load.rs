@@ -8,19 +8,19 @@ use wire::load::{Load, Meter, Work};
 /// Tracks disk operations. File creation and removal count only towards the busy time.
 pub struct DiskLoad {
     meter: Meter,
-    open: HashMap<Tag, (Nanos, Option<(Work, u64)>)>,
+    in_flight: HashMap<Tag, (Nanos, Option<(Work, u64)>)>,
     /// The start of the busy time that has not been recorded yet.
-    busy: Nanos,
+    busy_since: Nanos,
 }
 
 impl DiskLoad {
     pub fn new(now: Nanos) -> DiskLoad {
-        DiskLoad { meter: Meter::new(now), open: HashMap::new(), busy: now }
+        DiskLoad { meter: Meter::new(now), in_flight: HashMap::new(), busy_since: now }
     }
     /// Records that an operation was submitted.
-    pub fn begins(&mut self, now: Nanos, tag: Tag, op: &DiskOp) {
-        if self.open.is_empty() {
-            self.busy = now;
+    pub fn record_start(&mut self, now: Nanos, tag: Tag, op: &DiskOp) {
+        if self.in_flight.is_empty() {
+            self.busy_since = now;
         }
         let work = match op {
             DiskOp::Read { len, .. } => Some((Work::Read, u64::from(*len))),
@@ -28,23 +28,23 @@ impl DiskLoad {
             DiskOp::Flush { .. } => Some((Work::Flush, 0)),
             DiskOp::Create { .. } | DiskOp::Remove { .. } => None,
         };
-        self.open.insert(tag, (now, work));
+        self.in_flight.insert(tag, (now, work));
     }
     /// Records that an operation completed.
-    pub fn ends(&mut self, now: Nanos, tag: Tag) {
-        let Some((since, work)) = self.open.remove(&tag) else { return };
+    pub fn record_completion(&mut self, now: Nanos, tag: Tag) {
+        let Some((since, work)) = self.in_flight.remove(&tag) else { return };
         if let Some((work, bytes)) = work {
-            self.meter.note(now, work, bytes, now.since(since));
+            self.meter.record(now, work, bytes, now.since(since));
         }
-        if self.open.is_empty() {
-            self.meter.was_busy(now, now.since(self.busy));
+        if self.in_flight.is_empty() {
+            self.meter.record_busy(now, now.since(self.busy_since));
         }
     }
     /// Returns the totals, including the busy time of operations still in flight.
     pub fn load(&mut self, now: Nanos) -> Load {
-        if !self.open.is_empty() {
-            self.meter.was_busy(now, now.since(self.busy));
-            self.busy = now;
+        if !self.in_flight.is_empty() {
+            self.meter.record_busy(now, now.since(self.busy_since));
+            self.busy_since = now;
         }
         self.meter.load(now)
     }
@@ -59,11 +59,11 @@ mod tests {
     fn overlapping_operations_count_once_as_busy_time() {
         let at = Nanos::from_millis;
         let (mut d, file) = (DiskLoad::new(at(0)), FileId(1));
-        d.begins(at(100), Tag(1), &DiskOp::Read { file, offset: 0, len: 4096 });
-        d.begins(at(200), Tag(2), &DiskOp::Flush { file });
-        d.ends(at(300), Tag(1));
-        d.ends(at(400), Tag(2));
-        d.begins(at(800), Tag(3), &DiskOp::Remove { name: "x".into() });
+        d.record_start(at(100), Tag(1), &DiskOp::Read { file, offset: 0, len: 4096 });
+        d.record_start(at(200), Tag(2), &DiskOp::Flush { file });
+        d.record_completion(at(300), Tag(1));
+        d.record_completion(at(400), Tag(2));
+        d.record_start(at(800), Tag(3), &DiskOp::Remove { name: "x".into() });
         d.load(at(900)); // a query records the busy time of in-flight operations
         let l = d.load(at(1000));
         assert_eq!(

@@ -5,13 +5,13 @@ use rustix::io::Errno;
 use std::path::Path;
 
 /// Returns the error for operation `what` on `path` having failed with `e`.
-pub(crate) fn failed(what: &str, path: &Path, e: Errno) -> DiskError {
+pub(crate) fn os_error(what: &str, path: &Path, e: Errno) -> DiskError {
     let (kind, hint) = classify(e);
     DiskError { kind, detail: format!("failed to {what} `{}`: {e}{hint}", path.display()) }
 }
 
 /// Like [`os_error`], for a failure that this crate detected itself.
-pub(crate) fn wrong(kind: DiskErrorKind, what: &str, path: &Path, why: &str) -> DiskError {
+pub(crate) fn custom_error(kind: DiskErrorKind, what: &str, path: &Path, why: &str) -> DiskError {
     DiskError { kind, detail: format!("failed to {what} `{}`: {why}", path.display()) }
 }
 
@@ -37,12 +37,12 @@ mod tests {
 
     #[test]
     fn errors_have_path_cause_and_kind() {
-        let e = failed("create", Path::new("/d/f"), Errno::NOSPC);
+        let e = os_error("create", Path::new("/d/f"), Errno::NOSPC);
         assert_eq!(e.kind, DiskErrorKind::Full);
         assert!(e.detail.starts_with("failed to create `/d/f`: No space left on device"), "{e}");
-        assert_eq!(failed("x", Path::new("f"), Errno::ROFS).kind, DiskErrorKind::Denied);
-        assert_eq!(failed("x", Path::new("f"), Errno::ACCESS).kind, DiskErrorKind::Denied);
-        assert_eq!(failed("x", Path::new("f"), Errno::NOENT).kind, DiskErrorKind::Missing);
-        assert_eq!(failed("x", Path::new("f"), Errno::IO).kind, DiskErrorKind::Io);
+        assert_eq!(os_error("x", Path::new("f"), Errno::ROFS).kind, DiskErrorKind::Denied);
+        assert_eq!(os_error("x", Path::new("f"), Errno::ACCESS).kind, DiskErrorKind::Denied);
+        assert_eq!(os_error("x", Path::new("f"), Errno::NOENT).kind, DiskErrorKind::Missing);
+        assert_eq!(os_error("x", Path::new("f"), Errno::IO).kind, DiskErrorKind::Io);
     }
 }

@@ -12,17 +12,17 @@ use std::ffi::c_void;
 use std::sync::{Mutex, MutexGuard};
 
 /// The smallest pooled length (one page map unit). The largest is that of the biggest transfer.
-const LEAST: usize = 64 << 10;
-const MOST: usize = 1 << 20;
-const LENGTHS: usize = (MOST / LEAST).trailing_zeros() as usize + 1;
+const MIN_LEN: usize = 64 << 10;
+const MAX_LEN: usize = 1 << 20;
+const SIZE_CLASSES: usize = (MAX_LEN / MIN_LEN).trailing_zeros() as usize + 1;
 /// The size of a slab: one huge page on systems with 4 KiB pages.
 const SLAB: usize = 2 << 20;
 /// The number of completely unused slabs that are retained.
-const KEEP: usize = 8;
+const MAX_EMPTY_SLABS: usize = 8;
 
 /// A bitmap with one bit for each [`MIN_LEN`] bytes of a slab.
 type Units = u32;
-const _: () = assert!(SLAB / LEAST == Units::BITS as usize);
+const _: () = assert!(SLAB / MIN_LEN == Units::BITS as usize);
 
 struct Slab {
     used: Units,
@@ -33,23 +33,23 @@ struct Slab {
 impl Slab {
     /// Finds `len` free bytes at a multiple of `len`. The alignment keeps short buffers from fragmenting the space for
     /// long ones.
-    fn room(&self, len: usize) -> Option<usize> {
-        (0..SLAB).step_by(len).find(|at| !self.retired && self.used & units(*at, len) == 0)
+    fn find_free(&self, len: usize) -> Option<usize> {
+        (0..SLAB).step_by(len).find(|at| !self.retired && self.used & unit_mask(*at, len) == 0)
     }
     /// The number of bytes that can still be allocated.
-    fn free(&self) -> usize {
-        if self.retired { 0 } else { self.used.count_zeros() as usize * LEAST }
+    fn free_bytes(&self) -> usize {
+        if self.retired { 0 } else { self.used.count_zeros() as usize * MIN_LEN }
     }
 }
-fn units(at: usize, len: usize) -> Units {
-    ((1 << (len / LEAST)) - 1) << (at / LEAST)
+fn unit_mask(at: usize, len: usize) -> Units {
+    ((1 << (len / MIN_LEN)) - 1) << (at / MIN_LEN)
 }
 
 struct Slabs {
     /// All slabs, by base address.
     all: BTreeMap<usize, Slab>,
     /// For each size class from [`MIN_LEN`] to [`MAX_LEN`], the slabs with space for such a buffer.
-    roomy: [BTreeSet<usize>; LENGTHS],
+    available: [BTreeSet<usize>; SIZE_CLASSES],
     /// The number of completely unused slabs.
     empty: usize,
     /// The number of bytes that can still be allocated from all slabs.
@@ -58,25 +58,25 @@ struct Slabs {
 
 impl Slabs {
     const fn new() -> Slabs {
-        Slabs { all: BTreeMap::new(), roomy: [const { BTreeSet::new() }; LENGTHS], empty: 0, free: 0 }
+        Slabs { all: BTreeMap::new(), available: [const { BTreeSet::new() }; SIZE_CLASSES], empty: 0, free: 0 }
     }
     /// Allocates from the lowest address first, so that higher slabs become empty.
-    fn take(&mut self, len: usize) -> usize {
-        let base = self.roomy[(len / LEAST).trailing_zeros() as usize].first().copied();
+    fn allocate(&mut self, len: usize) -> usize {
+        let base = self.available[(len / MIN_LEN).trailing_zeros() as usize].first().copied();
         let (base, mut slab) = match base {
             Some(base) => (base, self.remove(base)),
             None => (map(), Slab { used: 0, retired: false }),
         };
-        let at = slab.room(len).expect("a new or listed slab has space for this length");
-        slab.used |= units(at, len);
+        let at = slab.find_free(len).expect("a new or listed slab has space for this length");
+        slab.used |= unit_mask(at, len);
         self.insert(base, slab);
         base + at
     }
-    fn give(&mut self, address: usize, len: usize) {
+    fn deallocate(&mut self, address: usize, len: usize) {
         let (base, at) = (address - address % SLAB, address % SLAB);
         let mut slab = self.remove(base);
-        slab.used &= !units(at, len);
-        if slab.used == 0 && (slab.retired || self.empty >= KEEP) {
+        slab.used &= !unit_mask(at, len);
+        if slab.used == 0 && (slab.retired || self.empty >= MAX_EMPTY_SLABS) {
             return unmap(base, SLAB);
         }
         if slab.retired {
@@ -85,15 +85,15 @@ impl Slabs {
         self.insert(base, slab);
     }
     fn release(&mut self) {
-        for base in self.roomy[0].clone() {
+        for base in self.available[0].clone() {
             let mut slab = self.remove(base);
             if slab.used == 0 {
                 unmap(base, SLAB);
                 continue;
             }
-            let mut free = (0..SLAB).step_by(LEAST).filter(|at| slab.used & units(*at, LEAST) == 0);
+            let mut free = (0..SLAB).step_by(MIN_LEN).filter(|at| slab.used & unit_mask(*at, MIN_LEN) == 0);
             // Locked memory cannot be released, so such a slab stays in use.
-            slab.retired = free.all(|at| discard(base + at, LEAST));
+            slab.retired = free.all(|at| discard(base + at, MIN_LEN));
             if slab.retired {
                 // Otherwise the kernel would refill the holes to rebuild the huge page.
                 advise(base, Advice::LinuxNoHugepage);
@@ -103,18 +103,18 @@ impl Slabs {
     }
 
     fn insert(&mut self, base: usize, slab: Slab) {
-        for (n, available) in self.roomy.iter_mut().enumerate() {
-            available.extend(slab.room(LEAST << n).map(|_| base));
+        for (n, available) in self.available.iter_mut().enumerate() {
+            available.extend(slab.find_free(MIN_LEN << n).map(|_| base));
         }
         self.empty += usize::from(slab.used == 0);
-        self.free += slab.free();
+        self.free += slab.free_bytes();
         self.all.insert(base, slab);
     }
     fn remove(&mut self, base: usize) -> Slab {
         let slab = self.all.remove(&base).expect("a slab is listed until it is unmapped");
-        self.roomy.iter_mut().for_each(|available| _ = available.remove(&base));
+        self.available.iter_mut().for_each(|available| _ = available.remove(&base));
         self.empty -= usize::from(slab.used == 0);
-        self.free -= slab.free();
+        self.free -= slab.free_bytes();
         slab
     }
 }
@@ -161,24 +161,24 @@ fn slabs() -> MutexGuard<'static, Slabs> {
 
 /// Whether buffers of this length come from this pool.
 pub(crate) fn is_large(len: usize) -> bool {
-    len.is_power_of_two() && (LEAST..=MOST).contains(&len)
+    len.is_power_of_two() && (MIN_LEN..=MAX_LEN).contains(&len)
 }
 
 /// Allocates `len` bytes that are zero or left over from an earlier buffer. `len` must satisfy [`is_large`].
-pub(crate) fn take(len: usize) -> *mut u8 {
-    pointer(slabs().take(len)).cast()
+pub(crate) fn allocate(len: usize) -> *mut u8 {
+    pointer(slabs().allocate(len)).cast()
 }
 
 /// Returns a buffer to the pool.
 ///
 /// # Safety
 /// `ptr` must come from [`allocate`] with the same `len`, and must not be used afterwards.
-pub(crate) unsafe fn give(ptr: *mut u8, len: usize) {
-    slabs().give(ptr.addr(), len);
+pub(crate) unsafe fn deallocate(ptr: *mut u8, len: usize) {
+    slabs().deallocate(ptr.addr(), len);
 }
 
 /// The number of bytes that are resident but unused.
-pub(crate) fn unused() -> usize {
+pub(crate) fn unused_bytes() -> usize {
     slabs().free
 }
 
@@ -207,15 +207,15 @@ mod tests {
 
     #[test]
     fn only_powers_of_two_in_range_are_pooled() {
-        let all: Vec<usize> = (0..=2 * MOST).filter(|n| is_large(*n)).collect();
-        assert_eq!(all, (0..LENGTHS).map(|n| LEAST << n).collect::<Vec<_>>());
+        let all: Vec<usize> = (0..=2 * MAX_LEN).filter(|n| is_large(*n)).collect();
+        assert_eq!(all, (0..SIZE_CLASSES).map(|n| MIN_LEN << n).collect::<Vec<_>>());
         assert_eq!(all, [64 << 10, 128 << 10, 256 << 10, 512 << 10, 1 << 20]);
     }
 
     #[test]
     fn zeroed_buffers_are_zero_after_reuse() {
         for _ in 0..3 {
-            let mut all: Vec<AlignedBuf> = (0..20).map(|i| AlignedBuf::zeroed(MOST >> (i % LENGTHS))).collect();
+            let mut all: Vec<AlignedBuf> = (0..20).map(|i| AlignedBuf::zeroed(MAX_LEN >> (i % SIZE_CLASSES))).collect();
             assert!(all.iter().all(|b| b.as_ptr().addr().is_multiple_of(ALIGN) && b.iter().all(|x| *x == 0)));
             all.iter_mut().for_each(|b| b.fill(0xff));
         }
@@ -229,22 +229,22 @@ mod tests {
             rng = rng.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
             let draw = (rng >> 33) as usize;
             if draw % 200 >= held.len() {
-                let len = LEAST << (draw / 200 % LENGTHS);
-                let address = slabs.take(len);
+                let len = MIN_LEN << (draw / 200 % SIZE_CLASSES);
+                let address = slabs.allocate(len);
                 assert!(address.is_multiple_of(len));
-                bytes(address, len).chunks_mut(LEAST).for_each(|unit| unit[..8].copy_from_slice(&step.to_ne_bytes()));
+                bytes(address, len).chunks_mut(MIN_LEN).for_each(|unit| unit[..8].copy_from_slice(&step.to_ne_bytes()));
                 held.push((address, len, step));
             } else {
                 let (address, len, step) = held.swap_remove(draw / 200 % held.len());
-                assert!(bytes(address, len).chunks(LEAST).all(|unit| unit[..8] == step.to_ne_bytes()));
-                slabs.give(address, len);
+                assert!(bytes(address, len).chunks(MIN_LEN).all(|unit| unit[..8] == step.to_ne_bytes()));
+                slabs.deallocate(address, len);
             }
             if step % 500 == 0 {
                 slabs.release();
             }
         }
-        held.into_iter().for_each(|(address, len, _)| slabs.give(address, len));
-        assert_eq!((slabs.all.len(), slabs.free), (KEEP, KEEP * SLAB));
+        held.into_iter().for_each(|(address, len, _)| slabs.deallocate(address, len));
+        assert_eq!((slabs.all.len(), slabs.free), (MAX_EMPTY_SLABS, MAX_EMPTY_SLABS * SLAB));
         slabs.release();
         assert_eq!((slabs.all.len(), slabs.free, slabs.empty), (0, 0, 0));
     }
@@ -252,19 +252,19 @@ mod tests {
     #[test]
     fn one_live_buffer_does_not_pin_its_whole_slab() {
         let mut slabs = Slabs::new();
-        let all: Vec<usize> = (0..Units::BITS).map(|_| slabs.take(LEAST)).collect();
+        let all: Vec<usize> = (0..Units::BITS).map(|_| slabs.allocate(MIN_LEN)).collect();
         assert_eq!(slabs.all.len(), 1);
         bytes(all[0], SLAB).fill(7);
-        all[2..].iter().for_each(|address| slabs.give(*address, LEAST));
+        all[2..].iter().for_each(|address| slabs.deallocate(*address, MIN_LEN));
         assert_eq!(resident(all[0]), SLAB);
         slabs.release();
-        assert_eq!((resident(all[0]), slabs.free), (2 * LEAST, 0));
-        slabs.give(all[0], LEAST);
-        assert_eq!(resident(all[0]), LEAST);
-        assert!(bytes(all[1], LEAST).iter().all(|b| *b == 7));
-        let next = slabs.take(LEAST);
+        assert_eq!((resident(all[0]), slabs.free), (2 * MIN_LEN, 0));
+        slabs.deallocate(all[0], MIN_LEN);
+        assert_eq!(resident(all[0]), MIN_LEN);
+        assert!(bytes(all[1], MIN_LEN).iter().all(|b| *b == 7));
+        let next = slabs.allocate(MIN_LEN);
         assert!(!all.contains(&next), "a retired slab must not be reused");
-        slabs.give(all[1], LEAST);
+        slabs.deallocate(all[1], MIN_LEN);
         assert_eq!(slabs.all.keys().collect::<Vec<_>>(), [&next]);
     }
 }

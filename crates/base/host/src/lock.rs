@@ -11,7 +11,7 @@ pub const LOCK_NAME: &str = "lock";
 
 /// Exclusive use of a directory, until this is dropped or the process exits.
 #[derive(Debug)]
-pub struct FolderLock {
+pub struct DirectoryLock {
     _fd: OwnedFd,
 }
 
@@ -42,16 +42,18 @@ fn describe_holder(directory: &Path, pid: Option<u32>) -> String {
     }
 }
 
-impl FolderLock {
+impl DirectoryLock {
     /// Locks `directory` without blocking, and writes the process id to the lock file.
-    pub fn take(directory: &Path) -> Result<FolderLock, LockError> {
+    pub fn acquire(directory: &Path) -> Result<DirectoryLock, LockError> {
         let path = directory.join(LOCK_NAME);
         let failed = |e: Errno| LockError::Failed { path: path.clone(), cause: e.into() };
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let fd = openat(rustix::fs::CWD, &path, flags, Mode::RUSR | Mode::WUSR).map_err(failed)?;
         match flock(&fd, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(Errno::WOULDBLOCK) => return Err(LockError::Held { directory: directory.into(), pid: holder(&fd) }),
+            Err(Errno::WOULDBLOCK) => {
+                return Err(LockError::Held { directory: directory.into(), pid: holder_pid(&fd) });
+            }
             Err(e) => return Err(failed(e)),
         }
         match ftruncate(&fd, 0).and_then(|()| pwrite(&fd, format!("{}\n", std::process::id()).as_bytes(), 0)) {
@@ -59,11 +61,11 @@ impl FolderLock {
             Ok(_) | Err(Errno::NOSPC | Errno::DQUOT) => {}
             Err(e) => return Err(failed(e)),
         }
-        Ok(FolderLock { _fd: fd })
+        Ok(DirectoryLock { _fd: fd })
     }
 }
 
-fn holder(fd: &OwnedFd) -> Option<u32> {
+fn holder_pid(fd: &OwnedFd) -> Option<u32> {
     let mut text = [0; 16];
     let n = pread(fd, &mut text, 0).ok()?;
     std::str::from_utf8(&text[..n]).ok()?.trim().parse().ok()
@@ -77,14 +79,14 @@ mod tests {
     fn second_locker_learns_the_holder_pid() {
         let dir = std::env::temp_dir().join(format!("pstorage-lock-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        let first = FolderLock::take(&dir).unwrap();
-        let e = FolderLock::take(&dir).unwrap_err();
+        let first = DirectoryLock::acquire(&dir).unwrap();
+        let e = DirectoryLock::acquire(&dir).unwrap_err();
         assert!(matches!(&e, LockError::Held { pid, .. } if *pid == Some(std::process::id())));
         assert!(e.to_string().contains(&format!("in use by process {}", std::process::id())), "{e}");
         drop(first);
-        drop(FolderLock::take(&dir).unwrap());
+        drop(DirectoryLock::acquire(&dir).unwrap());
         std::fs::remove_dir_all(&dir).unwrap();
-        let e = FolderLock::take(&dir).unwrap_err().to_string();
+        let e = DirectoryLock::acquire(&dir).unwrap_err().to_string();
         assert!(e.contains("No such file") && e.contains("must exist"), "{e}");
     }
 
@@ -101,14 +103,14 @@ mod tests {
             .spawn()
             .expect("failed to run `flock`; install util-linux");
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(5);
-        while FolderLock::take(&dir).is_ok() {
+        while DirectoryLock::acquire(&dir).is_ok() {
             assert!(std::time::Instant::now() < deadline, "the child never took the lock");
             std::thread::sleep(std::time::Duration::from_millis(5));
         }
         let group = rustix::process::Pid::from_raw(child.id() as i32).unwrap();
         rustix::process::kill_process_group(group, rustix::process::Signal::KILL).unwrap();
         child.wait().unwrap();
-        while FolderLock::take(&dir).is_err() {
+        while DirectoryLock::acquire(&dir).is_err() {
             assert!(std::time::Instant::now() < deadline, "the lock outlived its holder");
             std::thread::sleep(std::time::Duration::from_millis(5));
         }

@@ -2,7 +2,7 @@
 //! caller makes all random choices. Used by the simulator, crash image tests and unit tests.
 
 use crate::buffer::AlignedBuf;
-use crate::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Folder, Ring};
+use crate::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Ring};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -17,13 +17,13 @@ struct File {
     /// Completed writes since the last flush, oldest first.
     pending: Vec<(u64, Bytes)>,
     /// The number of writes that have been removed from `pending`.
-    settled: u64,
+    retired: u64,
     removed: bool,
 }
 impl File {
     /// Makes the oldest `n` pending writes durable.
-    fn settle(&mut self, n: usize) {
-        self.settled += n as u64;
+    fn persist(&mut self, n: usize) {
+        self.retired += n as u64;
         for (at, data) in self.pending.drain(..n) {
             self.durable[at as usize..at as usize + data.len()].copy_from_slice(&data);
         }
@@ -100,7 +100,7 @@ impl MemoryDisk {
     pub fn completed(&self, file: FileId) -> u64 {
         let inner = self.lock();
         let f = &inner.files[file.0 as usize];
-        f.settled + f.pending.len() as u64
+        f.retired + f.pending.len() as u64
     }
     /// Makes exactly the first `completed` writes to `file` durable. This is the minimum required of a flush that was
     /// submitted when [`Self::completed`] returned that number.
@@ -108,8 +108,8 @@ impl MemoryDisk {
         let mut inner = self.lock();
         inner.stats.flushes += 1;
         let f = &mut inner.files[file.0 as usize];
-        let n = completed.saturating_sub(f.settled).min(f.pending.len() as u64);
-        f.settle(n as usize);
+        let n = completed.saturating_sub(f.retired).min(f.pending.len() as u64);
+        f.persist(n as usize);
     }
     /// Executes an operation immediately.
     pub fn run(&self, op: DiskOp) -> DiskDone {
@@ -141,7 +141,7 @@ impl MemoryDisk {
     pub fn power_cut(&self, mut keep: impl FnMut() -> bool) {
         let mut inner = self.lock();
         for f in &mut inner.files {
-            f.settled += f.pending.len() as u64;
+            f.retired += f.pending.len() as u64;
             for (at, data) in std::mem::take(&mut f.pending) {
                 for (i, sector) in data.chunks(SECTOR).enumerate() {
                     if keep() {
@@ -158,7 +158,7 @@ impl MemoryDisk {
         let mut inner = self.lock();
         let mut n = 0;
         for f in &mut inner.files {
-            f.settled += f.pending.len() as u64;
+            f.retired += f.pending.len() as u64;
             for (at, data) in std::mem::take(&mut f.pending) {
                 let k = keep(n, data.len()).min(data.len());
                 f.durable[at as usize..at as usize + k].copy_from_slice(&data[..k]);
@@ -167,7 +167,7 @@ impl MemoryDisk {
         }
     }
     /// Corrupts the durable content of `name` by XORing `mask` into the byte at `offset`.
-    pub fn flip(&self, name: &str, offset: u64, mask: u8) {
+    pub fn flip_bits(&self, name: &str, offset: u64, mask: u8) {
         let mut inner = self.lock();
         let f = inner.files.iter_mut().find(|f| f.name == name && !f.removed).expect("the file to corrupt must exist");
         f.durable[offset as usize] ^= mask;
@@ -188,7 +188,7 @@ impl MemoryDisk {
     }
 }
 
-impl Folder for MemoryDisk {
+impl Directory for MemoryDisk {
     fn list(&mut self) -> Result<Vec<(String, u64)>, DiskError> {
         let inner = self.lock();
         let mut v: Vec<_> =
@@ -238,7 +238,7 @@ impl Folder for MemoryDisk {
         let mut inner = self.lock();
         inner.stats.flushes += 1;
         let f = &mut inner.files[file.0 as usize];
-        f.settle(f.pending.len());
+        f.persist(f.pending.len());
         Ok(())
     }
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {

@@ -11,47 +11,47 @@ use std::sync::{Mutex, MutexGuard};
 /// The page size in bytes.
 pub(crate) const PAGE: usize = ALIGN;
 /// The number of pages requested from the allocator at a time.
-const PIECE: usize = 64;
+const PAGES_PER_BATCH: usize = 64;
 /// The number of free pages that stay resident. Further free pages return their memory to the system but retain their
 /// addresses.
-const KEEP: usize = (32 << 20) / PAGE;
+const MAX_WARM_PAGES: usize = (32 << 20) / PAGE;
 
 /// An unused page.
-struct Free(*mut u8);
+struct FreePage(*mut u8);
 // SAFETY: it is the only pointer to its page.
-unsafe impl Send for Free {}
+unsafe impl Send for FreePage {}
 
 /// Two stacks of free pages: `warm` pages are resident, and `cold` pages are not. Reusing the most recently freed page
 /// first keeps the working set warm, however many pages a burst has left behind.
 struct Pages {
-    warm: Vec<Free>,
-    cold: Vec<Free>,
+    warm: Vec<FreePage>,
+    cold: Vec<FreePage>,
 }
 
-static FREE: Mutex<Pages> = Mutex::new(Pages { warm: Vec::new(), cold: Vec::new() });
+static POOL: Mutex<Pages> = Mutex::new(Pages { warm: Vec::new(), cold: Vec::new() });
 
 impl Pages {
-    fn take(&mut self) -> *mut u8 {
+    fn allocate(&mut self) -> *mut u8 {
         if let Some(page) = self.warm.pop().or_else(|| self.cold.pop()) {
             return page.0;
         }
-        let layout = Layout::from_size_align(PIECE * PAGE, ALIGN).expect("the batch layout is valid");
+        let layout = Layout::from_size_align(PAGES_PER_BATCH * PAGE, ALIGN).expect("the batch layout is valid");
         // SAFETY: the layout has a non-zero size.
         let piece = unsafe { alloc_zeroed(layout) };
         if piece.is_null() {
             handle_alloc_error(layout);
         }
         // SAFETY: every page lies within the allocation, which is never freed.
-        self.cold.extend((1..PIECE).map(|i| Free(unsafe { piece.add(i * PAGE) })));
+        self.cold.extend((1..PAGES_PER_BATCH).map(|i| FreePage(unsafe { piece.add(i * PAGE) })));
         piece
     }
-    fn give(&mut self, page: Free) {
-        if self.warm.len() < KEEP {
+    fn deallocate(&mut self, page: FreePage) {
+        if self.warm.len() < MAX_WARM_PAGES {
             return self.warm.push(page);
         }
-        self.chill(page);
+        self.discard(page);
     }
-    fn chill(&mut self, page: Free) {
+    fn discard(&mut self, page: FreePage) {
         // SAFETY: `sysconf` only returns a number. With larger system pages, `madvise` would also discard neighboring
         // buffers.
         if unsafe { libc::sysconf(libc::_SC_PAGESIZE) } == PAGE as libc::c_long {
@@ -62,28 +62,28 @@ impl Pages {
     }
 }
 
-fn free() -> MutexGuard<'static, Pages> {
-    FREE.lock().expect("the page pool lock is poisoned")
+fn pool() -> MutexGuard<'static, Pages> {
+    POOL.lock().expect("the page pool lock is poisoned")
 }
 
 /// Allocates an aligned page that is zero or holds the content of an earlier buffer.
-pub(crate) fn take() -> *mut u8 {
-    free().take()
+pub(crate) fn allocate() -> *mut u8 {
+    pool().allocate()
 }
 
 /// Returns the memory of all free pages to the system. The lock is taken per page, so that allocations do not wait
 /// long.
 pub(crate) fn release() {
-    let warm = std::mem::take(&mut free().warm);
-    warm.into_iter().for_each(|page| free().chill(page));
+    let warm = std::mem::take(&mut pool().warm);
+    warm.into_iter().for_each(|page| pool().discard(page));
 }
 
 /// Returns a page to the pool.
 ///
 /// # Safety
 /// The page must come from [`allocate`], and must not be used afterwards.
-pub(crate) unsafe fn give(page: *mut u8) {
-    free().give(Free(page));
+pub(crate) unsafe fn deallocate(page: *mut u8) {
+    pool().deallocate(FreePage(page));
 }
 
 #[cfg(test)]
@@ -107,27 +107,27 @@ mod tests {
     #[test]
     fn batch_is_split_without_gaps() {
         let mut pages = super::Pages { warm: Vec::new(), cold: Vec::new() };
-        let at: BTreeSet<usize> = (0..super::PIECE).map(|_| pages.take() as usize).collect();
+        let at: BTreeSet<usize> = (0..super::PAGES_PER_BATCH).map(|_| pages.allocate() as usize).collect();
         let (first, last) = (at.first().unwrap(), at.last().unwrap());
-        assert_eq!((at.len(), last - first), (super::PIECE, (super::PIECE - 1) * super::PAGE));
+        assert_eq!((at.len(), last - first), (super::PAGES_PER_BATCH, (super::PAGES_PER_BATCH - 1) * super::PAGE));
         assert!(pages.warm.is_empty() && pages.cold.is_empty());
-        pages.give(super::Free(*first as *mut u8));
-        assert_eq!(pages.take() as usize, *first);
+        pages.deallocate(super::FreePage(*first as *mut u8));
+        assert_eq!(pages.allocate() as usize, *first);
     }
 
     #[test]
     fn last_freed_page_is_reused_first() {
         let mut pages = super::Pages { warm: Vec::new(), cold: Vec::new() };
-        let all: Vec<*mut u8> = (0..super::KEEP + 3).map(|_| pages.take()).collect();
-        all.iter().for_each(|p| pages.give(super::Free(*p)));
-        assert_eq!(pages.take(), all[super::KEEP - 1], "a resident page must be preferred");
+        let all: Vec<*mut u8> = (0..super::MAX_WARM_PAGES + 3).map(|_| pages.allocate()).collect();
+        all.iter().for_each(|p| pages.deallocate(super::FreePage(*p)));
+        assert_eq!(pages.allocate(), all[super::MAX_WARM_PAGES - 1], "a resident page must be preferred");
     }
 
     #[test]
     fn discarded_pages_can_be_reused() {
         for _ in 0..2 {
             let all: Vec<AlignedBuf> =
-                (0..super::KEEP + 500).map(|i| AlignedBuf::from_slice(&[i as u8; 4096])).collect();
+                (0..super::MAX_WARM_PAGES + 500).map(|i| AlignedBuf::from_slice(&[i as u8; 4096])).collect();
             assert!(all.iter().enumerate().all(|(i, b)| b[0] == i as u8 && b[4095] == i as u8));
         }
         assert!(AlignedBuf::zeroed(4096).iter().all(|b| *b == 0));

@@ -1,8 +1,8 @@
 //! A thread pool that executes disk operations with blocking calls. It always handles file creation and removal, and
 //! handles everything else if io_uring is unavailable.
 
+use crate::directory::{OpenFile, RealDirectory, ZeroFill};
 use crate::disk::{DiskDone, DiskError, Tag};
-use crate::folder::{OpenFile, RealFolder, Zeros};
 use crate::wake::Waker;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ pub(crate) enum Work {
     Read { file: Arc<OpenFile>, offset: u64, len: usize },
     Write { file: Arc<OpenFile>, offset: u64, data: Vec<Bytes> },
     Flush { file: Arc<OpenFile> },
-    Create { name: String, size: u64, zeros: Zeros },
+    Create { name: String, size: u64, zeros: ZeroFill },
     Remove { name: String },
 }
 
@@ -26,13 +26,13 @@ pub(crate) struct Pool {
 }
 
 struct Shared {
-    folder: RealFolder,
+    directory: RealDirectory,
     queue: Mutex<Queue>,
-    more: Condvar,
+    work_available: Condvar,
     done: Mutex<Vec<(Tag, DiskDone)>>,
     /// The length of `done`, so that polling needs no lock.
-    waiting: AtomicUsize,
-    bell: Waker,
+    done_len: AtomicUsize,
+    waker: Waker,
 }
 
 #[derive(Default)]
@@ -43,44 +43,44 @@ struct Queue {
 
 impl Pool {
     /// Starts `threads` threads for the files of `directory`.
-    pub(crate) fn new(directory: RealFolder, threads: usize) -> io::Result<Pool> {
+    pub(crate) fn new(directory: RealDirectory, threads: usize) -> io::Result<Pool> {
         let shared = Arc::new(Shared {
-            folder: directory,
+            directory,
             queue: Mutex::new(Queue::default()),
-            more: Condvar::new(),
+            work_available: Condvar::new(),
             done: Mutex::new(Vec::new()),
-            waiting: AtomicUsize::new(0),
-            bell: Waker::new()?,
+            done_len: AtomicUsize::new(0),
+            waker: Waker::new()?,
         });
         let mut pool = Pool { shared: shared.clone(), threads: Vec::new() };
         for i in 0..threads {
             let shared = shared.clone();
-            let thread = std::thread::Builder::new().name(format!("disk-{i}")).spawn(move || shared.work())?;
+            let thread = std::thread::Builder::new().name(format!("disk-{i}")).spawn(move || shared.run_worker())?;
             pool.threads.push(thread);
         }
         Ok(pool)
     }
     /// The waker that signals completions.
-    pub(crate) fn bell(&self) -> &Waker {
-        &self.shared.bell
+    pub(crate) fn waker(&self) -> &Waker {
+        &self.shared.waker
     }
     pub(crate) fn submit(&self, tag: Tag, work: Work) {
         self.shared.queue().jobs.push_back((tag, work));
-        self.shared.more.notify_one();
+        self.shared.work_available.notify_one();
     }
     /// Whether [`Self::reap`] would return a completion.
-    pub(crate) fn ready(&self) -> bool {
-        self.shared.waiting.load(Ordering::Acquire) > 0
+    pub(crate) fn is_ready(&self) -> bool {
+        self.shared.done_len.load(Ordering::Acquire) > 0
     }
     /// Moves all completions to `out`.
     pub(crate) fn reap(&self, out: &mut Vec<(Tag, DiskDone)>) {
-        if !self.ready() {
+        if !self.is_ready() {
             return;
         }
         let mut done = self.shared.done();
         // The waker is set and cleared under the lock, so it is readable exactly while completions are pending.
-        self.shared.bell.drain();
-        self.shared.waiting.store(0, Ordering::Release);
+        self.shared.waker.drain();
+        self.shared.done_len.store(0, Ordering::Release);
         out.append(&mut done);
     }
 }
@@ -91,7 +91,7 @@ impl Drop for Pool {
         q.stop = true;
         q.jobs.clear();
         drop(q);
-        self.shared.more.notify_all();
+        self.shared.work_available.notify_all();
         for t in self.threads.drain(..) {
             // A thread that panicked has no operation left to wait for.
             let _ = t.join();
@@ -106,7 +106,7 @@ impl Shared {
     fn done(&self) -> MutexGuard<'_, Vec<(Tag, DiskDone)>> {
         self.done.lock().expect("the disk completion lock is poisoned")
     }
-    fn work(&self) {
+    fn run_worker(&self) {
         loop {
             let mut q = self.queue();
             let (tag, work) = loop {
@@ -115,24 +115,24 @@ impl Shared {
                 }
                 match q.jobs.pop_front() {
                     Some(job) => break job,
-                    None => q = self.more.wait(q).expect("the disk queue lock is poisoned"),
+                    None => q = self.work_available.wait(q).expect("the disk queue lock is poisoned"),
                 }
             };
             drop(q);
-            let result = self.carry_out(work).unwrap_or_else(DiskDone::Failed);
+            let result = self.execute(work).unwrap_or_else(DiskDone::Failed);
             let mut done = self.done();
             done.push((tag, result));
-            self.waiting.store(done.len(), Ordering::Release);
-            self.bell.wake();
+            self.done_len.store(done.len(), Ordering::Release);
+            self.waker.wake();
         }
     }
-    fn carry_out(&self, work: Work) -> Result<DiskDone, DiskError> {
+    fn execute(&self, work: Work) -> Result<DiskDone, DiskError> {
         match work {
             Work::Read { file, offset, len } => file.read_at(offset, len).map(DiskDone::Data),
             Work::Write { file, offset, data } => file.write_at(offset, data).map(|()| DiskDone::Ok),
             Work::Flush { file } => file.sync().map(|()| DiskDone::Ok),
-            Work::Create { name, size, zeros } => self.folder.create_file(&name, size, zeros).map(DiskDone::Created),
-            Work::Remove { name } => self.folder.remove_file(&name).map(|()| DiskDone::Ok),
+            Work::Create { name, size, zeros } => self.directory.create_file(&name, size, zeros).map(DiskDone::Created),
+            Work::Remove { name } => self.directory.remove_file(&name).map(|()| DiskDone::Ok),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The real disk. It uses io_uring where the kernel allows it and a thread pool otherwise, with the same behavior.
 
+use crate::directory::{RealDirectory, ZeroFill};
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, Tag};
-use crate::folder::{RealFolder, Zeros};
 use crate::pool::{Pool, Work};
 use crate::uring::Uring;
 use bytes::Bytes;
@@ -39,11 +39,11 @@ pub struct Options {
     /// File creation leaves this many bytes free for other users of the disk.
     pub reserve: u64,
     /// How [`DiskOp::Create`] fills new files.
-    pub zeros: Zeros,
+    pub zeros: ZeroFill,
 }
 impl Default for Options {
     fn default() -> Self {
-        Options { direct: Use::Auto, uring: Use::Auto, queue: 256, reserve: 0, zeros: Zeros::Written }
+        Options { direct: Use::Auto, uring: Use::Auto, queue: 256, reserve: 0, zeros: ZeroFill::Written }
     }
 }
 
@@ -53,14 +53,14 @@ impl Default for Options {
 /// It must be used by one thread at a time, and the kernel cancels the operations of a thread that exits. Dropping it
 /// waits for operations that the kernel has started.
 pub struct RealDisk {
-    folder: RealFolder,
+    directory: RealDirectory,
     ring: Option<Uring>,
     pool: Pool,
     /// Operations that completed immediately, without any I/O.
-    ended: Vec<(Tag, DiskDone)>,
+    completed: Vec<(Tag, DiskDone)>,
     in_flight: usize,
-    how: String,
-    zeros: Zeros,
+    backend: String,
+    zeros: ZeroFill,
 }
 
 impl RealDisk {
@@ -80,7 +80,7 @@ impl RealDisk {
                 return Err(DiskError { kind: DiskErrorKind::Denied, detail });
             }
         }
-        let directory = RealFolder::open(path, options.direct == Use::Auto, options.reserve)?;
+        let directory = RealDirectory::open(path, options.direct == Use::Auto, options.reserve)?;
         let ring = if !wanted {
             None
         } else {
@@ -96,15 +96,15 @@ impl RealDisk {
             (None, Some(why)) => format!("{threads} threads ({why})"),
             (None, None) => format!("{threads} threads"),
         };
-        Ok(RealDisk { folder: directory, ring, pool, ended: Vec::new(), in_flight: 0, how, zeros: options.zeros })
+        Ok(RealDisk { directory, ring, pool, completed: Vec::new(), in_flight: 0, backend: how, zeros: options.zeros })
     }
     /// Blocking access to the same files, under the same ids.
-    pub fn folder(&self) -> RealFolder {
-        self.folder.clone()
+    pub fn directory(&self) -> RealDirectory {
+        self.directory.clone()
     }
     /// Describes the I/O backend, for the log.
     pub fn describe(&self) -> &str {
-        &self.how
+        &self.backend
     }
     /// Operations submitted and not yet reaped.
     pub fn in_flight(&self) -> usize {
@@ -116,29 +116,29 @@ impl RealDisk {
     pub fn submit(&mut self, tag: Tag, op: DiskOp) {
         self.in_flight += 1;
         if let Err(e) = self.start(tag, op) {
-            self.ended.push((tag, DiskDone::Failed(e)));
+            self.completed.push((tag, DiskDone::Failed(e)));
         }
     }
     fn start(&mut self, tag: Tag, op: DiskOp) -> Result<(), DiskError> {
         let work = match op {
             DiskOp::Read { file, offset, len } => {
-                let file = self.folder.get(file)?;
-                file.check("read", offset, u64::from(len))?;
+                let file = self.directory.get(file)?;
+                file.check_blocks("read", offset, u64::from(len))?;
                 Work::Read { file, offset, len: len as usize }
             }
             DiskOp::Write { file, offset, data } => {
-                let file = self.folder.get(file)?;
-                file.check("write", offset, data.iter().map(|p| p.len() as u64).sum())?;
+                let file = self.directory.get(file)?;
+                file.check_blocks("write", offset, data.iter().map(|p| p.len() as u64).sum())?;
                 Work::Write { file, offset, data }
             }
-            DiskOp::Flush { file } => Work::Flush { file: self.folder.get(file)? },
+            DiskOp::Flush { file } => Work::Flush { file: self.directory.get(file)? },
             DiskOp::Create { name, size } => Work::Create { name, size, zeros: self.zeros },
             DiskOp::Remove { name } => Work::Remove { name },
         };
         match (&mut self.ring, work) {
-            (_, Work::Read { len: 0, .. }) => self.ended.push((tag, DiskDone::Data(Bytes::new()))),
+            (_, Work::Read { len: 0, .. }) => self.completed.push((tag, DiskDone::Data(Bytes::new()))),
             (_, Work::Write { data, .. }) if data.iter().all(Bytes::is_empty) => {
-                self.ended.push((tag, DiskDone::Ok));
+                self.completed.push((tag, DiskDone::Ok));
             }
             (Some(ring), Work::Read { file, offset, len }) => ring.read(tag, file, offset, len),
             (Some(ring), Work::Write { file, offset, data }) => ring.write(tag, file, offset, data),
@@ -152,13 +152,13 @@ impl RealDisk {
         self.ring.as_mut().map_or(Ok(()), Uring::commit)
     }
     /// Whether [`Self::reap`] or [`Self::commit`] has work to do. Makes no system call.
-    pub fn ready(&mut self) -> bool {
-        !self.ended.is_empty() || self.pool.ready() || self.ring.as_mut().is_some_and(Uring::ready)
+    pub fn is_ready(&mut self) -> bool {
+        !self.completed.is_empty() || self.pool.is_ready() || self.ring.as_mut().is_some_and(Uring::is_ready)
     }
     /// Appends the completions since the last call to `out`.
     pub fn reap(&mut self, out: &mut Vec<(Tag, DiskDone)>) {
         let before = out.len();
-        out.append(&mut self.ended);
+        out.append(&mut self.completed);
         self.pool.reap(out);
         if let Some(ring) = &mut self.ring {
             ring.reap(out);
@@ -168,7 +168,7 @@ impl RealDisk {
     /// Descriptors for a level-triggered event loop. At least one is readable while completions are pending.
     pub fn poll_fds(&self) -> Vec<BorrowedFd<'_>> {
         let ring = self.ring.as_ref().map(AsFd::as_fd);
-        ring.into_iter().chain([self.pool.bell().as_fd()]).collect()
+        ring.into_iter().chain([self.pool.waker().as_fd()]).collect()
     }
     /// Starts submitted operations and waits up to `limit` for a completion. For callers without an event loop.
     pub fn wait(&mut self, out: &mut Vec<(Tag, DiskDone)>, limit: Duration) -> Result<(), DiskError> {

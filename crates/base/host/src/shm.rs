@@ -13,9 +13,9 @@ use std::ptr::NonNull;
 use types::{ClusterId, CsId};
 
 /// The directory that holds the rings.
-pub const SHM_FOLDER: &str = "/dev/shm/pstorage";
+pub const SHM_DIR: &str = "/dev/shm/pstorage";
 const PAGE: usize = 4096;
-const CREATING: &str = ".creating";
+const TEMP_SUFFIX: &str = ".creating";
 
 /// A mapped ring.
 pub struct ShmRing {
@@ -39,7 +39,7 @@ pub struct ShmError {
     pub cause: String,
 }
 
-fn failed(what: &'static str, path: &Path, e: Errno) -> ShmError {
+fn os_error(what: &'static str, path: &Path, e: Errno) -> ShmError {
     let hint = match e {
         Errno::NOSPC | Errno::NOMEM => "; shared memory is full: free or enlarge /dev/shm, or configure a smaller ring",
         Errno::ACCESS | Errno::PERM => "; it belongs to another user: run as that user or remove it",
@@ -70,7 +70,7 @@ impl ShmRing {
             let cause = format!("invalid size of {size} bytes: must be a positive multiple of {PAGE}");
             return Err(ShmError { path: directory.into(), what: "create ring in", cause });
         }
-        let dir = open_folder(directory)?;
+        let dir = open_directory(directory)?;
         let prefix = prefix(cluster, cs);
         let name = format!("{prefix}{boot}");
         let path = directory.join(&name);
@@ -80,11 +80,11 @@ impl ShmRing {
             Ok(fd) => (fd, false),
             Err(Errno::NOENT) => {
                 create(&dir, &name, &path, size)?;
-                (open().map_err(|e| failed("open ring", &path, e))?, true)
+                (open().map_err(|e| os_error("open ring", &path, e))?, true)
             }
-            Err(e) => return Err(failed("open ring", &path, e)),
+            Err(e) => return Err(os_error("open ring", &path, e)),
         };
-        let stat = fs::fstat(&fd).map_err(|e| failed("open ring", &path, e))?;
+        let stat = fs::fstat(&fd).map_err(|e| os_error("open ring", &path, e))?;
         if stat.st_uid != rustix::process::geteuid().as_raw() {
             let cause = format!("it belongs to user {}; run as that user or have the file removed", stat.st_uid);
             return Err(ShmError { path, what: "open ring", cause });
@@ -97,7 +97,7 @@ impl ShmRing {
         let flags = MapFlags::SHARED | MapFlags::POPULATE;
         // SAFETY: a new mapping at an address of the kernel's choice; it overlaps nothing.
         let start = unsafe { mmap(std::ptr::null_mut(), size, ProtFlags::READ | ProtFlags::WRITE, flags, &fd, 0) }
-            .map_err(|e| failed("map ring", &path, e))?;
+            .map_err(|e| os_error("map ring", &path, e))?;
         let start = NonNull::new(start.cast()).expect("mmap does not return a null address without MAP_FIXED");
         Ok(ShmRing { start, size, path, fresh })
     }
@@ -110,9 +110,9 @@ impl ShmRing {
     }
     /// Removes all rings of a server, from all boots. Used when the server is retired.
     pub fn remove(directory: &Path, cluster: ClusterId, cs: CsId) -> Result<(), ShmError> {
-        remove_others(&open_folder(directory)?, directory, &prefix(cluster, cs), None)
+        remove_others(&open_directory(directory)?, directory, &prefix(cluster, cs), None)
     }
-    fn check(&self, offset: usize, len: usize) {
+    fn check_bounds(&self, offset: usize, len: usize) {
         assert!(
             offset.checked_add(len).is_some_and(|end| end <= self.size),
             "{len} bytes at offset {offset} are outside of a ring of {} bytes",
@@ -123,12 +123,12 @@ impl ShmRing {
 
 /// Opens or creates the ring directory. Like /tmp, it is shared by all users: any user can create files, and only the
 /// owner can remove them.
-fn open_folder(directory: &Path) -> Result<OwnedFd, ShmError> {
-    let error = |e| failed("open ring directory", directory, e);
+fn open_directory(directory: &Path) -> Result<OwnedFd, ShmError> {
+    let error = |e| os_error("open ring directory", directory, e);
     let made = match fs::mkdirat(fs::CWD, directory, Mode::RWXU) {
         Ok(()) => true,
         Err(Errno::EXIST) => false,
-        Err(e) => return Err(failed("create ring directory", directory, e)),
+        Err(e) => return Err(os_error("create ring directory", directory, e)),
     };
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let fd = fs::openat(fs::CWD, directory, flags, Mode::empty()).map_err(error)?;
@@ -140,14 +140,14 @@ fn open_folder(directory: &Path) -> Result<OwnedFd, ShmError> {
 }
 
 fn remove_others(dir: &OwnedFd, directory: &Path, prefix: &str, keep: Option<&str>) -> Result<(), ShmError> {
-    let entries = fs::Dir::read_from(dir).map_err(|e| failed("list rings in", directory, e))?;
+    let entries = fs::Dir::read_from(dir).map_err(|e| os_error("list rings in", directory, e))?;
     for entry in entries {
-        let entry = entry.map_err(|e| failed("list rings in", directory, e))?;
+        let entry = entry.map_err(|e| os_error("list rings in", directory, e))?;
         let Ok(name) = entry.file_name().to_str() else { continue };
         if name.starts_with(prefix) && keep != Some(name) {
             match fs::unlinkat(dir, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
-                Err(e) => return Err(failed("remove ring of an earlier boot", &directory.join(name), e)),
+                Err(e) => return Err(os_error("remove ring of an earlier boot", &directory.join(name), e)),
             }
         }
     }
@@ -156,17 +156,17 @@ fn remove_others(dir: &OwnedFd, directory: &Path, prefix: &str, keep: Option<&st
 
 /// Creates a zeroed ring under a temporary name and renames it, so that a partial ring is never opened.
 fn create(dir: &OwnedFd, name: &str, path: &Path, size: usize) -> Result<(), ShmError> {
-    let temp_name = format!("{name}{CREATING}");
+    let temp_name = format!("{name}{TEMP_SUFFIX}");
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let fd = fs::openat(dir, temp_name.as_str(), flags, Mode::RUSR | Mode::WUSR)
-        .map_err(|e| failed("create ring", path, e))?;
+        .map_err(|e| os_error("create ring", path, e))?;
     // Allocate all pages now. A failed allocation later would raise SIGBUS in the middle of a write.
     let made = fs::fallocate(&fd, FallocateFlags::empty(), 0, size as u64)
         .and_then(|()| fs::renameat_with(dir, temp_name.as_str(), dir, name, RenameFlags::NOREPLACE));
     made.map_err(|e| {
         // Best effort; the next start removes it as well.
         let _ = fs::unlinkat(dir, temp_name.as_str(), AtFlags::empty());
-        failed("create ring", path, e)
+        os_error("create ring", path, e)
     })
 }
 
@@ -175,13 +175,13 @@ impl Ring for ShmRing {
         self.size
     }
     fn read(&self, offset: usize, len: usize) -> Vec<u8> {
-        self.check(offset, len);
+        self.check_bounds(offset, len);
         // SAFETY: the range was checked to be within the mapping. Writes need `&mut self`, and the chunk server's
         // directory lock ensures that no other process maps this ring.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr().add(offset), len) }.to_vec()
     }
     fn write(&mut self, offset: usize, data: &[u8]) {
-        self.check(offset, data.len());
+        self.check_bounds(offset, data.len());
         // SAFETY: the range was checked to be within the mapping, and `data` cannot overlap memory owned by `&mut
         // self`.
         unsafe { std::ptr::copy_nonoverlapping(data.as_ptr(), self.start.as_ptr().add(offset), data.len()) }

@@ -2,9 +2,9 @@
 //! request.
 
 use crate::buffer::AlignedBuf;
+use crate::directory::OpenFile;
 use crate::disk::{DiskDone, DiskError, DiskErrorKind, Tag};
-use crate::folder::OpenFile;
-use crate::pieces;
+use crate::iovec;
 use bytes::Bytes;
 use io_uring::{IoUring, Probe, opcode, squeue, types::Fd, types::FsyncFlags};
 use rustix::io::Errno;
@@ -27,7 +27,7 @@ pub(crate) struct Uring {
     /// The number of requests in the submission queue or in the kernel.
     in_ring: usize,
     /// The capacity of the completion queue.
-    most: usize,
+    max_in_ring: usize,
     results: Vec<(u64, i32)>,
 }
 
@@ -71,7 +71,7 @@ impl Uring {
             free: Vec::new(),
             queue: VecDeque::new(),
             in_ring: 0,
-            most,
+            max_in_ring: most,
             results: Vec::new(),
         })
     }
@@ -81,7 +81,7 @@ impl Uring {
     }
     /// `data` must not be empty.
     pub(crate) fn write(&mut self, tag: Tag, file: Arc<OpenFile>, offset: u64, data: Vec<Bytes>) {
-        let pieces = file.fit(data);
+        let pieces = file.align_buffers(data);
         let total = pieces.iter().map(Bytes::len).sum();
         self.add(Slot { tag, file, work: Work::Write { pieces, offset, total, done: 0, iov: Vec::new() } });
     }
@@ -101,7 +101,7 @@ impl Uring {
 
     /// Moves waiting slots into the submission queue while it has space.
     fn push(&mut self) {
-        while self.in_ring < self.most {
+        while self.in_ring < self.max_in_ring {
             let Some(&i) = self.queue.front() else { return };
             let slot = self.slots[i].as_mut().expect("a queued slot is filled until its request completes");
             let entry = slot.entry().user_data(i as u64);
@@ -128,12 +128,12 @@ impl Uring {
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 // Memory or completion queue space is temporarily exhausted. The next commit retries.
                 Err(e) if matches!(e.raw_os_error(), Some(libc::EAGAIN | libc::EBUSY)) => return Ok(()),
-                Err(e) => return Err(broken(&e)),
+                Err(e) => return Err(ring_error(&e)),
             }
         }
     }
     /// Whether there are completions for [`Self::reap`], or requests that [`Self::commit`] still has to submit.
-    pub(crate) fn ready(&mut self) -> bool {
+    pub(crate) fn is_ready(&mut self) -> bool {
         !self.ring.completion().is_empty() || !self.ring.submission().is_empty()
     }
     /// Moves all completions to `out`.
@@ -157,7 +157,7 @@ impl Uring {
     }
 }
 
-fn broken(e: &io::Error) -> DiskError {
+fn ring_error(e: &io::Error) -> DiskError {
     DiskError {
         kind: DiskErrorKind::Io,
         detail: format!("io_uring failed: {e}; set PSTORAGE_DISK=pool to use threads instead"),
@@ -178,7 +178,7 @@ impl Slot {
                 let at = *offset + *done as u64;
                 iov.clear();
                 let mut remaining = REQUEST_MAX;
-                for p in pieces::rest(pieces, *done) {
+                for p in iovec::remaining(pieces, *done) {
                     let n = p.len().min(remaining);
                     if n == 0 {
                         break;
@@ -207,11 +207,11 @@ impl Slot {
         if result < 0 {
             return match Errno::from_raw_os_error(-result) {
                 Errno::INTR | Errno::AGAIN => None,
-                e => Some(Err(self.file.failed(what, at, e))),
+                e => Some(Err(self.file.os_error(what, at, e))),
             };
         }
         if result == 0 {
-            return Some(Err(self.file.ended(what, at)));
+            return Some(Err(self.file.unexpected_eof(what, at)));
         }
         *done += result as usize;
         (*done >= total).then_some(Ok(()))

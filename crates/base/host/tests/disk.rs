@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
-use host::disk::{DiskDone, DiskErrorKind, DiskOp, FileId, Folder, Tag};
+use host::disk::{Directory, DiskDone, DiskErrorKind, DiskOp, FileId, Tag};
 use host::real::{DISK_ENV, Options, RealDisk, Use};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,27 +12,27 @@ use std::time::{Duration, Instant};
 const BLOCK: usize = 4096;
 
 /// Creates a fresh directory in the build directory, which unlike /tmp is usually on a real disk.
-fn folder(name: &str) -> PathBuf {
+fn test_dir(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     let _ = std::fs::remove_dir_all(&path);
     std::fs::create_dir_all(&path).unwrap();
     path
 }
 
-fn kinds() -> Vec<(&'static str, Options)> {
+fn backends() -> Vec<(&'static str, Options)> {
     let auto = Options::default();
     vec![
         ("uring-direct", auto),
         ("uring-buffered", Options { direct: Use::Never, ..auto }),
-        ("uring-allocated-direct", Options { zeros: host::folder::Zeros::Allocated, ..auto }),
+        ("uring-allocated-direct", Options { zeros: host::directory::ZeroFill::Allocated, ..auto }),
         ("uring-tiny", Options { queue: 8, ..auto }),
         ("pool-direct", Options { uring: Use::Never, ..auto }),
         ("pool-buffered", Options { direct: Use::Never, uring: Use::Never, ..auto }),
     ]
 }
 
-struct Dice(u64);
-impl Dice {
+struct Rng(u64);
+impl Rng {
     fn below(&mut self, n: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -51,17 +51,17 @@ fn drain(disk: &mut RealDisk) -> BTreeMap<Tag, DiskDone> {
     }
     out.into_iter().collect()
 }
-fn one(disk: &mut RealDisk, op: DiskOp) -> DiskDone {
+fn run_one(disk: &mut RealDisk, op: DiskOp) -> DiskDone {
     disk.submit(Tag(u64::MAX), op);
     drain(disk).remove(&Tag(u64::MAX)).unwrap()
 }
-fn created(done: DiskDone) -> FileId {
+fn expect_created(done: DiskDone) -> FileId {
     match done {
         DiskDone::Created(f) => f,
         other => panic!("not created: {other:?}"),
     }
 }
-fn failed(done: DiskDone) -> (DiskErrorKind, String) {
+fn expect_failed(done: DiskDone) -> (DiskErrorKind, String) {
     match done {
         DiskDone::Failed(e) => (e.kind, e.detail),
         other => panic!("did not fail: {other:?}"),
@@ -69,7 +69,7 @@ fn failed(done: DiskDone) -> (DiskErrorKind, String) {
 }
 
 /// Returns `blocks` blocks of random data, both as buffers with varying alignment and as one vector.
-fn pieces(rng: &mut Dice, blocks: usize) -> (Vec<Bytes>, Vec<u8>) {
+fn random_buffers(rng: &mut Rng, blocks: usize) -> (Vec<Bytes>, Vec<u8>) {
     let mut data = vec![0u8; blocks * BLOCK];
     for word in data.chunks_mut(8) {
         word.copy_from_slice(&rng.below(u64::MAX).to_le_bytes());
@@ -89,17 +89,18 @@ fn pieces(rng: &mut Dice, blocks: usize) -> (Vec<Bytes>, Vec<u8>) {
 
 #[test]
 fn random_operations_agree_with_a_model() {
-    for (name, options) in kinds() {
-        let path = folder(name);
+    for (name, options) in backends() {
+        let path = test_dir(name);
         let mut disk = RealDisk::open(&path, options).unwrap();
-        let mut rng = Dice(0x1234_5678_9abc_def1);
+        let mut rng = Rng(0x1234_5678_9abc_def1);
         const BLOCKS: usize = 256;
         let mut model: BTreeMap<String, Vec<u8>> = BTreeMap::new();
         let mut ids: BTreeMap<String, FileId> = BTreeMap::new();
         for i in 0..3 {
             let n = format!("file{i}");
-            let id = created(one(&mut disk, DiskOp::Create { name: n.clone(), size: (BLOCKS * BLOCK) as u64 }));
-            assert_eq!(disk.folder().is_direct(id), name.ends_with("direct") || name == "uring-tiny", "{name}");
+            let id =
+                expect_created(run_one(&mut disk, DiskOp::Create { name: n.clone(), size: (BLOCKS * BLOCK) as u64 }));
+            assert_eq!(disk.directory().is_direct(id), name.ends_with("direct") || name == "uring-tiny", "{name}");
             model.insert(n.clone(), vec![0; BLOCKS * BLOCK]);
             ids.insert(n, id);
         }
@@ -121,7 +122,7 @@ fn random_operations_agree_with_a_model() {
                             DiskOp::Read { file, offset, len: (blocks * BLOCK) as u32 }
                         }
                         1 => {
-                            let (data, flat) = pieces(&mut rng, blocks);
+                            let (data, flat) = random_buffers(&mut rng, blocks);
                             content[range].copy_from_slice(&flat);
                             expected.insert(Tag(tag), None);
                             DiskOp::Write { file, offset, data }
@@ -150,7 +151,7 @@ fn random_operations_agree_with_a_model() {
         }
         drop(disk);
         let disk = RealDisk::open(&path, options).unwrap();
-        let mut f = disk.folder();
+        let mut f = disk.directory();
         let names: Vec<_> = f.list().unwrap();
         assert_eq!(names.len(), 3);
         for (n, content) in &model {
@@ -167,16 +168,16 @@ fn random_operations_agree_with_a_model() {
 
 #[test]
 fn write_with_more_buffers_than_iov_max() {
-    for (name, options) in kinds() {
-        let path = folder(&format!("many-{name}"));
+    for (name, options) in backends() {
+        let path = test_dir(&format!("many-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
         let blocks = 2500;
         let size = (blocks * BLOCK) as u64;
-        let file = created(one(&mut disk, DiskOp::Create { name: "big".into(), size }));
+        let file = expect_created(run_one(&mut disk, DiskOp::Create { name: "big".into(), size }));
         let data: Vec<Bytes> =
             (0..blocks).map(|i| AlignedBuf::from_slice(&[(i % 251) as u8; BLOCK]).freeze()).collect();
-        assert!(matches!(one(&mut disk, DiskOp::Write { file, offset: 0, data }), DiskDone::Ok), "{name}");
-        let DiskDone::Data(got) = one(&mut disk, DiskOp::Read { file, offset: 0, len: size as u32 }) else {
+        assert!(matches!(run_one(&mut disk, DiskOp::Write { file, offset: 0, data }), DiskDone::Ok), "{name}");
+        let DiskDone::Data(got) = run_one(&mut disk, DiskOp::Read { file, offset: 0, len: size as u32 }) else {
             panic!("{name}: not read")
         };
         for (i, b) in got.chunks(BLOCK).enumerate() {
@@ -188,52 +189,57 @@ fn write_with_more_buffers_than_iov_max() {
 
 #[test]
 fn invalid_operations_fail_with_a_reason_and_no_side_effects() {
-    for (name, options) in kinds() {
-        let path = folder(&format!("wrong-{name}"));
+    for (name, options) in backends() {
+        let path = test_dir(&format!("wrong-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
-        let file = created(one(&mut disk, DiskOp::Create { name: "a".into(), size: 8192 }));
+        let file = expect_created(run_one(&mut disk, DiskOp::Create { name: "a".into(), size: 8192 }));
         let page = AlignedBuf::zeroed(BLOCK).freeze();
 
-        let (kind, why) = failed(one(&mut disk, DiskOp::Read { file, offset: 4096, len: 8192 }));
+        let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Read { file, offset: 4096, len: 8192 }));
         assert_eq!(kind, DiskErrorKind::Io);
         assert!(why.contains("/a`: 8192 bytes at offset 4096 extend past the end of the file at 8192"), "{why}");
         let far = DiskOp::Write { file, offset: u64::MAX - 4095, data: vec![page.clone()] };
-        assert!(failed(one(&mut disk, far)).1.contains("past the end"));
+        assert!(expect_failed(run_one(&mut disk, far)).1.contains("past the end"));
         let unaligned = DiskOp::Write { file, offset: 512, data: vec![page.clone()] };
-        assert!(failed(one(&mut disk, unaligned)).1.contains("whole blocks"));
-        let (kind, why) = failed(one(&mut disk, DiskOp::Flush { file: FileId(77) }));
+        assert!(expect_failed(run_one(&mut disk, unaligned)).1.contains("whole blocks"));
+        let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Flush { file: FileId(77) }));
         assert_eq!(kind, DiskErrorKind::Missing);
         assert!(why.contains("file 77 is not open"), "{why}");
-        let (kind, why) = failed(one(&mut disk, DiskOp::Create { name: "a".into(), size: 4096 }));
+        let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Create { name: "a".into(), size: 4096 }));
         assert_eq!((kind, why.ends_with("/a`: file exists")), (DiskErrorKind::Denied, true), "{why}");
-        let (kind, why) = failed(one(&mut disk, DiskOp::Remove { name: "b".into() }));
+        let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Remove { name: "b".into() }));
         assert_eq!(kind, DiskErrorKind::Missing);
         assert!(why.starts_with("failed to remove `") && why.contains("/b`: No such file"), "{why}");
         for bad in ["", "..", "lock", "x/y", "x.creating"] {
-            let (kind, why) = failed(one(&mut disk, DiskOp::Create { name: bad.into(), size: 4096 }));
+            let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Create { name: bad.into(), size: 4096 }));
             assert_eq!(kind, DiskErrorKind::Denied, "{why}");
         }
-        assert!(matches!(one(&mut disk, DiskOp::Read { file, offset: 0, len: 0 }), DiskDone::Data(d) if d.is_empty()));
-        assert!(matches!(one(&mut disk, DiskOp::Write { file, offset: 0, data: vec![] }), DiskDone::Ok));
+        assert!(
+            matches!(run_one(&mut disk, DiskOp::Read { file, offset: 0, len: 0 }), DiskDone::Data(d) if d.is_empty())
+        );
+        assert!(matches!(run_one(&mut disk, DiskOp::Write { file, offset: 0, data: vec![] }), DiskDone::Ok));
 
         // After a removal, the name can be reused but the file id is not.
-        assert!(matches!(one(&mut disk, DiskOp::Remove { name: "a".into() }), DiskDone::Ok));
-        assert_eq!(failed(one(&mut disk, DiskOp::Read { file, offset: 0, len: 4096 })).0, DiskErrorKind::Missing);
-        let again = created(one(&mut disk, DiskOp::Create { name: "a".into(), size: 4096 }));
+        assert!(matches!(run_one(&mut disk, DiskOp::Remove { name: "a".into() }), DiskDone::Ok));
+        assert_eq!(
+            expect_failed(run_one(&mut disk, DiskOp::Read { file, offset: 0, len: 4096 })).0,
+            DiskErrorKind::Missing
+        );
+        let again = expect_created(run_one(&mut disk, DiskOp::Create { name: "a".into(), size: 4096 }));
         assert_ne!(again, file);
-        assert_eq!(disk.folder().list().unwrap(), [("a".to_string(), 4096)]);
+        assert_eq!(disk.directory().list().unwrap(), [("a".to_string(), 4096)]);
         std::fs::remove_dir_all(&path).unwrap();
     }
 }
 
 #[test]
 fn reading_an_externally_truncated_file_fails() {
-    for (name, options) in kinds() {
-        let path = folder(&format!("shrunk-{name}"));
+    for (name, options) in backends() {
+        let path = test_dir(&format!("shrunk-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
-        let file = created(one(&mut disk, DiskOp::Create { name: "a".into(), size: 16384 }));
+        let file = expect_created(run_one(&mut disk, DiskOp::Create { name: "a".into(), size: 16384 }));
         std::fs::OpenOptions::new().write(true).open(path.join("a")).unwrap().set_len(8192).unwrap();
-        let (kind, why) = failed(one(&mut disk, DiskOp::Read { file, offset: 4096, len: 8192 }));
+        let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Read { file, offset: 4096, len: 8192 }));
         assert_eq!(kind, DiskErrorKind::Io);
         assert!(why.contains("end of file at byte 8192 (it had 16384 bytes when opened)"), "{name}: {why}");
         std::fs::remove_dir_all(&path).unwrap();
@@ -245,31 +251,31 @@ fn full_file_system_is_reported_and_leaves_no_partial_file() {
     let path = PathBuf::from(format!("/dev/shm/pstorage-full-{}", std::process::id()));
     std::fs::create_dir_all(&path).unwrap();
     let mut disk = RealDisk::open(&path, Options::default()).unwrap();
-    let (kind, why) = failed(one(&mut disk, DiskOp::Create { name: "huge".into(), size: 1 << 50 }));
+    let (kind, why) = expect_failed(run_one(&mut disk, DiskOp::Create { name: "huge".into(), size: 1 << 50 }));
     assert_eq!(kind, DiskErrorKind::Full, "{why}");
     assert!(why.contains("/huge`: No space left on device") && why.contains("free space"), "{why}");
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
     // The reserved space is not used either.
     let mut modest = RealDisk::open(&path, Options { reserve: 1 << 50, ..Options::default() }).unwrap();
-    let (kind, why) = failed(one(&mut modest, DiskOp::Create { name: "small".into(), size: 4096 }));
+    let (kind, why) = expect_failed(run_one(&mut modest, DiskOp::Create { name: "small".into(), size: 4096 }));
     assert!(kind == DiskErrorKind::Full && why.contains("reserved for other uses"), "{why}");
     assert_eq!(std::fs::read_dir(&path).unwrap().count(), 0);
     // Many kernels have no direct I/O on tmpfs. The same calls must still work.
-    let file = created(one(&mut disk, DiskOp::Create { name: "small".into(), size: 8192 }));
+    let file = expect_created(run_one(&mut disk, DiskOp::Create { name: "small".into(), size: 8192 }));
     let data = vec![AlignedBuf::from_slice(&[7; 4096]).freeze()];
-    assert!(matches!(one(&mut disk, DiskOp::Write { file, offset: 4096, data }), DiskDone::Ok));
-    assert!(matches!(one(&mut disk, DiskOp::Flush { file }), DiskDone::Ok));
+    assert!(matches!(run_one(&mut disk, DiskOp::Write { file, offset: 4096, data }), DiskDone::Ok));
+    assert!(matches!(run_one(&mut disk, DiskOp::Flush { file }), DiskDone::Ok));
     std::fs::remove_dir_all(&path).unwrap();
 }
 
 #[test]
 fn an_interrupted_creation_leaves_nothing() {
-    let path = folder("interrupted");
+    let path = test_dir("interrupted");
     std::fs::write(path.join("segment7.creating"), [0; 100]).unwrap();
     std::fs::write(path.join("lock"), "1\n").unwrap();
     std::fs::create_dir(path.join("subdirectory")).unwrap();
     let disk = RealDisk::open(&path, Options::default()).unwrap();
-    assert_eq!(disk.folder().list().unwrap(), []);
+    assert_eq!(disk.directory().list().unwrap(), []);
     assert!(!path.join("segment7.creating").exists());
     std::fs::remove_dir_all(&path).unwrap();
     let e = RealDisk::open(&path, Options::default()).err().unwrap();
@@ -278,10 +284,10 @@ fn an_interrupted_creation_leaves_nothing() {
 
 #[test]
 fn dropping_the_disk_with_work_in_flight_is_safe() {
-    for (name, options) in kinds() {
-        let path = folder(&format!("drop-{name}"));
+    for (name, options) in backends() {
+        let path = test_dir(&format!("drop-{name}"));
         let mut disk = RealDisk::open(&path, options).unwrap();
-        let file = created(one(&mut disk, DiskOp::Create { name: "a".into(), size: 4 << 20 }));
+        let file = expect_created(run_one(&mut disk, DiskOp::Create { name: "a".into(), size: 4 << 20 }));
         for i in 0..512u64 {
             let offset = i * 8192;
             if i % 2 == 0 {
@@ -312,7 +318,7 @@ fn the_environment_can_forbid_io_uring() {
 #[test]
 #[ignore = "run by the_environment_can_forbid_io_uring in a process of its own"]
 fn prints_how() {
-    let path = folder("how");
+    let path = test_dir("how");
     match RealDisk::open(&path, Options::default()) {
         Ok(disk) => println!("how: {}", disk.describe()),
         Err(e) => println!("how: {e}"),

@@ -65,9 +65,9 @@ mod count {
         PASSED.with(|p| p[mark].set(p[mark].get() + 1));
     }
     /// Returns and resets this thread's hit counts, in the order of [`NAMES`].
-    pub fn take() -> Vec<u64> {
+    pub fn take_counts() -> Vec<u64> {
         PASSED.with(|p| p.iter().map(|c| c.replace(0)).collect())
     }
 }
 #[cfg(feature = "count")]
-pub use count::{pass, take};
+pub use count::{pass, take_counts};

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// Counts the uses of each mark in the sources under `directory`.
-fn found(directory: &Path, out: &mut BTreeMap<String, u32>) {
+fn count_uses(directory: &Path, out: &mut BTreeMap<String, u32>) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            found(&path, out);
+            count_uses(&path, out);
         } else if path.extension().is_some_and(|e| e == "rs") {
             let text = std::fs::read_to_string(&path).unwrap();
             for rest in text.split("mark!(\"").skip(1) {
@@ -24,7 +24,7 @@ fn each_mark_is_used_exactly_once() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().parent().unwrap();
     let mut places = BTreeMap::new();
     for layer in ["core", "data", "nodes"] {
-        found(&crates.join(layer), &mut places);
+        count_uses(&crates.join(layer), &mut places);
     }
     let listed: BTreeMap<String, u32> = marks::NAMES.iter().map(|n| (n.to_string(), 1)).collect();
     assert_eq!(listed.len(), marks::NAMES.len(), "a name is listed twice");
@@ -35,10 +35,10 @@ fn each_mark_is_used_exactly_once() {
 #[cfg(feature = "count")]
 #[test]
 fn hits_are_counted_and_reset() {
-    marks::take();
+    marks::take_counts();
     marks::pass(3);
     marks::pass(3);
-    let counts = marks::take();
+    let counts = marks::take_counts();
     assert_eq!((counts[3], counts.iter().sum::<u64>()), (2, 2));
-    assert_eq!(marks::take().iter().sum::<u64>(), 0);
+    assert_eq!(marks::take_counts().iter().sum::<u64>(), 0);
 }

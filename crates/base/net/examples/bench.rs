@@ -7,7 +7,7 @@
 #[path = "../tests/loops/mod.rs"]
 mod loops;
 use host::clock;
-use host::disk::{DiskDone, DiskOp, FileId, Folder, Tag};
+use host::disk::{Directory, DiskDone, DiskOp, FileId, Tag};
 use host::node::{Effects, Input, Node};
 use host::real::{Options, RealDisk, Use};
 use loops::*;
@@ -40,9 +40,9 @@ impl Node for Reader {
             }
             Input::Disk(tag, DiskDone::Data(payload)) => {
                 let (to, id) = self.waiting.remove(&tag).expect("every completion belongs to a request");
-                let Msg::Copy(m) = big(id, 0) else { unreachable!("`big` returns replica data") };
+                let Msg::ReplicaData(m) = big(id, 0) else { unreachable!("`big` returns replica data") };
                 let crcs = vec![0; payload.len() / 4096];
-                fx.send.push((to, Msg::Copy(wire::DataMsg { payload, crcs, ..m })));
+                fx.send.push((to, Msg::ReplicaData(wire::DataMsg { payload, crcs, ..m })));
             }
             Input::Disk(_, other) => fx.fatal = Some(format!("{other:?}")),
             _ => {}
@@ -107,7 +107,7 @@ fn main() {
         for window in [1, 16, 64] {
             let disk = RealDisk::open(&directory, Options { direct, uring, ..Options::default() })
                 .expect("failed to open the disk");
-            let mut f = disk.folder();
+            let mut f = disk.directory();
             let file =
                 f.open("data").or_else(|_| f.create("data", BLOCKS * 4096)).expect("failed to open the data file");
             let node = Reader { file, waiting: BTreeMap::new(), next: 0 };

@@ -11,56 +11,56 @@ use types::NodeId;
 pub(crate) struct Address {
     /// The address as it was configured.
     pub(crate) text: String,
-    found: Vec<SocketAddr>,
+    resolved: Vec<SocketAddr>,
     next: usize,
     tried: usize,
 }
 impl Address {
     pub(crate) fn new(text: String) -> Address {
         let found = text.parse().into_iter().collect();
-        Address { text, found, next: 0, tried: 0 }
+        Address { text, resolved: found, next: 0, tried: 0 }
     }
     /// Whether the address is a host name, which must be resolved before each connection attempt.
     pub(crate) fn is_name(&self) -> bool {
         self.text.parse::<SocketAddr>().is_err()
     }
     /// Stores the result of a name resolution.
-    pub(crate) fn set_found(&mut self, found: Vec<SocketAddr>) {
-        self.found = found;
+    pub(crate) fn set_resolved(&mut self, found: Vec<SocketAddr>) {
+        self.resolved = found;
     }
     /// Starts a new round of connection attempts.
-    pub(crate) fn begin(&mut self) {
+    pub(crate) fn start_round(&mut self) {
         self.tried = 0;
     }
     /// Returns the next socket address to try in this round. A round starts after the address that failed last.
-    pub(crate) fn candidate(&mut self) -> Option<SocketAddr> {
-        if self.tried >= self.found.len() {
+    pub(crate) fn next_candidate(&mut self) -> Option<SocketAddr> {
+        if self.tried >= self.resolved.len() {
             return None;
         }
         self.tried += 1;
-        let a = self.found[self.next % self.found.len()];
-        self.next = (self.next + 1) % self.found.len();
+        let a = self.resolved[self.next % self.resolved.len()];
+        self.next = (self.next + 1) % self.resolved.len();
         Some(a)
     }
     /// Records that the last candidate worked, so that the next round starts with it.
-    pub(crate) fn worked(&mut self) {
-        self.next = (self.next + self.found.len().saturating_sub(1)) % self.found.len().max(1);
+    pub(crate) fn prefer_last(&mut self) {
+        self.next = (self.next + self.resolved.len().saturating_sub(1)) % self.resolved.len().max(1);
     }
 }
 
-type Found = (NodeId, String, Result<Vec<SocketAddr>, String>);
+type Resolution = (NodeId, String, Result<Vec<SocketAddr>, String>);
 
 /// Runs name resolutions in the background.
 #[derive(Clone)]
 pub(crate) struct Resolver {
-    done: Arc<Mutex<Vec<Found>>>,
+    done: Arc<Mutex<Vec<Resolution>>>,
     waker: Waker,
 }
 impl Resolver {
     pub(crate) fn new(waker: Waker) -> Resolver {
         Resolver { done: Arc::default(), waker }
     }
-    fn done(&self) -> MutexGuard<'_, Vec<Found>> {
+    fn done(&self) -> MutexGuard<'_, Vec<Resolution>> {
         self.done.lock().expect("the resolver lock is poisoned")
     }
     /// Starts resolving `text` for `node`. The waker fires when [`Self::take`] has the result.
@@ -78,7 +78,7 @@ impl Resolver {
         }
     }
     /// Returns the results that arrived since the last call.
-    pub(crate) fn take(&self) -> Vec<Found> {
+    pub(crate) fn take(&self) -> Vec<Resolution> {
         std::mem::take(&mut self.done())
     }
 }
@@ -91,18 +91,18 @@ mod tests {
     fn candidates_are_tried_round_robin() {
         let a = |n: u16| SocketAddr::from(([127, 0, 0, 1], n));
         let mut x = Address::new("name:1".into());
-        assert!(x.is_name() && x.candidate().is_none());
-        x.set_found(vec![a(1), a(2), a(3)]);
+        assert!(x.is_name() && x.next_candidate().is_none());
+        x.set_resolved(vec![a(1), a(2), a(3)]);
         assert_eq!(
-            [x.candidate(), x.candidate(), x.candidate(), x.candidate()],
+            [x.next_candidate(), x.next_candidate(), x.next_candidate(), x.next_candidate()],
             [Some(a(1)), Some(a(2)), Some(a(3)), None]
         );
-        x.begin();
-        assert_eq!(x.candidate(), Some(a(1)));
-        assert_eq!(x.candidate(), Some(a(2)));
-        x.worked();
-        x.begin();
-        assert_eq!(x.candidate(), Some(a(2)));
+        x.start_round();
+        assert_eq!(x.next_candidate(), Some(a(1)));
+        assert_eq!(x.next_candidate(), Some(a(2)));
+        x.prefer_last();
+        x.start_round();
+        assert_eq!(x.next_candidate(), Some(a(2)));
         assert!(!Address::new("[::1]:5".into()).is_name());
     }
 }

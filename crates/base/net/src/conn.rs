@@ -7,13 +7,13 @@ use std::io::IoSliceMut;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use trust::password::Challenged;
-use trust::{Facts, Handshake, Proved, Role};
+use trust::{Handshake, Identity, PeerAuth, Role};
 use types::{Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Hello;
 
 /// The approximate number of bytes read from one connection per iteration, so that others are not starved.
-const BUDGET: usize = 1 << 20;
+const READ_BUDGET: usize = 1 << 20;
 
 /// The state of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,10 +21,10 @@ pub(crate) enum Stage {
     /// The outgoing connection is not established yet.
     Connecting,
     /// The TLS handshake is in progress, so the peer is not authenticated yet.
-    Shaking,
+    Handshaking,
     /// The peer skipped the handshake in a cluster that requires one. It may only identify this server and log in with
     /// the password.
-    Stranger,
+    Unauthenticated,
     /// This side has sent its `Hello` and is waiting for the peer's.
     Greeting,
     /// Both sides have accepted each other.
@@ -33,28 +33,28 @@ pub(crate) enum Stage {
 
 /// The authentication state of a connection in a cluster with a password.
 #[derive(Default)]
-pub(crate) struct Guard {
-    pub(crate) shake: Option<Handshake>,
+pub(crate) struct AuthState {
+    pub(crate) handshake: Option<Handshake>,
     /// The handshake has finished on this side, but the peer has not confirmed that it accepts this side.
-    pub(crate) ended: bool,
+    pub(crate) handshake_done: bool,
     /// The identities that both sides have proved.
-    pub(crate) proved: Option<Proved>,
+    pub(crate) proved: Option<PeerAuth>,
     /// The number of messages received from an unauthenticated peer.
-    pub(crate) said: u8,
+    pub(crate) unauthenticated_messages: u8,
     /// The unauthenticated peer has started a password login.
-    pub(crate) asked: bool,
+    pub(crate) login_requested: bool,
     /// The state of that login while the peer's proof is outstanding.
     pub(crate) challenged: Option<Box<Challenged>>,
     /// The peer was given extra time to complete the login.
-    pub(crate) late: bool,
+    pub(crate) deadline_extended: bool,
 }
 
 /// An item received from the socket.
 #[allow(clippy::large_enum_variant)] // moved once; a box would cost an allocation for every message
-pub(crate) enum Got<'a, 'b> {
+pub(crate) enum Received<'a, 'b> {
     Msg(Msg),
     /// Handshake bytes, which the handler consumes from the front.
-    Shake(&'a mut &'b [u8]),
+    Handshake(&'a mut &'b [u8]),
 }
 
 pub(crate) struct Conn {
@@ -67,7 +67,7 @@ pub(crate) struct Conn {
     pub(crate) stage: Stage,
     /// The peer's `Hello`, once the connection is live.
     pub(crate) hello: Option<Box<Hello>>,
-    pub(crate) guard: Option<Box<Guard>>,
+    pub(crate) auth: Option<Box<AuthState>>,
     pub(crate) receiver: Incoming,
     pub(crate) queue: SendQueue,
     /// The queue holds data that no send has been attempted for.
@@ -79,11 +79,11 @@ pub(crate) struct Conn {
 }
 
 /// Why a connection is closed.
-pub(crate) enum Broken {
+pub(crate) enum CloseReason {
     /// The peer or the network closed it.
-    Gone(String),
+    Lost(String),
     /// This side closes it because of the peer's behavior.
-    Refused(String),
+    Rejected(String),
 }
 
 impl Conn {
@@ -95,7 +95,7 @@ impl Conn {
             remote,
             stage,
             hello: None,
-            guard: None,
+            auth: None,
             receiver: Incoming::default(),
             queue: SendQueue::default(),
             dirty: false,
@@ -108,16 +108,16 @@ impl Conn {
         self.hello.as_ref().map(|h| h.node)
     }
     /// The peer's authenticated identity, or `None` in a cluster without a password.
-    pub(crate) fn facts(&self) -> Option<&Facts> {
-        Some(&self.guard.as_ref()?.proved.as_ref()?.theirs)
+    pub(crate) fn facts(&self) -> Option<&Identity> {
+        Some(&self.auth.as_ref()?.proved.as_ref()?.theirs)
     }
     /// Whether the peer's key is valid only for clients.
-    pub(crate) fn client_only(&self) -> bool {
+    pub(crate) fn is_client_only(&self) -> bool {
         self.facts().is_some_and(|f| f.role == Role::Client)
     }
     /// Whether the peer's key allows it to act as, or report on, `node`.
-    pub(crate) fn speaks_for(&self, node: NodeId) -> bool {
-        self.facts().is_none_or(|f| trust::admission::may_be(f, node).is_ok())
+    pub(crate) fn may_speak_for(&self, node: NodeId) -> bool {
+        self.facts().is_none_or(|f| trust::admission::authorize_node(f, node).is_ok())
     }
     /// Describes the peer, for the log.
     pub(crate) fn name(&self) -> String {
@@ -133,10 +133,10 @@ impl Conn {
     pub(crate) fn receive(
         &mut self,
         scratch: &mut [u8],
-        mut take: impl FnMut(&mut Conn, Got<'_, '_>) -> Result<(), Broken>,
-    ) -> Result<usize, Broken> {
+        mut take: impl FnMut(&mut Conn, Received<'_, '_>) -> Result<(), CloseReason>,
+    ) -> Result<usize, CloseReason> {
         let mut total = 0;
-        while total < BUDGET {
+        while total < READ_BUDGET {
             let (direct, asked) = match self.receiver.window() {
                 Some(w) => (w.len(), w.len() + scratch.len()),
                 None => (0, scratch.len()),
@@ -146,29 +146,29 @@ impl Conn {
                 None => read(&self.fd, &mut scratch[..]),
             };
             let n = match got {
-                Ok(0) => return Err(self.ended()),
+                Ok(0) => return Err(self.eof_reason()),
                 Ok(n) => n,
                 Err(Errno::INTR) => continue,
                 Err(Errno::AGAIN) => break,
                 // If the peer closes with unread data, the kernel reports a reset instead of end of file.
-                Err(Errno::CONNRESET) => return Err(self.ended()),
-                Err(e) => return Err(Broken::Gone(e.to_string())),
+                Err(Errno::CONNRESET) => return Err(self.eof_reason()),
+                Err(e) => return Err(CloseReason::Lost(e.to_string())),
             };
             total += n;
             let direct = direct.min(n);
             self.receiver.filled(direct);
             let mut rest = &scratch[..n - direct];
             loop {
-                if self.stage == Stage::Shaking {
+                if self.stage == Stage::Handshaking {
                     if rest.is_empty() {
                         break;
                     }
-                    take(self, Got::Shake(&mut rest))?;
+                    take(self, Received::Handshake(&mut rest))?;
                     continue;
                 }
-                let msg = self.receiver.next(&mut rest).map_err(|e| Broken::Refused(e.to_string()))?;
+                let msg = self.receiver.next(&mut rest).map_err(|e| CloseReason::Rejected(e.to_string()))?;
                 let Some(msg) = msg else { break };
-                take(self, Got::Msg(msg))?;
+                take(self, Received::Msg(msg))?;
             }
             if n < asked {
                 break;
@@ -176,11 +176,11 @@ impl Conn {
         }
         Ok(total)
     }
-    fn ended(&self) -> Broken {
+    fn eof_reason(&self) -> CloseReason {
         match self.stage {
-            Stage::Live if self.receiver.midway() => Broken::Gone("closed in the middle of a frame".into()),
-            Stage::Live => Broken::Gone("closed by the peer".into()),
-            _ => Broken::Gone("closed by the peer before its Hello; check the peer's log for the reason".into()),
+            Stage::Live if self.receiver.is_mid_frame() => CloseReason::Lost("closed in the middle of a frame".into()),
+            Stage::Live => CloseReason::Lost("closed by the peer".into()),
+            _ => CloseReason::Lost("closed by the peer before its Hello; check the peer's log for the reason".into()),
         }
     }
 }

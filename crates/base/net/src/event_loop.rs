@@ -1,7 +1,7 @@
 //! The event loop, which runs one node on one thread.
 
 use crate::links::{Event, Limits, Links, Report};
-use crate::quiet::Quiet;
+use crate::log_limit::RateLimitedLog;
 use crate::stats::Stats;
 use crate::stop::Stop;
 use crate::wall_clock::WallClock;
@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
-use trust::{Ground, Keeper, Key};
+use trust::{AuthorityState, Key, TrustManager};
 use types::{MdsId, Nanos, NodeId};
 use wire::Msg;
 use wire::hello::Hello;
@@ -43,7 +43,7 @@ pub struct LoopConfig {
     pub log: Box<dyn FnMut(&str) + Send>,
     /// Set if the cluster has a password: every connection then starts with a TLS handshake and is encrypted. If
     /// `None`, peers are not authenticated, and a peer that starts a handshake is refused.
-    pub trust: Option<Keeper>,
+    pub trust: Option<TrustManager>,
 }
 impl LoopConfig {
     /// Returns a configuration that opens connections, does not listen, has no disk, and logs through `tracing`.
@@ -93,9 +93,9 @@ pub struct Loop<N: Node> {
     wall_clock: WallClock,
     fx: Effects,
     /// The node has received an input since the last call to [`Node::settle`].
-    touched: bool,
+    needs_settle: bool,
     /// Messages that the node sent to itself.
-    own: Vec<Msg>,
+    loopback: Vec<Msg>,
     events: Vec<Event>,
     done: Vec<(Tag, DiskDone)>,
     fatal: Option<String>,
@@ -111,7 +111,7 @@ impl<N: Node> Loop<N> {
         let waker = Waker::new()?;
         let stop = Stop { flag: Arc::default(), waker: waker.clone() };
         let limits = Limits { connections: config.max_connections, queue: config.max_queue };
-        let quiet = Quiet::new(config.log);
+        let quiet = RateLimitedLog::new(config.log);
         let mut links = Links::new(config.hello, &config.listen, config.dial, limits, waker, quiet, config.trust)?;
         if let Some(disk) = &config.disk {
             for fd in disk.poll_fds() {
@@ -130,8 +130,8 @@ impl<N: Node> Loop<N> {
             now: clock::now(),
             wall_clock: WallClock::default(),
             fx: Effects::default(),
-            touched: true,
-            own: Vec::new(),
+            needs_settle: true,
+            loopback: Vec::new(),
             events: Vec::new(),
             done: Vec::new(),
             fatal: None,
@@ -158,11 +158,11 @@ impl<N: Node> Loop<N> {
     }
     /// Replaces the log sink.
     pub fn set_log(&mut self, log: Box<dyn FnMut(&str) + Send>) {
-        self.links.quiet = Quiet::new(log);
+        self.links.log = RateLimitedLog::new(log);
     }
     /// Writes a line to the log.
     pub fn log(&mut self, line: &str) {
-        self.links.quiet.always(line);
+        self.links.log.write(line);
     }
     /// Enables or disables logging of the type and sender of every incoming message.
     pub fn set_trace(&mut self, on: bool) {
@@ -193,7 +193,7 @@ impl<N: Node> Loop<N> {
         self.links.key()
     }
     /// This process's authentication state, or `None` in a cluster without a password.
-    pub fn keeper(&self) -> Option<&Keeper> {
+    pub fn keeper(&self) -> Option<&TrustManager> {
         self.links.keeper()
     }
     /// Whether this host, the given metadata servers and all other connected peers have keys issued under the current
@@ -207,10 +207,10 @@ impl<N: Node> Loop<N> {
     }
     /// Installs the password, certificate authority and revocations from a metadata server's replicated state. All
     /// connected peers are sent the new trust policy, and revoked hosts are disconnected.
-    pub fn set_ground(&mut self, ground: Ground) {
+    pub fn set_authority_state(&mut self, ground: AuthorityState) {
         let now = self.now();
-        let Loop { node, links, fx, touched, .. } = self;
-        links.set_ground(ground, now, &mut |report| {
+        let Loop { node, links, fx, needs_settle: touched, .. } = self;
+        links.set_authority_state(ground, now, &mut |report| {
             *touched = true;
             report.deliver(node, now, fx);
         });
@@ -257,8 +257,8 @@ impl<N: Node> Loop<N> {
     /// first.
     pub fn apply(&mut self, fx: Effects) {
         self.now();
-        self.touched = true;
-        self.carry_out(fx);
+        self.needs_settle = true;
+        self.execute(fx);
     }
 
     /// Runs one iteration: waits for events for up to `limit` (indefinitely if `None`), delivers them to the node,
@@ -271,12 +271,25 @@ impl<N: Node> Loop<N> {
         let wait = self.wait_time(limit);
         self.links.wait(wait, &mut self.events)?;
         self.now();
-        if let Some(base) = self.wall_clock.changed(self.now) {
+        if let Some(base) = self.wall_clock.poll_change(self.now) {
             self.node.set_wall_base(base);
         }
         self.links.stats.turns += 1;
 
-        let Loop { node, links, disk, disk_load, now, fx, touched, own, events, done, trace, .. } = self;
+        let Loop {
+            node,
+            links,
+            disk,
+            disk_load,
+            now,
+            fx,
+            needs_settle: touched,
+            loopback: own,
+            events,
+            done,
+            trace,
+            ..
+        } = self;
         let now = *now;
         let mut sink = |report: Report| {
             if *trace && let Report::Input(Input::Message(from, msg)) = &report {
@@ -292,7 +305,7 @@ impl<N: Node> Loop<N> {
         if let Some(disk) = disk {
             disk.reap(done);
             for (tag, result) in done.drain(..) {
-                disk_load.ends(now, tag);
+                disk_load.record_completion(now, tag);
                 sink(Report::Input(Input::Disk(tag, result)));
             }
         }
@@ -309,21 +322,21 @@ impl<N: Node> Loop<N> {
     /// Runs the end of an iteration: calls [`Node::settle`] and starts the resulting I/O. Calling it after
     /// [`Self::apply`] avoids a full iteration and its poll of the sockets.
     pub fn settle(&mut self) -> Result<(), LoopError> {
-        if std::mem::take(&mut self.touched) {
+        if std::mem::take(&mut self.needs_settle) {
             // Read the clock again, because the process may have been suspended since the iteration began.
             self.now();
             let Loop { node, fx, now, .. } = self;
             node.settle(*now, fx);
             let fx = std::mem::take(fx);
-            self.carry_out(fx);
+            self.execute(fx);
         }
-        self.start()
+        self.start_io()
     }
 
     /// After a fatal error, the node's messages are normally discarded, because they may acknowledge the work that has
     /// just failed. This sends those for which `harmless` returns true, as far as the sockets accept them without
     /// blocking.
-    pub fn last_words(&mut self, harmless: impl Fn(&Msg) -> bool) {
+    pub fn send_final_messages(&mut self, harmless: impl Fn(&Msg) -> bool) {
         for (peer, msg) in self.unsent.drain(..).filter(|(_, m)| harmless(m)) {
             self.links.send(peer, &msg, self.now, &mut drop);
         }
@@ -332,10 +345,10 @@ impl<N: Node> Loop<N> {
 
     /// Returns how long the next wait may block.
     fn wait_time(&mut self, limit: Option<Duration>) -> Option<Nanos> {
-        let ready = self.touched
-            || !self.own.is_empty()
+        let ready = self.needs_settle
+            || !self.loopback.is_empty()
             || self.links.has_dirty()
-            || self.disk.as_mut().is_some_and(RealDisk::ready);
+            || self.disk.as_mut().is_some_and(RealDisk::is_ready);
         if ready {
             return Some(Nanos::ZERO);
         }
@@ -349,11 +362,11 @@ impl<N: Node> Loop<N> {
         Some(limit.map_or(until, |l| l.min(until)))
     }
 
-    fn carry_out(&mut self, mut effects: Effects) {
-        let Loop { node, links, disk, disk_load, now, fx, touched, own, fatal, .. } = self;
+    fn execute(&mut self, mut effects: Effects) {
+        let Loop { node, links, disk, disk_load, now, fx, needs_settle: touched, loopback: own, fatal, .. } = self;
         let now = *now;
         for line in effects.log.drain(..) {
-            links.quiet.always(&line);
+            links.log.write(&line);
         }
         if let Some(why) = effects.fatal.take() {
             *fatal = Some(why);
@@ -367,7 +380,7 @@ impl<N: Node> Loop<N> {
             links.stats.disk_ops += 1;
             match disk {
                 Some(disk) => {
-                    disk_load.begins(now, tag, &op);
+                    disk_load.record_start(now, tag, &op);
                     disk.submit(tag, op);
                 }
                 None => {
@@ -398,11 +411,11 @@ impl<N: Node> Loop<N> {
 
     /// Sends the queued frames, then starts disk operations. This order lets peers start working while this thread
     /// submits to the disk.
-    fn start(&mut self) -> Result<(), LoopError> {
+    fn start_io(&mut self) -> Result<(), LoopError> {
         if let Some(why) = &self.fatal {
             return Err(LoopError::Node(why.clone()));
         }
-        let Loop { node, links, disk, now, fx, touched, .. } = self;
+        let Loop { node, links, disk, now, fx, needs_settle: touched, .. } = self;
         let now = *now;
         links.flush(now, &mut |report| {
             *touched = true;

@@ -11,30 +11,30 @@ use wire::frame::{BODY_MAX, FRAME_HEADER_LEN, FrameHeader, PAYLOAD_MAX};
 use wire::{DecodeError, Msg};
 
 /// The buffer is freed after use if it has grown beyond this many bytes.
-const FRONT_KEEP: usize = 1 << 20;
+const MAX_RETAINED_CAPACITY: usize = 1 << 20;
 
 /// An error after which the stream cannot be read any further.
 #[derive(Debug)]
-pub(crate) enum Bad {
+pub(crate) enum ReceiveError {
     Frame(DecodeError),
     Seal(Refusal),
 }
-impl fmt::Display for Bad {
+impl fmt::Display for ReceiveError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Bad::Frame(e) => write!(f, "invalid frame: {e}"),
-            Bad::Seal(e) => e.fmt(f),
+            ReceiveError::Frame(e) => write!(f, "invalid frame: {e}"),
+            ReceiveError::Seal(e) => e.fmt(f),
         }
     }
 }
-impl From<DecodeError> for Bad {
+impl From<DecodeError> for ReceiveError {
     fn from(e: DecodeError) -> Self {
-        Bad::Frame(e)
+        ReceiveError::Frame(e)
     }
 }
-impl From<Refusal> for Bad {
+impl From<Refusal> for ReceiveError {
     fn from(e: Refusal) -> Self {
-        Bad::Seal(e)
+        ReceiveError::Seal(e)
     }
 }
 
@@ -67,22 +67,22 @@ impl Incoming {
         }
     }
     /// Records that the peer's `Hello` was accepted, which lifts the size limit for the first message.
-    pub(crate) fn greet(&mut self) {
+    pub(crate) fn mark_greeted(&mut self) {
         match self {
             Incoming::Plain(r) => r.greeted = true,
             Incoming::Sealed(r) => r.greeted = true,
         }
     }
     /// Whether a frame has been partly received.
-    pub(crate) fn midway(&self) -> bool {
+    pub(crate) fn is_mid_frame(&self) -> bool {
         match self {
-            Incoming::Plain(r) => r.midway(),
+            Incoming::Plain(r) => r.is_mid_frame(),
             Incoming::Sealed(r) => !r.front.is_empty(),
         }
     }
     /// Consumes `bytes` up to the end of the first frame. Returns `None` if all bytes were consumed without completing
     /// a frame.
-    pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Msg>, Bad> {
+    pub(crate) fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Msg>, ReceiveError> {
         match self {
             Incoming::Plain(r) => Ok(r.next(bytes)?),
             Incoming::Sealed(r) => r.next(bytes),
@@ -117,7 +117,7 @@ impl Unsealer {
         *bytes = &bytes[n..];
         self.front.len() == len
     }
-    fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Msg>, Bad> {
+    fn next(&mut self, bytes: &mut &[u8]) -> Result<Option<Msg>, ReceiveError> {
         if self.frame.is_none() {
             let prefix = match self.prefix {
                 Some(p) => p,
@@ -128,7 +128,7 @@ impl Unsealer {
                     *self.prefix.insert(self.take_prefix()?)
                 }
             };
-            if !self.collect(bytes, prefix.front()) {
+            if !self.collect(bytes, prefix.front_len()) {
                 return Ok(None);
             }
             let at = self.opener.open_front(&prefix, &mut self.front)?;
@@ -164,7 +164,7 @@ impl Unsealer {
         self.decode(&f.header, f.body, f.payload.freeze()).map(Some)
     }
     /// Decodes the length prefix of a frame and checks it against the allocation limits.
-    fn take_prefix(&self) -> Result<Prefix, Bad> {
+    fn take_prefix(&self) -> Result<Prefix, ReceiveError> {
         let prefix = self.front.first_chunk().and_then(Prefix::decode).ok_or(DecodeError::Magic)?;
         let most = if self.greeted { (BODY_MAX, PAYLOAD_MAX) } else { (HELLO_BODY_MAX, 0) };
         if prefix.head > most.0 + FRAME_HEADER_LEN as u32 || prefix.payload > most.1 {
@@ -172,11 +172,11 @@ impl Unsealer {
         }
         Ok(prefix)
     }
-    fn decode(&mut self, header: &FrameHeader, body: Range<usize>, payload: Bytes) -> Result<Msg, Bad> {
+    fn decode(&mut self, header: &FrameHeader, body: Range<usize>, payload: Bytes) -> Result<Msg, ReceiveError> {
         let msg = Msg::decode(header, &self.front[body], payload);
         self.prefix = None;
         self.front.clear();
-        if self.front.capacity() > FRONT_KEEP {
+        if self.front.capacity() > MAX_RETAINED_CAPACITY {
             self.front = Vec::new();
         }
         Ok(msg?)
@@ -186,7 +186,7 @@ impl Unsealer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::receive::put_directly;
+    use crate::receive::fill_window;
     use crate::send::seal;
     use trust::Sealer;
     use types::{ClusterId, CsId, Incarnation, InodeId, LeaseEpoch, NodeId, OpId};
@@ -195,8 +195,10 @@ mod tests {
 
     fn messages() -> Vec<Msg> {
         let share = |n: usize| {
-            let ask = ShareCtl::Ask(ShareOp::Append { after: 5 });
-            Msg::Share(ShareMsg::bare(InodeId(2), LeaseEpoch(4), OpId::default(), 1, ask).with(vec![n as u8; n].into()))
+            let ask = ShareCtl::Request(ShareOp::Append { after: 5 });
+            Msg::Share(
+                ShareMsg::new(InodeId(2), LeaseEpoch(4), OpId::default(), 1, ask).with_payload(vec![n as u8; n].into()),
+            )
         };
         let hello = Hello::new(ClusterId(1), "c", NodeId::Cs(CsId(1)), Incarnation(1));
         vec![Msg::Hello(Box::new(hello)), share(1), share(PIECE), share(3 * PIECE + 5), share(100)]
@@ -206,18 +208,18 @@ mod tests {
         msgs.iter().map(|m| seal(&mut s, &m.encode())).flat_map(|e| [e.head, e.payload].concat()).collect()
     }
     /// Feeds `bytes` as a connection would, using the direct window when there is one.
-    fn feed(bytes: &[u8], portion: usize) -> Result<Vec<Msg>, Bad> {
+    fn feed(bytes: &[u8], portion: usize) -> Result<Vec<Msg>, ReceiveError> {
         let (mut r, mut out) = (Incoming::sealed(Opener::new([1; 32])), vec![]);
         for mut part in bytes.chunks(portion) {
-            let direct = put_directly(r.window(), &mut part);
+            let direct = fill_window(r.window(), &mut part);
             r.filled(direct);
             while let Some(m) = r.next(&mut part)? {
-                r.greet();
+                r.mark_greeted();
                 out.push(m);
             }
             assert!(part.is_empty());
         }
-        assert!(!r.midway());
+        assert!(!r.is_mid_frame());
         Ok(out)
     }
 
@@ -233,10 +235,10 @@ mod tests {
     #[test]
     fn unauthenticated_lengths_allocate_nothing() {
         let msgs = messages();
-        assert!(matches!(feed(&stream(&msgs[3..4]), 1000), Err(Bad::Frame(DecodeError::Field("length")))));
+        assert!(matches!(feed(&stream(&msgs[3..4]), 1000), Err(ReceiveError::Frame(DecodeError::Field("length")))));
         let mut bytes = stream(&msgs);
         let last = bytes.len() - 1;
         bytes[last] ^= 1;
-        assert!(matches!(feed(&bytes, 1000), Err(Bad::Seal(Refusal::Sealed))));
+        assert!(matches!(feed(&bytes, 1000), Err(ReceiveError::Seal(Refusal::FrameAuthentication))));
     }
 }

@@ -4,14 +4,14 @@
 //! delivers the inputs to the node, calls its `settle` method once, and starts the I/O that it requests. No work is
 //! handed to another thread on this path.
 mod address;
+mod blocking;
 mod conn;
 mod event_loop;
 mod incoming;
-mod line;
 mod links;
+mod log_limit;
 mod notices;
 mod peers;
-mod quiet;
 mod receive;
 mod send;
 mod signals;
@@ -21,8 +21,8 @@ mod stop;
 mod trace;
 mod wall_clock;
 
+pub use blocking::{BlockingConnection, ConnectionError};
 pub use event_loop::{Loop, LoopConfig, LoopError};
-pub use line::{Line, LineError};
 pub use signals::{HangupFlag, SignalFlag, stop_on_signals};
 pub use stats::Stats;
 pub use stop::Stop;

@@ -1,13 +1,13 @@
 //! Manages all connections of a process: accepting, dialling, the `Hello` exchange, sending, receiving, and reporting
 //! broken connections.
 
-mod guard;
+mod auth;
 
 use crate::address::{Address, Resolver};
-use crate::conn::{Broken, Conn, Got, Stage};
+use crate::conn::{CloseReason, Conn, Received, Stage};
+use crate::log_limit::RateLimitedLog;
 use crate::notices::Notices;
 use crate::peers::{Dialling, Peers};
-use crate::quiet::Quiet;
 use crate::socket;
 use crate::stats::Stats;
 use host::node::{Effects, Input, Node};
@@ -19,19 +19,19 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use trust::Keeper;
+use trust::TrustManager;
 use types::{Nanos, NodeId};
 use wire::hello::{Features, Hello};
 use wire::{Msg, ToMds};
 
 /// A connection must be established and have exchanged `Hello`s within this time.
-const GREETING_TIME: Nanos = Nanos::from_secs(5);
+const HELLO_TIMEOUT: Nanos = Nanos::from_secs(5);
 /// How long accepting pauses after the process runs out of descriptors.
 const ACCEPT_PAUSE: Nanos = Nanos::from_millis(100);
 /// The maximum number of connections accepted per event, so that a flood does not starve existing connections.
 const ACCEPT_BATCH: usize = 64;
-const EVENTS: usize = 256;
-const SCRATCH: usize = 64 << 10;
+const MAX_EVENTS: usize = 256;
+const SCRATCH_LEN: usize = 64 << 10;
 
 /// Epoll tokens for descriptors other than connections. A connection's token has its slot index in the low 32 bits and
 /// a non-zero generation in the high 32 bits.
@@ -46,7 +46,7 @@ const LISTENER: u64 = 3;
 enum Timer {
     /// The setup timeout of a connection. It has no effect if the connection is live or closed by then.
     Greeting(u64),
-    Pause(NodeId),
+    Backoff(NodeId),
     Accept,
     /// Resends the trust policy and checks certificate expiry.
     Trust,
@@ -89,7 +89,7 @@ pub(crate) struct Links {
     dial: bool,
     limits: Limits,
     conns: Vec<Option<Box<Conn>>>,
-    lives: u32,
+    generation: u32,
     free: Vec<usize>,
     /// Connections with something to send.
     dirty: Vec<u64>,
@@ -97,14 +97,14 @@ pub(crate) struct Links {
     resolver: Resolver,
     timers: BTreeSet<(Nanos, Timer)>,
     scratch: Vec<u8>,
-    trust: Option<Box<Keeper>>,
+    trust: Option<Box<TrustManager>>,
     /// The most recently accepted connections. A connection that drops out of this queue is closed if it is still
     /// unauthenticated.
-    newest: VecDeque<u64>,
+    recently_accepted: VecDeque<u64>,
     /// The trust policy has changed, so a connected host may have been revoked.
-    rules_changed: bool,
+    policy_changed: bool,
     pub(crate) notices: Notices,
-    pub(crate) quiet: Quiet,
+    pub(crate) log: RateLimitedLog,
     pub(crate) stats: Stats,
 }
 
@@ -119,8 +119,8 @@ impl Links {
         dial: bool,
         limits: Limits,
         waker: Waker,
-        quiet: Quiet,
-        trust: Option<Keeper>,
+        quiet: RateLimitedLog,
+        trust: Option<TrustManager>,
     ) -> io::Result<Links> {
         let mut me = Links {
             epoll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
@@ -132,25 +132,25 @@ impl Links {
             dial,
             limits,
             conns: Vec::new(),
-            lives: 0,
+            generation: 0,
             free: Vec::new(),
             dirty: Vec::new(),
             peers: Peers::default(),
             timers: BTreeSet::new(),
-            scratch: vec![0; SCRATCH],
+            scratch: vec![0; SCRATCH_LEN],
             trust: trust.map(Box::new),
-            newest: VecDeque::new(),
-            rules_changed: false,
+            recently_accepted: VecDeque::new(),
+            policy_changed: false,
             notices: Notices::default(),
-            quiet,
+            log: quiet,
             stats: Stats::default(),
         };
-        me.protect_hello();
+        me.set_hello_security();
         me.watch(me.waker.as_fd(), WAKER)?;
         for addr in listen {
             me.listeners.push(socket::listen(*addr)?);
         }
-        me.accept_again(true)?;
+        me.set_accepting(true)?;
         Ok(me)
     }
     /// Registers `fd` so that it is reported as `token` when it is readable.
@@ -161,7 +161,7 @@ impl Links {
     pub(crate) fn unwatch(&self, fd: BorrowedFd<'_>) -> io::Result<()> {
         Ok(epoll::delete(&self.epoll, fd)?)
     }
-    fn accept_again(&mut self, on: bool) -> Result<(), Errno> {
+    fn set_accepting(&mut self, on: bool) -> Result<(), Errno> {
         let flags = if on { epoll::EventFlags::IN } else { epoll::EventFlags::empty() };
         for (i, (fd, _)) in self.listeners.iter().enumerate() {
             let data = epoll::EventData::new_u64(LISTENER + i as u64);
@@ -184,7 +184,7 @@ impl Links {
     /// Replaces the `Hello` for future connections.
     pub(crate) fn set_hello(&mut self, hello: Hello) {
         self.hello = hello;
-        self.protect_hello();
+        self.set_hello_security();
     }
     /// The `Hello` and remote address of the newest live connection to `node`.
     pub(crate) fn peer(&self, node: NodeId) -> Option<(&Hello, Option<SocketAddr>)> {
@@ -206,7 +206,7 @@ impl Links {
         let limit = limit
             .map(|n| n.0.div_ceil(1_000_000).min(3_600_000))
             .map(|ms| Timespec { tv_sec: (ms / 1000) as i64, tv_nsec: (ms % 1000) as i64 * 1_000_000 });
-        let mut buffer = [MaybeUninit::<epoll::Event>::uninit(); EVENTS];
+        let mut buffer = [MaybeUninit::<epoll::Event>::uninit(); MAX_EVENTS];
         let events = match epoll::wait(&self.epoll, &mut buffer[..], limit.as_ref()) {
             Ok((events, _)) => events,
             Err(Errno::INTR) => return Ok(()),
@@ -241,7 +241,7 @@ impl Links {
         let i = index(conn.token);
         self.conns[i] = Some(conn);
     }
-    fn interest(&self, conn: &Conn) -> Result<(), Errno> {
+    fn update_interest(&self, conn: &Conn) -> Result<(), Errno> {
         let mut flags = epoll::EventFlags::IN;
         if conn.wants_write {
             flags |= epoll::EventFlags::OUT;
@@ -249,9 +249,9 @@ impl Links {
         epoll::modify(&self.epoll, &conn.fd, epoll::EventData::new_u64(conn.token), flags)
     }
     fn add(&mut self, mut conn: Conn, now: Nanos) -> Result<u64, Errno> {
-        self.lives = self.lives.wrapping_add(1).max(1);
+        self.generation = self.generation.wrapping_add(1).max(1);
         let i = self.free.last().copied().unwrap_or(self.conns.len());
-        conn.token = u64::from(self.lives) << 32 | i as u64;
+        conn.token = u64::from(self.generation) << 32 | i as u64;
         conn.wants_write = conn.stage == Stage::Connecting;
         let mut flags = epoll::EventFlags::IN;
         if conn.wants_write {
@@ -265,7 +265,7 @@ impl Links {
             self.free.pop();
         }
         self.conns[i] = Some(Box::new(conn));
-        self.timers.insert((now + GREETING_TIME, Timer::Greeting(token)));
+        self.timers.insert((now + HELLO_TIMEOUT, Timer::Greeting(token)));
         Ok(token)
     }
 
@@ -275,17 +275,17 @@ impl Links {
             WAKER => {
                 self.waker.drain();
                 for (node, text, found) in self.resolver.take() {
-                    self.looked_up(node, &text, found, now, sink);
+                    self.on_resolved(node, &text, found, now, sink);
                 }
             }
             DISK | OTHER => {}
             t if t < 1 << 32 => self.accept((t - LISTENER) as usize, now),
             token => {
                 if event.write {
-                    self.writable(token, now, sink);
+                    self.on_writable(token, now, sink);
                 }
                 if event.read {
-                    self.readable(token, now, sink);
+                    self.on_readable(token, now, sink);
                 }
             }
         }
@@ -297,11 +297,11 @@ impl Links {
                 Ok(x) => x,
                 Err(Errno::AGAIN) => return,
                 Err(e @ (Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOBUFS)) => {
-                    self.quiet.line(
+                    self.log.write_limited(
                         now,
                         &format!("failed to accept a connection: {e}; raise the limit of open files (ulimit -n)"),
                     );
-                    if self.accept_again(false).is_ok() {
+                    if self.set_accepting(false).is_ok() {
                         self.timers.insert((now + ACCEPT_PAUSE, Timer::Accept));
                     }
                     return;
@@ -312,26 +312,29 @@ impl Links {
             if self.connections() >= self.limits.connections {
                 let from = remote.map_or_else(String::new, |a| format!(" from {a}"));
                 let most = self.limits.connections;
-                self.quiet.line(now, &format!("connection{from} refused: the limit of {most} connections is reached"));
+                self.log.write_limited(
+                    now,
+                    &format!("connection{from} refused: the limit of {most} connections is reached"),
+                );
                 self.stats.refused += 1;
                 continue;
             }
-            let stage = if self.trust.is_some() { Stage::Shaking } else { Stage::Greeting };
+            let stage = if self.trust.is_some() { Stage::Handshaking } else { Stage::Greeting };
             match self.add(Conn::new(fd, None, remote, stage), now) {
-                Ok(token) if self.trust.is_some() => self.half_open(token, now),
-                Ok(token) => self.greet(token),
-                Err(e) => self.quiet.line(now, &format!("failed to accept a connection: {e}")),
+                Ok(token) if self.trust.is_some() => self.track_half_open(token, now),
+                Ok(token) => self.send_hello(token),
+                Err(e) => self.log.write_limited(now, &format!("failed to accept a connection: {e}")),
             }
         }
     }
-    fn greet(&mut self, token: u64) {
+    fn send_hello(&mut self, token: u64) {
         let hello = Msg::Hello(Box::new(self.hello.clone())).encode();
         if let Some(c) = self.conn_mut(token) {
             c.queue.push(hello);
-            self.mark(token);
+            self.mark_dirty(token);
         }
     }
-    fn mark(&mut self, token: u64) {
+    fn mark_dirty(&mut self, token: u64) {
         if let Some(c) = self.conn_mut(token)
             && !c.dirty
         {
@@ -340,42 +343,44 @@ impl Links {
         }
     }
 
-    fn writable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
+    fn on_writable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
         let guarded = self.trust.is_some();
         let Some(c) = self.conn_mut(token) else { return };
         if c.stage == Stage::Connecting {
-            match socket::connected(&c.fd) {
+            match socket::check_connected(&c.fd) {
                 Ok(()) if guarded => self.begin_handshake(token),
                 Ok(()) => {
                     c.stage = Stage::Greeting;
-                    self.greet(token);
+                    self.send_hello(token);
                 }
-                Err(e) => return self.close(token, Broken::Gone(e.to_string()), now, sink),
+                Err(e) => return self.close(token, CloseReason::Lost(e.to_string()), now, sink),
             }
         }
-        self.mark(token);
+        self.mark_dirty(token);
     }
 
-    fn readable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
+    fn on_readable(&mut self, token: u64, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         if conn.stage == Stage::Connecting {
             return self.put(conn);
         }
         let mut scratch = std::mem::take(&mut self.scratch);
         let result = conn.receive(&mut scratch, |conn, got| match (conn.peer(), got) {
-            (_, Got::Shake(bytes)) => self.shake(conn, bytes),
-            (None, Got::Msg(m)) if conn.stage == Stage::Stranger => self.stranger(conn, m, now),
-            (None, Got::Msg(Msg::Hello(h))) => self.hello_from(conn, h, now, sink),
-            (from, Got::Msg(Msg::Trust(m))) => self.trust_message(conn, from, m),
-            (None, _) => Err(Broken::Refused("received a message before the peer's Hello".into())),
-            (Some(_), Got::Msg(Msg::Hello(_))) => Err(Broken::Refused("received a second Hello".into())),
-            (Some(_), Got::Msg(m)) if conn.client_only() && m.is_for_operators() => {
-                Err(Broken::Refused("administrative request from a host whose key is for clients only".into()))
+            (_, Received::Handshake(bytes)) => self.on_handshake_bytes(conn, bytes),
+            (None, Received::Msg(m)) if conn.stage == Stage::Unauthenticated => {
+                self.on_unauthenticated_message(conn, m, now)
             }
-            (Some(_), Got::Msg(Msg::ToMds(ToMds::Death { node, .. }))) if !conn.speaks_for(node) => {
-                Err(Broken::Refused(format!("the peer reported the exit of {node}, which runs on another host")))
+            (None, Received::Msg(Msg::Hello(h))) => self.on_hello(conn, h, now, sink),
+            (from, Received::Msg(Msg::Trust(m))) => self.on_trust_message(conn, from, m),
+            (None, _) => Err(CloseReason::Rejected("received a message before the peer's Hello".into())),
+            (Some(_), Received::Msg(Msg::Hello(_))) => Err(CloseReason::Rejected("received a second Hello".into())),
+            (Some(_), Received::Msg(m)) if conn.is_client_only() && m.is_admin() => {
+                Err(CloseReason::Rejected("administrative request from a host whose key is for clients only".into()))
             }
-            (Some(node), Got::Msg(msg)) => {
+            (Some(_), Received::Msg(Msg::ToMds(ToMds::Death { node, .. }))) if !conn.may_speak_for(node) => {
+                Err(CloseReason::Rejected(format!("the peer reported the exit of {node}, which runs on another host")))
+            }
+            (Some(node), Received::Msg(msg)) => {
                 self.stats.frames_in += 1;
                 sink(Report::Input(Input::Message(node, msg)));
                 Ok(())
@@ -387,31 +392,33 @@ impl Links {
             Ok(n) => self.stats.bytes_in += n as u64,
             Err(why) => self.close(token, why, now, sink),
         }
-        if std::mem::take(&mut self.rules_changed) {
-            self.part_with_revoked(now, sink);
+        if std::mem::take(&mut self.policy_changed) {
+            self.disconnect_revoked(now, sink);
         }
     }
 
     /// Validates the peer's `Hello` and makes the connection live. `conn` has been removed from its slot.
-    fn hello_from(
+    fn on_hello(
         &mut self,
         conn: &mut Conn,
         hello: Box<Hello>,
         now: Nanos,
         sink: &mut impl FnMut(Report),
-    ) -> Result<(), Broken> {
-        hello.accept(&self.hello).map_err(Broken::Refused)?;
+    ) -> Result<(), CloseReason> {
+        hello.check_compatible(&self.hello).map_err(CloseReason::Rejected)?;
         let node = hello.node;
         if let Some(facts) = conn.facts() {
-            trust::admission::may_be(facts, node).map_err(|e| Broken::Refused(e.to_string()))?;
+            trust::admission::authorize_node(facts, node).map_err(|e| CloseReason::Rejected(e.to_string()))?;
         }
         if node == self.hello.node {
-            return Err(Broken::Refused(format!("the peer identifies as {node}, which is this process's own id")));
+            return Err(CloseReason::Rejected(format!(
+                "the peer identifies as {node}, which is this process's own id"
+            )));
         }
         if let Some(dialled) = conn.dialled
             && dialled != node
         {
-            return Err(Broken::Refused(format!(
+            return Err(CloseReason::Rejected(format!(
                 "expected {dialled} at this address but reached {node}; the address is wrong"
             )));
         }
@@ -420,11 +427,11 @@ impl Links {
         let live = self.peers.get(node).map_or_else(Vec::new, |p| p.live.clone());
         for old in live {
             if self.conn(old).and_then(|c| c.hello.as_ref()).is_some_and(|h| h.incarnation != hello.incarnation) {
-                self.close(old, Broken::Gone("replaced by a new incarnation of the same node".into()), now, sink);
+                self.close(old, CloseReason::Lost("replaced by a new incarnation of the same node".into()), now, sink);
             }
         }
         conn.stage = Stage::Live;
-        conn.receiver.greet();
+        conn.receiver.mark_greeted();
         conn.since = now;
         let features = hello.features();
         conn.hello = Some(hello);
@@ -432,15 +439,15 @@ impl Links {
         peer.live.push(conn.token);
         if peer.dialling == Dialling::Conn(conn.token) {
             peer.dialling = Dialling::No;
-            peer.address.iter_mut().for_each(Address::worked);
+            peer.address.iter_mut().for_each(Address::prefer_last);
         }
-        let news = self.trust.as_ref().and_then(|t| t.news()).map(|m| Msg::Trust(m).encode());
+        let news = self.trust.as_ref().and_then(|t| t.policy_message()).map(|m| Msg::Trust(m).encode());
         news.into_iter().chain(std::mem::take(&mut peer.held).readable_with(features)).for_each(|f| conn.queue.push(f));
         if !conn.dirty && !conn.queue.is_empty() {
             conn.dirty = true;
             self.dirty.push(conn.token);
         }
-        if std::mem::take(&mut peer.owed) {
+        if std::mem::take(&mut peer.reset_pending) {
             self.reset(node, sink);
         }
         sink(Report::Connected(node, features));
@@ -453,28 +460,28 @@ impl Links {
     }
 
     /// Closes a connection, logs the reason, and notifies the node if the connection was live.
-    fn close(&mut self, token: u64, why: Broken, now: Nanos, sink: &mut impl FnMut(Report)) {
+    fn close(&mut self, token: u64, why: CloseReason, now: Nanos, sink: &mut impl FnMut(Report)) {
         let Some(mut conn) = self.take(token) else { return };
         self.free.push(index(token));
         if !matches!(conn.stage, Stage::Live | Stage::Connecting) {
             // Best effort: send any queued `Hello`, so that the peer can log the reason too.
             let _ = conn.queue.flush(conn.fd.as_fd());
         }
-        self.notice(&conn, &why, now);
+        self.record_refusal(&conn, &why, now);
         let why = match why {
-            Broken::Refused(why) => {
+            CloseReason::Rejected(why) => {
                 self.stats.refused += 1;
                 format!("connection with {} refused: {why}", conn.name())
             }
-            Broken::Gone(why) => format!("connection with {} ended: {why}", conn.name()),
+            CloseReason::Lost(why) => format!("connection with {} ended: {why}", conn.name()),
         };
         if let Some(node) = conn.peer() {
-            self.quiet.line(now, &why);
+            self.log.write_limited(now, &why);
             let peer = self.peers.entry(node);
             peer.live.retain(|t| *t != token);
-            peer.broke(conn.since, now);
+            peer.record_disconnect(conn.since, now);
             self.reset(node, sink);
-            self.peers.tidy(node);
+            self.peers.remove_if_idle(node);
         } else if let Some(node) = conn.dialled {
             // Continue with the host name's next address, if there is one.
             drop(conn);
@@ -482,7 +489,7 @@ impl Links {
                 self.try_next(node, &why, now, sink);
             }
         } else {
-            self.quiet.line(now, &why);
+            self.log.write_limited(now, &why);
         }
     }
 
@@ -503,21 +510,21 @@ impl Links {
             if conn.queue.is_stuck(most, now) {
                 let why =
                     format!("send queue overflow: the peer is not reading and {} bytes are queued", conn.queue.bytes());
-                return self.close(token, Broken::Refused(why), now, sink);
+                return self.close(token, CloseReason::Rejected(why), now, sink);
             }
             conn.queue.push(msg.encode());
             self.stats.frames_out += 1;
-            return self.mark(token);
+            return self.mark_dirty(token);
         }
         if peer.dialling == Dialling::No {
             if peer.address.is_none() || !self.dial {
                 self.stats.dropped += 1;
                 return;
             }
-            if now < peer.retry {
+            if now < peer.retry_at {
                 self.stats.dropped += 1;
-                if !std::mem::replace(&mut peer.owed, true) {
-                    self.timers.insert((peer.retry, Timer::Pause(node)));
+                if !std::mem::replace(&mut peer.reset_pending, true) {
+                    self.timers.insert((peer.retry_at, Timer::Backoff(node)));
                 }
                 return;
             }
@@ -527,7 +534,7 @@ impl Links {
         }
         if peer.held.bytes() > most {
             let why = format!("failed to reach {node}: {} bytes are queued for it", peer.held.bytes());
-            return self.give_up(node, &why, now, sink);
+            return self.fail_dial(node, &why, now, sink);
         }
         peer.held.push(msg);
         self.stats.frames_out += 1;
@@ -537,13 +544,13 @@ impl Links {
         let Some(peer) = self.peers.get_mut(node) else { return };
         let Some(address) = &mut peer.address else { return };
         if address.is_name() {
-            peer.dialling = Dialling::LookUp;
+            peer.dialling = Dialling::Resolving;
             return self.resolver.start(node, address.text.clone());
         }
-        address.begin();
+        address.start_round();
         self.try_next(node, "no address", now, sink);
     }
-    fn looked_up(
+    fn on_resolved(
         &mut self,
         node: NodeId,
         text: &str,
@@ -552,7 +559,7 @@ impl Links {
         sink: &mut impl FnMut(Report),
     ) {
         let Some(peer) = self.peers.get_mut(node) else { return };
-        if peer.dialling != Dialling::LookUp {
+        if peer.dialling != Dialling::Resolving {
             return;
         }
         let Some(address) = peer.address.as_mut().filter(|a| a.text == text) else {
@@ -561,8 +568,8 @@ impl Links {
         };
         match found {
             Ok(found) => {
-                address.set_found(found);
-                address.begin();
+                address.set_resolved(found);
+                address.start_round();
                 self.try_next(
                     node,
                     &format!("failed to resolve `{text}` for {node}: the name has no address"),
@@ -570,15 +577,15 @@ impl Links {
                     sink,
                 );
             }
-            Err(e) => self.give_up(node, &format!("failed to resolve `{text}` for {node}: {e}"), now, sink),
+            Err(e) => self.fail_dial(node, &format!("failed to resolve `{text}` for {node}: {e}"), now, sink),
         }
     }
     /// Dials the next address of `node`. If none is left, fails with the reason `why`.
     fn try_next(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
         let mut why = why.to_string();
         loop {
-            let candidate = self.peers.get_mut(node).and_then(|p| p.address.as_mut()).and_then(Address::candidate);
-            let Some(addr) = candidate else { return self.give_up(node, &why, now, sink) };
+            let candidate = self.peers.get_mut(node).and_then(|p| p.address.as_mut()).and_then(Address::next_candidate);
+            let Some(addr) = candidate else { return self.fail_dial(node, &why, now, sink) };
             let added = socket::dial(addr)
                 .and_then(|fd| self.add(Conn::new(fd, Some(node), Some(addr), Stage::Connecting), now));
             match added {
@@ -592,25 +599,25 @@ impl Links {
     }
     /// Abandons the attempt to reach `node`: drops its queued frames, sends the local node a reset, and starts the
     /// backoff.
-    fn give_up(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
-        self.quiet.line(now, why);
+    fn fail_dial(&mut self, node: NodeId, why: &str, now: Nanos, sink: &mut impl FnMut(Report)) {
+        self.log.write_limited(now, why);
         let peer = self.peers.entry(node);
-        peer.held = crate::send::Held::default();
-        peer.failed(now);
+        peer.held = crate::send::PendingFrames::default();
+        peer.record_failure(now);
         if let Dialling::Conn(token) = std::mem::take(&mut peer.dialling)
             && self.take(token).is_some()
         {
             self.free.push(index(token));
         }
         self.reset(node, sink);
-        self.peers.tidy(node);
+        self.peers.remove_if_idle(node);
     }
 
     /// Sets the address of `node`. Existing connections stay open.
     pub(crate) fn set_address(&mut self, node: NodeId, text: String) {
         let peer = self.peers.entry(node);
         if peer.address.as_ref().is_none_or(|a| a.text != text) {
-            peer.moved(Address::new(text));
+            peer.set_address(Address::new(text));
         }
     }
 
@@ -624,24 +631,26 @@ impl Links {
             match timer {
                 Timer::Greeting(token) => {
                     let late = match self.conn(token).map(|c| c.stage) {
-                        Some(Stage::Connecting) => Broken::Gone("timed out while connecting".into()),
-                        Some(Stage::Greeting) => Broken::Refused("timed out waiting for the peer's Hello".into()),
-                        Some(Stage::Shaking) => Broken::Refused("the TLS handshake timed out".into()),
-                        Some(Stage::Stranger) if self.may_go_on(token, now) => continue,
-                        Some(Stage::Stranger) => Broken::Gone("timed out waiting for the peer to authenticate".into()),
+                        Some(Stage::Connecting) => CloseReason::Lost("timed out while connecting".into()),
+                        Some(Stage::Greeting) => CloseReason::Rejected("timed out waiting for the peer's Hello".into()),
+                        Some(Stage::Handshaking) => CloseReason::Rejected("the TLS handshake timed out".into()),
+                        Some(Stage::Unauthenticated) if self.extend_login_deadline(token, now) => continue,
+                        Some(Stage::Unauthenticated) => {
+                            CloseReason::Lost("timed out waiting for the peer to authenticate".into())
+                        }
                         Some(Stage::Live) | None => continue,
                     };
                     self.close(token, late, now, sink);
                 }
-                Timer::Pause(node) => {
-                    if self.peers.get_mut(node).is_some_and(|p| std::mem::take(&mut p.owed)) {
+                Timer::Backoff(node) => {
+                    if self.peers.get_mut(node).is_some_and(|p| std::mem::take(&mut p.reset_pending)) {
                         self.reset(node, sink);
-                        self.peers.tidy(node);
+                        self.peers.remove_if_idle(node);
                     }
                 }
-                Timer::Trust => self.look_at_trust(now, sink),
+                Timer::Trust => self.check_certificates(now, sink),
                 Timer::Accept => {
-                    if self.accept_again(true).is_err() {
+                    if self.set_accepting(true).is_err() {
                         self.timers.insert((now + ACCEPT_PAUSE, Timer::Accept));
                     }
                 }
@@ -658,11 +667,11 @@ impl Links {
             let sent = if conn.stage == Stage::Connecting { Ok(0) } else { conn.queue.flush(conn.fd.as_fd()) };
             let wants_write = conn.stage == Stage::Connecting || !conn.queue.is_empty();
             let changed = std::mem::replace(&mut conn.wants_write, wants_write) != wants_write;
-            let result = sent.and_then(|n| if changed { self.interest(&conn).map(|()| n) } else { Ok(n) });
+            let result = sent.and_then(|n| if changed { self.update_interest(&conn).map(|()| n) } else { Ok(n) });
             self.put(conn);
             match result {
                 Ok(n) => self.stats.bytes_out += n as u64,
-                Err(e) => self.close(token, Broken::Gone(e.to_string()), now, sink),
+                Err(e) => self.close(token, CloseReason::Lost(e.to_string()), now, sink),
             }
         }
         // Closing normally marks nothing dirty: a message to a disconnected peer starts a dial, and a dial is never

@@ -5,40 +5,42 @@ use std::net::{IpAddr, SocketAddr};
 use types::Nanos;
 
 /// The same notice about the same address is repeated only after this time.
-const AGAIN: Nanos = Nanos::from_secs(3600);
+const REPEAT_INTERVAL: Nanos = Nanos::from_secs(3600);
 /// The maximum number of notices tracked. Further ones are dropped, because an attack from that many addresses is
 /// already evident.
-const KEPT: usize = 256;
+const MAX_TRACKED: usize = 256;
 /// The limit per address. A peer can influence the text of its notices, and must not be able to crowd out those about
 /// others.
-const EACH: usize = 16;
+const MAX_PER_ADDRESS: usize = 16;
 
 /// Collects notices until they are taken.
 #[derive(Default)]
 pub(crate) struct Notices {
-    told: BTreeMap<(Option<IpAddr>, String), Nanos>,
-    open: Vec<String>,
+    reported: BTreeMap<(Option<IpAddr>, String), Nanos>,
+    pending: Vec<String>,
 }
 impl Notices {
-    pub(crate) fn tell(&mut self, now: Nanos, from: Option<SocketAddr>, what: &str) {
+    pub(crate) fn record(&mut self, now: Nanos, from: Option<SocketAddr>, what: &str) {
         let key = (from.map(|a| a.ip()), what.to_owned());
         let silent = |told: &BTreeMap<(Option<IpAddr>, String), Nanos>| {
-            told.contains_key(&key) || told.len() >= KEPT || told.keys().filter(|k| k.0 == key.0).count() >= EACH
+            told.contains_key(&key)
+                || told.len() >= MAX_TRACKED
+                || told.keys().filter(|k| k.0 == key.0).count() >= MAX_PER_ADDRESS
         };
-        if silent(&self.told) {
-            self.told.retain(|_, at| now.since(*at) < AGAIN);
-            if silent(&self.told) {
+        if silent(&self.reported) {
+            self.reported.retain(|_, at| now.since(*at) < REPEAT_INTERVAL);
+            if silent(&self.reported) {
                 return;
             }
         }
         let from = key.0.map_or_else(|| "an unknown address".to_string(), |a| a.to_string());
-        if self.open.len() < KEPT {
-            self.open.push(format!("{from}: {what}"));
+        if self.pending.len() < MAX_TRACKED {
+            self.pending.push(format!("{from}: {what}"));
         }
-        self.told.insert(key, now);
+        self.reported.insert(key, now);
     }
     pub(crate) fn take(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.open)
+        std::mem::take(&mut self.pending)
     }
 }
 
@@ -51,20 +53,20 @@ mod tests {
         let mut n = Notices::default();
         let from = |a: u8, port| Some(SocketAddr::from(([10, 0, 0, a], port)));
         for i in 0..1000 {
-            n.tell(Nanos::from_secs(10_000 + u64::from(i)), from(1, i), "wrong password");
+            n.record(Nanos::from_secs(10_000 + u64::from(i)), from(1, i), "wrong password");
         }
-        n.tell(Nanos::from_secs(11_000), from(2, 1), "wrong password");
+        n.record(Nanos::from_secs(11_000), from(2, 1), "wrong password");
         assert_eq!(n.take(), ["10.0.0.1: wrong password", "10.0.0.2: wrong password"]);
-        n.tell(Nanos::from_secs(14_000), from(1, 1), "wrong password");
+        n.record(Nanos::from_secs(14_000), from(1, 1), "wrong password");
         assert_eq!(n.take().len(), 1);
         for i in 0..1000 {
-            n.tell(Nanos::from_secs(14_000), from(3, 1), &format!("version {i}"));
+            n.record(Nanos::from_secs(14_000), from(3, 1), &format!("version {i}"));
         }
-        n.tell(Nanos::from_secs(14_000), from(4, 1), "wrong password");
-        assert_eq!(n.take().len(), EACH + 1, "one address must not suppress notices about others");
+        n.record(Nanos::from_secs(14_000), from(4, 1), "wrong password");
+        assert_eq!(n.take().len(), MAX_PER_ADDRESS + 1, "one address must not suppress notices about others");
         for i in 0..100_000u32 {
-            n.tell(Nanos::from_secs(14_001), Some(SocketAddr::from((i.to_be_bytes(), 1))), "x");
+            n.record(Nanos::from_secs(14_001), Some(SocketAddr::from((i.to_be_bytes(), 1))), "x");
         }
-        assert!(n.told.len() <= KEPT && n.take().len() <= KEPT);
+        assert!(n.reported.len() <= MAX_TRACKED && n.take().len() <= MAX_TRACKED);
     }
 }

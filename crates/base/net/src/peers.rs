@@ -1,15 +1,15 @@
 //! Per-peer state: the address, the live connections, frames waiting for a connection, and the reconnect backoff.
 
 use crate::address::Address;
-use crate::send::Held;
+use crate::send::PendingFrames;
 use std::collections::BTreeMap;
 use types::{Nanos, NodeId};
 
 /// The backoff after the first failure.
-const PAUSE_MIN: Nanos = Nanos::from_millis(10);
-const PAUSE_MAX: Nanos = Nanos::from_millis(500);
+const MIN_BACKOFF: Nanos = Nanos::from_millis(10);
+const MAX_BACKOFF: Nanos = Nanos::from_millis(500);
 /// A connection that lasts this long resets the backoff.
-const GOOD: Nanos = Nanos::from_secs(1);
+const STABLE_AFTER: Nanos = Nanos::from_secs(1);
 
 /// The state of an outgoing connection attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -18,7 +18,7 @@ pub(crate) enum Dialling {
     #[default]
     No,
     /// The host name is being resolved.
-    LookUp,
+    Resolving,
     /// This connection is being established or is waiting for the peer's `Hello`.
     Conn(u64),
 }
@@ -30,36 +30,36 @@ pub(crate) struct Peer {
     pub(crate) live: Vec<u64>,
     pub(crate) dialling: Dialling,
     /// Frames to send once the connection is live.
-    pub(crate) held: Held,
+    pub(crate) held: PendingFrames,
     failures: u32,
     /// The end of the current backoff.
-    pub(crate) retry: Nanos,
+    pub(crate) retry_at: Nanos,
     /// A frame was dropped during the backoff, so the node gets a reset when the backoff ends.
-    pub(crate) owed: bool,
+    pub(crate) reset_pending: bool,
 }
 
 impl Peer {
     /// Starts the next backoff after a failed dial or a broken connection.
-    pub(crate) fn failed(&mut self, now: Nanos) {
-        let pause = Nanos(PAUSE_MIN.0 << self.failures.min(16)).min(PAUSE_MAX);
+    pub(crate) fn record_failure(&mut self, now: Nanos) {
+        let pause = Nanos(MIN_BACKOFF.0 << self.failures.min(16)).min(MAX_BACKOFF);
         self.failures += 1;
-        self.retry = now + pause;
+        self.retry_at = now + pause;
     }
     /// Records that a connection that became live at `since` broke at `now`.
-    pub(crate) fn broke(&mut self, since: Nanos, now: Nanos) {
-        if now.since(since) >= GOOD {
+    pub(crate) fn record_disconnect(&mut self, since: Nanos, now: Nanos) {
+        if now.since(since) >= STABLE_AFTER {
             self.failures = 0;
         }
-        self.failed(now);
+        self.record_failure(now);
     }
     /// Sets a new address and resets the backoff, because failures at the old address are irrelevant.
-    pub(crate) fn moved(&mut self, to: Address) {
+    pub(crate) fn set_address(&mut self, to: Address) {
         self.address = Some(to);
         self.failures = 0;
-        self.retry = Nanos::ZERO;
+        self.retry_at = Nanos::ZERO;
     }
     fn is_idle(&self) -> bool {
-        self.address.is_none() && self.live.is_empty() && self.dialling == Dialling::No && !self.owed
+        self.address.is_none() && self.live.is_empty() && self.dialling == Dialling::No && !self.reset_pending
     }
 }
 
@@ -79,7 +79,7 @@ impl Peers {
     }
     /// Removes `node` if it has no state worth retaining. Without this the map would grow forever, because every client
     /// process has a new id.
-    pub(crate) fn tidy(&mut self, node: NodeId) {
+    pub(crate) fn remove_if_idle(&mut self, node: NodeId) {
         if self.0.get(&node).is_some_and(Peer::is_idle) {
             self.0.remove(&node);
         }
@@ -96,15 +96,15 @@ mod tests {
         let now = Nanos::from_secs(5);
         let pauses: Vec<u64> = (0..8)
             .map(|_| {
-                p.failed(now);
-                p.retry.since(now).as_millis()
+                p.record_failure(now);
+                p.retry_at.since(now).as_millis()
             })
             .collect();
         assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 500, 500]);
-        p.broke(Nanos::from_millis(4500), now);
-        assert_eq!(p.retry.since(now).as_millis(), 500, "a short-lived connection must not reset the backoff");
-        p.broke(Nanos::from_secs(4), now);
-        assert_eq!(p.retry.since(now).as_millis(), 10);
+        p.record_disconnect(Nanos::from_millis(4500), now);
+        assert_eq!(p.retry_at.since(now).as_millis(), 500, "a short-lived connection must not reset the backoff");
+        p.record_disconnect(Nanos::from_secs(4), now);
+        assert_eq!(p.retry_at.since(now).as_millis(), 10);
     }
 
     #[test]
@@ -112,10 +112,10 @@ mod tests {
         let mut all = Peers::default();
         let node = NodeId::Cs(types::CsId(1));
         all.entry(node).live.push(7);
-        all.tidy(node);
+        all.remove_if_idle(node);
         assert!(all.get(node).is_some());
         all.entry(node).live.clear();
-        all.tidy(node);
+        all.remove_if_idle(node);
         assert!(all.get(node).is_none());
     }
 }

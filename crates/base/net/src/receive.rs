@@ -9,7 +9,7 @@ use wire::{DecodeError, Msg};
 /// The maximum body size of the first message, so that an unknown peer cannot force a large allocation.
 pub(crate) const HELLO_BODY_MAX: u32 = 16 << 10;
 /// The head buffer is freed after use if it has grown beyond this many bytes.
-const HEAD_KEEP: usize = 1 << 20;
+const MAX_RETAINED_CAPACITY: usize = 1 << 20;
 
 /// Receives one stream of frames.
 #[derive(Default)]
@@ -40,7 +40,7 @@ impl Receiver {
         }
     }
     /// Whether a frame has been partly received.
-    pub(crate) fn midway(&self) -> bool {
+    pub(crate) fn is_mid_frame(&self) -> bool {
         self.header.is_some() || !self.head.is_empty()
     }
 
@@ -121,7 +121,7 @@ impl Receiver {
         self.header = None;
         let msg = Msg::decode(&header, &self.head[FRAME_HEADER_LEN..], payload);
         self.head.clear();
-        if self.head.capacity() > HEAD_KEEP {
+        if self.head.capacity() > MAX_RETAINED_CAPACITY {
             self.head = Vec::new();
         }
         msg
@@ -130,7 +130,7 @@ impl Receiver {
 
 /// Moves the start of `part` into the window, if there is one, as a connection does. Returns the number of bytes moved.
 #[cfg(test)]
-pub(crate) fn put_directly(window: Option<&mut [u8]>, part: &mut &[u8]) -> usize {
+pub(crate) fn fill_window(window: Option<&mut [u8]>, part: &mut &[u8]) -> usize {
     let Some(w) = window else { return 0 };
     let n = w.len().min(part.len());
     w[..n].copy_from_slice(&part[..n]);
@@ -141,20 +141,20 @@ pub(crate) fn put_directly(window: Option<&mut [u8]>, part: &mut &[u8]) -> usize
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, LeaseEpoch, NodeId, Seq};
+    use types::{BootVerifier, ChunkId, ClusterId, CsId, Incarnation, LeaseEpoch, NodeId, ReplicaId, Seq};
     use wire::hello::Hello;
-    use wire::{CopyAns, DataMsg};
+    use wire::{DataMsg, ReplicaReply};
 
     fn data(n: u64, blocks: usize) -> Msg {
-        let ans = CopyAns {
+        let ans = ReplicaReply {
             chunk: ChunkId(n),
-            copy: CopyId(1),
+            replica: ReplicaId(1),
             epoch: LeaseEpoch(1),
             incarnation: Incarnation(1),
             boot: BootVerifier(1),
             last: Seq(n),
             flushed: Seq(0),
-            promise: None,
+            read_lease: None,
             refusal: None,
             credit: n,
             stamp: n,
@@ -176,7 +176,7 @@ mod tests {
             let n = portion().clamp(1, bytes.len() - at);
             let mut part = &bytes[at..at + n];
             at += n;
-            let direct = put_directly(r.window(), &mut part);
+            let direct = fill_window(r.window(), &mut part);
             r.filled(direct);
             while let Some(m) = r.next(&mut part)? {
                 r.greeted = true;
@@ -198,7 +198,7 @@ mod tests {
         for size in (1..300).chain([4096, 5000, 100_000]) {
             let mut r = Receiver::default();
             assert!(feed(&mut r, &bytes, || size).unwrap() == msgs, "portions of {size}");
-            assert!(!r.midway());
+            assert!(!r.is_mid_frame());
         }
         // Split once at every position in the first two messages.
         let head = stream(&msgs[..2]);

@@ -13,9 +13,9 @@ use wire::hello::Features;
 use wire::{Encoded, Msg};
 
 /// The number of buffers passed to one system call. The kernel allows up to 1024.
-const PIECES: usize = 128;
+const MAX_IOVECS: usize = 128;
 /// A peer that reads nothing from a congested queue for this long is considered stalled.
-const STUCK: Nanos = Nanos::from_secs(5);
+const STALL_TIMEOUT: Nanos = Nanos::from_secs(5);
 /// A peer that keeps reading may fall behind by this multiple of the congestion limit.
 const BACKLOG_FACTOR: usize = 8;
 
@@ -31,11 +31,11 @@ pub(crate) fn seal(sealer: &mut Sealer, frame: &Encoded) -> Encoded {
 
 /// Frames for a connection that is not established yet.
 #[derive(Default)]
-pub(crate) struct Held {
+pub(crate) struct PendingFrames {
     frames: Vec<(Encoded, Features)>,
     bytes: usize,
 }
-impl Held {
+impl PendingFrames {
     /// The number of queued bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -68,7 +68,8 @@ impl SendQueue {
     /// slow is tolerated, because closing the connection counts as a failure and makes the peer repeat its requests.
     pub(crate) fn is_stuck(&mut self, limit: usize, now: Nanos) -> bool {
         self.bytes > limit
-            && (self.bytes / BACKLOG_FACTOR > limit || now.since(*self.congested_since.get_or_insert(now)) >= STUCK)
+            && (self.bytes / BACKLOG_FACTOR > limit
+                || now.since(*self.congested_since.get_or_insert(now)) >= STALL_TIMEOUT)
     }
     /// The number of queued bytes.
     pub(crate) fn bytes(&self) -> usize {
@@ -82,11 +83,11 @@ impl SendQueue {
             Some(s) => seal(s, &frame),
             None => frame,
         };
-        self.raw(frame.head);
-        self.raw(frame.payload);
+        self.push_raw(frame.head);
+        self.push_raw(frame.payload);
     }
     /// Queues bytes as they are, without sealing.
-    pub(crate) fn raw(&mut self, piece: Bytes) {
+    pub(crate) fn push_raw(&mut self, piece: Bytes) {
         if !piece.is_empty() {
             self.bytes += piece.len();
             self.pieces.push_back(piece);
@@ -97,7 +98,7 @@ impl SendQueue {
     pub(crate) fn flush(&mut self, fd: BorrowedFd<'_>) -> Result<usize, Errno> {
         let before = self.bytes;
         while !self.pieces.is_empty() {
-            let mut slices = [IoSlice::new(&[]); PIECES];
+            let mut slices = [IoSlice::new(&[]); MAX_IOVECS];
             let mut n = 0;
             let mut asked = 0;
             for (slot, piece) in slices.iter_mut().zip(&self.pieces) {
@@ -144,13 +145,13 @@ mod tests {
     fn congestion_closes_a_connection_only_without_progress_or_far_above_the_limit() {
         let mut q = SendQueue::default();
         let start = Nanos::from_secs(1);
-        q.raw(vec![0; 400].into());
+        q.push_raw(vec![0; 400].into());
         assert!(!q.is_stuck(100, start));
         q.advance(1);
-        assert!(!q.is_stuck(100, start + STUCK));
-        assert!(q.is_stuck(100, start + STUCK + STUCK));
+        assert!(!q.is_stuck(100, start + STALL_TIMEOUT));
+        assert!(q.is_stuck(100, start + STALL_TIMEOUT + STALL_TIMEOUT));
         q.advance(1);
-        assert!(q.is_stuck(40, start + STUCK + STUCK));
+        assert!(q.is_stuck(40, start + STALL_TIMEOUT + STALL_TIMEOUT));
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub(crate) fn dial(addr: SocketAddr) -> Result<OwnedFd, Errno> {
 }
 
 /// Returns the result of a connection attempt, once its socket is writable.
-pub(crate) fn connected(fd: impl AsFd) -> Result<(), Errno> {
+pub(crate) fn check_connected(fd: impl AsFd) -> Result<(), Errno> {
     sockopt::socket_error(fd)?
 }
 

@@ -4,9 +4,9 @@
 use types::Nanos;
 
 /// Time between checks.
-const INTERVAL: Nanos = Nanos::from_millis(200);
+const CHECK_INTERVAL: Nanos = Nanos::from_millis(200);
 /// Smaller changes, in nanoseconds, are measurement noise. Reporting them could make timestamps go backwards.
-const STEP: u64 = 10_000_000;
+const MIN_STEP: u64 = 10_000_000;
 
 /// The offset that the node was last given.
 #[derive(Default)]
@@ -17,12 +17,12 @@ pub(crate) struct WallClock {
 
 impl WallClock {
     /// Returns the offset on the first call and whenever it has changed.
-    pub fn changed(&mut self, now: Nanos) -> Option<i64> {
+    pub fn poll_change(&mut self, now: Nanos) -> Option<i64> {
         if now < self.next_check {
             return None;
         }
-        self.next_check = now + INTERVAL;
+        self.next_check = now + CHECK_INTERVAL;
         let base = host::clock::wall_base();
-        self.base.is_none_or(|old| old.abs_diff(base) >= STEP).then(|| *self.base.insert(base))
+        self.base.is_none_or(|old| old.abs_diff(base) >= MIN_STEP).then(|| *self.base.insert(base))
     }
 }

@@ -19,7 +19,7 @@ fn greeting(node: NodeId) -> Vec<u8> {
     bytes_of(&Msg::Hello(Box::new(hello(node, 77))))
 }
 /// Reads until the other side closes the connection, and returns the number of bytes received.
-fn closed_after(s: &mut TcpStream) -> usize {
+fn read_until_closed(s: &mut TcpStream) -> usize {
     s.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     let mut all = 0;
     let mut buf = [0; 65536];
@@ -87,7 +87,7 @@ fn garbage_and_partial_frames_do_not_affect_other_peers() {
         };
         sent.unwrap();
         if matches!(round % 6, 1 | 3 | 5) {
-            closed_after(&mut s);
+            read_until_closed(&mut s);
         } else if round % 2 == 0 {
             halves.push(s);
         }
@@ -126,7 +126,7 @@ fn each_refusal_names_peer_and_reason() {
         let mut s = connect(server.addr);
         let who = s.local_addr().unwrap();
         s.write_all(&bytes).unwrap();
-        closed_after(&mut s);
+        read_until_closed(&mut s);
         let who = if greeted { format!("client5 at {who}") } else { who.to_string() };
         let line = format!("connection with {who} {reason}");
         assert!(has_line(&server.lines, &line), "`{line}` is not in {:?}", server.lines);
@@ -157,7 +157,7 @@ fn lengths_from_an_unknown_peer_allocate_nothing() {
         let header = wire::frame::FrameHeader { opcode: 1, body_len: body, payload_len: payload, body_crc: 0 };
         let mut s = connect(server.addr);
         s.write_all(&header.encode()).unwrap();
-        closed_after(&mut s);
+        read_until_closed(&mut s);
     }
     assert!(has_line(&server.lines, "invalid value in field `Hello length`"), "{:?}", server.lines);
     server.stop();
@@ -169,11 +169,11 @@ fn second_hello_is_refused_and_silent_peer_times_out() {
     let mut s = connect(server.addr);
     s.write_all(&greeting(client(5))).unwrap();
     s.write_all(&greeting(client(6))).unwrap();
-    closed_after(&mut s);
+    read_until_closed(&mut s);
     assert!(has_line(&server.lines, "client5 at 127.0.0.1") && has_line(&server.lines, "a second Hello"));
     let start = Instant::now();
     let mut silent = connect(server.addr);
-    closed_after(&mut silent);
+    read_until_closed(&mut silent);
     let took = start.elapsed();
     assert!(took > Duration::from_secs(4) && took < Duration::from_secs(30), "{took:?}");
     assert!(has_line(&server.lines, "timed out waiting for the peer's Hello"));
@@ -202,7 +202,7 @@ fn peer_that_does_not_read_is_disconnected() {
     }
     assert_eq!(it.stats().resets, 0);
     // The peer received only what was already in the socket, not the queued data.
-    assert!(closed_after(&mut slow) < 100 << 20);
+    assert!(read_until_closed(&mut slow) < 100 << 20);
     let (_, stats, _) = server.stop();
     assert_eq!(stats.resets, 1);
 }
@@ -215,7 +215,7 @@ fn connections_beyond_the_limit_are_refused() {
     until(&mut it, "answer", |it| it.node().messages() == 1);
     let mut crowd: Vec<TcpStream> = (0..9).map(|_| connect(server.addr)).collect();
     let mut late = connect(server.addr);
-    assert_eq!(closed_after(&mut late), 0);
+    assert_eq!(read_until_closed(&mut late), 0);
     assert!(has_line(&server.lines, "refused: the limit of 10 connections is reached"));
     send(&mut it, cs(1025), small(2));
     until(&mut it, "answer", |it| it.node().messages() == 2);

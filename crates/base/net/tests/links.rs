@@ -3,7 +3,7 @@
 #![allow(clippy::too_many_lines)]
 
 mod loops;
-use host::disk::{DiskOp, Folder};
+use host::disk::{Directory, DiskOp};
 use host::node::{Effects, Input};
 use host::real::{Options, RealDisk};
 use loops::*;
@@ -60,7 +60,7 @@ fn payloads_go_to_the_disk_and_back() {
     std::fs::create_dir_all(&path).unwrap();
     for uring in [host::real::Use::Auto, host::real::Use::Never] {
         let disk = RealDisk::open(&path, Options { uring, ..Options::default() }).unwrap();
-        let mut directory = disk.folder();
+        let mut directory = disk.directory();
         let file = directory.create("data", 1 << 20).unwrap();
         let node = Store { id: cs(1025), file, waiting: Vec::new() };
         let server = Server::start(node, hello(cs(1025), 1), |c| c.disk = Some(disk));
@@ -70,8 +70,8 @@ fn payloads_go_to_the_disk_and_back() {
         }
         until(&mut it, "256 answers", |it| it.node().messages() == 256);
         for input in &it.node().got {
-            let Input::Message(_, Msg::Copy(m)) = input else { panic!("{input:?}") };
-            assert!(Msg::Copy(m.clone()) == big(m.id, 1), "block {}", m.id);
+            let Input::Message(_, Msg::ReplicaData(m)) = input else { panic!("{input:?}") };
+            assert!(Msg::ReplicaData(m.clone()) == big(m.id, 1), "block {}", m.id);
         }
         let (_, stats, cpu) = server.stop();
         assert_eq!(stats.disk_ops, 512);

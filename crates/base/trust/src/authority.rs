@@ -1,7 +1,7 @@
 //! The cluster's certificate authority (X.509, RFC 5280; Ed25519, RFC 8410). Its private key is stored only in the
 //! replicated metadata state.
 
-use crate::facts::{Facts, Role, server_name};
+use crate::identity::{Identity, Role, server_name};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber, SignatureAlgorithm, date_time_ymd,
@@ -47,8 +47,8 @@ fn own_params(cluster: ClusterId) -> CertificateParams {
 }
 
 /// A host's public key.
-struct Public<'a>(&'a [u8]);
-impl PublicKeyData for Public<'_> {
+struct PublicKey<'a>(&'a [u8]);
+impl PublicKeyData for PublicKey<'_> {
     fn der_bytes(&self) -> &[u8] {
         self.0
     }
@@ -59,7 +59,7 @@ impl PublicKeyData for Public<'_> {
 
 impl Authority {
     /// Generates a new authority with a self-signed certificate.
-    pub fn found(cluster: ClusterId) -> Result<Authority, AuthorityError> {
+    pub fn generate(cluster: ClusterId) -> Result<Authority, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let certificate = own_params(cluster).self_signed(&key)?.der().to_vec();
         Ok(Authority { cluster, key, certificate })
@@ -93,19 +93,19 @@ impl Authority {
 
     /// Cross-signs `other`, the certificate of another authority of this cluster, so that a peer that trusts only this
     /// authority also trusts that one (RFC 4210, section 4.4, *new with old*).
-    pub fn vouch_for(&self, other: &[u8]) -> Result<Vec<u8>, AuthorityError> {
+    pub fn cross_sign(&self, other: &[u8]) -> Result<Vec<u8>, AuthorityError> {
         let der = other.into();
         let anchor = webpki::anchor_from_trusted_cert(&der)
             .map_err(|_| AuthorityError("the certificate to cross-sign is malformed".into()))?;
         let public = anchor.subject_public_key_info.as_ref().last_chunk::<32>();
         let public = public.ok_or_else(|| AuthorityError("the certificate to cross-sign has no public key".into()))?;
         let issuer = Issuer::new(own_params(self.cluster), &self.key);
-        Ok(own_params(self.cluster).signed_by(&Public(public), &issuer)?.der().to_vec())
+        Ok(own_params(self.cluster).signed_by(&PublicKey(public), &issuer)?.der().to_vec())
     }
 
     /// Issues a certificate for the 32-byte public key `public`. Its validity starts in the distant past, so that a
     /// host whose clock is behind still accepts it.
-    pub fn sign(&self, facts: &Facts, public: &[u8]) -> Result<Vec<u8>, AuthorityError> {
+    pub fn sign(&self, facts: &Identity, public: &[u8]) -> Result<Vec<u8>, AuthorityError> {
         if public.len() != 32 {
             return Err(AuthorityError(format!("invalid public key length of {} bytes (expected 32)", public.len())));
         }
@@ -126,7 +126,7 @@ impl Authority {
             Role::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         let issuer = Issuer::new(own_params(self.cluster), &self.key);
-        Ok(p.signed_by(&Public(public), &issuer)?.der().to_vec())
+        Ok(p.signed_by(&PublicKey(public), &issuer)?.der().to_vec())
     }
 }
 
@@ -136,16 +136,19 @@ mod tests {
 
     #[test]
     fn authority_round_trips_and_signs_the_given_identity() {
-        let a = Authority::found(ClusterId(5)).unwrap();
+        let a = Authority::generate(ClusterId(5)).unwrap();
         let b = Authority::decode(&a.encode()).unwrap();
         assert_eq!(b.certificate(), a.certificate());
         let facts =
-            Facts { cluster: ClusterId(5), host: "h".into(), role: Role::Server, number: 2, until: 4_000_000_000 };
+            Identity { cluster: ClusterId(5), host: "h".into(), role: Role::Server, number: 2, until: 4_000_000_000 };
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let cert = b.sign(&facts, key.public_key_raw()).unwrap();
-        assert_eq!(Facts::of(&cert), Ok(facts.clone()));
+        assert_eq!(Identity::from_certificate(&cert), Ok(facts.clone()));
         assert!(b.sign(&facts, &[1; 31]).is_err());
-        assert!(Facts::of(a.certificate()).is_err(), "the authority's certificate must not be a host identity");
+        assert!(
+            Identity::from_certificate(a.certificate()).is_err(),
+            "the authority's certificate must not be a host identity"
+        );
         let good = a.encode();
         assert!((0..good.len()).all(|n| Authority::decode(&good[..n]).is_err()));
     }

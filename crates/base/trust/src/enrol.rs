@@ -1,7 +1,7 @@
 //! Enrolment, by which a host gets its first key. The host logs in with the password and sends a public key, encrypted
 //! with the session secret of the login. See `docs/internals/formats/enrolment.md`.
 
-use crate::facts::{Facts, Role, is_host};
+use crate::identity::{Identity, Role, is_valid_host_name};
 use crate::key::{Key, KeyError, NewKey};
 use crate::password::{Challenged, PasswordError, Prover, Session};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -10,11 +10,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use types::ClusterId;
 use wire::TrustMsg;
-use wire::trust::Why;
+use wire::trust::RejectReason;
 
 /// A host's request for a certificate.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Wish {
+pub(crate) struct KeyRequest {
     pub host: String,
     /// Requests a key that is valid only for clients.
     pub client_only: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Wish {
 }
 /// The certificates issued to the host.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Gift {
+pub(crate) struct KeyResponse {
     pub certificate: Vec<u8>,
     pub authority: Vec<u8>,
 }
@@ -62,7 +62,7 @@ pub enum EnrolError {
     Password(PasswordError),
     /// The server refused the request.
     #[error("{0}")]
-    Refused(Why),
+    Refused(RejectReason),
     /// The issued certificates do not form a valid key.
     #[error("the server issued an unusable key: {0}")]
     Key(KeyError),
@@ -85,22 +85,22 @@ pub fn enrol<E: From<EnrolError>>(
     role: Role,
     mut exchange: impl FnMut(TrustMsg) -> Result<TrustMsg, E>,
 ) -> Result<Key, E> {
-    if !is_host(host) {
-        return Err(EnrolError::Refused(Why::HostName).into());
+    if !is_valid_host_name(host) {
+        return Err(EnrolError::Refused(RejectReason::HostName).into());
     }
     let (prover, first) = Prover::begin(password).map_err(EnrolError::from)?;
-    let challenge = match exchange(TrustMsg::Ask(first))? {
+    let challenge = match exchange(TrustMsg::Login(first))? {
         TrustMsg::Challenge(c) => c,
         TrustMsg::Refused(why) => return Err(EnrolError::Refused(why).into()),
         _ => return Err(EnrolError::Unexpected.into()),
     };
     let (session, proof) = prover.prove(cluster, &challenge).map_err(EnrolError::from)?;
-    let new = NewKey::draw();
-    let request = Wish { host: host.into(), client_only: role == Role::Client, public: new.public().to_vec() };
-    match exchange(TrustMsg::Prove { proof, wish: session.seal("wish", &request) })? {
-        TrustMsg::Given(response) => {
-            let response: Gift = session.open("gift", response).ok_or(EnrolError::Unexpected)?;
-            Ok(new.with(response.certificate, response.authority).map_err(EnrolError::Key)?)
+    let new = NewKey::generate();
+    let request = KeyRequest { host: host.into(), client_only: role == Role::Client, public: new.public().to_vec() };
+    match exchange(TrustMsg::Prove { proof, request: session.seal("wish", &request) })? {
+        TrustMsg::Issued(response) => {
+            let response: KeyResponse = session.open("gift", response).ok_or(EnrolError::Unexpected)?;
+            Ok(new.with_certificate(response.certificate, response.authority).map_err(EnrolError::Key)?)
         }
         TrustMsg::Refused(why) => Err(EnrolError::Refused(why).into()),
         _ => Err(EnrolError::Unexpected.into()),
@@ -109,17 +109,17 @@ pub fn enrol<E: From<EnrolError>>(
 
 /// Verifies a login proof and decrypts the accompanying key request. Returns the session, the requested identity and
 /// the public key.
-pub(crate) fn judge(
+pub(crate) fn verify_request(
     challenged: Challenged,
     proof: &[u8],
     request: Vec<u8>,
     cluster: ClusterId,
-) -> Result<(Session, Facts, Vec<u8>), Why> {
-    let session = challenged.judge(proof).map_err(|_| Why::Password)?;
-    let request: Wish = session.open("wish", request).ok_or(Why::Password)?;
-    if !is_host(&request.host) {
-        return Err(Why::HostName);
+) -> Result<(Session, Identity, Vec<u8>), RejectReason> {
+    let session = challenged.verify(proof).map_err(|_| RejectReason::Password)?;
+    let request: KeyRequest = session.open("wish", request).ok_or(RejectReason::Password)?;
+    if !is_valid_host_name(&request.host) {
+        return Err(RejectReason::HostName);
     }
     let role = if request.client_only { Role::Client } else { Role::Server };
-    Ok((session, Facts { cluster, host: request.host, role, number: 0, until: 0 }, request.public))
+    Ok((session, Identity { cluster, host: request.host, role, number: 0, until: 0 }, request.public))
 }

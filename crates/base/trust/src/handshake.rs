@@ -3,7 +3,7 @@
 
 use crate::admission::Refusal;
 use crate::authority::Authority;
-use crate::facts::{Facts, server_name};
+use crate::identity::{Identity, server_name};
 use crate::key::{Key, KeyError};
 use rustls::client::{ClientConfig, ClientConnection, Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName};
@@ -21,25 +21,25 @@ const RECORD_MAX: usize = 5 + (1 << 14) + 256;
 const BYTES_MAX: usize = 32 << 10;
 
 /// The TLS client and server configurations for one host key.
-pub struct Ends {
+pub struct TlsConfig {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
     name: ServerName<'static>,
 }
-impl Ends {
+impl TlsConfig {
     /// Builds the configurations. Session tickets and early data are disabled, so no part of a handshake can be
     /// replayed.
     ///
     /// `before` is the previous authority during a password change. Its certificates are accepted too, and it
     /// cross-signs the key's authority for peers that do not know the new one yet.
-    pub fn of(key: &Key, before: Option<&Authority>) -> Result<Ends, KeyError> {
-        let bad = |_| KeyError::Damaged("rejected by the TLS library");
+    pub fn new(key: &Key, before: Option<&Authority>) -> Result<TlsConfig, KeyError> {
+        let bad = |_| KeyError::Corrupt("rejected by the TLS library");
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from(key.authority.clone())).map_err(bad)?;
         let mut shown = vec![CertificateDer::from(key.certificate.clone())];
         if let Some(before) = before {
             roots.add(CertificateDer::from(before.certificate().to_vec())).map_err(bad)?;
-            let vouched = before.vouch_for(&key.authority).map_err(|_| KeyError::Damaged("authority"))?;
+            let vouched = before.cross_sign(&key.authority).map_err(|_| KeyError::Corrupt("authority"))?;
             shown.push(CertificateDer::from(vouched));
         }
         let roots = Arc::new(roots);
@@ -51,7 +51,7 @@ impl Ends {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let private = || PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key.private().to_vec()));
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
-        let verifier = verifier.map_err(|_| KeyError::Damaged("authority"))?;
+        let verifier = verifier.map_err(|_| KeyError::Corrupt("authority"))?;
         let mut client = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(bad)?
@@ -60,7 +60,7 @@ impl Ends {
             .map_err(bad)?;
         client.resumption = Resumption::disabled();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
-        let verifier = verifier.map_err(|_| KeyError::Damaged("authority"))?;
+        let verifier = verifier.map_err(|_| KeyError::Corrupt("authority"))?;
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(bad)?
@@ -68,8 +68,8 @@ impl Ends {
             .with_single_cert(shown, private())
             .map_err(bad)?;
         server.send_tls13_tickets = 0;
-        let name = server_name(key.facts.cluster).try_into().map_err(|_| KeyError::Damaged("cluster name"))?;
-        Ok(Ends { client: Arc::new(client), server: Arc::new(server), name })
+        let name = server_name(key.facts.cluster).try_into().map_err(|_| KeyError::Corrupt("cluster name"))?;
+        Ok(TlsConfig { client: Arc::new(client), server: Arc::new(server), name })
     }
     /// Starts the handshake for an outgoing connection.
     pub fn dial(&self) -> Result<Handshake, Refusal> {
@@ -104,18 +104,18 @@ pub struct Handshake {
     conn: Connection,
     /// The partly received TLS record.
     record: Vec<u8>,
-    taken: usize,
+    received: usize,
 }
 impl Handshake {
     fn new(conn: Connection) -> Handshake {
-        Handshake { conn, record: Vec::new(), taken: 0 }
+        Handshake { conn, record: Vec::new(), received: 0 }
     }
     /// Consumes `bytes`, stopping at the end of the handshake. Afterwards [`Self::output`] may have data to send, even
     /// if this fails.
-    pub fn take(&mut self, bytes: &mut &[u8]) -> Result<Step, Refusal> {
+    pub fn feed(&mut self, bytes: &mut &[u8]) -> Result<Step, Refusal> {
         while !bytes.is_empty() {
-            if self.taken == 0 && bytes[0] == crate::sealed::FIRST_BYTE {
-                return Err(Refusal::Plain); // a plain Hello starts with the same byte as a sealed frame
+            if self.received == 0 && bytes[0] == crate::sealed::FIRST_BYTE {
+                return Err(Refusal::Unencrypted); // a plain Hello starts with the same byte as a sealed frame
             }
             // Feed one record at a time, because the bytes after the last record are not TLS.
             let want = match self.record.get(3..5) {
@@ -128,8 +128,8 @@ impl Handshake {
             let n = (want - self.record.len()).min(bytes.len());
             self.record.extend_from_slice(&bytes[..n]);
             *bytes = &bytes[n..];
-            self.taken += n;
-            if self.taken > BYTES_MAX {
+            self.received += n;
+            if self.received > BYTES_MAX {
                 return Err(Refusal::Handshake("the peer's TLS handshake is too long".into()));
             }
             if self.record.len() < want || want == 5 && self.record[3..5] != [0, 0] {
@@ -162,9 +162,9 @@ impl Handshake {
     /// Returns the peer's identity and the session secrets. Call it after [`Step::Done`].
     ///
     /// The dialling side does not know yet whether the peer has accepted it. The first sealed frame confirms that.
-    pub fn finish(&self) -> Result<(Facts, Secret), Refusal> {
+    pub fn finish(&self) -> Result<(Identity, Secret), Refusal> {
         let certificate = self.conn.peer_certificates().and_then(|c| c.first()).ok_or(Refusal::Certificate)?;
-        let facts = Facts::of(certificate)?;
+        let facts = Identity::from_certificate(certificate)?;
         let both = self.conn.export_keying_material([0u8; 64], LABEL, None).map_err(refusal)?;
         let (mut dialler, mut other) = ([0; 32], [0; 32]);
         dialler.copy_from_slice(&both[..32]);
@@ -177,7 +177,7 @@ impl Handshake {
     }
 }
 
-const ANEW: &str = "the password has changed since one of the two hosts got its key, or they belong to different clusters \
+const UNKNOWN_AUTHORITY_HINT: &str = "the password has changed since one of the two hosts got its key, or they belong to different clusters \
      with the same name; run `auth-node` to get a new key";
 
 fn refusal(e: rustls::Error) -> Refusal {
@@ -186,7 +186,7 @@ fn refusal(e: rustls::Error) -> Refusal {
     use rustls::Error as E;
     Refusal::Handshake(match e {
         E::InvalidCertificate(C::UnknownIssuer | C::BadSignature) => {
-            format!("the peer's certificate was signed by another authority: {ANEW}")
+            format!("the peer's certificate was signed by another authority: {UNKNOWN_AUTHORITY_HINT}")
         }
         E::InvalidCertificate(C::Expired | C::ExpiredContext { .. }) => {
             "the peer's certificate has expired; run `auth-node` on that host to get a new one".into()
@@ -195,7 +195,9 @@ fn refusal(e: rustls::Error) -> Refusal {
             "the peer acts as a server, but its key is for clients only".into()
         }
         E::AlertReceived(A::UnknownCA | A::DecryptError) => {
-            format!("the peer does not trust the authority that signed this host's certificate: {ANEW}")
+            format!(
+                "the peer does not trust the authority that signed this host's certificate: {UNKNOWN_AUTHORITY_HINT}"
+            )
         }
         E::AlertReceived(A::CertificateExpired) => {
             "this host's certificate has expired; run `auth-node` to get a new one".into()

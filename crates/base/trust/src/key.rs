@@ -2,7 +2,7 @@
 //! `docs/internals/formats/key-file.md`.
 
 use crate::admission::Refusal;
-use crate::facts::{Facts, Role};
+use crate::identity::{Identity, Role};
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::fmt::{self, Write as _};
@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The header line of a key file, which includes the format version.
-const TITLE: &str = "pstorage-key 1";
+const HEADER_LINE: &str = "pstorage-key 1";
 /// The maximum number of bytes read from a key file.
 const FILE_MAX: u64 = 64 << 10;
 
@@ -25,7 +25,7 @@ pub struct Key {
     /// The certificate of the issuing authority, DER-encoded.
     pub authority: Vec<u8>,
     /// The identity in the certificate.
-    pub facts: Facts,
+    pub facts: Identity,
 }
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -43,13 +43,13 @@ pub enum KeyError {
         "key file is readable by other users (mode {0:o}), who could impersonate this host; run `chmod 600` on it, \
          and run `auth-node` again if it may have been exposed"
     )]
-    Open(u32),
+    Permissions(u32),
     /// The file has an unknown format version.
     #[error("unsupported key file format; use the pstorage version that wrote it, or run `auth-node` again")]
     Version,
     /// The named part is invalid.
     #[error("invalid key ({0}); run `auth-node` again")]
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 impl From<io::Error> for KeyError {
     fn from(e: io::Error) -> Self {
@@ -61,7 +61,7 @@ impl From<io::Error> for KeyError {
 pub struct NewKey(KeyPair);
 impl NewKey {
     /// Generates a random key pair.
-    pub fn draw() -> NewKey {
+    pub fn generate() -> NewKey {
         NewKey(KeyPair::generate_for(&PKCS_ED25519).expect("failed to get random bytes from the system"))
     }
     /// The 32-byte public key.
@@ -69,7 +69,7 @@ impl NewKey {
         self.0.public_key_raw()
     }
     /// Combines the key pair with its certificate and the authority's.
-    pub fn with(self, certificate: Vec<u8>, authority: Vec<u8>) -> Result<Key, KeyError> {
+    pub fn with_certificate(self, certificate: Vec<u8>, authority: Vec<u8>) -> Result<Key, KeyError> {
         Key::new(self.0.serialize_der(), certificate, authority)
     }
 }
@@ -77,10 +77,10 @@ impl NewKey {
 impl Key {
     /// Checks that the private key, the certificate and the authority belong together.
     fn new(private: Vec<u8>, certificate: Vec<u8>, authority: Vec<u8>) -> Result<Key, KeyError> {
-        let corrupt = KeyError::Damaged;
+        let corrupt = KeyError::Corrupt;
         let pair = KeyPair::from_pkcs8_der_and_sign_algo(&private.as_slice().into(), &PKCS_ED25519);
         let pair = pair.map_err(|_| corrupt("private key"))?;
-        let facts = Facts::of(&certificate).map_err(|_| corrupt("certificate"))?;
+        let facts = Identity::from_certificate(&certificate).map_err(|_| corrupt("certificate"))?;
         let der = CertificateDer::from(certificate.as_slice());
         let end = webpki::EndEntityCert::try_from(&der).map_err(|_| corrupt("certificate"))?;
         if end.subject_public_key_info().as_ref() != pair.subject_public_key_info() {
@@ -101,13 +101,13 @@ impl Key {
     }
 
     /// Formats the key file. The cluster name appears only in a comment.
-    pub fn text(&self, cluster: &str) -> String {
+    pub fn to_text(&self, cluster: &str) -> String {
         let role = match self.facts.role {
             Role::Server => "servers and clients",
             Role::Client => "clients only",
         };
         let mut text = format!(
-            "# Lets host {} into cluster {cluster} ({role}). Written by pstorage; whoever reads it is that host.\n{TITLE}\n",
+            "# Lets host {} into cluster {cluster} ({role}). Written by pstorage; whoever reads it is that host.\n{HEADER_LINE}\n",
             self.facts.host
         );
         for (name, bytes) in
@@ -125,16 +125,16 @@ impl Key {
     /// Parses the output of [`Self::to_text`]. Never panics.
     pub fn parse(text: &str) -> Result<Key, KeyError> {
         let mut lines = text.lines().filter(|l| !l.starts_with('#') && !l.trim().is_empty());
-        if lines.next() != Some(TITLE) {
+        if lines.next() != Some(HEADER_LINE) {
             return Err(KeyError::Version);
         }
         let mut part = |name: &'static str| {
             let hex = lines.next().and_then(|l| l.strip_prefix(name)?.strip_prefix(' '));
-            hex.and_then(from_hex).ok_or(KeyError::Damaged(name))
+            hex.and_then(from_hex).ok_or(KeyError::Corrupt(name))
         };
         let (private, certificate, authority) = (part("private")?, part("certificate")?, part("authority")?);
         if lines.next().is_some() {
-            return Err(KeyError::Damaged("unexpected extra lines"));
+            return Err(KeyError::Corrupt("unexpected extra lines"));
         }
         Key::new(private, certificate, authority)
     }
@@ -147,7 +147,7 @@ impl Key {
         };
         let mode = file.metadata()?.mode() & 0o777;
         if mode & 0o077 != 0 {
-            return Err(KeyError::Open(mode));
+            return Err(KeyError::Permissions(mode));
         }
         let mut text = String::new();
         file.take(FILE_MAX).read_to_string(&mut text)?;
@@ -155,7 +155,7 @@ impl Key {
     }
     /// Replaces the key file atomically and durably. The file is never accessible to other users.
     pub fn write(&self, path: &Path, cluster: &str) -> io::Result<()> {
-        write_secret(path, self.text(cluster).as_bytes())
+        write_secret(path, self.to_text(cluster).as_bytes())
     }
     /// Whether this key supersedes `other`, by policy version and then by expiry time.
     pub fn is_newer_than(&self, other: &Key) -> bool {
@@ -205,15 +205,16 @@ mod tests {
     use types::ClusterId;
 
     fn key(a: &Authority, host: &str, number: u64) -> Key {
-        let new = NewKey::draw();
-        let facts = Facts { cluster: a.cluster(), host: host.into(), role: Role::Server, number, until: 4_000_000_000 };
+        let new = NewKey::generate();
+        let facts =
+            Identity { cluster: a.cluster(), host: host.into(), role: Role::Server, number, until: 4_000_000_000 };
         let cert = a.sign(&facts, new.public()).unwrap();
-        new.with(cert, a.certificate().to_vec()).unwrap()
+        new.with_certificate(cert, a.certificate().to_vec()).unwrap()
     }
 
     #[test]
     fn key_file_round_trips_and_must_be_private() {
-        let a = Authority::found(ClusterId(1)).unwrap();
+        let a = Authority::generate(ClusterId(1)).unwrap();
         let directory = std::env::temp_dir().join(format!("pstorage-key-{:x}", u64::from_le_bytes(crate::random())));
         let path = directory.join("clusters/x/auth_digest.key");
         assert!(Key::read(&path).unwrap().is_none());
@@ -224,13 +225,13 @@ mod tests {
         assert!(new.is_newer_than(&old) && !old.is_newer_than(&new));
         assert_eq!(std::fs::read_dir(path.parent().unwrap()).unwrap().count(), 1, "no temporary file may remain");
         std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o640)).unwrap();
-        assert!(matches!(Key::read(&path), Err(KeyError::Open(0o640))));
+        assert!(matches!(Key::read(&path), Err(KeyError::Permissions(0o640))));
         std::fs::remove_dir_all(&directory).unwrap();
     }
 
     #[test]
     fn mismatched_parts_are_rejected() {
-        let (a, b) = (Authority::found(ClusterId(1)).unwrap(), Authority::found(ClusterId(1)).unwrap());
+        let (a, b) = (Authority::generate(ClusterId(1)).unwrap(), Authority::generate(ClusterId(1)).unwrap());
         let (one, two) = (key(&a, "a", 1), key(&b, "a", 1));
         let mixes = [
             Key { private: two.private.clone(), ..one.clone() },
@@ -238,9 +239,9 @@ mod tests {
             Key { authority: two.authority.clone(), ..one.clone() },
         ];
         for mixed in mixes {
-            assert!(matches!(Key::parse(&mixed.text("x")), Err(KeyError::Damaged(_))));
+            assert!(matches!(Key::parse(&mixed.to_text("x")), Err(KeyError::Corrupt(_))));
         }
-        let good = one.text("x");
+        let good = one.to_text("x");
         assert_eq!(Key::parse(&good).unwrap(), one);
         assert!(matches!(Key::parse(&good.replace("-key 1", "-key 2")), Err(KeyError::Version)));
         assert!(Key::parse(&(good.clone() + "more")).is_err());

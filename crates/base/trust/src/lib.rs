@@ -2,7 +2,7 @@
 //!
 //! A host logs in once with the cluster password ([`password`]) and receives a [`key::Key`] with a certificate from the
 //! cluster's own [`authority`]. Each connection starts with a TLS [`handshake`], which authenticates both sides and
-//! yields the secrets for the [`sealed`] frames that follow. [`keeper::Keeper`] holds a process's authentication state.
+//! yields the secrets for the [`sealed`] frames that follow. [`manager::TrustManager`] holds a process's authentication state.
 //! This crate uses no sockets and no clock.
 #![forbid(unsafe_code)]
 
@@ -10,20 +10,20 @@ pub mod admission;
 pub mod authority;
 pub mod change;
 pub mod enrol;
-pub mod facts;
 pub mod handshake;
-pub mod keeper;
+pub mod identity;
 pub mod key;
+pub mod manager;
 pub mod password;
 pub mod sealed;
 pub mod throttle;
 
 pub use admission::Refusal;
 pub use authority::Authority;
-pub use facts::{Facts, Role};
 pub use handshake::{Handshake, Secret, Step};
-pub use keeper::{Agreed, Ground, Keeper, Proved};
+pub use identity::{Identity, Role};
 pub use key::{Key, KeyError};
+pub use manager::{AuthorityState, PeerAuth, ReplicatedTrust, TrustManager};
 pub use sealed::{Opener, Sealer};
 
 /// Returns `N` random bytes. Panics if the system cannot provide any.
@@ -37,3 +37,7 @@ fn random<const N: usize>() -> [u8; N] {
 pub fn digest(bytes: &[u8]) -> Vec<u8> {
     ring::digest::digest(&ring::digest::SHA256, bytes).as_ref().to_vec()
 }
+
+/// The former name of [`TrustManager`], kept for existing programs.
+#[doc(hidden)]
+pub use self::TrustManager as Keeper;

@@ -17,7 +17,7 @@ pub const PASSWORD_MAX: usize = 1024;
 /// The format version, which is the first byte of an encoded record.
 const VERSION: u8 = 1;
 /// A cluster has one password, which is registered under this fixed identifier.
-const WHO: &[u8] = b"cluster";
+const CREDENTIAL_ID: &[u8] = b"cluster";
 
 struct Suite;
 impl CipherSuite for Suite {
@@ -28,19 +28,19 @@ impl CipherSuite for Suite {
 
 /// Argon2id with 64 MiB and 3 passes, the second recommendation of RFC 9106. It uses one lane, because the crate
 /// computes lanes sequentially.
-fn stretching() -> Argon2<'static> {
+fn key_stretching() -> Argon2<'static> {
     let params = Params::new(64 << 10, 3, 1, None).expect("the constant Argon2 parameters are valid");
     Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
 }
 
 /// Adapts the system's random number generator to the `rand` traits.
-struct Chance(SystemRandom);
-impl Chance {
-    fn new() -> Chance {
-        Chance(SystemRandom::new())
+struct SystemRng(SystemRandom);
+impl SystemRng {
+    fn new() -> SystemRng {
+        SystemRng(SystemRandom::new())
     }
 }
-impl RngCore for Chance {
+impl RngCore for SystemRng {
     fn next_u32(&mut self) -> u32 {
         u32::from_le_bytes(crate::random())
     }
@@ -55,7 +55,7 @@ impl RngCore for Chance {
         Ok(())
     }
 }
-impl CryptoRng for Chance {}
+impl CryptoRng for SystemRng {}
 
 /// Why a password or a login was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -72,7 +72,7 @@ pub enum PasswordError {
 }
 
 /// Checks that the password has a valid length.
-pub fn check(password: &[u8]) -> Result<(), PasswordError> {
+pub fn validate(password: &[u8]) -> Result<(), PasswordError> {
     match password.len() {
         1..=PASSWORD_MAX => Ok(()),
         n => Err(PasswordError::Length(n)),
@@ -99,14 +99,14 @@ struct Stored {
 
 impl Record {
     /// Registers a new password. Deliberately slow, to hinder guessing.
-    pub fn of(password: &[u8]) -> Result<Record, PasswordError> {
-        check(password)?;
+    pub fn new(password: &[u8]) -> Result<Record, PasswordError> {
+        validate(password)?;
         let wrong = |_| PasswordError::Wrong;
-        let mut rng = Chance::new();
+        let mut rng = SystemRng::new();
         let setup = ServerSetup::<Suite>::new(&mut rng);
         let start = ClientRegistration::<Suite>::start(&mut rng, password).map_err(wrong)?;
-        let answer = ServerRegistration::<Suite>::start(&setup, start.message, WHO).map_err(wrong)?;
-        let ksf = stretching();
+        let answer = ServerRegistration::<Suite>::start(&setup, start.message, CREDENTIAL_ID).map_err(wrong)?;
+        let ksf = key_stretching();
         let params = ClientRegistrationFinishParameters::new(Identifiers::default(), Some(&ksf));
         let done = start.state.finish(&mut rng, password, answer.message, params).map_err(wrong)?;
         Ok(Record { setup, entry: ServerRegistration::finish(done.message) })
@@ -132,7 +132,7 @@ impl Record {
         let context = context(cluster);
         let params = ServerLoginParameters { context: Some(&context), identifiers: Identifiers::default() };
         let entry = Some(self.entry.clone());
-        let start = ServerLogin::start(&mut Chance::new(), &self.setup, entry, ask, WHO, params)
+        let start = ServerLogin::start(&mut SystemRng::new(), &self.setup, entry, ask, CREDENTIAL_ID, params)
             .map_err(|_| PasswordError::Wrong)?;
         Ok((Challenged { login: start.state, cluster }, start.message.serialize().to_vec()))
     }
@@ -145,7 +145,7 @@ pub struct Challenged {
 }
 impl Challenged {
     /// Verifies the final message (KE3).
-    pub fn judge(self, proof: &[u8]) -> Result<Session, PasswordError> {
+    pub fn verify(self, proof: &[u8]) -> Result<Session, PasswordError> {
         let proof = CredentialFinalization::deserialize(proof).map_err(|_| PasswordError::Wrong)?;
         let context = context(self.cluster);
         let params = ServerLoginParameters { context: Some(&context), identifiers: Identifiers::default() };
@@ -162,18 +162,18 @@ pub struct Prover {
 impl Prover {
     /// Starts a login and returns the first message (KE1).
     pub fn begin(password: &[u8]) -> Result<(Prover, Vec<u8>), PasswordError> {
-        check(password)?;
-        let start = ClientLogin::<Suite>::start(&mut Chance::new(), password).map_err(|_| PasswordError::Wrong)?;
+        validate(password)?;
+        let start = ClientLogin::<Suite>::start(&mut SystemRng::new(), password).map_err(|_| PasswordError::Wrong)?;
         Ok((Prover { login: start.state, password: password.to_vec() }, start.message.serialize().to_vec()))
     }
     /// Replies to the second message (KE2) with the final one (KE3). Deliberately slow, to hinder guessing.
     pub fn prove(self, cluster: ClusterId, challenge: &[u8]) -> Result<(Session, Vec<u8>), PasswordError> {
         let challenge = CredentialResponse::deserialize(challenge).map_err(|_| PasswordError::Wrong)?;
-        let (context, ksf) = (context(cluster), stretching());
+        let (context, ksf) = (context(cluster), key_stretching());
         let params = ClientLoginFinishParameters::new(Some(&context), Identifiers::default(), Some(&ksf));
         let done = self
             .login
-            .finish(&mut Chance::new(), &self.password, challenge, params)
+            .finish(&mut SystemRng::new(), &self.password, challenge, params)
             .map_err(|_| PasswordError::Wrong)?;
         Ok((Session(done.session_key.to_vec()), done.message.serialize().to_vec()))
     }
@@ -185,13 +185,13 @@ mod tests {
 
     #[test]
     fn login_succeeds_only_with_the_right_password_and_cluster() {
-        let record = Record::decode(&Record::of(b"right").unwrap().encode()).unwrap();
+        let record = Record::decode(&Record::new(b"right").unwrap().encode()).unwrap();
         let (here, there) = (ClusterId(1), ClusterId(2));
         let try_with = |password: &[u8], cluster| {
             let (prover, ask) = Prover::begin(password).unwrap();
             let (challenged, answer) = record.challenge(here, &ask).unwrap();
             let (mine, proof) = prover.prove(cluster, &answer)?;
-            let theirs = challenged.judge(&proof)?;
+            let theirs = challenged.verify(&proof)?;
             Ok::<bool, PasswordError>(mine.0 == theirs.0)
         };
         assert_eq!(try_with(b"right", here), Ok(true));
@@ -199,14 +199,14 @@ mod tests {
         assert_eq!(try_with(b"right", there), Err(PasswordError::Wrong));
         let (_, ask) = Prover::begin(b"right").unwrap();
         let (challenged, _) = record.challenge(here, &ask).unwrap();
-        assert_eq!(challenged.judge(&[7; 64]).err(), Some(PasswordError::Wrong));
+        assert_eq!(challenged.verify(&[7; 64]).err(), Some(PasswordError::Wrong));
     }
 
     #[test]
     fn lengths_and_garbage_are_refused() {
-        assert_eq!(check(b""), Err(PasswordError::Length(0)));
-        assert_eq!(check(&[b'x'; PASSWORD_MAX]), Ok(()));
-        assert_eq!(Record::of(&[b'x'; PASSWORD_MAX + 1]).err(), Some(PasswordError::Length(1025)));
+        assert_eq!(validate(b""), Err(PasswordError::Length(0)));
+        assert_eq!(validate(&[b'x'; PASSWORD_MAX]), Ok(()));
+        assert_eq!(Record::new(&[b'x'; PASSWORD_MAX + 1]).err(), Some(PasswordError::Length(1025)));
         assert_eq!(Record::decode(&[]).err(), Some(PasswordError::Record));
         assert_eq!(Record::decode(&[1, 5, 5]).err(), Some(PasswordError::Record));
     }

@@ -23,7 +23,7 @@ const MAGIC: u32 = 0x5053_4630 + SEALED_VERSION; // "PSF1"
 pub const FIRST_BYTE: u8 = MAGIC.to_le_bytes()[0];
 /// The approximate number of 16-byte blocks encrypted under one key (64 GiB). This keeps an attacker's advantage in
 /// distinguishing AES from random below 2^-64 (SP 800-38D, section 8; RFC 8446, section 5.5).
-const BLOCKS: u64 = 1 << 32;
+const REKEY_AFTER_BLOCKS: u64 = 1 << 32;
 
 /// The unencrypted prefix of a frame, which holds its lengths.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +50,7 @@ impl Prefix {
         (self.payload as usize).div_ceil(PIECE)
     }
     /// The number of bytes before the payload, including the prefix.
-    pub fn front(&self) -> usize {
+    pub fn front_len(&self) -> usize {
         self.tags_end() + self.head as usize + TAG_LEN
     }
     fn tags_end(&self) -> usize {
@@ -65,7 +65,7 @@ struct Chain {
     iv: [u8; 12],
     number: u64,
     blocks: u64,
-    most: u64,
+    rekey_after: u64,
 }
 struct Bytes(usize);
 impl KeyType for Bytes {
@@ -84,12 +84,12 @@ fn derive<const N: usize>(secret: &[u8; 32], what: &str) -> [u8; N] {
 impl Chain {
     fn new(secret: [u8; 32], most: u64) -> Chain {
         let key = UnboundKey::new(&AES_128_GCM, &derive::<16>(&secret, "key")).expect("an AES-128 key has 16 bytes");
-        Chain { key: LessSafeKey::new(key), iv: derive(&secret, "iv"), secret, number: 0, blocks: 0, most }
+        Chain { key: LessSafeKey::new(key), iv: derive(&secret, "iv"), secret, number: 0, blocks: 0, rekey_after: most }
     }
     /// Switches to the next key if the current one has reached its limit. Called at the start of each frame.
-    fn begin(&mut self) {
-        if self.blocks >= self.most {
-            *self = Chain::new(derive(&self.secret, "next"), self.most);
+    fn rekey_if_due(&mut self) {
+        if self.blocks >= self.rekey_after {
+            *self = Chain::new(derive(&self.secret, "next"), self.rekey_after);
         }
     }
     /// The next nonce; RFC 8446, section 5.3.
@@ -110,9 +110,9 @@ impl Chain {
     }
     fn open(&mut self, with: &[u8], tag: &[u8], bytes: &mut [u8]) -> Result<(), Refusal> {
         let nonce = self.nonce(bytes.len());
-        let tag = Tag::try_from(tag).map_err(|_| Refusal::Sealed)?;
+        let tag = Tag::try_from(tag).map_err(|_| Refusal::FrameAuthentication)?;
         let done = self.key.open_in_place_separate_tag(nonce, Aad::from(with), tag, bytes, 0..);
-        done.map(drop).map_err(|_| Refusal::Sealed)
+        done.map(drop).map_err(|_| Refusal::FrameAuthentication)
     }
 }
 
@@ -121,10 +121,10 @@ pub struct Sealer(Chain);
 impl Sealer {
     /// Creates a sealer from the secret for the sending direction.
     pub fn new(secret: [u8; 32]) -> Sealer {
-        Sealer(Chain::new(secret, BLOCKS))
+        Sealer(Chain::new(secret, REKEY_AFTER_BLOCKS))
     }
     /// For tests: switches keys after `blocks` 16-byte blocks.
-    pub fn renewing_after(secret: [u8; 32], blocks: u64) -> Sealer {
+    pub fn with_rekey_limit(secret: [u8; 32], blocks: u64) -> Sealer {
         Sealer(Chain::new(secret, blocks))
     }
     /// Seals a frame and returns the part that precedes the payload. The encrypted payload is written to `out`, which
@@ -132,8 +132,8 @@ impl Sealer {
     pub fn seal(&mut self, head: &[u8], payload: &[u8], out: &mut [u8]) -> Vec<u8> {
         let len = |b: &[u8]| u32::try_from(b.len()).expect("the frame size is limited to far less than 4 GiB");
         let prefix = Prefix { head: len(head), payload: len(payload) };
-        self.0.begin();
-        let mut front = Vec::with_capacity(prefix.front());
+        self.0.rekey_if_due();
+        let mut front = Vec::with_capacity(prefix.front_len());
         front.extend_from_slice(&prefix.encode());
         for (from, to) in payload.chunks(PIECE).zip(out.chunks_mut(PIECE)) {
             to.copy_from_slice(from);
@@ -156,19 +156,19 @@ pub struct Opener {
 impl Opener {
     /// Creates an opener from the secret for the receiving direction.
     pub fn new(secret: [u8; 32]) -> Opener {
-        Opener { chain: Chain::new(secret, BLOCKS), pieces: 0 }
+        Opener { chain: Chain::new(secret, REKEY_AFTER_BLOCKS), pieces: 0 }
     }
     /// For tests: switches keys after `blocks` 16-byte blocks.
-    pub fn renewing_after(secret: [u8; 32], blocks: u64) -> Opener {
+    pub fn with_rekey_limit(secret: [u8; 32], blocks: u64) -> Opener {
         Opener { chain: Chain::new(secret, blocks), pieces: 0 }
     }
     /// Decrypts the [`Prefix::front_len`] bytes before the payload in place, and returns the range of the frame header
     /// and body within them. On success, the lengths in the prefix are authenticated.
     pub fn open_front(&mut self, prefix: &Prefix, front: &mut [u8]) -> Result<std::ops::Range<usize>, Refusal> {
-        if front.len() != prefix.front() {
-            return Err(Refusal::Sealed);
+        if front.len() != prefix.front_len() {
+            return Err(Refusal::FrameAuthentication);
         }
-        self.chain.begin();
+        self.chain.rekey_if_due();
         // The payload pieces use the earlier nonces, because their tags are authenticated as part of the head.
         self.pieces = self.chain.number;
         self.chain.number += prefix.pieces() as u64;
@@ -201,11 +201,12 @@ mod tests {
         all
     }
     fn open(o: &mut Opener, bytes: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Refusal> {
-        let prefix = Prefix::decode(bytes.first_chunk().ok_or(Refusal::Sealed)?).ok_or(Refusal::Sealed)?;
-        if prefix.front() + prefix.payload as usize != bytes.len() {
-            return Err(Refusal::Sealed);
+        let prefix = Prefix::decode(bytes.first_chunk().ok_or(Refusal::FrameAuthentication)?)
+            .ok_or(Refusal::FrameAuthentication)?;
+        if prefix.front_len() + prefix.payload as usize != bytes.len() {
+            return Err(Refusal::FrameAuthentication);
         }
-        let (mut front, mut payload) = (bytes[..prefix.front()].to_vec(), bytes[prefix.front()..].to_vec());
+        let (mut front, mut payload) = (bytes[..prefix.front_len()].to_vec(), bytes[prefix.front_len()..].to_vec());
         let at = o.open_front(&prefix, &mut front)?;
         for (i, piece) in payload.chunks_mut(PIECE).enumerate() {
             o.open_piece(&front, i, piece)?;
@@ -215,7 +216,7 @@ mod tests {
 
     #[test]
     fn frames_round_trip_across_rekeying() {
-        let (mut s, mut o) = (Sealer::renewing_after(SECRET, 100), Opener::renewing_after(SECRET, 100));
+        let (mut s, mut o) = (Sealer::with_rekey_limit(SECRET, 100), Opener::with_rekey_limit(SECRET, 100));
         for n in 0..200usize {
             let (head, payload) = (vec![n as u8; 64 + n], vec![!n as u8; n * 977]);
             let sealed = seal(&mut s, &head, &payload);
@@ -252,7 +253,7 @@ mod tests {
         let hex = |b: &[u8]| b.iter().map(|b| format!("{b:02x}")).collect::<String>();
         let secret: [u8; 32] = std::array::from_fn(|i| i as u8);
         let page = include_str!("../../../../docs/internals/formats/sealed-frames.md");
-        let mut s = Sealer::renewing_after(secret, 1);
+        let mut s = Sealer::with_rekey_limit(secret, 1);
         let mut vectors = vec![
             ("key", hex(&derive::<16>(&secret, "key"))),
             ("iv", hex(&derive::<12>(&secret, "iv"))),

@@ -5,19 +5,19 @@ use std::net::IpAddr;
 use types::Nanos;
 
 /// The number of attempts that an address may make before it has to wait.
-const FREE: u32 = 5;
+const FREE_ATTEMPTS: u32 = 5;
 /// The maximum delay for an address.
 const WAIT_MAX: Nanos = Nanos::from_secs(60);
 /// An address's attempt count is reset after it has been idle for this long.
-const FORGET: Nanos = Nanos::from_secs(3600);
+const RESET_AFTER: Nanos = Nanos::from_secs(3600);
 /// The maximum number of addresses tracked. When it is reached, the address whose delay ends first is evicted.
-const ADDRESSES: usize = 1024;
+const MAX_ADDRESSES: usize = 1024;
 /// The burst size of the global limit, which then allows one attempt per second.
-const ALL: u64 = 200;
+const GLOBAL_BURST: u64 = 200;
 
 #[derive(Clone, Copy, Default)]
-struct Seen {
-    guesses: u32,
+struct AddressState {
+    attempts: u32,
     last: Nanos,
     until: Nanos,
 }
@@ -25,15 +25,15 @@ struct Seen {
 /// Tracks password attempts.
 #[derive(Default)]
 pub struct Throttle {
-    seen: BTreeMap<IpAddr, Seen>,
+    addresses: BTreeMap<IpAddr, AddressState>,
     /// Attempts that still counted against the global limit at `refilled_at`.
-    all: u64,
-    at: Nanos,
+    global_attempts: u64,
+    refilled_at: Nanos,
 }
 
 /// Returns the key under which an address is limited: the IPv4 address, or the /64 prefix of an IPv6 address (RFC
 /// 4291).
-fn owner(a: IpAddr) -> IpAddr {
+fn address_key(a: IpAddr) -> IpAddr {
     match a.to_canonical() {
         IpAddr::V6(a) => IpAddr::V6((a.to_bits() >> 64 << 64).into()),
         v4 => v4,
@@ -42,41 +42,41 @@ fn owner(a: IpAddr) -> IpAddr {
 
 impl Throttle {
     /// Records a password attempt from `from`, or returns how long the address has to wait.
-    pub fn guess(&mut self, now: Nanos, from: IpAddr) -> Result<(), Nanos> {
-        let from = owner(from);
-        let mut s = self.seen.get(&from).copied().unwrap_or_default();
-        if now.since(s.last) >= FORGET {
-            s = Seen::default();
+    pub fn try_attempt(&mut self, now: Nanos, from: IpAddr) -> Result<(), Nanos> {
+        let from = address_key(from);
+        let mut s = self.addresses.get(&from).copied().unwrap_or_default();
+        if now.since(s.last) >= RESET_AFTER {
+            s = AddressState::default();
         }
         if now < s.until {
             return Err(s.until.since(now));
         }
-        let passed = now.since(self.at).0 / 1_000_000_000;
-        self.all = self.all.saturating_sub(passed);
-        self.at = self.at + Nanos::from_secs(passed);
-        if self.all >= ALL {
+        let passed = now.since(self.refilled_at).0 / 1_000_000_000;
+        self.global_attempts = self.global_attempts.saturating_sub(passed);
+        self.refilled_at = self.refilled_at + Nanos::from_secs(passed);
+        if self.global_attempts >= GLOBAL_BURST {
             return Err(Nanos::from_secs(1));
         }
-        self.all += 1;
-        s.guesses += 1;
+        self.global_attempts += 1;
+        s.attempts += 1;
         s.last = now;
-        let over = s.guesses.saturating_sub(FREE);
+        let over = s.attempts.saturating_sub(FREE_ATTEMPTS);
         if over > 0 {
             s.until = now + Nanos(1_000_000_000 << (over - 1).min(16)).min(WAIT_MAX);
         }
-        if !self.seen.contains_key(&from)
-            && self.seen.len() >= ADDRESSES
-            && let Some(least) = self.seen.iter().min_by_key(|(_, s)| (s.until, s.last)).map(|(a, _)| *a)
+        if !self.addresses.contains_key(&from)
+            && self.addresses.len() >= MAX_ADDRESSES
+            && let Some(least) = self.addresses.iter().min_by_key(|(_, s)| (s.until, s.last)).map(|(a, _)| *a)
         {
-            self.seen.remove(&least);
+            self.addresses.remove(&least);
         }
-        self.seen.insert(from, s);
+        self.addresses.insert(from, s);
         Ok(())
     }
     /// Clears the address's attempts after a successful login.
-    pub fn proved(&mut self, from: IpAddr) {
-        self.seen.remove(&owner(from));
-        self.all = self.all.saturating_sub(1);
+    pub fn record_success(&mut self, from: IpAddr) {
+        self.addresses.remove(&address_key(from));
+        self.global_attempts = self.global_attempts.saturating_sub(1);
     }
 }
 
@@ -93,30 +93,30 @@ mod tests {
         let mut t = Throttle::default();
         let (mut now, mut waits) = (Nanos::from_secs(10_000), vec![]);
         for _ in 0..1000 {
-            while let Err(wait) = t.guess(now, a(1)) {
+            while let Err(wait) = t.try_attempt(now, a(1)) {
                 waits.push(wait.0 / 1_000_000_000);
                 now = now + wait;
             }
-            assert_eq!(t.guess(now, a(2)), Ok(()));
-            t.proved(a(2));
+            assert_eq!(t.try_attempt(now, a(2)), Ok(()));
+            t.record_success(a(2));
         }
         assert_eq!(waits[..8], [1, 2, 4, 8, 16, 32, 60, 60]);
         assert!(now > Nanos::from_secs(10_000 + 900 * 60), "1000 attempts must take at least 15 hours");
-        t.proved(a(1));
-        assert_eq!(t.guess(now, a(1)), Ok(()), "a successful login must reset the delay");
+        t.record_success(a(1));
+        assert_eq!(t.try_attempt(now, a(1)), Ok(()), "a successful login must reset the delay");
     }
 
     #[test]
     fn global_limit_applies_and_memory_is_bounded() {
         let (mut t, now) = (Throttle::default(), Nanos::from_secs(50));
-        let taken = (0..100_000).filter(|n| t.guess(now, a(*n)).is_ok()).count();
+        let taken = (0..100_000).filter(|n| t.try_attempt(now, a(*n)).is_ok()).count();
         assert!((200..=250).contains(&taken), "{taken}");
         let later = now + Nanos::from_secs(10);
-        assert_eq!((0..100).filter(|n| t.guess(later, a(1 << 20 | *n)).is_ok()).count(), 10);
+        assert_eq!((0..100).filter(|n| t.try_attempt(later, a(1 << 20 | *n)).is_ok()).count(), 10);
         for n in 0..5000u64 {
-            let _ = t.guess(Nanos::from_secs(100 + n), a(n as u32));
+            let _ = t.try_attempt(Nanos::from_secs(100 + n), a(n as u32));
         }
-        assert!(t.seen.len() <= ADDRESSES);
+        assert!(t.addresses.len() <= MAX_ADDRESSES);
     }
 
     #[test]
@@ -124,6 +124,6 @@ mod tests {
         let mut t = Throttle::default();
         let v6 = |last: u16| IpAddr::V6([0x2001, 0xdb8, 0, 1, 0, 0, 0, last].into());
         let now = Nanos::from_secs(9);
-        assert_eq!((0..20).filter(|n| t.guess(now, v6(*n)).is_ok()).count(), FREE as usize + 1);
+        assert_eq!((0..20).filter(|n| t.try_attempt(now, v6(*n)).is_ok()).count(), FREE_ATTEMPTS as usize + 1);
     }
 }

@@ -35,7 +35,7 @@ id!(/// A metadata server id, starting at 1.
     MdsId(u32), "mds");
 id!(/// A replica id. Every join, replacement and re-creation assigns a new one, and a server never reverts to a
     /// lower one. 0 means "the initial replica, whatever its id" and is allowed only in a write with seq 1.
-    CopyId(u32), "copy");
+    ReplicaId(u32), "copy");
 id!(/// The sequence number of a record within a chunk. The first write is 1; 0 means that nothing was written.
     Seq(u64), "s");
 id!(/// The version of a chunk's view. It starts at 1 and increases with each change.

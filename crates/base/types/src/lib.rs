@@ -16,9 +16,13 @@ pub use geometry::{
     BLOCK, BLOCKS_PER_UNIT, CHUNK_LOG2_DEFAULT, CHUNK_LOG2_MAX, CHUNK_LOG2_MIN, INLINE_MAX, NAME_MAX, UNIT, blocks_in,
 };
 pub use ids::{
-    BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, LeaseEpoch, MdsId, NodeId, OpId, Seq,
+    BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId, LeaseEpoch, MdsId, NodeId, OpId, ReplicaId, Seq,
     SessionId, Term, ViewVer,
 };
 pub use layout::{Durability, Layout, LayoutChange, LayoutKind, TIERS};
 pub use time::Nanos;
 pub use view::{Member, View};
+
+/// The former name of [`ReplicaId`], kept for existing programs.
+#[doc(hidden)]
+pub use self::ReplicaId as CopyId;

@@ -1,6 +1,6 @@
 //! Views: the set of replicas that store a chunk.
 
-use crate::ids::{CopyId, CsId, ViewVer};
+use crate::ids::{CsId, ReplicaId, ViewVer};
 use alloc::vec::Vec;
 use core::fmt;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ pub struct Member {
     /// The chunk server that stores the replica.
     pub cs: CsId,
     /// The id of the replica on that server.
-    pub copy: CopyId,
+    pub copy: ReplicaId,
 }
 impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

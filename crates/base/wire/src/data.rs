@@ -4,11 +4,13 @@
 use crate::WriteHeader;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{BootVerifier, ChunkId, CopyId, Incarnation, InodeId, LeaseEpoch, Member, OpId, Seq, SessionId, ViewVer};
+use types::{
+    BootVerifier, ChunkId, Incarnation, InodeId, LeaseEpoch, Member, OpId, ReplicaId, Seq, SessionId, ViewVer,
+};
 
 /// The block-aligned byte range of a chunk that one record covers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct RangeRec {
+pub struct RecordRange {
     /// The record's sequence number.
     pub seq: Seq,
     /// Offset in bytes.
@@ -21,7 +23,7 @@ pub struct RangeRec {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Refusal {
     /// The server has no replica of the chunk, or has one with a different id.
-    NoCopy,
+    NoReplica,
     /// The session is blocked, or the replica has accepted a higher epoch.
     Fenced,
     /// The replica does not end at the record that the sender expects (rule L1).
@@ -44,9 +46,9 @@ pub enum Refusal {
 
 /// The header common to all requests to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct CopyReq {
+pub struct ReplicaRequest {
     pub chunk: ChunkId,
-    pub copy: CopyId,
+    pub replica: ReplicaId,
     /// The sender considers the replica a member of the view, as opposed to a joining replica.
     pub member: bool,
     pub session: SessionId,
@@ -55,7 +57,7 @@ pub struct CopyReq {
     /// The view version that the sender knows.
     pub ver: ViewVer,
     /// That view is degraded: it has fewer members than the layout requires.
-    pub short: bool,
+    pub degraded: bool,
     /// All members have every record up to this one.
     pub stable: Seq,
     /// Every record up to this one is durable on all members.
@@ -66,10 +68,10 @@ pub struct CopyReq {
 
 /// The header common to all replies from a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct CopyAns {
+pub struct ReplicaReply {
     pub chunk: ChunkId,
     /// The replica that the request addressed.
-    pub copy: CopyId,
+    pub replica: ReplicaId,
     /// The epoch of the request.
     pub epoch: LeaseEpoch,
     /// The incarnation of the chunk server.
@@ -82,7 +84,7 @@ pub struct CopyAns {
     pub flushed: Seq,
     /// Set if the reply grants a chunk read lease (rule L5). The value is the highest fence epoch stored against the
     /// session.
-    pub promise: Option<LeaseEpoch>,
+    pub read_lease: Option<LeaseEpoch>,
     /// Set if the request was rejected.
     pub refusal: Option<Refusal>,
     /// Bytes the session may still buffer for this server.
@@ -114,13 +116,13 @@ pub struct RelayMsg {
 }
 impl RelayMsg {
     /// Longer relay chains are rejected, so that one message cannot keep servers busy indefinitely.
-    pub const ONWARD_MAX: usize = 15;
+    pub const MAX_HOPS: usize = 15;
 }
 
 /// A reply that carries data.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DataMsg {
-    pub ans: CopyAns,
+    pub ans: ReplicaReply,
     /// Echoed from the request.
     pub id: u64,
     /// Byte offset within the chunk.
@@ -134,23 +136,23 @@ pub struct DataMsg {
 
 /// Maps a shared writer's operation to the record that carried it out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct OpDone {
+pub struct CompletedOp {
     pub op: OpId,
     pub record: Seq,
     /// The offset of the operation's first byte in the chunk.
-    pub at: u32,
+    pub offset: u32,
 }
 
 /// The state of a replica, as reported to a lease holder or to the metadata leader.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct CopyReport {
+pub struct ReplicaReport {
     pub chunk: ChunkId,
     /// `NONE` if the server has no replica of the chunk.
-    pub copy: CopyId,
+    pub replica: ReplicaId,
     /// The replica lost unflushed writes, is corrupt, or is missing although it should exist.
     pub unclean: bool,
     /// Set on an unclean replica whose content may not match the records it reports.
-    pub damaged: bool,
+    pub corrupt: bool,
     /// The replica is being resynced and is not complete yet.
     pub joining: bool,
     /// The replica does not exist. `unclean` is set too, because it should.
@@ -166,9 +168,9 @@ pub struct CopyReport {
     /// Every record up to this one is durable on all members.
     pub flushed: Seq,
     /// Records in (`stable`, `last`].
-    pub tail: Vec<RangeRec>,
+    pub tail: Vec<RecordRange>,
     /// The ranges of the records in (`flushed`, `last`], or `None` if there are too many to track.
-    pub recent: Option<Vec<RangeRec>>,
+    pub recent: Option<Vec<RecordRange>>,
     /// The session that wrote the newest record.
     pub session: SessionId,
     /// The file named in the newest record.
@@ -180,7 +182,7 @@ pub struct CopyReport {
     /// The truncation generation according to the newest record.
     pub truncate_gen: u32,
     /// The newest operation in each slot of each shared writer, among those that the replica's records carried.
-    pub ops: Vec<OpDone>,
+    pub ops: Vec<CompletedOp>,
 }
 
 /// Requests to a chunk server and replies from it that carry no payload.
@@ -188,7 +190,7 @@ pub struct CopyReport {
 pub enum DataCtl {
     /// Lease holder → CS: reads a range. The reply is [`Msg::Read`](crate::Msg::Read).
     Read {
-        req: CopyReq,
+        req: ReplicaRequest,
         /// Echoed in the reply.
         id: u64,
         /// Offset in bytes, block-aligned.
@@ -198,7 +200,7 @@ pub enum DataCtl {
     },
     /// Lease holder → CS: lists the ranges that hold data, under the same rules as a read. The reply is `Allocated`.
     Allocation {
-        req: CopyReq,
+        req: ReplicaRequest,
         /// Echoed in the reply.
         id: u64,
         /// Offset in bytes, block-aligned.
@@ -208,7 +210,7 @@ pub enum DataCtl {
     },
     /// CS → lease holder: the reply to `Allocation`.
     Allocated {
-        ans: CopyAns,
+        ans: ReplicaReply,
         /// Echoed from the request.
         id: u64,
         /// The (offset, length) byte ranges within the requested range that hold data, in ascending order. The rest
@@ -217,37 +219,37 @@ pub enum DataCtl {
     },
     /// Lease holder → CS: requests a chunk read lease for a read that another member serves (rule L5). It also
     /// propagates `stable`. The reply is `Ack`.
-    Promise(CopyReq),
+    ReadLease(ReplicaRequest),
     /// Lease holder → CS: `stable` and `flushed` have advanced. The reply is `Ack`.
-    Stable(CopyReq),
+    Stable(ReplicaRequest),
     /// CS → lease holder: the reply to a write, `ReadLease` or `Stable`.
-    Ack(CopyAns),
+    Ack(ReplicaReply),
     /// Lease holder → CS: makes all acknowledged writes to these replicas durable. The reply is `FlushAck`.
     Flush {
-        reqs: Vec<CopyReq>,
+        reqs: Vec<ReplicaRequest>,
         /// Echoed in the reply.
         id: u64,
     },
     /// CS → lease holder: each replica is durable up to the `flushed` of its entry.
     FlushAck {
         /// One entry per request, in the same order.
-        answers: Vec<CopyAns>,
+        answers: Vec<ReplicaReply>,
         /// Echoed from the request.
         id: u64,
     },
     /// Lease holder → CS: queries the state of a replica. An initial replica that has never been written is created
     /// empty. The reply is `State`.
-    ChunkState(CopyReq),
+    ChunkState(ReplicaRequest),
     /// CS → lease holder: the reply to `ChunkState`.
     State {
-        ans: CopyAns,
+        ans: ReplicaReply,
         /// `None` if the request was rejected.
-        report: Option<CopyReport>,
+        report: Option<ReplicaReport>,
     },
     /// Lease holder → CS: creates a joining replica, durably before the reply. The reply is `JoinState`.
     JoinStart {
         /// `req.replica` is the new id of the joining replica.
-        req: CopyReq,
+        req: ReplicaRequest,
         /// The last record issued before the joining replica began to receive writes.
         base: Seq,
     },
@@ -255,14 +257,14 @@ pub enum DataCtl {
     /// reply is `JoinState`.
     Pull {
         /// Addresses the joining replica.
-        req: CopyReq,
+        req: ReplicaRequest,
         /// The members to fetch from.
         sources: Vec<Member>,
     },
     /// Joining replica → lease holder: resync progress.
     JoinState {
         /// `last` is meaningful only once the replica has no gaps.
-        ans: CopyAns,
+        ans: ReplicaReply,
         /// All blocks have been fetched and flushed.
         copied: bool,
         /// Blocks copied so far.
@@ -271,11 +273,11 @@ pub enum DataCtl {
         total: u32,
     },
     /// Joining or merging replica → CS: lists the ranges that hold data. The reply is `Extents`.
-    CopyList {
+    ListExtents {
         /// Addresses the source replica.
-        req: CopyReq,
+        req: ReplicaRequest,
         /// The id of the requesting replica.
-        to: CopyId,
+        to: ReplicaId,
         /// Set if the requester still has the content of a replica that was a member in this view version. It requests
         /// the ranges that may have changed since.
         since: Option<ViewVer>,
@@ -283,9 +285,9 @@ pub enum DataCtl {
     /// CS → CS: the reply to `ListExtents`.
     Extents {
         /// Describes the source replica.
-        ans: CopyAns,
+        ans: ReplicaReply,
         /// The id of the requesting replica.
-        to: CopyId,
+        to: ReplicaId,
         /// The (offset, length) byte ranges that hold data. The rest reads as zeros.
         extents: Vec<(u32, u32)>,
         /// Nothing outside these ranges has changed since the requested version. `None` if the source does not know.
@@ -293,11 +295,11 @@ pub enum DataCtl {
     },
     /// CS → CS: reads a range for a join, merge or replacement. The reply is
     /// [`Msg::ReplicaData`](crate::Msg::ReplicaData).
-    CopyRead {
+    ReplicaRead {
         /// Addresses the source replica.
-        req: CopyReq,
+        req: ReplicaRequest,
         /// The id of the requesting replica, echoed in the upper half of the reply's `id`.
-        to: CopyId,
+        to: ReplicaId,
         /// Echoed in the reply.
         id: u64,
         /// Offset in bytes.
@@ -307,11 +309,11 @@ pub enum DataCtl {
     },
     /// Joining replica → CS: requests digests of a range, under the same rules as `ReplicaRead`. The reply is
     /// `Digests`.
-    CopyDigests {
+    PageDigests {
         /// Addresses the source replica.
-        req: CopyReq,
+        req: ReplicaRequest,
         /// The id of the requesting replica, echoed in the upper half of the reply's `id`.
-        to: CopyId,
+        to: ReplicaId,
         /// Echoed in the reply.
         id: u64,
         /// Offset in bytes.
@@ -322,7 +324,7 @@ pub enum DataCtl {
     /// CS → joining replica: the reply to `PageDigests`.
     Digests {
         /// Describes the source replica.
-        ans: CopyAns,
+        ans: ReplicaReply,
         /// Composed as in the reply to `ReplicaRead`.
         id: u64,
         /// The SHA-256 of each 64 KiB page from the offset on; the last page may be shorter. Empty if the request was

@@ -64,7 +64,7 @@ macro_rules! kinds {
         }
         impl Kind {
             pub const ALL: &[Kind] = &[$(Kind::$kind,)+];
-            fn facts(self) -> (&'static str, Source, Severity, &'static str) {
+            fn properties(self) -> (&'static str, Source, Severity, &'static str) {
                 match self {
                     $(Kind::$kind => ($name, Source::$source, Severity::$severity, $what),)+
                 }
@@ -88,7 +88,7 @@ kinds! {
     /// Raft log files of a metadata server are corrupt.
     LogDamaged = "log-damaged", Jrn, Warn;
     /// The corrupt Raft log of a metadata server was repaired.
-    LogWhole = "log-whole", Jrn, Info;
+    LogRepaired = "log-whole", Jrn, Info;
     /// The states of the metadata servers have diverged.
     MdsDiffer = "mds-differ", Jrn, Err;
     /// An operator skipped a command in the Raft log.
@@ -114,23 +114,23 @@ kinds! {
     /// The disk of a chunk server is much slower than the others.
     CsSlow = "cs-slow", Cs, Warn;
     /// The disk of a chunk server is no longer slow.
-    CsSwift = "cs-swift", Cs, Info;
+    CsNoLongerSlow = "cs-swift", Cs, Info;
     /// A chunk server has no free space for new replicas.
     CsFull = "cs-full", Cs, Warn;
     /// A full chunk server has free space again.
-    CsRoom = "cs-room", Cs, Info;
+    CsSpaceAvailable = "cs-room", Cs, Info;
     /// Corrupt blocks were found and repaired.
-    Mended = "mended", Cs, Warn;
+    BlocksRepaired = "mended", Cs, Warn;
     /// A replica has incorrect content and is being replaced.
-    CopyGivenUp = "copy-given-up", Cs, Warn;
+    ReplicaAbandoned = "copy-given-up", Cs, Warn;
     /// The replicas of a chunk differ, and none is known to be correct.
-    CopiesDiffer = "copies-differ", Cs, Err;
+    ReplicasDiffer = "copies-differ", Cs, Err;
     /// Data is lost, unless a server that holds it comes back.
     Lost = "lost", Cs, Err;
     /// A full scrub started or finished.
     Scrub = "scrub", Cs, Info;
     /// Replicas were dropped, and their chunks continue in a degraded state.
-    CopiesDropped = "copies-dropped", Mds, Warn;
+    ReplicasDropped = "copies-dropped", Mds, Warn;
     /// Degraded chunks are being re-replicated.
     Repair = "repair", Mds, Warn;
     /// Chunks are degraded, and no chunk server can take new replicas of them.
@@ -138,15 +138,15 @@ kinds! {
     /// All chunks are fully replicated again.
     Repaired = "repaired", Mds, Info;
     /// Recovery is suspended because too many hosts are offline.
-    Failed = "failed", Mds, Err;
+    RecoverySuspended = "failed", Mds, Err;
     /// Recovery resumed because enough hosts are back online.
-    FailedOver = "failed-over", Mds, Info;
+    RecoveryResumed = "failed-over", Mds, Info;
     /// The cluster is low on free space.
     SpaceLow = "space-low", Mds, Warn;
     /// The cluster has enough free space again.
     SpaceBack = "space-back", Mds, Info;
     /// A file could not grow because too few chunk servers have free space.
-    NoRoom = "no-room", Mds, Err;
+    NoSpace = "no-room", Mds, Err;
     /// A takeover or background job keeps failing.
     TaskFailing = "task-failing", Mds, Warn;
     /// A failing takeover or background job has recovered.
@@ -158,9 +158,9 @@ kinds! {
     /// A change of the cluster password started or finished.
     Password = "password", Auth, Info;
     /// A key was issued to a host.
-    KeyGiven = "key-given", Auth, Info;
+    KeyIssued = "key-given", Auth, Info;
     /// An operator revoked the key of a host.
-    HostOut = "host-out", Auth, Info;
+    HostRevoked = "host-out", Auth, Info;
     /// A connection or an authentication attempt was rejected.
     Refused = "refused", Auth, Warn;
     /// A metadata server cannot issue keys.
@@ -174,20 +174,20 @@ kinds! {
 impl Kind {
     /// The name used in the event log and in filters.
     pub fn name(self) -> &'static str {
-        self.facts().0
+        self.properties().0
     }
     pub fn source(self) -> Source {
-        self.facts().1
+        self.properties().1
     }
     pub fn severity(self) -> Severity {
-        self.facts().2
+        self.properties().2
     }
     /// A one-sentence description for users.
-    pub fn meaning(self) -> &'static str {
-        self.facts().3.trim()
+    pub fn description(self) -> &'static str {
+        self.properties().3.trim()
     }
     /// Returns the kind with the given name, if any.
-    pub fn named(name: &str) -> Option<Kind> {
+    pub fn from_name(name: &str) -> Option<Kind> {
         Kind::ALL.iter().copied().find(|k| k.name() == name)
     }
 }
@@ -198,7 +198,7 @@ impl Display for Kind {
 }
 
 /// Formats an event for storage. `about` names a server or host; it may be empty and must not contain spaces.
-pub fn line(kind: Kind, about: impl Display, text: impl Display) -> String {
+pub fn format_line(kind: Kind, about: impl Display, text: impl Display) -> String {
     let about = about.to_string();
     let blank = if about.is_empty() { "" } else { " " };
     format!("{kind}{blank}{about}\t{text}")
@@ -206,10 +206,10 @@ pub fn line(kind: Kind, about: impl Display, text: impl Display) -> String {
 
 /// The parts of a stored event line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Said<'a> {
+pub struct ParsedEvent<'a> {
     pub kind: Kind,
     /// The server or host that the event concerns; may be empty.
-    pub about: &'a str,
+    pub subject: &'a str,
     /// The human-readable message.
     pub text: &'a str,
 }
@@ -217,7 +217,7 @@ pub struct Said<'a> {
 /// Phrases that identify the kind of an event stored without a kind prefix. The state machine writes some of these
 /// while applying a command, so their text cannot change: metadata servers of all versions must write the same bytes.
 /// The others were written by versions that had no kinds.
-const SENTENCES: &[(&str, Kind)] = &[
+const UNTAGGED_PHRASES: &[(&str, Kind)] = &[
     ("LOST: ", Kind::Lost),
     ("writes after record", Kind::Lost),
     ("CRITICAL: ", Kind::MdsDiffer),
@@ -231,19 +231,19 @@ const SENTENCES: &[(&str, Kind)] = &[
     ("the setting ", Kind::Setting),
     ("the password was changed", Kind::Password),
     ("the change of the password has ended", Kind::Password),
-    (" was shut out", Kind::HostOut),
+    (" was shut out", Kind::HostRevoked),
 ];
 
 /// Parses a stored event line. Never fails: an unrecognized line gets [`Kind::Other`].
-pub fn read(line: &str) -> Said<'_> {
+pub fn parse_line(line: &str) -> ParsedEvent<'_> {
     if let Some((head, text)) = line.split_once('\t') {
         let (name, about) = head.split_once(' ').unwrap_or((head, ""));
         if !name.is_empty() && name.bytes().all(|b| b == b'-' || b.is_ascii_lowercase()) && !about.contains(' ') {
-            return Said { kind: Kind::named(name).unwrap_or(Kind::Other), about, text };
+            return ParsedEvent { kind: Kind::from_name(name).unwrap_or(Kind::Other), subject: about, text };
         }
     }
-    let kind = SENTENCES.iter().find(|s| line.contains(s.0)).map_or(Kind::Other, |s| s.1);
-    Said { kind, about: "", text: line }
+    let kind = UNTAGGED_PHRASES.iter().find(|s| line.contains(s.0)).map_or(Kind::Other, |s| s.1);
+    ParsedEvent { kind, subject: "", text: line }
 }
 
 #[cfg(test)]
@@ -253,24 +253,24 @@ mod tests {
     #[test]
     fn every_kind_round_trips_through_a_line() {
         for kind in Kind::ALL.iter().copied() {
-            assert_eq!(Kind::named(kind.name()), Some(kind), "two kinds have the same name");
+            assert_eq!(Kind::from_name(kind.name()), Some(kind), "two kinds have the same name");
             for about in ["", "1026"] {
-                let kept = line(kind, about, "it happened\tso");
-                assert_eq!(read(&kept), Said { kind, about, text: "it happened\tso" });
+                let kept = format_line(kind, about, "it happened\tso");
+                assert_eq!(parse_line(&kept), ParsedEvent { kind, subject: about, text: "it happened\tso" });
             }
-            assert!(kind.meaning().ends_with('.'), "{kind}");
+            assert!(kind.description().ends_with('.'), "{kind}");
         }
         assert!(Severity::Info < Severity::Err && Kind::Lost.severity() == Severity::Err);
     }
 
     #[test]
     fn events_of_other_versions_are_parsed() {
-        let newer = read("disk-hot 1026\tthe disk is hot");
-        assert_eq!((newer.kind, newer.about, newer.text), (Kind::Other, "1026", "the disk is hot"));
+        let newer = parse_line("disk-hot 1026\tthe disk is hot");
+        assert_eq!((newer.kind, newer.subject, newer.text), (Kind::Other, "1026", "the disk is hot"));
         let older = "chunk server 1027 holds nothing any more and was dropped";
-        assert_eq!(read(older), Said { kind: Kind::CsRelease, about: "", text: older });
+        assert_eq!(parse_line(older), ParsedEvent { kind: Kind::CsRelease, subject: "", text: older });
         for odd in ["", "\t", "a b c\td", "what is this", "Ärger 1\tx"] {
-            assert_eq!(read(odd), Said { kind: Kind::Other, about: "", text: odd });
+            assert_eq!(parse_line(odd), ParsedEvent { kind: Kind::Other, subject: "", text: odd });
         }
     }
 }

@@ -70,14 +70,14 @@ impl FrameHeader {
     }
     /// Decodes a header and validates everything that can be checked without the body.
     pub fn decode(bytes: &[u8]) -> Result<FrameHeader, DecodeError> {
-        let raw = Raw::ref_from_prefix(bytes).map_err(|_| DecodeError::Short)?.0;
+        let raw = Raw::ref_from_prefix(bytes).map_err(|_| DecodeError::Truncated)?.0;
         if raw.magic.get() != MAGIC {
             return Err(DecodeError::Magic);
         }
         if raw.version.get() != FRAME_VERSION {
             return Err(DecodeError::Version(raw.version.get()));
         }
-        if checksum::around(raw.as_bytes(), offset_of!(Raw, crc)) != raw.crc.get() {
+        if checksum::crc32c_with_zeroed_field(raw.as_bytes(), offset_of!(Raw, crc)) != raw.crc.get() {
             return Err(DecodeError::HeaderCrc);
         }
         if raw.flags.get() != 0

@@ -96,7 +96,7 @@ impl Hello {
     }
     /// Checks that the peer that sent `self` is compatible with `mine`. The error describes the mismatch from both
     /// sides.
-    pub fn accept(&self, mine: &Hello) -> Result<(), String> {
+    pub fn check_compatible(&self, mine: &Hello) -> Result<(), String> {
         if self.min > PROTOCOL_MAX || self.max < PROTOCOL_MIN {
             return Err(format!(
                 "incompatible protocol version: {} supports versions {} to {}, this program supports \

@@ -1,14 +1,14 @@
 //! Messages for scrubbing and repair: locating the other replicas of a chunk, fetching blocks by checksum, comparing
 //! digests, and reporting corruption.
 
-use crate::load::Vitals;
+use crate::load::ResourceUsage;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use types::{ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, Member, Seq};
+use types::{ChunkId, CsId, Incarnation, LeaseEpoch, Member, ReplicaId, Seq};
 
 /// A chunk server's scrub progress, and its corruption counters since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Integrity {
+pub struct ScrubStats {
     /// Blocks read and verified against their checksums.
     pub checked: u64,
     /// Corrupt blocks found in the data area and the journal.
@@ -43,8 +43,8 @@ pub struct Integrity {
 
 /// Identifies a replica and its newest record. Replicas at the same position must have the same content.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Standing {
-    pub copy: CopyId,
+pub struct ReplicaPosition {
+    pub replica: ReplicaId,
     /// The lease epoch of the newest record.
     pub written: LeaseEpoch,
     /// The sequence number of the newest record.
@@ -53,11 +53,11 @@ pub struct Standing {
 
 /// The progress and result of a client-requested scrub of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ChunkLook {
+pub struct ChunkScrub {
     /// The incarnation of the server. The scrub starts over if the server restarts.
     pub life: Incarnation,
     /// The replica on this server, or `NONE`.
-    pub copy: CopyId,
+    pub copy: ReplicaId,
     /// The server is busy with other scrubs. The client should retry.
     pub queued: bool,
     /// All blocks were read, and the outcome for each corrupt block is known.
@@ -77,11 +77,11 @@ pub struct ChunkLook {
     /// Corrupt blocks that are still awaiting repair.
     pub pending: u64,
     /// The result of comparing digests with the other members.
-    pub compared: Compared,
+    pub compared: ReplicaComparison,
 }
 /// The result of comparing the replicas of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub enum Compared {
+pub enum ReplicaComparison {
     /// The comparison has not finished.
     #[default]
     Open,
@@ -97,26 +97,26 @@ pub enum Compared {
 
 /// Integrity messages that carry no payload.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Care {
+pub enum IntegrityMsg {
     /// CS → MDS: scrub counters and new events for the event log. The reply is `ReportAck`.
     Report {
         cs: CsId,
         incarnation: Incarnation,
-        integrity: Integrity,
+        integrity: ScrubStats,
         /// (number, text) in ascending order. Each event is resent until it is acknowledged.
-        news: Vec<(u64, String)>,
+        events: Vec<(u64, String)>,
     },
     /// MDS → CS: the reply to `Report`.
-    Heard {
+    ReportAck {
         /// The incarnation of the chunk server that this reply is for.
         incarnation: Incarnation,
         /// Events up to this number are in the event log.
-        news: u64,
+        last_event: u64,
         /// The number of the most recently requested manual scrub, or 0 if there is none.
         run: u64,
     },
     /// CS → MDS: requests the members of these chunks. The reply is `Members`.
-    Whereabouts { cs: CsId, incarnation: Incarnation, chunks: Vec<ChunkId> },
+    GetMembers { cs: CsId, incarnation: Incarnation, chunks: Vec<ChunkId> },
     /// MDS → CS: the members according to the committed views. Chunks that no longer exist are omitted.
     Members {
         /// The incarnation of the chunk server that this reply is for.
@@ -124,7 +124,7 @@ pub enum Care {
         chunks: Vec<(ChunkId, Vec<Member>)>,
     },
     /// Client → CS: data read from this range did not match its checksums. The server verifies the range itself.
-    Doubt {
+    SuspectedCorruption {
         chunk: ChunkId,
         /// Offset in bytes.
         offset: u32,
@@ -132,7 +132,7 @@ pub enum Care {
         length: u32,
     },
     /// CS → CS: requests blocks with the given checksums, for a repair. The reply is [`RepairReply`].
-    Mend {
+    FetchBlocks {
         chunk: ChunkId,
         /// Echoed in the reply.
         id: u64,
@@ -140,79 +140,91 @@ pub enum Care {
         blocks: Vec<(u32, u32)>,
     },
     /// CS → CS: requests the digest of the receiver's replica. The reply is `DigestReply`.
-    Digest {
+    GetDigest {
         chunk: ChunkId,
         /// Echoed in the reply.
         id: u64,
     },
     /// CS → CS: the reply to `GetDigest`.
-    Digests {
+    DigestReply {
         chunk: ChunkId,
         /// Echoed from the request.
         id: u64,
         /// `None` if the replica cannot be compared now: it is absent, unclean, joining, or has a tail.
-        stands: Option<Standing>,
+        position: Option<ReplicaPosition>,
         /// A digest of the checksums of all its blocks.
         digest: u64,
     },
     /// Follower → leader: the digest of the whole metadata state after applying entry `index`.
-    State {
+    StateDigest {
         /// The Raft log index.
         index: u64,
         /// Digest of all rows.
         digest: u64,
     },
     /// Leader → follower: the receiver's state digest at this index differs from the majority's.
-    Differs {
+    StateDiverged {
         /// The Raft log index.
         index: u64,
         /// The digest that the majority has.
         digest: u64,
     },
     /// Follower → leader: an event to add to the event log.
-    News { text: String },
+    Event { text: String },
     /// CS → CS: the receiver's replica differs from the others, which agree with each other.
     Outvoted {
         chunk: ChunkId,
         /// The position of the replica when it was compared.
-        stands: Standing,
+        position: ReplicaPosition,
         /// The digest of the replica when it was compared.
         digest: u64,
     },
     /// Client → CS: scrubs the replica of this chunk now, repairs corrupt blocks and compares it with the other
     /// replicas. Repeating the request polls the same scrub, and a scrub that is no longer polled is abandoned after a
     /// timeout. The reply is `ScrubProgress`.
-    Inspect {
+    ScrubChunk {
         chunk: ChunkId,
         /// Chosen by the client for each scrub and echoed in the reply.
         id: u64,
     },
     /// CS → client: the reply to `ScrubChunk`.
-    Inspected {
+    ScrubProgress {
         chunk: ChunkId,
         /// Echoed from the request.
         id: u64,
-        look: ChunkLook,
+        progress: ChunkScrub,
     },
     /// MDS → MDS: the receiver has been removed from the metadata cluster.
-    Left,
+    Removed,
     /// Follower → leader: the sender's resource usage.
-    Vitals(Vitals),
+    Vitals(ResourceUsage),
 }
 
 /// The reply to [`IntegrityMsg::FetchBlocks`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MendMsg {
+pub struct RepairReply {
     pub chunk: ChunkId,
     /// Echoed from the request.
     pub id: u64,
     /// The position of the sender's replica, or `None` if it is absent, unclean or joining.
-    pub stands: Option<Standing>,
+    pub position: Option<ReplicaPosition>,
     /// The indexes of the blocks in the payload, in ascending order. Each matches the requested checksum.
-    pub given: Vec<u32>,
+    pub blocks: Vec<u32>,
     /// Blocks whose stored checksum is the requested one, but whose content is corrupt on the sender too.
-    pub damaged: Vec<u32>,
+    pub corrupt: Vec<u32>,
     /// The content of `blocks`.
     #[serde(skip)]
     pub payload: Bytes,
 }
+
+/// The former name of [`ChunkScrub`], kept for existing programs.
+#[doc(hidden)]
+pub use self::ChunkScrub as ChunkLook;
+
+/// The former name of [`ScrubStats`], kept for existing programs.
+#[doc(hidden)]
+pub use self::ScrubStats as Integrity;
+
+/// The former name of [`ReplicaComparison`], kept for existing programs.
+#[doc(hidden)]
+pub use self::ReplicaComparison as Compared;

@@ -29,7 +29,7 @@ impl Job {
         ["replicate", "release", "relocate", "balance", "trim", "scrub"][self as usize]
     }
     /// The setting that pauses this job.
-    pub fn paused(self) -> &'static Setting {
+    pub fn pause_setting(self) -> &'static Setting {
         &PAUSED[self as usize]
     }
 }

@@ -23,7 +23,10 @@ pub mod status;
 pub mod trust;
 mod write_header;
 
-pub use data::{CopyAns, CopyReport, CopyReq, DataCtl, DataMsg, OpDone, RangeRec, Refusal, RelayMsg, WriteMsg};
+pub use data::{
+    CompletedOp, DataCtl, DataMsg, RecordRange, Refusal, RelayMsg, ReplicaReply, ReplicaReport, ReplicaRequest,
+    WriteMsg,
+};
 pub use meta::{FromMds, LeaseKind, ToMds};
 pub use msg::{Encoded, Msg};
 pub use server::{CsToMds, MdsToCs};
@@ -35,7 +38,7 @@ pub use write_header::{WRITE_HEADER_LEN, WRITE_HEADER_VERSION, WriteHeader, Writ
 pub enum DecodeError {
     /// The input is shorter than the format requires.
     #[error("unexpected end of data")]
-    Short,
+    Truncated,
     /// The magic number is wrong.
     #[error("wrong magic number (not a pstorage frame or record)")]
     Magic,

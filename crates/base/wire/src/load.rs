@@ -4,23 +4,23 @@ use serde::{Deserialize, Serialize};
 use types::Nanos;
 
 /// The number of seconds that the totals cover, once the process has run that long.
-pub const SPAN: u64 = 20;
+pub const WINDOW_SECS: u64 = 20;
 /// The number of most recent seconds used to measure current latency.
-pub const RECENT: u64 = 3;
-const SLOTS: usize = SPAN as usize + 1;
+pub const RECENT_SECS: u64 = 3;
+const SLOTS: usize = WINDOW_SECS as usize + 1;
 const SECOND: u64 = 1_000_000_000;
 /// The 99th percentile is not reported for fewer operations than this.
-const SAMPLES: u32 = 50;
+const MIN_P99_SAMPLES: u32 = 50;
 /// The number of latency histogram buckets: eight per power of two, up to about a minute.
-const CLASSES: usize = 192;
+const BUCKETS: usize = 192;
 
 /// Returns the histogram bucket for a latency in microseconds.
-fn class(took: u64) -> usize {
+fn bucket(took: u64) -> usize {
     let shift = (took | 8).ilog2() - 3;
-    (shift as usize * 8 + (took >> shift) as usize).min(CLASSES - 1)
+    (shift as usize * 8 + (took >> shift) as usize).min(BUCKETS - 1)
 }
 /// Returns the exclusive upper bound of a bucket, in microseconds.
-fn class_end(class: usize) -> u64 {
+fn bucket_end(class: usize) -> u64 {
     let shift = (class / 8).saturating_sub(1);
     ((class - shift * 8) as u64 + 1) << shift
 }
@@ -91,7 +91,7 @@ impl Load {
 pub struct Meter {
     slots: [Load; SLOTS],
     /// Latency histograms for the most recent seconds, split by operation kind as in [`Load::p99`].
-    times: Box<[[[u32; CLASSES]; 2]; RECENT as usize + 1]>,
+    histograms: Box<[[[u32; BUCKETS]; 2]; RECENT_SECS as usize + 1]>,
     /// The current second. `first` is the second in which the meter was created.
     second: u64,
     first: u64,
@@ -101,7 +101,7 @@ impl Meter {
     /// Creates a meter that starts measuring at `now`.
     pub fn new(now: Nanos) -> Meter {
         let second = now.0 / SECOND;
-        Meter { slots: [Load::default(); SLOTS], times: Box::new([[[0; _]; _]; _]), second, first: second }
+        Meter { slots: [Load::default(); SLOTS], histograms: Box::new([[[0; _]; _]; _]), second, first: second }
     }
     fn slot(&mut self, now: Nanos) -> &mut Load {
         let second = now.0 / SECOND;
@@ -109,14 +109,14 @@ impl Meter {
             let past = (second - self.second).min(SLOTS as u64);
             for s in second + 1 - past..=second {
                 self.slots[s as usize % SLOTS] = Load::default();
-                self.times[(s % (RECENT + 1)) as usize] = [[0; _]; _];
+                self.histograms[(s % (RECENT_SECS + 1)) as usize] = [[0; _]; _];
             }
             self.second = second;
         }
         &mut self.slots[self.second as usize % SLOTS]
     }
     /// Records a completed operation and its latency.
-    pub fn note(&mut self, now: Nanos, what: Work, bytes: u64, took: Nanos) {
+    pub fn record(&mut self, now: Nanos, what: Work, bytes: u64, took: Nanos) {
         let took = took.0 / 1000;
         let s = self.slot(now);
         match what {
@@ -126,37 +126,40 @@ impl Meter {
         }
         s.waited += took;
         s.slowest = s.slowest.max(took);
-        self.times[(self.second % (RECENT + 1)) as usize][usize::from(what == Work::Flush)][class(took)] += 1;
+        self.histograms[(self.second % (RECENT_SECS + 1)) as usize][usize::from(what == Work::Flush)][bucket(took)] +=
+            1;
     }
     /// Records `time` during which at least one operation was in flight.
-    pub fn was_busy(&mut self, now: Nanos, time: Nanos) {
+    pub fn record_busy(&mut self, now: Nanos, time: Nanos) {
         self.slot(now).busy += time.0 / 1000;
     }
     /// Returns the totals over the completed seconds of the window.
     pub fn load(&mut self, now: Nanos) -> Load {
         self.slot(now);
-        let begun = self.first.max(self.second.saturating_sub(SPAN));
+        let begun = self.first.max(self.second.saturating_sub(WINDOW_SECS));
         let sum =
             |from: u64| (from..self.second).fold(Load::default(), |sum, s| sum.and(self.slots[s as usize % SLOTS]));
-        let recent = sum(begun.max(self.second.saturating_sub(RECENT))).average();
+        let recent = sum(begun.max(self.second.saturating_sub(RECENT_SECS))).average();
         Load { seconds: self.second - begun, recent, p99: [0, 1].map(|kind| self.p99(kind)), ..sum(begun) }
     }
     fn p99(&self, kind: usize) -> u64 {
-        let seconds = || self.second.saturating_sub(RECENT)..self.second;
-        let count = |class: usize| seconds().map(|s| self.times[(s % (RECENT + 1)) as usize][kind][class]).sum::<u32>();
-        let all: u32 = (0..CLASSES).map(count).sum();
+        let seconds = || self.second.saturating_sub(RECENT_SECS)..self.second;
+        let count = |class: usize| {
+            seconds().map(|s| self.histograms[(s % (RECENT_SECS + 1)) as usize][kind][class]).sum::<u32>()
+        };
+        let all: u32 = (0..BUCKETS).map(count).sum();
         let mut slower = 0;
         let reached = |class: &usize| {
             slower += count(*class);
             slower > all / 100
         };
-        if all < SAMPLES { 0 } else { (0..CLASSES).rev().find(reached).map_or(0, class_end) }
+        if all < MIN_P99_SAMPLES { 0 } else { (0..BUCKETS).rev().find(reached).map_or(0, bucket_end) }
     }
 }
 
 /// Resource usage reported by a metadata server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Vitals {
+pub struct ResourceUsage {
     /// Uptime in seconds.
     pub up: u64,
     /// CPU usage in thousandths of one CPU.
@@ -169,6 +172,10 @@ pub struct Vitals {
     pub disk: Load,
 }
 
+/// The former name of [`ResourceUsage`], kept for existing programs.
+#[doc(hidden)]
+pub use self::ResourceUsage as Vitals;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -180,10 +187,10 @@ mod tests {
         let at = |ms: u64| Nanos::from_millis(5_500 + ms);
         let mut m = Meter::new(at(0));
         assert_eq!(m.load(at(0)), Load::default());
-        m.note(at(100), Work::Write, 4096, MS);
+        m.record(at(100), Work::Write, 4096, MS);
         assert_eq!(m.load(at(400)).writes, 0, "the current second must not be counted");
-        m.note(at(600), Work::Read, 10, Nanos::from_millis(3));
-        m.note(at(700), Work::Flush, 0, MS);
+        m.record(at(600), Work::Read, 10, Nanos::from_millis(3));
+        m.record(at(700), Work::Flush, 0, MS);
         let l = m.load(at(2_000));
         assert_eq!((l.seconds, l.writes, l.write_bytes, l.reads, l.read_bytes, l.flushes), (2, 1, 4096, 1, 10, 1));
         assert_eq!((l.slowest, l.average(), l.recent, l.rate(l.write_bytes)), (3000, 5000 / 3, 5000 / 3, 2048.0));
@@ -191,17 +198,17 @@ mod tests {
         // The first second leaves the window after 20 s, and after a long idle period the window is empty.
         assert_eq!((m.load(at(20_400)).writes, m.load(at(20_600)).writes), (1, 0));
         assert_eq!(m.load(at(21_400)).reads, 1);
-        assert_eq!(m.load(at(90_000)), Load { seconds: SPAN, ..Load::default() });
+        assert_eq!(m.load(at(90_000)), Load { seconds: WINDOW_SECS, ..Load::default() });
     }
 
     #[test]
     fn p99_covers_only_the_recent_seconds() {
         for took in [0, 7, 8, 15, 16, 17, 1000, 123_456, 50_000_000] {
-            assert!((took + 1..=took + took / 8 + 1).contains(&class_end(class(took))), "{took}");
+            assert!((took + 1..=took + took / 8 + 1).contains(&bucket_end(bucket(took))), "{took}");
         }
         let mut m = Meter::new(Nanos::ZERO);
-        (1..=1000).for_each(|us| m.note(MS, Work::Read, 1, Nanos(if us > 990 { SECOND } else { us * 1000 })));
-        m.note(MS, Work::Flush, 0, MS);
+        (1..=1000).for_each(|us| m.record(MS, Work::Read, 1, Nanos(if us > 990 { SECOND } else { us * 1000 })));
+        m.record(MS, Work::Flush, 0, MS);
         assert_eq!(m.load(Nanos::from_secs(3)).p99, [1024, 0]);
         assert_eq!(m.load(Nanos::from_secs(4)).p99, [0, 0]);
     }
@@ -210,9 +217,9 @@ mod tests {
     fn every_second_counts_once() {
         let mut m = Meter::new(Nanos::ZERO);
         for ms in 0..100_000 {
-            m.note(Nanos::from_millis(ms), Work::Write, 1, Nanos::ZERO);
+            m.record(Nanos::from_millis(ms), Work::Write, 1, Nanos::ZERO);
             let l = m.load(Nanos::from_millis(ms));
-            assert_eq!((l.seconds, l.writes), ((ms / 1000).min(SPAN), (ms / 1000).min(SPAN) * 1000));
+            assert_eq!((l.seconds, l.writes), ((ms / 1000).min(WINDOW_SECS), (ms / 1000).min(WINDOW_SECS) * 1000));
         }
     }
 }

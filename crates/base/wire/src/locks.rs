@@ -8,7 +8,7 @@ pub const TO_END: u64 = u64::MAX;
 
 /// The two kinds of advisory lock. Locks of different families never conflict.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Family {
+pub enum LockFamily {
     /// fcntl(2) locks on a byte range, owned by a process or an open file description.
     Bytes,
     /// flock(2) locks on the whole file, owned by an open file description.
@@ -55,7 +55,7 @@ pub struct Lock {
 
 /// The result of a lock request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum LockAnswer {
+pub enum LockResult {
     /// The lock was granted or, for a test, could be granted.
     Held,
     /// This lock of another owner conflicts with the request.
@@ -65,3 +65,11 @@ pub enum LockAnswer {
     /// Waiting would deadlock: the holder of the conflicting lock waits, directly or indirectly, for the requester.
     Circle,
 }
+
+/// The former name of [`LockResult`], kept for existing programs.
+#[doc(hidden)]
+pub use self::LockResult as LockAnswer;
+
+/// The former name of [`LockFamily`], kept for existing programs.
+#[doc(hidden)]
+pub use self::LockFamily as Family;

@@ -11,7 +11,7 @@ use types::{
 
 /// How long a front end may serve data from its kernel's page cache, counted from when it sent the last request that a
 /// leader replied to.
-pub const CONTACT: Nanos = Nanos::from_millis(2_500);
+pub const CONTACT_TIMEOUT: Nanos = Nanos::from_millis(2_500);
 
 /// The kind of a lease on a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -39,12 +39,12 @@ pub struct HeldLease {
 /// It lasts for [`ATTR_CACHE_TTL`](crate::names::ATTR_CACHE_TTL) from when the request was first sent, and each later
 /// reply with this permission extends it. An invalidation ends it early.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Kept {
+pub struct AttrCacheGrant {
     /// The term of the leader that gives the permission.
     pub term: Term,
     /// The number of invalidations sent to the session before this reply. The permission is void if the client has
     /// already received a later one.
-    pub forgets: u64,
+    pub invalidations: u64,
 }
 
 /// A file's size and modification time according to its lease holder. The leader updates the inode from it.
@@ -91,7 +91,7 @@ pub struct ChunkLoss {
 
 impl ChunkLoss {
     /// Whether the record with this epoch and sequence number was lost.
-    pub fn took(&self, record: (LeaseEpoch, Seq)) -> bool {
+    pub fn is_lost(&self, record: (LeaseEpoch, Seq)) -> bool {
         record.0 < self.epoch && record > (self.written, self.last)
     }
 }
@@ -115,7 +115,7 @@ pub struct Grant {
     /// No other session has held the file since this session was granted the lease with this epoch. Equal to `epoch` if
     /// another session may have held it. If the client held that lease or a later one, its in-flight writes up to a
     /// chunk's `last` were applied, and the others never will be.
-    pub unbroken: LeaseEpoch,
+    pub exclusive_since: LeaseEpoch,
     /// A read lease of this session that the grant upgrades without a gap, or `NONE`.
     pub replaces: LeaseEpoch,
     /// The pending zero range as (start, end) in bytes, within one chunk. It must be zeroed before anything is written
@@ -140,7 +140,7 @@ pub enum DropReason {
 
 /// A requested change to a view.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ViewWish {
+pub enum ViewRequest {
     /// Removes this member.
     Drop(Member, DropReason),
     /// Promotes the joining replica to a member. It has every record up to the join barrier.
@@ -166,7 +166,7 @@ pub enum ToMds {
         /// The client's role in shared writing.
         sharing: Sharing,
         /// The client's host and purpose, for display.
-        about: String,
+        description: String,
         /// Echoed in the reply.
         stamp: u64,
     },
@@ -229,14 +229,14 @@ pub enum ToMds {
         ino: InodeId,
         epoch: LeaseEpoch,
         /// (chunk, view version that the request is based on, requested change).
-        changes: Vec<(ChunkId, ViewVer, ViewWish)>,
+        changes: Vec<(ChunkId, ViewVer, ViewRequest)>,
     },
     /// Requests a takeover of a chunk because its members disagreed in their replies to `ChunkState`, or one did not
     /// reply. The reply is `Revoke`, followed later by a new grant.
     Unsettled { session: SessionId, incarnation: Incarnation, ino: InodeId, epoch: LeaseEpoch, chunk: ChunkId },
     /// Confirms that the client has stopped all I/O on this file under leases up to `epoch`. The reply is `ReturnOk`,
     /// sent once `end` is committed.
-    GoneOk {
+    RevokeAck {
         session: SessionId,
         incarnation: Incarnation,
         ino: InodeId,
@@ -261,16 +261,16 @@ pub enum ToMds {
         incarnation: Incarnation,
     },
     /// Reports progress in returning a recalled lease. Sent in reply to every `Recall`.
-    Leaving {
+    RecallProgress {
         session: SessionId,
         incarnation: Incarnation,
         ino: InodeId,
         epoch: LeaseEpoch,
         /// A unitless measure of the remaining work. It decreases as the client writes back buffered data.
-        left: u64,
+        remaining: u64,
     },
     /// The reply to `QueryFileEnd`.
-    Told {
+    FileEndReply {
         session: SessionId,
         incarnation: Incarnation,
         /// Echoed from the request.
@@ -278,7 +278,7 @@ pub enum ToMds {
         end: FileEnd,
     },
     /// Confirms that the client and its kernel have dropped the attributes named in an `InvalidateAttrs`.
-    Forgot {
+    InvalidateAck {
         session: SessionId,
         incarnation: Incarnation,
         /// Echoed from the request.
@@ -293,7 +293,7 @@ pub enum ToMds {
         /// Only events with a higher sequence number are returned.
         after: u64,
         /// At most this many events are returned, preferring the newest.
-        most: u32,
+        limit: u32,
     },
 }
 
@@ -308,7 +308,7 @@ pub enum FromMds {
         /// The session has acknowledged every revocation with a fence up to this epoch.
         settled: LeaseEpoch,
         /// Declared leases that the session does not hold.
-        gone: Vec<HeldLease>,
+        revoked: Vec<HeldLease>,
         /// Addresses of chunk servers and of all metadata servers.
         servers: Vec<(NodeId, String)>,
         /// Echoed from the request.
@@ -351,7 +351,7 @@ pub enum FromMds {
         /// The requested lease, if it was granted immediately.
         grant: Option<Grant>,
         /// Set if the client may cache the [returned attributes](crate::names::cacheable_inodes).
-        kept: Option<Kept>,
+        cacheable: Option<AttrCacheGrant>,
     },
     /// Grants a lease that was not available when its operation completed.
     Grant(Grant),
@@ -374,13 +374,13 @@ pub enum FromMds {
     /// Confirms that a lease was returned.
     ReturnOk { ino: InodeId, epoch: LeaseEpoch },
     /// Revokes a lease. The reply is `RevokeAck`.
-    Gone {
+    Revoke {
         ino: InodeId,
         /// All leases up to this epoch are revoked.
         epoch: LeaseEpoch,
     },
     /// The committed view of a chunk.
-    Record {
+    ViewUpdate {
         ino: InodeId,
         /// The epoch of the lease whose holder this is for.
         epoch: LeaseEpoch,
@@ -392,9 +392,9 @@ pub enum FromMds {
     /// The inode has lost its last link and is retained as an orphan for the session. The client releases it with
     /// [`MetaOp::Forget`] on the last close. If the inode is not open, the client releases it immediately, unless an
     /// operation that may have created or retained it is still in flight. Repeated on each renewal.
-    Nameless { ino: InodeId },
+    Orphaned { ino: InodeId },
     /// The reply to `Scrub`: every chunk server will scrub all its data.
-    Scrubbing {
+    ScrubStarted {
         /// Echoed from the request.
         id: u64,
         /// The number assigned to the scrub.
@@ -407,7 +407,7 @@ pub enum FromMds {
         report: Box<crate::status::ClusterReport>,
     },
     /// Requests the current file size from a write proxy, which retains its lease. The reply is `FileEndReply`.
-    Tell {
+    QueryFileEnd {
         ino: InodeId,
         epoch: LeaseEpoch,
         /// Echoed in the reply.
@@ -420,14 +420,14 @@ pub enum FromMds {
         /// The share epoch, which every operation must name. It is higher than the epoch of every earlier grant.
         share: LeaseEpoch,
         /// The write proxy.
-        steward: Incarnation,
+        proxy: Incarnation,
         /// The address of the write proxy, as `host:port`.
         addr: String,
         /// The file's attributes. The size is a lower bound.
         attr: Attr,
         layout: Layout,
         /// Chunks with higher ids are created after this message.
-        chunks: ChunkId,
+        newest_chunk: ChunkId,
     },
     /// A queued lock request was granted. The message may be lost, because the client also polls with
     /// [`MetaOp::Waiting`].
@@ -437,7 +437,7 @@ pub enum FromMds {
     },
     /// Attributes that the session may have cached are about to change, so it must drop them. The reply is
     /// `InvalidateAck`.
-    Forget {
+    InvalidateAttrs {
         /// The leader's Raft term.
         term: Term,
         /// Numbers the invalidations sent to this session in this term.

@@ -4,7 +4,7 @@ use crate::data::{DataCtl, DataMsg, RelayMsg, WriteMsg};
 use crate::frame::{FRAME_HEADER_LEN, FrameHeader};
 use crate::health::HealthMsg;
 use crate::hello::{Features, Hello};
-use crate::integrity::{Care, MendMsg};
+use crate::integrity::{IntegrityMsg, RepairReply};
 use crate::meta::{FromMds, ToMds};
 use crate::raft::RaftMessage;
 use crate::server::{CsToMds, MdsToCs};
@@ -26,7 +26,7 @@ pub enum Msg {
     /// CS → lease holder: the reply to a read.
     Read(DataMsg),
     /// CS → CS: data for a join, merge or replacement.
-    Copy(DataMsg),
+    ReplicaData(DataMsg),
     /// Replica requests and replies without a payload.
     Data(DataCtl),
     /// Client → MDS.
@@ -40,9 +40,9 @@ pub enum Msg {
     /// MDS → MDS.
     Raft(Box<RaftMessage>),
     /// Scrubbing and repair, without a payload.
-    Care(Care),
+    Integrity(IntegrityMsg),
     /// CS → CS: blocks requested by checksum for a repair.
-    Mend(MendMsg),
+    Repair(RepairReply),
     /// Between the shared writers of a file and their write proxy.
     Share(ShareMsg),
     /// Authentication and key management. The link layer handles these itself.
@@ -64,15 +64,15 @@ mod opcode {
     pub const HELLO: u16 = 1;
     pub const WRITE: u16 = 2;
     pub const READ: u16 = 3;
-    pub const COPY: u16 = 4;
+    pub const REPLICA_DATA: u16 = 4;
     pub const DATA: u16 = 5;
     pub const TO_MDS: u16 = 6;
     pub const FROM_MDS: u16 = 7;
     pub const CS_TO_MDS: u16 = 8;
     pub const MDS_TO_CS: u16 = 9;
     pub const RAFT: u16 = 10;
-    pub const CARE: u16 = 11;
-    pub const MEND: u16 = 12;
+    pub const INTEGRITY: u16 = 11;
+    pub const REPAIR: u16 = 12;
     pub const SHARE: u16 = 13;
     pub const TRUST: u16 = 14;
     pub const RELAY: u16 = 15;
@@ -83,22 +83,22 @@ impl Msg {
     /// Encodes the message as a frame.
     pub fn encode(&self) -> Encoded {
         match self {
-            Msg::Hello(m) => plain(opcode::HELLO, m, Bytes::new()),
-            Msg::Write(m) => write(opcode::WRITE, head(&()), m),
-            Msg::Relay(m) => write(opcode::RELAY, head(&(m.holder, &m.onward)), &m.write),
-            Msg::Read(m) => plain(opcode::READ, m, m.payload.clone()),
-            Msg::Copy(m) => plain(opcode::COPY, m, m.payload.clone()),
-            Msg::Data(m) => plain(opcode::DATA, m, Bytes::new()),
-            Msg::ToMds(m) => plain(opcode::TO_MDS, m, Bytes::new()),
-            Msg::FromMds(m) => plain(opcode::FROM_MDS, m, Bytes::new()),
-            Msg::CsToMds(m) => plain(opcode::CS_TO_MDS, m, Bytes::new()),
-            Msg::MdsToCs(m) => plain(opcode::MDS_TO_CS, m, Bytes::new()),
-            Msg::Raft(m) => plain(opcode::RAFT, m, Bytes::new()),
-            Msg::Care(m) => plain(opcode::CARE, m, Bytes::new()),
-            Msg::Mend(m) => plain(opcode::MEND, m, m.payload.clone()),
-            Msg::Share(m) => plain(opcode::SHARE, m, m.payload.clone()),
-            Msg::Trust(m) => plain(opcode::TRUST, m, Bytes::new()),
-            Msg::Health(m) => plain(opcode::HEALTH, m, Bytes::new()),
+            Msg::Hello(m) => encode_postcard(opcode::HELLO, m, Bytes::new()),
+            Msg::Write(m) => encode_write(opcode::WRITE, encode_head(&()), m),
+            Msg::Relay(m) => encode_write(opcode::RELAY, encode_head(&(m.holder, &m.onward)), &m.write),
+            Msg::Read(m) => encode_postcard(opcode::READ, m, m.payload.clone()),
+            Msg::ReplicaData(m) => encode_postcard(opcode::REPLICA_DATA, m, m.payload.clone()),
+            Msg::Data(m) => encode_postcard(opcode::DATA, m, Bytes::new()),
+            Msg::ToMds(m) => encode_postcard(opcode::TO_MDS, m, Bytes::new()),
+            Msg::FromMds(m) => encode_postcard(opcode::FROM_MDS, m, Bytes::new()),
+            Msg::CsToMds(m) => encode_postcard(opcode::CS_TO_MDS, m, Bytes::new()),
+            Msg::MdsToCs(m) => encode_postcard(opcode::MDS_TO_CS, m, Bytes::new()),
+            Msg::Raft(m) => encode_postcard(opcode::RAFT, m, Bytes::new()),
+            Msg::Integrity(m) => encode_postcard(opcode::INTEGRITY, m, Bytes::new()),
+            Msg::Repair(m) => encode_postcard(opcode::REPAIR, m, m.payload.clone()),
+            Msg::Share(m) => encode_postcard(opcode::SHARE, m, m.payload.clone()),
+            Msg::Trust(m) => encode_postcard(opcode::TRUST, m, Bytes::new()),
+            Msg::Health(m) => encode_postcard(opcode::HEALTH, m, Bytes::new()),
         }
     }
 
@@ -107,46 +107,46 @@ impl Msg {
     /// This verifies the body's CRC. The checksums of payload blocks are verified by the code that stores or uses them.
     pub fn decode(header: &FrameHeader, body: &[u8], payload: Bytes) -> Result<Msg, DecodeError> {
         if body.len() != header.body_len as usize || payload.len() != header.payload_len as usize {
-            return Err(DecodeError::Short);
+            return Err(DecodeError::Truncated);
         }
         if checksum::crc32c(body) != header.body_crc {
             return Err(DecodeError::BodyCrc);
         }
-        let carries = [opcode::WRITE, opcode::RELAY, opcode::READ, opcode::COPY, opcode::MEND, opcode::SHARE]
+        let carries = [opcode::WRITE, opcode::RELAY, opcode::READ, opcode::REPLICA_DATA, opcode::REPAIR, opcode::SHARE]
             .contains(&header.opcode);
         if !carries && !payload.is_empty() {
             return Err(DecodeError::Field("payload"));
         }
         Ok(match header.opcode {
-            opcode::HELLO => Msg::Hello(Box::new(from(body)?)),
+            opcode::HELLO => Msg::Hello(Box::new(decode_postcard(body)?)),
             opcode::WRITE => Msg::Write(decode_write(body, payload)?),
             opcode::RELAY => Msg::Relay(Box::new(decode_relay(body, payload)?)),
             opcode::READ => Msg::Read(decode_data(body, payload)?),
-            opcode::COPY => Msg::Copy(decode_data(body, payload)?),
-            opcode::DATA => Msg::Data(from(body)?),
-            opcode::TO_MDS => Msg::ToMds(from(body)?),
-            opcode::FROM_MDS => Msg::FromMds(from(body)?),
-            opcode::CS_TO_MDS => Msg::CsToMds(from(body)?),
-            opcode::MDS_TO_CS => Msg::MdsToCs(from(body)?),
-            opcode::RAFT => Msg::Raft(Box::new(from(body)?)),
-            opcode::CARE => Msg::Care(from(body)?),
-            opcode::MEND => {
-                let m: MendMsg = from(body)?;
-                if payload.len() != m.given.len() * types::BLOCK as usize {
+            opcode::REPLICA_DATA => Msg::ReplicaData(decode_data(body, payload)?),
+            opcode::DATA => Msg::Data(decode_postcard(body)?),
+            opcode::TO_MDS => Msg::ToMds(decode_postcard(body)?),
+            opcode::FROM_MDS => Msg::FromMds(decode_postcard(body)?),
+            opcode::CS_TO_MDS => Msg::CsToMds(decode_postcard(body)?),
+            opcode::MDS_TO_CS => Msg::MdsToCs(decode_postcard(body)?),
+            opcode::RAFT => Msg::Raft(Box::new(decode_postcard(body)?)),
+            opcode::INTEGRITY => Msg::Integrity(decode_postcard(body)?),
+            opcode::REPAIR => {
+                let m: RepairReply = decode_postcard(body)?;
+                if payload.len() != m.blocks.len() * types::BLOCK as usize {
                     return Err(DecodeError::Field("payload"));
                 }
-                Msg::Mend(MendMsg { payload, ..m })
+                Msg::Repair(RepairReply { payload, ..m })
             }
-            opcode::SHARE => Msg::Share(from::<ShareMsg>(body)?.carrying(payload)?),
-            opcode::TRUST => Msg::Trust(from(body)?),
-            opcode::HEALTH => Msg::Health(from(body)?),
+            opcode::SHARE => Msg::Share(decode_postcard::<ShareMsg>(body)?.attach_payload(payload)?),
+            opcode::TRUST => Msg::Trust(decode_postcard(body)?),
+            opcode::HEALTH => Msg::Health(decode_postcard(body)?),
             _ => return Err(DecodeError::Field("opcode")),
         })
     }
 
     /// Whether the message administers the cluster (its servers or its password) rather than accessing files. A host
     /// with a client-only key may not send it.
-    pub fn is_for_operators(&self) -> bool {
+    pub fn is_admin(&self) -> bool {
         match self {
             Msg::ToMds(ToMds::Meta { op, .. }) => op.is_for_operators(),
             Msg::ToMds(ToMds::Death { node, .. }) => !matches!(node, types::NodeId::Client(_)),
@@ -174,24 +174,24 @@ impl Msg {
 }
 
 /// Returns a buffer with space reserved for the frame header, followed by the encoding of `m`.
-fn head<T: Serialize>(m: &T) -> Vec<u8> {
+fn encode_head<T: Serialize>(m: &T) -> Vec<u8> {
     // The capacity covers the most frequent messages: the head of a small write, and anything shorter.
     let mut head = Vec::with_capacity(FRAME_HEADER_LEN + WRITE_HEADER_LEN + 16);
     head.resize(FRAME_HEADER_LEN, 0);
     postcard::to_extend(m, head).expect("all message types are serializable with postcard")
 }
 
-fn plain<T: Serialize>(opcode: u16, m: &T, payload: Bytes) -> Encoded {
-    finish(opcode, head(m), payload)
+fn encode_postcard<T: Serialize>(opcode: u16, m: &T, payload: Bytes) -> Encoded {
+    finish_frame(opcode, encode_head(m), payload)
 }
 
-fn write(opcode: u16, mut head: Vec<u8>, m: &WriteMsg) -> Encoded {
+fn encode_write(opcode: u16, mut head: Vec<u8>, m: &WriteMsg) -> Encoded {
     head.extend_from_slice(&m.header.encode());
     head.extend(m.crcs.iter().flat_map(|c| c.to_le_bytes()));
-    finish(opcode, head, m.payload.clone())
+    finish_frame(opcode, head, m.payload.clone())
 }
 
-fn finish(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
+fn finish_frame(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
     let body = &head[FRAME_HEADER_LEN..];
     let header = FrameHeader {
         opcode,
@@ -203,7 +203,7 @@ fn finish(opcode: u16, mut head: Vec<u8>, payload: Bytes) -> Encoded {
     Encoded { head: head.into(), payload }
 }
 
-fn from<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
+fn decode_postcard<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     match postcard::take_from_bytes(body) {
         Ok((m, [])) => Ok(m),
         Ok(_) => Err(DecodeError::Field("body length")),
@@ -216,7 +216,7 @@ fn decode_write(body: &[u8], payload: Bytes) -> Result<WriteMsg, DecodeError> {
     let crcs = &body[WRITE_HEADER_LEN..];
     let data = header.kind == WriteKind::Data;
     if !matches!(header.kind, WriteKind::Data | WriteKind::Zero | WriteKind::Discard)
-        || header.has(crate::flags::REDIRECTED)
+        || header.has_flag(crate::flags::REDIRECTED)
     {
         return Err(DecodeError::Field("kind"));
     }
@@ -231,14 +231,14 @@ fn decode_write(body: &[u8], payload: Bytes) -> Result<WriteMsg, DecodeError> {
 fn decode_relay(body: &[u8], payload: Bytes) -> Result<RelayMsg, DecodeError> {
     let ((holder, onward), rest): ((_, Vec<_>), _) =
         postcard::take_from_bytes(body).map_err(|_| DecodeError::Field("body"))?;
-    if onward.len() > RelayMsg::ONWARD_MAX {
+    if onward.len() > RelayMsg::MAX_HOPS {
         return Err(DecodeError::Field("relay chain"));
     }
     Ok(RelayMsg { write: decode_write(rest, payload)?, holder, onward })
 }
 
 fn decode_data(body: &[u8], payload: Bytes) -> Result<DataMsg, DecodeError> {
-    let m: DataMsg = from(body)?;
+    let m: DataMsg = decode_postcard(body)?;
     if payload.len() != m.crcs.len() * types::BLOCK as usize {
         return Err(DecodeError::Field("payload"));
     }

@@ -1,7 +1,7 @@
 //! Namespace operations and their results. Every modifying operation is committed through the Raft log, with a
 //! timestamp assigned by the leader.
 
-use crate::locks::{Family, Lock, LockAnswer, LockOwner};
+use crate::locks::{Lock, LockFamily, LockOwner, LockResult};
 use crate::trust::Secret;
 use serde::{Deserialize, Serialize};
 use types::{InodeId, Layout, LayoutChange, LeaseEpoch, Nanos, SessionId};
@@ -293,7 +293,7 @@ pub enum MetaOp {
     /// Acquires a lock, replacing any lock that its owner holds on the same bytes. Returns `Lock`.
     Lock {
         ino: InodeId,
-        family: Family,
+        family: LockFamily,
         /// The owner must belong to the calling session.
         lock: Lock,
         /// If set, a conflicting request is queued under this number, unless it would deadlock. If `None`, the request
@@ -303,7 +303,7 @@ pub enum MetaOp {
     /// Releases an owner's locks on a byte range. Returns `Done`.
     Unlock {
         ino: InodeId,
-        family: Family,
+        family: LockFamily,
         /// The owner must belong to the calling session.
         owner: LockOwner,
         /// The first byte of the range.
@@ -315,16 +315,16 @@ pub enum MetaOp {
     /// already been granted.
     Unwait {
         ino: InodeId,
-        family: Family,
+        family: LockFamily,
         /// Identifies the lock wait within the session.
         number: u64,
     },
     /// Tests for a conflicting lock. Returns `Lock`, with `Busy` or `Held`.
-    TestLock { ino: InodeId, family: Family, lock: Lock },
+    TestLock { ino: InodeId, family: LockFamily, lock: Lock },
     /// Polls a queued lock request. Returns `Lock`, with `Waits` or `Held`.
     Waiting {
         ino: InodeId,
-        family: Family,
+        family: LockFamily,
         /// The session that queued the request.
         session: SessionId,
         /// Identifies the lock wait within the session.
@@ -444,11 +444,11 @@ impl MetaOp {
 
 /// How long a client may cache attributes, by its own clock, from when it sent the request. Later replies can extend
 /// this.
-pub const KEPT: Nanos = Nanos::from_secs(1);
+pub const ATTR_CACHE_TTL: Nanos = Nanos::from_secs(1);
 
 /// Returns the inodes whose current attributes a reply conveys. The client and the leader must agree on this set,
 /// because the leader invalidates exactly what it believes the client has cached.
-pub fn told(op: &MetaOp, outcome: &Result<MetaOutcome, MetaError>) -> Vec<InodeId> {
+pub fn cacheable_inodes(op: &MetaOp, outcome: &Result<MetaOutcome, MetaError>) -> Vec<InodeId> {
     match (op, outcome) {
         // A client that caches a listing must be notified when the directory changes.
         (MetaOp::Readdir { ino, .. }, Ok(MetaOutcome::Names { entries, .. })) => {
@@ -528,7 +528,7 @@ pub enum MetaOutcome {
     /// The id of a new chunk server, and the cluster id.
     Cs(types::CsId, types::ClusterId),
     /// The result of a lock operation.
-    Lock(LockAnswer),
+    Lock(LockResult),
     /// The configuration that a new metadata server needs in order to join.
     Mds {
         /// The id of the new server.

@@ -1,10 +1,10 @@
 //! Messages between metadata servers and chunk servers.
 
-use crate::data::{CopyReport, OpDone, RangeRec};
+use crate::data::{CompletedOp, RecordRange, ReplicaReport};
 use crate::load::Load;
 use serde::{Deserialize, Serialize};
 use types::{
-    BootVerifier, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, MdsId, Member, Nanos, NodeId, Seq, SessionId, Term,
+    BootVerifier, ChunkId, CsId, Incarnation, LeaseEpoch, MdsId, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, Term,
 };
 
 /// The space usage of a chunk server.
@@ -17,7 +17,7 @@ pub struct Space {
     /// Bytes used by journals, page maps and superblocks.
     pub overhead: u64,
     /// The number of replicas stored.
-    pub copies: u64,
+    pub replicas: u64,
     /// The number of unclean replicas.
     pub unclean: u64,
     /// Bytes fetched from other servers for resyncs and merges since the server started.
@@ -28,7 +28,7 @@ pub struct Space {
 
 /// The fixed cost of creating a replica (three flushes on its server and two Raft commits), expressed as an equivalent
 /// number of bytes.
-pub const COPY_COST: u64 = 1 << 20;
+pub const REPLICA_OVERHEAD_BYTES: u64 = 1 << 20;
 
 /// The location and tier of a chunk server, used for placement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub enum CsToMds {
         space: Space,
         /// The incarnation and listen address of the write proxy in the server's process. The incarnation is `NONE` if
         /// there is no proxy.
-        steward: (Incarnation, String),
+        proxy: (Incarnation, String),
     },
     /// One part of the list of the server's replicas. The server is fully available after the last part. The reply is
     /// `InventoryOk`.
@@ -72,9 +72,9 @@ pub enum CsToMds {
         part: u32,
         /// This is the last part.
         last: bool,
-        copies: Vec<(ChunkId, CopyId)>,
+        replicas: Vec<(ChunkId, ReplicaId)>,
         /// The listed chunks whose replicas are unclean or still joining, and so cannot be relied on.
-        doubtful: Vec<ChunkId>,
+        unusable: Vec<ChunkId>,
     },
     /// Reports that the server is alive. The reply is `HeartbeatOk`.
     Heartbeat {
@@ -84,11 +84,11 @@ pub enum CsToMds {
         /// The load on the server's disk.
         load: Load,
         /// A problem to show to operators; empty if the server is healthy.
-        trouble: String,
+        last_error: String,
         /// Chunks whose newest record is several seconds old and that the writer still has not declared stable.
         tails: Vec<ChunkId>,
         /// Joining replicas that are being resynced, with the bytes fetched so far.
-        filling: Vec<(ChunkId, u64)>,
+        resyncing: Vec<(ChunkId, u64)>,
         /// A lower bound on the age of the oldest outstanding disk request.
         stalled: Nanos,
     },
@@ -99,7 +99,7 @@ pub enum CsToMds {
         /// The epoch of the fence.
         epoch: LeaseEpoch,
         /// Replicas that have a tail, are unclean or joining, or whose newest record was written by that session.
-        reports: Vec<CopyReport>,
+        reports: Vec<ReplicaReport>,
     },
     /// The reply to `FenceChunk`.
     Fenced {
@@ -107,22 +107,22 @@ pub enum CsToMds {
         incarnation: Incarnation,
         /// The epoch of the fence.
         epoch: LeaseEpoch,
-        report: CopyReport,
+        report: ReplicaReport,
     },
     /// The reply to `MarkClean`.
-    Cleared {
+    MarkedClean {
         cs: CsId,
         /// The epoch of the fence.
         epoch: LeaseEpoch,
         /// The replica is now clean.
         ok: bool,
-        report: CopyReport,
+        report: ReplicaReport,
     },
     /// The reply to `Converge`.
     Converged {
         cs: CsId,
         chunk: ChunkId,
-        copy: CopyId,
+        replica: ReplicaId,
         /// The epoch of the fence.
         epoch: LeaseEpoch,
         /// `true` if the merge is durable. `false` if fetching the data failed and the takeover must start over.
@@ -136,19 +136,19 @@ pub enum CsToMds {
         /// `true` if the new replica is complete and durable, `false` if it could not be fetched from the source.
         ok: bool,
         /// The state of the new replica.
-        report: CopyReport,
+        report: ReplicaReport,
     },
     /// The reply to `Delete`: the replica no longer exists.
-    Deleted { cs: CsId, chunk: ChunkId, copy: CopyId },
+    Deleted { cs: CsId, chunk: ChunkId, replica: ReplicaId },
     /// The reply to `Verify`.
-    Vouched {
+    Verified {
         cs: CsId,
         incarnation: Incarnation,
         /// Echoed from the request.
         number: u64,
         /// The requested replicas that are present, clean and complete, and on which every write acknowledged before
         /// the request is durable.
-        copies: Vec<(ChunkId, CopyId)>,
+        replicas: Vec<(ChunkId, ReplicaId)>,
     },
     /// Precedes every Register, so that the leader can tell whether the store is an older copy.
     Lineage {
@@ -218,7 +218,7 @@ pub enum MdsToCs {
         /// Chunk server settings that differ from their defaults, as (name, value).
         settings: Vec<(String, String)>,
         /// The rate limit for resync traffic in bytes per second, or `None` for no limit.
-        allowance: Option<u64>,
+        rate_limit: Option<u64>,
     },
     /// The server id was removed or never allocated. The server must not serve requests.
     Unknown { cs: CsId },
@@ -238,7 +238,7 @@ pub enum MdsToCs {
         /// The epoch of the fence.
         epoch: LeaseEpoch,
         /// The replica that the leader expects on this server.
-        copy: CopyId,
+        replica: ReplicaId,
         /// The replica is the chunk's initial one. If it has never been written, the server creates it empty.
         initial: bool,
         /// The session whose read leases must expire first; `NONE` means all sessions.
@@ -246,11 +246,11 @@ pub enum MdsToCs {
     },
     /// Marks an unclean replica as clean if it ends at the same record as a clean one, and fences it like `FenceChunk`.
     /// The reply is `MarkedClean`.
-    Clear {
+    MarkClean {
         chunk: ChunkId,
         /// The epoch of the fence.
         epoch: LeaseEpoch,
-        copy: CopyId,
+        replica: ReplicaId,
         /// The session whose read leases must expire first; `NONE` means all sessions.
         against: SessionId,
         /// The epoch of the clean replica's newest record.
@@ -264,15 +264,15 @@ pub enum MdsToCs {
         chunk: ChunkId,
         /// The epoch of the fence.
         epoch: LeaseEpoch,
-        copy: CopyId,
+        replica: ReplicaId,
         /// The replica whose content is authoritative.
         winner: Member,
         /// The record at which all replicas end after the merge.
         last: Seq,
         /// The union of the tails of all replicas.
-        ranges: Vec<RangeRec>,
+        ranges: Vec<RecordRange>,
         /// The shared writers' operations that the winner has recorded.
-        ops: Vec<OpDone>,
+        ops: Vec<CompletedOp>,
     },
     /// Creates a durable new replica from `source`, replacing `supersedes`. The reply is `Replaced`.
     Replace {
@@ -280,16 +280,16 @@ pub enum MdsToCs {
         /// The epoch of the fence.
         epoch: LeaseEpoch,
         /// The id of the new replica.
-        copy: CopyId,
+        replica: ReplicaId,
         /// The replica that may be destroyed, or `NONE` if the server has none.
-        supersedes: CopyId,
+        supersedes: ReplicaId,
         /// The replica to copy. If it is `supersedes` on this server, that replica gets the new id and becomes clean.
         source: Member,
     },
     /// Deletes the replica with exactly this id. The reply is `Deleted`.
     Delete {
         chunk: ChunkId,
-        copy: CopyId,
+        replica: ReplicaId,
         /// The sender's term. The server ignores the request if it has seen a higher one.
         term: Term,
         /// The chunk itself was deleted, so no other replica will remain. This one is moved to the trash.
@@ -299,10 +299,10 @@ pub enum MdsToCs {
     Dropped { cs: CsId },
     /// Other replicas of these chunks are about to be deleted. The server flushes and reports which of its own are
     /// intact. The reply is `Verified`.
-    Vouch {
+    Verify {
         /// Echoed in the reply.
         number: u64,
-        copies: Vec<(ChunkId, CopyId)>,
+        replicas: Vec<(ChunkId, ReplicaId)>,
     },
     /// Checks that the server is alive after a lease holder reported a timeout. The reply is `Heartbeat`.
     Probe,

@@ -7,124 +7,124 @@ pub struct Setting {
     /// A dotted name whose first component is the kind of node that uses the setting.
     pub name: &'static str,
     /// The value that applies until an operator sets one.
-    pub usual: u64,
+    pub default: u64,
     /// The minimum and maximum, inclusive.
     pub range: (u64, u64),
     /// The help text shown to users.
-    pub what: &'static str,
+    pub description: &'static str,
 }
 
 /// The log level of metadata servers.
 pub const MDS_LOG: Setting = Setting {
     name: "mds.log.level",
-    usual: 0,
+    default: 0,
     range: (0, 4),
-    what: "Log level of metadata servers: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 \
+    description: "Log level of metadata servers: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 \
          adds every message. 0 uses the level that each server was started with.",
 };
 /// The log level of chunk servers.
 pub const CS_LOG: Setting = Setting {
     name: "cs.log.level",
-    usual: 0,
+    default: 0,
     range: (0, 4),
-    what: "Log level of chunk servers: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 \
+    description: "Log level of chunk servers: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 \
          adds every message. 0 uses the level that each server was started with.",
 };
 /// The log level of mounts.
 pub const CLIENT_LOG: Setting = Setting {
     name: "client.log.level",
-    usual: 0,
+    default: 0,
     range: (0, 4),
-    what: "Log level of mounts: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 adds \
+    description: "Log level of mounts: 1 logs starts and failures, 2 adds events, 3 adds load statistics, 4 adds \
          every message. 0 means level 2.",
 };
 /// The space reserved on each chunk server, in percent.
 pub const FILL_MARGIN: Setting = Setting {
     name: "mds.alloc.fill_margin",
-    usual: 5,
+    default: 5,
     range: (1, 50),
-    what: "Percentage of each chunk server's space that is not used for new replicas.",
+    description: "Percentage of each chunk server's space that is not used for new replicas.",
 };
 /// The space reserved on each chunk server, in MiB.
 pub const FREE_MARGIN: Setting = Setting {
     name: "mds.alloc.free_space_margin",
-    usual: 0,
+    default: 0,
     range: (0, 1 << 30),
-    what: "MiB of each chunk server's space that is not used for new replicas, if this is more than \
+    description: "MiB of each chunk server's space that is not used for new replicas, if this is more than \
          `mds.alloc.fill_margin`.",
 };
 /// Whether replicas may spill over to other tiers.
 pub const STRICT_TIER: Setting = Setting {
     name: "mds.alloc.strict_tier",
-    usual: 0,
+    default: 0,
     range: (0, 1),
-    what: "1 places replicas only on their file's tier. 0 uses other tiers while that tier is full and moves \
+    description: "1 places replicas only on their file's tier. 0 uses other tiers while that tier is full and moves \
          the replicas back later.",
 };
 /// Limits the impact of recovery traffic on clients.
 pub const LATENCY_GROWTH: Setting = Setting {
     name: "mds.recovery.latency_growth",
-    usual: 100,
+    default: 100,
     range: (0, 10_000),
-    what: "Percentage by which the 99th percentile of client latency may increase while replicas are being \
+    description: "Percentage by which the 99th percentile of client latency may increase while replicas are being \
          rebuilt or moved. 0 means no limit.",
 };
 /// The retention time of deleted chunks.
 pub const TRASH_HOURS: Setting = Setting {
     name: "cs.trash.hours",
-    usual: 168,
+    default: 168,
     range: (0, 87_600),
-    what: "Hours for which a chunk server retains the chunks of deleted files, unless it needs the space. 0 \
+    description: "Hours for which a chunk server retains the chunks of deleted files, unless it needs the space. 0 \
          deletes them immediately.",
 };
-const fn paused(name: &'static str) -> Setting {
+const fn pause_setting(name: &'static str) -> Setting {
     Setting {
         name,
-        usual: 0,
+        default: 0,
         range: (0, 1),
-        what: "1 pauses this background job. Set by `jobs pause` and `jobs resume`.",
+        description: "1 pauses this background job. Set by `jobs pause` and `jobs resume`.",
     }
 }
 /// The settings that pause background jobs, in the order of [`Job::ALL`](crate::jobs::Job::ALL).
 pub const PAUSED: [Setting; 6] = [
-    paused("mds.pause.replicate"),
-    paused("mds.pause.release"),
-    paused("mds.pause.relocate"),
-    paused("mds.pause.balance"),
-    paused("mds.pause.trim"),
-    paused("cs.pause.scrub"),
+    pause_setting("mds.pause.replicate"),
+    pause_setting("mds.pause.release"),
+    pause_setting("mds.pause.relocate"),
+    pause_setting("mds.pause.balance"),
+    pause_setting("mds.pause.trim"),
+    pause_setting("cs.pause.scrub"),
 ];
 /// The time after which an unresponsive chunk server is considered offline.
-pub const OFFLINE: Setting = Setting {
+pub const OFFLINE_TIMEOUT: Setting = Setting {
     name: "mds.wd.offline_tout",
-    usual: 300_000,
+    default: 300_000,
     range: (5_000, 7 * 86_400_000),
-    what: "Milliseconds without a response after which a chunk server is offline and its chunks are \
+    description: "Milliseconds without a response after which a chunk server is offline and its chunks are \
          re-replicated on other servers.",
 };
 /// The grace period for a chunk server to restart.
-pub const RESTART: Setting = Setting {
+pub const RESTART_TIMEOUT: Setting = Setting {
     name: "mds.wd.restart_tout",
-    usual: 60_000,
+    default: 60_000,
     range: (0, 86_400_000),
-    what: "Milliseconds that a chunk server may be down before chunks written in the meantime are \
+    description: "Milliseconds that a chunk server may be down before chunks written in the meantime are \
          re-replicated on other servers. Chunks with a single remaining replica are re-replicated without \
          delay.",
 };
 /// The number of offline hosts above which recovery is suspended.
-pub const OFFLINE_HOSTS: Setting = Setting {
+pub const MAX_OFFLINE_HOSTS: Setting = Setting {
     name: "mds.wd.max_offline_cs_hosts",
-    usual: 2,
+    default: 2,
     range: (0, 100_000),
-    what: "Recovery is suspended if chunk servers on more than this many hosts are offline, because the cause \
+    description: "Recovery is suspended if chunk servers on more than this many hosts are offline, because the cause \
          may be a network failure. 0 means no limit.",
 };
 /// The scrub interval.
 pub const SCRUB_DAYS: Setting = Setting {
     name: "cs.scrub.days",
-    usual: 0,
+    default: 0,
     range: (0, 3650),
-    what: "Days within which a chunk server scrubs all its data. 0 uses the value in each server's own \
+    description: "Days within which a chunk server scrubs all its data. 0 uses the value in each server's own \
          configuration.",
 };
 
@@ -145,18 +145,18 @@ pub const ALL: [Setting; 18] = [
     PAUSED[0],
     PAUSED[4],
     LATENCY_GROWTH,
-    OFFLINE_HOSTS,
-    OFFLINE,
-    RESTART,
+    MAX_OFFLINE_HOSTS,
+    OFFLINE_TIMEOUT,
+    RESTART_TIMEOUT,
 ];
 
 impl Setting {
     /// Returns the setting with the given name, if any.
-    pub fn named(name: &str) -> Option<&'static Setting> {
+    pub fn from_name(name: &str) -> Option<&'static Setting> {
         ALL.iter().find(|s| s.name == name)
     }
     /// Parses and validates a value. The error states the allowed range.
-    pub fn read(&self, text: &str) -> Result<u64, String> {
+    pub fn parse(&self, text: &str) -> Result<u64, String> {
         let (least, most) = self.range;
         let value = text.trim().parse().ok().filter(|v| (least..=most).contains(v));
         value.ok_or_else(|| {
@@ -164,9 +164,9 @@ impl Setting {
         })
     }
     /// Returns this setting's value in a list of (name, value) pairs, or the default if it is missing or invalid.
-    pub fn of<'a>(&self, set: impl IntoIterator<Item = &'a (String, String)>) -> u64 {
+    pub fn value_in<'a>(&self, set: impl IntoIterator<Item = &'a (String, String)>) -> u64 {
         let value = set.into_iter().find(|(name, _)| name == self.name);
-        value.and_then(|(_, text)| self.read(text).ok()).unwrap_or(self.usual)
+        value.and_then(|(_, text)| self.parse(text).ok()).unwrap_or(self.default)
     }
 }
 
@@ -178,11 +178,14 @@ mod tests {
     fn settings_are_sorted_and_validated() {
         assert!(ALL.windows(2).all(|w| w[0].name < w[1].name), "settings must be sorted and unique");
         for s in &ALL {
-            assert_eq!((Setting::named(s.name), s.read(&s.usual.to_string())), (Some(s), Ok(s.usual)));
-            assert!(s.read(&(s.range.1 + 1).to_string()).is_err() && s.read("-1").is_err() && s.read("").is_err());
-            assert!(s.what.ends_with('.'));
+            assert_eq!((Setting::from_name(s.name), s.parse(&s.default.to_string())), (Some(s), Ok(s.default)));
+            assert!(s.parse(&(s.range.1 + 1).to_string()).is_err() && s.parse("-1").is_err() && s.parse("").is_err());
+            assert!(s.description.ends_with('.'));
         }
         let set = [("mds.wd.offline_tout".to_string(), "9000".to_string()), (FILL_MARGIN.name.into(), "99".into())];
-        assert_eq!((OFFLINE.of(&set), FILL_MARGIN.of(&set), SCRUB_DAYS.of(&set)), (9000, 5, 0));
+        assert_eq!(
+            (OFFLINE_TIMEOUT.value_in(&set), FILL_MARGIN.value_in(&set), SCRUB_DAYS.value_in(&set)),
+            (9000, 5, 0)
+        );
     }
 }

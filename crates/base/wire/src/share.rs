@@ -13,14 +13,14 @@ pub enum Sharing {
     #[default]
     No,
     /// The session writes through a write proxy when the leader assigns one.
-    Sharer,
+    SharedWriter,
     /// The session holds leases on behalf of shared writers.
-    Steward,
+    WriteProxy,
 }
 
 /// Identifies the record that carried out an operation, so that it can be flushed later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Placed {
+pub struct RecordLocation {
     pub chunk: ChunkId,
     /// The index of the chunk within the file.
     pub index: u32,
@@ -33,11 +33,11 @@ pub struct Placed {
 /// The state of the file when an operation was first attempted. A later truncation may have removed the chunks that
 /// recorded whether the operation was executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Begun {
+pub struct FirstAttempt {
     /// The number of times the file has been truncated.
     pub truncate_gen: u32,
     /// Chunks with higher ids were created later.
-    pub chunks: ChunkId,
+    pub newest_chunk: ChunkId,
 }
 
 /// An operation that a shared writer requests.
@@ -70,7 +70,7 @@ pub enum ShareOp {
     /// Makes all acknowledged writes durable, including these records.
     Flush {
         /// Records that were not yet durable when they were acknowledged to the shared writer.
-        records: Vec<Placed>,
+        records: Vec<RecordLocation>,
     },
 }
 
@@ -91,17 +91,17 @@ pub enum ShareError {
 
 /// The result of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ShareSaid {
+pub enum ShareReply {
     /// The data was written.
     Written {
         /// The file offset of the first byte.
         at: u64,
         /// A lower bound on the file size.
         end: u64,
-        placed: Placed,
+        location: RecordLocation,
     },
     /// The comparison failed, and nothing was written.
-    Differs {
+    Mismatch {
         /// The offset of the first differing byte, relative to the start of the range.
         at: u64,
     },
@@ -113,9 +113,9 @@ pub enum ShareSaid {
     Failed(ShareError),
     /// The sender is not, or is no longer, the file's write proxy; the leader knows the current one. The next lease
     /// holder determines whether the operation was executed.
-    Over,
+    Ended,
     /// The shared writer must acquire its own lease, and then determine whether the operation was executed.
-    Alone,
+    NeedsLease,
     /// Like [`ShareReply::Ended`], but this proxy guarantees that it has not executed the operation and will not
     /// execute this attempt.
     Refused,
@@ -125,9 +125,9 @@ pub enum ShareSaid {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ShareCtl {
     /// Shared writer → write proxy.
-    Ask(ShareOp),
+    Request(ShareOp),
     /// Write proxy → shared writer.
-    Answer(ShareSaid),
+    Reply(ShareReply),
 }
 
 /// A message between a shared writer and a write proxy.
@@ -141,7 +141,7 @@ pub struct ShareMsg {
     pub op: OpId,
     /// The file's truncation generation, as announced by the leader with the share.
     pub truncate_gen: u32,
-    pub begun: Begun,
+    pub first_attempt: FirstAttempt,
     /// Incremented for each new attempt, but not for a retransmission. A reply echoes the value of its request.
     pub attempt: u32,
     pub ctl: ShareCtl,
@@ -154,12 +154,22 @@ pub struct ShareMsg {
 
 impl ShareMsg {
     /// Creates a message without a payload.
-    pub fn bare(ino: InodeId, share: LeaseEpoch, op: OpId, truncate_gen: u32, ctl: ShareCtl) -> ShareMsg {
-        let (begun, attempt) = (Begun::default(), 0);
-        ShareMsg { ino, share, op, truncate_gen, begun, attempt, ctl, crcs: Vec::new(), payload: Bytes::new() }
+    pub fn new(ino: InodeId, share: LeaseEpoch, op: OpId, truncate_gen: u32, ctl: ShareCtl) -> ShareMsg {
+        let (begun, attempt) = (FirstAttempt::default(), 0);
+        ShareMsg {
+            ino,
+            share,
+            op,
+            truncate_gen,
+            first_attempt: begun,
+            attempt,
+            ctl,
+            crcs: Vec::new(),
+            payload: Bytes::new(),
+        }
     }
     /// Sets the payload and computes its checksums.
-    pub fn with(self, payload: Bytes) -> ShareMsg {
+    pub fn with_payload(self, payload: Bytes) -> ShareMsg {
         ShareMsg { crcs: crcs(&payload), payload, ..self }
     }
     /// Whether the payload matches its checksums.
@@ -168,7 +178,7 @@ impl ShareMsg {
     }
     /// Attaches a frame's payload to its decoded message. Fails if the number of checksums does not match the payload
     /// length.
-    pub(crate) fn carrying(self, payload: Bytes) -> Result<ShareMsg, DecodeError> {
+    pub(crate) fn attach_payload(self, payload: Bytes) -> Result<ShareMsg, DecodeError> {
         if payload.len().div_ceil(BLOCK as usize) != self.crcs.len() {
             return Err(DecodeError::Field("payload"));
         }

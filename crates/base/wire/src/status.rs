@@ -1,17 +1,17 @@
 //! The cluster report behind `pstorage status`. The field names are also the keys of its JSON output.
 
-use crate::integrity::Integrity;
+use crate::integrity::ScrubStats;
 use crate::jobs::JobReport;
-use crate::load::{Load, Vitals};
-use crate::locks::{Family, Lock};
+use crate::load::{Load, ResourceUsage};
+use crate::locks::{Lock, LockFamily};
 use crate::server::Site;
 use serde::{Deserialize, Serialize};
 use types::{CsId, InodeId, MdsId, NodeId, SessionId};
 
 /// The maximum number of locks listed in a report.
-pub const LOCKS_TOLD: usize = 256;
+pub const MAX_REPORTED_LOCKS: usize = 256;
 /// The maximum number of clients listed in a report.
-pub const CLIENTS_TOLD: usize = 4096;
+pub const MAX_REPORTED_CLIENTS: usize = 4096;
 
 /// The status of a metadata server, as seen by the server that replied.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub struct MdsReport {
     /// The server is being removed from the cluster.
     pub leaving: bool,
     /// The resource usage that the server last reported.
-    pub vitals: Vitals,
+    pub vitals: ResourceUsage,
 }
 /// The state of a chunk server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -81,7 +81,7 @@ pub struct CsReport {
     /// The problem that the server reports; empty if it is healthy.
     pub trouble: String,
     /// Scrub progress and corruption counters.
-    pub integrity: Integrity,
+    pub integrity: ScrubStats,
     /// The load on the server's disk.
     pub load: Load,
 }
@@ -117,9 +117,9 @@ pub struct EventReport {
 impl EventReport {
     /// Builds a report from a [stored event line](crate::events::format_line).
     pub fn new(seq: u64, time: i64, line: &str) -> EventReport {
-        let event = crate::events::read(line);
+        let event = crate::events::parse_line(line);
         let (source, severity) = (event.kind.source().name().into(), event.kind.severity().name().into());
-        let (kind, about, text) = (event.kind.name().into(), event.about.into(), event.text.into());
+        let (kind, about, text) = (event.kind.name().into(), event.subject.into(), event.text.into());
         EventReport { seq, time, source, severity, kind, about, text }
     }
 }
@@ -127,7 +127,7 @@ impl EventReport {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LockReport {
     pub ino: InodeId,
-    pub family: Family,
+    pub family: LockFamily,
     pub lock: Lock,
     /// The lock is queued rather than held.
     pub waits: bool,

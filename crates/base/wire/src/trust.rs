@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TrustMsg {
     /// Host without a key → MDS: starts a password login (OPAQUE message KE1). The reply is `Challenge`.
-    Ask(Vec<u8>),
+    Login(Vec<u8>),
     /// MDS → host: the second login message (KE2).
     Challenge(Vec<u8>),
     /// Host → MDS: the final login message (KE3) and a key request. The reply is `Issued`.
@@ -15,14 +15,14 @@ pub enum TrustMsg {
         /// KE3.
         proof: Vec<u8>,
         /// The key request, encrypted with the session secret of the login.
-        wish: Vec<u8>,
+        request: Vec<u8>,
     },
     /// MDS → host: the certificates, encrypted with the same secret.
-    Given(Vec<u8>),
+    Issued(Vec<u8>),
     /// The sender is closing the connection for this reason.
-    Refused(Why),
+    Refused(RejectReason),
     /// MDS → every connected peer: the trust policy, sent first on a connection and after each change.
-    Rules(Rules),
+    Policy(TrustPolicy),
     /// Any peer → MDS: requests a certificate for a new key, under the name that the connection has authenticated. The
     /// reply is `Renewed`.
     Renew {
@@ -49,7 +49,7 @@ impl core::fmt::Debug for Secret {
 
 /// The conditions, beyond a valid certificate, under which a peer is admitted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Rules {
+pub struct TrustPolicy {
     /// The policy version. It increases with each password change and each revocation.
     pub number: u64,
     /// The SHA-256 of the certificate authority's certificate. It changes with the password.
@@ -68,13 +68,13 @@ pub struct Rules {
 
 /// Why a peer is rejected. The reason is sent only where it discloses nothing to an attacker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
-pub enum Why {
+pub enum RejectReason {
     /// The login proof is invalid, most likely because of a wrong password.
     #[error("wrong password")]
     Password,
     /// There were too many login attempts. The peer may retry after this many seconds.
     #[error("too many wrong passwords; try again in {0} s")]
-    Wait(u32),
+    RateLimited(u32),
     /// The peer's host key was revoked.
     #[error("this host was revoked; run `auth-node` with the cluster password to readmit it")]
     Revoked,
@@ -83,7 +83,7 @@ pub enum Why {
     ClientOnly,
     /// The receiver is not a metadata server, or cannot issue keys at the moment.
     #[error("this server cannot issue keys; use a metadata server that is running and up to date")]
-    NotHere,
+    Unavailable,
     /// The host name is not 1 to 64 letters, digits, `.`, `-` and `_`.
     #[error("invalid host name (must be 1 to 64 letters, digits, `.`, `-` and `_`)")]
     HostName,

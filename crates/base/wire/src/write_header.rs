@@ -3,7 +3,7 @@
 
 use crate::DecodeError;
 use core::mem::offset_of;
-use types::{BLOCK, ChunkId, CopyId, InodeId, LeaseEpoch, OpId, Seq, SessionId, ViewVer};
+use types::{BLOCK, ChunkId, InodeId, LeaseEpoch, OpId, ReplicaId, Seq, SessionId, ViewVer};
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
@@ -40,9 +40,9 @@ pub mod flags {
     /// following the record.
     pub const REDIRECTED: u8 = 4;
     /// The view is degraded, so at least one replica will miss this write.
-    pub const SHORT: u8 = 8;
+    pub const DEGRADED: u8 = 8;
     /// All flags that this version knows. A header with any other flag is rejected.
-    pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | SHORT;
+    pub const KNOWN: u8 = DURABLE | MEMBER | REDIRECTED | DEGRADED;
 }
 
 /// A decoded write header. Offsets and lengths are block-aligned.
@@ -55,7 +55,7 @@ pub struct WriteHeader {
     /// The file that the chunk belongs to, used for rescue and for recovering file sizes.
     pub file: InodeId,
     /// The receiver's replica. May be `NONE` only if `seq` is 1.
-    pub copy: CopyId,
+    pub replica: ReplicaId,
     /// The view version that the sender knows.
     pub ver: ViewVer,
     pub session: SessionId,
@@ -78,7 +78,7 @@ pub struct WriteHeader {
     /// The shared writer's operation that this record carries out. All zeros if there is none.
     pub op: OpId,
     /// The offset of that operation's first byte in the chunk, or 0 if there is none.
-    pub op_at: u32,
+    pub op_offset: u32,
     /// The file size in bytes according to the lease holder.
     pub file_end: u64,
     /// The modification time by the lease holder's clock, in nanoseconds since the Unix epoch.
@@ -97,7 +97,7 @@ struct Raw {
     kind: u8,
     flags: u8,
     crc: U32,
-    copy: U32,
+    replica: U32,
     chunk: U64,
     file: U64,
     session: U64,
@@ -118,7 +118,7 @@ struct Raw {
     file_end: U64,
     mtime: I64,
     stamp: U64,
-    op_at: U32,
+    op_offset: U32,
     reserved: [u8; 52],
 }
 const _: () = assert!(size_of::<Raw>() == WRITE_HEADER_LEN);
@@ -130,7 +130,7 @@ impl Default for WriteHeader {
             flags: 0,
             chunk: ChunkId::NONE,
             file: InodeId::NONE,
-            copy: CopyId::NONE,
+            replica: ReplicaId::NONE,
             ver: ViewVer(0),
             session: SessionId::NONE,
             epoch: LeaseEpoch::NONE,
@@ -142,7 +142,7 @@ impl Default for WriteHeader {
             offset: 0,
             length: 0,
             op: OpId::default(),
-            op_at: 0,
+            op_offset: 0,
             file_end: 0,
             mtime: 0,
             truncate_gen: 0,
@@ -161,7 +161,7 @@ impl WriteHeader {
         self.offset / BLOCK
     }
     /// Whether bit `f` of [`flags`] is set.
-    pub fn has(&self, f: u8) -> bool {
+    pub fn has_flag(&self, f: u8) -> bool {
         self.flags & f != 0
     }
 
@@ -173,7 +173,7 @@ impl WriteHeader {
             kind: self.kind as u8,
             flags: self.flags,
             crc: 0.into(),
-            copy: self.copy.0.into(),
+            replica: self.replica.0.into(),
             chunk: self.chunk.0.into(),
             file: self.file.0.into(),
             session: self.session.0.into(),
@@ -194,7 +194,7 @@ impl WriteHeader {
             file_end: self.file_end.into(),
             mtime: self.mtime.into(),
             stamp: self.stamp.into(),
-            op_at: self.op_at.into(),
+            op_offset: self.op_offset.into(),
             reserved: [0; 52],
         };
         raw.crc = checksum::crc32c(raw.as_bytes()).into();
@@ -206,14 +206,14 @@ impl WriteHeader {
     /// Fails if the input is too short; if the magic, version, CRC, kind or flags are invalid; if reserved bytes are
     /// not zero; or if the range is not block-aligned or extends beyond 1 GiB.
     pub fn decode(bytes: &[u8]) -> Result<WriteHeader, DecodeError> {
-        let raw = Raw::ref_from_prefix(bytes).map_err(|_| DecodeError::Short)?.0;
+        let raw = Raw::ref_from_prefix(bytes).map_err(|_| DecodeError::Truncated)?.0;
         if raw.magic.get() != MAGIC {
             return Err(DecodeError::Magic);
         }
         if raw.version.get() != WRITE_HEADER_VERSION {
             return Err(DecodeError::Version(raw.version.get()));
         }
-        if checksum::around(raw.as_bytes(), offset_of!(Raw, crc)) != raw.crc.get() {
+        if checksum::crc32c_with_zeroed_field(raw.as_bytes(), offset_of!(Raw, crc)) != raw.crc.get() {
             return Err(DecodeError::HeaderCrc);
         }
         let kind = match raw.kind {
@@ -241,7 +241,7 @@ impl WriteHeader {
             flags: raw.flags,
             chunk: ChunkId(raw.chunk.get()),
             file: InodeId(raw.file.get()),
-            copy: CopyId(raw.copy.get()),
+            replica: ReplicaId(raw.replica.get()),
             ver: ViewVer(raw.ver.get()),
             session: SessionId(raw.session.get()),
             epoch: LeaseEpoch(raw.epoch.get()),
@@ -253,7 +253,7 @@ impl WriteHeader {
             offset,
             length,
             op: OpId { session: SessionId(raw.op_session.get()), slot: raw.op_slot.get(), seq: raw.op_seq.get() },
-            op_at: raw.op_at.get(),
+            op_offset: raw.op_offset.get(),
             file_end: raw.file_end.get(),
             mtime: raw.mtime.get(),
             truncate_gen: raw.truncate_gen.get(),

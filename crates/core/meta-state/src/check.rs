@@ -22,7 +22,7 @@ impl<K: Kv> State<K> {
             }
             return events::check(&self.kv);
         }
-        self.names.check(&self.kv)?;
+        self.namespace.check(&self.kv)?;
         self.chunks.check(&self.kv)?;
         self.sessions.check(&self.kv)?;
         self.locks.check(&self.kv)?;
@@ -47,7 +47,7 @@ impl<K: Kv> State<K> {
                 return Err(format!("inode {ino}: pending zero range {:?} is not in any chunk", inode.zero));
             }
             for (index, chunk, c) in self.all_chunks(ino) {
-                if (c.norm, c.min) != (inode.layout.norm, c.reachable(inode.layout.min)) {
+                if (c.norm, c.min) != (inode.layout.norm, c.effective_min(inode.layout.min)) {
                     return Err(format!("chunk {chunk} at {ino}:{index} has different replica counts than its file"));
                 }
             }

@@ -4,8 +4,8 @@ use serde::de::Error as _;
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{
-    BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Member, OpId, Seq,
-    SessionId, ViewVer,
+    BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Member, OpId, ReplicaId,
+    Seq, SessionId, ViewVer,
 };
 use wire::meta::FileEnd;
 use wire::names::MetaOp;
@@ -35,7 +35,7 @@ pub enum ViewChange {
     },
     /// Replaces the whole view, including the joining replica, after every member's host lost its memory. The new
     /// replicas have minted ids, and at least one must be on a server of the old view.
-    Crown {
+    Reset {
         /// The new members.
         survivors: Vec<Member>,
     },
@@ -82,7 +82,7 @@ pub enum Command {
         place: Option<Vec<CsId>>,
         /// Other sessions that may have open an inode that the operation unlinks. If the inode loses its last link, it
         /// remains as an orphan for them.
-        keepers: Vec<(InodeId, SessionId)>,
+        openers: Vec<(InodeId, SessionId)>,
     },
     /// Opens a session. An incarnation that already has a live session gets that one. Outcome: `Session`.
     OpenSession {
@@ -159,7 +159,7 @@ pub enum Command {
         change: ViewChange,
     },
     /// Allocates replica ids, which must be committed before any message uses them. Outcome: `ReplicaIds`.
-    MintCopies {
+    MintReplicaIds {
         /// The chunk.
         chunk: ChunkId,
         /// Number of ids, at most [`crate::MINT_MAX`].
@@ -201,7 +201,7 @@ pub enum Command {
         /// The replica's chunk.
         chunk: ChunkId,
         /// The replica id.
-        copy: CopyId,
+        copy: ReplicaId,
     },
     /// Appends to the event log. The text is truncated to [`crate::EVENT_TEXT_MAX`] bytes. Outcome: `Done`.
     Event {
@@ -234,7 +234,7 @@ pub enum Command {
     /// Invalidates all leases on a file below `epoch`. This is needed after revoking the lease of an unresponsive
     /// holder, which could otherwise declare it to a later leader that does not know of the revocation. Outcome:
     /// `Done`.
-    LeaseFloor {
+    MinLeaseEpoch {
         /// The file.
         ino: InodeId,
         /// The epoch of the revoked lease plus one.
@@ -256,7 +256,7 @@ pub enum Command {
     },
     /// Enables password authentication for the cluster that the preceding command initialized. It cannot be enabled
     /// later, because hosts admitted without a password would remain. Outcome: `Done` or `Refused`.
-    FoundTrust {
+    InitTrust {
         /// Key and certificate of the certificate authority.
         authority: Secret,
         /// The verifier against which password proofs are checked.
@@ -288,7 +288,7 @@ impl Command {
             None => Err(CommandError::Empty),
             Some((&COMMAND_VERSION, body)) => match postcard::take_from_bytes(body) {
                 Ok((c, [])) => Ok(c),
-                Ok(_) => Err(CommandError::Rest),
+                Ok(_) => Err(CommandError::TrailingBytes),
                 Err(_) => Err(CommandError::Body),
             },
             Some((v, _)) => Err(CommandError::Version(*v)),
@@ -334,7 +334,7 @@ pub enum CommandError {
     Body,
     /// There are bytes after the last field.
     #[error("metadata command has trailing bytes; it is corrupt or was written by a newer pstorage version")]
-    Rest,
+    TrailingBytes,
 }
 /// Encodes each command of a batch as a separate byte string, so that its tag can be checked before it is decoded.
 /// Otherwise nested batches could make the decoder recurse in proportion to the input length.
@@ -408,7 +408,7 @@ mod tests {
         }
         let mut long = bytes.clone();
         long.push(0);
-        assert_eq!(Command::decode(&long), Err(CommandError::Rest));
+        assert_eq!(Command::decode(&long), Err(CommandError::TrailingBytes));
         let mut newer = bytes;
         newer[0] = 2;
         assert_eq!(Command::decode(&newer), Err(CommandError::Version(2)));

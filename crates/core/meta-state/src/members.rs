@@ -41,7 +41,7 @@ pub fn next<K: Kv>(kv: &K) -> MdsId {
 }
 
 /// Stores the initial metadata servers of a new cluster.
-pub fn found<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
+pub fn init<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
     for (id, addr) in first {
         table::put(kv, &key(*id), &Member { addr: addr.clone(), nonce: 0, leaving: false });
     }
@@ -50,9 +50,9 @@ pub fn found<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
 }
 
 /// Stores the initial metadata servers if the cluster was created before this table existed.
-pub fn find_founders<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
+pub fn init_if_missing<K: Kv>(kv: &mut K, first: &[(MdsId, String)]) {
     if all(kv).next().is_none() {
-        found(kv, first);
+        init(kv, first);
     }
 }
 
@@ -91,7 +91,7 @@ pub fn remove<K: Kv>(kv: &mut K, id: MdsId) -> Result<(), MetaError> {
 
 /// Deletes the record of a server that has left the Raft group. Returns false if it is unknown or not marked as
 /// leaving.
-pub fn gone<K: Kv>(kv: &mut K, id: MdsId) -> bool {
+pub fn finish_removal<K: Kv>(kv: &mut K, id: MdsId) -> bool {
     get(kv, id).is_some_and(|m| m.leaving) && kv.delete(&key(id))
 }
 
@@ -123,7 +123,7 @@ mod tests {
 
     fn kv() -> MemoryKv {
         let mut kv = MemoryKv::default();
-        found(&mut kv, &[(MdsId(1), "a:1".into())]);
+        init(&mut kv, &[(MdsId(1), "a:1".into())]);
         kv
     }
 
@@ -135,9 +135,9 @@ mod tests {
         assert_eq!(add(&mut kv, 8, "b:1"), Err(MetaError::Exists), "two servers cannot share an address");
         remove(&mut kv, MdsId(2)).unwrap();
         assert_eq!(add(&mut kv, 8, "b:1"), Ok(MdsId(3)), "the address of a leaving server can be reused");
-        gone(&mut kv, MdsId(3));
+        finish_removal(&mut kv, MdsId(3));
         assert!(get(&kv, MdsId(3)).is_some(), "the server was not marked as leaving");
-        gone(&mut kv, MdsId(2));
+        finish_removal(&mut kv, MdsId(2));
         assert_eq!(all(&kv).map(|(id, _)| id.0).collect::<Vec<_>>(), [1, 3]);
         assert_eq!(add(&mut kv, 9, "c:1"), Ok(MdsId(4)));
         open(&kv).unwrap();

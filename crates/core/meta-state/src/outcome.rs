@@ -1,6 +1,6 @@
 //! The typed outcomes of commands. Applying a command never panics.
 
-use types::{ChunkId, CopyId, CsId, Incarnation, InodeId, Member, SessionId, View};
+use types::{ChunkId, CsId, Incarnation, InodeId, Member, ReplicaId, SessionId, View};
 use wire::names::{MetaError, MetaOutcome};
 
 /// The result of applying a command.
@@ -38,7 +38,7 @@ pub enum Outcome {
     /// The result of a view change.
     View(ViewResult),
     /// Newly minted replica ids, or `None` if the chunk does not exist or its ids are exhausted.
-    Copies(Option<Vec<CopyId>>),
+    ReplicaIds(Option<Vec<ReplicaId>>),
     /// For each reported end in order, the resulting size or an error.
     Ends(Vec<Result<u64, MetaError>>),
     /// The new low-water mark. Sessions below it are rejected.
@@ -67,7 +67,7 @@ pub enum Refused {
     SessionGone,
     /// A live session cannot be settled; it must be blocked first.
     #[error("session is still live; block it first")]
-    SessionLives,
+    SessionLive,
     /// The chunk does not exist.
     #[error("chunk {0} does not exist")]
     NoChunk(ChunkId),
@@ -81,7 +81,7 @@ pub enum SessionRefusal {
     /// The session is blocked, closed or unknown.
     Gone,
     /// The session belongs to another incarnation of the client and has to be blocked.
-    OtherLife(Incarnation),
+    OtherIncarnation(Incarnation),
     /// Session ids are exhausted, or no incarnation was given.
     Invalid,
 }
@@ -125,7 +125,7 @@ pub enum AllocError {
     UnknownServer(CsId),
     /// The server is listed twice for one chunk.
     #[error("chunk server {0} is listed twice for one chunk")]
-    Twice(CsId),
+    DuplicateServer(CsId),
     /// Fewer servers than `min`.
     #[error("{have} chunk servers listed, but the layout requires at least {min}")]
     TooFew {
@@ -177,7 +177,7 @@ pub enum ViewRefusal {
     /// The replica id was not minted, or is not above the server's previous replica id.
     NotMinted(Member),
     /// None of the survivors is on a server of the old view.
-    NoHeir,
+    NoSurvivorInView,
     /// View versions or replica ids are exhausted.
     Exhausted,
 }

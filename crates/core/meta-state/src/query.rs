@@ -1,6 +1,6 @@
 //! Read-only queries on the state.
 
-use crate::chunks::{self, ChunkRecord, Duty, Loss, Server};
+use crate::chunks::{self, AdminState, ChunkRecord, Loss, Server};
 use crate::command::EndSource;
 use crate::events::{self, Event};
 use crate::kv::Kv;
@@ -11,8 +11,8 @@ use crate::router::State;
 use crate::sessions::{self, Admission, Block, Session};
 use crate::settings::{self, Cluster};
 use crate::table;
-use crate::trust::{self, Before, Trust};
-use types::{ChunkId, CopyId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, OpId, SessionId};
+use crate::trust::{self, PreviousTrust, Trust};
+use types::{ChunkId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, OpId, ReplicaId, SessionId};
 use wire::meta::FileEnd;
 use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
 
@@ -31,7 +31,7 @@ pub struct InodeView {
     /// Pending zero range of a file.
     pub zero: Option<(u64, u64)>,
     /// Leases below this epoch are invalid.
-    pub lease_floor: LeaseEpoch,
+    pub min_lease_epoch: LeaseEpoch,
 }
 
 /// Totals over the state, which every command keeps up to date.
@@ -75,20 +75,20 @@ impl<K: Kv> State<K> {
         trust::get(&self.kv)
     }
     /// Returns the trust state from before the last password change.
-    pub fn trust_before(&self) -> Option<Before> {
-        trust::before(&self.kv)
+    pub fn previous_trust(&self) -> Option<PreviousTrust> {
+        trust::previous(&self.kv)
     }
     /// Returns the trust version, or 0 if the cluster has no password. It is cheap, as it is polled on every loop
     /// iteration.
-    pub fn trust_number(&self) -> u64 {
-        trust::number(&self.kv)
+    pub fn trust_version(&self) -> u64 {
+        trust::version(&self.kv)
     }
     /// Returns the revoked hosts, each with the trust version of its revocation.
     pub fn revoked(&self) -> impl Iterator<Item = (String, u64)> + use<'_, K> {
         trust::revoked(&self.kv)
     }
     /// Returns true if the metadata server was a member and has left. Ids are never reused.
-    pub fn member_left(&self, id: MdsId) -> bool {
+    pub fn has_member_left(&self, id: MdsId) -> bool {
         id < members::next(&self.kv) && members::get(&self.kv, id).is_none()
     }
     /// Evaluates a read-only operation. Modifying operations fail with `Invalid`.
@@ -98,7 +98,7 @@ impl<K: Kv> State<K> {
         }
         if let MetaOp::Settings = op {
             // Omit internal keys, which are not user-visible settings.
-            let set = self.settings().filter(|(name, _)| wire::settings::Setting::named(name).is_some()).collect();
+            let set = self.settings().filter(|(name, _)| wire::settings::Setting::from_name(name).is_some()).collect();
             return Ok(MetaOutcome::Settings { version: settings::version(&self.kv), set });
         }
         let mut outcome = namespace::query(&self.kv, op)?;
@@ -113,10 +113,10 @@ impl<K: Kv> State<K> {
     }
     /// Returns true if applying this size report could change the state. That includes a report from another truncation
     /// generation, which may not have been applied here yet.
-    pub fn end_says_more(&self, end: &FileEnd, source: EndSource) -> bool {
+    pub fn end_may_change_state(&self, end: &FileEnd, source: EndSource) -> bool {
         namespace::live(&self.kv, end.ino).is_none_or(|before: Inode| {
             let mut after = before.clone();
-            let unzeroed = after.take_end(end, source);
+            let unzeroed = after.apply_end(end, source);
             unzeroed || after != before || end.truncate_gen != before.truncate_gen
         })
     }
@@ -126,9 +126,9 @@ impl<K: Kv> State<K> {
         Some(InodeView {
             attr: i.attr(ino),
             layout: i.layout,
-            inline: i.body.is_some(),
+            inline: i.inline_data.is_some(),
             zero: i.zero,
-            lease_floor: i.lease_floor,
+            min_lease_epoch: i.min_lease_epoch,
         })
     }
     /// Returns a chunk's record in O(log n).
@@ -168,12 +168,12 @@ impl<K: Kv> State<K> {
         self.chunks.on_server(cs, from)
     }
     /// Returns the number of members and joining replicas on a server in O(log n).
-    pub fn copies_on(&self, cs: CsId) -> u64 {
-        self.chunks.copies_on(cs)
+    pub fn replicas_on(&self, cs: CsId) -> u64 {
+        self.chunks.replicas_on(cs)
     }
     /// Returns the id of the chunk's member or joining replica on a server.
-    pub fn copy_on(&self, cs: CsId, chunk: ChunkId) -> Option<CopyId> {
-        self.chunk(chunk)?.copies().find(|m| m.cs == cs).map(|m| m.copy)
+    pub fn replica_on(&self, cs: CsId, chunk: ChunkId) -> Option<ReplicaId> {
+        self.chunk(chunk)?.replicas().find(|m| m.cs == cs).map(|m| m.copy)
     }
     /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> {
@@ -205,24 +205,24 @@ impl<K: Kv> State<K> {
     }
     /// Returns the replicas that a server should delete, as `(chunk, replica id, log index at which it became
     /// obsolete)`. Replicas that may serve as a resync base are left out.
-    pub fn tombstones(&self, cs: CsId) -> impl Iterator<Item = (ChunkId, CopyId, u64)> {
+    pub fn tombstones(&self, cs: CsId) -> impl Iterator<Item = (ChunkId, ReplicaId, u64)> {
         chunks::tombstones(&self.kv, cs)
     }
     /// Returns true if the server has a former replica of the chunk from which a new one could resync.
-    pub fn remnant(&self, cs: CsId, chunk: ChunkId) -> bool {
-        chunks::remnant(&self.kv, cs, chunk)
+    pub fn has_resync_base(&self, cs: CsId, chunk: ChunkId) -> bool {
+        chunks::has_resync_base(&self.kv, cs, chunk)
     }
     /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
-    pub fn handed_out(&self, chunk: ChunkId, copy: CopyId) -> bool {
-        chunks::handed_out(&self.kv, chunk, copy)
+    pub fn may_have_allocated(&self, chunk: ChunkId, copy: ReplicaId) -> bool {
+        chunks::may_have_allocated(&self.kv, chunk, copy)
     }
     /// Returns the losses of a file, ordered by chunk.
     pub fn losses(&self, ino: InodeId) -> impl Iterator<Item = Loss> {
         chunks::losses(&self.kv, ino)
     }
     /// Checks that a new chunk with `layout` may be placed on these servers.
-    pub fn place_fits(&self, layout: &Layout, place: &[CsId]) -> Result<(), crate::AllocError> {
-        chunks::place_fits(&self.kv, layout, place)
+    pub fn check_placement(&self, layout: &Layout, place: &[CsId]) -> Result<(), crate::AllocError> {
+        chunks::check_placement(&self.kv, layout, place)
     }
     /// Returns the record of a chunk server.
     pub fn server(&self, cs: CsId) -> Option<Server> {
@@ -233,8 +233,8 @@ impl<K: Kv> State<K> {
         chunks::servers(&self.kv)
     }
     /// Returns the administrative state of a chunk server.
-    pub fn duty(&self, cs: CsId) -> Duty {
-        self.chunks.duty(cs)
+    pub fn admin_state(&self, cs: CsId) -> AdminState {
+        self.chunks.admin_state(cs)
     }
     /// Returns the chunk servers that are being released.
     pub fn releasing(&self) -> impl Iterator<Item = CsId> + '_ {
@@ -242,8 +242,8 @@ impl<K: Kv> State<K> {
     }
     /// Returns when the server entered its administrative state, in nanoseconds since 1970, or `None` if it is
     /// `Serving`.
-    pub fn duty_since(&self, cs: CsId) -> Option<i64> {
-        chunks::since(&self.kv, cs)
+    pub fn admin_state_since(&self, cs: CsId) -> Option<i64> {
+        chunks::admin_state_since(&self.kv, cs)
     }
     /// Returns the most recently allocated chunk id, or `NONE` if there is none.
     pub fn newest_chunk(&self) -> ChunkId {
@@ -259,7 +259,7 @@ impl<K: Kv> State<K> {
     }
     /// Returns the live session of a client incarnation.
     pub fn session_of(&self, incarnation: Incarnation) -> Option<SessionId> {
-        self.sessions.of(incarnation)
+        self.sessions.by_incarnation(incarnation)
     }
     /// Returns all live and blocked sessions in id order.
     pub fn sessions(&self) -> impl Iterator<Item = (SessionId, Session)> {
@@ -278,7 +278,7 @@ impl<K: Kv> State<K> {
         namespace::orphans(&self.kv, session).collect()
     }
     /// Returns true if this operation was already applied, so that a retry is served from the reply cache.
-    pub fn answered(&self, id: OpId) -> bool {
+    pub fn has_cached_reply(&self, id: OpId) -> bool {
         matches!(sessions::admit(&self.kv, id), Admission::Replay(_))
     }
     /// Returns the id, name and initial metadata servers of the cluster, or `None` before `Init`.
@@ -304,7 +304,7 @@ impl<K: Kv> State<K> {
     }
     /// Returns totals over the state in O(1).
     pub fn counts(&self) -> Counts {
-        let t = self.names.totals();
+        let t = self.namespace.totals();
         let (chunks, degraded) = (self.chunks.total(), self.chunks.degraded().len() as u64);
         Counts {
             inodes: t.inodes,
@@ -316,7 +316,7 @@ impl<K: Kv> State<K> {
             degraded,
             single: self.chunks.single(),
             joining: self.chunks.joining().len() as u64,
-            sessions: self.sessions.living(),
+            sessions: self.sessions.live_count(),
             rows: self.kv.rows(),
         }
     }

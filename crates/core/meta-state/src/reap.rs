@@ -7,28 +7,29 @@ use crate::sessions;
 use types::{InodeId, SessionId};
 
 /// Maximum number of chunks removed in the same command as their inode. [`crate::Command::Reap`] removes the rest.
-pub const REMOVE_CHUNKS: usize = 64;
+pub const REMOVE_CHUNKS_MAX: usize = 64;
 
 impl<K: Kv> State<K> {
     /// Returns true if [`crate::Command::Reap`] has work to do.
-    pub fn reap_due(&self) -> bool {
-        namespace::orphans(&self.kv, SessionId::NONE).next().is_some() || self.dead_keeper().is_some()
+    pub fn is_reap_due(&self) -> bool {
+        namespace::orphans(&self.kv, SessionId::NONE).next().is_some() || self.ended_session_with_orphans().is_some()
     }
 
     /// Returns a session that has ended but still has orphans.
-    fn dead_keeper(&self) -> Option<SessionId> {
-        namespace::keepers(&self.kv).find(|s| sessions::get(&self.kv, *s).is_none_or(|s| s.block.is_some()))
+    fn ended_session_with_orphans(&self) -> Option<SessionId> {
+        namespace::sessions_with_orphans(&self.kv)
+            .find(|s| sessions::get(&self.kv, *s).is_none_or(|s| s.block.is_some()))
     }
 
     /// Removes an unlinked inode that no session references. Small files are removed at once, larger ones
     /// incrementally.
     pub(crate) fn discard(&mut self, ino: InodeId, index: u64, gone: &mut Vec<InodeId>) {
         gone.push(ino);
-        self.locks.file_gone(&mut self.kv, ino);
-        if self.chunks.free_some(&mut self.kv, ino, 0, REMOVE_CHUNKS, index) < REMOVE_CHUNKS {
-            self.names.remove(&mut self.kv, ino);
+        self.locks.remove_file(&mut self.kv, ino);
+        if self.chunks.free_some(&mut self.kv, ino, 0, REMOVE_CHUNKS_MAX, index) < REMOVE_CHUNKS_MAX {
+            self.namespace.remove(&mut self.kv, ino);
         } else {
-            self.names.begin_removal(&mut self.kv, ino);
+            self.namespace.begin_removal(&mut self.kv, ino);
         }
     }
 
@@ -40,8 +41,8 @@ impl<K: Kv> State<K> {
             let dying = namespace::orphans(&self.kv, SessionId::NONE).next();
             let used = match dying {
                 Some(ino) => self.remove_some(ino, left, index),
-                None => match self.dead_keeper() {
-                    Some(session) => self.leave_one(session, index, &mut gone),
+                None => match self.ended_session_with_orphans() {
+                    Some(session) => self.release_one_orphan(session, index, &mut gone),
                     None => break,
                 },
             };
@@ -54,17 +55,17 @@ impl<K: Kv> State<K> {
     fn remove_some(&mut self, ino: InodeId, most: usize, index: u64) -> usize {
         let freed = self.chunks.free_some(&mut self.kv, ino, 0, most, index);
         if freed < most {
-            self.names.end_removal(&mut self.kv, ino);
+            self.namespace.end_removal(&mut self.kv, ino);
         }
         freed + 1
     }
 
     /// Releases one orphan of an ended session and returns the number of steps used.
-    fn leave_one(&mut self, session: SessionId, index: u64, gone: &mut Vec<InodeId>) -> usize {
+    fn release_one_orphan(&mut self, session: SessionId, index: u64, gone: &mut Vec<InodeId>) -> usize {
         let Some(ino) = namespace::orphans(&self.kv, session).next() else { return 1 };
-        if self.names.forget_orphan(&mut self.kv, session, ino) {
+        if self.namespace.release_orphan(&mut self.kv, session, ino) {
             self.discard(ino, index, gone);
-            return 1 + REMOVE_CHUNKS;
+            return 1 + REMOVE_CHUNKS_MAX;
         }
         1
     }

@@ -2,13 +2,13 @@
 //!
 //! Event texts written here are part of the replicated state. Changing one makes servers of different versions diverge.
 
-use crate::chunks::{self, Chunks, Duty, Loss, MINT_MAX, Registration};
+use crate::chunks::{self, AdminState, Chunks, Loss, MINT_MAX, Registration};
 use crate::command::{Command, EndSource};
 use crate::events;
 use crate::kv::{Kv, MemoryKv};
 use crate::locks::{LockRules, Locks, Ticket};
 use crate::members;
-use crate::namespace::{self, Asked, FILE_MAX, Namespace, Stored, layout_error};
+use crate::namespace::{self, ChunkInfo, FILE_MAX, Namespace, OpContext, layout_error};
 use crate::outcome::{AllocError, Outcome, Refused, RegisterResult};
 use crate::sessions::{self, Admission, Sessions};
 use crate::settings::{self, Cluster, TEXT_MAX};
@@ -35,7 +35,7 @@ impl Row for Applied {}
 #[derive(Clone)]
 pub struct State<K: Kv = MemoryKv> {
     pub(crate) kv: K,
-    pub(crate) names: Namespace,
+    pub(crate) namespace: Namespace,
     pub(crate) chunks: Chunks,
     pub(crate) sessions: Sessions,
     pub(crate) locks: Locks,
@@ -46,7 +46,7 @@ impl State<MemoryKv> {
     pub fn new() -> State<MemoryKv> {
         State {
             kv: MemoryKv::default(),
-            names: Namespace::default(),
+            namespace: Namespace::default(),
             chunks: Chunks::default(),
             sessions: Sessions::default(),
             locks: Locks::default(),
@@ -73,12 +73,12 @@ impl<K: Kv> State<K> {
         let chunks = Chunks::open(&kv)?;
         let sessions = Sessions::open(&kv)?;
         let locks = Locks::open(&kv)?;
-        Ok(State { kv, names, chunks, sessions, locks })
+        Ok(State { kv, namespace: names, chunks, sessions, locks })
     }
 
     /// Disables one of [`crate::NAME_RULES`], for tests only. Panics if the rule is unknown.
     pub fn switch_off(&mut self, rule: &str) {
-        assert!(self.names.switch_off(rule), "unknown rule `{rule}`");
+        assert!(self.namespace.switch_off(rule), "unknown rule `{rule}`");
     }
 
     /// Replaces the lock rule switches. For tests only.
@@ -103,8 +103,8 @@ impl<K: Kv> State<K> {
             return Outcome::Refused(Refused::Applied { applied: at.index });
         }
         let outcome = match cmd {
-            Command::Batch(list) => Outcome::Batch(list.iter().map(|c| self.single(index, c)).collect()),
-            c => self.single(index, c),
+            Command::Batch(list) => Outcome::Batch(list.iter().map(|c| self.apply_single(index, c)).collect()),
+            c => self.apply_single(index, c),
         };
         let time = cmd.time().map_or(at.time, |t| t.max(at.time));
         table::put(&mut self.kv, &system_key(system::APPLIED), &Applied { index, time });
@@ -122,14 +122,14 @@ impl<K: Kv> State<K> {
         table::put(&mut self.kv, &system_key(system::APPLIED), &Applied { index, ..at });
     }
 
-    fn single(&mut self, index: u64, cmd: &Command) -> Outcome {
-        if !settings::founded(&self.kv) && !matches!(cmd, Command::Init { .. }) {
+    fn apply_single(&mut self, index: u64, cmd: &Command) -> Outcome {
+        if !settings::is_initialized(&self.kv) && !matches!(cmd, Command::Init { .. }) {
             return Outcome::Refused(Refused::NoCluster);
         }
         let kv = &mut self.kv;
         match cmd {
             Command::Init { cluster, name, layout, mds, time } => {
-                if settings::founded(kv) {
+                if settings::is_initialized(kv) {
                     return Outcome::Done;
                 }
                 if !cluster.is_some() || name.is_empty() || name.len() > TEXT_MAX {
@@ -138,14 +138,14 @@ impl<K: Kv> State<K> {
                 if layout_error(layout).is_some() {
                     return Outcome::Refused(Refused::Argument("layout"));
                 }
-                let c = Cluster { id: *cluster, name: name.clone(), mds: mds.clone(), founded: *time };
-                settings::found(kv, &c);
-                members::found(kv, mds);
-                self.names.found(kv, *layout, *time);
+                let c = Cluster { id: *cluster, name: name.clone(), mds: mds.clone(), created: *time };
+                settings::init(kv, &c);
+                members::init(kv, mds);
+                self.namespace.create_root(kv, *layout, *time);
                 Outcome::Done
             }
-            Command::Op { id, time, op, place, keepers } => {
-                self.operation(&Request { index, id: *id, time: *time, op, place: place.as_deref(), keepers })
+            Command::Op { id, time, op, place, openers: keepers } => {
+                self.apply_op(&Request { index, id: *id, time: *time, op, place: place.as_deref(), keepers })
             }
             Command::OpenSession { incarnation, may_cache, time } => {
                 Outcome::Session(self.sessions.open_session(kv, *incarnation, *may_cache, *time))
@@ -155,12 +155,12 @@ impl<K: Kv> State<K> {
             }
             Command::BlockSession { session, epoch, time } => {
                 let blocked = self.sessions.block(kv, *session, *epoch, *time);
-                self.locks_end(*session, blocked)
+                self.release_session_locks(*session, blocked)
             }
             Command::SettleSession { session } => done(self.sessions.settle(kv, *session)),
             Command::CloseSession { session, time: _ } => {
                 let closed = self.sessions.close(kv, *session);
-                self.locks_end(*session, closed)
+                self.release_session_locks(*session, closed)
             }
             Command::Reap { steps } => Outcome::Ended { gone: self.reap(*steps, index) },
             Command::RegisterCs { cs, incarnation, boot, lost_memory, addr, host, capacity, time } => {
@@ -173,7 +173,7 @@ impl<K: Kv> State<K> {
                     capacity: *capacity,
                     time: *time,
                 };
-                Outcome::Registered(if !r.is_sound() {
+                Outcome::Registered(if !r.is_valid() {
                     RegisterResult::Invalid
                 } else {
                     chunks::register(kv, *cs, &r)
@@ -190,18 +190,18 @@ impl<K: Kv> State<K> {
                 let min = file.map_or(0, |i| i.layout.min);
                 Outcome::View(self.chunks.change_view(kv, *chunk, *ver, change, min, index))
             }
-            Command::MintCopies { chunk, count } => {
+            Command::MintReplicaIds { chunk, count } => {
                 if *count > MINT_MAX {
                     return Outcome::Refused(Refused::Argument("number of replica ids"));
                 }
-                Outcome::Copies(self.chunks.mint_copies(kv, *chunk, *count))
+                Outcome::ReplicaIds(self.chunks.mint_replica_ids(kv, *chunk, *count))
             }
             Command::SetEnds { ends, source, time } => {
                 Outcome::Ends(ends.iter().map(|e| self.set_end(e, *source, *time)).collect())
             }
-            Command::LeaseFloor { ino, epoch } => {
+            Command::MinLeaseEpoch { ino, epoch } => {
                 // A deleted file has no leases, so the error can be ignored.
-                let _ = self.names.raise_lease_floor(kv, *ino, *epoch);
+                let _ = self.namespace.raise_min_lease_epoch(kv, *ino, *epoch);
                 Outcome::Done
             }
             Command::Loss { chunk, epoch, written, last, time } => {
@@ -209,19 +209,19 @@ impl<K: Kv> State<K> {
                 done(chunks::record_loss(kv, loss).then_some(()).ok_or(Refused::NoChunk(*chunk)))
             }
             Command::Deleted { cs, chunk, copy } => {
-                chunks::tombstone_gone(kv, *cs, *chunk, *copy);
+                chunks::remove_tombstone(kv, *cs, *chunk, *copy);
                 Outcome::Done
             }
             Command::MdsLeft { mds, time } => {
-                if members::gone(kv, *mds) {
+                if members::finish_removal(kv, *mds) {
                     events::append(kv, *time, &format!("metadata server {mds} has left the group"));
                 }
                 Outcome::Done
             }
             Command::DropCs { cs, time } => {
-                if self.chunks.duty(*cs) == Duty::Releasing && self.chunks.copies_on(*cs) == 0 {
-                    let _ = self.chunks.set_duty(kv, *cs, Duty::Dropped, *time);
-                    chunks::forget_tombstones(kv, *cs);
+                if self.chunks.admin_state(*cs) == AdminState::Releasing && self.chunks.replicas_on(*cs) == 0 {
+                    let _ = self.chunks.set_admin_state(kv, *cs, AdminState::Dropped, *time);
+                    chunks::remove_all_tombstones(kv, *cs);
                     events::append(kv, *time, &format!("chunk server {cs} holds nothing any more and was dropped"));
                 }
                 Outcome::Done
@@ -230,12 +230,12 @@ impl<K: Kv> State<K> {
                 events::append(kv, *time, text);
                 Outcome::Done
             }
-            Command::FoundTrust { authority, password } => {
-                let founded = trust::found(kv, authority, password);
+            Command::InitTrust { authority, password } => {
+                let founded = trust::init(kv, authority, password);
                 done(founded.then_some(()).ok_or(Refused::Argument("authority or password")))
             }
             Command::KeysRenewed { since, time } => {
-                if trust::renewed(kv, *since) {
+                if trust::finish_change(kv, *since) {
                     events::append(kv, *time, "the change of the password has ended: older keys are worth nothing");
                 }
                 Outcome::Done
@@ -252,18 +252,18 @@ impl<K: Kv> State<K> {
 
     /// Releases a session's locks as soon as it ends. This need not wait for takeovers, because leases protect the data
     /// that the session wrote.
-    fn locks_end(&mut self, session: SessionId, ended: Result<(), Refused>) -> Outcome {
+    fn release_session_locks(&mut self, session: SessionId, ended: Result<(), Refused>) -> Outcome {
         if ended.is_ok() {
-            self.locks.session_over(&mut self.kv, session);
+            self.locks.end_session(&mut self.kv, session);
         }
         done(ended)
     }
     /// Returns the waiters that were granted their lock since the last call.
-    pub fn granted(&mut self) -> Vec<Ticket> {
-        self.locks.granted()
+    pub fn take_granted(&mut self) -> Vec<Ticket> {
+        self.locks.take_granted()
     }
 
-    fn operation(&mut self, r: &Request<'_>) -> Outcome {
+    fn apply_op(&mut self, r: &Request<'_>) -> Outcome {
         let plain = |result| Outcome::Op { result, replayed: false, gone: Vec::new() };
         let on_locks = matches!(r.op, MetaOp::Lock { .. } | MetaOp::Unlock { .. } | MetaOp::Unwait { .. });
         let admission = match sessions::admit(&self.kv, r.id) {
@@ -278,7 +278,7 @@ impl<K: Kv> State<K> {
             Admission::Stale(last) => return Outcome::Stale { last },
             Admission::Replay(result) => {
                 if on_locks {
-                    mark!("locks.asked-twice");
+                    mark!("locks.requested-twice");
                 }
                 return Outcome::Op { result, replayed: true, gone: Vec::new() };
             }
@@ -290,7 +290,7 @@ impl<K: Kv> State<K> {
         }
         let mut gone = Vec::new();
         let result = self.write_op(r, &mut gone);
-        sessions::answer(&mut self.kv, r.id, &result);
+        sessions::cache_reply(&mut self.kv, r.id, &result);
         Outcome::Op { result, replayed: false, gone }
     }
 
@@ -303,7 +303,7 @@ impl<K: Kv> State<K> {
         match r.op {
             MetaOp::NewMds { nonce, addr } => return self.new_mds(*nonce, addr, r.time),
             MetaOp::RmMds { mds } => {
-                self.with_founders()?;
+                self.ensure_initial_members()?;
                 members::remove(&mut self.kv, *mds)?;
                 let text = format!("metadata server {mds} is to leave the group");
                 events::append(&mut self.kv, r.time, &text);
@@ -311,26 +311,30 @@ impl<K: Kv> State<K> {
             }
             MetaOp::ReleaseCs { cs, force } => {
                 let root = namespace::view(&self.kv, namespace::ROOT).map_or(1, |(i, _)| i.layout.norm);
-                let serves = chunks::server(&self.kv, *cs).is_some() && self.chunks.duty(*cs).stays();
+                let serves = chunks::server(&self.kv, *cs).is_some() && self.chunks.admin_state(*cs).is_in_service();
                 if serves && !force && chunks::serving(&self.kv).filter(|other| other != cs).count() < root.into() {
                     return Err(MetaError::TooFewCs);
                 }
-                if self.chunks.set_duty(&mut self.kv, *cs, Duty::Releasing, r.time)? {
+                if self.chunks.set_admin_state(&mut self.kv, *cs, AdminState::Releasing, r.time)? {
                     let text = format!("chunk server {cs} is being released: its copies are made anew on others");
                     events::append(&mut self.kv, r.time, &text);
                 }
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::KeepCs { cs } => {
-                if self.chunks.set_duty(&mut self.kv, *cs, Duty::Serves, r.time)? {
+                if self.chunks.set_admin_state(&mut self.kv, *cs, AdminState::Serving, r.time)? {
                     events::append(&mut self.kv, r.time, &format!("chunk server {cs} stays"));
                 }
                 return Ok(MetaOutcome::Done);
             }
             MetaOp::MaintainCs { cs } => {
-                if self.chunks.set_duty(&mut self.kv, *cs, Duty::Maintenance, r.time)? {
+                if self.chunks.set_admin_state(&mut self.kv, *cs, AdminState::Maintenance, r.time)? {
                     let text = format!("chunk server {cs} is in maintenance: it is waited for when it is away");
-                    events::append(&mut self.kv, r.time, &wire::events::line(wire::events::Kind::CsRelease, cs, text));
+                    events::append(
+                        &mut self.kv,
+                        r.time,
+                        &wire::events::format_line(wire::events::Kind::CsRelease, cs, text),
+                    );
                 }
                 return Ok(MetaOutcome::Done);
             }
@@ -358,12 +362,12 @@ impl<K: Kv> State<K> {
             namespace::live(&self.kv, *ino).ok_or(MetaError::NotFound)?;
             return self.locks.apply(&mut self.kv, r.op, r.id.session);
         }
-        let ctx = Asked { session: r.id.session, time: r.time, stored: self.stored(r.op) };
-        let done = self.names.apply(&mut self.kv, r.op, &ctx)?;
+        let ctx = OpContext { session: r.id.session, time: r.time, chunks: self.chunk_info(r.op) };
+        let done = self.namespace.apply(&mut self.kv, r.op, &ctx)?;
         if let MetaOp::SetLayout { ino, .. } = r.op
             && let Some((inode, true)) = namespace::view(&self.kv, *ino)
         {
-            self.chunks.lay_out(&mut self.kv, *ino, &inode.layout);
+            self.chunks.apply_layout(&mut self.kv, *ino, &inode.layout);
         }
         if let (Some(ino), Some(place)) = (done.created, r.place)
             && let Some((inode, true)) = namespace::view(&self.kv, ino)
@@ -371,30 +375,30 @@ impl<K: Kv> State<K> {
             // A server may have been dropped since the leader chose the placement. The file then starts without chunks.
             let _ = self.chunks.allocate(&mut self.kv, ino, &inode.layout, FILE_MAX, &[(0, place.to_vec())]);
         }
-        if let Some((ino, first)) = done.cut {
-            self.chunks.cut(&mut self.kv, ino, first, r.index);
+        if let Some((ino, first)) = done.truncated {
+            self.chunks.truncate(&mut self.kv, ino, first, r.index);
         }
-        if let Some(ino) = done.nameless {
-            self.keep(ino, r);
-            if !self.names.is_kept(ino) {
+        if let Some(ino) = done.unlinked {
+            self.add_orphan_refs(ino, r);
+            if !self.namespace.is_orphan(ino) {
                 self.discard(ino, r.index, gone);
             }
         }
         if let Some(dir) = done.removed {
-            self.locks.file_gone(&mut self.kv, dir);
+            self.locks.remove_file(&mut self.kv, dir);
             gone.push(dir);
         }
         Ok(done.outcome)
     }
 
     /// Returns the cluster record, after making sure that its initial metadata servers have rows.
-    fn with_founders(&mut self) -> Result<Cluster, MetaError> {
+    fn ensure_initial_members(&mut self) -> Result<Cluster, MetaError> {
         let cluster = settings::cluster(&self.kv).ok_or(MetaError::Invalid)?;
-        members::find_founders(&mut self.kv, &cluster.mds);
+        members::init_if_missing(&mut self.kv, &cluster.mds);
         Ok(cluster)
     }
     fn new_mds(&mut self, nonce: u64, addr: &str, time: i64) -> Result<MetaOutcome, MetaError> {
-        let cluster = self.with_founders()?;
+        let cluster = self.ensure_initial_members()?;
         let before = members::next(&self.kv);
         let id = members::add(&mut self.kv, nonce, addr)?;
         if id == before {
@@ -406,37 +410,37 @@ impl<K: Kv> State<K> {
     }
 
     /// Keeps an unlinked inode as an orphan for every live session that may have it open.
-    fn keep(&mut self, ino: InodeId, r: &Request<'_>) {
+    fn add_orphan_refs(&mut self, ino: InodeId, r: &Request<'_>) {
         let asks = matches!(r.op, MetaOp::Unlink { keep: true, .. } | MetaOp::Rename { keep: true, .. });
         let others = r.keepers.iter().filter(|(i, _)| *i == ino).map(|(_, s)| *s);
         for s in others.chain(asks.then_some(r.id.session)) {
             if sessions::get(&self.kv, s).is_some_and(|s| s.block.is_none()) {
-                self.names.keep_orphan(&mut self.kv, s, ino);
+                self.namespace.add_orphan(&mut self.kv, s, ino);
             }
         }
     }
 
     /// Collects the facts about the target file's chunks that the operation needs.
-    fn stored(&self, op: &MetaOp) -> Stored {
+    fn chunk_info(&self, op: &MetaOp) -> ChunkInfo {
         let (ino, cut) = match op {
             MetaOp::Setattr { ino, set } if set.size.is_some() => (*ino, 0),
             MetaOp::Truncate { ino, size, .. } => (*ino, *size),
             MetaOp::SetBody { ino, .. } | MetaOp::Unbody { ino, .. } | MetaOp::SetLayout { ino, .. } => (*ino, 0),
-            _ => return Stored::default(),
+            _ => return ChunkInfo::default(),
         };
-        let Some(inode) = namespace::live(&self.kv, ino) else { return Stored::default() };
+        let Some(inode) = namespace::live(&self.kv, ino) else { return ChunkInfo::default() };
         let log2 = inode.layout.chunk_log2;
         let mapped = |index: u64| u32::try_from(index).is_ok_and(|i| chunks::mapped(&self.kv, ino, i).is_some());
         let end = |last: u32| (u64::from(last) + 1).checked_shl(log2.into()).unwrap_or(u64::MAX);
-        Stored {
+        ChunkInfo {
             end: chunks::last_index(&self.kv, ino).map_or(0, end),
-            first: mapped(0),
-            cut: mapped(cut.checked_shr(log2.into()).unwrap_or(0)),
+            has_first: mapped(0),
+            has_boundary_chunk: mapped(cut.checked_shr(log2.into()).unwrap_or(0)),
         }
     }
 
     fn set_end(&mut self, end: &FileEnd, source: EndSource, time: i64) -> Result<u64, MetaError> {
-        let taken = self.names.set_end(&mut self.kv, end, source)?;
+        let taken = self.namespace.set_end(&mut self.kv, end, source)?;
         if taken.unzeroed {
             let text = format!(
                 "inode {}: an end at {} was reported before the file was zeroed past {}; it does not count",

@@ -63,7 +63,7 @@ pub enum Admission {
 /// In-memory indexes over the session table, built when the state is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
-    living: BTreeMap<Incarnation, SessionId>,
+    live: BTreeMap<Incarnation, SessionId>,
     blocked: BTreeMap<SessionId, Block>,
     // Sessions that are live or not yet settled. The low-water mark cannot pass them.
     pinned: BTreeSet<SessionId>,
@@ -82,7 +82,7 @@ impl Sessions {
         let mut x = Sessions::default();
         table::read_all::<Session, K>(kv, SESSION, |mut k, row| {
             let id = SessionId(k.u64()?);
-            x.note(id, &row);
+            x.update_indexes(id, &row);
             k.end(())
         })?;
         table::read_all::<SlotRow, K>(kv, SLOT, |mut k, _| {
@@ -93,15 +93,15 @@ impl Sessions {
         Ok(x)
     }
 
-    fn note(&mut self, id: SessionId, s: &Session) {
+    fn update_indexes(&mut self, id: SessionId, s: &Session) {
         match s.block {
             None => {
-                self.living.insert(s.incarnation, id);
+                self.live.insert(s.incarnation, id);
                 self.pinned.insert(id);
             }
             Some(b) => {
-                if self.living.get(&s.incarnation) == Some(&id) {
-                    self.living.remove(&s.incarnation);
+                if self.live.get(&s.incarnation) == Some(&id) {
+                    self.live.remove(&s.incarnation);
                 }
                 self.blocked.insert(id, b);
                 if b.settled {
@@ -115,7 +115,7 @@ impl Sessions {
 
     fn write<K: Kv>(&mut self, kv: &mut K, id: SessionId, s: &Session) {
         table::put(kv, &key(id), s);
-        self.note(id, s);
+        self.update_indexes(id, s);
     }
 
     /// Returns the live session of this incarnation, creating it if necessary.
@@ -129,7 +129,7 @@ impl Sessions {
         if !incarnation.is_some() {
             return Err(SessionRefusal::Invalid);
         }
-        if let Some(&id) = self.living.get(&incarnation)
+        if let Some(&id) = self.live.get(&incarnation)
             && let Some(mut s) = get(kv, id)
         {
             // The flag is never cleared: once pages may have been cached, a takeover must account for them.
@@ -160,7 +160,7 @@ impl Sessions {
         match get(kv, id) {
             Some(s) if s.block.is_some() => Err(SessionRefusal::Gone),
             None => Err(SessionRefusal::Gone),
-            Some(s) if s.incarnation != incarnation => Err(SessionRefusal::OtherLife(s.incarnation)),
+            Some(s) if s.incarnation != incarnation => Err(SessionRefusal::OtherIncarnation(s.incarnation)),
             Some(mut s) => {
                 s.resumed = time;
                 self.write(kv, id, &s);
@@ -185,7 +185,7 @@ impl Sessions {
     pub fn settle<K: Kv>(&mut self, kv: &mut K, id: SessionId) -> Result<(), Refused> {
         // An unknown session was settled earlier and has since been removed.
         let Some(mut s) = get(kv, id) else { return Ok(()) };
-        let block = s.block.as_mut().ok_or(Refused::SessionLives)?;
+        let block = s.block.as_mut().ok_or(Refused::SessionLive)?;
         block.settled = true;
         self.write(kv, id, &s);
         Ok(())
@@ -194,8 +194,8 @@ impl Sessions {
     /// Closes a live session.
     pub fn close<K: Kv>(&mut self, kv: &mut K, id: SessionId) -> Result<(), Refused> {
         let s = get(kv, id).filter(|s| s.block.is_none()).ok_or(Refused::SessionGone)?;
-        if self.living.get(&s.incarnation) == Some(&id) {
-            self.living.remove(&s.incarnation);
+        if self.live.get(&s.incarnation) == Some(&id) {
+            self.live.remove(&s.incarnation);
         }
         self.pinned.remove(&id);
         kv.delete(&key(id));
@@ -226,13 +226,13 @@ impl Sessions {
     }
 
     /// Returns the number of live sessions.
-    pub fn living(&self) -> u64 {
-        self.living.len() as u64
+    pub fn live_count(&self) -> u64 {
+        self.live.len() as u64
     }
 
     /// Returns the live session of a client incarnation.
-    pub fn of(&self, incarnation: Incarnation) -> Option<SessionId> {
-        self.living.get(&incarnation).copied()
+    pub fn by_incarnation(&self, incarnation: Incarnation) -> Option<SessionId> {
+        self.live.get(&incarnation).copied()
     }
 
     /// Checks the invariants of the session table and that the indexes match it.
@@ -251,8 +251,11 @@ impl Sessions {
             }
             live += u64::from(s.block.is_none());
         }
-        if live != self.living() {
-            return Err(format!("{live} sessions are live, but {} client incarnations have a session", self.living()));
+        if live != self.live_count() {
+            return Err(format!(
+                "{live} sessions are live, but {} client incarnations have a session",
+                self.live_count()
+            ));
         }
         for (k, _) in table::scan::<SlotRow, K>(kv, &[SLOT]) {
             let mut r = KeyReader::new(&k);
@@ -297,7 +300,7 @@ pub fn admit<K: Kv>(kv: &K, id: OpId) -> Admission {
 }
 
 /// Caches the reply to an operation that was admitted as new.
-pub fn answer<K: Kv>(kv: &mut K, id: OpId, reply: &Result<MetaOutcome, MetaError>) {
+pub fn cache_reply<K: Kv>(kv: &mut K, id: OpId, reply: &Result<MetaOutcome, MetaError>) {
     table::put(kv, &slots(id.session).u16(id.slot), &SlotRow { seq: id.seq, reply: reply.clone() });
 }
 
@@ -319,7 +322,7 @@ mod tests {
         assert!(get(&kv, a).unwrap().may_cache);
         let b = x.open_session(&mut kv, Incarnation(8), false, 3).unwrap();
         assert!(b > a);
-        assert_eq!(x.resume(&mut kv, a, Incarnation(8), 4), Err(SessionRefusal::OtherLife(Incarnation(7))));
+        assert_eq!(x.resume(&mut kv, a, Incarnation(8), 4), Err(SessionRefusal::OtherIncarnation(Incarnation(7))));
         assert_eq!(x.resume(&mut kv, a, Incarnation(7), 4), Ok(a));
         assert_eq!(x.resume(&mut kv, SessionId(99), Incarnation(7), 4), Err(SessionRefusal::Gone));
         assert_eq!(x.open_session(&mut kv, Incarnation::NONE, false, 3), Err(SessionRefusal::Invalid));
@@ -340,7 +343,7 @@ mod tests {
         let s: Vec<_> = (1..=4).map(|i| x.open_session(&mut kv, Incarnation(i), false, 0).unwrap()).collect();
         x.block(&mut kv, s[0], e(1), 0).unwrap();
         assert_eq!(x.raise_low_water(&mut kv, s[3]), s[0]);
-        assert_eq!(x.settle(&mut kv, s[1]), Err(Refused::SessionLives));
+        assert_eq!(x.settle(&mut kv, s[1]), Err(Refused::SessionLive));
         x.settle(&mut kv, s[0]).unwrap();
         assert_eq!(x.raise_low_water(&mut kv, s[3]), s[1]);
         assert_eq!(get(&kv, s[0]), None);
@@ -371,8 +374,8 @@ mod tests {
         let s = x.open_session(&mut kv, Incarnation(1), false, 0).unwrap();
         let op = |slot, seq| OpId { session: s, slot, seq };
         assert!(matches!(admit(&kv, op(0, 1)), Admission::New));
-        answer(&mut kv, op(0, 1), &Ok(MetaOutcome::Done));
-        answer(&mut kv, op(1, 5), &Err(MetaError::Exists));
+        cache_reply(&mut kv, op(0, 1), &Ok(MetaOutcome::Done));
+        cache_reply(&mut kv, op(1, 5), &Err(MetaError::Exists));
         assert!(matches!(admit(&kv, op(0, 1)), Admission::Replay(Ok(MetaOutcome::Done))));
         assert!(matches!(admit(&kv, op(0, 2)), Admission::New));
         assert!(matches!(admit(&kv, op(1, 5)), Admission::Replay(Err(MetaError::Exists))));

@@ -23,7 +23,7 @@ pub struct Cluster {
     /// The initial metadata servers and their addresses.
     pub mds: Vec<(MdsId, String)>,
     /// Time of initialization, in nanoseconds since 1970.
-    pub founded: i64,
+    pub created: i64,
 }
 impl Row for Cluster {}
 
@@ -37,12 +37,12 @@ pub fn cluster<K: Kv>(kv: &K) -> Option<Cluster> {
 }
 
 /// Returns true if the cluster has been initialized.
-pub fn founded<K: Kv>(kv: &K) -> bool {
+pub fn is_initialized<K: Kv>(kv: &K) -> bool {
     kv.get(&system_key(system::CLUSTER)).is_some()
 }
 
 /// Writes the cluster record and the initial feature level.
-pub fn found<K: Kv>(kv: &mut K, cluster: &Cluster) {
+pub fn init<K: Kv>(kv: &mut K, cluster: &Cluster) {
     table::put(kv, &system_key(system::CLUSTER), cluster);
     table::set_counter(kv, system::FEATURES, FEATURE_LEVEL.into());
 }
@@ -161,9 +161,9 @@ mod tests {
     #[test]
     fn feature_level_never_decreases() {
         let mut kv = MemoryKv::default();
-        assert_eq!((level(&kv), founded(&kv)), (0, false));
-        found(&mut kv, &Cluster { id: ClusterId(1), name: "c".into(), mds: vec![], founded: 0 });
-        assert_eq!((level(&kv), founded(&kv)), (FEATURE_LEVEL, true));
+        assert_eq!((level(&kv), is_initialized(&kv)), (0, false));
+        init(&mut kv, &Cluster { id: ClusterId(1), name: "c".into(), mds: vec![], created: 0 });
+        assert_eq!((level(&kv), is_initialized(&kv)), (FEATURE_LEVEL, true));
         raise_level(&mut kv, 7);
         raise_level(&mut kv, 3);
         assert_eq!(level(&kv), 7);

@@ -110,7 +110,7 @@ impl State<MemoryKv> {
         let mut kv = MemoryKv::default();
         let (mut rest, mut last, mut n) = (body, None::<&[u8]>, 0);
         while !rest.is_empty() {
-            let (key, value, after) = row(rest).ok_or(LoadError::Short)?;
+            let (key, value, after) = parse_row(rest).ok_or(LoadError::Short)?;
             if last.is_some_and(|l| l >= key) {
                 return Err(LoadError::Order(n));
             }
@@ -159,7 +159,7 @@ fn check_header(h: &[u8; SNAPSHOT_HEADER_LEN]) -> Result<u64, LoadError> {
 }
 
 /// Parses one row and returns its key, its value and the remaining bytes.
-fn row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
+fn parse_row(bytes: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (key_len, rest) = bytes.split_first_chunk::<2>()?;
     let (value_len, rest) = rest.split_first_chunk::<4>()?;
     let (key, rest) = rest.split_at_checked(u16::from_le_bytes(*key_len).into())?;
@@ -188,7 +188,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         table::NONCE,
         table::LOCK,
         table::MDS,
-        table::DUTY,
+        table::ADMIN_STATE,
         table::REVOKED,
     ];
     // Visit only the first row of each table.
@@ -206,7 +206,7 @@ pub(crate) fn check_tables<K: Kv>(kv: &K) -> Result<(), RowError> {
         let what = r.u8().and_then(|what| r.end(what));
         match what {
             // The owning module validates these rows.
-            Some(system::CLUSTER | system::TRUST | system::TRUST_BEFORE) => {}
+            Some(system::CLUSTER | system::TRUST | system::PREVIOUS_TRUST) => {}
             Some(system::APPLIED) => {
                 table::decode::<Applied>(&k, &v)?;
             }

@@ -45,7 +45,7 @@ pub const LOCK: u8 = 18;
 /// Metadata server: [mds u32].
 pub const MDS: u8 = 19;
 /// Administrative state of a chunk server, unless it is `Serving`: [cs u32].
-pub const DUTY: u8 = 20;
+pub const ADMIN_STATE: u8 = 20;
 /// Revoked host: [name].
 pub const REVOKED: u8 = 21;
 
@@ -74,7 +74,7 @@ pub mod system {
     /// Certificate authority and password verifier.
     pub const TRUST: u8 = 11;
     /// Trust state from before the last password change.
-    pub const TRUST_BEFORE: u8 = 12;
+    pub const PREVIOUS_TRUST: u8 = 12;
     /// Number of setting changes so far.
     pub const SETTINGS: u8 = 13;
 }

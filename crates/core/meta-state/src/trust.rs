@@ -19,7 +19,7 @@ const HOST_MAX: usize = 64;
 pub struct Trust {
     /// The trust version. It starts at 1 and increases with every change. A certificate contains the version at which
     /// it was issued.
-    pub number: u64,
+    pub version: u64,
     /// The trust version at which the current password was set.
     pub password_since: u64,
     /// Key and certificate of the certificate authority.
@@ -31,18 +31,18 @@ impl Row for Trust {}
 
 /// The trust state from before the last password change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Before {
+pub struct PreviousTrust {
     /// The trust version at which the previous password was set.
     pub since: u64,
     /// The previous authority, for as long as its certificates remain valid.
     pub authority: Option<Secret>,
 }
-impl Row for Before {}
+impl Row for PreviousTrust {}
 
 fn key(host: &str) -> KeyBuf {
     KeyBuf::table(REVOKED).raw(host.as_bytes())
 }
-fn sound(secret: &Secret) -> bool {
+fn is_valid(secret: &Secret) -> bool {
     (1..=SECRET_MAX).contains(&secret.0.len())
 }
 fn put<K: Kv>(kv: &mut K, t: &Trust) {
@@ -54,17 +54,17 @@ pub fn get<K: Kv>(kv: &K) -> Option<Trust> {
     table::get(kv, &system_key(system::TRUST))
 }
 /// Returns the trust version without decoding the whole row, or 0 if the cluster has no password.
-pub fn number<K: Kv>(kv: &K) -> u64 {
+pub fn version<K: Kv>(kv: &K) -> u64 {
     // It is the first field after the row's version byte.
     let row = kv.get(&system_key(system::TRUST));
     row.and_then(|v| postcard::take_from_bytes::<u64>(v.get(1..)?).ok().map(|(n, _)| n)).unwrap_or(0)
 }
 /// Returns the previous trust state, or `None` if the password was never changed.
-pub fn before<K: Kv>(kv: &K) -> Option<Before> {
-    table::get(kv, &system_key(system::TRUST_BEFORE))
+pub fn previous<K: Kv>(kv: &K) -> Option<PreviousTrust> {
+    table::get(kv, &system_key(system::PREVIOUS_TRUST))
 }
-fn put_before<K: Kv>(kv: &mut K, b: &Before) {
-    table::put(kv, &system_key(system::TRUST_BEFORE), b);
+fn put_previous<K: Kv>(kv: &mut K, b: &PreviousTrust) {
+    table::put(kv, &system_key(system::PREVIOUS_TRUST), b);
 }
 /// Returns the revoked hosts, each with the trust version of its revocation.
 pub fn revoked<K: Kv>(kv: &K) -> impl Iterator<Item = (String, u64)> {
@@ -72,10 +72,10 @@ pub fn revoked<K: Kv>(kv: &K) -> impl Iterator<Item = (String, u64)> {
 }
 
 /// Sets the first password. Returns false if there already is one or a secret is invalid.
-pub fn found<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> bool {
-    let fits = get(kv).is_none() && sound(authority) && sound(password);
+pub fn init<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> bool {
+    let fits = get(kv).is_none() && is_valid(authority) && is_valid(password);
     if fits {
-        put(kv, &Trust { number: 1, password_since: 1, authority: authority.clone(), password: password.clone() });
+        put(kv, &Trust { version: 1, password_since: 1, authority: authority.clone(), password: password.clone() });
     }
     fits
 }
@@ -84,12 +84,12 @@ pub fn found<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> bool {
 /// [`finish_change`].
 pub fn change<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> Result<(), MetaError> {
     let t = get(kv).ok_or(MetaError::NoPassword)?;
-    if !sound(authority) || !sound(password) {
+    if !is_valid(authority) || !is_valid(password) {
         return Err(MetaError::Invalid);
     }
     // The previous change must finish first. Otherwise hosts that are two authorities behind could not talk to
     // up-to-date hosts.
-    if before(kv).is_some_and(|b| b.authority.is_some()) {
+    if previous(kv).is_some_and(|b| b.authority.is_some()) {
         return Err(MetaError::Changing);
     }
     // Keep the revocations made under the outgoing password: a revoked host may still be connected to a server that
@@ -99,22 +99,25 @@ pub fn change<K: Kv>(kv: &mut K, authority: &Secret, password: &Secret) -> Resul
     for host in old {
         kv.delete(&key(&host));
     }
-    let number = t.number + 1;
-    put_before(kv, &Before { since: t.password_since, authority: Some(t.authority) });
-    put(kv, &Trust { number, password_since: number, authority: authority.clone(), password: password.clone() });
+    let number = t.version + 1;
+    put_previous(kv, &PreviousTrust { since: t.password_since, authority: Some(t.authority) });
+    put(
+        kv,
+        &Trust { version: number, password_since: number, authority: authority.clone(), password: password.clone() },
+    );
     Ok(())
 }
 
 /// Finishes the password change made at version `since`, once every host has renewed its key or the grace period has
 /// expired. Returns false if that is not the latest change or it was already finished.
-pub fn renewed<K: Kv>(kv: &mut K, since: u64) -> bool {
-    let (Some(t), Some(b)) = (get(kv), before(kv)) else { return false };
+pub fn finish_change<K: Kv>(kv: &mut K, since: u64) -> bool {
+    let (Some(t), Some(b)) = (get(kv), previous(kv)) else { return false };
     if t.password_since != since || b.authority.is_none() {
         return false;
     }
-    put_before(kv, &Before { authority: None, ..b });
-    let number = t.number + 1;
-    put(kv, &Trust { number, ..t });
+    put_previous(kv, &PreviousTrust { authority: None, ..b });
+    let number = t.version + 1;
+    put(kv, &Trust { version: number, ..t });
     true
 }
 
@@ -127,8 +130,8 @@ pub fn revoke<K: Kv>(kv: &mut K, host: &str) -> Result<(), MetaError> {
     if kv.get(&key(host)).is_none() && revoked(kv).count() >= REVOKED_MAX {
         return Err(MetaError::RevokedFull);
     }
-    let number = t.number + 1;
-    put(kv, &Trust { number, ..t });
+    let number = t.version + 1;
+    put(kv, &Trust { version: number, ..t });
     table::put(kv, &key(host), &Counter(number));
     Ok(())
 }
@@ -139,9 +142,9 @@ pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     if let Some(v) = kv.get(&key) {
         table::decode::<Trust>(&key, &v)?;
     }
-    let key = system_key(system::TRUST_BEFORE);
+    let key = system_key(system::PREVIOUS_TRUST);
     if let Some(v) = kv.get(&key) {
-        table::decode::<Before>(&key, &v)?;
+        table::decode::<PreviousTrust>(&key, &v)?;
     }
     table::read_all::<Counter, K>(kv, REVOKED, |k, _| {
         let host = k.rest();
@@ -151,8 +154,8 @@ pub fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
 
 /// Checks that the trust versions in all rows are consistent.
 pub fn check<K: Kv>(kv: &K) -> Result<(), String> {
-    let (number, password) = get(kv).map_or((0, 0), |t| (t.number, t.password_since));
-    if before(kv).is_some_and(|b| b.since >= password) {
+    let (number, password) = get(kv).map_or((0, 0), |t| (t.version, t.password_since));
+    if previous(kv).is_some_and(|b| b.since >= password) {
         return Err(format!("password set at trust version {password} is not newer than the previous password"));
     }
     match revoked(kv).find(|(_, n)| *n > number) {
@@ -177,21 +180,21 @@ mod tests {
         let mut kv = MemoryKv::default();
         assert_eq!(revoke(&mut kv, "h"), Err(MetaError::NoPassword));
         assert_eq!(change(&mut kv, &secret(1), &secret(2)), Err(MetaError::NoPassword));
-        assert!(found(&mut kv, &secret(1), &secret(2)) && !found(&mut kv, &secret(3), &secret(4)));
+        assert!(init(&mut kv, &secret(1), &secret(2)) && !init(&mut kv, &secret(3), &secret(4)));
         revoke(&mut kv, "a").unwrap();
         change(&mut kv, &secret(3), &secret(4)).unwrap();
-        assert_eq!(before(&kv), Some(Before { since: 1, authority: Some(secret(1)) }));
+        assert_eq!(previous(&kv), Some(PreviousTrust { since: 1, authority: Some(secret(1)) }));
         assert_eq!(change(&mut kv, &secret(5), &secret(6)), Err(MetaError::Changing));
-        assert!(!renewed(&mut kv, 2) && renewed(&mut kv, 3) && !renewed(&mut kv, 3));
-        assert_eq!(before(&kv), Some(Before { since: 1, authority: None }));
+        assert!(!finish_change(&mut kv, 2) && finish_change(&mut kv, 3) && !finish_change(&mut kv, 3));
+        assert_eq!(previous(&kv), Some(PreviousTrust { since: 1, authority: None }));
         assert_eq!(revoked(&kv).collect::<Vec<_>>(), [("a".to_string(), 2)], "the revoked host may still be connected");
         revoke(&mut kv, "b").unwrap();
         change(&mut kv, &secret(5), &secret(6)).unwrap();
         assert_eq!(revoked(&kv).collect::<Vec<_>>(), [("b".to_string(), 5)]);
-        assert_eq!(before(&kv).map(|b| b.since), Some(3), "revocations from this version on are kept");
+        assert_eq!(previous(&kv).map(|b| b.since), Some(3), "revocations from this version on are kept");
         let t = get(&kv).unwrap();
-        assert_eq!((t.number, t.password_since, t.authority), (6, 6, secret(5)));
-        assert_eq!((number(&kv), number(&MemoryKv::default())), (6, 0));
+        assert_eq!((t.version, t.password_since, t.authority), (6, 6, secret(5)));
+        assert_eq!((version(&kv), version(&MemoryKv::default())), (6, 0));
         open(&kv).unwrap();
         check(&kv).unwrap();
     }
@@ -199,8 +202,8 @@ mod tests {
     #[test]
     fn invalid_host_names_and_secrets_are_rejected() {
         let mut kv = MemoryKv::default();
-        assert!(!found(&mut kv, &Secret(vec![]), &secret(1)));
-        assert!(found(&mut kv, &secret(1), &secret(1)));
+        assert!(!init(&mut kv, &Secret(vec![]), &secret(1)));
+        assert!(init(&mut kv, &secret(1), &secret(1)));
         assert_eq!(change(&mut kv, &Secret(vec![0; SECRET_MAX + 1]), &secret(1)), Err(MetaError::Invalid));
         assert_eq!(revoke(&mut kv, &"x".repeat(HOST_MAX + 1)), Err(MetaError::Invalid));
         for n in 0..REVOKED_MAX {

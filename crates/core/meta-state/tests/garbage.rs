@@ -135,7 +135,7 @@ fn forged_snapshots_never_panic() {
             x.command(create("g", None)),
             x.command(world::unlink("f")),
             Command::AllocChunks { ino: f, chunks: vec![(1, w.cs.clone()), (0, vec![])] },
-            Command::MintCopies { chunk: types::ChunkId(1), count: 64 },
+            Command::MintReplicaIds { chunk: types::ChunkId(1), count: 64 },
             Command::LowWater { session: types::SessionId(u64::MAX) },
         ] {
             x.index += 1;

@@ -2,10 +2,10 @@
 
 mod world;
 
-use meta_state::{Command, Duty, Outcome, State, ViewChange};
+use meta_state::{AdminState, Command, Outcome, State, ViewChange};
 use std::path::Path;
 use types::{ChunkId, LeaseEpoch, Seq, Term, ViewVer};
-use wire::locks::{Family, Lock, LockKind, LockOwner, TO_END};
+use wire::locks::{Lock, LockFamily, LockKind, LockOwner, TO_END};
 use wire::names::{MetaOp, MetaOutcome};
 use world::{World, create, new, unlink};
 
@@ -24,7 +24,7 @@ fn build() -> World {
     w.apply(Command::AllocChunks { ino: f, chunks: vec![(0, a.clone()), (5, b)] });
     w.apply(Command::AllocChunks { ino: g, chunks: vec![(0, a)] });
     w.apply(Command::ChangeView { chunk: ChunkId(1), ver: ViewVer(1), change: ViewChange::JoinBegin(joiner) });
-    w.apply(Command::MintCopies { chunk: ChunkId(2), count: 2 });
+    w.apply(Command::MintReplicaIds { chunk: ChunkId(2), count: 2 });
     w.apply(Command::Loss {
         chunk: ChunkId(2),
         epoch: LeaseEpoch::new(Term(2), 12),
@@ -35,11 +35,11 @@ fn build() -> World {
     w.op(unlink("gone")).unwrap();
     let other = w.open(9);
     let id = w.id();
-    w.apply(Command::Op { id, time: 1, op: create("kept", None), place: None, keepers: vec![] });
+    w.apply(Command::Op { id, time: 1, op: create("kept", None), place: None, openers: vec![] });
     let id = w.id();
     let MetaOp::Unlink { parent, name, .. } = unlink("kept") else { panic!() };
     let op = MetaOp::Unlink { parent, name, keep: true };
-    w.apply(Command::Op { id, time: 2, op, place: None, keepers: vec![] });
+    w.apply(Command::Op { id, time: 2, op, place: None, openers: vec![] });
     let (name, value) = (b"user.x".to_vec(), b"y".to_vec());
     w.op(MetaOp::Setxattr { ino: f, name, value, mode: wire::names::XattrMode::Either }).unwrap();
     w.op(MetaOp::Truncate { ino: f, size: (5 << 20) + 100, epoch: LeaseEpoch(1), end: 6 << 20, zeroed: false })
@@ -51,7 +51,7 @@ fn build() -> World {
 }
 
 /// Loads the named golden snapshot and asserts that `w` produces exactly the same bytes.
-fn kept(name: &str, w: &World) -> State {
+fn load_golden(name: &str, w: &World) -> State {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
     let bytes = w.state.snapshot();
     if std::env::var_os("PSTORAGE_WRITE_GOLDEN").is_some() {
@@ -68,7 +68,7 @@ fn kept(name: &str, w: &World) -> State {
 #[test]
 fn version_1_format_is_stable() {
     let w = build();
-    let s = kept("snapshot-v1.bin", &w);
+    let s = load_golden("snapshot-v1.bin", &w);
     assert_eq!(s.events(1)[0].text, "something happened");
     assert_eq!(s.counts(), w.state.counts());
 }
@@ -81,15 +81,15 @@ fn lock_format_is_stable() {
     let lock = |key, kind, start, end| Lock { owner: LockOwner { session, key }, kind, start, end, pid: 70 };
     let whole = lock(2, LockKind::Read, 0, TO_END);
     let asks = [
-        (Family::Bytes, lock(1, LockKind::Write, 3, 300), None),
-        (Family::Bytes, lock(1, LockKind::Read, 500, TO_END), None),
-        (Family::Bytes, lock(2, LockKind::Write, 0, 4), Some(1 << 40)),
-        (Family::Whole, whole, None),
+        (LockFamily::Bytes, lock(1, LockKind::Write, 3, 300), None),
+        (LockFamily::Bytes, lock(1, LockKind::Read, 500, TO_END), None),
+        (LockFamily::Bytes, lock(2, LockKind::Write, 0, 4), Some(1 << 40)),
+        (LockFamily::Whole, whole, None),
     ];
     for (family, lock, wait) in asks {
         w.op(MetaOp::Lock { ino, family, lock, wait }).unwrap();
     }
-    let s = kept("snapshot-v1-locks.bin", &w);
+    let s = load_golden("snapshot-v1-locks.bin", &w);
     assert_eq!((s.locks().held().count(), s.locks().waits().count()), (3, 1));
     assert!(s.locks() == w.state.locks() && s.snapshot() == w.state.snapshot());
 }
@@ -106,9 +106,12 @@ fn admin_state_format_is_stable() {
         w.op(MetaOp::ReleaseCs { cs, force: true }).unwrap();
         w.apply(Command::DropCs { cs, time: 50 });
     }
-    let s = kept("snapshot-v1-duties.bin", &w);
-    assert_eq!([leaves, gone, w.cs[0]].map(|cs| s.duty(cs)), [Duty::Releasing, Duty::Dropped, Duty::Serves]);
-    assert!(s.copies_on(leaves) > 0, "a server that still has replicas is not dropped");
+    let s = load_golden("snapshot-v1-duties.bin", &w);
+    assert_eq!(
+        [leaves, gone, w.cs[0]].map(|cs| s.admin_state(cs)),
+        [AdminState::Releasing, AdminState::Dropped, AdminState::Serving]
+    );
+    assert!(s.replicas_on(leaves) > 0, "a server that still has replicas is not dropped");
 }
 
 /// The password and revoked hosts have their own golden snapshot.
@@ -116,13 +119,13 @@ fn admin_state_format_is_stable() {
 fn trust_format_is_stable() {
     let mut w = build();
     let secret = |n: u8| wire::trust::Secret(vec![n; 5]);
-    w.apply(Command::FoundTrust { authority: secret(1), password: secret(2) });
+    w.apply(Command::InitTrust { authority: secret(1), password: secret(2) });
     w.op(MetaOp::Revoke { host: "lost.example".into() }).unwrap();
     w.op(MetaOp::ChangePassword { authority: secret(3), password: secret(4) }).unwrap();
-    let s = kept("snapshot-v1-trust.bin", &w);
-    assert_eq!(s.trust().map(|t| (t.number, t.authority)), Some((3, secret(3))));
+    let s = load_golden("snapshot-v1-trust.bin", &w);
+    assert_eq!(s.trust().map(|t| (t.version, t.authority)), Some((3, secret(3))));
     assert_eq!(s.revoked().collect::<Vec<_>>(), [("lost.example".to_string(), 2)]);
-    assert_eq!(s.trust_before().map(|b| (b.since, b.authority)), Some((1, Some(secret(1)))));
+    assert_eq!(s.previous_trust().map(|b| (b.since, b.authority)), Some((1, Some(secret(1)))));
 }
 
 /// This snapshot predates the row for the previous authority, so its password change counts as finished.
@@ -130,14 +133,14 @@ fn trust_format_is_stable() {
 fn password_can_be_changed_in_a_snapshot_without_previous_trust() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/snapshot-v1-trust-alone.bin");
     let mut s = State::load(&std::fs::read(&path).unwrap()).expect("version 1 must remain readable");
-    assert!(s.trust_before().is_none());
+    assert!(s.previous_trust().is_none());
     let session = s.sessions().find(|(_, x)| x.block.is_none()).unwrap().0;
     let secret = |n: u8| wire::trust::Secret(vec![n; 5]);
     let op = MetaOp::ChangePassword { authority: secret(7), password: secret(8) };
     let id = types::OpId { session, slot: 63, seq: 1 };
     let index = s.position().index + 1;
-    s.apply(index, &Command::Op { id, time: 20, op, place: None, keepers: vec![] });
-    assert_eq!(s.trust_before().and_then(|b| b.authority), Some(secret(3)));
+    s.apply(index, &Command::Op { id, time: 20, op, place: None, openers: vec![] });
+    assert_eq!(s.previous_trust().and_then(|b| b.authority), Some(secret(3)));
     s.check().unwrap();
 }
 
@@ -154,7 +157,7 @@ fn initial_members_without_rows_are_restored() {
         let op = MetaOp::NewMds { nonce: 5, addr: "127.0.0.9:1".into() };
         let id = types::OpId { session, slot: 63, seq: 1 };
         let index = s.position().index + 1;
-        let outcome = s.apply(index, &Command::Op { id, time: 20, op, place: None, keepers: vec![] });
+        let outcome = s.apply(index, &Command::Op { id, time: 20, op, place: None, openers: vec![] });
         let Outcome::Op { result: Ok(MetaOutcome::Mds { id, .. }), .. } = outcome else { panic!("{outcome:?}") };
         assert!(first.iter().all(|(m, _)| *m < id), "ids are never reused");
         assert_eq!(s.members().count(), first.len() + 1);
@@ -168,7 +171,7 @@ fn events_written_by_apply_have_kinds() {
     for name in ["snapshot-v1-duties.bin", "snapshot-v1-trust.bin"] {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
         let s = State::load(&std::fs::read(&path).unwrap()).unwrap();
-        let other = |e: &meta_state::Event| wire::events::read(&e.text).kind == wire::events::Kind::Other;
+        let other = |e: &meta_state::Event| wire::events::parse_line(&e.text).kind == wire::events::Kind::Other;
         let all = s.events(100);
         let unknown: Vec<&str> = all.iter().filter(|e| other(e)).map(|e| e.text.as_str()).collect();
         assert_eq!(unknown, ["something happened"], "out of {} events", all.len());

@@ -5,8 +5,8 @@ mod world;
 
 use meta_state::{Command, EndSource, Outcome, State, ViewChange};
 use std::collections::BTreeMap;
-use types::{ChunkId, CopyId, InodeId, LeaseEpoch, Member, OpId, Seq, SessionId, Term, ViewVer};
-use wire::locks::{Family, Lock, LockKind, LockOwner, TO_END};
+use types::{ChunkId, InodeId, LeaseEpoch, Member, OpId, ReplicaId, Seq, SessionId, Term, ViewVer};
+use wire::locks::{Lock, LockFamily, LockKind, LockOwner, TO_END};
 use wire::meta::FileEnd;
 use wire::names::{FileKind, MetaError, MetaOp, MetaOutcome, RenameMode, SetAttr, SetTime, XattrMode};
 use world::{Rng, World, new, register};
@@ -299,14 +299,14 @@ fn inode_op(r: &mut Rng, m: &Model) -> MetaOp {
 
 /// Generates a lock operation with few owners and offsets. Some are invalid or name another session's owner.
 fn lock_op(r: &mut Rng, ino: InodeId, session: SessionId) -> MetaOp {
-    let family = *r.pick(&[Family::Bytes, Family::Bytes, Family::Whole]);
+    let family = *r.pick(&[LockFamily::Bytes, LockFamily::Bytes, LockFamily::Whole]);
     let session = if r.one_in(12) { SessionId(1 + r.below(20)) } else { session };
     let owner = LockOwner { session, key: r.below(2) };
     let (mut start, mut end) = (r.below(6), TO_END);
     if !r.one_in(5) {
         end = start + r.below(5);
     }
-    if family == Family::Whole && !r.one_in(12) {
+    if family == LockFamily::Whole && !r.one_in(12) {
         (start, end) = (0, TO_END);
     }
     let lock = Lock { owner, kind: *r.pick(&[LockKind::Read, LockKind::Write]), start, end, pid: 1 };
@@ -427,7 +427,7 @@ fn command(r: &mut Rng, w: &World) -> Command {
             };
             let keepers = (0..r.below(3)).map(|_| (ino(r, &m), SessionId(1 + r.below(20)))).collect();
             let id = OpId { session, slot: r.below(3) as u16, seq: 1 + w.index as u32 - r.below(2) as u32 };
-            Command::Op { id, time, op, place: r.one_in(2).then(|| servers(r)), keepers }
+            Command::Op { id, time, op, place: r.one_in(2).then(|| servers(r)), openers: keepers }
         }
         10 => Command::OpenSession { incarnation: types::Incarnation(r.below(6)), may_cache: r.one_in(2), time },
         11 => Command::ResumeSession { session, incarnation: types::Incarnation(r.below(6)), time },
@@ -444,17 +444,17 @@ fn command(r: &mut Rng, w: &World) -> Command {
         }
         19..=24 => {
             let known = s.chunk(chunk);
-            let members = known.as_ref().map_or(Vec::new(), |c| c.copies().collect());
+            let members = known.as_ref().map_or(Vec::new(), |c| c.replicas().collect());
             let joiner = known.as_ref().and_then(|c| c.view.joiner);
             let member = |r: &mut Rng| match members.len() {
-                0 => Member { cs: server(r), copy: CopyId(r.below(9) as u32) },
-                _ if r.one_in(5) => Member { cs: server(r), copy: CopyId(r.below(9) as u32) },
+                0 => Member { cs: server(r), copy: ReplicaId(r.below(9) as u32) },
+                _ if r.one_in(5) => Member { cs: server(r), copy: ReplicaId(r.below(9) as u32) },
                 _ => *r.pick(&members),
             };
             let minted = known.as_ref().map_or(Vec::new(), |c| c.minted.clone());
             let fresh = |r: &mut Rng| Member {
                 cs: server(r),
-                copy: if minted.is_empty() { CopyId(r.below(9) as u32) } else { *r.pick(&minted) },
+                copy: if minted.is_empty() { ReplicaId(r.below(9) as u32) } else { *r.pick(&minted) },
             };
             let change = match r.below(8) {
                 0 => ViewChange::Drop(member(r)),
@@ -465,12 +465,12 @@ fn command(r: &mut Rng, w: &World) -> Command {
                     drop: (0..r.below(3)).map(|_| member(r)).collect(),
                     add: (0..r.below(3)).map(|_| fresh(r)).collect(),
                 },
-                _ => ViewChange::Crown { survivors: (0..r.below(4)).map(|_| fresh(r)).collect() },
+                _ => ViewChange::Reset { survivors: (0..r.below(4)).map(|_| fresh(r)).collect() },
             };
             let now = known.map_or(0, |c| c.view.ver.0);
             Command::ChangeView { chunk, ver: ViewVer(if r.one_in(9) { now + 1 } else { now }), change }
         }
-        25 => Command::MintCopies { chunk, count: r.below(70) as u32 },
+        25 => Command::MintReplicaIds { chunk, count: r.below(70) as u32 },
         26 => Command::SetEnds {
             ends: vec![FileEnd {
                 ino: ids(r),
@@ -484,7 +484,7 @@ fn command(r: &mut Rng, w: &World) -> Command {
             time,
         },
         27 => match r.below(3) {
-            0 => Command::LeaseFloor { ino: ids(r), epoch: LeaseEpoch(r.below(9)) },
+            0 => Command::MinLeaseEpoch { ino: ids(r), epoch: LeaseEpoch(r.below(9)) },
             1 => Command::Reap { steps: r.below(4) as u32 },
             _ => Command::LowWater { session },
         },
@@ -535,8 +535,8 @@ fn every_invariant_holds_after_every_command() {
             }
             held += w.state.locks().held().count();
             waits += w.state.locks().waits().count();
-            granted += w.state.granted().len();
-            other.granted();
+            granted += w.state.take_granted().len();
+            other.take_granted();
             orphans += w.state.sessions().map(|(id, _)| w.state.orphans(id).len()).sum::<usize>();
             if step % 100 == 0 {
                 assert_eq!(other.hash(), w.state.hash(), "the same commands must produce the same state");

@@ -27,7 +27,7 @@ fn commands_are_refused_before_init() {
     let Command::Init { cluster, layout, mds, .. } = init() else { unreachable!() };
     assert_eq!(s.apply(3, &Command::Init { cluster, name: "other".into(), layout, mds, time: 9 }), Outcome::Done);
     let c = s.cluster().unwrap();
-    assert_eq!((&*c.name, c.founded), ("c", 1), "only the first Init has an effect");
+    assert_eq!((&*c.name, c.created), ("c", 1), "only the first Init has an effect");
     assert_eq!(s.inode(meta_state::ROOT).unwrap().layout, layout);
 }
 
@@ -48,7 +48,7 @@ fn retry_returns_the_cached_reply() {
     let Outcome::Op { result, replayed: true, .. } = w.apply(refused) else { panic!() };
     assert_eq!(result, Err(MetaError::NotFound), "errors are cached too: {first:?}");
     let Command::Op { id, .. } = c else { unreachable!() };
-    let op = |seq| Command::Op { id: OpId { seq, ..id }, time: 0, op: create("g", None), place: None, keepers: vec![] };
+    let op = |seq| Command::Op { id: OpId { seq, ..id }, time: 0, op: create("g", None), place: None, openers: vec![] };
     assert!(matches!(w.apply(op(id.seq + 5)), Outcome::Op { result: Ok(_), .. }));
     assert_eq!(w.apply(op(id.seq)), Outcome::Stale { last: id.seq + 5 });
 }
@@ -58,7 +58,7 @@ fn ended_session_is_rejected() {
     let mut w = World::new();
     let s = w.session;
     let epoch = LeaseEpoch::new(Term(3), 1);
-    assert_eq!(w.apply(Command::SettleSession { session: s }), Outcome::Refused(Refused::SessionLives));
+    assert_eq!(w.apply(Command::SettleSession { session: s }), Outcome::Refused(Refused::SessionLive));
     assert_eq!(w.apply(Command::BlockSession { session: s, epoch, time: 5 }), Outcome::Done);
     assert_eq!(w.op(create("f", None)), Err(MetaError::SessionGone));
     assert_eq!(w.state.counts().files, 0);
@@ -85,7 +85,7 @@ fn removing_the_last_link_frees_the_chunks() {
     let c = alloc(&w, f, &[(0, &[0, 1, 2]), (3, &[1, 2])]);
     let Outcome::Chunks(Ok(list)) = w.apply(c) else { panic!() };
     assert_eq!(w.state.counts().degraded, 1);
-    assert_eq!(w.state.copy_on(w.cs[1], list[0].1), Some(types::CopyId(2)));
+    assert_eq!(w.state.replica_on(w.cs[1], list[0].1), Some(types::ReplicaId(2)));
     w.op(MetaOp::Link { ino: f, parent: meta_state::ROOT, name: b"g".to_vec() }).unwrap();
     w.op(unlink("f")).unwrap();
     assert_eq!(w.state.all_chunks(f).count(), 2, "one link remains");
@@ -95,7 +95,7 @@ fn removing_the_last_link_frees_the_chunks() {
     assert_eq!((w.state.counts().chunks, w.state.inode(f)), (0, None));
     assert_eq!(w.cs.iter().map(|cs| w.state.tombstones(*cs).count()).collect::<Vec<_>>(), [1, 2, 2, 0, 0]);
     let t: Vec<_> = w.state.tombstones(w.cs[0]).collect();
-    assert_eq!(t, [(list[0].1, types::CopyId(1), w.index)]);
+    assert_eq!(t, [(list[0].1, types::ReplicaId(1), w.index)]);
     w.apply(Command::Deleted { cs: w.cs[0], chunk: t[0].0, copy: t[0].1 });
     assert_eq!(w.state.tombstones(w.cs[0]).count(), 0);
     let view = Command::ChangeView { chunk: t[0].0, ver: ViewVer(1), change: ViewChange::JoinBegin(w.cs[3]) };
@@ -128,7 +128,7 @@ fn replacing_a_file_frees_its_chunks() {
 fn reap(w: &mut World, steps: u32) -> Vec<types::InodeId> {
     let mut all = Vec::new();
     for _ in 0..1000 {
-        if !w.state.reap_due() {
+        if !w.state.is_reap_due() {
             return all;
         }
         let Outcome::Ended { gone } = w.apply(Command::Reap { steps }) else { panic!() };
@@ -137,7 +137,7 @@ fn reap(w: &mut World, steps: u32) -> Vec<types::InodeId> {
     panic!("reaping did not finish");
 }
 
-fn unlink_kept(name: &str) -> MetaOp {
+fn unlink_open(name: &str) -> MetaOp {
     MetaOp::Unlink { parent: meta_state::ROOT, name: name.into(), keep: true }
 }
 
@@ -149,7 +149,7 @@ fn orphan_stays_until_its_session_ends_or_releases_it() {
         let f = w.file(name, None);
         let c = alloc(&w, f, &[(0, &[0, 1])]);
         w.apply(c);
-        let c = w.command(unlink_kept(name));
+        let c = w.command(unlink_open(name));
         assert!(matches!(w.apply(c), Outcome::Op { result: Ok(_), gone, .. } if gone.is_empty()));
         assert_eq!(w.state.inode(f).unwrap().attr.nlink, 0);
         assert_eq!(w.state.orphans(w.session), [f]);
@@ -199,7 +199,7 @@ fn only_a_session_that_references_an_orphan_can_link_it() {
     w.apply(Command::CloseSession { session: third, time: 1 });
     let id = w.id();
     let keepers = vec![(f, other), (f, third), (types::InodeId(1), mine)];
-    let c = Command::Op { id, time: 5, op: unlink("y"), place: None, keepers };
+    let c = Command::Op { id, time: 5, op: unlink("y"), place: None, openers: keepers };
     assert!(matches!(w.apply(c), Outcome::Op { result: Ok(_), gone, .. } if gone.is_empty()));
     assert_eq!((w.state.orphans(mine), w.state.orphans(other)), (vec![], vec![f]));
     assert_eq!(w.op(link("z")), Err(MetaError::NotFound), "this session does not reference the orphan");
@@ -223,7 +223,7 @@ fn large_file_disappears_at_once_and_is_freed_incrementally() {
     let c = alloc(&w, f, &[(300, &[0, 1])]);
     assert_eq!(w.apply(c), Outcome::Chunks(Err(AllocError::NoFile)));
     let other = State::load(&w.state.snapshot()).unwrap();
-    assert!(other.reap_due(), "a new leader continues the removal");
+    assert!(other.is_reap_due(), "a new leader continues the removal");
     assert_eq!(w.apply(Command::Reap { steps: 20 }), Outcome::Ended { gone: vec![] });
     assert!(w.state.counts().chunks > 100);
     reap(&mut w, 20);
@@ -231,7 +231,7 @@ fn large_file_disappears_at_once_and_is_freed_incrementally() {
     assert_eq!(w.state.tombstones(w.cs[0]).count(), 200);
 }
 
-fn cut(ino: types::InodeId, size: u64, end: u64, zeroed: bool) -> MetaOp {
+fn truncate_op(ino: types::InodeId, size: u64, end: u64, zeroed: bool) -> MetaOp {
     MetaOp::Truncate { ino, size, epoch: LeaseEpoch(1), end, zeroed }
 }
 
@@ -239,7 +239,7 @@ fn end(ino: types::InodeId, size: u64, truncate_gen: u32, zeroed: bool) -> wire:
     wire::meta::FileEnd { ino, epoch: LeaseEpoch(1), size, mtime: 0, truncate_gen, zeroed }
 }
 
-fn say(w: &mut World, end: wire::meta::FileEnd, source: EndSource) -> u64 {
+fn report_end(w: &mut World, end: wire::meta::FileEnd, source: EndSource) -> u64 {
     let Outcome::Ends(list) = w.apply(Command::SetEnds { ends: vec![end], source, time: 77 }) else { panic!() };
     list[0].unwrap()
 }
@@ -254,49 +254,49 @@ fn truncation_removes_chunks_and_leaves_a_pending_zero_range() {
     w.apply(c);
     let attr = |w: &World| w.state.inode(f).unwrap();
     // The lease holder has written 5 MiB but has not reported the size yet.
-    assert!(w.op(cut(f, 4 * M + 100, 5 * M, false)).is_ok());
+    assert!(w.op(truncate_op(f, 4 * M + 100, 5 * M, false)).is_ok());
     assert_eq!((attr(&w).attr.size, attr(&w).zero), (4 * M + 100, Some((4 * M + 100, 5 * M))));
     assert_eq!(
-        say(&mut w, end(f, 5 * M, 0, false), EndSource::Holder),
+        report_end(&mut w, end(f, 5 * M, 0, false), EndSource::Holder),
         4 * M + 100,
         "the report predates the truncation"
     );
     assert_eq!(w.state.events(9).len(), 0);
     assert_eq!(
-        say(&mut w, end(f, 5 * M, 1, false), EndSource::Holder),
+        report_end(&mut w, end(f, 5 * M, 1, false), EndSource::Holder),
         4 * M + 100,
         "the pending range was not zeroed"
     );
     assert!(w.state.events(1)[0].text.contains("zeroed"));
-    assert_eq!(w.op(cut(f, 6 * M, 0, false)), Err(MetaError::Unzeroed));
+    assert_eq!(w.op(truncate_op(f, 6 * M, 0, false)), Err(MetaError::Unzeroed));
     let grow = wire::names::SetAttr { size: Some(6 * M), ..Default::default() };
     assert_eq!(w.op(MetaOp::Setattr { ino: f, set: grow }), Err(MetaError::Unzeroed));
-    assert!(w.op(cut(f, 4 * M + 50, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, 4 * M + 50, 0, false)).is_ok());
     assert_eq!(attr(&w).zero, Some((4 * M + 50, 5 * M)), "the pending range keeps its end");
-    assert_eq!(say(&mut w, end(f, 0, 2, true), EndSource::Holder), 4 * M + 50);
+    assert_eq!(report_end(&mut w, end(f, 0, 2, true), EndSource::Holder), 4 * M + 50);
     assert_eq!(attr(&w).zero, None, "zeroed");
-    assert!(w.op(cut(f, 4 * M + 20, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, 4 * M + 20, 0, false)).is_ok());
     assert_eq!(attr(&w).zero, Some((4 * M + 20, 4 * M + 50)), "the range extends to the previous size");
     assert_eq!(
-        say(&mut w, end(f, 4 * M + 30, 3, false), EndSource::Fence),
+        report_end(&mut w, end(f, 4 * M + 30, 3, false), EndSource::Fence),
         4 * M + 30,
         "a record inside the range proves that it was zeroed"
     );
     assert_eq!(attr(&w).zero, None);
-    assert!(w.op(cut(f, 3 * M + 5, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, 3 * M + 5, 0, false)).is_ok());
     assert_eq!((attr(&w).zero, w.state.counts().chunks), (None, 2), "a hole needs no zeroing");
-    assert!(w.op(cut(f, M + 1, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, M + 1, 0, false)).is_ok());
     assert_eq!(attr(&w).zero, Some((M + 1, 2 * M)));
-    assert!(w.op(cut(f, M, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, M, 0, false)).is_ok());
     assert_eq!((attr(&w).zero, w.state.counts().chunks), (None, 1), "a chunk boundary needs no zeroing");
-    assert!(w.op(cut(f, 10 * M, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, 10 * M, 0, false)).is_ok());
     assert_eq!((attr(&w).zero, attr(&w).attr.truncate_gen), (None, 7));
-    assert!(w.op(cut(f, 10, 0, false)).is_ok());
-    assert!(w.op(cut(f, 20, 0, true)).is_ok(), "the file can grow once the holder confirms the zeroing");
+    assert!(w.op(truncate_op(f, 10, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, 20, 0, true)).is_ok(), "the file can grow once the holder confirms the zeroing");
     assert_eq!((attr(&w).zero, attr(&w).attr.size), (None, 20));
-    assert!(w.op(cut(f, 0, 0, false)).is_ok());
+    assert!(w.op(truncate_op(f, 0, 0, false)).is_ok());
     assert_eq!((w.state.counts().chunks, w.state.tombstones(w.cs[0]).count()), (0, 3));
-    assert_eq!(w.op(cut(meta_state::ROOT, 0, 0, false)), Err(MetaError::IsDir));
+    assert_eq!(w.op(truncate_op(meta_state::ROOT, 0, 0, false)), Err(MetaError::IsDir));
 }
 
 #[test]
@@ -307,7 +307,7 @@ fn inline_data_is_set_truncated_and_moved_to_chunks() {
     let unbody = MetaOp::Unbody { ino: f, epoch: LeaseEpoch(1) };
     let read = |w: &World| w.state.query(&MetaOp::ReadBody { ino: f });
     assert!(w.op(body(b"0123456789")).is_ok());
-    assert!(w.op(cut(f, 4, 10, false)).is_ok());
+    assert!(w.op(truncate_op(f, 4, 10, false)).is_ok());
     assert_eq!(read(&w), Ok(MetaOutcome::Body(b"0123".to_vec())));
     assert_eq!(w.op(body(&[0; 2049])), Err(MetaError::TooLarge));
     assert_eq!(w.op(unbody.clone()), Err(MetaError::Invalid), "no chunk holds the data yet");
@@ -316,12 +316,12 @@ fn inline_data_is_set_truncated_and_moved_to_chunks() {
     assert_eq!(w.op(body(b"x")), Err(MetaError::Invalid));
     let generation = w.state.inode(f).unwrap().attr.truncate_gen;
     assert_eq!(
-        say(&mut w, end(f, 9000, generation, false), EndSource::Fence),
+        report_end(&mut w, end(f, 9000, generation, false), EndSource::Fence),
         4,
         "the writes that were to replace the inline data were never acknowledged"
     );
     assert_eq!(
-        say(&mut w, end(f, 9000, generation, false), EndSource::Former),
+        report_end(&mut w, end(f, 9000, generation, false), EndSource::Former),
         4,
         "a former holder's report is ignored too"
     );
@@ -329,7 +329,7 @@ fn inline_data_is_set_truncated_and_moved_to_chunks() {
     let i = w.state.inode(f).unwrap();
     assert_eq!((i.inline, i.attr.size), (false, 4));
     assert!(w.op(unbody).is_ok(), "repeating the operation does nothing");
-    assert_eq!(say(&mut w, end(f, 9000, generation, false), EndSource::Fence), 9000);
+    assert_eq!(report_end(&mut w, end(f, 9000, generation, false), EndSource::Fence), 9000);
 }
 
 #[test]
@@ -374,7 +374,7 @@ fn create_allocates_the_first_chunk() {
     let make = |w: &mut World, name: &str, body: Option<&[u8]>, place: &[CsId]| {
         let id = w.id();
         let op = create(name, body);
-        let c = Command::Op { id, time: 1, op, place: Some(place.to_vec()), keepers: vec![] };
+        let c = Command::Op { id, time: 1, op, place: Some(place.to_vec()), openers: vec![] };
         let Outcome::Op { result: Ok(MetaOutcome::Attr { attr, .. }), .. } = w.apply(c) else { panic!() };
         w.state.chunk_at(attr.ino, 0)
     };

@@ -9,7 +9,7 @@ use wire::names::{MetaOp, MetaOutcome, NewInode};
 const FILES: u32 = 100_000;
 
 #[expect(clippy::disallowed_methods, reason = "the state never reads a clock, but this test times it")]
-fn per<T>(what: &str, n: u32, f: impl FnOnce() -> T) -> (Duration, T) {
+fn time_per_item<T>(what: &str, n: u32, f: impl FnOnce() -> T) -> (Duration, T) {
     let start = Instant::now();
     let x = f();
     let each = start.elapsed() / n;
@@ -38,34 +38,35 @@ fn a_hundred_thousand_files() {
             };
             let id = OpId { session: SessionId(1), slot: (i % 64) as u16, seq: 1 + i / 64 };
             let time = 1_700_000_000_000_000_000 + i64::from(i);
-            Command::Op { id, time, op, place: None, keepers: vec![] }
+            Command::Op { id, time, op, place: None, openers: vec![] }
         })
         .collect();
-    let (create, ()) = per("create", FILES, || {
+    let (create, ()) = time_per_item("create", FILES, || {
         for (i, c) in (3..).zip(&commands) {
             assert!(matches!(s.apply(i, c), Outcome::Op { result: Ok(_), .. }));
         }
     });
-    let (lookup, ()) = per("lookup", FILES, || {
+    let (lookup, ()) = time_per_item("lookup", FILES, || {
         for i in 0..FILES {
             assert!(s.query(&MetaOp::Lookup { parent: ROOT, name: name(i) }).is_ok());
         }
     });
-    let (getattr, ()) = per("getattr", FILES, || {
+    let (getattr, ()) = time_per_item("getattr", FILES, || {
         for i in 0..FILES {
             assert!(s.inode(InodeId(2 + u64::from(i))).is_some());
         }
     });
-    let (_, listed) =
-        per("readdir, per entry", 2048, || s.query(&MetaOp::Readdir { ino: ROOT, after: vec![], limit: 2048 }));
+    let (_, listed) = time_per_item("readdir, per entry", 2048, || {
+        s.query(&MetaOp::Readdir { ino: ROOT, after: vec![], limit: 2048 })
+    });
     assert!(matches!(listed, Ok(MetaOutcome::Names { entries, end: false }) if entries.len() == 2048));
     let bytes_per_file = s.kv().payload_bytes() / u64::from(FILES);
     println!("bytes per file: {bytes_per_file}");
-    let (_, bytes) = per("snapshot, per file", FILES, || s.snapshot());
-    let (_, loaded) = per("load, per file", FILES, || State::load(&bytes).unwrap());
-    let (_, hash) = per("hash, per file", FILES, || loaded.hash());
+    let (_, bytes) = time_per_item("snapshot, per file", FILES, || s.snapshot());
+    let (_, loaded) = time_per_item("load, per file", FILES, || State::load(&bytes).unwrap());
+    let (_, hash) = time_per_item("hash, per file", FILES, || loaded.hash());
     assert_eq!(hash, s.hash());
-    per("check, per file", FILES, || s.check().unwrap());
+    time_per_item("check, per file", FILES, || s.check().unwrap());
     assert!(create < Duration::from_micros(200), "{create:?}");
     assert!(lookup < Duration::from_micros(50) && getattr < Duration::from_micros(50), "{lookup:?} {getattr:?}");
     assert!(bytes_per_file < 200, "{bytes_per_file}");

@@ -8,15 +8,15 @@
 //! A domain with more than its share of the total capacity (more than a third, for three replicas) is chosen first.
 //! Sampling alone would choose it too rarely, and the other domains would fill up before it.
 
-mod draw;
-mod level;
+mod balance;
+mod rng;
 mod table;
 #[cfg(test)]
 mod tests;
 mod tiers;
 
-use draw::Draw;
-pub use level::Level;
+pub use balance::Balance;
+use rng::Rng;
 pub use table::{Server, Site, Table};
 pub use tiers::{Rule, Tiers};
 use types::CsId;
@@ -72,16 +72,16 @@ impl Table {
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Vec<CsId> {
-        let mut rng = Draw::new(seed);
+        let mut rng = Rng::new(seed);
         let mut taken: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
         let known = taken.len();
         for d in DOMAINS.into_iter().rev().filter(|d| *d <= domain) {
             for group in groups {
-                while taken.len() < known + n && self.domains_left(d, &taken) {
-                    let free = |i: usize| !self.shares(d, &taken, i) && open(self.server(i).cs);
-                    let heavy = group.heavy(d, known + n - taken.len(), &taken);
+                while taken.len() < known + n && self.has_free_domain(d, &taken) {
+                    let free = |i: usize| !self.shares_domain(d, &taken, i) && open(self.server(i).cs);
+                    let heavy = group.heavy_domains(d, known + n - taken.len(), &taken);
                     let mut ranges = heavy.into_iter().chain(std::iter::once(0..self.len()));
-                    let Some(i) = ranges.find_map(|range| group.draw(range, &mut rng, free)) else { break };
+                    let Some(i) = ranges.find_map(|range| group.sample(range, &mut rng, free)) else { break };
                     taken.push(i);
                 }
             }
@@ -97,11 +97,11 @@ impl Table {
     /// its own domain.
     pub fn spread(&self, domain: Domain, members: &[CsId]) -> usize {
         let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
-        let own = (0..at.len()).filter(|k| !self.shares(domain, &at[..*k], at[*k])).count();
+        let own = (0..at.len()).filter(|k| !self.shares_domain(domain, &at[..*k], at[*k])).count();
         members.len() - at.len() + own
     }
     /// Returns true if all these servers are in different domains.
-    pub fn apart(&self, domain: Domain, members: &[CsId]) -> bool {
+    pub fn is_spread(&self, domain: Domain, members: &[CsId]) -> bool {
         self.spread(domain, members) == members.len()
     }
 }

@@ -1,6 +1,6 @@
 //! The server table. It is sorted by location, so that every failure domain is a contiguous range.
 
-use crate::draw::Draw;
+use crate::rng::Rng;
 use crate::{DOMAINS, Domain};
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -9,9 +9,9 @@ use types::CsId;
 /// Unit of capacity for sampling weights. It keeps the sum over all servers far below 2^64.
 const UNIT: u64 = 1 << 20;
 /// Number of random samples to try before falling back to a full scan for eligible servers.
-const DRAWS: usize = 32;
+const SAMPLES_MAX: usize = 32;
 /// Number of largest domains tracked for each kind. It must cover the replica count of a chunk.
-const HEAVY: usize = 16;
+const LARGEST_DOMAINS_MAX: usize = 16;
 
 /// The location of a server: room, row, rack and host. Racks with the same name in different rows are different racks.
 pub type Site<'a> = [&'a str; 4];
@@ -28,7 +28,7 @@ pub struct Server {
 }
 
 impl Server {
-    fn emptier(&self, other: &Server) -> bool {
+    fn is_emptier_than(&self, other: &Server) -> bool {
         u128::from(self.used) * u128::from(other.capacity) < u128::from(other.used) * u128::from(self.capacity)
     }
     fn weight(&self) -> u64 {
@@ -37,7 +37,7 @@ impl Server {
 }
 
 /// Returns how many leading components of a [`Site`] identify a domain of this kind: all for a host, one for a room.
-fn named(d: Domain) -> usize {
+fn site_prefix_len(d: Domain) -> usize {
     DOMAINS.len() - (d as usize).max(1)
 }
 
@@ -51,7 +51,7 @@ struct Slot {
 pub struct Table {
     slots: Vec<Slot>,
     /// Prefix sums of the slots' weights. The last element is the total.
-    before: Vec<u64>,
+    weight_sums: Vec<u64>,
     /// Server ids with their slots, sorted by id.
     ids: Vec<(CsId, usize)>,
     /// The largest domains of each kind, in descending order of capacity.
@@ -69,7 +69,8 @@ impl Table {
         for (i, (site, server)) in all.iter().enumerate() {
             let mut domains = slots.last().map_or([0; DOMAINS.len()], |s| s.domains);
             for d in DOMAINS {
-                let new = i > 0 && (d == Domain::Disk || all[i - 1].0[..named(d)] != site[..named(d)]);
+                let new =
+                    i > 0 && (d == Domain::Disk || all[i - 1].0[..site_prefix_len(d)] != site[..site_prefix_len(d)]);
                 domains[d as usize] += u32::from(new);
             }
             sum = sum.saturating_add(server.weight());
@@ -87,13 +88,13 @@ impl Table {
                 at = r.end;
             }
             ranges.sort_by_key(|r| Reverse(before[r.end] - before[r.start]));
-            ranges.truncate(HEAVY);
+            ranges.truncate(LARGEST_DOMAINS_MAX);
             ranges
         });
-        Table { slots, before, ids, largest }
+        Table { slots, weight_sums: before, ids, largest }
     }
     /// Adds `bytes` that are about to be written to the server's usage.
-    pub fn expect(&mut self, cs: CsId, bytes: u64) {
+    pub fn reserve(&mut self, cs: CsId, bytes: u64) {
         if let Some(i) = self.position(cs) {
             let s = &mut self.slots[i].server;
             s.used = s.used.saturating_add(bytes);
@@ -113,19 +114,19 @@ impl Table {
         self.ids.binary_search_by_key(&cs, |x| x.0).ok().map(|k| self.ids[k].1)
     }
     /// Returns true if any of `taken` is in the same domain as slot `i`.
-    pub(crate) fn shares(&self, d: Domain, taken: &[usize], i: usize) -> bool {
+    pub(crate) fn shares_domain(&self, d: Domain, taken: &[usize], i: usize) -> bool {
         taken.iter().any(|t| self.slots[*t].domains[d as usize] == self.slots[i].domains[d as usize])
     }
     /// Returns true if some domain of this kind contains none of `taken`.
-    pub(crate) fn domains_left(&self, d: Domain, taken: &[usize]) -> bool {
+    pub(crate) fn has_free_domain(&self, d: Domain, taken: &[usize]) -> bool {
         let all = self.slots.last().map_or(0, |s| s.domains[d as usize] as usize + 1);
-        (0..taken.len()).filter(|k| !self.shares(d, &taken[..*k], taken[*k])).count() < all
+        (0..taken.len()).filter(|k| !self.shares_domain(d, &taken[..*k], taken[*k])).count() < all
     }
     /// Returns the domains so large that they must receive one of the `n` remaining replicas to keep the data balanced.
     /// Domains that contain one of `taken` are excluded.
-    pub(crate) fn heavy(&self, d: Domain, n: usize, taken: &[usize]) -> Vec<Range<usize>> {
-        let weight = |r: &Range<usize>| self.before[r.end] - self.before[r.start];
-        let free = |r: &&Range<usize>| !self.shares(d, taken, r.start);
+    pub(crate) fn heavy_domains(&self, d: Domain, n: usize, taken: &[usize]) -> Vec<Range<usize>> {
+        let weight = |r: &Range<usize>| self.weight_sums[r.end] - self.weight_sums[r.start];
+        let free = |r: &&Range<usize>| !self.shares_domain(d, taken, r.start);
         // Capacity in domains that already have a replica is not available.
         let mut occupied: Vec<u32> = taken.iter().map(|t| self.slots[*t].domains[d as usize]).collect();
         occupied.sort_unstable();
@@ -134,33 +135,33 @@ impl Table {
             let start = self.slots.partition_point(|s| s.domains[d as usize] < g);
             start..self.slots.partition_point(|s| s.domains[d as usize] <= g)
         };
-        let total = self.before[self.len()] - occupied.into_iter().map(|g| weight(&range(g))).sum::<u64>();
+        let total = self.weight_sums[self.len()] - occupied.into_iter().map(|g| weight(&range(g))).sum::<u64>();
         let share = |r: &&Range<usize>| u128::from(weight(r)) * n as u128 >= u128::from(total);
         self.largest[d as usize].iter().filter(free).take_while(share).cloned().collect()
     }
     /// Samples two eligible servers from a range in proportion to their capacity and returns the less full one. Returns
     /// `None` if no server is eligible.
-    pub(crate) fn draw(&self, range: Range<usize>, rng: &mut Draw, eligible: impl Fn(usize) -> bool) -> Option<usize> {
-        let all = self.before[range.end] - self.before[range.start];
+    pub(crate) fn sample(&self, range: Range<usize>, rng: &mut Rng, eligible: impl Fn(usize) -> bool) -> Option<usize> {
+        let all = self.weight_sums[range.end] - self.weight_sums[range.start];
         if all == 0 {
             return None;
         }
         let mut one = None;
-        for _ in 0..DRAWS {
-            let at = self.before[range.start] + rng.below(all);
-            let i = self.before.partition_point(|b| *b <= at) - 1;
+        for _ in 0..SAMPLES_MAX {
+            let at = self.weight_sums[range.start] + rng.below(all);
+            let i = self.weight_sums.partition_point(|b| *b <= at) - 1;
             if !eligible(i) {
                 continue;
             }
             match one {
                 None => one = Some(i),
-                Some(o) => return Some(if self.server(i).emptier(self.server(o)) { i } else { o }),
+                Some(o) => return Some(if self.server(i).is_emptier_than(self.server(o)) { i } else { o }),
             }
         }
-        one.or_else(|| self.search(range, rng, eligible))
+        one.or_else(|| self.sample_by_scan(range, rng, eligible))
     }
     /// Like `sample`, but scans the range first. Used when few servers are eligible.
-    fn search(&self, range: Range<usize>, rng: &mut Draw, eligible: impl Fn(usize) -> bool) -> Option<usize> {
+    fn sample_by_scan(&self, range: Range<usize>, rng: &mut Rng, eligible: impl Fn(usize) -> bool) -> Option<usize> {
         let those: Vec<usize> = range.filter(|i| self.server(*i).weight() > 0 && eligible(*i)).collect();
         let all: u64 = those.iter().map(|i| self.server(*i).weight()).sum();
         let mut pick = || {
@@ -176,6 +177,6 @@ impl Table {
             return None;
         }
         let (a, b) = (pick()?, pick()?);
-        Some(if self.server(b).emptier(self.server(a)) { b } else { a })
+        Some(if self.server(b).is_emptier_than(self.server(a)) { b } else { a })
     }
 }

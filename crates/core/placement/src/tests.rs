@@ -1,7 +1,7 @@
 //! Tests on random topologies: replicas are in separate domains, servers fill evenly, and little data moves when a
 //! server is added or removed.
 
-use crate::draw::Draw;
+use crate::rng::Rng;
 use crate::*;
 use std::time::Instant; // Tests may read the clock.
 use types::CsId;
@@ -14,7 +14,7 @@ struct Place {
 }
 
 /// Generates a random hierarchy of rooms, rows, racks, hosts and disks of varying sizes.
-fn topology(rng: &mut Draw) -> Vec<Place> {
+fn topology(rng: &mut Rng) -> Vec<Place> {
     let mut all = vec![];
     let (rooms, rows, racks) = (1 + rng.below(2), 1 + rng.below(2), 1 + rng.below(3));
     let hosts = 1 + rng.below(4);
@@ -45,7 +45,7 @@ fn domains(all: &[Place], d: Domain) -> usize {
 }
 /// Returns the bytes that fit with each replica in a separate domain. The k largest domains hold at most k replicas of
 /// each chunk, so the other domains must hold the rest.
-fn most(all: &[Place], d: Domain, replicas: usize) -> u64 {
+fn usable_capacity(all: &[Place], d: Domain, replicas: usize) -> u64 {
     let t = table(all);
     let mut parts = vec![0u64; domains(all, d)];
     for i in 0..t.len() {
@@ -63,7 +63,7 @@ fn server(all: &mut [Place], cs: CsId) -> &mut Server {
 }
 /// Places chunks until `bytes` are used. The table is refreshed after every hundredth of the chunks, to model stale
 /// reports.
-fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, replicas: usize, d: Domain, bytes: u64, rng: &mut Draw) {
+fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, replicas: usize, d: Domain, bytes: u64, rng: &mut Rng) {
     let many = (bytes / CHUNK / replicas as u64) as usize;
     let possible = domains(all, d).min(replicas);
     let mut t = table(all);
@@ -77,16 +77,16 @@ fn fill(all: &mut [Place], chunks: &mut Vec<Vec<CsId>>, replicas: usize, d: Doma
         };
         let to = t.choose(replicas, d, &[], |cs| !full(all, cs), rng.below(u64::MAX));
         assert_eq!(to.len(), replicas.min(all.len()));
-        let own = (0..to.len()).filter(|i| t.apart(d, &[&to[..*i], &to[*i..=*i]].concat())).count();
+        let own = (0..to.len()).filter(|i| t.is_spread(d, &[&to[..*i], &to[*i..=*i]].concat())).count();
         assert!(own >= possible, "{own} of {possible} domains are used");
         to.iter().for_each(|cs| server(all, *cs).used += CHUNK);
         chunks.push(to);
     }
 }
 /// Returns the largest deviation from the balanced distribution, as a fraction of the server's capacity.
-fn uneven(all: &[Place], d: Domain, replicas: usize) -> f64 {
+fn imbalance(all: &[Place], d: Domain, replicas: usize) -> f64 {
     let t = table(all);
-    let level = Level::new(&t, d, replicas);
+    let level = Balance::new(&t, d, replicas);
     let off = |i: usize| (t.server(i).used as f64 - level.share(i) as f64).abs() / t.server(i).capacity as f64;
     (0..t.len()).map(off).fold(0.0, f64::max)
 }
@@ -95,7 +95,7 @@ fn uneven(all: &[Place], d: Domain, replicas: usize) -> f64 {
 fn replicas_are_spread_and_servers_fill_evenly() {
     let (mut tried, mut worst) = (0, 0f64);
     for seed in 0..1500 {
-        let mut rng = Draw::new(seed);
+        let mut rng = Rng::new(seed);
         let mut all = topology(&mut rng);
         let (d, replicas) = (DOMAINS[rng.below(5) as usize], 1 + rng.below(3) as usize);
         // With fewer domains than replicas, some domains must hold two, and no balance is guaranteed.
@@ -104,9 +104,9 @@ fn replicas_are_spread_and_servers_fill_evenly() {
         }
         // Fill no more than fits with each replica in a separate domain.
         let half = capacity(&all) / 2;
-        let fits = most(&all, d, replicas) / 10 * 9;
+        let fits = usable_capacity(&all, d, replicas) / 10 * 9;
         fill(&mut all, &mut vec![], replicas, d, half.min(fits), &mut rng);
-        let off = uneven(&all, d, replicas);
+        let off = imbalance(&all, d, replicas);
         assert!(off <= 0.05, "seed {seed}: imbalance {off} with {replicas} replicas by {d:?}");
         worst = worst.max(off);
         tried += 1;
@@ -115,17 +115,17 @@ fn replicas_are_spread_and_servers_fill_evenly() {
 }
 
 /// Moves replicas until the servers are balanced and returns the bytes moved.
-fn even_out(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Domain, rng: &mut Draw) -> u64 {
+fn rebalance(all: &mut [Place], chunks: &mut [Vec<CsId>], replicas: usize, d: Domain, rng: &mut Rng) -> u64 {
     let mut moved = 0;
     for _ in 0..20 {
         let before = moved;
         for members in chunks.iter_mut() {
             let t = table(all);
-            let level = Level::new(&t, d, replicas);
-            let Some((from, to)) = t.even_out(&level, d, members, |_| true, rng.below(u64::MAX)) else { continue };
+            let level = Balance::new(&t, d, replicas);
+            let Some((from, to)) = t.rebalance(&level, d, members, |_| true, rng.below(u64::MAX)) else { continue };
             let kept = members.iter().filter(|cs| **cs != from).copied();
             let new: Vec<CsId> = kept.chain([to]).collect();
-            assert!(t.apart(d, &new) || !t.apart(d, members), "a move put two replicas in one domain");
+            assert!(t.is_spread(d, &new) || !t.is_spread(d, members), "a move put two replicas in one domain");
             *members = new;
             server(all, from).used -= CHUNK;
             server(all, to).used += CHUNK;
@@ -143,7 +143,7 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
     let (mut tried, mut worst, mut missed) = (0, [0f64; 2], vec![]);
     // An optimized build is fast enough for many more seeds.
     for seed in 0..if cfg!(debug_assertions) { 60 } else { 1500 } {
-        let mut rng = Draw::new(seed);
+        let mut rng = Rng::new(seed);
         let mut all = topology(&mut rng);
         let (d, replicas) = ([Domain::Disk, Domain::Host][rng.below(2) as usize], 1 + rng.below(3) as usize);
         if domains(&all, d) < replicas + 2 {
@@ -151,7 +151,7 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
         }
         tried += 1;
         let mut chunks = vec![];
-        let bytes = (capacity(&all) / 2).min(most(&all, d, replicas) / 2);
+        let bytes = (capacity(&all) / 2).min(usable_capacity(&all, d, replicas) / 2);
         fill(&mut all, &mut chunks, replicas, d, bytes, &mut rng);
         // Add a server on a new host.
         let cs = CsId(5000);
@@ -159,10 +159,10 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
         let volume = capacity(&all) / all.len() as u64;
         all.push(Place { site, server: Server { cs, capacity: volume, used: 0 } });
         let t = table(&all);
-        let level = Level::new(&t, d, replicas);
+        let level = Balance::new(&t, d, replicas);
         let least = level.share(t.position(cs).unwrap());
-        let moved = even_out(&mut all, &mut chunks, replicas, d, &mut rng);
-        let came = [moved as f64 / least as f64, uneven(&all, d, replicas)];
+        let moved = rebalance(&mut all, &mut chunks, replicas, d, &mut rng);
+        let came = [moved as f64 / least as f64, imbalance(&all, d, replicas)];
         // Remove a server. Its replicas must move, but hardly any others.
         let gone = all.remove(rng.below(all.len() as u64) as usize).server;
         let mut made = 0;
@@ -174,8 +174,8 @@ fn little_data_moves_when_a_server_is_added_or_removed() {
             made += CHUNK;
         }
         assert_eq!(made, gone.used);
-        let moved = even_out(&mut all, &mut chunks, replicas, d, &mut rng);
-        let went = [(made + moved) as f64 / made as f64, uneven(&all, d, replicas)];
+        let moved = rebalance(&mut all, &mut chunks, replicas, d, &mut rng);
+        let went = [(made + moved) as f64 / made as f64, imbalance(&all, d, replicas)];
         for (what, [times, off]) in [("added", came), ("removed", went)] {
             worst = [worst[0].max(times), worst[1].max(off)];
             if times > 1.1 || off > 0.05 {
@@ -204,9 +204,9 @@ fn domain_violations_are_detected() {
         (site("b"), of(3, 10, 9)),
         (["0", "0", "1", "a"], of(4, 0, 0)),
     ]);
-    assert!(t.apart(Domain::Host, &[CsId(1), CsId(3)]) && !t.apart(Domain::Host, &[CsId(1), CsId(2)]));
-    assert!(t.apart(Domain::Host, &[CsId(1), CsId(4)]), "hosts with the same name in different racks are distinct");
-    assert!(!t.apart(Domain::Room, &[CsId(1), CsId(4)]));
+    assert!(t.is_spread(Domain::Host, &[CsId(1), CsId(3)]) && !t.is_spread(Domain::Host, &[CsId(1), CsId(2)]));
+    assert!(t.is_spread(Domain::Host, &[CsId(1), CsId(4)]), "hosts with the same name in different racks are distinct");
+    assert!(!t.is_spread(Domain::Room, &[CsId(1), CsId(4)]));
     for seed in 0..100 {
         let two = t.choose(2, Domain::Host, &[], |_| true, seed);
         assert!(two.contains(&CsId(3)), "the small host must receive a replica: {two:?}");
@@ -278,7 +278,7 @@ fn spread_counts_distinct_domains() {
         [&[a, a2, b][..], &[a, b, c], &[a, a2], &[a, a2, stranger]].map(|m| t.spread(Domain::Host, m)),
         [2, 3, 1, 2]
     );
-    let l = Level::new(&t, Domain::Host, 2);
+    let l = Balance::new(&t, Domain::Host, 2);
     assert_eq!(t.fullest(&l, &[a, b, c]), Some(b));
     assert_eq!(t.fullest(&l, &[stranger]), None);
 }

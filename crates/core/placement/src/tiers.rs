@@ -1,7 +1,7 @@
 //! Tier-aware placement. The priorities are separate failure domains first, the requested tier second, and balance
 //! third.
 
-use crate::{DOMAINS, Domain, Level, Server, Site, Table};
+use crate::{Balance, DOMAINS, Domain, Server, Site, Table};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use types::{CsId, Layout, TIERS};
@@ -16,14 +16,14 @@ pub struct Rule {
     /// True if replicas must not spill to other tiers.
     pub strict: bool,
     /// Number of replicas.
-    pub copies: usize,
+    pub replicas: usize,
 }
 
 impl Rule {
     /// Returns the rule for a file with this layout.
     pub fn of(layout: &Layout, strict: bool) -> Rule {
         let (domain, tier) = (Domain::from_layout(layout.domain), layout.tier.min(TIERS - 1));
-        Rule { domain, tier, strict, copies: layout.norm.into() }
+        Rule { domain, tier, strict, replicas: layout.norm.into() }
     }
     /// Returns true if a new replica may be placed on `tier`.
     pub fn allows(&self, tier: u8) -> bool {
@@ -38,7 +38,7 @@ impl Rule {
 
 /// The quality of a placement; greater is better. It compares the number of distinct domains, from the widest relevant
 /// kind to the narrowest, and then the distance from the preferred tier.
-type Merit = ([usize; DOMAINS.len()], Reverse<usize>);
+type Score = ([usize; DOMAINS.len()], Reverse<usize>);
 
 /// All servers, by tier.
 pub struct Tiers {
@@ -47,7 +47,7 @@ pub struct Tiers {
     tables: Vec<(u8, Table)>,
     tiers: BTreeMap<CsId, u8>,
     /// Balanced distributions, computed on demand.
-    levels: BTreeMap<Rule, Level>,
+    balances: BTreeMap<Rule, Balance>,
 }
 
 impl Tiers {
@@ -61,7 +61,7 @@ impl Tiers {
         if tables.is_empty() {
             tables.push(table(0));
         }
-        Tiers { tables, tiers: servers.iter().map(|(_, t, s)| (s.cs, *t)).collect(), levels: BTreeMap::new() }
+        Tiers { tables, tiers: servers.iter().map(|(_, t, s)| (s.cs, *t)).collect(), balances: BTreeMap::new() }
     }
     /// Returns a table for location lookups, which are the same in all tables.
     fn sites(&self) -> &Table {
@@ -69,11 +69,11 @@ impl Tiers {
     }
     /// Returns the table and balanced distribution of the rule's tier, or of its first spill-over tier if that tier has
     /// no servers.
-    fn level(&mut self, rule: Rule) -> (&Table, &Level) {
+    fn balance(&mut self, rule: Rule) -> (&Table, &Balance) {
         let (_, table) = self.tables.iter().min_by_key(|(t, _)| rule.rank(*t)).unwrap_or(&self.tables[0]);
-        (table, self.levels.entry(rule).or_insert_with(|| Level::new(table, rule.domain, rule.copies)))
+        (table, self.balances.entry(rule).or_insert_with(|| Balance::new(table, rule.domain, rule.replicas)))
     }
-    fn merit(&self, rule: Rule, members: &[CsId]) -> Merit {
+    fn score(&self, rule: Rule, members: &[CsId]) -> Score {
         let mut spreads =
             DOMAINS.map(|d| if d <= rule.domain { self.sites().spread(d, members) } else { members.len() });
         spreads.reverse();
@@ -92,8 +92,8 @@ impl Tiers {
         self.sites().spread(domain, members)
     }
     /// Returns true if adding a replica on `a` to `members` is at least as good as adding it on `b`.
-    pub fn as_good(&self, rule: Rule, members: &[CsId], a: CsId, b: CsId) -> bool {
-        self.merit(rule, &[members, &[a]].concat()) >= self.merit(rule, &[members, &[b]].concat())
+    pub fn is_at_least_as_good(&self, rule: Rule, members: &[CsId], a: CsId, b: CsId) -> bool {
+        self.score(rule, &[members, &[a]].concat()) >= self.score(rule, &[members, &[b]].concat())
     }
     /// Returns a move `(from, to)` to an `open` server that improves the spread or brings a replica closer to its tier.
     pub fn relocate(
@@ -103,7 +103,7 @@ impl Tiers {
         open: impl Fn(CsId) -> bool,
         seed: u64,
     ) -> Option<(CsId, CsId)> {
-        let now = self.merit(rule, members);
+        let now = self.score(rule, members);
         if now == ([members.len(); DOMAINS.len()], Reverse(0)) {
             return None;
         }
@@ -111,34 +111,34 @@ impl Tiers {
             let mut after = without(members, *from);
             let to = *self.choose(1, rule, &after, |cs| cs != *from && open(cs), seed).first()?;
             after.push(to);
-            Some((self.merit(rule, &after), *from, to))
+            Some((self.score(rule, &after), *from, to))
         };
         members.iter().filter_map(moved).max().filter(|best| best.0 > now).map(|(_, from, to)| (from, to))
     }
     /// Like [`Table::rebalance`], within a tier. Returns only the destination.
-    pub fn even_out(&mut self, rule: Rule, members: &[CsId], open: impl Fn(CsId) -> bool, seed: u64) -> Option<CsId> {
-        let (table, level) = self.level(rule);
-        table.even_out(level, rule.domain, members, open, seed).map(|(_, to)| to)
+    pub fn rebalance(&mut self, rule: Rule, members: &[CsId], open: impl Fn(CsId) -> bool, seed: u64) -> Option<CsId> {
+        let (table, level) = self.balance(rule);
+        table.rebalance(level, rule.domain, members, open, seed).map(|(_, to)| to)
     }
     /// Returns the total deficit in bytes over all tiers, for files spread as `rule` requires. 0 means sufficiently
     /// balanced.
-    pub fn lacking(&mut self, rule: Rule) -> u64 {
+    pub fn total_deficit(&mut self, rule: Rule) -> u64 {
         let tiers: Vec<u8> = self.tables.iter().map(|t| t.0).collect();
-        tiers.into_iter().map(|tier| self.level(Rule { tier, ..rule }).1.lacking()).sum()
+        tiers.into_iter().map(|tier| self.balance(Rule { tier, ..rule }).1.total_deficit()).sum()
     }
     /// Returns the member whose removal leaves the best placement. Ties go to the fullest server.
     pub fn worst(&mut self, rule: Rule, members: &[CsId]) -> Option<CsId> {
-        let rest = |cs: &CsId| self.merit(rule, &without(members, *cs));
+        let rest = |cs: &CsId| self.score(rule, &without(members, *cs));
         let best = members.iter().map(rest).max()?;
         let those: Vec<CsId> = members.iter().copied().filter(|cs| rest(cs) == best).collect();
-        let (table, level) = self.level(rule);
+        let (table, level) = self.balance(rule);
         table.fullest(level, &those)
     }
     /// Adds `bytes` that are about to be written to the server's usage.
-    pub fn expect(&mut self, cs: CsId, bytes: u64) {
+    pub fn reserve(&mut self, cs: CsId, bytes: u64) {
         let own = self.tables.iter_mut().filter(|(t, _)| self.tiers.get(&cs) == Some(t));
-        own.for_each(|(_, table)| table.expect(cs, bytes));
-        self.levels.clear();
+        own.for_each(|(_, table)| table.reserve(cs, bytes));
+        self.balances.clear();
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
         let server = |n: u32| Server { cs: CsId(n), capacity: 100 << 20, used: u64::from(n) << 20 };
         Tiers::new(&all.iter().zip(0..).map(|(s, n)| (["", "", s.0, s.1], s.2, server(n))).collect::<Vec<_>>())
     }
-    const RULE: Rule = Rule { domain: Domain::Host, tier: 2, strict: false, copies: 2 };
+    const RULE: Rule = Rule { domain: Domain::Host, tier: 2, strict: false, replicas: 2 };
 
     #[test]
     fn replicas_spill_downwards_then_upwards_and_move_back() {
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn hosts_are_distinct_even_with_too_few_racks() {
         let mut t = tiers(&[("1", "a", 2), ("1", "a", 2), ("1", "b", 2), ("2", "c", 2)]);
-        let rule = Rule { domain: Domain::Rack, copies: 3, ..RULE };
+        let rule = Rule { domain: Domain::Rack, replicas: 3, ..RULE };
         assert_eq!(t.relocate(rule, &[0, 1, 3].map(CsId), |_| true, 1).map(|m| m.1), Some(CsId(2)));
         assert_eq!(t.worst(rule, &[0, 1, 2, 3].map(CsId)), Some(CsId(1)));
         assert_eq!(t.relocate(rule, &[0, 2, 3].map(CsId), |_| true, 1), None);

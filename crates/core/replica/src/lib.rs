@@ -9,17 +9,17 @@
 #![forbid(unsafe_code)]
 extern crate alloc;
 
-pub mod copy;
+pub mod leader_commands;
 pub mod lineage;
 pub mod member;
 #[cfg(test)]
 mod member_tests;
 pub mod ops;
-pub mod orders;
-pub mod promises;
+pub mod read_leases;
 pub mod regions;
 mod route;
 pub mod rules;
 pub mod sequencer;
+pub mod state;
 pub mod tails;
 pub mod takeover;

@@ -3,13 +3,13 @@
 //!
 //! Each check is a method of [`ReplicaContext`]. It returns a verdict, which the chunk server then carries out.
 
-use crate::copy::{CopyState, Joining, ServerState, TAIL_BYTES_MAX, TAIL_MAX, UNTOLD};
 use crate::rules::Rules;
+use crate::state::{Joining, ReplicaState, ServerState, TAIL_BYTES_MAX, TAIL_MAX, UNKNOWN_VERSION};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use marks::mark;
-use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, CopyId, LeaseEpoch, Seq, SessionId};
-use wire::{CopyReport, CopyReq, RangeRec, Refusal, WriteHeader, flags};
+use types::{BLOCK, CHUNK_LOG2_MAX, ChunkId, LeaseEpoch, ReplicaId, Seq, SessionId};
+use wire::{RecordRange, Refusal, ReplicaReport, ReplicaRequest, WriteHeader, flags};
 
 /// The kind of access that a request needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -22,9 +22,9 @@ pub enum Access {
     /// Read for a client.
     Read,
     /// Read for another server's join, merge or replacement.
-    CopyRead,
+    PeerRead,
     /// Only grant a read lease.
-    Promise,
+    ReadLease,
     /// Advance `stable` and `flushed`.
     Stable,
     /// Make the received records durable.
@@ -54,72 +54,72 @@ pub struct Verdict {
     /// The initial replica does not exist yet. Create it empty first.
     pub create: bool,
     /// The joining replica has become a member. End its join first.
-    pub meet: bool,
+    pub becomes_member: bool,
     /// What to do after those steps.
     pub act: Act,
     /// The reply may grant a read lease.
-    pub promise: bool,
+    pub grants_read_lease: bool,
 }
 
 /// The state against which one request is checked.
 #[derive(Clone, Copy, Debug)]
-pub struct Seat<'a> {
+pub struct ReplicaContext<'a> {
     /// The enabled protocol rules.
     pub rules: &'a Rules,
     /// The server's own state.
     pub server: &'a ServerState,
     /// This server's replica of the chunk, if any.
-    pub copy: Option<&'a CopyState>,
+    pub replica: Option<&'a ReplicaState>,
     /// This incarnation of the server is resyncing the replica. A partial replica left by an earlier one is invalid.
-    pub filling: bool,
+    pub resyncing: bool,
     /// The metadata cluster has reconciled this incarnation's inventory, so the server may answer for absent replicas.
     pub reconciled: bool,
 }
 
 /// Whether the session is permanently blocked.
-pub fn blocked(server: &ServerState, session: SessionId) -> bool {
+pub fn is_blocked(server: &ServerState, session: SessionId) -> bool {
     session != SessionId::GROUP && (session < server.low_water || server.blocked.contains_key(&session))
 }
 
 /// Extracts the common request fields from a write header.
-pub fn write_request(h: &WriteHeader) -> CopyReq {
-    CopyReq {
+pub fn write_request(h: &WriteHeader) -> ReplicaRequest {
+    ReplicaRequest {
         chunk: h.chunk,
-        copy: h.copy,
-        member: h.has(flags::MEMBER),
+        replica: h.replica,
+        member: h.has_flag(flags::MEMBER),
         session: h.session,
         epoch: h.epoch,
         ver: h.ver,
-        short: h.has(flags::SHORT),
+        degraded: h.has_flag(flags::DEGRADED),
         stable: h.stable,
         flushed: h.flushed,
         stamp: h.stamp,
     }
 }
 
-impl Seat<'_> {
+impl ReplicaContext<'_> {
     /// Decides whether and how to serve a request. The error is the refusal to send.
     ///
     /// A request with a higher epoch is served only if its `stable` equals this replica's `last`. A new lease holder
     /// knows exactly what all members hold, so a replica that differs must not serve it. State queries are exempt,
     /// because they are how the new holder learns that position.
-    pub fn judge(&self, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
-        if self.shut_out(req.session) {
+    pub fn admit(&self, req: &ReplicaRequest, access: Access) -> Result<Verdict, Refusal> {
+        if self.is_session_blocked(req.session) {
             mark!("member.refuse.session");
             return Err(Refusal::Fenced);
         }
-        let Some(c) = self.copy else { return self.judge_absent(req, access) };
-        if c.copy != req.copy && self.rules.copy_ids {
-            mark!("member.refuse.other-copy");
-            return Err(Refusal::NoCopy);
+        let Some(c) = self.replica else { return self.admit_while_absent(req, access) };
+        if c.copy != req.replica && self.rules.replica_ids {
+            mark!("member.refuse.other-replica");
+            return Err(Refusal::NoReplica);
         }
         if c.unclean && self.rules.unclean {
             mark!("member.refuse.unclean");
             return Err(Refusal::Unclean);
         }
-        if self.void() {
+        if self.is_abandoned() {
             mark!("member.refuse.half-filled");
-            return Err(Refusal::NoCopy);
+            return Err(Refusal::NoReplica);
         }
         if req.epoch < c.promised && self.rules.epochs {
             mark!("member.refuse.low-epoch");
@@ -131,10 +131,10 @@ impl Seat<'_> {
                 mark!("member.meet");
                 becomes_member = true;
             } else {
-                return self.judge_joiner(c, req, access);
+                return self.admit_while_joining(c, req, access);
             }
         }
-        let reading = matches!(access, Access::Read | Access::CopyRead | Access::Promise | Access::Stable);
+        let reading = matches!(access, Access::Read | Access::PeerRead | Access::ReadLease | Access::Stable);
         let agrees = req.epoch <= c.promised || req.stable == c.last;
         if access != Access::State && self.rules.stable_equals_last && (!agrees || reading && req.stable > c.last) {
             mark!("member.refuse.diverged");
@@ -148,23 +148,23 @@ impl Seat<'_> {
             Access::Write { seq } => self.append(c, req, seq),
             _ => Act::Serve,
         };
-        let read_lease = !matches!(access, Access::CopyRead) && req.session != SessionId::GROUP;
-        Ok(Verdict { create: false, meet: becomes_member, act, promise: read_lease && agrees })
+        let read_lease = !matches!(access, Access::PeerRead) && req.session != SessionId::GROUP;
+        Ok(Verdict { create: false, becomes_member, act, grants_read_lease: read_lease && agrees })
     }
 
     /// A joining replica serves no reads. It accepts only writes, flushes and state queries of exactly its epoch.
-    fn judge_joiner(&self, c: &CopyState, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
+    fn admit_while_joining(&self, c: &ReplicaState, req: &ReplicaRequest, access: Access) -> Result<Verdict, Refusal> {
         let act = match access {
             Access::Write { seq } if req.epoch == c.promised => self.append(c, req, seq),
             Access::Flush | Access::State if req.epoch == c.promised => Act::Serve,
             _ => return Err(Refusal::Joining),
         };
-        Ok(Verdict { create: false, meet: false, act, promise: false })
+        Ok(Verdict { create: false, becomes_member: false, act, grants_read_lease: false })
     }
 
     /// Handles a request for a chunk with no replica on this server. The replica counts as an empty initial one only if
     /// it cannot have been lost, and only a request that expects it to be empty may create it.
-    fn judge_absent(&self, req: &CopyReq, access: Access) -> Result<Verdict, Refusal> {
+    fn admit_while_absent(&self, req: &ReplicaRequest, access: Access) -> Result<Verdict, Refusal> {
         if !self.reconciled {
             mark!("member.absent.starting");
             return Err(Refusal::Starting);
@@ -174,14 +174,14 @@ impl Seat<'_> {
             return Err(Refusal::Unclean);
         }
         let first = !matches!(access, Access::Write { seq } if seq != Seq(1));
-        if !req.copy.is_some() || !first || req.stable != Seq(0) && access != Access::State {
+        if !req.replica.is_some() || !first || req.stable != Seq(0) && access != Access::State {
             mark!("member.absent.not-first");
-            return Err(Refusal::NoCopy);
+            return Err(Refusal::NoReplica);
         }
         mark!("member.absent.created");
         let act = if matches!(access, Access::Write { .. }) { Act::Apply { skips: false } } else { Act::Serve };
-        let read_lease = !matches!(access, Access::CopyRead) && req.session != SessionId::GROUP;
-        Ok(Verdict { create: true, meet: false, act, promise: read_lease })
+        let read_lease = !matches!(access, Access::PeerRead) && req.session != SessionId::GROUP;
+        Ok(Verdict { create: true, becomes_member: false, act, grants_read_lease: read_lease })
     }
 
     /// Whether the initial replica of this chunk can be absent without having been lost.
@@ -189,16 +189,16 @@ impl Seat<'_> {
         chunk > self.server.absent_mark || !self.rules.absent_is_lost
     }
 
-    fn shut_out(&self, session: SessionId) -> bool {
-        self.rules.sessions_blocked && blocked(self.server, session)
+    fn is_session_blocked(&self, session: SessionId) -> bool {
+        self.rules.sessions_blocked && is_blocked(self.server, session)
     }
 
     /// Whether an earlier incarnation of the server left the replica partially resynced, which makes it invalid.
-    pub fn void(&self) -> bool {
-        !self.filling && self.copy.is_some_and(|c| c.joining.is_some_and(|j| !j.copied))
+    pub fn is_abandoned(&self) -> bool {
+        !self.resyncing && self.replica.is_some_and(|c| c.joining.is_some_and(|j| !j.copied))
     }
 
-    fn append(&self, c: &CopyState, req: &CopyReq, seq: Seq) -> Act {
+    fn append(&self, c: &ReplicaState, req: &ReplicaRequest, seq: Seq) -> Act {
         if seq <= c.last {
             mark!("member.append.again");
             return Act::Repeat;
@@ -225,41 +225,41 @@ impl Seat<'_> {
 pub enum JoinVerdict {
     /// Durably replace the existing replica with this state, then reply. The content is retained if the state has a
     /// resync base and discarded otherwise.
-    Fresh(Box<CopyState>),
+    Fresh(Box<ReplicaState>),
     /// The join has already begun. Just reply.
     Known,
 }
 
-impl Seat<'_> {
+impl ReplicaContext<'_> {
     /// Checks a request to begin a join as replica `req.copy`, with all records up to `base` to be resynced. A server
     /// never returns to an older replica id or to an epoch below the promised one.
-    pub fn join_start(&self, req: &CopyReq, base: Seq) -> Result<JoinVerdict, Refusal> {
-        if self.shut_out(req.session) {
+    pub fn check_join_start(&self, req: &ReplicaRequest, base: Seq) -> Result<JoinVerdict, Refusal> {
+        if self.is_session_blocked(req.session) {
             return Err(Refusal::Fenced);
         }
         if !self.reconciled {
             return Err(Refusal::Starting);
         }
-        if let Some(c) = self.copy {
+        if let Some(c) = self.replica {
             if req.epoch < c.promised && self.rules.epochs {
                 mark!("join.low-epoch");
                 return Err(Refusal::Fenced);
             }
-            if req.copy == c.copy && c.joining.is_some() && req.epoch == c.promised {
+            if req.replica == c.copy && c.joining.is_some() && req.epoch == c.promised {
                 if c.unclean && self.rules.unclean {
                     return Err(Refusal::Unclean);
                 }
                 mark!("join.known");
-                return if self.void() { Err(Refusal::NoCopy) } else { Ok(JoinVerdict::Known) };
+                return if self.is_abandoned() { Err(Refusal::NoReplica) } else { Ok(JoinVerdict::Known) };
             }
-            if req.copy <= c.copy && self.rules.no_older_copy {
+            if req.replica <= c.copy && self.rules.no_older_replica {
                 mark!("join.older-id");
-                return Err(Refusal::NoCopy);
+                return Err(Refusal::NoReplica);
             }
-        } else if !req.copy.is_some() {
-            return Err(Refusal::NoCopy);
+        } else if !req.replica.is_some() {
+            return Err(Refusal::NoReplica);
         }
-        let mut fresh = CopyState::new(req.chunk, req.copy);
+        let mut fresh = ReplicaState::new(req.chunk, req.replica);
         fresh.promised = req.epoch;
         fresh.written = req.epoch;
         fresh.ver = req.ver;
@@ -267,32 +267,32 @@ impl Seat<'_> {
         fresh.stable = base;
         fresh.session = req.session;
         fresh.recent = None;
-        fresh.full = UNTOLD;
+        fresh.last_full_ver = UNKNOWN_VERSION;
         fresh.joining = Some(Joining { base, copied: false });
-        fresh.origin = self.copy.and_then(|c| c.as_origin(self.rules));
+        fresh.resync_base = self.replica.and_then(|c| c.as_resync_base(self.rules));
         Ok(JoinVerdict::Fresh(Box::new(fresh)))
     }
 
     /// Whether resync data for replica `copy` under `epoch` is still accepted, which it is only while that join is
     /// running.
-    pub fn takes_copied(&self, copy: CopyId, epoch: LeaseEpoch) -> bool {
-        self.copy.is_some_and(|c| {
-            (c.copy == copy || !self.rules.copy_ids)
+    pub fn accepts_resync_data(&self, copy: ReplicaId, epoch: LeaseEpoch) -> bool {
+        self.replica.is_some_and(|c| {
+            (c.copy == copy || !self.rules.replica_ids)
                 && c.promised == epoch
                 && c.joining.is_some_and(|j| !j.copied)
                 && !(c.unclean && self.rules.unclean)
-                && self.filling
+                && self.resyncing
         })
     }
 
     /// Checks a request to pull data for the join `req`.
-    pub fn pull(&self, req: &CopyReq) -> Result<(), Refusal> {
-        if self.shut_out(req.session) {
+    pub fn check_pull(&self, req: &ReplicaRequest) -> Result<(), Refusal> {
+        if self.is_session_blocked(req.session) {
             return Err(Refusal::Fenced);
         }
-        let c = self.copy.ok_or(if self.reconciled { Refusal::NoCopy } else { Refusal::Starting })?;
-        if c.copy != req.copy && self.rules.copy_ids || self.void() {
-            return Err(Refusal::NoCopy);
+        let c = self.replica.ok_or(if self.reconciled { Refusal::NoReplica } else { Refusal::Starting })?;
+        if c.copy != req.replica && self.rules.replica_ids || self.is_abandoned() {
+            return Err(Refusal::NoReplica);
         }
         if c.unclean && self.rules.unclean {
             return Err(Refusal::Unclean);
@@ -305,12 +305,12 @@ impl Seat<'_> {
 }
 
 /// Builds the report about a replica that is sent to lease holders and to the metadata leader.
-pub fn report(c: &CopyState) -> CopyReport {
-    CopyReport {
+pub fn report(c: &ReplicaState) -> ReplicaReport {
+    ReplicaReport {
         chunk: c.chunk,
-        copy: c.copy,
+        replica: c.copy,
         unclean: c.unclean,
-        damaged: c.damaged,
+        corrupt: c.damaged,
         joining: c.joining.is_some_and(|j| !j.copied),
         absent: false,
         promised: c.promised,
@@ -330,8 +330,8 @@ pub fn report(c: &CopyState) -> CopyReport {
 }
 
 /// Builds the report for a replica that should exist on this server but does not.
-pub fn lost(chunk: ChunkId, copy: CopyId) -> CopyReport {
-    let mut r = report(&CopyState::new(chunk, copy));
+pub fn lost_report(chunk: ChunkId, copy: ReplicaId) -> ReplicaReport {
+    let mut r = report(&ReplicaState::new(chunk, copy));
     r.unclean = true;
     r.absent = true;
     r
@@ -339,14 +339,14 @@ pub fn lost(chunk: ChunkId, copy: CopyId) -> CopyReport {
 
 /// Whether the reply to a fence of `session` must list this replica. It lists replicas that have a tail, are unclean or
 /// are joining, and those that the session wrote last, because the metadata cluster may not know the file's size yet.
-pub fn not_plain(rules: &Rules, c: &CopyState, session: SessionId) -> bool {
+pub fn needs_fence_report(rules: &Rules, c: &ReplicaState, session: SessionId) -> bool {
     let newest = c.session == session && c.last > Seq(0) && rules.newest_records_listed;
     !c.tail.is_empty() || c.unclean || c.joining.is_some() || newest
 }
 
 /// Returns the union of `ranges` as sorted (offset, length) pairs. Returns `None` if a range is unaligned, empty or
 /// beyond the largest chunk size, or if the union exceeds `limit` bytes.
-pub fn union(ranges: &[RangeRec], limit: u64) -> Option<Vec<(u32, u32)>> {
+pub fn union(ranges: &[RecordRange], limit: u64) -> Option<Vec<(u32, u32)>> {
     let mut v: Vec<(u64, u64)> = Vec::with_capacity(ranges.len());
     for r in ranges {
         let (start, end) = (u64::from(r.offset), u64::from(r.offset) + u64::from(r.length));
@@ -380,7 +380,7 @@ pub fn store_fence(server: &mut ServerState, session: SessionId, epoch: LeaseEpo
 
 /// Stores the blocked sessions and watermarks sent by the metadata leader. Values never decrease, and sessions below
 /// `low_water` need no entry of their own. Returns whether the state changed.
-pub fn store_marks(
+pub fn store_watermarks(
     server: &mut ServerState,
     sessions: &[(SessionId, LeaseEpoch)],
     low_water: SessionId,

@@ -4,7 +4,7 @@
 
 use alloc::vec::Vec;
 use types::{OpId, Seq, SessionId};
-use wire::{OpDone, WriteHeader};
+use wire::{CompletedOp, WriteHeader};
 
 /// Maximum number of operations that a replica stores; those of the oldest records are evicted first. The metadata
 /// leader limits sharing so that fewer than this many are in flight.
@@ -13,20 +13,20 @@ pub const OPS_MAX: usize = 512;
 /// The operations that a replica has applied, sorted by session and slot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Ops {
-    list: Vec<OpDone>,
+    list: Vec<CompletedOp>,
     /// An upper bound on the record numbers in `list`.
     newest: Seq,
 }
 
 /// Whether an operation was applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Became {
+pub enum OpStatus {
     /// It was applied, by this record and at this offset in the chunk.
-    Done(OpDone),
+    Applied(CompletedOp),
     /// Its slot has been reused by a later operation, so the shared writer already has the result.
-    Past,
+    Superseded,
     /// It was not applied to this chunk.
-    Not,
+    NotApplied,
 }
 
 fn key(op: &OpId) -> (SessionId, u16) {
@@ -35,20 +35,20 @@ fn key(op: &OpId) -> (SessionId, u16) {
 
 impl Ops {
     /// Builds the table from another replica's list, which may be in any order.
-    pub fn told(list: &[OpDone]) -> Ops {
+    pub fn from_list(list: &[CompletedOp]) -> Ops {
         let mut all = Ops::default();
         list.iter().for_each(|d| all.put(*d));
         all
     }
     /// Returns all operations, sorted by session and slot.
-    pub fn list(&self) -> &[OpDone] {
+    pub fn list(&self) -> &[CompletedOp] {
         &self.list
     }
     /// Whether no operation is stored.
     pub fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
-    fn put(&mut self, d: OpDone) {
+    fn put(&mut self, d: CompletedOp) {
         self.newest = self.newest.max(d.record);
         match self.list.binary_search_by_key(&key(&d.op), |x| key(&x.op)) {
             Ok(i) if self.list[i].record <= d.record => self.list[i] = d,
@@ -67,27 +67,27 @@ impl Ops {
     /// first, because they describe records that this replica never had.
     pub fn note(&mut self, h: &WriteHeader) {
         if self.newest >= h.seq {
-            self.cut(Seq(h.seq.0 - 1));
+            self.truncate(Seq(h.seq.0 - 1));
         }
         if h.op.session.is_some() {
-            self.put(OpDone { op: h.op, record: h.seq, at: h.op_at });
+            self.put(CompletedOp { op: h.op, record: h.seq, offset: h.op_offset });
         }
     }
     /// Drops the operations of all records above `last`.
-    pub fn cut(&mut self, last: Seq) {
+    pub fn truncate(&mut self, last: Seq) {
         self.list.retain(|d| d.record <= last);
         self.newest = self.newest.min(last);
     }
     /// Adopts the resync source's operations for the records up to `base`.
-    pub fn learn(&mut self, source: &[OpDone], base: Seq) {
+    pub fn adopt_from_source(&mut self, source: &[CompletedOp], base: Seq) {
         source.iter().filter(|d| d.record <= base).for_each(|d| self.put(*d));
     }
     /// Looks up whether `op` was applied.
-    pub fn find(&self, op: OpId) -> Became {
+    pub fn find(&self, op: OpId) -> OpStatus {
         match self.list.binary_search_by_key(&key(&op), |x| key(&x.op)) {
-            Ok(i) if self.list[i].op.seq == op.seq => Became::Done(self.list[i]),
-            Ok(i) if self.list[i].op.seq > op.seq => Became::Past,
-            _ => Became::Not,
+            Ok(i) if self.list[i].op.seq == op.seq => OpStatus::Applied(self.list[i]),
+            Ok(i) if self.list[i].op.seq > op.seq => OpStatus::Superseded,
+            _ => OpStatus::NotApplied,
         }
     }
 }
@@ -100,7 +100,7 @@ mod tests {
         OpId { session: SessionId(session), slot, seq }
     }
     fn record(seq: u64, op: OpId) -> WriteHeader {
-        WriteHeader { seq: Seq(seq), op, op_at: 100, length: 4096, ..WriteHeader::default() }
+        WriteHeader { seq: Seq(seq), op, op_offset: 100, length: 4096, ..WriteHeader::default() }
     }
 
     #[test]
@@ -110,11 +110,14 @@ mod tests {
         o.note(&record(2, OpId::default()));
         o.note(&record(3, op(7, 1, 5)));
         o.note(&record(4, op(7, 0, 2)));
-        assert_eq!(o.find(op(7, 0, 1)), Became::Past);
-        assert_eq!(o.find(op(7, 0, 2)), Became::Done(OpDone { op: op(7, 0, 2), record: Seq(4), at: 100 }));
-        assert_eq!(o.find(op(7, 0, 3)), Became::Not);
-        assert_eq!(o.find(op(8, 0, 1)), Became::Not);
-        assert_eq!(Ops::told(&o.list().iter().rev().copied().collect::<Vec<_>>()), o);
+        assert_eq!(o.find(op(7, 0, 1)), OpStatus::Superseded);
+        assert_eq!(
+            o.find(op(7, 0, 2)),
+            OpStatus::Applied(CompletedOp { op: op(7, 0, 2), record: Seq(4), offset: 100 })
+        );
+        assert_eq!(o.find(op(7, 0, 3)), OpStatus::NotApplied);
+        assert_eq!(o.find(op(8, 0, 1)), OpStatus::NotApplied);
+        assert_eq!(Ops::from_list(&o.list().iter().rev().copied().collect::<Vec<_>>()), o);
     }
 
     #[test]
@@ -124,20 +127,24 @@ mod tests {
         o.note(&record(2, op(7, 1, 1)));
         o.note(&record(3, op(7, 2, 1)));
         o.note(&record(2, op(9, 0, 1)));
-        assert_eq!((o.find(op(7, 1, 1)), o.find(op(7, 2, 1))), (Became::Not, Became::Not));
-        assert!(matches!(o.find(op(7, 0, 1)), Became::Done(_)) && matches!(o.find(op(9, 0, 1)), Became::Done(_)));
-        o.cut(Seq(1));
+        assert_eq!((o.find(op(7, 1, 1)), o.find(op(7, 2, 1))), (OpStatus::NotApplied, OpStatus::NotApplied));
+        assert!(
+            matches!(o.find(op(7, 0, 1)), OpStatus::Applied(_)) && matches!(o.find(op(9, 0, 1)), OpStatus::Applied(_))
+        );
+        o.truncate(Seq(1));
         assert_eq!(o.list().len(), 1);
     }
 
     #[test]
     fn joining_replica_adopts_only_operations_up_to_its_base() {
-        let source = [(1, 0), (5, 1)].map(|(r, slot)| OpDone { op: op(7, slot, 1), record: Seq(r), at: 0 });
+        let source = [(1, 0), (5, 1)].map(|(r, slot)| CompletedOp { op: op(7, slot, 1), record: Seq(r), offset: 0 });
         let mut o = Ops::default();
         o.note(&record(6, op(7, 2, 1)));
-        o.learn(&source, Seq(4));
-        assert_eq!(o.find(op(7, 1, 1)), Became::Not);
-        assert!(matches!(o.find(op(7, 0, 1)), Became::Done(_)) && matches!(o.find(op(7, 2, 1)), Became::Done(_)));
+        o.adopt_from_source(&source, Seq(4));
+        assert_eq!(o.find(op(7, 1, 1)), OpStatus::NotApplied);
+        assert!(
+            matches!(o.find(op(7, 0, 1)), OpStatus::Applied(_)) && matches!(o.find(op(7, 2, 1)), OpStatus::Applied(_))
+        );
     }
 
     #[test]
@@ -147,6 +154,6 @@ mod tests {
             o.note(&record(i + 1, op(i, 0, 1)));
         }
         assert_eq!(o.list().len(), OPS_MAX);
-        assert_eq!(o.find(op(OPS_MAX as u64 - 1, 0, 1)), Became::Not, "the oldest entries are evicted first");
+        assert_eq!(o.find(op(OPS_MAX as u64 - 1, 0, 1)), OpStatus::NotApplied, "the oldest entries are evicted first");
     }
 }

@@ -16,7 +16,7 @@ pub struct Regions(Vec<u64>);
 
 impl Regions {
     /// Adds every region that the byte range touches. Bytes beyond the largest chunk size are ignored.
-    pub fn put(&mut self, offset: u32, length: u32) {
+    pub fn insert(&mut self, offset: u32, length: u32) {
         if length == 0 {
             return;
         }
@@ -30,7 +30,7 @@ impl Regions {
         }
     }
     /// Adds all regions of `other`.
-    pub fn join(&mut self, other: &Regions) {
+    pub fn union_with(&mut self, other: &Regions) {
         if other.0.len() > self.0.len() {
             self.0.resize(other.0.len(), 0);
         }
@@ -56,13 +56,13 @@ impl Regions {
 impl FromIterator<(u32, u32)> for Regions {
     fn from_iter<I: IntoIterator<Item = (u32, u32)>>(ranges: I) -> Regions {
         let mut r = Regions::default();
-        ranges.into_iter().for_each(|(offset, length)| r.put(offset, length));
+        ranges.into_iter().for_each(|(offset, length)| r.insert(offset, length));
         r
     }
 }
 
 /// Returns the intersection of two ascending lists of disjoint ranges (offset, length).
-pub fn common(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
+pub fn intersection(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let end = |r: &(u32, u32)| r.0 + r.1;
     let (mut i, mut j) = (0, 0);
     let mut out = Vec::new();
@@ -77,7 +77,7 @@ pub fn common(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
 }
 
 /// Returns the parts of `a` that are not in `b`. Both are ascending lists of disjoint ranges (offset, length).
-pub fn without(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
+pub fn difference(a: &[(u32, u32)], b: &[(u32, u32)]) -> Vec<(u32, u32)> {
     let mut out = Vec::new();
     let mut j = 0;
     for &(offset, length) in a {
@@ -107,19 +107,19 @@ mod tests {
     #[test]
     fn a_range_adds_every_region_it_touches() {
         let mut r = Regions::default();
-        r.put(60 * K, 8 * K);
-        r.put(640 * K, 64 * K);
-        r.put(5, 0);
+        r.insert(60 * K, 8 * K);
+        r.insert(640 * K, 64 * K);
+        r.insert(5, 0);
         assert_eq!(r.ranges(), [(0, 128 * K), (640 * K, 64 * K)]);
         let other: Regions = [(128 * K, 4 * K), (1 << 29, 4 * K)].into_iter().collect();
-        r.join(&other);
+        r.union_with(&other);
         assert_eq!(r.ranges(), [(0, 192 * K), (640 * K, 64 * K), (1 << 29, 64 * K)]);
     }
 
     #[test]
     fn ranges_never_extend_beyond_the_largest_chunk() {
         let mut r = Regions(alloc::vec![u64::MAX; 1000]);
-        r.put(u32::MAX - 4 * K, 4 * K);
+        r.insert(u32::MAX - 4 * K, 4 * K);
         assert_eq!(r.ranges(), [(0, 1 << CHUNK_LOG2_MAX)]);
     }
 
@@ -141,8 +141,8 @@ mod tests {
             .collect();
         for a in &lists {
             for b in &lists {
-                assert_eq!(cells(&common(a, b)), &cells(a) & &cells(b), "{a:?} {b:?}");
-                assert_eq!(cells(&without(a, b)), &cells(a) - &cells(b), "{a:?} {b:?}");
+                assert_eq!(cells(&intersection(a, b)), &cells(a) & &cells(b), "{a:?} {b:?}");
+                assert_eq!(cells(&difference(a, b)), &cells(a) - &cells(b), "{a:?} {b:?}");
             }
         }
     }

@@ -13,7 +13,7 @@ marks::switches! {
     /// A read waits for overlapping writes in flight (R1), and a read reply that overlaps one is discarded (R2).
     reads_wait_for_writes,
     /// Requests and replies are valid only for the replica id that they carry.
-    copy_ids,
+    replica_ids,
     /// Unclean replicas serve no requests and cannot win a takeover (L4).
     unclean,
     /// A request of a higher epoch is served only if its `stable` equals the replica's `last` (L1).
@@ -24,7 +24,7 @@ marks::switches! {
     /// A replica applies records in sequence without gaps.
     no_gaps,
     /// Resync data is applied only to blocks that the joining replica does not have yet.
-    copy_only_missing,
+    resync_only_missing,
     /// A restarted server replies to no fence for the duration of a read lease.
     restart_waits,
     /// A fence waits until chunk read leases have expired.
@@ -34,13 +34,13 @@ marks::switches! {
     /// A joining replica counts towards that n as soon as the commit of its join is requested.
     joiner_counts,
     /// A read lease is invalid if it carries a fence that the session has not yet settled.
-    promises_name_fences,
+    read_leases_name_fences,
     /// A client returns no data once its session has expired by its own clock (R3).
     reads_end_with_session,
     /// A view with too few clean members is repaired only after all lease holders have stopped.
     holders_leave_first,
     /// An unresponsive member is dropped only while another member is alive, never while all may have lost power.
-    somebody_stays,
+    one_member_stays,
     /// If any replica has a tail, unresponsive members are dropped from the view before the merge.
     silent_leave_tails,
     /// If no replica has a tail, unresponsive members stay in the view and rank below those that replied.
@@ -58,7 +58,7 @@ marks::switches! {
     /// A writer with unfinished writes declares its revoked lease to a new leader.
     revoked_leases_are_declared,
     /// Before another session gets the file, a lease floor is committed that invalidates such a declaration.
-    floor_before_other_grants,
+    min_epoch_before_other_grants,
     /// A client limits its outstanding reads and writes.
     requests_are_bounded,
     /// An overloaded chunk server reports its backlog, and clients wait instead of reporting it as unresponsive.
@@ -66,17 +66,17 @@ marks::switches! {
     /// A merge is accepted only under the newest fence that the replica has replied to.
     merges_of_this_fence,
     /// A server never returns to an older replica id.
-    no_older_copy,
+    no_older_replica,
     /// A replacement never overwrites a member that did not reply.
     silent_not_replaced,
     /// A re-created replica exposes no data from the replica that it replaced.
     fresh_is_empty,
     /// If all members that replied are unclean, the takeover waits for the unresponsive ones.
-    all_heard_before_crown,
+    all_reply_before_reset,
     /// The winner has the highest (written epoch, `last`), and two members are equal only if both values match.
     written_epoch_decides,
     /// If the metadata cluster does not know a chunk's last record, all members are queried and must agree.
-    all_stand_alike,
+    same_position_required,
     /// An absent initial replica counts as lost if it may have existed before its server lost power.
     absent_is_lost,
     /// Blocked sessions and sessions below the low-water mark are refused permanently.
@@ -85,23 +85,23 @@ marks::switches! {
     newest_records_listed,
     /// A client accepts a grant only if it is newer than every grant, recall and revocation it has seen for the file
     /// (L8).
-    deaf_to_older_grants,
+    older_grants_ignored,
     /// Messages from the leader of an earlier term are ignored.
     old_terms_ignored,
     /// A new leader grants leases only after every session has declared its leases or has been fenced (L6).
-    sessions_told_before_grants,
+    sessions_notified_before_grants,
     /// A session that does not declare its leases in time is fenced if another session is waiting.
     silent_sessions_fenced,
     /// Attributes change only after other clients have invalidated their cached values or those have expired.
-    changes_forgotten_first,
+    attrs_invalidated_first,
     /// A client that wrote a file ignores file sizes from sources that have not yet seen those writes.
     own_ends_known,
     /// Cached attributes expire.
-    kept_lapses,
+    attr_cache_expires,
     /// A reply that predates an invalidation must not be cached.
-    forgotten_stays_forgotten,
+    invalidated_stays_invalid,
     /// A front end's cached file content is valid only while the client is in contact with a leader.
-    pages_lapse,
+    page_cache_expires,
     /// Another session may write only after an unresponsive holder's cached content has expired.
     pages_waited_for,
     /// A holder confirms the loss of its lease only after its front end has dropped its cached content.
@@ -112,21 +112,21 @@ marks::switches! {
     /// A recall is sent after its grant. A client that saw the recall first would discard the grant and lose its turn.
     granted_then_recalled,
     /// The end of an unresponsive holder's lease is committed before another session gets a lease.
-    lease_floors,
+    min_lease_epochs,
     /// Readers return their leases before a join driven by the metadata leader is committed.
     readers_leave_before_join,
     /// No lease is granted while the completion of a join is proposed but not yet applied.
     joins_end_before_grants,
     /// A surplus member is removed only after all other members have just confirmed their replicas.
-    others_vouch_first,
+    others_verify_first,
     /// A view grows, or a member is replaced, only after `min` members have acknowledged the fence of every session
     /// that may still be reading.
-    fences_heard_before_growth,
+    fences_seen_before_growth,
     /// A file's required replica count changes only while the file has no lease holder and no fenced session can still
     /// read it.
     layouts_wait_for_readers,
     /// A replica that took part in a takeover is no longer suspect.
-    doubts_end,
+    suspicions_end,
     /// A data loss records the takeover that found it, so two losses that end at the same record stay distinct.
     losses_name_takeovers,
     /// A write dequeued under an earlier lease is subject to the same waits as one dequeued now.
@@ -142,9 +142,9 @@ marks::switches! {
     /// A file that loses its last name is retained for sessions that may have it open.
     orphans,
     /// A new leader assumes that sessions it has not heard from may have any file open.
-    absent_reckoned,
+    absent_sessions_counted,
     /// A session that returned a lease only because it was recalled may still have the file open.
-    openers_reckoned,
+    openers_counted,
     /// Orphans retained for sessions that have ended are removed.
     dead_leave,
     /// A join starts from an earlier replica only if a member has tracked everything that replica may lack.
@@ -161,13 +161,13 @@ marks::switches! {
     /// Where the source has a hole, the data of the resync base is discarded.
     holes_are_copied,
     /// A slow join is not cancelled while its server makes progress.
-    slow_joins_go_on,
+    slow_joins_continue,
     /// A server ignores delete commands from a leader older than the newest one it knows.
     deletes_name_terms,
     /// The leader probes a member that a holder reports as unresponsive, and drops it early if the probe fails too.
-    accused_are_probed,
+    suspects_are_probed,
     /// A member whose disk stalls for a few seconds is not dropped.
-    hiccups_are_waited_for,
+    short_stalls_are_tolerated,
     /// Reports from a single holder can drop only a limited number of a server's replicas at a time.
     drops_have_a_budget,
     /// The cluster waits for a server in maintenance instead of re-replicating its chunks.
@@ -177,19 +177,19 @@ marks::switches! {
     /// Data is returned only if it matches the checksum that it was stored with (R4).
     reads_are_compared,
     /// A corrupt block is repaired only with content that matches its stored checksum (M1).
-    mends_match,
+    repairs_are_verified,
     /// A lock is reported as held only after its grant is committed.
     locks_committed,
     /// A disconnected session whose lock blocks others is fenced instead of waited for (P8).
     left_lose_locks,
     /// A client that waits for a lock polls for it, because the grant notification may be lost (P4).
-    lock_waits_asked,
+    lock_waits_polled,
     /// A cancelled lock wait is also cancelled in the metadata cluster (P6).
-    given_up_at_the_group,
+    lock_waits_cancelled_at_leader,
     /// A front end is notified when its locks are lost with their session (P10).
-    lost_locks_told,
+    lost_locks_reported,
     /// No operation that a session sent to a write proxy is executed after the session's locks are released.
-    shares_end_before_sharers,
+    shares_end_before_writers,
     /// The new holder of a shared chunk checks whether an operation was already applied before executing it.
     retries_known,
     /// A replica's table of operations follows its records, and has no entries for discarded records.

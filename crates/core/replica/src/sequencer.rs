@@ -4,9 +4,9 @@
 //! There is one [`Sequencer`] per chunk and lease. A client runs it under a write lease; the metadata leader runs it
 //! for idle chunks.
 
-use crate::copy::{TAIL_BYTES_MAX, TAIL_MAX};
 use crate::route::Route;
 use crate::rules::Rules;
+use crate::state::{TAIL_BYTES_MAX, TAIL_MAX};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -15,22 +15,22 @@ use marks::mark;
 use types::{
     BootVerifier, ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Member, Nanos, Seq, SessionId, View, ViewVer,
 };
-use wire::meta::{DropReason, ViewWish};
-use wire::{CopyAns, CopyReq, DataCtl, Msg, Refusal, RelayMsg, WriteHeader, WriteMsg, flags};
+use wire::meta::{DropReason, ViewRequest};
+use wire::{DataCtl, Msg, Refusal, RelayMsg, ReplicaReply, ReplicaRequest, WriteHeader, WriteMsg, flags};
 
 /// A record is resent if it has not been acknowledged for this long.
-pub const RESEND: Nanos = Nanos::from_millis(250);
+pub const RESEND_TIMEOUT: Nanos = Nanos::from_millis(250);
 /// The resend timeout for a server that reports a backlog. It already has the record, unless its queue overflowed.
-const RESEND_BACKLOGGED: Nanos = Nanos::from_secs(2);
+const BACKLOGGED_RESEND_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// A member whose reply is outstanding for this long is reported as unresponsive.
-pub const SILENCE: Nanos = Nanos::from_millis(1000);
+pub const UNRESPONSIVE_TIMEOUT: Nanos = Nanos::from_millis(1000);
 /// Interval at which a view change request is repeated until it takes effect.
-pub const WISH_AGAIN: Nanos = Nanos::from_millis(100);
+pub const VIEW_CHANGE_RETRY_INTERVAL: Nanos = Nanos::from_millis(100);
 /// Idle time after which `stable` is announced in a message of its own.
-pub const ANNOUNCE: Nanos = Nanos::from_millis(50);
+pub const ANNOUNCE_DELAY: Nanos = Nanos::from_millis(50);
 /// A join is cancelled if it lags by more than this many bytes, because its pending records are held in memory.
 pub const JOIN_BACKLOG_MAX: u64 = 32 << 20;
-const JOIN_AGAIN: Nanos = Nanos::from_millis(300);
+const JOIN_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
 
 /// The known state of one member or of the joining replica.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ struct Peer {
     refused: Option<Refusal>,
     reset: bool,
     is_backlogged: bool,
-    wished: Nanos,
+    drop_requested_at: Nanos,
 }
 
 impl Peer {
@@ -64,7 +64,7 @@ impl Peer {
             refused: None,
             reset: false,
             is_backlogged: false,
-            wished: Nanos::ZERO,
+            drop_requested_at: Nanos::ZERO,
         }
     }
 }
@@ -78,8 +78,8 @@ struct Join {
     copied: bool,
     barrier: Option<Seq>,
     /// The commit has been requested, so the joining replica now counts towards the read lease quorum.
-    asked: bool,
-    again: Nanos,
+    commit_requested: bool,
+    last_sent: Nanos,
 }
 
 /// A write that some member or the joining replica does not have yet.
@@ -98,7 +98,7 @@ pub struct SeqOut {
     /// Tokens of writes that are acknowledged.
     pub completed: Vec<u64>,
     /// View change requests, based on the version of [`Sequencer::view`].
-    pub wishes: Vec<ViewWish>,
+    pub view_changes: Vec<ViewRequest>,
     /// A server reported that the lease has been fenced.
     pub fenced: bool,
     /// Relayed records had to be resent directly.
@@ -127,7 +127,7 @@ pub struct Sequencer {
     join: Option<Join>,
     route: Route,
     /// When members were last reported for a slow flush.
-    late: Nanos,
+    slow_flush_reported_at: Nanos,
 }
 
 impl Sequencer {
@@ -166,9 +166,9 @@ impl Sequencer {
             peers,
             join: None,
             route: Route::default(),
-            late: Nanos::ZERO,
+            slow_flush_reported_at: Nanos::ZERO,
         };
-        s.take_joiner(view.joiner, now);
+        s.start_join(view.joiner, now);
         s
     }
 
@@ -193,22 +193,22 @@ impl Sequencer {
         self.flushed
     }
     /// Whether no record is outstanding, so that the lease may be returned (L2).
-    pub fn quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.done.next() == self.next
     }
     /// Whether `stable` has advanced since it was last sent to the members.
-    pub fn unannounced(&self) -> bool {
+    pub fn has_unannounced_stable(&self) -> bool {
         self.announced < self.done
     }
     /// Whether a record of `length` bytes may be issued now.
-    pub fn room(&self, length: u32) -> bool {
-        self.room_after(0, 0, length)
+    pub fn has_capacity(&self, length: u32) -> bool {
+        self.has_capacity_after(0, 0, length)
     }
     /// Like [`Self::has_capacity`], but after `records` further records of `bytes` bytes in total have been issued.
-    pub fn room_after(&self, records: usize, bytes: u64, length: u32) -> bool {
+    pub fn has_capacity_after(&self, records: usize, bytes: u64, length: u32) -> bool {
         let fits = self.outstanding_bytes + bytes + u64::from(length) <= TAIL_BYTES_MAX;
         self.next.0 - self.done.0 + (records as u64) < TAIL_MAX as u64
-            && if self.quiet() { records == 0 || fits } else { fits && !self.route.turns() }
+            && if self.is_idle() { records == 0 || fits } else { fits && !self.route.is_switching() }
     }
     /// Whether an unacknowledged write overlaps this range (R1, R2).
     pub fn overlaps(&self, offset: u32, length: u32) -> bool {
@@ -219,8 +219,8 @@ impl Sequencer {
     }
     /// Number of read leases that a read needs (L5): n − min + 1, where n includes the joining replica once its commit
     /// has been requested.
-    pub fn promises_needed(&self) -> usize {
-        let joiner = self.join.as_ref().is_some_and(|j| j.asked) && self.rules.joiner_counts;
+    pub fn read_leases_needed(&self) -> usize {
+        let joiner = self.join.as_ref().is_some_and(|j| j.commit_requested) && self.rules.joiner_counts;
         let n = self.view.members.len() + usize::from(joiner);
         (n + 1).saturating_sub(self.min)
     }
@@ -230,19 +230,19 @@ impl Sequencer {
     }
 
     /// Whether the view has fewer members than the target replica count.
-    fn short(&self) -> bool {
+    fn is_degraded(&self) -> bool {
         self.view.members.len() < self.norm
     }
     /// The fields that every request of this holder carries.
-    pub fn request(&self, m: Member, now: Nanos) -> CopyReq {
-        CopyReq {
+    pub fn request(&self, m: Member, now: Nanos) -> ReplicaRequest {
+        ReplicaRequest {
             chunk: self.chunk,
-            copy: m.copy,
+            replica: m.copy,
             member: self.view.has(m),
             session: self.session,
             epoch: self.epoch,
             ver: self.view.ver,
-            short: self.short(),
+            degraded: self.is_degraded(),
             stable: self.done,
             flushed: self.flushed,
             stamp: now.0,
@@ -251,15 +251,15 @@ impl Sequencer {
 
     /// Relays records of at least `min_bytes` bytes from member to member; `None` disables relaying. Each member still
     /// needs a connection to this holder for its replies.
-    pub fn relay_from(&mut self, min_bytes: Option<u32>) {
-        self.route.least = min_bytes.filter(|_| (2..=RelayMsg::ONWARD_MAX).contains(&self.view.members.len()));
+    pub fn set_relay_threshold(&mut self, min_bytes: Option<u32>) {
+        self.route.relay_min_bytes = min_bytes.filter(|_| (2..=RelayMsg::MAX_HOPS).contains(&self.view.members.len()));
     }
 
     /// Issues a write and returns its sequence number. The caller sets the kind, range, file size and times in the
     /// header and must have checked [`Self::has_capacity`]. `token` is returned in [`SeqOut::completed`] once the write
     /// is acknowledged.
     pub fn write(&mut self, mut msg: WriteMsg, token: u64, now: Nanos, out: &mut SeqOut) -> Seq {
-        self.route.choose(msg.payload.len(), self.quiet());
+        self.route.choose(msg.payload.len(), self.is_idle());
         let seq = self.next;
         self.next = seq.next();
         let h = &mut msg.header;
@@ -286,7 +286,7 @@ impl Sequencer {
         let targets: Vec<CsId> = self.peers.keys().copied().collect();
         for cs in targets {
             let p = &self.peers[&cs];
-            if p.sent.next() == seq && self.listens(p) {
+            if p.sent.next() == seq && self.accepts_records(p) {
                 self.send_one(cs, seq, now, out);
             }
         }
@@ -298,7 +298,7 @@ impl Sequencer {
         let in_step = |m: &Member| self.peers.get(&m.cs).is_some_and(|p| p.sent.next() == seq && !p.reset);
         let chain = self.view.members.split_first().filter(|_| self.view.members.iter().all(in_step));
         let Some((first, onward)) = chain else { return self.leave_relay(now, out) };
-        let Some(write) = self.addressed(*first, seq, now) else { return };
+        let Some(write) = self.message_for(*first, seq, now) else { return };
         let relayed = RelayMsg { write, holder: Incarnation::NONE, onward: onward.to_vec() };
         out.send.push((first.cs, Msg::Relay(Box::new(relayed))));
         for p in self.peers.values_mut().filter(|p| self.view.has(p.member)) {
@@ -308,7 +308,7 @@ impl Sequencer {
     /// Falls back to direct sends and resends what each member lacks, so that members downstream of a failed one are
     /// not reported as unresponsive.
     fn leave_relay(&mut self, now: Nanos, out: &mut SeqOut) {
-        if !self.route.leave() || self.quiet() {
+        if !self.route.stop_relaying() || self.is_idle() {
             return;
         }
         mark!("sequencer.relay-left");
@@ -319,28 +319,28 @@ impl Sequencer {
     }
     /// Whether records may be sent to this peer. A joining replica gets none until it has confirmed the start of the
     /// join.
-    fn listens(&self, p: &Peer) -> bool {
+    fn accepts_records(&self, p: &Peer) -> bool {
         match &self.join {
             Some(j) if j.member == p.member => j.started,
             _ => true,
         }
     }
     fn send_one(&mut self, cs: CsId, seq: Seq, now: Nanos, out: &mut SeqOut) {
-        let Some(msg) = self.peers.get(&cs).and_then(|p| self.addressed(p.member, seq, now)) else { return };
+        let Some(msg) = self.peers.get(&cs).and_then(|p| self.message_for(p.member, seq, now)) else { return };
         self.peers.entry(cs).and_modify(|p| p.sent = p.sent.max(seq));
         out.send.push((cs, Msg::Write(msg)));
     }
     /// Builds the message that carries record `seq` to the replica `to`.
-    fn addressed(&self, to: Member, seq: Seq, now: Nanos) -> Option<WriteMsg> {
+    fn message_for(&self, to: Member, seq: Seq, now: Nanos) -> Option<WriteMsg> {
         let mut msg = self.records.get(&seq)?.msg.clone();
         let h: &mut WriteHeader = &mut msg.header;
-        h.copy = to.copy;
+        h.replica = to.copy;
         h.ver = self.view.ver;
         h.stable = self.done;
         h.flushed = self.flushed;
         h.stamp = now.0;
         let member = if self.view.has(to) { flags::MEMBER } else { 0 };
-        let short = if self.short() { flags::SHORT } else { 0 };
+        let short = if self.is_degraded() { flags::DEGRADED } else { 0 };
         h.flags = h.flags & flags::DURABLE | member | short;
         Some(msg)
     }
@@ -348,7 +348,7 @@ impl Sequencer {
     /// Restarts the timeout of servers that are still replying to requests sent before their outstanding record. That
     /// record is merely queued, and resending it would lengthen the queue. `newest` returns the send and reply times of
     /// the newest request that a server has replied to.
-    pub fn queued(&mut self, newest: impl Fn(CsId) -> Option<(Nanos, Nanos)>) {
+    pub fn note_queue_progress(&mut self, newest: impl Fn(CsId) -> Option<(Nanos, Nanos)>) {
         for (cs, p) in &mut self.peers {
             if let (Some(owed), Some((sent, answered))) = (self.records.get(&p.last.next()), newest(*cs))
                 && sent <= owed.issued
@@ -364,14 +364,14 @@ impl Sequencer {
     }
 
     /// Handles a server's reply.
-    pub fn answer(&mut self, cs: CsId, ans: &CopyAns, now: Nanos, out: &mut SeqOut) {
+    pub fn on_reply(&mut self, cs: CsId, ans: &ReplicaReply, now: Nanos, out: &mut SeqOut) {
         if ans.epoch != self.epoch || ans.chunk != self.chunk {
             return;
         }
         let is_joiner = self.join.as_ref().is_some_and(|j| j.member.cs == cs);
         let issued = self.issued();
         let Some(p) = self.peers.get_mut(&cs) else { return };
-        if p.member.copy != ans.copy && self.rules.copy_ids {
+        if p.member.copy != ans.replica && self.rules.replica_ids {
             return;
         }
         if let Some(r) = ans.refusal {
@@ -381,7 +381,7 @@ impl Sequencer {
                 _ if is_joiner && self.join.as_ref().is_some_and(|j| !j.started) => {}
                 _ => {
                     p.refused = Some(r);
-                    self.wish(cs, now, out);
+                    self.request_drop(cs, now, out);
                 }
             }
             return;
@@ -394,7 +394,7 @@ impl Sequencer {
             p.flushed = ans.flushed;
             p.sent = ans.last;
         } else if p.incarnation.is_some() && p.incarnation != ans.incarnation {
-            mark!("sequencer.new-life");
+            mark!("sequencer.new-incarnation");
             p.sent = ans.last.max(p.last);
         }
         p.boot = ans.boot;
@@ -409,15 +409,15 @@ impl Sequencer {
     }
 
     /// Handles a progress report from the joining replica.
-    pub fn join_state(&mut self, cs: CsId, ans: &CopyAns, copied: bool, now: Nanos, out: &mut SeqOut) {
+    pub fn on_join_state(&mut self, cs: CsId, ans: &ReplicaReply, copied: bool, now: Nanos, out: &mut SeqOut) {
         let Some(j) = &mut self.join else { return };
-        if ans.epoch != self.epoch || j.member.cs != cs || j.member.copy != ans.copy {
+        if ans.epoch != self.epoch || j.member.cs != cs || j.member.copy != ans.replica {
             return;
         }
         if let Some(r) = ans.refusal {
             if r != Refusal::Starting {
                 mark!("sequencer.join-refused");
-                out.wishes.push(ViewWish::Cancel(j.member));
+                out.view_changes.push(ViewRequest::Cancel(j.member));
             }
             return;
         }
@@ -425,9 +425,9 @@ impl Sequencer {
         j.started = true;
         j.copied |= copied;
         if first {
-            j.again = Nanos::ZERO;
+            j.last_sent = Nanos::ZERO;
         }
-        self.answer(cs, ans, now, out);
+        self.on_reply(cs, ans, now, out);
         self.resend(cs, now, out);
         self.drive_join(now, out);
     }
@@ -487,9 +487,9 @@ impl Sequencer {
             mark!("sequencer.join-over");
             self.join = None;
         }
-        self.take_joiner(joiner, now);
+        self.start_join(joiner, now);
         for p in self.peers.values_mut() {
-            p.wished = Nanos::ZERO;
+            p.drop_requested_at = Nanos::ZERO;
         }
         self.complete(out);
         if others {
@@ -497,19 +497,26 @@ impl Sequencer {
         }
         self.drive_join(now, out);
     }
-    fn take_joiner(&mut self, joiner: Option<Member>, now: Nanos) {
+    fn start_join(&mut self, joiner: Option<Member>, now: Nanos) {
         let Some(member) = joiner else { return };
         if self.join.is_some() || self.view.has(member) {
             return;
         }
         let base = self.issued();
         self.peers.insert(member.cs, Peer::new(member, base, now));
-        self.join =
-            Some(Join { member, base, started: false, copied: false, barrier: None, asked: false, again: Nanos::ZERO });
+        self.join = Some(Join {
+            member,
+            base,
+            started: false,
+            copied: false,
+            barrier: None,
+            commit_requested: false,
+            last_sent: Nanos::ZERO,
+        });
     }
 
     /// Handles a broken connection to `cs`.
-    pub fn reset(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
+    pub fn on_connection_reset(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         if self.view.members.iter().any(|m| m.cs == cs) {
             self.leave_relay(now, out);
         }
@@ -519,62 +526,64 @@ impl Sequencer {
             p.resent = now;
             p.reset = true;
             if p.last < issued {
-                self.wish(cs, now, out);
+                self.request_drop(cs, now, out);
             }
         }
     }
     /// Handles the leader's notice that `cs` is dead. A drop request that the leader declined earlier is repeated at
     /// once.
-    pub fn down(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
+    pub fn on_server_down(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         if let Some(p) = self.peers.get_mut(&cs) {
             mark!("sequencer.server-down");
-            p.wished = Nanos::ZERO;
+            p.drop_requested_at = Nanos::ZERO;
         }
-        self.reset(cs, now, out);
+        self.on_connection_reset(cs, now, out);
     }
 
     /// Reports a member that does not reply to a read or a flush.
-    pub fn accuse(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
-        self.wish(cs, now, out);
+    pub fn report_unresponsive(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
+        self.request_drop(cs, now, out);
     }
     /// Reports the members that have not yet flushed all acknowledged records.
-    pub fn accuse_unflushed(&mut self, now: Nanos, out: &mut SeqOut) {
+    pub fn report_unflushed(&mut self, now: Nanos, out: &mut SeqOut) {
         let done = self.done;
         let late: Vec<CsId> = self.view.members.iter().map(|m| m.cs).collect();
         for cs in late {
             if self.peers.get(&cs).is_some_and(|p| p.flushed < done) {
-                self.wish(cs, now, out);
+                self.request_drop(cs, now, out);
             }
         }
     }
 
     /// Reports the members that delay a flush of record `seq`, provided that some other member has already flushed it.
-    pub fn accuse_late(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
+    pub fn report_slow_flush(&mut self, seq: Seq, now: Nanos, out: &mut SeqOut) {
         let durable = |m: &&Member| self.peers.get(&m.cs).is_some_and(|p| p.flushed >= seq);
-        if now.since(self.late) < WISH_AGAIN || !self.view.members.iter().any(|m| durable(&m)) {
+        if now.since(self.slow_flush_reported_at) < VIEW_CHANGE_RETRY_INTERVAL
+            || !self.view.members.iter().any(|m| durable(&m))
+        {
             return;
         }
         let late = self.view.members.iter().filter(|m| !durable(m));
-        out.wishes.extend(late.map(|m| ViewWish::Drop(*m, DropReason::Late)));
-        self.late = now;
+        out.view_changes.extend(late.map(|m| ViewRequest::Drop(*m, DropReason::Late)));
+        self.slow_flush_reported_at = now;
     }
 
-    fn wish(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
+    fn request_drop(&mut self, cs: CsId, now: Nanos, out: &mut SeqOut) {
         let joiner = self.join.as_ref().map(|j| j.member);
         let Some(p) = self.peers.get_mut(&cs) else { return };
-        if p.wished != Nanos::ZERO && now.since(p.wished) < WISH_AGAIN {
+        if p.drop_requested_at != Nanos::ZERO && now.since(p.drop_requested_at) < VIEW_CHANGE_RETRY_INTERVAL {
             return;
         }
-        p.wished = now;
+        p.drop_requested_at = now;
         let reason = match p.refused {
             Some(r) => DropReason::Refused(r),
             None if p.reset => DropReason::Reset,
             None => DropReason::Silent,
         };
-        out.wishes.push(if joiner == Some(p.member) {
-            ViewWish::Cancel(p.member)
+        out.view_changes.push(if joiner == Some(p.member) {
+            ViewRequest::Cancel(p.member)
         } else {
-            ViewWish::Drop(p.member, reason)
+            ViewRequest::Drop(p.member, reason)
         });
     }
 
@@ -583,7 +592,7 @@ impl Sequencer {
         p.resent = now;
         p.sent = p.last;
         let p = p.clone();
-        if !self.listens(&p) {
+        if !self.accepts_records(&p) {
             return;
         }
         let mut s = p.last.next();
@@ -604,14 +613,14 @@ impl Sequencer {
     fn drive_join(&mut self, now: Nanos, out: &mut SeqOut) {
         let Some(j) = self.join.clone() else { return };
         let req = self.request(j.member, now);
-        if !j.copied && now.since(j.again) >= JOIN_AGAIN {
+        if !j.copied && now.since(j.last_sent) >= JOIN_RETRY_INTERVAL {
             out.send.push((j.member.cs, Msg::Data(DataCtl::JoinStart { req, base: j.base })));
             if j.started && self.done >= j.base {
                 let sources = self.view.members.clone();
                 out.send.push((j.member.cs, Msg::Data(DataCtl::Pull { req, sources })));
             }
             if let Some(j) = &mut self.join {
-                j.again = now;
+                j.last_sent = now;
             }
         }
         if j.copied && self.done >= j.base {
@@ -620,11 +629,11 @@ impl Sequencer {
             let ready = last >= barrier || !self.rules.join_barrier;
             if let Some(j) = &mut self.join {
                 j.barrier = Some(barrier);
-                if ready && (!j.asked || now.since(j.again) >= JOIN_AGAIN) {
-                    j.asked = true;
-                    j.again = now;
-                    mark!("sequencer.join-asked");
-                    out.wishes.push(ViewWish::Add(j.member));
+                if ready && (!j.commit_requested || now.since(j.last_sent) >= JOIN_RETRY_INTERVAL) {
+                    j.commit_requested = true;
+                    j.last_sent = now;
+                    mark!("sequencer.join-requested");
+                    out.view_changes.push(ViewRequest::Add(j.member));
                 }
             }
         }
@@ -637,12 +646,12 @@ impl Sequencer {
         for cs in ids {
             let p = self.peers[&cs].clone();
             if p.refused.is_some() {
-                self.wish(cs, now, out);
+                self.request_drop(cs, now, out);
                 continue;
             }
-            if p.last < last_issued && self.listens(&p) {
+            if p.last < last_issued && self.accepts_records(&p) {
                 let window_open = p.sent < last_issued && p.sent.0 < p.last.0 + 64;
-                let resend_timeout = if p.is_backlogged { RESEND_BACKLOGGED } else { RESEND };
+                let resend_timeout = if p.is_backlogged { BACKLOGGED_RESEND_TIMEOUT } else { RESEND_TIMEOUT };
                 if now.since(p.resent.max(p.progress)) >= resend_timeout || window_open {
                     if self.route.is_relayed() && self.view.has(p.member) {
                         self.leave_relay(now, out);
@@ -651,8 +660,8 @@ impl Sequencer {
                     }
                 }
                 let waiting_for = now.since(p.progress);
-                if p.reset || waiting_for >= SILENCE {
-                    self.wish(cs, now, out);
+                if p.reset || waiting_for >= UNRESPONSIVE_TIMEOUT {
+                    self.request_drop(cs, now, out);
                 }
             }
             let backlog: u64 = match &self.join {
@@ -663,10 +672,10 @@ impl Sequencer {
             };
             if backlog > JOIN_BACKLOG_MAX {
                 mark!("sequencer.joiner-far-behind");
-                out.wishes.push(ViewWish::Cancel(p.member));
+                out.view_changes.push(ViewRequest::Cancel(p.member));
             }
         }
-        if self.unannounced() && self.quiet() && now.since(self.last_issue) >= ANNOUNCE {
+        if self.has_unannounced_stable() && self.is_idle() && now.since(self.last_issue) >= ANNOUNCE_DELAY {
             self.announce(now, out);
         }
         self.drive_join(now, out);
@@ -680,18 +689,18 @@ impl Sequencer {
     }
     /// When [`Self::tick`] must be called next.
     pub fn deadline(&self, now: Nanos) -> Nanos {
-        let busy = !self.quiet() || self.join.is_some();
+        let busy = !self.is_idle() || self.join.is_some();
         if busy {
             now + Nanos::from_millis(50)
-        } else if self.unannounced() {
-            self.last_issue + ANNOUNCE
+        } else if self.has_unannounced_stable() {
+            self.last_issue + ANNOUNCE_DELAY
         } else {
             Nanos::NEVER
         }
     }
 
     /// Returns the flush requests that make all acknowledged records durable, or none if they already are.
-    pub fn flush_requests(&self, now: Nanos) -> Vec<(CsId, CopyReq)> {
+    pub fn flush_requests(&self, now: Nanos) -> Vec<(CsId, ReplicaRequest)> {
         if self.flushed >= self.done {
             return vec![];
         }

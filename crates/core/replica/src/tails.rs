@@ -1,37 +1,37 @@
 //! Compares the tails that replicas report to a takeover: which ranges a merge must copy, and which replica may be its source.
 
-use crate::copy::{RangeRec, TAIL_BYTES_MAX};
+use crate::state::{RecordRange, TAIL_BYTES_MAX};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use types::{CopyId, LeaseEpoch, Seq};
-use wire::CopyReport;
+use types::{LeaseEpoch, ReplicaId, Seq};
+use wire::ReplicaReport;
 
 /// The highest record that some replica knows to be on all members.
-pub fn common_prefix<'a>(reports: impl Iterator<Item = &'a CopyReport>) -> Seq {
+pub fn common_prefix<'a>(reports: impl Iterator<Item = &'a ReplicaReport>) -> Seq {
     reports.map(|r| r.stable).max().unwrap_or(Seq(0))
 }
 
 /// The union of all tail records above `prefix`, as sorted, disjoint ranges numbered `last`.
-pub fn union_above<'a>(reports: impl Iterator<Item = &'a CopyReport>, prefix: Seq, last: Seq) -> Vec<RangeRec> {
+pub fn union_above<'a>(reports: impl Iterator<Item = &'a ReplicaReport>, prefix: Seq, last: Seq) -> Vec<RecordRange> {
     let records = reports.flat_map(|r| &r.tail).filter(|r| r.seq > prefix);
     let spans: BTreeSet<(u32, u32)> = records.map(|r| (r.offset, r.offset + r.length)).collect();
-    let mut ranges: Vec<RangeRec> = Vec::new();
+    let mut ranges: Vec<RecordRange> = Vec::new();
     for (start, end) in spans {
         match ranges.last_mut() {
             Some(r) if r.offset + r.length >= start => r.length = r.length.max(end - r.offset),
-            _ => ranges.push(RangeRec { seq: last, offset: start, length: end - start }),
+            _ => ranges.push(RecordRange { seq: last, offset: start, length: end - start }),
         }
     }
     ranges
 }
 
 /// Total length of `ranges`.
-pub fn bytes(ranges: &[RangeRec]) -> u64 {
+pub fn bytes(ranges: &[RecordRange]) -> u64 {
     ranges.iter().map(|r| u64::from(r.length)).sum()
 }
 
 /// A merge is one journal record, and chunk servers refuse one above [`TAIL_BYTES_MAX`].
-pub fn fits_one_merge(ranges: &[RangeRec]) -> bool {
+pub fn fits_one_merge(ranges: &[RecordRange]) -> bool {
     bytes(ranges) <= TAIL_BYTES_MAX
 }
 
@@ -39,7 +39,7 @@ pub fn fits_one_merge(ranges: &[RangeRec]) -> bool {
 /// acknowledged or read, so the next attempt may roll the other replicas back to this one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rollback {
-    copy: CopyId,
+    copy: ReplicaId,
     written: LeaseEpoch,
     last: Seq,
 }
@@ -47,33 +47,33 @@ pub struct Rollback {
 impl Rollback {
     /// Returns a rollback to `failed` if it provably holds a prefix of the winner's records. A replica with an older written
     /// epoch may instead hold a record that an earlier takeover discarded, unless it ends at the common prefix `prefix`.
-    pub fn to(failed: &CopyReport, winner: &CopyReport, prefix: Seq) -> Option<Rollback> {
+    pub fn to(failed: &ReplicaReport, winner: &ReplicaReport, prefix: Seq) -> Option<Rollback> {
         let is_prefix = failed.last < winner.last && (failed.written == winner.written || failed.last == prefix);
-        is_prefix.then_some(Rollback { copy: failed.copy, written: failed.written, last: failed.last })
+        is_prefix.then_some(Rollback { copy: failed.replica, written: failed.written, last: failed.last })
     }
     /// Whether `report` is that replica, unchanged.
-    pub fn is_target(&self, report: &CopyReport) -> bool {
-        (report.copy, report.written, report.last) == (self.copy, self.written, self.last)
+    pub fn is_target(&self, report: &ReplicaReport) -> bool {
+        (report.replica, report.written, report.last) == (self.copy, self.written, self.last)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::lost;
+    use crate::member::lost_report;
     use types::ChunkId;
 
-    fn report(written: u64, stable: u64, last: u64) -> CopyReport {
-        let tail = (stable + 1..=last).map(|n| RangeRec { seq: Seq(n), offset: n as u32 * 4096, length: 4096 });
+    fn report(written: u64, stable: u64, last: u64) -> ReplicaReport {
+        let tail = (stable + 1..=last).map(|n| RecordRange { seq: Seq(n), offset: n as u32 * 4096, length: 4096 });
         let (written, stable, last) = (LeaseEpoch(written), Seq(stable), Seq(last));
-        CopyReport { written, stable, last, tail: tail.collect(), ..lost(ChunkId(1), CopyId(1)) }
+        ReplicaReport { written, stable, last, tail: tail.collect(), ..lost_report(ChunkId(1), ReplicaId(1)) }
     }
 
     #[test]
     fn records_on_all_members_are_not_merged() {
         let reports = [report(1, 0, 8), report(2, 8, 10)];
         let ranges = union_above(reports.iter(), common_prefix(reports.iter()), Seq(10));
-        assert_eq!(ranges, [RangeRec { seq: Seq(10), offset: 9 * 4096, length: 8192 }]);
+        assert_eq!(ranges, [RecordRange { seq: Seq(10), offset: 9 * 4096, length: 8192 }]);
     }
 
     #[test]

@@ -2,15 +2,15 @@
 //! `docs/internals/protocols/replication.md`). There is one [`Takeover`] per chunk and fence. The metadata leader runs
 //! it and carries out its actions.
 
-use crate::copy::RangeRec;
 use crate::rules::Rules;
+use crate::state::RecordRange;
 use crate::tails::{self, Rollback};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
 use alloc::vec::Vec;
 use marks::mark;
-use types::{ChunkId, CopyId, CsId, LeaseEpoch, Member, Nanos, Seq, SessionId, View};
-use wire::{CopyReport, MdsToCs};
+use types::{ChunkId, CsId, LeaseEpoch, Member, Nanos, ReplicaId, Seq, SessionId, View};
+use wire::{MdsToCs, ReplicaReport};
 
 /// How long a fence waits for more than `min` replies: the server-side duration of a read lease plus a margin.
 pub const WAIT_FOR_REST: Nanos = Nanos::from_millis(760);
@@ -26,7 +26,7 @@ pub const REPLACE_TIMEOUT: Nanos = Nanos::from_secs(30);
 const DOUBLINGS_MAX: u32 = 5;
 /// How long an unclean replica that lacks nothing is given to become clean before it is dropped.
 pub const CLEAR_TIMEOUT: Nanos = Nanos::from_millis(1500);
-const AGAIN: Nanos = Nanos::from_millis(200);
+const RETRY_INTERVAL: Nanos = Nanos::from_millis(200);
 
 /// What the leader must do for a takeover.
 #[derive(Clone, PartialEq, Debug)]
@@ -44,13 +44,13 @@ pub enum Action {
         loss: Option<(LeaseEpoch, Seq)>,
     },
     /// Commit this many new replica ids. Then call [`Takeover::on_ids_allocated`].
-    Mint(u32),
+    AllocateIds(u32),
     /// The takeover is complete: the chunk has no holder, and all members that replied have every record up to `last`.
     Done {
         /// The last record of those members.
         last: Seq,
         /// The winner's report, which gives the file size.
-        winner: CopyReport,
+        winner: ReplicaReport,
     },
     /// The takeover cannot finish under this epoch and must restart with a higher one.
     Restart(&'static str),
@@ -60,15 +60,15 @@ pub enum Action {
 enum Phase {
     Fence,
     /// Waiting for replica ids. `all_unclean` means that an unclean replica must be promoted.
-    Minting {
+    AllocatingIds {
         targets: Vec<Target>,
-        crown: bool,
+        all_unclean: bool,
     },
     /// If every member is unclean, the survivor alone takes its new replica id first. Then the new view is committed
     /// and the others copy from the survivor. This order destroys nothing that the committed view still depends on.
     Replacing {
         targets: Vec<(Target, Member)>,
-        heir: Option<CsId>,
+        survivor: Option<CsId>,
         committed: bool,
     },
     /// Waiting for the commit of a view.
@@ -76,7 +76,7 @@ enum Phase {
     Converge {
         winner: Member,
         last: Seq,
-        ranges: Vec<RangeRec>,
+        ranges: Vec<RecordRange>,
         waiting: BTreeSet<CsId>,
     },
     Over,
@@ -85,7 +85,7 @@ enum Phase {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Target {
     cs: CsId,
-    supersedes: CopyId,
+    supersedes: ReplicaId,
 }
 
 /// Records that a takeover under epoch `to` advanced members from (`was`, `last`) to (`to`, `last`) without changing
@@ -108,16 +108,16 @@ pub struct Retry {
 }
 
 /// Stands for any replica on a server outside the view. Such a replica is older than the new one and safe to destroy.
-const OUTSIDE: CopyId = CopyId(u32::MAX);
+const OUTSIDE: ReplicaId = ReplicaId(u32::MAX);
 
 /// The leader's knowledge of chunk servers, queried at every step.
 pub trait Servers {
     /// Whether the server is known to be dead, by certificate or after a long silence. Dead servers are not waited for.
-    fn dead(&self, cs: CsId) -> bool;
+    fn is_dead(&self, cs: CsId) -> bool;
     /// Chooses up to `n` servers outside `members` for new replicas of a chunk that has replicas on `members`.
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId>;
     /// Whether every lease holder of the file has confirmed its revocation or has an expired session.
-    fn holders_gone(&self) -> bool;
+    fn have_holders_stopped(&self) -> bool;
 }
 
 /// A takeover of one chunk under one epoch.
@@ -129,23 +129,23 @@ pub struct Takeover {
     min: usize,
     view: View,
     /// Replica ids up to this one are initial, meaning assigned when the chunk was created.
-    initial_max: CopyId,
+    initial_max: ReplicaId,
     against: SessionId,
     phase: Phase,
     since: Nanos,
     sent: Nanos,
-    answers: BTreeMap<CsId, CopyReport>,
-    unclean: BTreeMap<CsId, CopyReport>,
+    clean: BTreeMap<CsId, ReplicaReport>,
+    unclean: BTreeMap<CsId, ReplicaReport>,
     /// When unclean replicas were first and last asked to become clean.
     clearing: Option<(Nanos, Nanos)>,
     /// Replicas of the committed view that still have to be rebuilt.
-    rest: Vec<(Target, Member)>,
+    to_rebuild: Vec<(Target, Member)>,
     /// Members that a holder has asked to drop.
-    accused: Vec<Member>,
+    suspects: Vec<Member>,
     /// The previous takeover's seal, if it left an unresponsive member in the view.
     sealed: Option<Seal>,
     /// A replica must be re-created, but fenced holders have not yet confirmed that they have stopped.
-    held_up: bool,
+    waiting_for_holders: bool,
     retry: Retry,
 }
 
@@ -159,7 +159,7 @@ impl Takeover {
         epoch: LeaseEpoch,
         min: usize,
         view: View,
-        initial_max: CopyId,
+        initial_max: ReplicaId,
         against: SessionId,
         now: Nanos,
     ) -> Takeover {
@@ -174,13 +174,13 @@ impl Takeover {
             phase: Phase::Fence,
             since: now,
             sent: Nanos::ZERO,
-            answers: BTreeMap::new(),
+            clean: BTreeMap::new(),
             unclean: BTreeMap::new(),
             clearing: None,
-            rest: Vec::new(),
-            accused: Vec::new(),
+            to_rebuild: Vec::new(),
+            suspects: Vec::new(),
             sealed: None,
-            held_up: false,
+            waiting_for_holders: false,
             retry: Retry::default(),
         }
     }
@@ -193,32 +193,32 @@ impl Takeover {
         self.retry
     }
     /// Whether the takeover is waiting for lease holders to confirm that they have stopped.
-    pub fn held_up(&self) -> bool {
-        self.held_up && self.phase == Phase::Fence
+    pub fn is_waiting_for_holders(&self) -> bool {
+        self.waiting_for_holders && self.phase == Phase::Fence
     }
     /// Sets the members that are dropped if they do not reply to the fence, even if no replica has a tail. Otherwise
     /// the next holder would report them again and the chunk would never make progress.
-    pub fn accusing(self, suspects: Vec<Member>) -> Takeover {
-        Takeover { accused: suspects, ..self }
+    pub fn with_suspects(self, suspects: Vec<Member>) -> Takeover {
+        Takeover { suspects, ..self }
     }
     /// Sets the seal left by the previous takeover.
-    pub fn after(self, sealed: Option<Seal>) -> Takeover {
+    pub fn with_previous_seal(self, sealed: Option<Seal>) -> Takeover {
         Takeover { sealed, ..self }
     }
     /// Returns the seal to store after this takeover, if it leaves an unresponsive member in the view.
     pub fn seal(&self) -> Option<Seal> {
-        let w = (!self.answers.is_empty()).then(|| self.winner())?;
+        let w = (!self.clean.is_empty()).then(|| self.winner())?;
         let before = self.sealed.filter(|s| (s.to, s.last) == (w.written, w.last));
         let was = before.map_or(w.written, |s| s.was);
-        (self.leaves_silent()).then_some(Seal { was, to: self.epoch, last: w.last })
+        (self.leaves_unresponsive_member()).then_some(Seal { was, to: self.epoch, last: w.last })
     }
     /// Whether a member that did not reply stays in the view.
-    fn leaves_silent(&self) -> bool {
-        self.rules.silent_outranked && !self.view.members.iter().all(|m| self.answered(m.cs))
+    fn leaves_unresponsive_member(&self) -> bool {
+        self.rules.silent_outranked && !self.view.members.iter().all(|m| self.has_clean_reply(m.cs))
     }
     /// Whether the replica on `cs` has replied and is clean.
-    pub fn answered(&self, cs: CsId) -> bool {
-        self.answers.contains_key(&cs)
+    pub fn has_clean_reply(&self, cs: CsId) -> bool {
+        self.clean.contains_key(&cs)
     }
     /// The epoch of the fence.
     pub fn epoch(&self) -> LeaseEpoch {
@@ -232,7 +232,7 @@ impl Takeover {
     pub fn describe(&self) -> &'static str {
         match self.phase {
             Phase::Fence => "waiting for members to reply to the fence",
-            Phase::Minting { .. } | Phase::Committing => "waiting for a commit",
+            Phase::AllocatingIds { .. } | Phase::Committing => "waiting for a commit",
             Phase::Replacing { .. } => "copying a surviving replica",
             Phase::Converge { .. } => "merging",
             Phase::Over => "done",
@@ -240,20 +240,20 @@ impl Takeover {
     }
 
     /// Handles a `Fenced` reply.
-    pub fn fenced(&mut self, cs: CsId, epoch: LeaseEpoch, mut report: CopyReport) {
+    pub fn on_fenced(&mut self, cs: CsId, epoch: LeaseEpoch, mut report: ReplicaReport) {
         let Some(m) = self.view.on(cs) else { return };
         if epoch != self.epoch || self.phase != Phase::Fence || report.chunk != self.chunk {
             return;
         }
-        if m.copy != report.copy && self.rules.copy_ids {
-            if report.copy > m.copy {
+        if m.copy != report.replica && self.rules.replica_ids {
+            if report.replica > m.copy {
                 mark!("takeover.uncommitted-replacement");
                 // An uncommitted replacement has overwritten the member. Treat it as unclean: it serves nothing, and
                 // its content matters only if no clean replica is left.
                 report.unclean = true;
-            } else if report.copy.is_some() {
+            } else if report.replica.is_some() {
                 report.unclean = true;
-                mark!("takeover.older-copy");
+                mark!("takeover.older-replica");
                 report.joining = true; // Older than the member, so it must not become the survivor.
             } else if !report.unclean {
                 return;
@@ -263,36 +263,36 @@ impl Takeover {
         report.unclean |= report.joining;
         if report.unclean && self.rules.unclean {
             // An unclean report overrides a clean one from the same replica, in either order.
-            self.answers.remove(&cs);
+            self.clean.remove(&cs);
             self.unclean.insert(cs, report);
         } else if !self.unclean.contains_key(&cs) {
-            self.answers.insert(cs, report);
+            self.clean.insert(cs, report);
         }
     }
-    /// Handles a `Cleared` reply. On success the replica is now clean and fenced; otherwise it stays unclean.
-    pub fn cleared(&mut self, cs: CsId, epoch: LeaseEpoch, report: CopyReport, ok: bool) {
-        let asked = self.unclean.get(&cs).is_some_and(|r| r.copy == report.copy && report.chunk == self.chunk);
+    /// Handles a `MarkedClean` reply. On success the replica is now clean and fenced; otherwise it stays unclean.
+    pub fn on_cleared(&mut self, cs: CsId, epoch: LeaseEpoch, report: ReplicaReport, ok: bool) {
+        let asked = self.unclean.get(&cs).is_some_and(|r| r.replica == report.replica && report.chunk == self.chunk);
         if epoch != self.epoch || self.phase != Phase::Fence || !asked {
             return;
         }
         if ok && !report.unclean {
             self.unclean.remove(&cs);
-            self.answers.insert(cs, report);
+            self.clean.insert(cs, report);
         } else {
             // Mark it as corrupt so that it is not asked again.
-            self.unclean.entry(cs).and_modify(|r| r.damaged = true);
+            self.unclean.entry(cs).and_modify(|r| r.corrupt = true);
         }
     }
     /// Handles a `Converged` reply.
-    pub fn converged(&mut self, cs: CsId, epoch: LeaseEpoch, copy: CopyId, ok: bool) -> Vec<Action> {
+    pub fn on_converged(&mut self, cs: CsId, epoch: LeaseEpoch, copy: ReplicaId, ok: bool) -> Vec<Action> {
         if epoch != self.epoch || self.view.on(cs).map(|m| m.copy) != Some(copy) {
             return vec![];
         }
         let Phase::Converge { waiting, .. } = &mut self.phase else { return vec![] };
         if !ok {
             mark!("takeover.pull-failed");
-            let prefix = tails::common_prefix(self.answers.values());
-            let failed = self.answers.get(&cs).filter(|_| self.rules.failed_merges_roll_back);
+            let prefix = tails::common_prefix(self.clean.values());
+            let failed = self.clean.get(&cs).filter(|_| self.rules.failed_merges_roll_back);
             self.retry.rollback = failed.and_then(|r| Rollback::to(r, self.winner(), prefix));
             return self.restart("a replica failed to pull the merged ranges from the winner");
         }
@@ -300,27 +300,34 @@ impl Takeover {
         if waiting.is_empty() { self.finish() } else { vec![] }
     }
     /// Handles a `Replaced` reply.
-    pub fn replaced(&mut self, cs: CsId, epoch: LeaseEpoch, report: CopyReport, ok: bool, now: Nanos) -> Vec<Action> {
+    pub fn on_replaced(
+        &mut self,
+        cs: CsId,
+        epoch: LeaseEpoch,
+        report: ReplicaReport,
+        ok: bool,
+        now: Nanos,
+    ) -> Vec<Action> {
         if epoch != self.epoch {
             return vec![];
         }
-        let Phase::Replacing { targets, heir: survivor, committed } = self.phase.clone() else { return vec![] };
-        let Some((_, m)) = targets.iter().find(|(t, m)| t.cs == cs && m.copy == report.copy) else { return vec![] };
+        let Phase::Replacing { targets, survivor, committed } = self.phase.clone() else { return vec![] };
+        let Some((_, m)) = targets.iter().find(|(t, m)| t.cs == cs && m.copy == report.replica) else { return vec![] };
         if !ok || report.unclean {
             mark!("takeover.replacement-failed");
             return self.restart("failed to create a replacement replica");
         }
-        let first = !self.answers.contains_key(&m.cs);
-        self.answers.insert(m.cs, report);
+        let first = !self.clean.contains_key(&m.cs);
+        self.clean.insert(m.cs, report);
         self.since = if first { now } else { self.since };
-        let made = |m: &Member| self.answers.get(&m.cs).is_some_and(|r| r.copy == m.copy);
+        let made = |m: &Member| self.clean.get(&m.cs).is_some_and(|r| r.replica == m.copy);
         if survivor.is_some() && !committed {
-            mark!("takeover.heir-crowned");
+            mark!("takeover.successor-selected");
             // The survivor has its new id. After the commit it is the only clean member, and the others are rebuilt
             // from it.
             let w = self.winner();
             let loss = Some((w.written, w.last));
-            self.rest = targets.iter().filter(|(_, m)| !made(m)).copied().collect();
+            self.to_rebuild = targets.iter().filter(|(_, m)| !made(m)).copied().collect();
             self.phase = Phase::Committing;
             let (drop, add) = (self.view.members.clone(), targets.iter().map(|(_, m)| *m).collect());
             return vec![Action::Change { drop, add, loss }];
@@ -333,44 +340,44 @@ impl Takeover {
         }
         mark!("takeover.replaced");
         let add: Vec<Member> = targets.iter().map(|(_, m)| *m).collect();
-        let keep: BTreeSet<CopyId> = self.answers.values().map(|r| r.copy).collect();
+        let keep: BTreeSet<ReplicaId> = self.clean.values().map(|r| r.replica).collect();
         let drop = self.view.members.iter().filter(|m| !keep.contains(&m.copy)).copied().collect();
         self.phase = Phase::Committing;
         vec![Action::Change { drop, add, loss: None }]
     }
     /// Handles the commit of the view change.
-    pub fn committed(&mut self, view: View, now: Nanos) -> Vec<Action> {
+    pub fn on_committed(&mut self, view: View, now: Nanos) -> Vec<Action> {
         if self.phase != Phase::Committing {
             return vec![];
         }
         self.view = view;
         self.unclean.clear();
         let view = &self.view;
-        self.answers.retain(|cs, r| view.has(Member { cs: *cs, copy: r.copy }));
-        let targets = core::mem::take(&mut self.rest);
+        self.clean.retain(|cs, r| view.has(Member { cs: *cs, copy: r.replica }));
+        let targets = core::mem::take(&mut self.to_rebuild);
         if targets.is_empty() {
             return self.merge(now);
         }
-        self.phase = Phase::Replacing { targets: targets.clone(), heir: None, committed: true };
+        self.phase = Phase::Replacing { targets: targets.clone(), survivor: None, committed: true };
         self.since = now;
         self.sent = Nanos::ZERO;
         self.send_replaces(&targets, None, now)
     }
     /// Handles the commit of the new replica ids.
-    pub fn minted(&mut self, ids: &[CopyId], now: Nanos) -> Vec<Action> {
-        let Phase::Minting { targets, crown: all_unclean } = self.phase.clone() else { return vec![] };
+    pub fn on_ids_allocated(&mut self, ids: &[ReplicaId], now: Nanos) -> Vec<Action> {
+        let Phase::AllocatingIds { targets, all_unclean } = self.phase.clone() else { return vec![] };
         if ids.len() != targets.len() {
             return self.restart("fewer replica ids were allocated than requested");
         }
         let targets = targets.iter().zip(ids).map(|(t, id)| (*t, Member { cs: t.cs, copy: *id })).collect();
-        let survivor = if all_unclean { self.heir() } else { None };
-        self.phase = Phase::Replacing { targets, heir: survivor, committed: false };
+        let survivor = if all_unclean { self.survivor() } else { None };
+        self.phase = Phase::Replacing { targets, survivor, committed: false };
         self.since = now;
         self.sent = Nanos::ZERO;
         vec![]
     }
     /// Handles a refused commit, which means that the view has changed concurrently.
-    pub fn refused(&mut self) -> Vec<Action> {
+    pub fn on_commit_refused(&mut self) -> Vec<Action> {
         mark!("takeover.view-changed");
         self.restart("the view changed concurrently")
     }
@@ -379,36 +386,36 @@ impl Takeover {
         self.phase = Phase::Over;
         vec![Action::Restart(why)]
     }
-    fn winner(&self) -> &CopyReport {
-        let rank = |r: &CopyReport| self.rank(r.written, r.last);
-        let rollback = self.retry.rollback.and_then(|to| self.answers.values().find(|r| to.is_target(r)));
+    fn winner(&self) -> &ReplicaReport {
+        let rank = |r: &ReplicaReport| self.rank(r.written, r.last);
+        let rollback = self.retry.rollback.and_then(|to| self.clean.values().find(|r| to.is_target(r)));
         rollback
-            .or(self.answers.values().max_by_key(|r| rank(r)))
+            .or(self.clean.values().max_by_key(|r| rank(r)))
             .expect("the winner is chosen only after at least one clean reply")
     }
     /// The ranges in which the answering replicas may differ.
-    fn ranges(&self) -> Vec<RangeRec> {
+    fn ranges(&self) -> Vec<RecordRange> {
         if !self.rules.merge_tails {
             return vec![];
         }
         // A replica that has not learned that its tail is stable would otherwise add that tail to every later merge.
-        let prefix = if self.rules.merges_are_bounded { tails::common_prefix(self.answers.values()) } else { Seq(0) };
-        tails::union_above(self.answers.values(), prefix, self.winner().last)
+        let prefix = if self.rules.merges_are_bounded { tails::common_prefix(self.clean.values()) } else { Seq(0) };
+        tails::union_above(self.clean.values(), prefix, self.winner().last)
     }
     /// Whether `report` describes the same content as the winner's (I3).
-    fn equals_winner(&self, report: &CopyReport) -> bool {
+    fn equals_winner(&self, report: &ReplicaReport) -> bool {
         let w = self.winner();
         self.rank(report.written, report.last) == self.rank(w.written, w.last) && !report.joining && report.ops == w.ops
     }
     /// If the differences exceed one merge, replicas that differ from the winner are treated as unclean and re-replicated.
     fn discard_unmergeable(&mut self) {
-        if self.answers.is_empty() || !self.rules.merges_are_bounded || tails::fits_one_merge(&self.ranges()) {
+        if self.clean.is_empty() || !self.rules.merges_are_bounded || tails::fits_one_merge(&self.ranges()) {
             return;
         }
         let differing: Vec<CsId> =
-            self.answers.iter().filter(|(_, r)| !self.equals_winner(r)).map(|(cs, _)| *cs).collect();
+            self.clean.iter().filter(|(_, r)| !self.equals_winner(r)).map(|(cs, _)| *cs).collect();
         for cs in differing {
-            self.unclean.extend(self.answers.remove_entry(&cs));
+            self.unclean.extend(self.clean.remove_entry(&cs));
         }
     }
     /// Whether the current phase, which normally gets `limit`, has run out of time. If so, the next attempt gets more.
@@ -431,34 +438,34 @@ impl Takeover {
     pub fn step(&mut self, now: Nanos, servers: &dyn Servers) -> Vec<Action> {
         match self.phase.clone() {
             Phase::Fence => self.step_fence(now, servers),
-            Phase::Replacing { targets, heir: survivor, .. } => {
-                if self.times_out(now, REPLACE_TIMEOUT) || targets.iter().any(|(t, _)| servers.dead(t.cs)) {
+            Phase::Replacing { targets, survivor, .. } => {
+                if self.times_out(now, REPLACE_TIMEOUT) || targets.iter().any(|(t, _)| servers.is_dead(t.cs)) {
                     return self.restart("timed out creating a replacement replica");
                 }
                 self.send_replaces(&targets, survivor, now)
             }
             Phase::Converge { winner, last, ranges, waiting } => {
                 let copying = Nanos::from_millis(tails::bytes(&ranges) * 1000 / MERGE_RATE);
-                if self.times_out(now, MERGE_TIMEOUT + copying) || waiting.iter().any(|cs| servers.dead(*cs)) {
+                if self.times_out(now, MERGE_TIMEOUT + copying) || waiting.iter().any(|cs| servers.is_dead(*cs)) {
                     return self.restart("timed out waiting for a replica to complete the merge");
                 }
                 self.send_converge(winner, last, &ranges, &waiting, now)
             }
-            Phase::Minting { .. } | Phase::Committing | Phase::Over => vec![],
+            Phase::AllocatingIds { .. } | Phase::Committing | Phase::Over => vec![],
         }
     }
 
     fn step_fence(&mut self, now: Nanos, servers: &dyn Servers) -> Vec<Action> {
         let mut out = vec![];
-        if now.since(self.sent) >= AGAIN || self.sent == Nanos::ZERO {
+        if now.since(self.sent) >= RETRY_INTERVAL || self.sent == Nanos::ZERO {
             self.sent = now;
             for m in &self.view.members {
-                if !self.answers.contains_key(&m.cs) {
+                if !self.clean.contains_key(&m.cs) {
                     let initial = m.copy <= self.initial_max;
                     let fence = MdsToCs::FenceChunk {
                         chunk: self.chunk,
                         epoch: self.epoch,
-                        copy: m.copy,
+                        replica: m.copy,
                         initial,
                         against: self.against,
                     };
@@ -467,29 +474,29 @@ impl Takeover {
             }
         }
         let waited = now.since(self.since);
-        let heard = |m: &Member| self.answers.contains_key(&m.cs) || self.unclean.contains_key(&m.cs);
+        let heard = |m: &Member| self.clean.contains_key(&m.cs) || self.unclean.contains_key(&m.cs);
         let silent: Vec<Member> = self.view.members.iter().filter(|m| !heard(m)).copied().collect();
-        let all = silent.iter().all(|m| servers.dead(m.cs));
+        let all = silent.iter().all(|m| servers.is_dead(m.cs));
         if !all && waited < WAIT_FOR_REST {
             return out;
         }
         // A replica that ends below another replica's `stable` has lost records, so treat it as unclean.
-        let prefix = tails::common_prefix(self.answers.values());
+        let prefix = tails::common_prefix(self.clean.values());
         if self.rules.unclean {
-            for r in self.answers.values().filter(|r| r.last < prefix).cloned().collect::<Vec<_>>() {
-                if let Some(cs) = self.view.members.iter().find(|m| m.copy == r.copy).map(|m| m.cs) {
-                    self.answers.remove(&cs);
+            for r in self.clean.values().filter(|r| r.last < prefix).cloned().collect::<Vec<_>>() {
+                if let Some(cs) = self.view.members.iter().find(|m| m.copy == r.replica).map(|m| m.cs) {
+                    self.clean.remove(&cs);
                     mark!("takeover.below-stable");
                     self.unclean.insert(cs, r);
                 }
             }
         }
         self.discard_unmergeable();
-        let clear = self.clear_equals(now);
+        let clear = self.clear_complete_replicas(now);
         if clear.is_some() {
             out.extend(clear.into_iter().flatten());
-        } else if self.answers.len() >= self.min {
-            out.extend(self.choose(now));
+        } else if self.clean.len() >= self.min {
+            out.extend(self.drop_members_or_merge(now));
         } else if all || waited >= WAIT_FOR_MEMBERS {
             out.extend(self.replace_missing(&silent, servers));
         }
@@ -499,16 +506,16 @@ impl Takeover {
     /// Asks unclean members to become clean if they end at or beyond the best clean one. They lack nothing, so the view
     /// need not change. Returns the messages to send while waiting for them, or `None` if there are none or they timed
     /// out.
-    fn clear_equals(&mut self, now: Nanos) -> Option<Vec<Action>> {
-        let best = self.answers.values().map(|r| (r.written, r.last)).max()?;
+    fn clear_complete_replicas(&mut self, now: Nanos) -> Option<Vec<Action>> {
+        let best = self.clean.values().map(|r| (r.written, r.last)).max()?;
         // The position before the previous seal is equivalent to the position after it. A replica that outranks a clean
         // member lacks nothing either, because no write was acknowledged without that member.
         let before = self.sealed.filter(|s| (s.to, s.last) == best).map(|s| (s.was, s.last));
         let outranks = |at| at >= best && (at == best || self.rules.silent_outranked);
-        let stands = |r: &CopyReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
-        let equal = |r: &CopyReport| r.unclean && !r.absent && !r.joining && !r.damaged && stands(r);
+        let stands = |r: &ReplicaReport| outranks((r.written, r.last)) || Some((r.written, r.last)) == before;
+        let equal = |r: &ReplicaReport| r.unclean && !r.absent && !r.joining && !r.corrupt && stands(r);
         let of = |m: &Member| {
-            let r = self.unclean.get(&m.cs).filter(|r| r.copy == m.copy && equal(r))?;
+            let r = self.unclean.get(&m.cs).filter(|r| r.replica == m.copy && equal(r))?;
             Some((*m, r.written, r.last))
         };
         let equals: Vec<(Member, LeaseEpoch, Seq)> = self.view.members.iter().filter_map(of).collect();
@@ -516,21 +523,21 @@ impl Takeover {
         if equals.is_empty() || now.since(since) >= CLEAR_TIMEOUT {
             return None;
         }
-        if sent != Nanos::ZERO && now.since(sent) < AGAIN {
+        if sent != Nanos::ZERO && now.since(sent) < RETRY_INTERVAL {
             return Some(vec![]);
         }
         self.clearing = Some((since, now));
         let (chunk, epoch, against) = (self.chunk, self.epoch, self.against);
         let clear = |(m, written, last): &(Member, LeaseEpoch, Seq)| {
             let (written, last) = (*written, *last);
-            Action::Send(m.cs, MdsToCs::Clear { chunk, epoch, copy: m.copy, against, written, last })
+            Action::Send(m.cs, MdsToCs::MarkClean { chunk, epoch, replica: m.copy, against, written, last })
         };
         Some(equals.iter().map(clear).collect())
     }
 
     /// Called once enough clean replicas have replied. Drops the members that must leave the view, then merges.
-    fn choose(&mut self, now: Nanos) -> Vec<Action> {
-        let tails = self.answers.values().any(|r| !r.tail.is_empty()) && self.rules.silent_leave_tails;
+    fn drop_members_or_merge(&mut self, now: Nanos) -> Vec<Action> {
+        let tails = self.clean.values().any(|r| !r.tail.is_empty()) && self.rules.silent_leave_tails;
         // If the next takeover's quorum could be disjoint from this one's, unresponsive members must leave the view
         // now.
         let quorums_may_be_disjoint = 2 * self.min <= self.view.members.len() && self.rules.silent_outranked;
@@ -538,9 +545,9 @@ impl Takeover {
             .view
             .members
             .iter()
-            .filter(|m| !self.answered(m.cs))
+            .filter(|m| !self.has_clean_reply(m.cs))
             .filter(|m| {
-                self.unclean.contains_key(&m.cs) || tails || quorums_may_be_disjoint || self.accused.contains(m)
+                self.unclean.contains_key(&m.cs) || tails || quorums_may_be_disjoint || self.suspects.contains(m)
             })
             .copied()
             .collect();
@@ -556,11 +563,11 @@ impl Takeover {
         let w = self.winner();
         let (written, last) = (w.written, w.last);
         // Replicas that end at the same record have the same content (I3), even if they do not know that it is stable.
-        let equal = self.answers.values().all(|r| self.equals_winner(r));
+        let equal = self.clean.values().all(|r| self.equals_winner(r));
         // An unresponsive member may have a record from the old holder that no other member has. It must not win a
         // later takeover after clients have read the current content, so the members that replied get a higher written
         // epoch.
-        let seals = self.leaves_silent();
+        let seals = self.leaves_unresponsive_member();
         if seals {
             mark!("takeover.seals");
         }
@@ -572,12 +579,12 @@ impl Takeover {
             .view
             .members
             .iter()
-            .find(|m| self.answers.get(&m.cs).is_some_and(|r| (r.written, r.last) == (written, last)))
+            .find(|m| self.clean.get(&m.cs).is_some_and(|r| (r.written, r.last) == (written, last)))
             .copied()
             .expect("the winner is a member");
         let ranges = self.ranges();
         mark!("takeover.merge");
-        let waiting: BTreeSet<CsId> = self.answers.keys().copied().collect();
+        let waiting: BTreeSet<CsId> = self.clean.keys().copied().collect();
         self.since = now;
         self.sent = Nanos::ZERO;
         self.phase = Phase::Converge { winner, last, ranges: ranges.clone(), waiting: waiting.clone() };
@@ -587,22 +594,22 @@ impl Takeover {
         &mut self,
         winner: Member,
         last: Seq,
-        ranges: &[RangeRec],
+        ranges: &[RecordRange],
         waiting: &BTreeSet<CsId>,
         now: Nanos,
     ) -> Vec<Action> {
-        if self.sent != Nanos::ZERO && now.since(self.sent) < AGAIN {
+        if self.sent != Nanos::ZERO && now.since(self.sent) < RETRY_INTERVAL {
             return vec![];
         }
         self.sent = now;
         let to: Vec<Member> = self.view.members.iter().filter(|m| waiting.contains(&m.cs)).copied().collect();
-        let ops = self.answers.get(&winner.cs).map_or(Vec::new(), |r| r.ops.clone());
+        let ops = self.clean.get(&winner.cs).map_or(Vec::new(), |r| r.ops.clone());
         to.iter()
             .map(|m| {
                 let msg = MdsToCs::Converge {
                     chunk: self.chunk,
                     epoch: self.epoch,
-                    copy: m.copy,
+                    replica: m.copy,
                     winner,
                     last,
                     ranges: ranges.to_vec(),
@@ -616,23 +623,23 @@ impl Takeover {
     /// Starts replacing replicas when fewer than `min` are clean.
     fn replace_missing(&mut self, silent: &[Member], servers: &dyn Servers) -> Vec<Action> {
         // Where the view's replica is lost, the server may hold an older one, which may be destroyed as well.
-        let copy_on = |cs: CsId| self.unclean.get(&cs).map_or(CopyId::NONE, |r| r.copy);
-        let (targets, all_unclean): (Vec<Target>, bool) = if self.answers.is_empty() {
+        let copy_on = |cs: CsId| self.unclean.get(&cs).map_or(ReplicaId::NONE, |r| r.replica);
+        let (targets, all_unclean): (Vec<Target>, bool) = if self.clean.is_empty() {
             // Every member is unclean. Wait for all members to reply, then promote the best one.
-            if !silent.is_empty() && self.rules.all_heard_before_crown || self.heir().is_none() {
+            if !silent.is_empty() && self.rules.all_reply_before_reset || self.survivor().is_none() {
                 mark!("takeover.waits-for-silent");
                 return vec![];
             }
             let all = self.view.members.iter().map(|m| Target { cs: m.cs, supersedes: copy_on(m.cs) });
             (all.collect(), true)
         } else {
-            if !servers.holders_gone() && self.rules.holders_leave_first {
+            if !servers.have_holders_stopped() && self.rules.holders_leave_first {
                 mark!("takeover.waits-for-holders");
-                self.held_up = true;
+                self.waiting_for_holders = true;
                 return vec![];
             }
-            let missing = self.min - self.answers.len();
-            let unclean = self.unclean.keys().copied().filter(|cs| !servers.dead(*cs));
+            let missing = self.min - self.clean.len();
+            let unclean = self.unclean.keys().copied().filter(|cs| !servers.is_dead(*cs));
             let silent = silent.iter().filter(|_| !self.rules.silent_not_replaced);
             let silent = silent.map(|m| Target { cs: m.cs, supersedes: m.copy });
             let mut list: Vec<Target> =
@@ -648,13 +655,13 @@ impl Takeover {
             (list, false)
         };
         let n = u32::try_from(targets.len()).expect("views are small");
-        self.phase = Phase::Minting { targets, crown: all_unclean };
-        vec![Action::Mint(n)]
+        self.phase = Phase::AllocatingIds { targets, all_unclean };
+        vec![Action::AllocateIds(n)]
     }
     /// Chooses the replica to promote when every member is unclean: the complete one with the highest position. If
     /// there is none, a member whose initial replica never reached its disk proves that nothing was ever flushed, and
     /// the chunk restarts empty.
-    fn heir(&self) -> Option<CsId> {
+    fn survivor(&self) -> Option<CsId> {
         let whole = self.unclean.iter().filter(|(_, r)| !r.absent && !r.joining);
         let best = whole.max_by_key(|(_, r)| (r.written, r.last)).map(|(cs, _)| *cs);
         let initial = |cs: CsId| self.view.on(cs).is_some_and(|m| m.copy <= self.initial_max);
@@ -662,33 +669,33 @@ impl Takeover {
         best.or(never)
     }
     fn send_replaces(&mut self, targets: &[(Target, Member)], survivor: Option<CsId>, now: Nanos) -> Vec<Action> {
-        if self.sent != Nanos::ZERO && now.since(self.sent) < AGAIN {
+        if self.sent != Nanos::ZERO && now.since(self.sent) < RETRY_INTERVAL {
             return vec![];
         }
         self.sent = now;
         let mut out = vec![];
         for (t, m) in targets {
-            if self.answers.get(&m.cs).is_some_and(|r| r.copy == m.copy) {
+            if self.clean.get(&m.cs).is_some_and(|r| r.replica == m.copy) {
                 continue;
             }
             let source = match survivor {
                 Some(cs) if cs == t.cs => {
                     let nothing = self.unclean.get(&cs).is_some_and(|r| r.absent);
-                    Member { cs, copy: if nothing { CopyId::NONE } else { t.supersedes } }
+                    Member { cs, copy: if nothing { ReplicaId::NONE } else { t.supersedes } }
                 }
                 Some(_) => continue,
                 None => {
-                    let copy = self.winner().copy;
+                    let copy = self.winner().replica;
                     let Some(w) = self.view.members.iter().find(|m| m.copy == copy) else { continue };
                     *w
                 }
             };
             let supersedes = match t.supersedes {
-                OUTSIDE => CopyId(m.copy.0 - 1),
+                OUTSIDE => ReplicaId(m.copy.0 - 1),
                 _ if source.cs == t.cs => source.copy,
                 known => known,
             };
-            let msg = MdsToCs::Replace { chunk: self.chunk, epoch: self.epoch, copy: m.copy, supersedes, source };
+            let msg = MdsToCs::Replace { chunk: self.chunk, epoch: self.epoch, replica: m.copy, supersedes, source };
             out.push(Action::Send(t.cs, msg));
         }
         out

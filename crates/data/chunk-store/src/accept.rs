@@ -1,15 +1,15 @@
 //! Request admission: reserve space, apply the change in memory, then queue its journal record.
 
-use crate::durable::Answer;
+use crate::durable::AckLevel;
 use crate::error::StoreError;
 use crate::leaf::STATE_MAX;
 use crate::record::{BLOCKS_MAX, Ext, Extent, Span, span_of, with_ops};
-use crate::store::{ChunkStore, Done, Effects, Pending, Rec, Ticket};
-use crate::table::{Copy, Held, Over, Unit};
+use crate::store::{ChunkStore, Done, Effects, Pending, QueuedRecord, Ticket};
+use crate::table::{OverlayContent, OverlayEntry, Replica, Unit};
 use bytes::Bytes;
 use host::disk::DiskOp;
 use journal::{RecordHead, head_bytes};
-use replica::copy::{CopyState, ServerState};
+use replica::state::{ReplicaState, ServerState};
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, UNIT};
 use wire::{WriteHeader, WriteKind, flags};
 
@@ -39,8 +39,8 @@ impl ChunkStore {
         payload: Bytes,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
-        self.usable()?;
-        let replica = self.copies.get(&h.chunk).ok_or(StoreError::NoCopy(h.chunk))?;
+        self.check_usable()?;
+        let replica = self.replicas.get(&h.chunk).ok_or(StoreError::NoReplica(h.chunk))?;
         if h.seq != replica.state.last.next() {
             return Err(StoreError::BadRequest("sequence number is not the next one for this replica"));
         }
@@ -55,7 +55,7 @@ impl ChunkStore {
         if !h.offset.is_multiple_of(BLOCK)
             || !h.length.is_multiple_of(BLOCK)
             || span.count == 0
-            || !in_chunk(h.offset, h.length)
+            || !is_within_chunk(h.offset, h.length)
         {
             return Err(StoreError::BadRequest("range is empty, not block-aligned or outside the chunk"));
         }
@@ -66,7 +66,7 @@ impl ChunkStore {
         let header = WriteHeader { flags: h.flags & !flags::REDIRECTED, ..*h };
         let ext = Ext { spans: vec![span], ..Ext::default() };
         let bytes = vec![data.then_some(payload)];
-        self.accept(ticket, Change { header, ext, crcs, bytes }, h.has(flags::DURABLE), fx)
+        self.accept(ticket, Change { header, ext, crcs, bytes }, h.has_flag(flags::DURABLE), fx)
     }
 
     /// Replaces the state of the replica of `chunk` and overwrites `extents`, atomically with respect to crashes. The
@@ -78,21 +78,21 @@ impl ChunkStore {
         &mut self,
         ticket: Ticket,
         chunk: ChunkId,
-        state: Option<CopyState>,
+        state: Option<ReplicaState>,
         extents: Vec<Extent>,
         durable: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
-        self.usable()?;
-        if state.is_none() && !self.copies.contains_key(&chunk) {
-            return Err(StoreError::NoCopy(chunk));
+        self.check_usable()?;
+        if state.is_none() && !self.replicas.contains_key(&chunk) {
+            return Err(StoreError::NoReplica(chunk));
         }
         if !chunk.is_some() || state.as_ref().is_some_and(|s| s.chunk != chunk) {
             return Err(StoreError::BadRequest("chunk id is zero or does not match the replica state"));
         }
         let (mut spans, mut crcs, mut bytes, mut end) = (Vec::new(), Vec::new(), Vec::new(), 0u32);
         for e in extents {
-            if e.offset % BLOCK != 0 || e.length % BLOCK != 0 || e.length == 0 || !in_chunk(e.offset, e.length) {
+            if e.offset % BLOCK != 0 || e.length % BLOCK != 0 || e.length == 0 || !is_within_chunk(e.offset, e.length) {
                 return Err(StoreError::BadRequest("extent is empty, not block-aligned or outside the chunk"));
             }
             let s = Span { first: e.offset / BLOCK, count: e.length / BLOCK, data: e.payload.is_some() };
@@ -121,9 +121,9 @@ impl ChunkStore {
         durable: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
-        self.usable()?;
-        if !self.copies.contains_key(&chunk) {
-            return Err(StoreError::NoCopy(chunk));
+        self.check_usable()?;
+        if !self.replicas.contains_key(&chunk) {
+            return Err(StoreError::NoReplica(chunk));
         }
         let header = WriteHeader { kind: WriteKind::State, chunk, ..WriteHeader::default() };
         let ext = Ext { remove: true, ..Ext::default() };
@@ -138,7 +138,7 @@ impl ChunkStore {
         durable: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
-        self.usable()?;
+        self.check_usable()?;
         let header = WriteHeader { kind: WriteKind::Server, ..WriteHeader::default() };
         let ext = Ext { server: Some(server), ..Ext::default() };
         self.accept(ticket, Change { header, ext, crcs: Vec::new(), bytes: Vec::new() }, durable, fx)
@@ -146,8 +146,8 @@ impl ChunkStore {
 
     /// Completes when every request accepted before this call is durable, including its data.
     pub fn flush(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
-        self.usable()?;
-        self.answer_paced(ticket, ChunkId::NONE, self.next_idx - 1, Answer::Durable, fx);
+        self.check_usable()?;
+        self.ack_throttled(ticket, ChunkId::NONE, self.next_idx - 1, AckLevel::Durable, fx);
         self.pump(fx);
         Ok(())
     }
@@ -155,7 +155,7 @@ impl ChunkStore {
     /// Merges all journal-resident blocks into the data area and commits a checkpoint. Completes when the checkpoint is
     /// durable.
     pub fn checkpoint(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
-        self.usable()?;
+        self.check_usable()?;
         self.checkpoint_tickets.push(ticket);
         self.pump(fx);
         Ok(())
@@ -164,7 +164,7 @@ impl ChunkStore {
     /// Shuts down cleanly: merges, commits a checkpoint and sets the clean flag. Later requests are rejected. Completes
     /// when all of this is durable.
     pub fn stop(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
-        self.usable()?;
+        self.check_usable()?;
         self.stopping = Some(ticket);
         self.pump(fx);
         Ok(())
@@ -190,7 +190,7 @@ impl ChunkStore {
         if max_bytes > self.geo.record_limit() {
             return Err(StoreError::TooLarge { bytes: max_bytes, limit: self.geo.record_limit() });
         }
-        if self.space.used() + self.promised + max_bytes > self.space.size {
+        if self.space.used() + self.journal_reserved + max_bytes > self.space.size {
             self.checkpoint_wanted = true;
             self.pump(fx);
             return Err(StoreError::Busy);
@@ -200,12 +200,12 @@ impl ChunkStore {
         }
         let growth = (state + 64 + 16 * data_blocks as usize) as u64;
         let total = u64::from(self.geo.leaves()) * self.files.maps.len() as u64;
-        if !c.ext.remove && c.ext.server.is_none() && data_blocks > 0 && !self.leaves.room(growth, total) {
-            return Err(self.no_space(0, fx));
+        if !c.ext.remove && c.ext.server.is_none() && data_blocks > 0 && !self.leaves.has_space_for(growth, total) {
+            return Err(self.no_space_error(0, fx));
         }
-        c.ext.redirects = match self.plan_space(chunk, &c.ext.spans) {
+        c.ext.redirects = match self.reserve_space(chunk, &c.ext.spans) {
             Ok(r) => r,
-            Err(need) => return Err(self.no_space(need, fx)),
+            Err(need) => return Err(self.no_space_error(need, fx)),
         };
         let idx = self.next_idx;
         self.next_idx += 1;
@@ -234,7 +234,7 @@ impl ChunkStore {
         }
         let mems = InlineBlocks::new(&payload);
         self.apply_blocks(chunk, idx, &c.ext, &c.crcs, &mems);
-        self.start_data(chunk, idx, &c, fx);
+        self.submit_redirected_writes(chunk, idx, &c, fx);
         if !c.ext.redirects.is_empty() {
             c.header.flags |= flags::REDIRECTED;
         }
@@ -245,13 +245,13 @@ impl ChunkStore {
             c.ext.encode()
         };
         let head = RecordHead { header: c.header, ext, crcs: c.crcs, payload_len };
-        self.enqueue(Rec { idx, head, payload, cost: 0 });
-        self.answer_paced(ticket, chunk, idx, if durable { Answer::Durable } else { Answer::Kept }, fx);
+        self.enqueue(QueuedRecord { idx, head, payload, cost: 0 });
+        self.ack_throttled(ticket, chunk, idx, if durable { AckLevel::Durable } else { AckLevel::CrashSafe }, fx);
         self.pump(fx);
         Ok(())
     }
 
-    fn no_space(&mut self, need: u64, fx: &mut Effects) -> StoreError {
+    fn no_space_error(&mut self, need: u64, fx: &mut Effects) -> StoreError {
         let growing = (self.files.segs.len() as u32) < self.segment_limit()
             && !matches!(self.growth, crate::store::Growth::Blocked)
             && !self.withheld;
@@ -259,21 +259,21 @@ impl ChunkStore {
         if self.quarantined > 0 {
             self.checkpoint_wanted = true;
         } else if growing && matches!(self.growth, crate::store::Growth::Idle) {
-            self.growth_owed = true;
+            self.growth_requested = true;
         }
         self.pump(fx);
-        StoreError::NoSpace { need, free: self.alloc.free(), coming }
+        StoreError::NoSpace { need, free: self.alloc.free_blocks(), coming }
     }
 
     /// Reserves space for `spans`: a new location for each whole unit, which is redirected there, and space for the
     /// later merge of each partial unit. Returns the redirects as (unit, location). On failure, undoes all reservations
     /// and returns the number of blocks that could not be allocated.
-    fn plan_space(&mut self, chunk: ChunkId, spans: &[Span]) -> Result<Vec<(u32, u32)>, u64> {
+    fn reserve_space(&mut self, chunk: ChunkId, spans: &[Span]) -> Result<Vec<(u32, u32)>, u64> {
         let mut redirects: Vec<(u32, u32)> = Vec::new();
         let mut undo: Vec<(u32, Option<(u32, u32)>)> = Vec::new();
         let mut shortfall = None;
-        let mut empty = Copy::new(CopyState::new(chunk, types::CopyId::NONE));
-        let replica = self.copies.get_mut(&chunk).unwrap_or(&mut empty);
+        let mut empty = Replica::new(ReplicaState::new(chunk, types::ReplicaId::NONE));
+        let replica = self.replicas.get_mut(&chunk).unwrap_or(&mut empty);
         let mut at = 0;
         'spans: while at < spans.len() {
             let s = spans[at];
@@ -283,7 +283,7 @@ impl ChunkStore {
             }
             for u in s.units() {
                 if s.covers(u) && !self.withheld {
-                    if let Some(loc) = self.alloc.get(BLOCKS_PER_UNIT) {
+                    if let Some(loc) = self.alloc.allocate(BLOCKS_PER_UNIT) {
                         redirects.push((u, loc));
                         continue;
                     }
@@ -294,8 +294,8 @@ impl ChunkStore {
                     let (a, b) = x.within(u);
                     (a..b.max(a)).fold(m, |m, k| m | 1 << (k % BLOCKS_PER_UNIT))
                 });
-                let base = replica.base(u);
-                let want = replica.wanted(u) | touched;
+                let base = replica.base_mask(u);
+                let want = replica.needed_mask(u) | touched;
                 if want == base {
                     continue;
                 }
@@ -305,9 +305,9 @@ impl ChunkStore {
                     continue;
                 }
                 if let Some((l, n)) = old {
-                    self.alloc.give(l, n);
+                    self.alloc.release(l, n);
                 }
-                match if self.withheld { None } else { self.alloc.get(need) } {
+                match if self.withheld { None } else { self.alloc.allocate(need) } {
                     Some(l) => {
                         replica.reserved.insert(u, (l, need));
                         undo.push((u, old));
@@ -315,7 +315,7 @@ impl ChunkStore {
                     None => {
                         if let Some((l, n)) = old {
                             assert!(
-                                self.alloc.take(l, n),
+                                self.alloc.allocate_at(l, n),
                                 "the previous reservation was just freed and must be available"
                             );
                         }
@@ -328,24 +328,27 @@ impl ChunkStore {
         let Some(need) = shortfall else {
             // If the replica does not exist, this record creates it. Insert the placeholder now to keep its
             // reservations.
-            if !self.copies.contains_key(&chunk) && !empty.reserved.is_empty() {
-                self.copies.insert(chunk, empty);
+            if !self.replicas.contains_key(&chunk) && !empty.reserved.is_empty() {
+                self.replicas.insert(chunk, empty);
             }
             redirects.sort_unstable();
             for (_, l) in &redirects {
-                self.cache.forget(*l, BLOCKS_PER_UNIT);
+                self.cache.invalidate(*l, BLOCKS_PER_UNIT);
             }
             return Ok(redirects);
         };
         // Free the redirects first: they may occupy the space of a reservation that is restored below.
         for (_, l) in redirects {
-            self.alloc.give(l, BLOCKS_PER_UNIT);
+            self.alloc.release(l, BLOCKS_PER_UNIT);
         }
         for (u, old) in undo.into_iter().rev() {
             let (l, n) = replica.reserved.remove(&u).expect("every unit in the undo list has a reservation");
-            self.alloc.give(l, n);
+            self.alloc.release(l, n);
             if let Some((l, n)) = old {
-                assert!(self.alloc.take(l, n), "undoing in reverse order frees the previous reservation's space");
+                assert!(
+                    self.alloc.allocate_at(l, n),
+                    "undoing in reverse order frees the previous reservation's space"
+                );
                 replica.reserved.insert(u, (l, n));
             }
         }
@@ -361,28 +364,28 @@ impl ChunkStore {
         }
         self.dirty_states.insert(chunk);
         if ext.remove {
-            self.drop_copy(chunk);
+            self.drop_replica(chunk);
         } else if let Some(s) = &ext.state {
-            match self.copies.get_mut(&chunk) {
+            match self.replicas.get_mut(&chunk) {
                 Some(c) => c.state = s.clone(),
                 None => {
-                    self.copies.insert(chunk, Copy::new(s.clone()));
+                    self.replicas.insert(chunk, Replica::new(s.clone()));
                 }
             }
         } else if h.kind != WriteKind::State {
-            let c = self.copies.get_mut(&chunk).expect("the caller checked that the replica exists");
+            let c = self.replicas.get_mut(&chunk).expect("the caller checked that the replica exists");
             c.state.apply_write(h);
         }
     }
 
-    fn drop_copy(&mut self, chunk: ChunkId) {
-        let Some(mut c) = self.copies.remove(&chunk) else { return };
+    fn drop_replica(&mut self, chunk: ChunkId) {
+        let Some(mut c) = self.replicas.remove(&chunk) else { return };
         self.dirty_parts.extend(self.leaves.keys(chunk, 0..=u16::MAX));
         for (_, u) in std::mem::take(&mut c.units) {
-            self.put_aside(u.loc, u.len());
+            self.quarantine_extent(u.loc, u.len());
         }
         for (_, (l, n)) in std::mem::take(&mut c.reserved) {
-            self.alloc.give(l, n);
+            self.alloc.release(l, n);
         }
         while let Some((&b, _)) = c.overlay.first_key_value() {
             self.over.drop(&mut c, b);
@@ -391,19 +394,19 @@ impl ChunkStore {
 
     /// Applies the block changes of a record. Also used by replay. `mem` holds the inline blocks that are in memory.
     pub(crate) fn apply_blocks(&mut self, chunk: ChunkId, idx: u64, ext: &Ext, crcs: &[u32], mem: &InlineBlocks) {
-        let mut replica = self.copies.remove(&chunk);
+        let mut replica = self.replicas.remove(&chunk);
         let Some(c) = replica.as_mut() else { return };
         let (mut crc_at, mut nth) = (0usize, 0u32);
         for s in &ext.spans {
             for u in s.units() {
                 let (a, b) = s.within(u);
                 if !s.data && s.covers(u) {
-                    self.vacate(c, u);
+                    self.clear_unit(c, u);
                     continue;
                 }
                 let redirect = if s.data && s.covers(u) { ext.redirect(u) } else { None };
                 if let Some(loc) = redirect {
-                    self.vacate(c, u);
+                    self.clear_unit(c, u);
                     let mut unit = Unit { loc, mask: u16::MAX, birth: 0, crcs: [0; BLOCKS_PER_UNIT as usize] };
                     unit.crcs.copy_from_slice(&crcs[crc_at..crc_at + BLOCKS_PER_UNIT as usize]);
                     crc_at += BLOCKS_PER_UNIT as usize;
@@ -413,11 +416,11 @@ impl ChunkStore {
                 }
                 for block in a..b {
                     if s.data {
-                        let held = Held::Data { crc: crcs[crc_at], nth, mem: mem.get(nth) };
+                        let held = OverlayContent::Data { crc: crcs[crc_at], nth, mem: mem.get(nth) };
                         (crc_at, nth) = (crc_at + 1, nth + 1);
-                        self.over.put(c, block, Over { idx, held });
-                    } else if (c.base(u) | c.placed(u)) >> (block % BLOCKS_PER_UNIT) & 1 == 1 {
-                        self.over.put(c, block, Over { idx, held: Held::Zero });
+                        self.over.put(c, block, OverlayEntry { idx, held });
+                    } else if (c.base_mask(u) | c.allocated_mask(u)) >> (block % BLOCKS_PER_UNIT) & 1 == 1 {
+                        self.over.put(c, block, OverlayEntry { idx, held: OverlayContent::Zero });
                     } else {
                         self.over.drop(c, block);
                     }
@@ -427,42 +430,42 @@ impl ChunkStore {
         // Release reservations last, because a later span of this record may need one that an earlier span left unused.
         for s in ext.spans.iter().filter(|s| !s.data) {
             for u in s.units() {
-                self.release_idle(c, u);
+                self.release_unused_reservation(c, u);
             }
         }
         if let Some(c) = replica {
-            self.copies.insert(chunk, c);
+            self.replicas.insert(chunk, c);
         }
         self.trim_resident();
     }
 
     /// Clears a unit: quarantines its extent, drops its overlay entries and frees its reservation.
-    fn vacate(&mut self, c: &mut Copy, unit: u32) {
+    fn clear_unit(&mut self, c: &mut Replica, unit: u32) {
         self.over.drop_unit(c, unit);
-        c.flying.remove(&unit);
+        c.in_flight.remove(&unit);
         c.moving.remove(&unit);
         if let Some((l, n)) = c.reserved.remove(&unit) {
-            self.alloc.give(l, n);
+            self.alloc.release(l, n);
         }
         if let Some(u) = c.units.remove(&unit) {
-            self.put_aside(u.loc, u.len());
+            self.quarantine_extent(u.loc, u.len());
             self.dirty_parts.insert((c.state.chunk, crate::leaf::part_of(unit)));
         }
     }
 
     /// Frees the reservation of `unit` if no overlay block needs it any more.
-    pub(crate) fn release_idle(&mut self, c: &mut Copy, unit: u32) {
+    pub(crate) fn release_unused_reservation(&mut self, c: &mut Replica, unit: u32) {
         if c.reserved.contains_key(&unit)
-            && c.wanted(unit) == c.base(unit)
+            && c.needed_mask(unit) == c.base_mask(unit)
             && let Some((l, n)) = c.reserved.remove(&unit)
         {
-            self.alloc.give(l, n);
+            self.alloc.release(l, n);
         }
     }
 
     /// Submits the data-area writes for redirected units. Units that are adjacent both in the chunk and on disk share
     /// one write.
-    fn start_data(&mut self, chunk: ChunkId, idx: u64, c: &Change, fx: &mut Effects) {
+    fn submit_redirected_writes(&mut self, chunk: ChunkId, idx: u64, c: &Change, fx: &mut Effects) {
         let mut left = 0;
         for (s, b) in c.ext.spans.iter().zip(&c.bytes) {
             let Some(b) = b else { continue };
@@ -476,12 +479,12 @@ impl ChunkStore {
                 }
                 let from = ((u0 * BLOCKS_PER_UNIT - s.first) * BLOCK) as usize;
                 let data = b.slice(from..from + n * UNIT as usize);
-                let replica = self.copies.get_mut(&chunk).expect("applying the change created the replica");
+                let replica = self.replicas.get_mut(&chunk).expect("applying the change created the replica");
                 for k in 0..n {
                     let bytes = data.slice(k * UNIT as usize..(k + 1) * UNIT as usize);
-                    replica.flying.insert(u0 + k as u32, (idx, bytes));
+                    replica.in_flight.insert(u0 + k as u32, (idx, bytes));
                 }
-                let (seg, offset) = self.geo.place(l0);
+                let (seg, offset) = self.geo.locate(l0);
                 let units = (u0..u0 + n as u32).collect();
                 let op = DiskOp::Write { file: self.files.segs[seg], offset, data: vec![data] };
                 self.submit(Pending::Data { chunk, idx, seg, units }, op, fx);
@@ -490,15 +493,15 @@ impl ChunkStore {
             }
         }
         if left > 0 {
-            self.flight.insert((chunk, idx), left);
-            self.flight_idx.insert(idx);
+            self.unit_writes.insert((chunk, idx), left);
+            self.unit_write_records.insert(idx);
         }
     }
 
     /// Returns the ranges of `chunk` that hold data as (offset, length) in bytes, ascending, with adjacent ranges
     /// coalesced.
     pub fn allocated(&self, chunk: ChunkId) -> Vec<(u32, u32)> {
-        let Some(c) = self.copies.get(&chunk) else { return Vec::new() };
+        let Some(c) = self.replicas.get(&chunk) else { return Vec::new() };
         let mut out: Vec<(u32, u32)> = Vec::new();
         let mut units: Vec<u32> = c.units.keys().copied().collect();
         units.extend(c.overlay.keys().map(|b| b / BLOCKS_PER_UNIT));
@@ -506,8 +509,8 @@ impl ChunkStore {
         units.dedup();
         for u in units {
             let mut m = c.units.get(&u).map_or(0, |x| x.mask);
-            for (b, o) in c.over_unit(u) {
-                if matches!(o.held, Held::Zero) { m &= !(1 << b) } else { m |= 1 << b }
+            for (b, o) in c.unit_overlay(u) {
+                if matches!(o.held, OverlayContent::Zero) { m &= !(1 << b) } else { m |= 1 << b }
             }
             for b in (0..BLOCKS_PER_UNIT).filter(|b| m >> b & 1 == 1) {
                 let at = (u * BLOCKS_PER_UNIT + b) * BLOCK;
@@ -520,12 +523,12 @@ impl ChunkStore {
         out
     }
 
-    pub(crate) fn answer(&self, ticket: Ticket, fx: &mut Effects) {
+    pub(crate) fn acknowledge(&self, ticket: Ticket, fx: &mut Effects) {
         fx.done.push((ticket, Done::Ok));
     }
 }
 
-fn in_chunk(offset: u32, length: u32) -> bool {
+fn is_within_chunk(offset: u32, length: u32) -> bool {
     u64::from(offset) + u64::from(length) <= u64::from(BLOCKS_MAX) * u64::from(BLOCK)
 }
 

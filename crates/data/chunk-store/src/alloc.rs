@@ -18,7 +18,7 @@ fn class(len: u32) -> usize {
 }
 impl Alloc {
     /// Returns the number of free blocks.
-    pub fn free(&self) -> u64 {
+    pub fn free_blocks(&self) -> u64 {
         self.free
     }
     fn insert(&mut self, start: u32, len: u32) {
@@ -30,7 +30,7 @@ impl Alloc {
         self.classes[class(len)].remove(&start);
     }
     /// Frees `len` blocks starting at `start`.
-    pub fn give(&mut self, start: u32, len: u32) {
+    pub fn release(&mut self, start: u32, len: u32) {
         let (mut s, mut n) = (start, len);
         if let Some((&p, &l)) = self.extents.range(..start).next_back() {
             assert!(p + l <= start, "block {start} freed twice");
@@ -50,13 +50,13 @@ impl Alloc {
         self.free += u64::from(len);
     }
     /// Allocates `len` contiguous blocks from the smallest size class that fits, preferring the lowest location.
-    pub fn get(&mut self, len: u32) -> Option<u32> {
+    pub fn allocate(&mut self, len: u32) -> Option<u32> {
         let start = (class(len)..=RUN_MAX as usize).find_map(|c| self.classes[c].first().copied())?;
-        assert!(self.take(start, len), "an extent is at least as long as its size class");
+        assert!(self.allocate_at(start, len), "an extent is at least as long as its size class");
         Some(start)
     }
     /// Allocates exactly this range. Returns false if any part of it is in use.
-    pub fn take(&mut self, start: u32, len: u32) -> bool {
+    pub fn allocate_at(&mut self, start: u32, len: u32) -> bool {
         let Some((&p, &l)) = self.extents.range(..=start).next_back() else { return false };
         let (end, want) = (p + l, start + len);
         if want > end {
@@ -80,17 +80,17 @@ mod tests {
     #[test]
     fn extents_coalesce_and_split() {
         let mut a = Alloc::default();
-        a.give(1, 31);
-        let x = a.get(16).expect("enough free space");
-        let y = a.get(15).expect("enough free space");
-        assert_eq!((x, y, a.free()), (1, 17, 0));
-        assert_eq!(a.get(1), None);
-        a.give(17, 15);
-        assert!(a.take(20, 4) && !a.take(19, 2));
-        assert_eq!(a.get(8), Some(24), "the best-fitting extent is used before a longer one");
-        a.give(20, 4);
-        a.give(24, 8);
-        a.give(1, 16);
-        assert_eq!((a.free(), a.extents.len()), (31, 1));
+        a.release(1, 31);
+        let x = a.allocate(16).expect("enough free space");
+        let y = a.allocate(15).expect("enough free space");
+        assert_eq!((x, y, a.free_blocks()), (1, 17, 0));
+        assert_eq!(a.allocate(1), None);
+        a.release(17, 15);
+        assert!(a.allocate_at(20, 4) && !a.allocate_at(19, 2));
+        assert_eq!(a.allocate(8), Some(24), "the best-fitting extent is used before a longer one");
+        a.release(20, 4);
+        a.release(24, 8);
+        a.release(1, 16);
+        assert_eq!((a.free_blocks(), a.extents.len()), (31, 1));
     }
 }

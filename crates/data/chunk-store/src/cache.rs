@@ -21,7 +21,7 @@ fn blocks(data: &[u8]) -> u32 {
 pub(crate) struct Cache {
     /// The capacity. This field, `cached` and `offered` are counted in blocks.
     limit: u64,
-    held: u64,
+    cached: u64,
     offered: u64,
     runs: BTreeMap<u32, Run>,
     clock: VecDeque<u32>,
@@ -32,7 +32,7 @@ impl Cache {
     pub fn new(bytes: usize) -> Cache {
         let limit = bytes / BLOCK as usize;
         let seen = vec![(0, 0); 2 * limit];
-        Cache { limit: limit as u64, held: 0, offered: 0, runs: BTreeMap::new(), clock: VecDeque::new(), seen }
+        Cache { limit: limit as u64, cached: 0, offered: 0, runs: BTreeMap::new(), clock: VecDeque::new(), seen }
     }
     /// Returns `count` blocks starting at `loc` if a single cached run contains them all.
     pub fn get(&mut self, loc: u32, count: u32) -> Option<Bytes> {
@@ -46,16 +46,16 @@ impl Cache {
     /// Offers `data`, just read from the blocks starting at `loc`, for admission to the cache.
     pub fn offer(&mut self, loc: u32, data: &Bytes) {
         let count = blocks(data);
-        if u64::from(count) * 4 > self.limit || !self.seen_lately(loc, count) {
+        if u64::from(count) * 4 > self.limit || !self.check_recently_seen(loc, count) {
             return;
         }
-        self.forget(loc, count);
-        self.held += u64::from(count);
-        while self.held > self.limit {
+        self.invalidate(loc, count);
+        self.cached += u64::from(count);
+        while self.cached > self.limit {
             let Some(old) = self.clock.pop_front() else { break };
             match self.runs.get_mut(&old).map(|run| std::mem::take(&mut run.used)) {
                 Some(true) => self.clock.push_back(old),
-                Some(false) => self.forget(old, 1),
+                Some(false) => self.invalidate(old, 1),
                 None => {}
             }
         }
@@ -66,7 +66,7 @@ impl Cache {
             self.clock = self.runs.keys().copied().collect();
         }
     }
-    fn seen_lately(&mut self, loc: u32, count: u32) -> bool {
+    fn check_recently_seen(&mut self, loc: u32, count: u32) -> bool {
         self.offered += u64::from(count);
         // Fibonacci hashing (Knuth, volume 3, 6.4): locations are often multiples of a power of two.
         let slot = (u64::from(loc.wrapping_mul(0x9e37_79b9)) * self.seen.len() as u64) >> 32;
@@ -82,11 +82,11 @@ impl Cache {
         false
     }
     /// Removes every run that overlaps the `len` blocks starting at `loc`.
-    pub fn forget(&mut self, loc: u32, len: u32) {
+    pub fn invalidate(&mut self, loc: u32, len: u32) {
         while let Some((&first, run)) = self.runs.range(..loc + len).next_back()
             && first + blocks(&run.data) > loc
         {
-            self.held -= u64::from(blocks(&run.data));
+            self.cached -= u64::from(blocks(&run.data));
             self.runs.remove(&first);
         }
     }
@@ -96,7 +96,7 @@ impl Cache {
 mod tests {
     use super::*;
 
-    fn twice(c: &mut Cache, loc: u32, count: u8) {
+    fn offer_twice(c: &mut Cache, loc: u32, count: u8) {
         let data: Bytes = (0..count).flat_map(|b| [b; BLOCK as usize]).collect();
         c.offer(loc, &data);
         c.offer(loc, &data);
@@ -105,32 +105,32 @@ mod tests {
     #[test]
     fn a_run_serves_subranges_and_is_invalidated_as_a_whole() {
         let mut c = Cache::new(16 * 4096);
-        twice(&mut c, 10, 4);
+        offer_twice(&mut c, 10, 4);
         assert_eq!(c.get(12, 2).map(|b| (b[0], b[8191], b.len())), Some((2, 3, 8192)));
         assert!(c.get(9, 2).is_none() && c.get(13, 2).is_none());
-        c.forget(9, 1);
-        c.forget(14, 1);
+        c.invalidate(9, 1);
+        c.invalidate(14, 1);
         assert!(c.get(10, 4).is_some());
-        c.forget(13, 1);
-        assert!(c.get(10, 1).is_none() && c.held == 0);
+        c.invalidate(13, 1);
+        assert!(c.get(10, 1).is_none() && c.cached == 0);
     }
 
     #[test]
     fn size_is_bounded_and_hot_runs_stay() {
         let mut c = Cache::new(16 * 4096);
-        twice(&mut c, 10, 1);
+        offer_twice(&mut c, 10, 1);
         for i in 0..1000 {
             c.offer(100 + i % 100, &vec![0; 4096].into());
         }
-        assert_eq!(c.held, 1, "a sequential scan is not cached");
+        assert_eq!(c.cached, 1, "a sequential scan is not cached");
         for i in 0..1000 {
             assert!(c.get(10, 1).is_some());
-            twice(&mut c, 1000 + 2 * i, 2);
-            assert!(c.held <= 16 && c.clock.len() < 100);
+            offer_twice(&mut c, 1000 + 2 * i, 2);
+            assert!(c.cached <= 16 && c.clock.len() < 100);
         }
-        assert_eq!(c.held, 15);
+        assert_eq!(c.cached, 15);
         let mut off = Cache::new(0);
-        twice(&mut off, 1, 1);
+        offer_twice(&mut off, 1, 1);
         assert!(off.get(1, 1).is_none());
     }
 }

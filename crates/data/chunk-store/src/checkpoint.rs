@@ -8,15 +8,15 @@
 use crate::config::Geometry;
 use crate::error::StoreError;
 use crate::leaf::{self, Key, UNIT_PARTS, UNITS_PER_PART};
-use crate::pace::WHOLE;
 use crate::record::{take_ops, with_ops};
 use crate::store::{ChunkStore, Effects, Pending, Ticket};
 use crate::superblock::{SLOT, Superblock};
-use crate::table::Copy;
+use crate::table::Replica;
+use crate::throttle::PROGRESS_COMPLETE;
 use host::buffer::AlignedBuf;
 use host::disk::DiskOp;
-use replica::copy::{CopyState, ServerState};
 use replica::lineage::Lineage;
+use replica::state::{ReplicaState, ServerState};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
@@ -59,23 +59,24 @@ pub(crate) struct Checkpoint {
 }
 impl Checkpoint {
     /// Returns true if no checkpoint is in progress.
-    pub fn idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.phase == Phase::Idle
     }
     /// Returns the progress as a fraction of [`PROGRESS_COMPLETE`], or `None` if no checkpoint is in progress. The
     /// final flushes report no progress, so the last quarter is credited when they begin.
     pub fn progress(&self) -> Option<u64> {
-        let done = |left: usize| WHOLE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
+        let done =
+            |left: usize| PROGRESS_COMPLETE * self.planned.saturating_sub(left) as u64 / self.planned.max(1) as u64;
         match self.phase {
             Phase::Idle => None,
             Phase::Settle => Some(0),
             Phase::Merge => Some(done(self.units.len() + self.merging) * 5 / 8),
-            Phase::Leaves => Some((WHOLE * 5 + done(self.left as usize)) / 8),
-            Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(WHOLE),
+            Phase::Leaves => Some((PROGRESS_COMPLETE * 5 + done(self.left as usize)) / 8),
+            Phase::MapFlush | Phase::Super | Phase::SuperFlush => Some(PROGRESS_COMPLETE),
         }
     }
     /// Queues a unit for another merge attempt.
-    pub fn again(&mut self, unit: (ChunkId, u32)) {
+    pub fn requeue(&mut self, unit: (ChunkId, u32)) {
         self.units.push_back(unit);
     }
     pub fn new() -> Checkpoint {
@@ -103,12 +104,12 @@ impl Checkpoint {
 /// The per-replica data that leaves store in addition to the unit table.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct StateItem {
-    pub state: CopyState,
+    pub state: ReplicaState,
     /// The parts of the unit table that exist. A part that is missing at startup indicates corruption.
     pub parts: Vec<u16>,
 }
 
-pub(crate) fn parts_of(c: &Copy) -> Vec<u16> {
+pub(crate) fn parts_of(c: &Replica) -> Vec<u16> {
     let mut v: Vec<u16> = Vec::new();
     for u in c.units.keys() {
         let p = leaf::part_of(*u);
@@ -136,7 +137,7 @@ impl ChunkStore {
                     self.checkpoint.target = self.next_idx - 1;
                     self.checkpoint.barrier = self.next_gather;
                     self.durable_wanted = self.durable_wanted.max(self.checkpoint.target);
-                    self.checkpoint.begun_at = self.space.head + self.promised;
+                    self.checkpoint.begun_at = self.space.head + self.journal_reserved;
                     self.checkpoint.phase = Phase::Settle;
                 }
                 Phase::Settle => {
@@ -144,7 +145,7 @@ impl ChunkStore {
                     if self.durable < self.checkpoint.target || oldest < self.checkpoint.barrier {
                         return;
                     }
-                    let mut units: Vec<_> = self.over.units.iter().map(|u| (self.place_of(*u), *u)).collect();
+                    let mut units: Vec<_> = self.over.units.iter().map(|u| (self.merge_location(*u), *u)).collect();
                     units.sort_unstable();
                     self.checkpoint.units = units.into_iter().map(|u| u.1).collect();
                     self.checkpoint.planned = self.checkpoint.units.len();
@@ -212,16 +213,16 @@ impl ChunkStore {
                     if self.checkpoint.left > 0 {
                         return;
                     }
-                    self.committed(fx);
+                    self.finish_commit(fx);
                     self.checkpoint.phase = Phase::Idle;
                 }
             }
-            self.step_rounds(fx);
+            self.step_flush_rounds(fx);
         }
     }
 
-    fn place_of(&self, (chunk, unit): (ChunkId, u32)) -> u32 {
-        let Some(c) = self.copies.get(&chunk) else { return 0 };
+    fn merge_location(&self, (chunk, unit): (ChunkId, u32)) -> u32 {
+        let Some(c) = self.replicas.get(&chunk) else { return 0 };
         match c.reserved.get(&unit) {
             Some(r) => r.0,
             None => c.units.get(&unit).map_or(0, |u| u.loc),
@@ -232,14 +233,16 @@ impl ChunkStore {
         let i = self.batches.partition_point(|b| b.first <= oldest);
         let found = i.checked_sub(1).map(|i| &self.batches[i]);
         // Batches from before this open remain only if recovery could not merge their blocks.
-        let open_count = |pos: u64| if pos < self.born { self.superblock.replay.life } else { self.superblock.life };
+        let open_count = |pos: u64| {
+            if pos < self.head_at_open { self.superblock.replay.open_count } else { self.superblock.open_count }
+        };
         match found.filter(|b| oldest < b.first + b.payloads.len() as u64) {
-            Some(b) => journal::Start { pos: b.pos, seq: b.seq, record: oldest, life: open_count(b.pos) },
+            Some(b) => journal::Start { pos: b.pos, seq: b.seq, record: oldest, open_count: open_count(b.pos) },
             None => journal::Start {
                 pos: self.space.head,
                 seq: self.next_seq,
                 record: oldest,
-                life: open_count(self.space.head),
+                open_count: open_count(self.space.head),
             },
         }
     }
@@ -259,14 +262,14 @@ impl ChunkStore {
         states.extend(dirty.iter().map(|k| k.0));
         let mut encoded: BTreeMap<ChunkId, Vec<Vec<u8>>> = BTreeMap::new();
         for chunk in states {
-            let all = if chunk.is_some() && !self.copies.contains_key(&chunk) { u16::MAX } else { UNIT_PARTS - 1 };
+            let all = if chunk.is_some() && !self.replicas.contains_key(&chunk) { u16::MAX } else { UNIT_PARTS - 1 };
             dirty.extend(self.leaves.keys(chunk, 0..=all));
-            let v = encode_state(&self.copies, (&self.server, &self.lineage), chunk);
+            let v = encode_state(&self.replicas, (&self.server, &self.lineage), chunk);
             dirty.extend((0..v.len() as u16).map(|i| (chunk, i)));
             encoded.insert(chunk, v);
         }
-        let (replicas, server) = (&self.copies, (&self.server, &self.lineage));
-        let turn = self.leaves.turn(dirty, self.options.rules.live_leaf_kept, |key: Key| {
+        let (replicas, server) = (&self.replicas, (&self.server, &self.lineage));
+        let turn = self.leaves.plan_update(dirty, self.options.rules.live_leaf_kept, |key: Key| {
             if key.1 < UNIT_PARTS {
                 let v = encoded.entry(key.0).or_insert_with(|| encode_state(replicas, server, key.0));
                 return v.get(usize::from(key.1)).cloned();
@@ -310,39 +313,39 @@ impl ChunkStore {
     fn write_super(&mut self, next: Superblock, fx: &mut Effects) {
         self.checkpoint.left += 1;
         let data = vec![AlignedBuf::from_slice(&next.encode()).freeze()];
-        let op = DiskOp::Write { file: self.files.superblock, offset: super_at(next.generation), data };
+        let op = DiskOp::Write { file: self.files.superblock, offset: superblock_offset(next.generation), data };
         self.submit(Pending::Super, op, fx);
         self.checkpoint.next = Some(next);
     }
 
-    fn committed(&mut self, fx: &mut Effects) {
+    fn finish_commit(&mut self, fx: &mut Effects) {
         self.superblock = self.checkpoint.next.take().expect("`write_super` stored the next superblock");
         let old = std::mem::take(&mut self.checkpoint.old);
-        self.leaves.settle(old);
+        self.leaves.release(old);
         let runs = std::mem::take(&mut self.committing);
-        self.limbo.push_back((self.next_gather, runs, self.superblock.replay.pos));
-        self.settle_limbo();
+        self.deferred_frees.push_back((self.next_gather, runs, self.superblock.replay.pos));
+        self.release_deferred_frees();
         if matches!(self.growth, crate::store::Growth::Blocked) {
             self.growth = crate::store::Growth::Idle;
         }
         for t in std::mem::take(&mut self.checkpoint.tickets) {
-            self.answer(t, fx);
+            self.acknowledge(t, fx);
         }
         if let Some(t) = self.checkpoint.stop.take() {
             self.stopped = true;
             self.stopping = None;
-            self.answer(t, fx);
+            self.acknowledge(t, fx);
         }
     }
 }
 
 /// Returns the file offset of the superblock slot for `generation`.
-pub(crate) fn super_at(generation: u64) -> u64 {
+pub(crate) fn superblock_offset(generation: u64) -> u64 {
     generation % 2 * SLOT as u64
 }
 
 pub(crate) fn encode_state(
-    replicas: &BTreeMap<ChunkId, Copy>,
+    replicas: &BTreeMap<ChunkId, Replica>,
     (server, lineage): (&ServerState, &Lineage),
     chunk: ChunkId,
 ) -> Vec<Vec<u8>> {

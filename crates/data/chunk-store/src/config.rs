@@ -119,11 +119,11 @@ impl Geometry {
         (n as usize, u64::from(BLOCK) + front + u64::from(i) * u64::from(BLOCK))
     }
     /// Returns the segment number and byte offset of block `loc`.
-    pub fn place(&self, loc: u32) -> (usize, u64) {
+    pub fn locate(&self, loc: u32) -> (usize, u64) {
         ((loc / self.segment_blocks) as usize, u64::from(loc % self.segment_blocks) * u64::from(BLOCK))
     }
     /// Returns true if the `len` blocks at `loc` are data blocks within one of the first `segments` segments.
-    pub fn valid(&self, loc: u32, len: u32, segments: u32) -> bool {
+    pub fn is_valid_extent(&self, loc: u32, len: u32, segments: u32) -> bool {
         let at = loc % self.segment_blocks;
         loc / self.segment_blocks < segments && at >= 1 && len >= 1 && at + len <= self.segment_blocks
     }

@@ -1,7 +1,7 @@
 //! The path from an accepted record to its acknowledgement: shared ring, journal batches and flush rounds.
 
-use crate::store::{BatchInfo, ChunkStore, Effects, Pending, Rec, Ticket};
-use crate::table::Held;
+use crate::store::{BatchInfo, ChunkStore, Effects, Pending, QueuedRecord, Ticket};
+use crate::table::OverlayContent;
 use host::disk::DiskOp;
 use journal::{BatchHeader, encode_batch, head_bytes};
 use types::{BLOCK, ChunkId};
@@ -13,22 +13,22 @@ const BATCH_BYTES: u64 = 1 << 20;
 
 /// The condition under which a request is acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum AckLevel {
     /// The record survives a process crash.
-    Kept,
+    CrashSafe,
     /// The record survives a power loss.
     Durable,
 }
 
 impl ChunkStore {
     /// Queues a record for the journal. Also appends it to the shared ring if it is the ring's next record and fits.
-    pub(crate) fn enqueue(&mut self, mut rec: Rec) {
+    pub(crate) fn enqueue(&mut self, mut rec: QueuedRecord) {
         rec.cost = head_bytes(rec.head.encoded_len()) as u64 + u64::from(rec.head.payload_len);
-        self.promised += rec.cost;
+        self.journal_reserved += rec.cost;
         if let Some(ring) = &mut self.ring {
             // After a record did not fit, the ring is reset as soon as the journal holds all earlier records.
             if ring.next() != rec.idx && self.journaled + 1 == rec.idx {
-                ring.reset(rec.idx, self.superblock.life);
+                ring.reset(rec.idx, self.superblock.open_count);
             }
             ring.append(rec.idx, &rec.head, &rec.payload);
         }
@@ -36,43 +36,43 @@ impl ChunkStore {
     }
 
     /// Returns the number up to which all records survive a process crash, not counting the data of redirected units.
-    fn kept(&self) -> u64 {
+    fn crash_safe_through(&self) -> u64 {
         self.ring.as_ref().map_or(0, |r| r.next() - 1).max(self.journaled)
     }
 
     /// Acknowledges `ticket` once record `idx` of `chunk` has reached `level`.
-    pub(crate) fn answer_when(&mut self, ticket: Ticket, chunk: ChunkId, idx: u64, level: Answer, fx: &mut Effects) {
+    pub(crate) fn ack_when(&mut self, ticket: Ticket, chunk: ChunkId, idx: u64, level: AckLevel, fx: &mut Effects) {
         let rules = self.options.rules;
-        if !rules.answer_after_ring && level == Answer::Kept {
-            return self.answer(ticket, fx);
+        if !rules.ack_after_ring && level == AckLevel::CrashSafe {
+            return self.acknowledge(ticket, fx);
         }
-        if level == Answer::Durable || self.ring.is_none() {
-            if idx <= self.durable || (idx <= self.journaled && !rules.answer_after_flush) {
-                self.answer(ticket, fx);
+        if level == AckLevel::Durable || self.ring.is_none() {
+            if idx <= self.durable || (idx <= self.journaled && !rules.ack_after_flush) {
+                self.acknowledge(ticket, fx);
             } else {
-                self.hard.insert((idx, ticket), ());
+                self.durable_waiters.insert((idx, ticket), ());
             }
             return;
         }
-        let ready = self.flight.range((chunk, 0)..=(chunk, idx)).next().is_none();
-        if idx <= self.kept() && ready {
-            self.answer(ticket, fx);
+        let ready = self.unit_writes.range((chunk, 0)..=(chunk, idx)).next().is_none();
+        if idx <= self.crash_safe_through() && ready {
+            self.acknowledge(ticket, fx);
             return;
         }
-        self.soft.insert((chunk, idx), ticket);
-        if idx > self.kept() {
-            self.lagging.push_back((idx, chunk));
+        self.crash_safe_waiters.insert((chunk, idx), ticket);
+        if idx > self.crash_safe_through() {
+            self.journal_waiters.push_back((idx, chunk));
         }
     }
-    fn answer_soft(&mut self, chunk: ChunkId, fx: &mut Effects) {
-        let first = self.flight.range((chunk, 0)..=(chunk, u64::MAX)).next().map_or(u64::MAX, |f| f.0.1);
-        let crash_safe = self.kept();
-        while let Some((&(c, idx), _)) = self.soft.range((chunk, 0)..(chunk, first)).next() {
+    fn ack_crash_safe(&mut self, chunk: ChunkId, fx: &mut Effects) {
+        let first = self.unit_writes.range((chunk, 0)..=(chunk, u64::MAX)).next().map_or(u64::MAX, |f| f.0.1);
+        let crash_safe = self.crash_safe_through();
+        while let Some((&(c, idx), _)) = self.crash_safe_waiters.range((chunk, 0)..(chunk, first)).next() {
             if idx > crash_safe {
                 break;
             }
-            let t = self.soft.remove(&(c, idx)).expect("the range lookup returned this key");
-            self.answer(t, fx);
+            let t = self.crash_safe_waiters.remove(&(c, idx)).expect("the range lookup returned this key");
+            self.acknowledge(t, fx);
         }
     }
 
@@ -83,12 +83,12 @@ impl ChunkStore {
     }
     /// Returns true if the queued records can be held longer: no request is waiting for their journal write, and the
     /// batch has space for more.
-    pub fn batch_may_wait(&self) -> bool {
-        let acknowledged = self.hard.is_empty() && self.kept() + 1 == self.next_idx;
+    pub fn can_delay_batch(&self) -> bool {
+        let acknowledged = self.durable_waiters.is_empty() && self.crash_safe_through() + 1 == self.next_idx;
         acknowledged
             && self.durable_wanted <= self.durable
             && self.stopping.is_none()
-            && self.promised < BATCH_BYTES / 2
+            && self.journal_reserved < BATCH_BYTES / 2
     }
 
     /// Forms and submits batches from the queued records, up to the in-flight limit.
@@ -102,14 +102,14 @@ impl ChunkStore {
                 bytes += r.cost;
                 n += 1;
             }
-            let recs: Vec<Rec> = self.queue.drain(..n).collect();
+            let recs: Vec<QueuedRecord> = self.queue.drain(..n).collect();
             let heads: Vec<_> = recs.iter().map(|r| &r.head).collect();
             let header = BatchHeader {
                 seq: self.next_seq,
                 first: recs[0].idx,
                 count: 0,
-                life: self.superblock.life,
-                durable: self.durable.min(self.claim),
+                open_count: self.superblock.open_count,
+                durable: self.durable.min(self.durable_limit),
                 generation: self.superblock.generation,
                 head_len: 0,
                 body_len: 0,
@@ -122,7 +122,7 @@ impl ChunkStore {
             for r in recs {
                 payloads.push(at);
                 at += u64::from(r.head.payload_len);
-                self.promised -= r.cost;
+                self.journal_reserved -= r.cost;
                 pieces.extend(r.payload);
             }
             self.space.head = at;
@@ -159,13 +159,13 @@ impl ChunkStore {
         if to > self.journaled {
             self.journaled = to;
             self.release_ring();
-            let crash_safe = self.kept();
-            while let Some(&(idx, chunk)) = self.lagging.front() {
+            let crash_safe = self.crash_safe_through();
+            while let Some(&(idx, chunk)) = self.journal_waiters.front() {
                 if idx > crash_safe {
                     break;
                 }
-                self.lagging.pop_front();
-                self.answer_soft(chunk, fx);
+                self.journal_waiters.pop_front();
+                self.ack_crash_safe(chunk, fx);
             }
             self.trim_resident();
         }
@@ -174,20 +174,20 @@ impl ChunkStore {
     /// Handles the completion of a data-area write of redirected units.
     pub(crate) fn data_written(&mut self, chunk: ChunkId, idx: u64, seg: usize, units: Vec<u32>, fx: &mut Effects) {
         self.dirty_segs.insert(seg);
-        if let Some(c) = self.copies.get_mut(&chunk) {
+        if let Some(c) = self.replicas.get_mut(&chunk) {
             for u in units {
-                if c.flying.get(&u).is_some_and(|f| f.0 == idx) {
-                    c.flying.remove(&u);
+                if c.in_flight.get(&u).is_some_and(|f| f.0 == idx) {
+                    c.in_flight.remove(&u);
                 }
             }
         }
-        let left = self.flight.get_mut(&(chunk, idx)).expect("every record with units in flight has a counter");
+        let left = self.unit_writes.get_mut(&(chunk, idx)).expect("every record with units in flight has a counter");
         *left -= 1;
         if *left == 0 {
-            self.flight.remove(&(chunk, idx));
-            self.flight_idx.remove(&idx);
+            self.unit_writes.remove(&(chunk, idx));
+            self.unit_write_records.remove(&idx);
             self.release_ring();
-            self.answer_soft(chunk, fx);
+            self.ack_crash_safe(chunk, fx);
         }
     }
 
@@ -202,16 +202,16 @@ impl ChunkStore {
 
     /// Returns the number up to which all records have completed all their writes.
     pub(crate) fn completed(&self) -> u64 {
-        self.flight_idx.first().map_or(self.journaled, |f| self.journaled.min(f - 1))
+        self.unit_write_records.first().map_or(self.journaled, |f| self.journaled.min(f - 1))
     }
 
     /// Starts a flush round if one is forced, or if it would make progress for a waiting request or checkpoint.
-    pub(crate) fn step_rounds(&mut self, fx: &mut Effects) {
+    pub(crate) fn step_flush_rounds(&mut self, fx: &mut Effects) {
         let target = self.completed();
         if self.round_left > 0 {
             return;
         }
-        let waits = self.hard.first_key_value().map_or(u64::MAX, |h| h.0.0);
+        let waits = self.durable_waiters.first_key_value().map_or(u64::MAX, |h| h.0.0);
         let helps = target > self.durable && (waits <= target || self.durable_wanted > self.durable);
         if !helps && !self.round_forced {
             return;
@@ -228,19 +228,19 @@ impl ChunkStore {
     }
 
     /// Handles the completion of one flush of the current round.
-    pub(crate) fn flushed_one(&mut self, fx: &mut Effects) {
+    pub(crate) fn flush_completed(&mut self, fx: &mut Effects) {
         self.round_left -= 1;
         if self.round_left > 0 {
             return;
         }
         self.rounds_done = self.rounds_started;
         self.durable = self.durable.max(self.round_target);
-        while let Some((&(idx, t), _)) = self.hard.first_key_value() {
+        while let Some((&(idx, t), _)) = self.durable_waiters.first_key_value() {
             if idx > self.durable {
                 break;
             }
-            self.hard.remove(&(idx, t));
-            self.answer(t, fx);
+            self.durable_waiters.remove(&(idx, t));
+            self.acknowledge(t, fx);
         }
     }
 
@@ -253,8 +253,8 @@ impl ChunkStore {
                 return;
             }
             self.over.resident.pop_front();
-            if let Some(o) = self.copies.get_mut(&chunk).and_then(|c| c.overlay.get_mut(&block))
-                && let (true, Held::Data { mem, .. }) = (o.idx == idx, &mut o.held)
+            if let Some(o) = self.replicas.get_mut(&chunk).and_then(|c| c.overlay.get_mut(&block))
+                && let (true, OverlayContent::Data { mem, .. }) = (o.idx == idx, &mut o.held)
             {
                 *mem = None;
             }

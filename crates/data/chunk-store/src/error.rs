@@ -20,7 +20,7 @@ pub enum StoreError {
         "failed to open the chunk store: {0}; replace this disk, and its replicas will be rebuilt from other \
          servers"
     )]
-    Damaged(String),
+    CorruptMetadata(String),
     /// A replacement journal, which may be on another device, is not the file that the store last used. Nothing was
     /// changed.
     #[error("failed to open the chunk store: `{}` {why}; restore the correct journal file", .journal.name())]
@@ -95,7 +95,7 @@ pub enum StoreError {
     BadRequest(&'static str),
     /// The store has no replica of this chunk.
     #[error("this server has no replica of chunk {0}")]
-    NoCopy(ChunkId),
+    NoReplica(ChunkId),
     /// A block does not match its checksum.
     #[error("chunk {chunk}: checksum mismatch in the block at offset {offset}; read another replica")]
     Corrupt {

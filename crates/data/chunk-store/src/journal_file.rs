@@ -9,7 +9,7 @@ use crate::config::check_journal;
 use crate::error::StoreError;
 use crate::open::{read_super, write_super};
 use crate::superblock::{FileKind, SLOT, Superblock, file_header};
-use host::disk::{FileId, Folder};
+use host::disk::{Directory, FileId};
 use journal::JOURNAL_DATA_START;
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ const NAME: &str = "journal";
 const CRC: Range<usize> = 4..8;
 const NUMBER: Range<usize> = 12..16;
 const SERVER: Range<usize> = 16..20;
-const LIFE: Range<usize> = 20..24;
+const OPEN_COUNT: Range<usize> = 20..24;
 const CLUSTER: Range<usize> = 48..64;
 
 /// The journal file that a superblock refers to.
@@ -39,7 +39,7 @@ impl JournalFile {
     /// Returns the current journal, which stays current even after a power cut. The journal file itself is not read.
     ///
     /// Errors: `Missing`, `CorruptMetadata`, `Incompatible`, `Disk`.
-    pub fn read(dir: &mut dyn Folder) -> Result<JournalFile, StoreError> {
+    pub fn read(dir: &mut dyn Directory) -> Result<JournalFile, StoreError> {
         let (file, sb, _) = read_super(dir)?;
         // A killed process may have left the superblock unflushed, and the caller deletes other journals based on it.
         dir.flush(file)?;
@@ -67,7 +67,7 @@ impl JournalFile {
 /// with zeros. The old journal is not read, and the caller removes it afterwards.
 ///
 /// Errors: `NotDrained`, `Config`, `Missing`, `CorruptMetadata`, `Disk`.
-pub fn switch_journal(dir: &mut dyn Folder, bytes: u64) -> Result<(), StoreError> {
+pub fn switch_journal(dir: &mut dyn Directory, bytes: u64) -> Result<(), StoreError> {
     check_journal(bytes)?;
     let (super_file, mut sb, _) = read_super(dir)?;
     let old = JournalFile::of(&sb);
@@ -93,22 +93,22 @@ pub fn switch_journal(dir: &mut dyn Folder, bytes: u64) -> Result<(), StoreError
 /// Returns the header block of the journal that `sb` refers to.
 pub(crate) fn header(sb: &Superblock) -> Vec<u8> {
     let mut b = file_header(FileKind::Journal, sb.journal_number, sb.cluster, sb.cs);
-    b[LIFE].copy_from_slice(&sb.journal_life.to_le_bytes());
-    let crc = checksum::around(&b, CRC.start);
+    b[OPEN_COUNT].copy_from_slice(&sb.journal_open_count.to_le_bytes());
+    let crc = checksum::crc32c_with_zeroed_field(&b, CRC.start);
     b[CRC].copy_from_slice(&crc.to_le_bytes());
     b
 }
 
 /// Writes the current open count to the journal header. Once `sb` is written too, older copies of the file are
 /// rejected.
-pub(crate) fn stamp(dir: &mut dyn Folder, file: FileId, sb: &mut Superblock) -> Result<(), StoreError> {
-    sb.journal_life = sb.life;
+pub(crate) fn stamp(dir: &mut dyn Directory, file: FileId, sb: &mut Superblock) -> Result<(), StoreError> {
+    sb.journal_open_count = sb.open_count;
     dir.write(file, 0, &header(sb))?;
     Ok(dir.flush(file)?)
 }
 
 /// Opens and validates a replacement journal without modifying it. Errors: `Journal`.
-pub(crate) fn open(dir: &mut dyn Folder, sb: &Superblock) -> Result<FileId, StoreError> {
+pub(crate) fn open(dir: &mut dyn Directory, sb: &Superblock) -> Result<FileId, StoreError> {
     let journal = JournalFile::of(sb);
     let refuse = |why: String| StoreError::Journal { journal, why };
     let file = dir.open(&journal.name()).map_err(|e| refuse(format!("cannot be opened ({e})")))?;
@@ -120,13 +120,13 @@ pub(crate) fn open(dir: &mut dyn Folder, sb: &Superblock) -> Result<FileId, Stor
     // Compare individual fields, because a bit flip elsewhere in the block is no reason to reject the whole disk.
     let want = header(sb);
     if found[CLUSTER] != want[CLUSTER] || found[SERVER] != want[SERVER] {
-        let intact = checksum::around(&found, CRC.start).to_le_bytes() == found[CRC];
+        let intact = checksum::crc32c_with_zeroed_field(&found, CRC.start).to_le_bytes() == found[CRC];
         return Err(refuse(
             if intact { "belongs to another chunk server" } else { "has a corrupt or overwritten header" }.into(),
         ));
     }
-    let open_count = u32::from_le_bytes(found[LIFE].try_into().expect("the field has four bytes"));
-    if found[NUMBER] != want[NUMBER] || open_count < sb.journal_life {
+    let open_count = u32::from_le_bytes(found[OPEN_COUNT].try_into().expect("the field has four bytes"));
+    if found[NUMBER] != want[NUMBER] || open_count < sb.journal_open_count {
         return Err(refuse("is an outdated copy".into()));
     }
     Ok(file)

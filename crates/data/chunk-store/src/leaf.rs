@@ -123,7 +123,7 @@ pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>)
     if b.len() != BLOCK as usize || b[0..4] != MAGIC.to_le_bytes() {
         return Err("invalid magic number");
     }
-    let c = checksum::around(b, 4);
+    let c = checksum::crc32c_with_zeroed_field(b, 4);
     if c.to_le_bytes() != b[4..8] {
         return Err("checksum mismatch");
     }
@@ -152,15 +152,15 @@ pub(crate) fn decode(number: u32, b: &[u8]) -> Result<(u64, Vec<(Key, Vec<u8>)>)
 /// Tracks which leaf holds each item and which leaves are free.
 #[derive(Clone, Default)]
 pub(crate) struct Leaves {
-    place: BTreeMap<Key, u32>,
+    leaf_of: BTreeMap<Key, u32>,
     live: BTreeMap<u32, Vec<(Key, u16)>>,
     free: BTreeSet<u32>,
     bytes: u64,
     /// Live leaves that could not be read. The next checkpoint frees them.
-    damaged: BTreeSet<u32>,
+    corrupt: BTreeSet<u32>,
 }
 /// The leaves that a checkpoint writes, and those it frees once the new superblock is durable.
-pub(crate) struct Turn {
+pub(crate) struct LeafUpdate {
     pub write: Vec<(u32, Vec<(Key, Vec<u8>)>)>,
     pub old: Vec<u32>,
 }
@@ -170,26 +170,26 @@ impl Leaves {
         self.free.extend(leaves);
     }
     /// Registers a live leaf that was loaded at startup.
-    pub fn loaded(&mut self, leaf: u32, items: Vec<(Key, u16)>) {
+    pub fn add_loaded(&mut self, leaf: u32, items: Vec<(Key, u16)>) {
         self.free.remove(&leaf);
         for (k, n) in &items {
-            self.place.insert(*k, leaf);
+            self.leaf_of.insert(*k, leaf);
             self.bytes += u64::from(*n) + ITEM_HEADER as u64;
         }
         self.live.insert(leaf, items);
     }
     /// Registers a live leaf that could not be read at startup.
-    pub fn lost(&mut self, leaf: u32) {
+    pub fn add_corrupt(&mut self, leaf: u32) {
         self.free.remove(&leaf);
-        self.damaged.insert(leaf);
+        self.corrupt.insert(leaf);
     }
     /// Returns true if any live leaf could not be read.
-    pub fn damaged(&self) -> bool {
-        !self.damaged.is_empty()
+    pub fn has_corrupt(&self) -> bool {
+        !self.corrupt.is_empty()
     }
     /// Returns true if, after adding `more` bytes of items, `total` leaves are still enough to rewrite every leaf
     /// copy-on-write.
-    pub fn room(&self, more: u64, total: u64) -> bool {
+    pub fn has_space_for(&self, more: u64, total: u64) -> bool {
         (self.bytes + more) * 3 / (BLOCK as u64 - HEADER as u64) < total
     }
     /// Returns the numbers of the live leaves, starting at `from`.
@@ -202,17 +202,17 @@ impl Leaves {
     }
     /// Returns the stored keys of `chunk` within `parts`.
     pub fn keys(&self, chunk: ChunkId, parts: std::ops::RangeInclusive<u16>) -> Vec<Key> {
-        self.place.range((chunk, *parts.start())..=(chunk, *parts.end())).map(|(k, _)| *k).collect()
+        self.leaf_of.range((chunk, *parts.start())..=(chunk, *parts.end())).map(|(k, _)| *k).collect()
     }
     /// Plans new leaves for the `dirty` items and for all items that share a leaf with them. An item whose encoding is
     /// empty or `None` is removed.
-    pub fn turn(
+    pub fn plan_update(
         &mut self,
         dirty: BTreeSet<Key>,
         copy_on_write: bool,
         mut encode: impl FnMut(Key) -> Option<Vec<u8>>,
-    ) -> Result<Turn, StoreError> {
-        let mut old: BTreeSet<u32> = dirty.iter().filter_map(|k| self.place.get(k).copied()).collect();
+    ) -> Result<LeafUpdate, StoreError> {
+        let mut old: BTreeSet<u32> = dirty.iter().filter_map(|k| self.leaf_of.get(k).copied()).collect();
         let half = BLOCK as usize / 2;
         let fill = |v: &[(Key, u16)]| v.iter().map(|i| usize::from(i.1) + ITEM_HEADER).sum::<usize>();
         // Each update also repacks a few underfull leaves, so that leaves stay at least half full on average.
@@ -223,7 +223,7 @@ impl Leaves {
         for l in &old {
             for (k, n) in self.live.remove(l).expect("every item is in a live leaf") {
                 keys.insert(k);
-                self.place.remove(&k);
+                self.leaf_of.remove(&k);
                 self.bytes -= u64::from(n) + ITEM_HEADER as u64;
             }
         }
@@ -241,14 +241,14 @@ impl Leaves {
             }
             fill += ITEM_HEADER + v.len();
             let (leaf, items) = write.last_mut().expect("the first item always starts a new leaf");
-            self.place.insert(k, *leaf);
+            self.leaf_of.insert(k, *leaf);
             self.live.entry(*leaf).or_default().push((k, v.len() as u16));
             self.bytes += (v.len() + ITEM_HEADER) as u64;
             items.push((k, v));
         }
         let mut old: Vec<u32> = old.into_iter().collect();
-        old.extend(std::mem::take(&mut self.damaged));
-        Ok(Turn { write, old })
+        old.extend(std::mem::take(&mut self.corrupt));
+        Ok(LeafUpdate { write, old })
     }
     /// Returns the bitmap of live leaves, including the planned update.
     pub fn bitmap(&self, len: usize) -> AlignedBuf {
@@ -259,7 +259,7 @@ impl Leaves {
         b
     }
     /// Frees the replaced leaves once the new superblock is durable.
-    pub fn settle(&mut self, old: Vec<u32>) {
+    pub fn release(&mut self, old: Vec<u32>) {
         self.free.extend(old);
     }
 }

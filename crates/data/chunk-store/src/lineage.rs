@@ -23,8 +23,8 @@ impl ChunkStore {
     }
     /// Marks every replica unclean. Completes when the marks are durable.
     pub fn mark_all_unclean(&mut self, ticket: Ticket, fx: &mut Effects) -> Result<(), StoreError> {
-        self.usable()?;
-        let all: Vec<ChunkId> = self.copies.keys().copied().collect();
+        self.check_usable()?;
+        let all: Vec<ChunkId> = self.replicas.keys().copied().collect();
         all.into_iter().for_each(|chunk| self.mark_unclean(chunk, false));
         self.checkpoint(ticket, fx)
     }

@@ -11,7 +11,7 @@
 use crate::leaf::part_of;
 use crate::read::Source;
 use crate::store::{ChunkStore, Effects, Pending};
-use crate::table::{Held, Moving, Unit};
+use crate::table::{Moving, OverlayContent, Unit};
 use bytes::Bytes;
 use host::disk::DiskOp;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
@@ -28,7 +28,7 @@ pub(crate) struct Job {
     /// Blocks taken from the overlay, as (block within the unit, record number, new checksum).
     taken: Vec<(u32, u64, u32)>,
     /// The unit is moving because corruption was found at its old location.
-    leaves: bool,
+    relocating: bool,
     mask: u16,
     /// The blocks to write, in on-disk order.
     blocks: Vec<u32>,
@@ -39,9 +39,9 @@ pub(crate) struct Job {
 impl ChunkStore {
     /// Starts merging a unit. Records up to `target` must be durable. Returns false if the merge needs no I/O.
     pub(crate) fn start_merge(&mut self, chunk: ChunkId, unit: u32, target: u64, fx: &mut Effects) -> bool {
-        let Some(mut c) = self.copies.remove(&chunk) else { return false };
+        let Some(mut c) = self.replicas.remove(&chunk) else { return false };
         let started = self.plan_merge(&mut c, chunk, unit, target);
-        self.copies.insert(chunk, c);
+        self.replicas.insert(chunk, c);
         match started {
             Some((job, sources)) => {
                 self.gather_merge(job, sources, fx);
@@ -53,16 +53,16 @@ impl ChunkStore {
 
     fn plan_merge(
         &mut self,
-        c: &mut crate::table::Copy,
+        c: &mut crate::table::Replica,
         chunk: ChunkId,
         unit: u32,
         target: u64,
     ) -> Option<(u64, Vec<Source>)> {
         let (mut data, mut zero) = (0u16, 0u16);
-        for (b, o) in c.over_unit(unit) {
+        for (b, o) in c.unit_overlay(unit) {
             match o.held {
-                Held::Data { .. } => data |= 1 << b,
-                Held::Zero | Held::Bad => zero |= 1 << b,
+                OverlayContent::Data { .. } => data |= 1 << b,
+                OverlayContent::Zero | OverlayContent::Bad => zero |= 1 << b,
             }
         }
         let old = c.units.get(&unit).copied();
@@ -71,18 +71,21 @@ impl ChunkStore {
         let grows = data & !base != 0;
         // A partly zeroed unit moves to a shorter extent, if one is free, to release the space of the zeroed blocks. A
         // unit with corruption at its location also moves.
-        let relocating = !grows && self.moved_away.remove(&(chunk, unit));
-        let shrunk =
-            if !grows && (rest != base || relocating) && rest != 0 { self.alloc.get(rest.count_ones()) } else { None };
+        let relocating = !grows && self.to_relocate.remove(&(chunk, unit));
+        let shrunk = if !grows && (rest != base || relocating) && rest != 0 {
+            self.alloc.allocate(rest.count_ones())
+        } else {
+            None
+        };
         let moved = grows || shrunk.is_some();
         if rest == 0 {
             // Only zeros remain, so remove the unit in memory. The checkpoint commits only after the records are
             // durable.
             self.over.drop_unit(c, unit);
-            c.flying.remove(&unit);
-            self.release_idle(c, unit);
+            c.in_flight.remove(&unit);
+            self.release_unused_reservation(c, unit);
             if let Some(u) = c.units.remove(&unit) {
-                self.put_aside(u.loc, u.len());
+                self.quarantine_extent(u.loc, u.len());
                 self.dirty_parts.insert((chunk, part_of(unit)));
             }
             return None;
@@ -94,7 +97,7 @@ impl ChunkStore {
             len: 0,
             moved,
             taken: Vec::new(),
-            leaves: relocating,
+            relocating,
             mask: rest,
             blocks: Vec::new(),
             crcs: Vec::new(),
@@ -106,37 +109,37 @@ impl ChunkStore {
             job.len = rest.count_ones();
             let (loc, len) = match (shrunk, c.reserved.remove(&unit)) {
                 (None, Some(r)) => r,
-                (None, None) => (self.alloc.get(job.len)?, job.len),
+                (None, None) => (self.alloc.allocate(job.len)?, job.len),
                 (Some(loc), reserved) => {
                     if let Some((l, n)) = reserved {
-                        self.alloc.give(l, n);
+                        self.alloc.release(l, n);
                     }
                     (loc, job.len)
                 }
             };
             assert!(job.len <= len, "the reservation covers all overlay blocks of the unit");
             if job.len < len {
-                self.alloc.give(loc + job.len, len - job.len);
+                self.alloc.release(loc + job.len, len - job.len);
             }
             job.loc = loc;
             job.blocks = (0..BLOCKS_PER_UNIT).filter(|b| rest >> b & 1 == 1).collect();
         } else {
             let u = old.expect("a unit that does not grow already exists");
             (job.loc, job.len, job.mask) = (u.loc, u.len(), u.mask);
-            job.blocks = c.over_unit(unit).filter(|(_, o)| o.idx <= target).map(|(b, _)| b).collect();
-            self.release_idle(c, unit);
+            job.blocks = c.unit_overlay(unit).filter(|(_, o)| o.idx <= target).map(|(b, _)| b).collect();
+            self.release_unused_reservation(c, unit);
             if job.blocks.is_empty() {
                 return None;
             }
         }
         let mut sources = Vec::new();
-        self.sources(c, unit, job.blocks.iter().copied(), &mut sources, &mut job.crcs);
-        if self.unread.contains(&(chunk, unit)) {
-            sources = sources.into_iter().flat_map(each_block).collect();
+        self.collect_sources(c, unit, job.blocks.iter().copied(), &mut sources, &mut job.crcs);
+        if self.unreadable_units.contains(&(chunk, unit)) {
+            sources = sources.into_iter().flat_map(split_into_blocks).collect();
         }
-        for (b, o) in c.over_unit(unit) {
+        for (b, o) in c.unit_overlay(unit) {
             if moved || job.blocks.contains(&b) {
-                let crc = if let Held::Data { crc, .. } = o.held { crc } else { self.zero_crc };
+                let crc = if let OverlayContent::Data { crc, .. } = o.held { crc } else { self.zero_crc };
                 job.taken.push((b, o.idx, crc));
             }
         }
@@ -152,25 +155,25 @@ impl ChunkStore {
     /// Continues a merge once its reads have finished. Pieces that could not be read are `None`.
     pub(crate) fn merge_read(&mut self, id: u64, pieces: Vec<Option<Bytes>>, fx: &mut Effects) {
         if !pieces.contains(&None) {
-            return self.merge_gathered(id, pieces.into_iter().flatten().collect(), fx);
+            return self.submit_merge_writes(id, pieces.into_iter().flatten().collect(), fx);
         }
         let job = &self.jobs[&id];
         let place = (job.chunk, job.unit);
-        if self.unread.insert(place) {
+        if self.unreadable_units.insert(place) {
             // Retry block by block, so that one unreadable block does not fail its neighbours.
             self.cancel_merge(id);
-            self.checkpoint.again(place);
+            self.checkpoint.requeue(place);
             return;
         }
-        self.unread.remove(&place);
-        fx.doubts.push(place);
-        let waits = (self.space.used() + self.promised) * 2 <= self.space.size;
-        if waits && self.stopping.is_none() && self.claim == u64::MAX {
+        self.unreadable_units.remove(&place);
+        fx.suspect_units.push(place);
+        let waits = (self.space.used() + self.journal_reserved) * 2 <= self.space.size;
+        if waits && self.stopping.is_none() && self.durable_limit == u64::MAX {
             self.cancel_merge(id);
             return;
         }
         let zeros = self.zeros.slice(..BLOCK as usize);
-        self.merge_gathered(id, pieces.into_iter().map(|p| p.unwrap_or_else(|| zeros.clone())).collect(), fx);
+        self.submit_merge_writes(id, pieces.into_iter().map(|p| p.unwrap_or_else(|| zeros.clone())).collect(), fx);
     }
     /// Cancels a merge that has not written anything. Its blocks stay in the journal.
     fn cancel_merge(&mut self, id: u64) {
@@ -179,25 +182,25 @@ impl ChunkStore {
         if !job.moved {
             return;
         }
-        if let Some(c) = self.copies.get_mut(&job.chunk)
+        if let Some(c) = self.replicas.get_mut(&job.chunk)
             && c.moving.get(&job.unit).is_some_and(|m| m.job == id)
         {
             c.moving.remove(&job.unit);
-            if job.leaves {
-                self.moved_away.insert((job.chunk, job.unit));
+            if job.relocating {
+                self.to_relocate.insert((job.chunk, job.unit));
             }
             // Keep the space as the unit's reservation, unless a concurrent write has already reserved space for the
             // whole unit.
-            if c.wanted(job.unit) != c.base(job.unit) && !c.reserved.contains_key(&job.unit) {
+            if c.needed_mask(job.unit) != c.base_mask(job.unit) && !c.reserved.contains_key(&job.unit) {
                 c.reserved.insert(job.unit, (job.loc, job.len));
                 return;
             }
         }
-        self.alloc.give(job.loc, job.len);
+        self.alloc.release(job.loc, job.len);
     }
 
     /// Submits the writes of a merge once all its blocks are in memory.
-    fn merge_gathered(&mut self, id: u64, pieces: Vec<Bytes>, fx: &mut Effects) {
+    fn submit_merge_writes(&mut self, id: u64, pieces: Vec<Bytes>, fx: &mut Effects) {
         let job = self.jobs.get_mut(&id).expect("a merge job exists until its writes complete");
         let mut runs: Vec<(u32, u32)> = Vec::new();
         for (i, b) in job.blocks.iter().enumerate() {
@@ -209,8 +212,8 @@ impl ChunkStore {
         }
         job.left = runs.len() as u32;
         let (loc, len) = (job.loc, job.len);
-        self.cache.forget(loc, len);
-        let (seg, _) = self.geo.place(loc);
+        self.cache.invalidate(loc, len);
+        let (seg, _) = self.geo.locate(loc);
         let mut pieces = pieces.into_iter();
         let mut rest: Option<Bytes> = None;
         for (rank, n) in runs {
@@ -224,7 +227,7 @@ impl ChunkStore {
                 want -= p.len();
                 data.push(p);
             }
-            let (_, offset) = self.geo.place(loc + rank);
+            let (_, offset) = self.geo.locate(loc + rank);
             let op = DiskOp::Write { file: self.files.segs[seg], offset, data };
             self.submit(Pending::Merge { job: id, seg }, op, fx);
         }
@@ -241,9 +244,9 @@ impl ChunkStore {
         let job = self.jobs.remove(&id).expect("the job was found above");
         self.checkpoint.merging -= 1;
         // Invalidate again, because a slow read may have cached the old content during the write.
-        self.cache.forget(job.loc, job.len);
-        self.unread.remove(&(job.chunk, job.unit));
-        let mut found = self.copies.remove(&job.chunk);
+        self.cache.invalidate(job.loc, job.len);
+        self.unreadable_units.remove(&(job.chunk, job.unit));
+        let mut found = self.replicas.remove(&job.chunk);
         let current = found.as_ref().is_some_and(|c| match job.moved {
             true => c.moving.get(&job.unit).is_some_and(|m| m.job == id),
             // The location cannot have been reallocated while the checkpoint is running.
@@ -258,7 +261,7 @@ impl ChunkStore {
                         u.crcs[*b as usize] = *crc;
                     }
                     if let Some(old) = c.units.insert(job.unit, u) {
-                        self.put_aside(old.loc, old.len());
+                        self.quarantine_extent(old.loc, old.len());
                     }
                 } else if let Some(u) = c.units.get_mut(&job.unit) {
                     for (b, _, crc) in &job.taken {
@@ -272,10 +275,10 @@ impl ChunkStore {
                     }
                 }
                 // Zero entries are redundant for blocks that are no longer allocated.
-                let mask = c.base(job.unit);
+                let mask = c.base_mask(job.unit);
                 let idle: Vec<u32> = c
-                    .over_unit(job.unit)
-                    .filter(|(b, o)| matches!(o.held, Held::Zero) && mask >> b & 1 == 0)
+                    .unit_overlay(job.unit)
+                    .filter(|(b, o)| matches!(o.held, OverlayContent::Zero) && mask >> b & 1 == 0)
                     .map(|(b, _)| job.unit * BLOCKS_PER_UNIT + b)
                     .collect();
                 for b in idle {
@@ -283,17 +286,17 @@ impl ChunkStore {
                 }
                 self.dirty_parts.insert((job.chunk, part_of(job.unit)));
             }
-            None if job.moved => self.put_aside(job.loc, job.len),
+            None if job.moved => self.quarantine_extent(job.loc, job.len),
             None => {}
         }
         if let Some(c) = found {
-            self.copies.insert(job.chunk, c);
+            self.replicas.insert(job.chunk, c);
         }
     }
 }
 
 /// Splits a disk or journal source into one source per block.
-fn each_block(s: Source) -> Vec<Source> {
+fn split_into_blocks(s: Source) -> Vec<Source> {
     match s {
         Source::Disk { loc, count } => (0..count).map(|i| Source::Disk { loc: loc + i, count: 1 }).collect(),
         Source::Journal { pos, count } => {

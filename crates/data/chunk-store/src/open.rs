@@ -3,50 +3,50 @@
 
 use crate::alloc::Alloc;
 use crate::cache::Cache;
-use crate::checkpoint::{Checkpoint, StateItem, decode_state, leaf_count, super_at};
+use crate::checkpoint::{Checkpoint, StateItem, decode_state, leaf_count, superblock_offset};
 use crate::config::{Geometry, OpenOptions, StoreConfig, map_name, segment_name};
 use crate::error::StoreError;
 use crate::journal_file;
 use crate::leaf::{self, Key, Leaves, UNIT_PARTS};
 use crate::store::{ChunkStore, Done, Effects, Files, Growth, Ticket};
-use crate::superblock::{BadSuper, FileKind, SLOT, ScrubMark, Superblock, file_header};
-use crate::table::{Copy, OverIndex};
+use crate::superblock::{BadSuper, FileKind, SLOT, ScrubProgress, Superblock, file_header};
+use crate::table::{OverlayIndex, Replica};
 use host::buffer::AlignedBuf;
-use host::disk::{DiskDone, DiskError, DiskOp, FileId, Folder, Ring};
+use host::disk::{Directory, DiskDone, DiskError, DiskOp, FileId, Ring};
 use journal::{JOURNAL_DATA_START, RingEntry, SharedLog, Space, Start};
-use replica::copy::{CopyState, ServerState};
 use replica::lineage::{Lineage, is_tracked};
+use replica::state::{ReplicaState, ServerState};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use types::{BLOCK, BootVerifier, ChunkId, CopyId, UNIT};
+use types::{BLOCK, BootVerifier, ChunkId, ReplicaId, UNIT};
 
 /// The results of recovery.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OpenReport {
     /// The number of replicas in the store.
-    pub copies: usize,
+    pub replicas: usize,
     /// The number of records replayed from the journal and the shared ring.
     pub replayed: u64,
     /// The number of replayed records that were only in the shared ring.
     pub from_ring: u64,
     /// Replicas that were found corrupt and marked unclean.
-    pub damaged: Vec<ChunkId>,
+    pub corrupt: Vec<ChunkId>,
     /// Replicas whose replay stopped before their last journal record, as happens with a torn tail.
-    pub cut: Vec<ChunkId>,
+    pub truncated: Vec<ChunkId>,
     /// The total number of unclean replicas.
     pub unclean: usize,
     /// Volatile memory that may have held acknowledged writes was lost, so every replica was marked unclean.
     pub memory_lost: bool,
     /// A leaf or a durable part of the journal is unreadable, so unknown replicas may have been lost. The server must
     /// register as it does after a loss of memory.
-    pub copies_lost: bool,
+    pub replicas_lost: bool,
     /// The number of times the store has been opened.
-    pub life: u32,
+    pub open_count: u32,
     /// Log messages that describe what recovery found.
     pub events: Vec<String>,
 }
 
 /// Creates a store in an empty directory. Errors: `NotEmpty`, `Config`, `Disk`.
-pub fn format(dir: &mut dyn Folder, config: &StoreConfig) -> Result<(), StoreError> {
+pub fn format(dir: &mut dyn Directory, config: &StoreConfig) -> Result<(), StoreError> {
     let geometry = Geometry::new(config)?;
     let existing: Vec<String> = dir.list()?.into_iter().map(|f| f.0).collect();
     if !existing.is_empty() {
@@ -69,31 +69,31 @@ pub fn format(dir: &mut dyn Folder, config: &StoreConfig) -> Result<(), StoreErr
         cs: config.cs,
         generation: 1,
         covered: 0,
-        replay: Start { pos: 0, seq: 1, record: 1, life: 0 },
+        replay: Start { pos: 0, seq: 1, record: 1, open_count: 0 },
         boot: BootVerifier::NONE,
         ring: 0,
         clean: true,
-        life: 0,
+        open_count: 0,
         segments: 1,
         bitmap_slot: 0,
         bitmap_len: bitmap.len() as u32,
         bitmap_crc: checksum::crc32c(&bitmap),
-        scrub: ScrubMark::default(),
+        scrub: ScrubProgress::default(),
         journal_number: 0,
-        journal_life: 0,
+        journal_open_count: 0,
         geometry,
     };
     // Write the superblock last, so that a partly formatted directory is not recognized as a store.
     let f = dir.create("super", 2 * SLOT as u64)?;
-    dir.write(f, super_at(1), &sb.encode())?;
+    dir.write(f, superblock_offset(1), &sb.encode())?;
     dir.flush(f)?;
     Ok(())
 }
 
-pub(crate) fn read_super(dir: &mut dyn Folder) -> Result<(FileId, Superblock, Vec<String>), StoreError> {
+pub(crate) fn read_super(dir: &mut dyn Directory) -> Result<(FileId, Superblock, Vec<String>), StoreError> {
     let f = dir.open("super").map_err(|e| StoreError::Missing(e.detail))?;
     if dir.size(f)? < 2 * SLOT as u64 {
-        return Err(StoreError::Damaged("`super` is too short to hold two superblock slots".into()));
+        return Err(StoreError::CorruptMetadata("`super` is too short to hold two superblock slots".into()));
     }
     let mut events = Vec::new();
     let mut best: Option<Superblock> = None;
@@ -114,13 +114,13 @@ pub(crate) fn read_super(dir: &mut dyn Folder) -> Result<(FileId, Superblock, Ve
     if let Some(bits) = foreign {
         return Err(StoreError::Incompatible { bits });
     }
-    let best = best.ok_or_else(|| StoreError::Damaged("both superblocks are corrupt".into()))?;
+    let best = best.ok_or_else(|| StoreError::CorruptMetadata("both superblocks are corrupt".into()))?;
     Ok((f, best, events))
 }
 
 /// Opens the file `name` and validates its size and header. A corrupt header is rewritten.
 fn open_file(
-    dir: &mut dyn Folder,
+    dir: &mut dyn Directory,
     name: &str,
     size: u64,
     kind: FileKind,
@@ -136,9 +136,9 @@ fn open_file(
     let want = file_header(kind, n, sb.cluster, sb.cs);
     let b = dir.read(f, 0, SLOT)?;
     if b[..] != want[..] {
-        let c = checksum::around(&b, 4);
+        let c = checksum::crc32c_with_zeroed_field(&b, 4);
         if c.to_le_bytes() == b[4..8] {
-            return Err(StoreError::Damaged(format!("`{name}` belongs to another store")));
+            return Err(StoreError::CorruptMetadata(format!("`{name}` belongs to another store")));
         }
         events.push(format!("header of `{name}` was corrupt or missing and has been rewritten"));
         dir.write(f, 0, &want)?;
@@ -149,12 +149,12 @@ fn open_file(
 
 /// Writes and flushes a superblock. Rejects one that would not decode, so that a store that opens now also opens next
 /// time.
-pub(crate) fn write_super(dir: &mut dyn Folder, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
+pub(crate) fn write_super(dir: &mut dyn Directory, file: FileId, sb: &Superblock) -> Result<(), StoreError> {
     let data = sb.encode();
     if Superblock::decode(&data) != Ok(*sb) {
-        return Err(StoreError::Damaged("the superblock contains out-of-range values".into()));
+        return Err(StoreError::CorruptMetadata("the superblock contains out-of-range values".into()));
     }
-    dir.write(file, super_at(sb.generation), &data)?;
+    dir.write(file, superblock_offset(sb.generation), &data)?;
     Ok(dir.flush(file)?)
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn write_super(dir: &mut dyn Folder, file: FileId, sb: &Superblock) -
 ///
 /// Errors: `Missing`, `CorruptMetadata`, `Journal`, `WrongCluster`, `WrongServer`, `Incompatible`, `NoSpace`, `Disk`.
 pub fn open(
-    dir: &mut dyn Folder,
+    dir: &mut dyn Directory,
     ring: Option<Box<dyn Ring>>,
     options: OpenOptions,
 ) -> Result<(ChunkStore, OpenReport), StoreError> {
@@ -201,9 +201,9 @@ pub fn open(
     }
     // Increment the open count before any other write, so that new journal batches can be distinguished from existing
     // ones.
-    let sb = Superblock { generation: found.generation + 1, life: found.life + 1, ..found };
+    let sb = Superblock { generation: found.generation + 1, open_count: found.open_count + 1, ..found };
     write_super(dir, super_file, &sb)?;
-    report.life = sb.life;
+    report.open_count = sb.open_count;
 
     // The ring is valid only if the previous process wrote it and the host has not rebooted since.
     let (mut spare, mut log, mut entries, mut written) = (None, None, Vec::<RingEntry>::new(), 0);
@@ -232,30 +232,30 @@ pub fn open(
         geo,
         superblock: sb,
         files: Files { superblock: super_file, journal: journal_file, maps, segs },
-        copies: BTreeMap::new(),
+        replicas: BTreeMap::new(),
         server: ServerState::default(),
         lineage: Lineage::default(),
         alloc: Alloc::default(),
         leaves: Leaves::default(),
-        over: OverIndex::default(),
+        over: OverlayIndex::default(),
         cache: Cache::new(options.cache_bytes),
         zeros: AlignedBuf::zeroed(UNIT as usize).freeze(),
         zero_crc: checksum::crc32c(&[0; BLOCK as usize]),
         ring: None,
         space: Space { size: geo.journal_bytes, tail: sb.replay.pos, head: sb.replay.pos },
         next_seq: sb.replay.seq,
-        born: sb.replay.pos,
+        head_at_open: sb.replay.pos,
         next_idx: sb.covered + 1,
         batches: VecDeque::new(),
         queue: VecDeque::new(),
         batches_held: false,
-        promised: 0,
+        journal_reserved: 0,
         writing: 0,
         journaled: sb.covered,
-        flight: BTreeMap::new(),
-        flight_idx: BTreeSet::new(),
+        unit_writes: BTreeMap::new(),
+        unit_write_records: BTreeSet::new(),
         durable: sb.covered,
-        claim: u64::MAX,
+        durable_limit: u64::MAX,
         dirty_segs: BTreeSet::new(),
         merged_segs: BTreeSet::new(),
         round_left: 0,
@@ -264,10 +264,10 @@ pub fn open(
         rounds_done: 0,
         round_forced: false,
         durable_wanted: 0,
-        hard: BTreeMap::new(),
-        paced: VecDeque::new(),
-        soft: BTreeMap::new(),
-        lagging: VecDeque::new(),
+        durable_waiters: BTreeMap::new(),
+        throttled: VecDeque::new(),
+        crash_safe_waiters: BTreeMap::new(),
+        journal_waiters: VecDeque::new(),
         gathers: BTreeMap::new(),
         next_gather: 1,
         jobs: BTreeMap::new(),
@@ -283,14 +283,14 @@ pub fn open(
         committing: Vec::new(),
         quarantined: 0,
         starved: false,
-        growth_owed: false,
+        growth_requested: false,
         withheld: false,
         disk_exhausted: false,
-        limbo: VecDeque::new(),
+        deferred_frees: VecDeque::new(),
         growth: Growth::Idle,
         spare_map: None,
-        moved_away: BTreeSet::new(),
-        unread: BTreeSet::new(),
+        to_relocate: BTreeSet::new(),
+        unreadable_units: BTreeSet::new(),
         scrub: sb.scrub,
         pending: BTreeMap::new(),
         next_tag: 1,
@@ -298,14 +298,14 @@ pub fn open(
     };
     store.leaves.grow(0..leaf_count(&geo, segments));
     for n in 0..segments {
-        store.alloc.give(n * geo.segment_blocks + 1, geo.data_blocks());
+        store.alloc.release(n * geo.segment_blocks + 1, geo.data_blocks());
     }
     store.load_leaves(dir, &mut report)?;
     store.replay(dir, entries, written, &mut report)?;
-    if report.memory_lost || report.copies_lost {
-        let all: Vec<ChunkId> = store.copies.keys().copied().collect();
+    if report.memory_lost || report.replicas_lost {
+        let all: Vec<ChunkId> = store.replicas.keys().copied().collect();
         for c in all {
-            store.mark_unclean(c, report.copies_lost);
+            store.mark_unclean(c, report.replicas_lost);
         }
     }
     if !options.rules.marks_before_memory {
@@ -318,12 +318,12 @@ pub fn open(
         store.lineage.begin(options.incarnation);
         store.dirty_states.insert(ChunkId::NONE);
     }
-    store.settle_start(dir, &mut report)?;
-    store.claim = u64::MAX;
+    store.checkpoint_after_replay(dir, &mut report)?;
+    store.durable_limit = u64::MAX;
 
     // The unclean marks, truncations and replayed records are now durable. Only now may the superblock record the new
     // boot verifier and ring.
-    let (next, open_count) = (store.next_idx, sb.life);
+    let (next, open_count) = (store.next_idx, sb.open_count);
     store.ring = match (log, spare) {
         (Some(mut l), _) => {
             l.reset(next, open_count);
@@ -348,7 +348,7 @@ pub fn open(
     // torn batches could become valid again if a new torn batch happened to supply its missing sectors.
     let mut replay = store.superblock.replay;
     if replay.pos == store.space.head {
-        replay.life = open_count;
+        replay.open_count = open_count;
     }
     for _ in 0..2 {
         let sb = Superblock {
@@ -362,15 +362,16 @@ pub fn open(
         write_super(dir, super_file, &sb)?;
         store.superblock = sb;
     }
-    report.copies = store.copies.len();
-    report.unclean = store.copies.values().filter(|c| c.state.unclean).count();
+    report.replicas = store.replicas.len();
+    report.unclean = store.replicas.values().filter(|c| c.state.unclean).count();
     Ok((store, report))
 }
 
 /// Derives a ring id that differs between stores, boots and opens without using randomness.
 fn ring_id(sb: &Superblock, boot: BootVerifier) -> u64 {
     let mut h = 0xcbf2_9ce4_8422_2325u64;
-    let words = [sb.cluster.0 as u64, (sb.cluster.0 >> 64) as u64, u64::from(sb.cs.0), boot.0, u64::from(sb.life)];
+    let words =
+        [sb.cluster.0 as u64, (sb.cluster.0 >> 64) as u64, u64::from(sb.cs.0), boot.0, u64::from(sb.open_count)];
     for w in words {
         h = (h ^ w).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
     }
@@ -380,7 +381,7 @@ fn ring_id(sb: &Superblock, boot: BootVerifier) -> u64 {
 impl ChunkStore {
     /// Marks a replica as untrusted. With `corrupt`, its stored state is untrusted too.
     pub(crate) fn mark_unclean(&mut self, chunk: ChunkId, corrupt: bool) {
-        let Some(c) = self.copies.get_mut(&chunk) else { return };
+        let Some(c) = self.replicas.get_mut(&chunk) else { return };
         if !c.state.unclean || corrupt && !c.state.damaged {
             c.state.unclean = true;
             c.state.damaged |= corrupt;
@@ -388,19 +389,19 @@ impl ChunkStore {
         }
     }
     /// Marks a replica as corrupt and adds it to the report.
-    pub(crate) fn damage(&mut self, chunk: ChunkId, why: String, report: &mut OpenReport) {
+    pub(crate) fn mark_corrupt(&mut self, chunk: ChunkId, why: String, report: &mut OpenReport) {
         report.events.push(format!("chunk {chunk}: {why}; marking the replica unclean"));
-        if !report.damaged.contains(&chunk) {
-            report.damaged.push(chunk);
+        if !report.corrupt.contains(&chunk) {
+            report.corrupt.push(chunk);
         }
         self.mark_unclean(chunk, true);
     }
 
-    fn load_leaves(&mut self, dir: &mut dyn Folder, report: &mut OpenReport) -> Result<(), StoreError> {
+    fn load_leaves(&mut self, dir: &mut dyn Directory, report: &mut OpenReport) -> Result<(), StoreError> {
         let sb = self.superblock;
         let bitmap = dir.read(self.files.maps[0], self.geo.bitmap_at(sb.bitmap_slot), sb.bitmap_len as usize)?;
         if checksum::crc32c(&bitmap) != sb.bitmap_crc {
-            return Err(StoreError::Damaged("the bitmap of live leaves does not match its checksum".into()));
+            return Err(StoreError::CorruptMetadata("the bitmap of live leaves does not match its checksum".into()));
         }
         let count = leaf_count(&self.geo, self.files.segs.len() as u32);
         let live = |n: u32| bitmap.get(n as usize / 8).is_some_and(|b| b >> (n % 8) & 1 == 1);
@@ -414,7 +415,7 @@ impl ChunkStore {
             };
             match decoded {
                 Ok((generation, found)) if generation <= sb.generation => {
-                    self.leaves.loaded(n, found.iter().map(|(k, v)| (*k, v.len() as u16)).collect());
+                    self.leaves.add_loaded(n, found.iter().map(|(k, v)| (*k, v.len() as u16)).collect());
                     items.extend(found);
                 }
                 other => {
@@ -422,8 +423,8 @@ impl ChunkStore {
                     report.events.push(format!(
                         "map leaf {n} is corrupt ({why}); the replicas it describes are unclean or lost"
                     ));
-                    report.copies_lost = true;
-                    self.leaves.lost(n);
+                    report.replicas_lost = true;
+                    self.leaves.add_corrupt(n);
                 }
             }
         }
@@ -441,7 +442,7 @@ impl ChunkStore {
                     }
                     None => {
                         report.events.push("the stored server state is corrupt".into());
-                        report.copies_lost = true;
+                        report.replicas_lost = true;
                     }
                 }
                 continue;
@@ -451,12 +452,12 @@ impl ChunkStore {
             let mut bad = None;
             let expected = match item {
                 Some(i) => {
-                    self.copies.insert(chunk, Copy::new(i.state));
+                    self.replicas.insert(chunk, Replica::new(i.state));
                     i.parts
                 }
                 None => {
                     bad = Some("the replica state is missing or corrupt");
-                    self.copies.insert(chunk, Copy::new(CopyState::new(chunk, CopyId::NONE)));
+                    self.replicas.insert(chunk, Replica::new(ReplicaState::new(chunk, ReplicaId::NONE)));
                     Vec::new()
                 }
             };
@@ -467,12 +468,12 @@ impl ChunkStore {
                 match leaf::decode_units(*part, v) {
                     Some(list) => {
                         for (n, u) in list {
-                            let ok = self.geo.valid(u.loc, u.len(), self.files.segs.len() as u32);
-                            if !ok || !self.alloc.take(u.loc, u.len()) {
+                            let ok = self.geo.is_valid_extent(u.loc, u.len(), self.files.segs.len() as u32);
+                            if !ok || !self.alloc.allocate_at(u.loc, u.len()) {
                                 bad = Some("the block map refers to invalid or overlapping extents");
                                 continue;
                             }
-                            let c = self.copies.get_mut(&chunk).expect("the replica was inserted above");
+                            let c = self.replicas.get_mut(&chunk).expect("the replica was inserted above");
                             c.units.insert(n, u);
                         }
                     }
@@ -480,7 +481,7 @@ impl ChunkStore {
                 }
             }
             if let Some(why) = bad {
-                self.damage(chunk, why.into(), report);
+                self.mark_corrupt(chunk, why.into(), report);
                 self.dirty_states.insert(chunk);
                 self.dirty_parts.extend(units.keys().map(|p| (chunk, *p)));
             }
@@ -489,7 +490,7 @@ impl ChunkStore {
     }
 
     /// Merges all replayed blocks into the data area and commits a checkpoint, using blocking I/O.
-    fn settle_start(&mut self, dir: &mut dyn Folder, report: &mut OpenReport) -> Result<(), StoreError> {
+    fn checkpoint_after_replay(&mut self, dir: &mut dyn Directory, report: &mut OpenReport) -> Result<(), StoreError> {
         let files = [&self.files.maps[..], &self.files.segs[..], &[self.files.journal]].concat();
         for f in files {
             dir.flush(f)?;
@@ -504,15 +505,15 @@ impl ChunkStore {
             if !may_grow || !self.add_segment(dir)? {
                 // Blocks for which no free extent exists stay in the journal, and later checkpoints retry them. That is
                 // unsafe after a truncation, because the next replay would treat the dropped records as valid.
-                if report.cut.is_empty() {
+                if report.truncated.is_empty() {
                     report.events.push(format!("no free extent of {stuck} blocks; some blocks stay in the journal"));
                     break;
                 }
-                return Err(StoreError::NoSpace { need: u64::from(stuck), free: self.alloc.free(), coming: 0 });
+                return Err(StoreError::NoSpace { need: u64::from(stuck), free: self.alloc.free_blocks(), coming: 0 });
             }
         }
         let idle = self.batches.is_empty() && self.queue.is_empty();
-        if idle && self.dirty_states.is_empty() && self.dirty_parts.is_empty() && !self.leaves.damaged() {
+        if idle && self.dirty_states.is_empty() && self.dirty_parts.is_empty() && !self.leaves.has_corrupt() {
             return Ok(());
         }
         // Defer growth until the store is serving requests, so that a full disk cannot prevent it from opening.
@@ -538,7 +539,7 @@ impl ChunkStore {
 
     /// Adds one segment to the data area, using blocking I/O. Returns false if the disk is full, which must not prevent
     /// startup.
-    fn add_segment(&mut self, dir: &mut dyn Folder) -> Result<bool, StoreError> {
+    fn add_segment(&mut self, dir: &mut dyn Directory) -> Result<bool, StoreError> {
         let n = self.files.segs.len() as u32;
         let mut create = |name: &str, size| match dir.create(name, size) {
             Err(e) if e.kind == host::disk::DiskErrorKind::Full => Ok(None),
@@ -562,16 +563,16 @@ impl ChunkStore {
     fn reserve_replayed(&mut self) -> u32 {
         let mut wants: Vec<(u32, ChunkId, u32)> = Vec::new();
         for (chunk, unit) in &self.over.units {
-            let Some(c) = self.copies.get(chunk) else { continue };
-            let want = c.wanted(*unit);
-            if want != c.base(*unit) && !c.reserved.contains_key(unit) {
+            let Some(c) = self.replicas.get(chunk) else { continue };
+            let want = c.needed_mask(*unit);
+            if want != c.base_mask(*unit) && !c.reserved.contains_key(unit) {
                 wants.push((want.count_ones(), *chunk, *unit));
             }
         }
         wants.sort_unstable_by(|a, b| b.cmp(a));
         for (len, chunk, unit) in wants {
-            let Some(loc) = self.alloc.get(len) else { return len };
-            if let Some(c) = self.copies.get_mut(&chunk) {
+            let Some(loc) = self.alloc.allocate(len) else { return len };
+            if let Some(c) = self.replicas.get_mut(&chunk) {
                 c.reserved.insert(unit, (loc, len));
             }
         }
@@ -580,7 +581,7 @@ impl ChunkStore {
 }
 
 /// Executes one disk operation synchronously.
-fn run(dir: &mut dyn Folder, op: DiskOp) -> DiskDone {
+fn run(dir: &mut dyn Directory, op: DiskOp) -> DiskDone {
     let done = match op {
         DiskOp::Read { file, offset, len } => dir.read(file, offset, len as usize).map(DiskDone::Data),
         DiskOp::Write { file, mut offset, data } => data

@@ -1,11 +1,11 @@
 //! The read path: assembles blocks from the overlay, in-flight units, the cache, the data area and the journal.
 
 use crate::error::StoreError;
-use crate::inspect::Inspection;
+use crate::metadata_scrub::StructureCheck;
 use crate::record::BLOCKS_MAX;
+use crate::scrub::ScrubRequest;
 use crate::store::{ChunkStore, Done, Effects, Pending, Ticket};
-use crate::structure::StructureCheck;
-use crate::table::{Copy, Held};
+use crate::table::{OverlayContent, Replica};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
 use host::disk::{DiskError, DiskOp, FileId};
@@ -35,8 +35,8 @@ pub(crate) enum Source {
 pub(crate) enum Purpose {
     Read { ticket: Ticket, chunk: ChunkId, offset: u32, crcs: Vec<u32>, verify: bool },
     Merge { job: u64 },
-    Inspect(Inspection),
-    Structures(StructureCheck),
+    Scrub(ScrubRequest),
+    MetadataScrub(StructureCheck),
 }
 
 /// A set of reads whose results are assembled together. Gathers are numbered in start order, and space that a gather
@@ -53,8 +53,8 @@ impl Gather {
     pub fn ticket(&self) -> Option<Ticket> {
         match &self.purpose {
             Purpose::Read { ticket, .. } => Some(*ticket),
-            Purpose::Inspect(i) => Some(i.ticket()),
-            Purpose::Structures(c) => Some(c.ticket()),
+            Purpose::Scrub(i) => Some(i.ticket()),
+            Purpose::MetadataScrub(c) => Some(c.ticket()),
             Purpose::Merge { .. } => None,
         }
     }
@@ -75,8 +75,8 @@ impl ChunkStore {
         verify: bool,
         fx: &mut Effects,
     ) -> Result<(), StoreError> {
-        self.usable()?;
-        let replica = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
+        self.check_usable()?;
+        let replica = self.replicas.get(&chunk).ok_or(StoreError::NoReplica(chunk))?;
         let end = u64::from(offset) + u64::from(len);
         if !offset.is_multiple_of(BLOCK)
             || !len.is_multiple_of(BLOCK)
@@ -91,24 +91,30 @@ impl ChunkStore {
         for u in first / BLOCKS_PER_UNIT..(first + count).div_ceil(BLOCKS_PER_UNIT) {
             let a = first.max(u * BLOCKS_PER_UNIT);
             let b = (first + count).min((u + 1) * BLOCKS_PER_UNIT);
-            self.sources(replica, u, (a..b).map(|x| x % BLOCKS_PER_UNIT), &mut sources, &mut crcs);
+            self.collect_sources(replica, u, (a..b).map(|x| x % BLOCKS_PER_UNIT), &mut sources, &mut crcs);
         }
         self.gather(sources, Purpose::Read { ticket, chunk, offset, crcs, verify }, fx);
         Ok(())
     }
 
     /// Reads data and checksums synchronously, for tools and tests. Errors: `NoReplica`, `Disk`.
-    pub fn read_now(
+    pub fn read_blocking(
         &self,
-        dir: &mut dyn host::disk::Folder,
+        dir: &mut dyn host::disk::Directory,
         chunk: ChunkId,
         offset: u32,
         len: u32,
     ) -> Result<(Bytes, Vec<u32>), StoreError> {
-        let replica = self.copies.get(&chunk).ok_or(StoreError::NoCopy(chunk))?;
+        let replica = self.replicas.get(&chunk).ok_or(StoreError::NoReplica(chunk))?;
         let (mut crcs, mut sources) = (Vec::new(), Vec::new());
         for b in offset / BLOCK..(offset + len) / BLOCK {
-            self.sources(replica, b / BLOCKS_PER_UNIT, [b % BLOCKS_PER_UNIT].into_iter(), &mut sources, &mut crcs);
+            self.collect_sources(
+                replica,
+                b / BLOCKS_PER_UNIT,
+                [b % BLOCKS_PER_UNIT].into_iter(),
+                &mut sources,
+                &mut crcs,
+            );
         }
         let mut out = AlignedBuf::zeroed(len as usize);
         let mut at = 0;
@@ -120,7 +126,7 @@ impl ChunkStore {
                     continue;
                 }
                 Source::Disk { loc, count } => {
-                    let (seg, offset) = self.geo.place(loc);
+                    let (seg, offset) = self.geo.locate(loc);
                     dir.read(self.files.segs[seg], offset, (count * BLOCK) as usize)?
                 }
                 Source::Journal { pos, count } => {
@@ -135,28 +141,30 @@ impl ChunkStore {
     }
 
     /// Appends the sources of `blocks` of `unit` to `out`, and their checksums to `crcs`.
-    pub(crate) fn sources(
+    pub(crate) fn collect_sources(
         &self,
-        replica: &Copy,
+        replica: &Replica,
         unit: u32,
         blocks: impl Iterator<Item = u32>,
         out: &mut Vec<Source>,
         crcs: &mut Vec<u32>,
     ) {
         let u = replica.units.get(&unit);
-        let over = replica.over_unit(unit).next().is_some();
-        let in_flight = replica.flying.get(&unit);
+        let over = replica.unit_overlay(unit).next().is_some();
+        let in_flight = replica.in_flight.get(&unit);
         for b in blocks {
             let o = if over { replica.overlay.get(&(unit * BLOCKS_PER_UNIT + b)) } else { None };
             let (src, crc) = match (o.map(|o| (&o.held, o.idx)), u.and_then(|u| u.at(b))) {
-                (Some((Held::Data { crc, mem: Some(m), .. }, _)), _) => (Source::Mem(m.clone()), *crc),
-                (Some((Held::Data { crc, nth, mem: None }, idx)), _) => {
+                (Some((OverlayContent::Data { crc, mem: Some(m), .. }, _)), _) => (Source::Mem(m.clone()), *crc),
+                (Some((OverlayContent::Data { crc, nth, mem: None }, idx)), _) => {
                     let pos = self
                         .journal_pos(idx, *nth)
                         .expect("a block is evicted from memory only after its journal write");
                     (Source::Journal { pos, count: 1 }, *crc)
                 }
-                (Some((Held::Zero | Held::Bad, _)), _) | (None, None) => (Source::Zero(1), self.zero_crc),
+                (Some((OverlayContent::Zero | OverlayContent::Bad, _)), _) | (None, None) => {
+                    (Source::Zero(1), self.zero_crc)
+                }
                 (None, Some(loc)) => {
                     let crc = u.map_or(0, |u| u.crcs[b as usize]);
                     match in_flight {
@@ -169,17 +177,17 @@ impl ChunkStore {
                 }
             };
             crcs.push(crc);
-            if !out.last_mut().is_some_and(|last| self.joins(last, &src)) {
+            if !out.last_mut().is_some_and(|last| self.try_coalesce(last, &src)) {
                 out.push(src);
             }
         }
     }
     /// Extends `last` by the single block `next` if one read can fetch both. Returns true if it did.
-    pub(crate) fn joins(&self, last: &mut Source, next: &Source) -> bool {
+    pub(crate) fn try_coalesce(&self, last: &mut Source, next: &Source) -> bool {
         match (last, next) {
             (Source::Zero(n), Source::Zero(_)) => *n += 1,
             (Source::Disk { loc: l, count }, Source::Disk { loc, .. })
-                if *l + *count == *loc && self.geo.place(*l).0 == self.geo.place(*loc).0 =>
+                if *l + *count == *loc && self.geo.locate(*l).0 == self.geo.locate(*loc).0 =>
             {
                 *count += 1
             }
@@ -227,7 +235,7 @@ impl ChunkStore {
                         g.locs.push(None);
                         continue;
                     }
-                    let (seg, offset) = self.geo.place(loc);
+                    let (seg, offset) = self.geo.locate(loc);
                     (self.files.segs[seg], offset, count, Some(loc))
                 }
                 Source::Journal { pos, count } => (self.files.journal, self.space.offset(pos), count, None),
@@ -242,7 +250,7 @@ impl ChunkStore {
         let ready = g.left == 0;
         self.gathers.insert(id, g);
         if ready {
-            self.gathered(id, fx);
+            self.finish_gather(id, fx);
         }
     }
 
@@ -260,17 +268,17 @@ impl ChunkStore {
             Err(e) => g.error = Some(e),
         }
         if g.left == 0 {
-            self.gathered(id, fx);
+            self.finish_gather(id, fx);
         }
     }
 
-    fn gathered(&mut self, id: u64, fx: &mut Effects) {
+    fn finish_gather(&mut self, id: u64, fx: &mut Effects) {
         let g = self.gathers.remove(&id).expect("the caller checked that the gather exists");
         match (g.purpose, g.error) {
             // Merges and scrubs detect read errors by the missing pieces.
             (Purpose::Merge { job }, _) => self.merge_read(job, g.pieces, fx),
-            (Purpose::Inspect(i), _) => self.inspected(i, g.pieces, fx),
-            (Purpose::Structures(c), _) => self.structures_read(c, g.pieces, fx),
+            (Purpose::Scrub(i), _) => self.finish_scrub(i, g.pieces, fx),
+            (Purpose::MetadataScrub(c), _) => self.finish_structure_check(c, g.pieces, fx),
             (Purpose::Read { ticket, chunk, .. }, Some(e)) => {
                 fx.done.push((ticket, Done::Failed(StoreError::ReadFailed { chunk, detail: e.detail })));
             }

@@ -1,11 +1,11 @@
 //! The record extension: the store-specific data that follows the write header in a journal record.
 
 use bytes::Bytes;
-use replica::copy::{CopyState, ServerState};
 use replica::ops::{OPS_MAX, Ops};
+use replica::state::{ReplicaState, ServerState};
 use serde::{Deserialize, Serialize};
 use types::{BLOCK, BLOCKS_PER_UNIT};
-use wire::{OpDone, WriteHeader, WriteKind, flags};
+use wire::{CompletedOp, WriteHeader, WriteKind, flags};
 
 /// A range of blocks that a patch overwrites.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Span {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Ext {
     /// The replica's new state.
-    pub state: Option<CopyState>,
+    pub state: Option<ReplicaState>,
     /// The record removes the replica.
     pub remove: bool,
     /// The server's new state.
@@ -65,7 +65,7 @@ pub(crate) struct Ext {
 
 /// Appends the shared-writer operations recorded in `state`, if any, to `bytes`. Versions that predate these operations
 /// reject a state that has them, but most replicas never have any.
-pub(crate) fn with_ops(bytes: Vec<u8>, state: &CopyState) -> Vec<u8> {
+pub(crate) fn with_ops(bytes: Vec<u8>, state: &ReplicaState) -> Vec<u8> {
     if state.ops.is_empty() {
         return bytes;
     }
@@ -73,15 +73,15 @@ pub(crate) fn with_ops(bytes: Vec<u8>, state: &CopyState) -> Vec<u8> {
 }
 /// Decodes the operation list that follows a state. Returns `None` if it is malformed or empty, since an empty list is
 /// never stored.
-fn ops_behind(rest: &[u8]) -> Option<Ops> {
-    match postcard::take_from_bytes::<Vec<OpDone>>(rest) {
-        Ok((list, [])) if !list.is_empty() && list.len() <= OPS_MAX => Some(Ops::told(&list)),
+fn decode_trailing_ops(rest: &[u8]) -> Option<Ops> {
+    match postcard::take_from_bytes::<Vec<CompletedOp>>(rest) {
+        Ok((list, [])) if !list.is_empty() && list.len() <= OPS_MAX => Some(Ops::from_list(&list)),
         _ => None,
     }
 }
 /// Decodes what [`with_ops`] appended, given all the bytes that follow the state. Returns `None` if they are corrupt.
 pub(crate) fn take_ops(rest: &[u8]) -> Option<Ops> {
-    if rest.is_empty() { Some(Ops::default()) } else { ops_behind(rest) }
+    if rest.is_empty() { Some(Ops::default()) } else { decode_trailing_ops(rest) }
 }
 
 /// Maximum number of blocks in a chunk.
@@ -96,7 +96,7 @@ impl Ext {
             let (mut e, rest) = postcard::take_from_bytes::<Ext>(bytes).map_err(|_| "extension")?;
             match (&mut e.state, rest.is_empty()) {
                 (_, true) => {}
-                (Some(s), false) => s.ops = ops_behind(rest).ok_or("extension length")?,
+                (Some(s), false) => s.ops = decode_trailing_ops(rest).ok_or("extension length")?,
                 (None, false) => return Err("extension length"),
             }
             e
@@ -112,7 +112,7 @@ impl Ext {
             WriteKind::Server if e.server.is_none() => return Err("extension for a server record"),
             WriteKind::State | WriteKind::Server => {}
         }
-        if h.has(flags::REDIRECTED) == e.redirects.is_empty() {
+        if h.has_flag(flags::REDIRECTED) == e.redirects.is_empty() {
             return Err("redirected flag");
         }
         let mut last = 0;

@@ -9,17 +9,17 @@ use crate::accept::InlineBlocks;
 use crate::error::StoreError;
 use crate::open::OpenReport;
 use crate::record::Ext;
-use crate::store::{BatchInfo, ChunkStore, Rec};
-use crate::table::{Copy, Held, Over};
+use crate::store::{BatchInfo, ChunkStore, QueuedRecord};
+use crate::table::{OverlayContent, OverlayEntry, Replica};
 use bytes::Bytes;
-use host::disk::Folder;
+use host::disk::Directory;
 use journal::{RecordHead, RingEntry, read_at, scan};
 use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId, Seq, UNIT};
 use wire::WriteKind;
 
 /// The truncated chunks, each with the sequence number of its first dropped record.
-type Cuts = BTreeMap<ChunkId, Seq>;
+type Truncations = BTreeMap<ChunkId, Seq>;
 
 /// Splits a record's checksums into those of its inline blocks and those of each redirected unit.
 fn split_crcs(ext: &Ext, crcs: &[u32]) -> (Vec<u32>, Vec<(u32, Vec<u32>)>) {
@@ -59,7 +59,7 @@ struct Item {
     head: RecordHead,
     ext: Result<Ext, &'static str>,
     /// The payload, if the record is only in the shared ring.
-    kept: Option<Bytes>,
+    ring_payload: Option<Bytes>,
     /// For each inline block, whether it fails its checksum.
     bad: Vec<bool>,
     /// Blocks of redirected units that fail their checksums, because they were never written or a merge has overwritten
@@ -72,7 +72,7 @@ struct Item {
 ///
 /// A stale block is not a fault if a later valid record of the chunk covers it, because merges overwrite units that the
 /// journal still refers to with blocks from durable records.
-fn faults(items: &[Item]) -> BTreeMap<ChunkId, (u64, String)> {
+fn find_faults(items: &[Item]) -> BTreeMap<ChunkId, (u64, String)> {
     let mut out: BTreeMap<ChunkId, (u64, String)> = BTreeMap::new();
     let mut by_chunk: BTreeMap<ChunkId, Vec<&Item>> = BTreeMap::new();
     for i in items {
@@ -105,7 +105,7 @@ impl ChunkStore {
     /// the host has not rebooted since. Fails only on disk errors.
     pub(crate) fn replay(
         &mut self,
-        dir: &mut dyn Folder,
+        dir: &mut dyn Directory,
         entries: Vec<RingEntry>,
         written: u64,
         report: &mut OpenReport,
@@ -120,9 +120,9 @@ impl ChunkStore {
                 "the journal refers to superblock generation {}, which is lost; marking all replicas unclean",
                 found.generation
             ));
-            report.copies_lost = true;
+            report.replicas_lost = true;
         }
-        (self.space.head, self.born) = (found.end.pos, found.end.pos);
+        (self.space.head, self.head_at_open) = (found.end.pos, found.end.pos);
         self.next_seq = found.end.seq;
         for b in &found.batches {
             self.batches.push_back(BatchInfo {
@@ -155,7 +155,7 @@ impl ChunkStore {
                     }
                     payload = e.payload;
                 }
-                items.push(self.inspect(dir, idx, r.head, payload, false)?);
+                items.push(self.verify_record(dir, idx, r.head, payload, false)?);
             }
         }
         let mut last = (found.end.record - 1).max(self.superblock.covered);
@@ -163,15 +163,15 @@ impl ChunkStore {
         if found.end.record > self.superblock.covered {
             while let Some(e) = ring.remove(&(last + 1)) {
                 last += 1;
-                items.push(self.inspect(dir, last, e.head, e.payload, true)?);
+                items.push(self.verify_record(dir, last, e.head, e.payload, true)?);
                 report.from_ring += 1;
             }
         }
         self.next_idx = last + 1;
         report.replayed = items.len() as u64;
-        let faults = faults(&items);
-        self.claim = faults.values().map(|f| f.0 - 1).min().unwrap_or(u64::MAX).max(durable);
-        let mut truncations = Cuts::new();
+        let faults = find_faults(&items);
+        self.durable_limit = faults.values().map(|f| f.0 - 1).min().unwrap_or(u64::MAX).max(durable);
+        let mut truncations = Truncations::new();
         for i in items {
             self.replay_record(i, durable, &faults, &mut truncations, report);
         }
@@ -182,47 +182,49 @@ impl ChunkStore {
                 found.end.record - 1,
                 found.stop
             ));
-            report.copies_lost = true;
+            report.replicas_lost = true;
             self.next_idx = self.next_idx.max(durable + 1);
             (self.journaled, self.durable) = (self.next_idx - 1, self.next_idx - 1);
         } else if ring.range(last + 1..).next().is_some() {
             report.events.push(
                 "records are missing between the journal and the shared ring; marking all replicas unclean".into(),
             );
-            report.copies_lost = true;
+            report.replicas_lost = true;
         }
-        self.bury_bad(report);
+        self.drop_corrupt_blocks(report);
         Ok(())
     }
 
     /// Drops blocks that are corrupt in the journal and marks their replicas corrupt. Reads of such a block return
     /// whatever the data area holds.
-    fn bury_bad(&mut self, report: &mut OpenReport) {
+    fn drop_corrupt_blocks(&mut self, report: &mut OpenReport) {
         let mut bad: Vec<(ChunkId, u32)> = Vec::new();
-        for (chunk, c) in &self.copies {
-            bad.extend(c.overlay.iter().filter(|(_, o)| matches!(o.held, Held::Bad)).map(|(b, _)| (*chunk, *b)));
+        for (chunk, c) in &self.replicas {
+            bad.extend(
+                c.overlay.iter().filter(|(_, o)| matches!(o.held, OverlayContent::Bad)).map(|(b, _)| (*chunk, *b)),
+            );
         }
         for (chunk, block) in bad {
-            if let Some(mut c) = self.copies.remove(&chunk) {
+            if let Some(mut c) = self.replicas.remove(&chunk) {
                 self.over.drop(&mut c, block);
-                self.copies.insert(chunk, c);
+                self.replicas.insert(chunk, c);
             }
             let at = u64::from(block) * u64::from(BLOCK);
-            self.damage(chunk, format!("the block at offset {at} is corrupt in the journal"), report);
+            self.mark_corrupt(chunk, format!("the block at offset {at} is corrupt in the journal"), report);
         }
     }
 
     /// Verifies a record's payload and redirected units against its checksums without changing the store.
-    fn inspect(
+    fn verify_record(
         &mut self,
-        dir: &mut dyn Folder,
+        dir: &mut dyn Directory,
         idx: u64,
         head: RecordHead,
         payload: Bytes,
         from_ring: bool,
     ) -> Result<Item, StoreError> {
         let mut item =
-            Item { idx, ext: decode(&head), head, kept: None, bad: Vec::new(), stale: Vec::new(), fault: None };
+            Item { idx, ext: decode(&head), head, ring_payload: None, bad: Vec::new(), stale: Vec::new(), fault: None };
         let ext = match &item.ext {
             Ok(ext) => ext,
             Err(e) => {
@@ -236,15 +238,15 @@ impl ChunkStore {
             item.fault = Some(format!("payload of record {idx} does not match its checksums"));
         }
         if from_ring {
-            item.kept = Some(payload);
+            item.ring_payload = Some(payload);
         }
         if idx > self.superblock.covered {
             for ((unit, _), (loc, crcs)) in ext.redirects.iter().zip(&units) {
-                if !self.geo.valid(*loc, BLOCKS_PER_UNIT, self.files.segs.len() as u32) {
+                if !self.geo.is_valid_extent(*loc, BLOCKS_PER_UNIT, self.files.segs.len() as u32) {
                     item.fault = Some(format!("record {idx} refers to a location outside the data area"));
                     break;
                 }
-                let (seg, offset) = self.geo.place(*loc);
+                let (seg, offset) = self.geo.locate(*loc);
                 let b = dir.read(self.files.segs[seg], offset, UNIT as usize)?;
                 let bad = bad_blocks(&b, crcs).into_iter().enumerate().filter(|x| x.1);
                 item.stale.extend(bad.map(|(i, _)| unit * BLOCKS_PER_UNIT + i as u32));
@@ -258,17 +260,17 @@ impl ChunkStore {
         item: Item,
         durable: u64,
         faults: &BTreeMap<ChunkId, (u64, String)>,
-        truncations: &mut Cuts,
+        truncations: &mut Truncations,
         report: &mut OpenReport,
     ) {
-        let Item { idx, head, ext: decoded, kept, bad, .. } = item;
+        let Item { idx, head, ext: decoded, ring_payload: kept, bad, .. } = item;
         let from_ring = kept.is_some();
         let chunk = head.header.chunk;
         if idx <= self.superblock.covered {
             if let Ok(ext) = decoded {
                 self.replay_overlay(chunk, idx, &ext, &head, &bad);
             } else {
-                self.damage(chunk, "a journal record is malformed".into(), report);
+                self.mark_corrupt(chunk, "a journal record is malformed".into(), report);
             }
             return;
         }
@@ -292,22 +294,22 @@ impl ChunkStore {
                 let seq = head.header.seq;
                 let cut = *truncations.entry(chunk).or_insert(seq);
                 if fresh {
-                    report.cut.push(chunk);
+                    report.truncated.push(chunk);
                     report.events.push(format!("chunk {chunk}: dropping journal records from {idx} on ({why})"));
                 }
-                if idx <= durable && !self.copies.contains_key(&chunk) && chunk.is_some() {
+                if idx <= durable && !self.replicas.contains_key(&chunk) && chunk.is_some() {
                     // The replica's creation was durable, so it must exist. Recreate it; it is marked corrupt below.
                     if let Some(s) = decoded.ok().and_then(|e| e.state).filter(|s| s.chunk == chunk) {
-                        self.copies.insert(chunk, Copy::new(s));
+                        self.replicas.insert(chunk, Replica::new(s));
                         self.dirty_states.insert(chunk);
                     } else {
-                        report.copies_lost = true;
+                        report.replicas_lost = true;
                     }
                 }
                 let below = |f: Seq| cut.is_some() && f >= cut;
-                let flushed = self.copies.get(&chunk).map_or(Seq(0), |c| c.state.flushed).max(head.header.flushed);
+                let flushed = self.replicas.get(&chunk).map_or(Seq(0), |c| c.state.flushed).max(head.header.flushed);
                 if idx <= durable || below(flushed) {
-                    self.damage(chunk, format!("record {idx} was durable but is corrupt"), report);
+                    self.mark_corrupt(chunk, format!("record {idx} was durable but is corrupt"), report);
                 }
                 Ext::default()
             }
@@ -328,14 +330,14 @@ impl ChunkStore {
                 pieces.clear();
             }
             debug_assert!(ext.redirects.len() <= head.crcs.len(), "an applied record has checksums for its redirects");
-            self.enqueue(Rec { idx, head, payload: pieces, cost: 0 });
+            self.enqueue(QueuedRecord { idx, head, payload: pieces, cost: 0 });
         }
     }
 
     /// Checks that the record is consistent with the current state, and allocates the space of its redirected units.
     fn admit(&mut self, idx: u64, head: &RecordHead, ext: &Ext) -> Result<(), String> {
         let h = &head.header;
-        let replica = self.copies.get(&h.chunk);
+        let replica = self.replicas.get(&h.chunk);
         match h.kind {
             WriteKind::Server => return Ok(()),
             WriteKind::State if !h.chunk.is_some() => return Ok(()),
@@ -360,9 +362,9 @@ impl ChunkStore {
             },
         }
         for (i, (_, loc)) in ext.redirects.iter().enumerate() {
-            if !self.alloc.take(*loc, BLOCKS_PER_UNIT) {
+            if !self.alloc.allocate_at(*loc, BLOCKS_PER_UNIT) {
                 for (_, loc) in &ext.redirects[..i] {
-                    self.alloc.give(*loc, BLOCKS_PER_UNIT);
+                    self.alloc.release(*loc, BLOCKS_PER_UNIT);
                 }
                 return Err(format!("record {idx} refers to space that is already allocated"));
             }
@@ -372,7 +374,7 @@ impl ChunkStore {
 
     /// Restores the journal-resident blocks of a record whose other effects are already in the leaves.
     fn replay_overlay(&mut self, chunk: ChunkId, idx: u64, ext: &Ext, head: &RecordHead, bad: &[bool]) {
-        let Some(mut c) = self.copies.remove(&chunk) else { return };
+        let Some(mut c) = self.replicas.remove(&chunk) else { return };
         if ext.remove {
             while let Some((&b, _)) = c.overlay.first_key_value() {
                 self.over.drop(&mut c, b);
@@ -391,17 +393,21 @@ impl ChunkStore {
                     let held = if s.data {
                         let i = nth as usize;
                         nth += 1;
-                        if bad[i] { Held::Bad } else { Held::Data { crc: inline[i], nth: nth - 1, mem: None } }
-                    } else if c.base(u) >> (block % BLOCKS_PER_UNIT) & 1 == 1 {
-                        Held::Zero
+                        if bad[i] {
+                            OverlayContent::Bad
+                        } else {
+                            OverlayContent::Data { crc: inline[i], nth: nth - 1, mem: None }
+                        }
+                    } else if c.base_mask(u) >> (block % BLOCKS_PER_UNIT) & 1 == 1 {
+                        OverlayContent::Zero
                     } else {
                         self.over.drop(&mut c, block);
                         continue;
                     };
-                    self.over.put(&mut c, block, Over { idx, held });
+                    self.over.put(&mut c, block, OverlayEntry { idx, held });
                 }
             }
         }
-        self.copies.insert(chunk, c);
+        self.replicas.insert(chunk, c);
     }
 }

@@ -19,9 +19,9 @@ marks::switches! {
         /// Journal space is released only after the superblock that makes its records obsolete is durable.
         journal_kept_for_super,
         /// A durable request is acknowledged only after the flush.
-        answer_after_flush,
+        ack_after_flush,
         /// Any other request is acknowledged only after its record is in the shared ring or the journal.
-        answer_after_ring,
+        ack_after_ring,
         /// The unclean marks for a loss of memory are durable before the superblock records the new boot verifier and
         /// ring.
         marks_before_memory,

@@ -5,20 +5,20 @@ use crate::cache::Cache;
 use crate::checkpoint::Checkpoint;
 use crate::config::{Geometry, OpenOptions};
 use crate::error::StoreError;
-use crate::inspect::BadBlock;
 use crate::leaf::{Key, Leaves};
 use crate::merge::Job;
+use crate::metadata_scrub::Structure;
 use crate::read::Gather;
-use crate::structure::Structure;
-use crate::superblock::{ScrubMark, Superblock};
-use crate::table::{Copy, OverIndex};
+use crate::scrub::BadBlock;
+use crate::superblock::{ScrubProgress, Superblock};
+use crate::table::{OverlayIndex, Replica};
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskOp, FileId, Tag};
 use journal::{RecordHead, SharedLog, Space};
-use replica::copy::{CopyState, ServerState, TRASHED};
+use replica::state::{ReplicaState, ServerState, TRASHED};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::ChunkId;
-use wire::CopyReq;
+use wire::ReplicaRequest;
 
 /// Identifies a request. The caller chooses it and gets it back in [`Effects::done`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -37,7 +37,7 @@ pub enum Done {
         crcs: Vec<u32>,
     },
     /// The result of scrubbing data blocks.
-    Inspected {
+    Scrubbed {
         /// The number of blocks checked.
         blocks: u32,
         /// The corrupt or unreadable blocks, in ascending order.
@@ -46,13 +46,13 @@ pub enum Done {
         from_memory: u32,
     },
     /// The result of scrubbing on-disk metadata.
-    Structures {
+    MetadataScrubbed {
         /// Names of the corrupt structures, which are rewritten from memory.
         bad: Vec<String>,
         /// Where the next check continues, or `None` if everything has been checked.
         next: Option<Structure>,
         /// A checkpoint interfered with the check, so the caller should repeat it.
-        again: bool,
+        retry: bool,
     },
     /// The request failed.
     Failed(StoreError),
@@ -66,7 +66,7 @@ pub struct Effects {
     /// Completed requests.
     pub done: Vec<(Ticket, Done)>,
     /// Units in which a merge hit an unreadable block, as (chunk, unit). The caller should scrub them.
-    pub doubts: Vec<(ChunkId, u32)>,
+    pub suspect_units: Vec<(ChunkId, u32)>,
 }
 
 /// Capacity and space usage, as accounted by the store.
@@ -99,7 +99,7 @@ pub(crate) struct Files {
 }
 
 /// A record that is queued for the journal.
-pub(crate) struct Rec {
+pub(crate) struct QueuedRecord {
     pub idx: u64,
     pub head: RecordHead,
     pub payload: Vec<Bytes>,
@@ -169,13 +169,13 @@ pub struct ChunkStore {
     pub(crate) geo: Geometry,
     pub(crate) superblock: Superblock,
     pub(crate) files: Files,
-    pub(crate) copies: BTreeMap<ChunkId, Copy>,
+    pub(crate) replicas: BTreeMap<ChunkId, Replica>,
     pub(crate) server: ServerState,
     /// Checkpoints store this after `server`. It is never journaled.
     pub(crate) lineage: replica::lineage::Lineage,
     pub(crate) alloc: Alloc,
     pub(crate) leaves: Leaves,
-    pub(crate) over: OverIndex,
+    pub(crate) over: OverlayIndex,
     pub(crate) cache: Cache,
     pub(crate) zeros: Bytes,
     pub(crate) zero_crc: u32,
@@ -185,25 +185,25 @@ pub struct ChunkStore {
     pub(crate) space: Space,
     pub(crate) next_seq: u64,
     /// The journal position of the first batch written since the store was opened.
-    pub(crate) born: u64,
+    pub(crate) head_at_open: u64,
     pub(crate) next_idx: u64,
     pub(crate) batches: VecDeque<BatchInfo>,
-    pub(crate) queue: VecDeque<Rec>,
+    pub(crate) queue: VecDeque<QueuedRecord>,
     /// While set, queued records are not formed into batches.
     pub(crate) batches_held: bool,
-    pub(crate) promised: u64,
+    pub(crate) journal_reserved: u64,
     pub(crate) writing: usize,
     /// The journal writes of all records up to this number have completed.
     pub(crate) journaled: u64,
     /// In-flight writes of redirected units: the number outstanding per (chunk, record), and the set of those records.
-    pub(crate) flight: BTreeMap<(ChunkId, u64), u32>,
-    pub(crate) flight_idx: BTreeSet<u64>,
+    pub(crate) unit_writes: BTreeMap<(ChunkId, u64), u32>,
+    pub(crate) unit_write_records: BTreeSet<u64>,
 
     // Durability and acknowledgements.
     pub(crate) durable: u64,
     /// The highest record number that a batch header may report as durable. During recovery, this excludes dropped
     /// records.
-    pub(crate) claim: u64,
+    pub(crate) durable_limit: u64,
     pub(crate) dirty_segs: BTreeSet<usize>,
     /// Segments that merges have written to. Only the checkpoint needs them flushed: until then the journal, which may
     /// be on a much faster device, holds the same blocks.
@@ -214,11 +214,11 @@ pub struct ChunkStore {
     pub(crate) rounds_done: u64,
     pub(crate) round_forced: bool,
     pub(crate) durable_wanted: u64,
-    pub(crate) hard: BTreeMap<(u64, Ticket), ()>,
+    pub(crate) durable_waiters: BTreeMap<(u64, Ticket), ()>,
     /// Acknowledgements that are waiting for checkpoint progress.
-    pub(crate) paced: VecDeque<crate::pace::Paced>,
-    pub(crate) soft: BTreeMap<(ChunkId, u64), Ticket>,
-    pub(crate) lagging: VecDeque<(u64, ChunkId)>,
+    pub(crate) throttled: VecDeque<crate::throttle::ThrottledAck>,
+    pub(crate) crash_safe_waiters: BTreeMap<(ChunkId, u64), Ticket>,
+    pub(crate) journal_waiters: VecDeque<(u64, ChunkId)>,
 
     // Reads and merges.
     pub(crate) gathers: BTreeMap<u64, Gather>,
@@ -242,21 +242,21 @@ pub struct ChunkStore {
     pub(crate) starved: bool,
     /// A write was rejected with the prospect of a new segment. There may still be much free space, but in extents that
     /// are too short.
-    pub(crate) growth_owed: bool,
+    pub(crate) growth_requested: bool,
     pub(crate) withheld: bool,
     /// See [`Self::set_disk_exhausted`].
     pub(crate) disk_exhausted: bool,
     /// Space freed by a committed checkpoint, which gathers numbered below n may still read: (n, extents, new journal
     /// tail).
-    pub(crate) limbo: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
+    pub(crate) deferred_frees: VecDeque<(u64, Vec<(u32, u32)>, u64)>,
     pub(crate) growth: Growth,
     /// The map file of a segment that could not be created because the disk was full. The next attempt reuses it.
     pub(crate) spare_map: Option<FileId>,
     /// Units whose location is no longer trusted. Their next merge moves them.
-    pub(crate) moved_away: BTreeSet<(ChunkId, u32)>,
+    pub(crate) to_relocate: BTreeSet<(ChunkId, u32)>,
     /// Units whose merge hit an unreadable block.
-    pub(crate) unread: BTreeSet<(ChunkId, u32)>,
-    pub(crate) scrub: ScrubMark,
+    pub(crate) unreadable_units: BTreeSet<(ChunkId, u32)>,
+    pub(crate) scrub: ScrubProgress,
 
     pub(crate) pending: BTreeMap<u64, Pending>,
     pub(crate) next_tag: u64,
@@ -265,22 +265,22 @@ pub struct ChunkStore {
 
 impl ChunkStore {
     /// Returns the state of the replica of `chunk`, unless it is in the trash.
-    pub fn copy(&self, chunk: ChunkId) -> Option<&CopyState> {
-        self.copies.get(&chunk).map(|c| &c.state).filter(|s| s.copy != TRASHED)
+    pub fn replica(&self, chunk: ChunkId) -> Option<&ReplicaState> {
+        self.replicas.get(&chunk).map(|c| &c.state).filter(|s| s.copy != TRASHED)
     }
     /// Returns the states of all replicas outside the trash, in chunk order.
-    pub fn copies(&self) -> impl Iterator<Item = &CopyState> {
-        self.copies_behind(ChunkId::NONE)
+    pub fn replicas(&self) -> impl Iterator<Item = &ReplicaState> {
+        self.replicas_after(ChunkId::NONE)
     }
     /// Returns the states of the replicas in the trash, in chunk order. They can be read and removed like any other
     /// replica.
-    pub fn trash(&self) -> impl Iterator<Item = &CopyState> {
-        self.copies.values().map(|c| &c.state).filter(|s| s.copy == TRASHED)
+    pub fn trash(&self) -> impl Iterator<Item = &ReplicaState> {
+        self.replicas.values().map(|c| &c.state).filter(|s| s.copy == TRASHED)
     }
     /// Like [`Self::replicas`], but only for chunk ids greater than `chunk`.
-    pub fn copies_behind(&self, chunk: ChunkId) -> impl Iterator<Item = &CopyState> {
+    pub fn replicas_after(&self, chunk: ChunkId) -> impl Iterator<Item = &ReplicaState> {
         let after = (std::ops::Bound::Excluded(chunk), std::ops::Bound::Unbounded);
-        self.copies.range(after).map(|(_, c)| &c.state).filter(|s| s.copy != TRASHED)
+        self.replicas.range(after).map(|(_, c)| &c.state).filter(|s| s.copy != TRASHED)
     }
     /// Returns the server-wide state.
     pub fn server(&self) -> &ServerState {
@@ -291,25 +291,25 @@ impl ChunkStore {
         let segs = self.files.segs.len() as u64;
         let capacity = segs * u64::from(self.geo.data_blocks());
         let (free, more) =
-            if self.withheld { (0, 0) } else { (self.alloc.free(), u64::from(self.geo.max_segments) - segs) };
+            if self.withheld { (0, 0) } else { (self.alloc.free_blocks(), u64::from(self.geo.max_segments) - segs) };
         Usage {
             capacity_blocks: capacity,
             allocated_blocks: capacity - free,
             free_blocks: free,
             quarantined_blocks: self.quarantined,
             growable_blocks: (self.geo.max_segments < 4096).then(|| more * u64::from(self.geo.data_blocks())),
-            journal_used: self.space.used() + self.promised,
+            journal_used: self.space.used() + self.journal_reserved,
             journal_size: self.space.size,
             journal_blocks: self.over.blocks(),
         }
     }
     /// Returns true if the journal is more than three quarters full. The caller should hold writes back, or they will
     /// soon be rejected with [`StoreError::Busy`].
-    pub fn busy(&self) -> bool {
-        (self.space.used() + self.promised) * 4 > self.space.size * 3
+    pub fn is_busy(&self) -> bool {
+        (self.space.used() + self.journal_reserved) * 4 > self.space.size * 3
     }
     /// Returns the reason if the store has failed.
-    pub fn failed(&self) -> Option<&str> {
+    pub fn failure(&self) -> Option<&str> {
         self.failed.as_deref()
     }
     /// Returns the operation that has been in flight longest.
@@ -317,11 +317,11 @@ impl ChunkStore {
         self.pending.keys().next().map(|t| Tag(*t))
     }
     /// Returns true if less than one segment is free or about to be freed, so the data area must grow soon.
-    pub fn cramped(&self) -> bool {
-        self.alloc.free() + self.quarantined < u64::from(self.geo.data_blocks())
+    pub fn is_low_on_space(&self) -> bool {
+        self.alloc.free_blocks() + self.quarantined < u64::from(self.geo.data_blocks())
     }
     /// Reports that the disk has `bytes` free. If that is enough for a segment, blocked growth is retried.
-    pub fn disk_has(&mut self, bytes: u64) {
+    pub fn report_disk_free(&mut self, bytes: u64) {
         let next = self.geo.segment_bytes() + self.geo.map_bytes(self.files.segs.len() as u32);
         if matches!(self.growth, Growth::Blocked) && bytes >= next {
             self.growth = Growth::Idle;
@@ -336,7 +336,7 @@ impl ChunkStore {
         self.pending.len()
     }
 
-    pub(crate) fn usable(&self) -> Result<(), StoreError> {
+    pub(crate) fn check_usable(&self) -> Result<(), StoreError> {
         if let Some(r) = &self.failed {
             return Err(StoreError::Failed(r.clone()));
         }
@@ -348,13 +348,13 @@ impl ChunkStore {
 
     /// Updates a replica's view information, `stable` and `flushed` from a request. The update is not journaled, only
     /// stored by the next checkpoint. Losing it is safe, because these values may lag as long as they lag together.
-    pub fn learn(&mut self, req: &CopyReq) {
-        let Some(c) = self.copies.get_mut(&req.chunk) else { return };
+    pub fn observe_request(&mut self, req: &ReplicaRequest) {
+        let Some(c) = self.replicas.get_mut(&req.chunk) else { return };
         let s = &mut c.state;
-        let before = (s.stable, s.flushed, s.ver, s.full, s.missed.is_some());
-        s.hear_view(req.ver, req.short);
-        s.learn(req.stable, req.flushed);
-        if before != (s.stable, s.flushed, s.ver, s.full, s.missed.is_some()) {
+        let before = (s.stable, s.flushed, s.ver, s.last_full_ver, s.missed.is_some());
+        s.observe_view(req.ver, req.degraded);
+        s.advance_watermarks(req.stable, req.flushed);
+        if before != (s.stable, s.flushed, s.ver, s.last_full_ver, s.missed.is_some()) {
             self.dirty_states.insert(req.chunk);
         }
     }
@@ -372,7 +372,7 @@ impl ChunkStore {
         match (p, done) {
             (Pending::Read { gather, slot }, DiskDone::Data(b)) => self.gather_part(gather, slot, Ok(b), fx),
             (Pending::Read { gather, slot }, DiskDone::Failed(e)) => self.gather_part(gather, slot, Err(e), fx),
-            (Pending::Create { map }, DiskDone::Created(id)) => self.created(map, id, fx),
+            (Pending::Create { map }, DiskDone::Created(id)) => self.file_created(map, id, fx),
             (Pending::Create { .. }, DiskDone::Failed(e)) => match e.kind {
                 host::disk::DiskErrorKind::Full => {
                     if let Growth::Segment(map) = std::mem::replace(&mut self.growth, Growth::Blocked) {
@@ -387,7 +387,7 @@ impl ChunkStore {
             }
             (Pending::Journal { seq }, DiskDone::Ok) => self.journal_written(seq, fx),
             (Pending::Data { chunk, idx, seg, units }, DiskDone::Ok) => self.data_written(chunk, idx, seg, units, fx),
-            (Pending::Flush, DiskDone::Ok) => self.flushed_one(fx),
+            (Pending::Flush, DiskDone::Ok) => self.flush_completed(fx),
             (Pending::Merge { job, seg }, DiskDone::Ok) => self.merge_written(job, seg),
             (Pending::Leaf | Pending::MapFlush | Pending::Super | Pending::SuperFlush, DiskDone::Ok) => {
                 self.checkpoint.left -= 1
@@ -410,14 +410,14 @@ impl ChunkStore {
             return;
         }
         self.form_batches(fx);
-        self.settle_limbo();
-        if (self.space.used() + self.promised) * 2 > self.space.size {
+        self.release_deferred_frees();
+        if (self.space.used() + self.journal_reserved) * 2 > self.space.size {
             self.checkpoint_wanted = true;
         }
         self.reclaim();
         self.step_checkpoint(fx);
-        self.step_pace(fx);
-        self.step_rounds(fx);
+        self.step_throttle(fx);
+        self.step_flush_rounds(fx);
         self.grow(fx);
     }
 
@@ -428,9 +428,9 @@ impl ChunkStore {
         }
         let failed = Done::Failed(StoreError::Failed(reason.clone()));
         self.failed = Some(reason);
-        let mut tickets: Vec<Ticket> = std::mem::take(&mut self.hard).into_keys().map(|k| k.1).collect();
-        tickets.extend(std::mem::take(&mut self.soft).into_values());
-        tickets.extend(self.paced.drain(..).map(|p| p.ticket));
+        let mut tickets: Vec<Ticket> = std::mem::take(&mut self.durable_waiters).into_keys().map(|k| k.1).collect();
+        tickets.extend(std::mem::take(&mut self.crash_safe_waiters).into_values());
+        tickets.extend(self.throttled.drain(..).map(|p| p.ticket));
         tickets.append(&mut self.checkpoint_tickets);
         tickets.append(&mut self.checkpoint.tickets);
         tickets.extend(self.stopping);
@@ -442,7 +442,7 @@ impl ChunkStore {
     /// without this the data area would grow with every overwrite.
     fn reclaim(&mut self) {
         let worth = u64::from(self.geo.segment_blocks) / 4;
-        if self.quarantined >= self.alloc.free().max(worth) && self.checkpoint.idle() {
+        if self.quarantined >= self.alloc.free_blocks().max(worth) && self.checkpoint.is_idle() {
             self.checkpoint_wanted = true;
         }
     }
@@ -452,18 +452,18 @@ impl ChunkStore {
         // Count quarantined space as available, unless writes have already run short. In that case, more is freed
         // between two checkpoints than the data area has to spare.
         let coming = if self.starved { 0 } else { self.quarantined };
-        let low = self.growth_owed || self.alloc.free() + coming < u64::from(self.geo.segment_blocks) / 2;
+        let low = self.growth_requested || self.alloc.free_blocks() + coming < u64::from(self.geo.segment_blocks) / 2;
         if matches!(self.growth, Growth::Idle) && low && n < self.segment_limit() && !self.stopped {
-            (self.starved, self.growth_owed) = (false, false);
+            (self.starved, self.growth_requested) = (false, false);
             self.growth = Growth::Map;
             if let Some(map) = self.spare_map.take() {
-                return self.created(true, map, fx);
+                return self.file_created(true, map, fx);
             }
             let op = DiskOp::Create { name: crate::config::map_name(n), size: self.geo.map_bytes(n) };
             self.submit(Pending::Create { map: true }, op, fx);
         }
     }
-    fn created(&mut self, is_map: bool, id: FileId, fx: &mut Effects) {
+    fn file_created(&mut self, is_map: bool, id: FileId, fx: &mut Effects) {
         use crate::superblock::{FileKind, file_header};
         let n = self.files.segs.len() as u32;
         let (cluster, cs) = (self.superblock.cluster, self.superblock.cs);
@@ -495,30 +495,30 @@ impl ChunkStore {
         self.files.maps.push(map);
         self.files.segs.push(seg);
         self.leaves.grow(n * self.geo.leaves()..(n + 1) * self.geo.leaves());
-        self.alloc.give(n * self.geo.segment_blocks + 1, self.geo.data_blocks());
+        self.alloc.release(n * self.geo.segment_blocks + 1, self.geo.data_blocks());
         // Have the next flush round and checkpoint flush the headers.
         self.dirty_segs.insert(n as usize);
         self.checkpoint.dirty_maps.insert(n as usize);
     }
 
     /// Quarantines an extent until no committed leaf refers to it.
-    pub(crate) fn put_aside(&mut self, loc: u32, len: u32) {
+    pub(crate) fn quarantine_extent(&mut self, loc: u32, len: u32) {
         if !self.options.rules.named_space_kept {
-            self.cache.forget(loc, len);
-            return self.alloc.give(loc, len);
+            self.cache.invalidate(loc, len);
+            return self.alloc.release(loc, len);
         }
         self.quarantine.push((loc, len));
         self.quarantined += u64::from(len);
-        self.cache.forget(loc, len);
+        self.cache.invalidate(loc, len);
     }
     /// Frees the extents and journal space that no in-flight read can access any more.
-    pub(crate) fn settle_limbo(&mut self) {
+    pub(crate) fn release_deferred_frees(&mut self) {
         let oldest = self.gathers.keys().next().copied().unwrap_or(self.next_gather);
-        while self.limbo.front().is_some_and(|l| l.0 <= oldest) {
-            let (_, runs, tail) = self.limbo.pop_front().expect("the loop condition checked the front entry");
+        while self.deferred_frees.front().is_some_and(|l| l.0 <= oldest) {
+            let (_, runs, tail) = self.deferred_frees.pop_front().expect("the loop condition checked the front entry");
             for (loc, len) in runs {
                 self.quarantined -= u64::from(len);
-                self.alloc.give(loc, len);
+                self.alloc.release(loc, len);
             }
             self.space.tail = self.space.tail.max(tail);
             while self.batches.front().is_some_and(|b| b.pos < tail) {

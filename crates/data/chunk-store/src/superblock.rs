@@ -1,7 +1,7 @@
 //! The superblock: two 4 KiB slots that are written alternately. The valid slot with the higher generation is current.
 
 use crate::config::Geometry;
-use journal::{NUMBERS_END, Start};
+use journal::{COUNTER_LIMIT, Start};
 use types::{BootVerifier, ChunkId, ClusterId, CsId};
 use zerocopy::little_endian::{U16, U32, U64, U128};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -13,9 +13,9 @@ const FILE_MAGIC: u32 = 0x4c46_5350; // "PSFL"
 /// The format version that this build writes.
 pub(crate) const FORMAT: u16 = 1;
 /// Feature bit: the journal created at format time has been replaced.
-const LATER_JOURNAL: u64 = 1;
+const FEATURE_REPLACED_JOURNAL: u64 = 1;
 /// The incompatible feature bits that this build supports.
-pub(crate) const KNOWN_INCOMPAT: u64 = LATER_JOURNAL;
+pub(crate) const KNOWN_INCOMPAT: u64 = FEATURE_REPLACED_JOURNAL;
 const KNOWN_RO: u64 = 0;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -39,7 +39,7 @@ struct Raw {
     boot: U64,
     ring: U64,
     journal_bytes: U64,
-    life: U32,
+    open_count: U32,
     segments: U32,
     segment_blocks: U32,
     max_segments: U32,
@@ -47,19 +47,19 @@ struct Raw {
     bitmap_crc: U32,
     refcount_start: U64,
     refcount_len: U64,
-    replay_life: U32,
+    replay_open_count: U32,
     scrub_unit: U32,
     scrub_chunk: U64,
     scrub_passes: U64,
     scrub_run: U64,
-    scrub_asked: U64,
+    scrub_requested: U64,
     journal_number: U32,
-    journal_life: U32,
+    journal_open_count: U32,
 }
 
 /// The progress of the scrubber on this disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ScrubMark {
+pub struct ScrubProgress {
     /// All chunks before this one have been scrubbed in the current pass.
     pub chunk: ChunkId,
     /// Within `chunk`, all units before this one have been scrubbed.
@@ -69,7 +69,7 @@ pub struct ScrubMark {
     /// The request number of the last manual scrub that completed.
     pub run: u64,
     /// The request number of the current pass, or 0 for a background pass.
-    pub asked: u64,
+    pub requested: u64,
 }
 
 /// A decoded superblock.
@@ -86,24 +86,24 @@ pub(crate) struct Superblock {
     /// The id of the shared ring in use, or 0 if there is none.
     pub ring: u64,
     pub clean: bool,
-    pub life: u32,
+    pub open_count: u32,
     pub segments: u32,
     pub bitmap_slot: u8,
     pub bitmap_len: u32,
     pub bitmap_crc: u32,
     pub geometry: Geometry,
-    pub scrub: ScrubMark,
+    pub scrub: ScrubProgress,
     /// The number of the journal file; 0 is the one created at format time.
     pub journal_number: u32,
     /// The journal's header must contain at least this open count.
-    pub journal_life: u32,
+    pub journal_open_count: u32,
 }
 
 /// The reason why a slot cannot be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum BadSuper {
     /// The magic number, the checksum or a field is invalid.
-    Damaged,
+    Corrupt,
     /// The slot has these unsupported feature bits, or an unsupported format version.
     Incompatible(u64),
 }
@@ -119,7 +119,7 @@ impl Superblock {
             cs: self.cs.0.into(),
             compat: 0.into(),
             ro_compat: 0.into(),
-            incompat: if self.journal_number == 0 { 0 } else { LATER_JOURNAL }.into(),
+            incompat: if self.journal_number == 0 { 0 } else { FEATURE_REPLACED_JOURNAL }.into(),
             cluster: self.cluster.0.into(),
             generation: self.generation.into(),
             covered: self.covered.into(),
@@ -129,7 +129,7 @@ impl Superblock {
             boot: self.boot.0.into(),
             ring: self.ring.into(),
             journal_bytes: self.geometry.journal_bytes.into(),
-            life: self.life.into(),
+            open_count: self.open_count.into(),
             segments: self.segments.into(),
             segment_blocks: self.geometry.segment_blocks.into(),
             max_segments: self.geometry.max_segments.into(),
@@ -137,14 +137,14 @@ impl Superblock {
             bitmap_crc: self.bitmap_crc.into(),
             refcount_start: 0.into(),
             refcount_len: 0.into(),
-            replay_life: self.replay.life.into(),
+            replay_open_count: self.replay.open_count.into(),
             scrub_unit: self.scrub.unit.into(),
             scrub_chunk: self.scrub.chunk.0.into(),
             scrub_passes: self.scrub.passes.into(),
             scrub_run: self.scrub.run.into(),
-            scrub_asked: self.scrub.asked.into(),
+            scrub_requested: self.scrub.requested.into(),
             journal_number: self.journal_number.into(),
-            journal_life: self.journal_life.into(),
+            journal_open_count: self.journal_open_count.into(),
         };
         let mut b = vec![0; SLOT];
         b[..size_of::<Raw>()].copy_from_slice(raw.as_bytes());
@@ -154,11 +154,11 @@ impl Superblock {
     }
 
     pub fn decode(b: &[u8]) -> Result<Superblock, BadSuper> {
-        let (raw, rest) = Raw::ref_from_prefix(b).map_err(|_| BadSuper::Damaged)?;
+        let (raw, rest) = Raw::ref_from_prefix(b).map_err(|_| BadSuper::Corrupt)?;
         let mut copy = b.to_vec();
         copy[4..8].fill(0);
         if raw.magic.get() != MAGIC || b.len() != SLOT || checksum::crc32c(&copy) != raw.crc.get() {
-            return Err(BadSuper::Damaged);
+            return Err(BadSuper::Corrupt);
         }
         let unknown = raw.incompat.get() & !KNOWN_INCOMPAT | raw.ro_compat.get() & !KNOWN_RO;
         if unknown != 0 || raw.format.get() != FORMAT {
@@ -174,24 +174,24 @@ impl Superblock {
             && raw.refcount_len.get() == 0
             && raw.bitmap_slot < 2
             && raw.clean < 2
-            && (raw.incompat.get() & LATER_JOURNAL != 0) == (raw.journal_number.get() != 0)
-            && raw.journal_life.get() <= if raw.journal_number.get() == 0 { 0 } else { raw.life.get() }
+            && (raw.incompat.get() & FEATURE_REPLACED_JOURNAL != 0) == (raw.journal_number.get() != 0)
+            && raw.journal_open_count.get() <= if raw.journal_number.get() == 0 { 0 } else { raw.open_count.get() }
             && (64..=1 << 18).contains(&geometry.segment_blocks)
             && (1..=4096).contains(&geometry.max_segments)
             && (1..=geometry.max_segments).contains(&raw.segments.get())
             && geometry.journal_bytes >= 256 << 10
             && geometry.journal_bytes.is_multiple_of(4096)
-            && raw.replay_pos.get() < NUMBERS_END
-            && raw.covered.get() < NUMBERS_END
-            && raw.replay_seq.get() < NUMBERS_END
-            && raw.generation.get() < NUMBERS_END
+            && raw.replay_pos.get() < COUNTER_LIMIT
+            && raw.covered.get() < COUNTER_LIMIT
+            && raw.replay_seq.get() < COUNTER_LIMIT
+            && raw.generation.get() < COUNTER_LIMIT
             && raw.replay_record.get() >= 1
-            && raw.life.get() < u32::MAX
-            && raw.replay_life.get() <= raw.life.get()
+            && raw.open_count.get() < u32::MAX
+            && raw.replay_open_count.get() <= raw.open_count.get()
             && raw.replay_record.get() <= raw.covered.get() + 1
             && raw.bitmap_len.get() as usize <= geometry.bitmap_used(geometry.max_segments);
         if !sane {
-            return Err(BadSuper::Damaged);
+            return Err(BadSuper::Corrupt);
         }
         Ok(Superblock {
             cluster: ClusterId(raw.cluster.get()),
@@ -202,25 +202,25 @@ impl Superblock {
                 pos: raw.replay_pos.get(),
                 seq: raw.replay_seq.get(),
                 record: raw.replay_record.get(),
-                life: raw.replay_life.get(),
+                open_count: raw.replay_open_count.get(),
             },
             boot: BootVerifier(raw.boot.get()),
             ring: raw.ring.get(),
             clean: raw.clean == 1,
-            life: raw.life.get(),
+            open_count: raw.open_count.get(),
             segments: raw.segments.get(),
             bitmap_slot: raw.bitmap_slot,
             bitmap_len: raw.bitmap_len.get(),
             bitmap_crc: raw.bitmap_crc.get(),
             geometry,
             journal_number: raw.journal_number.get(),
-            journal_life: raw.journal_life.get(),
-            scrub: ScrubMark {
+            journal_open_count: raw.journal_open_count.get(),
+            scrub: ScrubProgress {
                 chunk: ChunkId(raw.scrub_chunk.get()),
                 unit: raw.scrub_unit.get(),
                 passes: raw.scrub_passes.get(),
                 run: raw.scrub_run.get(),
-                asked: raw.scrub_asked.get(),
+                requested: raw.scrub_requested.get(),
             },
         })
     }

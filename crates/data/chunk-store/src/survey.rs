@@ -7,7 +7,7 @@ use crate::leaf::{self, UNIT_PARTS};
 use crate::open::read_super;
 use crate::record::Ext;
 use crate::superblock::Superblock;
-use host::disk::Folder;
+use host::disk::Directory;
 use journal::{Space, scan};
 use std::collections::BTreeMap;
 use types::{BLOCK, BLOCKS_PER_UNIT, ChunkId};
@@ -48,16 +48,16 @@ pub struct Survey {
 /// cause `CorruptMetadata`, in which case the caller should retry.
 ///
 /// Errors: `Missing`, `CorruptMetadata`, `Disk`.
-pub fn survey(dir: &mut dyn Folder) -> Result<Survey, StoreError> {
+pub fn survey(dir: &mut dyn Directory) -> Result<Survey, StoreError> {
     let (_, sb, _) = read_super(dir)?;
     let geo = sb.geometry;
-    let corrupt = |what: &str| StoreError::Damaged(what.into());
+    let corrupt = |what: &str| StoreError::CorruptMetadata(what.into());
     let map = dir.open(&map_name(0))?;
     let bitmap = dir.read(map, geo.bitmap_at(sb.bitmap_slot), sb.bitmap_len as usize)?;
     if checksum::crc32c(&bitmap) != sb.bitmap_crc {
         return Err(corrupt("the bitmap of live leaves does not match its checksum"));
     }
-    let mut out = Survey { superblock: crate::checkpoint::super_at(sb.generation), ..Survey::default() };
+    let mut out = Survey { superblock: crate::checkpoint::superblock_offset(sb.generation), ..Survey::default() };
     for n in (0..geo.leaves() * sb.segments).filter(|n| bitmap[*n as usize / 8] >> (n % 8) & 1 == 1) {
         let (file, offset) = geo.leaf_at(n);
         let name = map_name(file as u32);
@@ -70,7 +70,7 @@ pub fn survey(dir: &mut dyn Folder) -> Result<Survey, StoreError> {
             for (unit, u) in units {
                 for b in 0..BLOCKS_PER_UNIT {
                     let Some(loc) = u.at(b) else { continue };
-                    let (segment, offset) = geo.place(loc);
+                    let (segment, offset) = geo.locate(loc);
                     let (segment, block) = (segment as u32, unit * BLOCKS_PER_UNIT + b);
                     out.blocks.push(LiveBlock { segment, offset, chunk: *chunk, block, crc: u.crcs[b as usize] });
                 }
@@ -83,7 +83,7 @@ pub fn survey(dir: &mut dyn Folder) -> Result<Survey, StoreError> {
     Ok(out)
 }
 
-fn survey_journal(dir: &mut dyn Folder, sb: &Superblock, out: &mut Survey) -> Result<(), StoreError> {
+fn survey_journal(dir: &mut dyn Directory, sb: &Superblock, out: &mut Survey) -> Result<(), StoreError> {
     let file = dir.open(&JournalFile::of(sb).name())?;
     let found = scan(dir, file, sb.geometry.journal_bytes, sb.replay)?;
     let space = Space { size: sb.geometry.journal_bytes, tail: sb.replay.pos, head: found.end.pos };

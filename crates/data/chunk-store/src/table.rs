@@ -1,7 +1,7 @@
 //! The in-memory representation of a replica: its state, its unit table and the overlay of journal-resident blocks.
 
 use bytes::Bytes;
-use replica::copy::CopyState;
+use replica::state::ReplicaState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{BLOCKS_PER_UNIT, ChunkId};
 
@@ -26,7 +26,7 @@ impl Unit {
 
 /// The content of a journal-resident block.
 #[derive(Clone, Debug)]
-pub(crate) enum Held {
+pub(crate) enum OverlayContent {
     /// A data block: its checksum, its index among the record's inline blocks, and its bytes while they are in memory.
     Data { crc: u32, nth: u32, mem: Option<Bytes> },
     /// Zeros that hide a block of the data area.
@@ -36,9 +36,9 @@ pub(crate) enum Held {
 }
 /// An overlay block and the number of the record that wrote it.
 #[derive(Clone, Debug)]
-pub(crate) struct Over {
+pub(crate) struct OverlayEntry {
     pub idx: u64,
-    pub held: Held,
+    pub held: OverlayContent,
 }
 
 /// An in-progress merge that moves a unit.
@@ -49,55 +49,55 @@ pub(crate) struct Moving {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Copy {
-    pub state: CopyState,
+pub(crate) struct Replica {
+    pub state: ReplicaState,
     pub units: BTreeMap<u32, Unit>,
-    pub overlay: BTreeMap<u32, Over>,
+    pub overlay: BTreeMap<u32, OverlayEntry>,
     /// Redirected units whose write is in flight, with their record number and data.
-    pub flying: BTreeMap<u32, (u64, Bytes)>,
+    pub in_flight: BTreeMap<u32, (u64, Bytes)>,
     /// Space reserved for the next merge of each unit, as (location, blocks).
     pub reserved: BTreeMap<u32, (u32, u32)>,
     pub moving: BTreeMap<u32, Moving>,
 }
-impl Copy {
-    pub fn new(state: CopyState) -> Copy {
-        Copy {
+impl Replica {
+    pub fn new(state: ReplicaState) -> Replica {
+        Replica {
             state,
             units: BTreeMap::new(),
             overlay: BTreeMap::new(),
-            flying: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             reserved: BTreeMap::new(),
             moving: BTreeMap::new(),
         }
     }
     /// Returns the mask of the blocks of `unit` that are allocated, or will be once the current move finishes.
-    pub fn base(&self, unit: u32) -> u16 {
+    pub fn base_mask(&self, unit: u32) -> u16 {
         match self.moving.get(&unit) {
             Some(m) => m.target,
-            None => self.placed(unit),
+            None => self.allocated_mask(unit),
         }
     }
     /// Returns the mask of the blocks of `unit` that are in the data area. Reads use it until a merge that moves the
     /// unit finishes.
-    pub fn placed(&self, unit: u32) -> u16 {
+    pub fn allocated_mask(&self, unit: u32) -> u16 {
         self.units.get(&unit).map_or(0, |u| u.mask)
     }
     /// Returns the overlay entries of `unit` as (block within the unit, entry).
-    pub fn over_unit(&self, unit: u32) -> impl Iterator<Item = (u32, &Over)> {
+    pub fn unit_overlay(&self, unit: u32) -> impl Iterator<Item = (u32, &OverlayEntry)> {
         let s = unit * BLOCKS_PER_UNIT;
         self.overlay.range(s..s + BLOCKS_PER_UNIT).map(move |(b, o)| (b - s, o))
     }
     /// Returns the mask of the blocks of `unit` that need space: the base mask plus the overlay's data blocks.
-    pub fn wanted(&self, unit: u32) -> u16 {
-        self.over_unit(unit)
-            .filter(|(_, o)| !matches!(o.held, Held::Zero))
-            .fold(self.base(unit), |m, (b, _)| m | 1 << b)
+    pub fn needed_mask(&self, unit: u32) -> u16 {
+        self.unit_overlay(unit)
+            .filter(|(_, o)| !matches!(o.held, OverlayContent::Zero))
+            .fold(self.base_mask(unit), |m, (b, _)| m | 1 << b)
     }
 }
 
 /// An index over the overlays of all replicas.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OverIndex {
+pub(crate) struct OverlayIndex {
     /// The number of overlay blocks per record. The first key is the oldest record that the journal must retain.
     counts: BTreeMap<u64, u32>,
     /// Units that have overlay entries.
@@ -106,7 +106,7 @@ pub(crate) struct OverIndex {
     pub resident: VecDeque<(ChunkId, u32, u64)>,
     blocks: u64,
 }
-impl OverIndex {
+impl OverlayIndex {
     /// Returns the oldest record that still has a journal-resident block.
     pub fn oldest(&self) -> Option<u64> {
         self.counts.keys().next().copied()
@@ -124,11 +124,11 @@ impl OverIndex {
         }
     }
     /// Inserts or replaces the overlay entry of `block`.
-    pub fn put(&mut self, replica: &mut Copy, block: u32, over: Over) {
+    pub fn put(&mut self, replica: &mut Replica, block: u32, over: OverlayEntry) {
         let chunk = replica.state.chunk;
         *self.counts.entry(over.idx).or_default() += 1;
         self.blocks += 1;
-        if matches!(over.held, Held::Data { mem: Some(_), .. }) {
+        if matches!(over.held, OverlayContent::Data { mem: Some(_), .. }) {
             self.resident.push_back((chunk, block, over.idx));
         }
         match replica.overlay.insert(block, over) {
@@ -139,17 +139,17 @@ impl OverIndex {
         }
     }
     /// Removes the overlay entry of `block`.
-    pub fn drop(&mut self, replica: &mut Copy, block: u32) {
+    pub fn drop(&mut self, replica: &mut Replica, block: u32) {
         if let Some(old) = replica.overlay.remove(&block) {
             self.uncount(old.idx);
             let unit = block / BLOCKS_PER_UNIT;
-            if replica.over_unit(unit).next().is_none() {
+            if replica.unit_overlay(unit).next().is_none() {
                 self.units.remove(&(replica.state.chunk, unit));
             }
         }
     }
     /// Removes all overlay entries of `unit`.
-    pub fn drop_unit(&mut self, replica: &mut Copy, unit: u32) {
+    pub fn drop_unit(&mut self, replica: &mut Replica, unit: u32) {
         let s = unit * BLOCKS_PER_UNIT;
         while let Some((&b, _)) = replica.overlay.range(s..s + BLOCKS_PER_UNIT).next() {
             self.drop(replica, b);

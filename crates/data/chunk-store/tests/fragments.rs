@@ -20,7 +20,7 @@ fn a_write_rejected_for_fragmentation_succeeds_on_retry() {
     b.checkpoint();
     let mut refusals = 0;
     for unit in 24..56 {
-        let seq = b.store.copy(CHUNK).unwrap().last.next();
+        let seq = b.store.replica(CHUNK).unwrap().last.next();
         let epoch = types::LeaseEpoch(1);
         let h = WriteHeader { chunk: CHUNK, seq, epoch, offset: unit << 16, length: 1 << 16, ..WriteHeader::default() };
         let (crcs, mut taken) = (vec![checksum::crc32c(&[3; 4096]); 16], Ok(()));

@@ -3,10 +3,10 @@
 
 use chunk_store::{ChunkStore, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::buffer::AlignedBuf;
-use host::disk::Folder;
+use host::disk::Directory;
 use host::memory::MemoryDisk;
-use replica::copy::CopyState;
-use types::{BootVerifier, ChunkId, ClusterId, CopyId, CsId, LeaseEpoch, Seq};
+use replica::state::ReplicaState;
+use types::{BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
 use wire::{WriteHeader, WriteKind};
 
 fn path(name: &str) -> String {
@@ -104,7 +104,7 @@ fn make() -> (Vec<u8>, Vec<u8>) {
         s.write(Ticket(seq), &h, crcs, payload, fx).unwrap();
         drain(s, &d, fx);
     };
-    let state = CopyState::new(ChunkId(5), CopyId(2));
+    let state = ReplicaState::new(ChunkId(5), ReplicaId(2));
     let (crcs, payload) = data(9, 2);
     let e = Extent { offset: 40 * 4096, length: 8192, crcs, payload: Some(payload) };
     s.patch(Ticket(0), ChunkId(5), Some(state), vec![e], true, &mut fx).unwrap();
@@ -135,10 +135,10 @@ fn version_1_is_read() {
         let d = unpack(&std::fs::read(path(name)).unwrap());
         let (s, r) = open(&mut d.clone(), None, OpenOptions::new(BootVerifier(boot))).unwrap();
         assert!(r.events.is_empty() && r.unclean == 0 && (r.replayed > 0) == replayed, "{name}: {r:?}");
-        let c = s.copy(ChunkId(5)).unwrap();
-        assert_eq!((c.copy, c.last, c.promised), (CopyId(2), Seq(4), LeaseEpoch(3)), "{name}");
+        let c = s.replica(ChunkId(5)).unwrap();
+        assert_eq!((c.copy, c.last, c.promised), (ReplicaId(2), Seq(4), LeaseEpoch(3)), "{name}");
         assert_eq!(s.server().absent_mark, ChunkId(99));
-        let (bytes, crcs) = s.read_now(&mut d.clone(), ChunkId(5), 0, 48 * 4096).unwrap();
+        let (bytes, crcs) = s.read_blocking(&mut d.clone(), ChunkId(5), 0, 48 * 4096).unwrap();
         for (i, b) in bytes.chunks(4096).enumerate() {
             let want = match i {
                 3 => 22,

@@ -6,20 +6,20 @@ mod bench;
 use bench::Bench;
 use bytes::Bytes;
 use chunk_store::{Done, Effects, JournalFile, OpenOptions, StoreError, Ticket, open, switch_journal};
-use host::disk::{DiskError, DiskErrorKind, DiskOp, FileId, Folder};
+use host::disk::{Directory, DiskError, DiskErrorKind, DiskOp, FileId};
 use host::memory::MemoryDisk;
 use types::BootVerifier;
 
 /// A disk that fails after the given number of modifications.
-struct Dying(MemoryDisk, usize);
-impl Dying {
+struct CrashingDisk(MemoryDisk, usize);
+impl CrashingDisk {
     fn step(&mut self) -> Result<&mut MemoryDisk, DiskError> {
         self.1 =
             self.1.checked_sub(1).ok_or(DiskError { kind: DiskErrorKind::Io, detail: "simulated power cut".into() })?;
         Ok(&mut self.0)
     }
 }
-impl Folder for Dying {
+impl Directory for CrashingDisk {
     fn list(&mut self) -> Result<Vec<(String, u64)>, DiskError> {
         self.0.list()
     }
@@ -46,7 +46,7 @@ impl Folder for Dying {
     }
 }
 
-fn replace(dir: &mut dyn Folder, bytes: u64) -> Result<(), StoreError> {
+fn replace(dir: &mut dyn Directory, bytes: u64) -> Result<(), StoreError> {
     let old = JournalFile::read(dir)?;
     let new = old.successor(bytes);
     dir.create(&new.name(), new.file_bytes())?;
@@ -55,7 +55,7 @@ fn replace(dir: &mut dyn Folder, bytes: u64) -> Result<(), StoreError> {
 }
 fn start(disk: &MemoryDisk) -> Result<Bench, StoreError> {
     let (store, report) = open(&mut disk.clone(), None, OpenOptions::new(BootVerifier(1)))?;
-    assert!(report.unclean == 0 && !report.copies_lost, "{report:?}");
+    assert!(report.unclean == 0 && !report.replicas_lost, "{report:?}");
     Ok(Bench { disk: disk.clone(), store })
 }
 /// Returns a stopped store whose journal position exceeds the size of a small journal. Block 0 is filled with 50.
@@ -71,7 +71,7 @@ fn a_switch_and_the_next_open_survive_a_power_cut_at_every_step() {
     let before = stopped();
     for (bytes, keep) in [(256 << 10, false), (256 << 10, true), (5 << 20, false)] {
         for steps in 0.. {
-            let mut crashing = Dying(before.fork(), steps);
+            let mut crashing = CrashingDisk(before.fork(), steps);
             let options = OpenOptions::new(BootVerifier(1));
             let completed = replace(&mut crashing, bytes).and_then(|()| open(&mut crashing, None, options)).is_ok();
             let mut disk = crashing.0;
@@ -93,7 +93,7 @@ fn either_superblock_names_the_new_journal() {
     for slot in 0..2 {
         let mut disk = stopped();
         replace(&mut disk, 1 << 20).unwrap();
-        disk.flip("super", slot * 4096 + 60, 1);
+        disk.flip_bits("super", slot * 4096 + 60, 1);
         assert_eq!(start(&disk).unwrap().first_bytes(0, 1), [50]);
     }
 }
@@ -116,11 +116,11 @@ fn a_mismatched_journal_is_rejected_and_not_modified() {
     let right = disk.read(file, 0, 4096).unwrap();
     let mut foreign = right.to_vec();
     foreign[16] ^= 2;
-    let crc = checksum::around(&foreign, 4);
+    let crc = checksum::crc32c_with_zeroed_field(&foreign, 4);
     foreign[4..8].copy_from_slice(&crc.to_le_bytes());
     for (header, words) in [(old, "outdated"), (foreign, "another chunk server"), (vec![0; 4096], "overwritten")] {
         disk.write(file, 0, &header).unwrap();
-        let refusal = open(&mut Dying(disk.clone(), 0), None, OpenOptions::new(BootVerifier(1))).err().unwrap();
+        let refusal = open(&mut CrashingDisk(disk.clone(), 0), None, OpenOptions::new(BootVerifier(1))).err().unwrap();
         assert!(refusal.to_string().contains(words), "{refusal}");
     }
     disk.write(file, 0, &right).unwrap();

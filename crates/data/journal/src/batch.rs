@@ -12,7 +12,7 @@ const MAGIC: u32 = 0x424a_5350; // "PSJB"
 const CRC_AT: usize = 8;
 /// Exclusive upper bound on positions, sequence numbers, record numbers and generations. No store ever reaches it, so a
 /// larger value indicates corruption.
-pub const NUMBERS_END: u64 = 1 << 62;
+pub const COUNTER_LIMIT: u64 = 1 << 62;
 
 /// The header at the start of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ pub struct BatchHeader {
     pub count: u32,
     /// The store's open count when it wrote the batch. It never decreases along the journal, so that batches left
     /// beyond a truncation point by an earlier process are not mistaken for a continuation.
-    pub life: u32,
+    pub open_count: u32,
     /// Records up to this number were durable when the batch was formed. An invalid record in that range is corruption,
     /// not a torn tail.
     pub durable: u64,
@@ -43,7 +43,7 @@ pub fn head_bytes(heads: usize) -> usize {
 }
 
 fn head_crc(head: &[u8]) -> u32 {
-    checksum::around(head, CRC_AT)
+    checksum::crc32c_with_zeroed_field(head, CRC_AT)
 }
 
 /// Encodes the head of a batch. Computes `count`, `head_len` and `body_len` from `records`, and returns the completed
@@ -56,7 +56,7 @@ pub fn encode_batch(mut h: BatchHeader, records: &[&RecordHead]) -> (BatchHeader
     let mut b = AlignedBuf::zeroed(h.head_len as usize);
     put_u32(&mut b, 0, MAGIC);
     b[4..6].copy_from_slice(&BATCH_VERSION.to_le_bytes());
-    put_u32(&mut b, 12, h.life);
+    put_u32(&mut b, 12, h.open_count);
     put_u64(&mut b, 16, h.seq);
     put_u64(&mut b, 24, h.first);
     put_u64(&mut b, 32, h.durable);
@@ -93,7 +93,7 @@ impl BatchHeader {
             seq: u64_at(bytes, 16),
             first: u64_at(bytes, 24),
             count: u32_at(bytes, 48),
-            life: u32_at(bytes, 12),
+            open_count: u32_at(bytes, 12),
             durable: u64_at(bytes, 32),
             generation: u64_at(bytes, 40),
             head_len: u32_at(bytes, 52),
@@ -102,7 +102,7 @@ impl BatchHeader {
         if !h.head_len.is_multiple_of(4096) || h.head_len == 0 || !h.body_len.is_multiple_of(4096) || h.count == 0 {
             return Err(JournalError::Field("batch lengths"));
         }
-        if h.seq.max(h.first).max(h.durable).max(h.generation) >= NUMBERS_END {
+        if h.seq.max(h.first).max(h.durable).max(h.generation) >= COUNTER_LIMIT {
             return Err(JournalError::Field("counters"));
         }
         if bytes[6..8] != [0; 2] || bytes[60..64] != [0; 4] {

@@ -4,7 +4,7 @@
 use crate::{BatchHeader, RecordHead, Space};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
-use host::disk::{DiskError, FileId, Folder};
+use host::disk::{Directory, DiskError, FileId};
 
 /// The point at which replay begins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -17,7 +17,7 @@ pub struct Start {
     pub record: u64,
     /// The lowest open count of a valid batch. This excludes batches that an earlier process left beyond a truncation
     /// point.
-    pub life: u32,
+    pub open_count: u32,
 }
 
 /// A record and the position of its payload.
@@ -30,7 +30,7 @@ pub struct ScannedRecord {
 }
 /// A valid batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Scanned {
+pub struct ScannedBatch {
     /// The journal position of the batch.
     pub pos: u64,
     /// The decoded batch header.
@@ -42,7 +42,7 @@ pub struct Scanned {
 #[derive(Clone, Debug)]
 pub struct Scan {
     /// The valid batches, in order.
-    pub batches: Vec<Scanned>,
+    pub batches: Vec<ScannedBatch>,
     /// Where the next batch will be written.
     pub end: Start,
     /// Records up to this number are known to have been durable.
@@ -54,7 +54,7 @@ pub struct Scan {
 }
 
 /// Reads `len` bytes at journal position `pos`, wrapping around if necessary.
-pub fn read_at(dir: &mut dyn Folder, file: FileId, space: &Space, pos: u64, len: usize) -> Result<Bytes, DiskError> {
+pub fn read_at(dir: &mut dyn Directory, file: FileId, space: &Space, pos: u64, len: usize) -> Result<Bytes, DiskError> {
     let available = (space.size - pos % space.size) as usize;
     if len <= available {
         return dir.read(file, space.offset(pos), len);
@@ -66,7 +66,7 @@ pub fn read_at(dir: &mut dyn Folder, file: FileId, space: &Space, pos: u64, len:
 }
 
 fn batch_at(
-    dir: &mut dyn Folder,
+    dir: &mut dyn Directory,
     file: FileId,
     space: &Space,
     pos: u64,
@@ -89,10 +89,10 @@ fn batch_at(
 
 /// Reads all batches from `start` in a journal of `size` bytes, then searches every remaining block for batches with
 /// later sequence numbers. Payloads are not verified. Fails only on disk errors.
-pub fn scan(dir: &mut dyn Folder, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
+pub fn scan(dir: &mut dyn Directory, file: FileId, size: u64, start: Start) -> Result<Scan, DiskError> {
     let space = Space { size, tail: start.pos, head: start.pos };
     let mut s = Scan { batches: Vec::new(), end: start, durable: 0, generation: 0, stop: String::new() };
-    let mut open_count = start.life;
+    let mut open_count = start.open_count;
     loop {
         let available = size - (s.end.pos - start.pos);
         let (h, heads) = match batch_at(dir, file, &space, s.end.pos, available)? {
@@ -103,11 +103,11 @@ pub fn scan(dir: &mut dyn Folder, file: FileId, size: u64, start: Start) -> Resu
             }
         };
         let first_ok = h.first == s.end.record || (s.batches.is_empty() && h.first <= s.end.record);
-        if h.seq != s.end.seq || h.life < open_count || !first_ok {
-            s.stop = format!("found batch {} with open count {}, expected batch {}", h.seq, h.life, s.end.seq);
+        if h.seq != s.end.seq || h.open_count < open_count || !first_ok {
+            s.stop = format!("found batch {} with open count {}, expected batch {}", h.seq, h.open_count, s.end.seq);
             break;
         }
-        open_count = h.life;
+        open_count = h.open_count;
         s.durable = s.durable.max(h.durable);
         s.generation = s.generation.max(h.generation);
         let mut at = s.end.pos + u64::from(h.head_len);
@@ -117,8 +117,8 @@ pub fn scan(dir: &mut dyn Folder, file: FileId, size: u64, start: Start) -> Resu
             at += u64::from(head.payload_len);
             records.push(ScannedRecord { head, payload });
         }
-        s.batches.push(Scanned { pos: s.end.pos, header: h, records });
-        s.end = Start { pos: at, seq: h.seq + 1, record: h.first + u64::from(h.count), life: open_count };
+        s.batches.push(ScannedBatch { pos: s.end.pos, header: h, records });
+        s.end = Start { pos: at, seq: h.seq + 1, record: h.first + u64::from(h.count), open_count };
     }
     let mut pos = s.end.pos;
     while pos < start.pos + size {
@@ -127,7 +127,7 @@ pub fn scan(dir: &mut dyn Folder, file: FileId, size: u64, start: Start) -> Resu
         for i in (0..step).step_by(4096) {
             let Ok(h) = BatchHeader::peek(&bytes[i..]) else { continue };
             let available = start.pos + size - (pos + i as u64);
-            if h.seq < s.end.seq || h.life < open_count || u64::from(h.head_len) > available {
+            if h.seq < s.end.seq || h.open_count < open_count || u64::from(h.head_len) > available {
                 continue;
             }
             if let Ok((h, _)) = batch_at(dir, file, &space, pos + i as u64, available)? {

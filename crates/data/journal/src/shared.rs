@@ -39,13 +39,13 @@ pub struct SharedLog {
     next: u64,
     /// All disk writes of the records up to this number have completed.
     written: u64,
-    life: u32,
-    turns: u64,
+    open_count: u32,
+    tail_generation: u64,
     scratch: Vec<u8>,
 }
 
 fn crc_of(head: &[u8], rest: &[u8]) -> u32 {
-    checksum::of_parts(&[&head[..4], &[0; 4], &head[8..], rest])
+    checksum::crc32c_vectored(&[&head[..4], &[0; 4], &head[8..], rest])
 }
 
 impl SharedLog {
@@ -64,7 +64,7 @@ impl SharedLog {
         if ring.size() < RING_DATA_START + 4096 {
             return Err(JournalError::Short);
         }
-        let mut log = SharedLog::over(ring, id);
+        let mut log = SharedLog::from_ring(ring, id);
         log.reset(next, open_count);
         let mut b = [0u8; 64];
         put_u32(&mut b, 0, RING_MAGIC);
@@ -76,7 +76,7 @@ impl SharedLog {
         Ok(log)
     }
 
-    fn over(ring: Box<dyn Ring>, id: u64) -> SharedLog {
+    fn from_ring(ring: Box<dyn Ring>, id: u64) -> SharedLog {
         let area = ((ring.size() - RING_DATA_START) / ENTRY_LEN * ENTRY_LEN) as u64;
         SharedLog {
             ring,
@@ -87,8 +87,8 @@ impl SharedLog {
             ends: Default::default(),
             next: 0,
             written: 0,
-            life: 0,
-            turns: 0,
+            open_count: 0,
+            tail_generation: 0,
             scratch: Vec::new(),
         }
     }
@@ -96,7 +96,7 @@ impl SharedLog {
     /// Opens an existing log and returns its entries, oldest first. Fails if the header or both tail slots are invalid.
     pub fn open(ring: Box<dyn Ring>) -> Result<(SharedLog, Vec<RingEntry>), JournalError> {
         let id = SharedLog::id_of(&*ring).ok_or(JournalError::Magic)?;
-        let mut log = SharedLog::over(ring, id);
+        let mut log = SharedLog::from_ring(ring, id);
         let mut best: Option<Vec<u8>> = None;
         for slot in TAIL_SLOTS {
             let b = log.ring.read(slot, 64);
@@ -106,10 +106,10 @@ impl SharedLog {
             }
         }
         let b = best.ok_or(JournalError::Crc)?;
-        (log.life, log.turns, log.tail) = (u32_at(&b, 8), u64_at(&b, 16), u64_at(&b, 24));
+        (log.open_count, log.tail_generation, log.tail) = (u32_at(&b, 8), u64_at(&b, 16), u64_at(&b, 24));
         (log.head, log.next, log.written) = (log.tail, u64_at(&b, 32), u64_at(&b, 40));
         let mut found = Vec::new();
-        while let Some((e, end)) = log.entry() {
+        while let Some((e, end)) = log.read_next_entry() {
             log.head = end;
             log.ends.push_back((log.next, end));
             log.next += 1;
@@ -118,7 +118,7 @@ impl SharedLog {
         Ok((log, found))
     }
 
-    fn entry(&self) -> Option<(RingEntry, u64)> {
+    fn read_next_entry(&self) -> Option<(RingEntry, u64)> {
         let available = self.area - (self.head - self.tail);
         if available < ENTRY_LEN as u64 {
             return None;
@@ -128,7 +128,7 @@ impl SharedLog {
         let same = u32_at(&b, 0) == ENTRY_MAGIC
             && u64_at(&b, 8) == self.next
             && u64_at(&b, 16) == self.head
-            && u32_at(&b, 24) == self.life;
+            && u32_at(&b, 24) == self.open_count;
         if !same || ENTRY_LEN as u64 + head_len + payload_len > available {
             return None;
         }
@@ -183,7 +183,7 @@ impl SharedLog {
     pub fn reset(&mut self, next: u64, open_count: u32) {
         self.tail = self.head;
         self.next = next;
-        self.life = open_count;
+        self.open_count = open_count;
         self.ends.clear();
         self.store_tail(next);
     }
@@ -203,7 +203,7 @@ impl SharedLog {
         put_u32(&mut scratch, 0, ENTRY_MAGIC);
         put_u64(&mut scratch, 8, record);
         put_u64(&mut scratch, 16, self.head);
-        put_u32(&mut scratch, 24, self.life);
+        put_u32(&mut scratch, 24, self.open_count);
         put_u32(&mut scratch, 32, head_len as u32);
         put_u32(&mut scratch, 36, head.payload_len);
         let crc = crc_of(&scratch[..ENTRY_LEN], &scratch[ENTRY_LEN..]);
@@ -241,16 +241,16 @@ impl SharedLog {
     }
 
     fn store_tail(&mut self, oldest: u64) {
-        self.turns += 1;
+        self.tail_generation += 1;
         let mut b = [0u8; 64];
         put_u32(&mut b, 0, TAIL_MAGIC);
-        put_u32(&mut b, 8, self.life);
-        put_u64(&mut b, 16, self.turns);
+        put_u32(&mut b, 8, self.open_count);
+        put_u64(&mut b, 16, self.tail_generation);
         put_u64(&mut b, 24, self.tail);
         put_u64(&mut b, 32, oldest);
         put_u64(&mut b, 40, self.written);
         let crc = crc_of(&b, &[]);
         put_u32(&mut b, 4, crc);
-        self.ring.write(TAIL_SLOTS[(self.turns % 2) as usize], &b);
+        self.ring.write(TAIL_SLOTS[(self.tail_generation % 2) as usize], &b);
     }
 }

@@ -1,7 +1,7 @@
 //! Tests encoding round trips, rejection of invalid input and wraparound for batches, records and the shared ring.
 
 use bytes::Bytes;
-use host::disk::Folder;
+use host::disk::Directory;
 use host::memory::{MemoryDisk, MemoryRing};
 use journal::{BatchHeader, RecordHead, SharedLog, Space, Start, encode_batch, scan};
 use wire::WriteHeader;
@@ -21,7 +21,7 @@ fn head(seq: u64, blocks: u32) -> RecordHead {
     }
 }
 fn batch(seq: u64, first: u64, open_count: u32, durable: u64, heads: &[RecordHead]) -> Vec<u8> {
-    let h = BatchHeader { seq, first, count: 0, life: open_count, durable, generation: 4, head_len: 0, body_len: 0 };
+    let h = BatchHeader { seq, first, count: 0, open_count, durable, generation: 4, head_len: 0, body_len: 0 };
     let (h, b) = encode_batch(h, &heads.iter().collect::<Vec<_>>());
     let mut v = b.to_vec();
     v.resize((h.head_len + h.body_len) as usize, 0);
@@ -34,7 +34,7 @@ fn every_bit_flip_in_a_batch_head_is_rejected() {
     let all = batch(9, 100, 2, 50, &heads);
     let b = &all[..4096];
     let (h, got) = BatchHeader::decode(b).unwrap();
-    assert_eq!((h.seq, h.first, h.count, h.life, h.durable, h.body_len), (9, 100, 3, 2, 50, 3 * 4096));
+    assert_eq!((h.seq, h.first, h.count, h.open_count, h.durable, h.body_len), (9, 100, 3, 2, 50, 3 * 4096));
     assert_eq!(got, heads);
     for bit in 0..b.len() * 8 {
         let mut x = b.to_vec();
@@ -72,15 +72,15 @@ fn a_scan_wraps_around_and_stops_at_invalid_batches() {
     };
     put(&mut d, batch(7, 20, 3, 10, &[head(1, 1)]));
     put(&mut d, batch(8, 21, 3, 20, &[head(2, 2), head(3, 0)]));
-    let start = Start { pos: 5 * 4096, seq: 7, record: 20, life: 3 };
+    let start = Start { pos: 5 * 4096, seq: 7, record: 20, open_count: 3 };
     let s = scan(&mut d, f, size, start).unwrap();
     assert_eq!((s.batches.len(), s.end.pos, s.end.seq, s.end.record, s.durable), (2, 10 * 4096, 9, 23, 20));
     assert_eq!(s.batches[1].records[0].payload, 8 * 4096);
-    let later = scan(&mut d, f, size, Start { life: 4, ..start }).unwrap();
+    let later = scan(&mut d, f, size, Start { open_count: 4, ..start }).unwrap();
     assert!(later.batches.is_empty(), "batches with a lower open count are ignored");
     // Corrupt the first batch. No batch is returned, but the second one proves that records up to 20 were durable.
     d.flush(f).unwrap();
-    d.flip("journal", 4096 + 5 * 4096 + 70, 1);
+    d.flip_bits("journal", 4096 + 5 * 4096 + 70, 1);
     let s = scan(&mut d, f, size, start).unwrap();
     assert_eq!((s.batches.len(), s.durable), (0, 20));
 }

@@ -39,7 +39,7 @@ pub struct Identity {
 
 /// The reason why a header block cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Bad {
+pub(crate) enum BadBlock {
     /// The block is all zeros, so it was never written.
     Blank,
     /// The block is torn or corrupt, or belongs to another cluster, owner or kind of file.
@@ -73,29 +73,29 @@ pub(crate) fn encode(kind: Kind, id: Identity, fill: impl FnOnce(&mut [u8])) -> 
 
 /// Validates a header block and returns its identity and kind-specific fields. Only the first `used` bytes of the
 /// fields may be non-zero.
-pub(crate) fn decode(kind: Kind, b: &[u8], used: usize) -> Result<(Identity, &[u8]), Bad> {
-    let Some(b) = b.get(..BLOCK) else { return Err(Bad::Invalid("block is truncated")) };
+pub(crate) fn decode(kind: Kind, b: &[u8], used: usize) -> Result<(Identity, &[u8]), BadBlock> {
+    let Some(b) = b.get(..BLOCK) else { return Err(BadBlock::Invalid("block is truncated")) };
     if b.iter().all(|x| *x == 0) {
-        return Err(Bad::Blank);
+        return Err(BadBlock::Blank);
     }
     if u32_at(b, 0) != kind.magic() {
-        return Err(Bad::Invalid("invalid magic number"));
+        return Err(BadBlock::Invalid("invalid magic number"));
     }
     if checksum::crc32c(&b[..CRC_AT]) != u32_at(b, CRC_AT) {
-        return Err(Bad::Invalid("checksum mismatch"));
+        return Err(BadBlock::Invalid("checksum mismatch"));
     }
     let format = u16::from_le_bytes([b[4], b[5]]);
     if format != FORMAT {
-        return Err(Bad::Newer(format!("format {format}")));
+        return Err(BadBlock::Newer(format!("format {format}")));
     }
     // No optional features exist yet. Unknown compatible bits are harmless by definition. Unknown read-only-compatible
     // bits forbid writing, and a metadata server always writes.
     let (ro_compat, incompat) = (u32_at(b, 12), u32_at(b, 16));
     if ro_compat != 0 || incompat != 0 {
-        return Err(Bad::Newer(format!("feature bits ro-compat {ro_compat:#x}, incompat {incompat:#x}")));
+        return Err(BadBlock::Newer(format!("feature bits ro-compat {ro_compat:#x}, incompat {incompat:#x}")));
     }
     if b[6..8] != [0, 0] || b[HEAD + used..CRC_AT].iter().any(|x| *x != 0) {
-        return Err(Bad::Invalid("reserved bytes are not zero"));
+        return Err(BadBlock::Invalid("reserved bytes are not zero"));
     }
     let cluster = u128::from_le_bytes(b[24..40].try_into().expect("the slice has sixteen bytes"));
     Ok((Identity { cluster: ClusterId(cluster), owner: MdsId(u32_at(b, 20)) }, &b[HEAD..HEAD + used]))
@@ -129,7 +129,7 @@ pub(crate) struct SuperBlock {
     /// The default size of a segment in bytes.
     pub segment_bytes: u64,
     /// The sequence number of a batch that is known to be durable. Recovery must reach it.
-    pub floor_seq: u64,
+    pub durable_seq: u64,
     /// The log was shut down cleanly, so recovery must end exactly at `durable_seq`.
     pub clean: bool,
 }
@@ -139,26 +139,26 @@ impl SuperBlock {
         encode(Kind::Super, self.id, |f| {
             put(f, 0, &self.generation.to_le_bytes());
             put(f, 8, &self.segment_bytes.to_le_bytes());
-            put(f, 16, &self.floor_seq.to_le_bytes());
+            put(f, 16, &self.durable_seq.to_le_bytes());
             f[24] = u8::from(self.clean);
         })
     }
     pub fn offset(&self) -> u64 {
         (self.generation & 1) * BLOCK as u64
     }
-    pub fn decode(b: &[u8]) -> Result<SuperBlock, Bad> {
+    pub fn decode(b: &[u8]) -> Result<SuperBlock, BadBlock> {
         let (id, f) = decode(Kind::Super, b, SUPER_FIELDS)?;
         if f[24] > 1 || f[25..].iter().any(|x| *x != 0) {
-            return Err(Bad::Invalid("invalid clean flag"));
+            return Err(BadBlock::Invalid("invalid clean flag"));
         }
         let s = SuperBlock {
             id,
             generation: u64_at(f, 0),
             segment_bytes: u64_at(f, 8),
-            floor_seq: u64_at(f, 16),
+            durable_seq: u64_at(f, 16),
             clean: f[24] == 1,
         };
-        check_segment_bytes(s.segment_bytes).map_err(|_| Bad::Invalid("invalid segment size"))?;
+        check_segment_bytes(s.segment_bytes).map_err(|_| BadBlock::Invalid("invalid segment size"))?;
         Ok(s)
     }
 }
@@ -194,7 +194,7 @@ impl SegmentHead {
             put(f, 16, &self.next_index.to_le_bytes());
         })
     }
-    pub fn decode(b: &[u8]) -> Result<SegmentHead, Bad> {
+    pub fn decode(b: &[u8]) -> Result<SegmentHead, BadBlock> {
         let (id, f) = decode(Kind::Segment, b, 24)?;
         Ok(SegmentHead { id, number: u64_at(f, 0), first_seq: u64_at(f, 8), next_index: u64_at(f, 16) })
     }
@@ -224,11 +224,11 @@ impl SnapshotHead {
             put(f, 32, &self.meta);
         })
     }
-    pub fn decode(b: &[u8]) -> Result<SnapshotHead, Bad> {
+    pub fn decode(b: &[u8]) -> Result<SnapshotHead, BadBlock> {
         let (id, f) = decode(Kind::Snapshot, b, 32 + SNAPSHOT_META_MAX)?;
         let meta_len = u32_at(f, 28) as usize;
         if meta_len > SNAPSHOT_META_MAX || f[32 + meta_len..].iter().any(|x| *x != 0) {
-            return Err(Bad::Invalid("invalid snapshot metadata length"));
+            return Err(BadBlock::Invalid("invalid snapshot metadata length"));
         }
         Ok(SnapshotHead {
             id,

@@ -4,15 +4,15 @@
 use crate::block::{
     BLOCK, Identity, SUPER, SegmentHead, SnapshotHead, SuperBlock, padded, segment_name, snapshot_name,
 };
-use crate::error::Damage;
-use crate::log::{Done, Log, Ticket, What};
+use crate::error::Corruption;
+use crate::log::{Done, Log, OpKind, Ticket};
 use crate::record::{BatchHead, decode_batch};
 use bytes::Bytes;
 use host::disk::{DiskDone, DiskError, DiskOp, FileId, Tag};
 use std::collections::VecDeque;
 
 /// The maximum size of one read in bytes.
-const PIECE: u64 = 1 << 20;
+const READ_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
@@ -34,7 +34,7 @@ pub(crate) struct Check {
     todo: VecDeque<Target>,
     bytes: Vec<u8>,
     busy: bool,
-    found: Vec<Damage>,
+    found: Vec<Corruption>,
 }
 
 impl Log {
@@ -44,7 +44,7 @@ impl Log {
     /// Corrupt segments and snapshots are not repaired in place. They are removed once a new snapshot moves the start
     /// of the log past them. To make that possible, the next batch starts a new segment if the active one is corrupt.
     pub fn check(&mut self, ticket: Ticket) {
-        if self.check.is_some() || self.failed().is_some() {
+        if self.check.is_some() || self.failure().is_some() {
             return;
         }
         let mut todo: VecDeque<Target> =
@@ -61,7 +61,7 @@ impl Log {
 
     /// Submits the next read of the scrub, or completes it.
     pub(crate) fn step_check(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
-        if self.stopping() {
+        if self.is_stopping() {
             self.check = None; // The next startup verifies everything anyway.
         }
         let Some(c) = self.check.as_mut().filter(|c| !c.busy) else { return };
@@ -72,8 +72,8 @@ impl Log {
         };
         c.busy = true;
         let at = c.bytes.len() as u64;
-        let op = DiskOp::Read { file: t.file, offset: at, len: (t.end - at).min(PIECE) as u32 };
-        self.submit(What::Check, op, ops);
+        let op = DiskOp::Read { file: t.file, offset: at, len: (t.end - at).min(READ_BYTES) as u32 };
+        self.submit(OpKind::Check, op, ops);
     }
     /// Handles the completion of a scrub read.
     pub(crate) fn check_read(&mut self, r: DiskDone) {
@@ -87,7 +87,7 @@ impl Log {
                     return;
                 }
                 let bytes = Bytes::from(std::mem::take(&mut c.bytes));
-                judge(&self.sup, t.kind, &bytes)
+                verify_file(&self.sup, t.kind, &bytes)
             }
             DiskDone::Failed(DiskError { detail, .. }) => Err((c.bytes.len() as u64, detail)),
             DiskDone::Ok | DiskDone::Created(_) => {
@@ -98,19 +98,19 @@ impl Log {
         c.todo.pop_front();
         // Ignore errors in a file that has since been removed, or in a superblock that is being written.
         if let Err((offset, what)) = verdict
-            && self.still_there(t.kind)
+            && self.is_still_current(t.kind)
         {
-            self.damaged(t.kind, offset, what);
+            self.record_corruption(t.kind, offset, what);
         }
     }
-    fn still_there(&self, kind: Kind) -> bool {
+    fn is_still_current(&self, kind: Kind) -> bool {
         match kind {
             Kind::Super => !self.super_busy,
             Kind::Segment { number, .. } => self.durable_segments().any(|s| s.number == number),
             Kind::Snapshot { index, term } => self.snapshots.files().any(|s| (s.0, s.1) == (index, term)),
         }
     }
-    fn damaged(&mut self, kind: Kind, offset: u64, what: String) {
+    fn record_corruption(&mut self, kind: Kind, offset: u64, what: String) {
         let file = match kind {
             Kind::Super => {
                 // Rewrite the superblock from memory.
@@ -118,19 +118,19 @@ impl Log {
                 SUPER.into()
             }
             Kind::Segment { number, .. } => {
-                self.leave = self.leave.max(number);
+                self.corrupt_through = self.corrupt_through.max(number);
                 segment_name(number)
             }
             Kind::Snapshot { index, term } => snapshot_name(index, term),
         };
         if let Some(c) = &mut self.check {
-            c.found.push(Damage { file, offset, from_index: 0, what });
+            c.found.push(Corruption { file, offset, from_index: 0, what });
         }
     }
 }
 
 /// Verifies the content of a file. The error holds the offset and a description of the corruption.
-fn judge(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String)> {
+fn verify_file(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String)> {
     match kind {
         Kind::Super => {
             let both = [SuperBlock::decode(&bytes[..BLOCK]), SuperBlock::decode(&bytes[BLOCK..])];
@@ -142,15 +142,15 @@ fn judge(sup: &SuperBlock, kind: Kind, bytes: &Bytes) -> Result<(), (u64, String
             match &both[1 - newest] {
                 Ok(s) if s.generation < sup.generation => Ok(()),
                 // A newly formatted log has only one slot written.
-                Err(crate::block::Bad::Blank) if sup.generation <= 1 => Ok(()),
+                Err(crate::block::BadBlock::Blank) if sup.generation <= 1 => Ok(()),
                 _ => Err(((BLOCK as u64) - sup.offset(), "the older superblock slot is corrupt".into())),
             }
         }
-        Kind::Segment { number, first_seq } => segment(sup.id, number, first_seq, bytes),
-        Kind::Snapshot { index, term } => snapshot(sup.id, index, term, bytes),
+        Kind::Segment { number, first_seq } => verify_segment(sup.id, number, first_seq, bytes),
+        Kind::Snapshot { index, term } => verify_snapshot(sup.id, index, term, bytes),
     }
 }
-fn segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
+fn verify_segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
     match SegmentHead::decode(bytes) {
         Ok(h) if h.id == id && h.number == number && h.first_seq == first_seq => {}
         _ => return Err((0, "the segment header is corrupt".into())),
@@ -168,7 +168,7 @@ fn segment(id: Identity, number: u64, first_seq: u64, bytes: &Bytes) -> Result<(
     }
     Ok(())
 }
-fn snapshot(id: Identity, index: u64, term: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
+fn verify_snapshot(id: Identity, index: u64, term: u64, bytes: &Bytes) -> Result<(), (u64, String)> {
     let head = match SnapshotHead::decode(&bytes[..BLOCK]) {
         Ok(h) if h.id == id && h.index == index && h.term == term => h,
         _ => return Err((0, "the snapshot header is corrupt".into())),

@@ -23,7 +23,7 @@ pub struct Report {
     /// Images whose last batch was torn and discarded.
     pub torn: u64,
     /// Images that contained more than had been reported durable.
-    pub more_than_promised: u64,
+    pub more_than_acknowledged: u64,
     /// Appends submitted.
     pub appends: u64,
     /// Local snapshots that became durable and the new base of the log.
@@ -77,7 +77,7 @@ struct History {
     rng: Rng,
     disk: MemoryDisk,
     log: Log,
-    flying: Vec<(Tag, DiskOp)>,
+    in_flight: Vec<(Tag, DiskOp)>,
     /// The recovered state, followed by the state after each append since the log was opened.
     states: Vec<State>,
     /// The number of appends reported durable.
@@ -96,7 +96,7 @@ fn blob(rng: &mut Rng, max: u64) -> Bytes {
     Bytes::from_iter((0..n).map(|i| word[(i % 8) as usize] ^ (i >> 3) as u8))
 }
 
-fn same(a: &Recovered, b: &Recovered) -> bool {
+fn is_same_state(a: &Recovered, b: &Recovered) -> bool {
     a.hard == b.hard && a.base == b.base && a.snapshot == b.snapshot && a.entries == b.entries
 }
 
@@ -115,7 +115,7 @@ impl History {
             rng,
             disk,
             log,
-            flying: Vec::new(),
+            in_flight: Vec::new(),
             states: Vec::new(),
             durable: 0,
             bases: Vec::new(),
@@ -128,7 +128,7 @@ impl History {
         Ok(h)
     }
     fn begin(&mut self, rec: Recovered) {
-        self.flying.clear();
+        self.in_flight.clear();
         self.durable_base = rec.base.index;
         self.states = vec![State { hard: rec.hard, first: rec.base.first, entries: rec.entries }];
         self.bases = vec![(rec.base, rec.snapshot)];
@@ -136,15 +136,15 @@ impl History {
     }
     fn poll(&mut self) {
         let mut done = Vec::new();
-        self.log.poll(&mut self.flying, &mut done);
+        self.log.poll(&mut self.in_flight, &mut done);
         for d in done {
             match d {
                 Done::Persisted(Ticket(t)) => self.durable = self.durable.max(t as usize),
-                Done::Kept(_, base) => {
+                Done::SnapshotSaved(_, base) => {
                     self.durable_base = self.durable_base.max(base.index);
                     self.bases_done += 1;
                 }
-                Done::NotKept(..) | Done::Checked(..) | Done::Stopped(_) => {}
+                Done::SnapshotAbandoned(..) | Done::Checked(..) | Done::Stopped(_) => {}
             }
         }
     }
@@ -202,7 +202,7 @@ impl History {
             && s.entries.len() == self.states.last().expect("there is always at least one state").entries.len();
         self.states.push(s);
         if note && a.restart.is_none() && a.entries.is_empty() && (HardState { commit: old.commit, ..hard }) == old {
-            self.log.note(hard);
+            self.log.update_commit(hard);
             return;
         }
         // The ticket is the index of the resulting state.
@@ -210,7 +210,7 @@ impl History {
         self.log.append(Ticket(self.states.len() as u64 - 1), a);
     }
     /// Snapshots the committed, durable state and retains a few entries before it.
-    fn keep(&mut self) {
+    fn save_snapshot(&mut self) {
         let (s, d) = (self.states.last().expect("there is always at least one state"), &self.states[self.durable]);
         let index = d.hard.commit.min(s.last());
         let Some(term) = s.term(index).filter(|t| d.term(index) == Some(*t)) else { return };
@@ -222,13 +222,13 @@ impl History {
         let Some(prev_term) = s.term(first - 1) else { return };
         let snapshot = Snapshot { index, term, meta: Bytes::new(), data: blob(&mut self.rng, 30_000) };
         self.bases.push((Base { index, term, first, prev_term }, snapshot.clone()));
-        self.log.keep(Ticket(u64::MAX), snapshot, first, prev_term).expect("the snapshot is within bounds");
+        self.log.save_snapshot(Ticket(u64::MAX), snapshot, first, prev_term).expect("the snapshot is within bounds");
     }
     /// Returns the disk as it could be found after a crash at this point.
     fn image(&mut self, power: bool) -> MemoryDisk {
         let disk = self.disk.fork();
         // In-flight operations may or may not have been executed, in any order.
-        let mut ops: Vec<DiskOp> = self.flying.iter().map(|(_, op)| op.clone()).collect();
+        let mut ops: Vec<DiskOp> = self.in_flight.iter().map(|(_, op)| op.clone()).collect();
         while !ops.is_empty() {
             let i = self.rng.below(ops.len() as u64) as usize;
             let op = ops.swap_remove(i);
@@ -250,7 +250,7 @@ impl History {
         let options = OpenOptions { cluster: Some(ID.cluster), owner: Some(ID.owner), rules: self.rules };
         let (_, rec) = open(&mut disk.clone(), &options).map_err(|e| format!("open failed: {e}"))?;
         let (log, again) = open(&mut disk.clone(), &options).map_err(|e| format!("second open failed: {e}"))?;
-        if !same(&rec, &again) || again.cut.is_some() {
+        if !is_same_state(&rec, &again) || again.torn.is_some() {
             return Err("the second open recovered a different state".into());
         }
         if rec.base.index < self.durable_base {
@@ -282,30 +282,30 @@ impl History {
         }
     }
     /// Executes disk operations until the log is idle.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         self.poll();
-        while !self.flying.is_empty() {
-            let (tag, op) = self.flying.remove(0);
+        while !self.in_flight.is_empty() {
+            let (tag, op) = self.in_flight.remove(0);
             let result = self.disk.run(op);
-            self.log.complete(tag, result, &mut self.flying);
+            self.log.complete(tag, result, &mut self.in_flight);
             self.poll();
         }
     }
     /// Continues the history on a recovered image and checks that it accepts writes.
-    fn go_on(&mut self, disk: MemoryDisk, log: Log, rec: Recovered) -> Result<(), String> {
+    fn continue_on_image(&mut self, disk: MemoryDisk, log: Log, rec: Recovered) -> Result<(), String> {
         self.removed += self.log.stats().removed;
         (self.disk, self.log) = (disk, log);
         self.begin(rec);
         if self.rng.one_in(2) {
             self.append(false);
-            self.settle();
+            self.run_until_idle();
             if self.durable != 1 {
                 return Err("the reopened log did not persist an append".into());
             }
         }
         if self.rng.one_in(3) {
             self.log.stop(Ticket(u64::MAX));
-            self.settle();
+            self.run_until_idle();
             let (log, rec, j) = self.check(&self.disk)?;
             if j + 1 != self.states.len() {
                 return Err("a clean shutdown lost data".into());
@@ -320,25 +320,25 @@ impl History {
     fn step(&mut self) -> bool {
         match self.rng.below(10) {
             0..=2 if self.states.len() < 80 + self.durable => self.append(true),
-            3 if self.rng.one_in(4) => self.keep(),
+            3 if self.rng.one_in(4) => self.save_snapshot(),
             _ => {}
         }
         self.poll();
-        if self.flying.is_empty() {
+        if self.in_flight.is_empty() {
             return false;
         }
-        let i = self.rng.below(self.flying.len() as u64) as usize;
-        let (tag, op) = self.flying.swap_remove(i);
+        let i = self.rng.below(self.in_flight.len() as u64) as usize;
+        let (tag, op) = self.in_flight.swap_remove(i);
         let flush = matches!(op, DiskOp::Flush { .. });
         let result = self.disk.run(op);
-        self.log.complete(tag, result, &mut self.flying);
+        self.log.complete(tag, result, &mut self.in_flight);
         self.poll();
-        let next = self.flying.iter().any(|(_, op)| matches!(op, DiskOp::Flush { .. }));
+        let next = self.in_flight.iter().any(|(_, op)| matches!(op, DiskOp::Flush { .. }));
         flush || next || self.rng.one_in(8)
     }
 }
 
-fn history(rules: LogRules, seed: u64, images: u64, report: &mut Report) -> Result<(), String> {
+fn run_history(rules: LogRules, seed: u64, images: u64, report: &mut Report) -> Result<(), String> {
     let mut h = History::new(seed, rules)?;
     let end = report.images + images;
     let mut quiet = 0;
@@ -346,7 +346,7 @@ fn history(rules: LogRules, seed: u64, images: u64, report: &mut Report) -> Resu
         if !h.step() {
             quiet += 1;
             if quiet > 10_000 {
-                return Err(format!("the log makes no progress: {:?} {:?}", h.log.failed(), h.log.stats()));
+                return Err(format!("the log makes no progress: {:?} {:?}", h.log.failure(), h.log.stats()));
             }
             continue;
         }
@@ -356,13 +356,13 @@ fn history(rules: LogRules, seed: u64, images: u64, report: &mut Report) -> Resu
         report.images += 1;
         report.power_cuts += u64::from(power);
         let torn_before = open(&mut disk.fork(), &OpenOptions { rules, ..OpenOptions::default() })
-            .is_ok_and(|(_, r)| r.cut.is_some());
+            .is_ok_and(|(_, r)| r.torn.is_some());
         report.torn += u64::from(torn_before);
         let (log, rec, j) = h.check(&disk)?;
-        report.more_than_promised += u64::from(j > h.durable);
+        report.more_than_acknowledged += u64::from(j > h.durable);
         if h.rng.one_in(12) {
             report.continued += 1;
-            h.go_on(disk, log, rec)?;
+            h.continue_on_image(disk, log, rec)?;
         }
     }
     report.appends += h.appends;
@@ -383,7 +383,7 @@ pub fn explore_with(rules: LogRules, failures: usize, seed: u64, images: u64) ->
     while report.images < images && report.failures.len() < failures {
         let seed = Rng(seed ^ Rng(n).next()).next();
         let want = (images - report.images).min(100);
-        if let Err(e) = history(rules, seed, want, &mut report) {
+        if let Err(e) = run_history(rules, seed, want, &mut report) {
             report.failures.push(format!("history {seed:#x}: {e}"));
         }
         n += 1;
@@ -394,7 +394,7 @@ pub fn explore_with(rules: LogRules, failures: usize, seed: u64, images: u64) ->
 /// Reproduces a failure from the seed of its history.
 pub fn explore_one(seed: u64, images: u64) -> Report {
     let mut report = Report::default();
-    if let Err(e) = history(LogRules::ALL, seed, images, &mut report) {
+    if let Err(e) = run_history(LogRules::ALL, seed, images, &mut report) {
         report.failures.push(format!("history {seed:#x}: {e}"));
     }
     report

@@ -6,7 +6,7 @@ use types::{ClusterId, MdsId};
 
 /// Corruption in a log that a power cut cannot explain.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Damage {
+pub struct Corruption {
     /// The file name within the log directory.
     pub file: String,
     /// The byte offset in the file.
@@ -16,7 +16,7 @@ pub struct Damage {
     /// A description of the corruption.
     pub what: String,
 }
-impl fmt::Display for Damage {
+impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -76,7 +76,7 @@ pub enum LogError {
     },
     /// The log has corruption that a power cut cannot explain.
     #[error("{0}")]
-    Damaged(Damage),
+    Corrupt(Corruption),
     /// Disk I/O failed.
     #[error("Raft log I/O failed: {0}; repair or replace the disk, then restart this metadata server")]
     Disk(DiskError),

@@ -14,7 +14,6 @@ mod block;
 mod check;
 pub mod crash;
 mod error;
-mod keeping;
 mod log;
 mod record;
 mod recover;
@@ -22,16 +21,17 @@ mod replay;
 mod rules;
 mod sector;
 mod snapshot;
+mod snapshot_writer;
 mod survey;
 
 pub use block::{Identity, SEGMENT_MAX, SEGMENT_MIN, SNAPSHOT_META_MAX};
-pub use error::{Damage, LogError};
+pub use error::{Corruption, LogError};
 pub use log::{Append, Done, Log, LogStats, Ticket};
 pub use record::{Base, ENTRY_MAX, HardState, LogEntry};
-pub use recover::{Cut, OpenOptions, Recovered, format, open};
+pub use recover::{OpenOptions, Recovered, TornBatch, format, open};
 pub use rules::LogRules;
 pub use snapshot::{SNAPSHOT_MAX, Snapshot};
-pub use survey::{BatchPlace, survey};
+pub use survey::{BatchLocation, survey};
 
 /// The default segment size in bytes.
 pub const SEGMENT_DEFAULT: u64 = 8 << 20;

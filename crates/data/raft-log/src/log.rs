@@ -3,14 +3,14 @@
 
 use crate::block::{BLOCK, Identity, SUPER, SegmentHead, SuperBlock, segment_name};
 use crate::check::Check;
-use crate::error::{Damage, LogError};
-use crate::keeping::{KeptFile, Snapshots};
+use crate::error::{Corruption, LogError};
 use crate::record::{
     BATCH_HEAD, Base, ENTRY_MAX, HardState, LogEntry, PREAMBLE, RECORD_HEAD, Record, batch_span, write_buffer,
 };
 use crate::rules::LogRules;
 use crate::sector;
 use crate::snapshot::Snapshot;
+use crate::snapshot_writer::{SnapshotFile, Snapshots};
 use host::buffer::AlignedBuf;
 use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, FileId, Tag};
 use std::collections::{BTreeMap, VecDeque};
@@ -36,11 +36,11 @@ pub enum Done {
     /// This append and all earlier ones are durable.
     Persisted(Ticket),
     /// A snapshot passed to [`Log::save_snapshot`] is durable, and the log now starts at this base.
-    Kept(Ticket, Base),
+    SnapshotSaved(Ticket, Base),
     /// A snapshot passed to [`Log::save_snapshot`] was abandoned for the given reason. The log is unchanged.
-    NotKept(Ticket, String),
+    SnapshotAbandoned(Ticket, String),
     /// [`Log::check`] has finished and found this corruption.
-    Checked(Ticket, Vec<Damage>),
+    Checked(Ticket, Vec<Corruption>),
     /// [`Log::stop`] has finished. The log must not be used any more.
     Stopped(Ticket),
 }
@@ -71,7 +71,7 @@ pub(crate) struct Seg {
 }
 
 /// Maximum size of a batch in bytes, unless a single append is larger.
-const GATHER: usize = 4 << 20;
+const MAX_BATCH_BYTES: usize = 4 << 20;
 
 enum Item {
     Append {
@@ -80,7 +80,7 @@ enum Item {
         job: Option<u64>,
     },
     /// A hard state update that does not justify a flush of its own.
-    Note(HardState),
+    CommitUpdate(HardState),
     /// A base record for a local snapshot whose file is durable.
     Base {
         ticket: Ticket,
@@ -93,30 +93,30 @@ impl Item {
             Item::Append { append, .. } => {
                 append.entries.iter().map(|e| RECORD_HEAD + e.data.len()).sum::<usize>() + PREAMBLE
             }
-            Item::Base { .. } | Item::Note(_) => PREAMBLE,
+            Item::Base { .. } | Item::CommitUpdate(_) => PREAMBLE,
         }
     }
 }
 
-enum Ahead {
+enum NextSegment {
     None,
     Creating { number: u64, size: u64 },
     Ready { number: u64, size: u64, file: FileId },
 }
 
-struct Flight {
+struct InFlightBatch {
     tickets: Vec<Ticket>,
-    kept: Vec<(Ticket, Base)>,
+    snapshots: Vec<(Ticket, Base)>,
     bytes: u64,
     /// The batch is the first of its segment.
-    begins: bool,
+    starts_segment: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum OpKind {
     Batch,
     BatchFlush,
-    Ahead,
+    SegmentCreate,
     SnapCreate,
     SnapPiece,
     SnapFlush,
@@ -139,7 +139,7 @@ pub struct Log {
     file: FileId,
     size: u64,
     at: u64,
-    ahead: Ahead,
+    next_segment: NextSegment,
     /// The segment size that the waiting batch needs.
     need: Option<u64>,
     seq: u64,
@@ -147,7 +147,7 @@ pub struct Log {
     base: Base,
     next_index: u64,
     queue: VecDeque<Item>,
-    flight: Option<Flight>,
+    in_flight: Option<InFlightBatch>,
     pub(crate) snapshots: Snapshots,
     trash: VecDeque<String>,
     trash_busy: bool,
@@ -155,17 +155,17 @@ pub struct Log {
     stopped: bool,
     full: Option<DiskError>,
     failed: Option<LogError>,
-    tags: BTreeMap<Tag, What>,
+    tags: BTreeMap<Tag, OpKind>,
     next_tag: u64,
     done: Vec<Done>,
     stats: LogStats,
     pub(crate) check: Option<Check>,
     /// Segments up to this number may be corrupt, so nothing more is written to them.
-    pub(crate) leave: u64,
+    pub(crate) corrupt_through: u64,
 }
 
 impl Log {
-    pub(crate) fn opened(
+    pub(crate) fn from_recovery(
         sup: SuperBlock,
         super_file: FileId,
         segs: Vec<Seg>,
@@ -173,7 +173,7 @@ impl Log {
         seq: u64,
         (hard, base, next_index): (HardState, Base, u64),
         rules: LogRules,
-        snapshot: KeptFile,
+        snapshot: SnapshotFile,
     ) -> Log {
         Log {
             rules,
@@ -186,14 +186,14 @@ impl Log {
             file,
             size,
             at,
-            ahead: Ahead::None,
+            next_segment: NextSegment::None,
             need: None,
             seq,
             hard,
             base,
             next_index,
             queue: VecDeque::new(),
-            flight: None,
+            in_flight: None,
             snapshots: Snapshots::new(snapshot),
             trash: VecDeque::new(),
             trash_busy: false,
@@ -206,22 +206,22 @@ impl Log {
             done: Vec::new(),
             stats: LogStats::default(),
             check: None,
-            leave: 0,
+            corrupt_through: 0,
         }
     }
     /// Returns the segments that contain durable data.
     pub(crate) fn durable_segments(&self) -> impl Iterator<Item = Seg> + '_ {
         self.segs.iter().copied().filter(|s| s.end > 0)
     }
-    pub(crate) fn stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stop.is_some()
     }
     pub(crate) fn push_done(&mut self, done: Done) {
         self.done.push(done);
     }
     /// Returns true if a segment is known to be corrupt. Only a snapshot that moves the base past it removes it.
-    pub fn damaged_segments(&self) -> bool {
-        self.segs.front().is_some_and(|s| s.number <= self.leave)
+    pub fn has_corrupt_segments(&self) -> bool {
+        self.segs.front().is_some_and(|s| s.number <= self.corrupt_through)
     }
 
     /// Queues an append, which completes with [`Done::Persisted`].
@@ -233,18 +233,18 @@ impl Log {
         assert!(append.entries.iter().all(|e| e.data.len() <= ENTRY_MAX), "an entry is larger than {ENTRY_MAX} bytes");
         let job = append.restart.as_ref().map(|s| {
             s.check().expect("the caller has checked the snapshot's bounds");
-            self.snapshots.restart(s.clone())
+            self.snapshots.queue_from_peer(s.clone())
         });
         self.queue.push_back(Item::Append { ticket, append, job });
     }
 
     /// Queues a hard state in which only `commit` has changed. It becomes durable with the next batch. Losing it is
     /// safe, because the commit index can be learned again.
-    pub fn note(&mut self, hard: HardState) {
-        if let Some(Item::Note(h)) = self.queue.back_mut() {
+    pub fn update_commit(&mut self, hard: HardState) {
+        if let Some(Item::CommitUpdate(h)) = self.queue.back_mut() {
             *h = hard;
         } else if self.stop.is_none() {
-            self.queue.push_back(Item::Note(hard));
+            self.queue.push_back(Item::CommitUpdate(hard));
         }
     }
 
@@ -253,7 +253,13 @@ impl Log {
     /// entry `first` − 1. Completes with [`Done::SnapshotSaved`] or [`Done::SnapshotAbandoned`].
     ///
     /// Fails if the snapshot or `first` is out of bounds.
-    pub fn keep(&mut self, ticket: Ticket, snapshot: Snapshot, first: u64, prev_term: u64) -> Result<(), LogError> {
+    pub fn save_snapshot(
+        &mut self,
+        ticket: Ticket,
+        snapshot: Snapshot,
+        first: u64,
+        prev_term: u64,
+    ) -> Result<(), LogError> {
         snapshot.check()?;
         if first == 0 || first > snapshot.index + 1 || (first < self.base.first && snapshot.index > self.base.index) {
             return Err(LogError::Config(format!(
@@ -264,10 +270,10 @@ impl Log {
         let base = Base { index: snapshot.index, term: snapshot.term, first, prev_term };
         if snapshot.index <= self.snapshots.newest().max(self.base.index) || self.stop.is_some() {
             let why = format!("the snapshot at index {} is not newer than the log's latest snapshot", snapshot.index);
-            self.done.push(Done::NotKept(ticket, why));
+            self.done.push(Done::SnapshotAbandoned(ticket, why));
             return Ok(());
         }
-        self.snapshots.keep(snapshot, ticket, base);
+        self.snapshots.queue_local(snapshot, ticket, base);
         Ok(())
     }
 
@@ -284,11 +290,11 @@ impl Log {
     }
 
     /// Returns the error that is blocking appends if the disk has no space for the next segment or a peer's snapshot.
-    pub fn full(&self) -> Option<&DiskError> {
+    pub fn disk_full_error(&self) -> Option<&DiskError> {
         self.full.as_ref()
     }
     /// Returns the error if the log has failed. A failure is permanent, and the process must exit.
-    pub fn failed(&self) -> Option<&LogError> {
+    pub fn failure(&self) -> Option<&LogError> {
         self.failed.as_ref()
     }
     /// Returns the counters.
@@ -296,11 +302,11 @@ impl Log {
         self.stats
     }
     /// Returns true if nothing is queued or in flight.
-    pub fn idle(&self) -> bool {
-        self.queue.is_empty() && self.flight.is_none() && self.snapshots.idle() && self.tags.is_empty()
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.in_flight.is_none() && self.snapshots.is_idle() && self.tags.is_empty()
     }
 
-    pub(crate) fn submit(&mut self, what: What, op: DiskOp, ops: &mut Vec<(Tag, DiskOp)>) {
+    pub(crate) fn submit(&mut self, what: OpKind, op: DiskOp, ops: &mut Vec<(Tag, DiskOp)>) {
         self.next_tag += 1;
         let tag = Tag(self.next_tag);
         self.tags.insert(tag, what);
@@ -312,7 +318,7 @@ impl Log {
         if self.failed.is_none() && !self.stopped {
             self.start_snapshot(ops);
             self.start_batch(ops);
-            self.create_ahead(ops);
+            self.preallocate_segment(ops);
             self.remove_one(ops);
             self.write_super(ops);
             self.step_check(ops);
@@ -323,15 +329,15 @@ impl Log {
     fn start_snapshot(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
         match self.snapshots.next(self.id) {
             // With the rule disabled by a test, the file is used without being flushed.
-            Some((What::SnapFlush, _)) if !self.rules.snapshot_before_base => self.snapshot_done(),
+            Some((OpKind::SnapFlush, _)) if !self.rules.snapshot_before_base => self.snapshot_done(),
             Some((what, op)) => self.submit(what, op, ops),
             None => {}
         }
     }
 
     fn start_batch(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
-        let notes = self.queue.iter().all(|i| matches!(i, Item::Note(_)));
-        if self.flight.is_some() || notes && self.stop.is_none() {
+        let notes = self.queue.iter().all(|i| matches!(i, Item::CommitUpdate(_)));
+        if self.in_flight.is_some() || notes && self.stop.is_none() {
             return;
         }
         let (mut n, mut bytes) = (0, 0);
@@ -342,7 +348,7 @@ impl Log {
                 break;
             }
             bytes += item.bytes();
-            if n > 0 && bytes > GATHER {
+            if n > 0 && bytes > MAX_BATCH_BYTES {
                 bytes -= item.bytes();
                 break;
             }
@@ -353,19 +359,19 @@ impl Log {
         }
         // This is an upper bound: each item counts its own base and hard state, and a new segment repeats both.
         let span = sector::span(BATCH_HEAD + bytes + PREAMBLE) as u64;
-        let corrupt = self.segs.back().is_some_and(|s| s.number <= self.leave);
+        let corrupt = self.segs.back().is_some_and(|s| s.number <= self.corrupt_through);
         let begin = self.at + span > self.size || corrupt;
         if begin {
             let want = (BLOCK as u64 + span).max(self.sup.segment_bytes);
-            match self.ahead {
-                Ahead::Ready { size, .. } if size >= want => {}
+            match self.next_segment {
+                NextSegment::Ready { size, .. } if size >= want => {}
                 _ => {
                     self.need = Some(want);
                     return;
                 }
             }
         }
-        let mut flight = Flight { tickets: Vec::new(), kept: Vec::new(), bytes: 0, begins: begin };
+        let mut flight = InFlightBatch { tickets: Vec::new(), snapshots: Vec::new(), bytes: 0, starts_segment: begin };
         let mut records = Vec::new();
         if begin {
             records.push(Record::Base { base: self.base, restart: false });
@@ -379,7 +385,7 @@ impl Log {
                         self.base = Base { index: s.index, term: s.term, first: s.index + 1, prev_term: s.term };
                         self.next_index = s.index + 1;
                         records.push(Record::Base { base: self.base, restart: true });
-                        self.snapshots.taken(job);
+                        self.snapshots.mark_installed(job);
                     }
                     // Write the hard state first, so that an entry never precedes its term in the log.
                     if let Some(h) = append.hard {
@@ -393,18 +399,18 @@ impl Log {
                     }
                     flight.tickets.push(ticket);
                 }
-                Item::Note(hard) => {
+                Item::CommitUpdate(hard) => {
                     self.hard = hard;
                     records.push(Record::Hard(hard));
                 }
                 Item::Base { ticket, base } if base.index > self.base.index => {
                     self.base = base;
                     records.push(Record::Base { base, restart: false });
-                    flight.kept.push((ticket, base));
+                    flight.snapshots.push((ticket, base));
                 }
                 Item::Base { ticket, base } => {
                     let why = format!("a snapshot from a peer superseded the one at index {}", base.index);
-                    self.done.push(Done::NotKept(ticket, why));
+                    self.done.push(Done::SnapshotAbandoned(ticket, why));
                 }
             }
         }
@@ -412,7 +418,10 @@ impl Log {
             return;
         }
         let mut head = None;
-        if begin && let Ahead::Ready { number, size, file } = std::mem::replace(&mut self.ahead, Ahead::None) {
+        if begin
+            && let NextSegment::Ready { number, size, file } =
+                std::mem::replace(&mut self.next_segment, NextSegment::None)
+        {
             (self.file, self.size, self.at) = (file, size, 0);
             self.segs.push_back(Seg { number, file, first_seq: self.seq, end: 0, max_index: 0 });
             self.stats.segments += 1;
@@ -428,27 +437,27 @@ impl Log {
         self.at += flight.bytes;
         self.seq += 1;
         if !self.rules.base_before_removal {
-            self.drop_superfluous();
+            self.remove_obsolete_files();
         }
-        self.flight = Some(flight);
-        self.submit(What::Batch, op, ops);
+        self.in_flight = Some(flight);
+        self.submit(OpKind::Batch, op, ops);
     }
 
-    fn create_ahead(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
+    fn preallocate_segment(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
         if self.full.is_some() || self.stop.is_some() && self.need.is_none() {
             return;
         }
         let want = self.need.unwrap_or(0).max(self.sup.segment_bytes);
-        let number = match self.ahead {
-            Ahead::None => self.segs.back().map_or(1, |s| s.number) + 1,
-            Ahead::Ready { number, size, .. } if size < want => {
+        let number = match self.next_segment {
+            NextSegment::None => self.segs.back().map_or(1, |s| s.number) + 1,
+            NextSegment::Ready { number, size, .. } if size < want => {
                 self.trash.push_back(segment_name(number));
                 number + 1
             }
             _ => return,
         };
-        self.ahead = Ahead::Creating { number, size: want };
-        self.submit(What::Ahead, DiskOp::Create { name: segment_name(number), size: want }, ops);
+        self.next_segment = NextSegment::Creating { number, size: want };
+        self.submit(OpKind::SegmentCreate, DiskOp::Create { name: segment_name(number), size: want }, ops);
     }
 
     fn remove_one(&mut self, ops: &mut Vec<(Tag, DiskOp)>) {
@@ -458,7 +467,7 @@ impl Log {
         }
         if let Some(name) = self.trash.pop_front() {
             self.trash_busy = true;
-            self.submit(What::Remove, DiskOp::Remove { name }, ops);
+            self.submit(OpKind::Remove, DiskOp::Remove { name }, ops);
         }
     }
 
@@ -466,7 +475,7 @@ impl Log {
         if self.super_busy {
             return;
         }
-        let ending = self.stop.is_some() && self.idle() && self.trash.is_empty() && !self.trash_busy;
+        let ending = self.stop.is_some() && self.is_idle() && self.trash.is_empty() && !self.trash_busy;
         if !ending && !self.super_wanted {
             return;
         }
@@ -474,34 +483,34 @@ impl Log {
         self.super_busy = true;
         self.sup.generation += 1;
         self.sup.clean = ending;
-        let open = self.flight.is_some() && self.rules.floor_is_durable;
-        self.sup.floor_seq = self.seq - 1 - u64::from(open);
+        let open = self.in_flight.is_some() && self.rules.durable_seq_is_durable;
+        self.sup.durable_seq = self.seq - 1 - u64::from(open);
         let data = vec![AlignedBuf::from_slice(&self.sup.encode()).freeze()];
         let op = DiskOp::Write { file: self.super_file, offset: self.sup.offset(), data };
-        self.submit(What::Super, op, ops);
+        self.submit(OpKind::Super, op, ops);
     }
 
     /// Handles the first pending snapshot becoming durable.
     fn snapshot_done(&mut self) {
-        let base_record = self.snapshots.done().map(|(ticket, base)| Item::Base { ticket, base });
+        let base_record = self.snapshots.finish_job().map(|(ticket, base)| Item::Base { ticket, base });
         self.queue.extend(base_record);
     }
     fn batch_done(&mut self) {
-        let flight = self.flight.take().expect("a batch is in flight until its flush completes");
+        let flight = self.in_flight.take().expect("a batch is in flight until its flush completes");
         // Record the durable sequence number in the superblock once per segment.
-        self.super_wanted |= flight.begins;
+        self.super_wanted |= flight.starts_segment;
         self.stats.batches += 1;
         self.stats.appends += flight.tickets.len() as u64;
         self.stats.bytes += flight.bytes;
         self.done.extend(flight.tickets.into_iter().map(Done::Persisted));
-        self.done.extend(flight.kept.into_iter().map(|(t, b)| Done::Kept(t, b)));
+        self.done.extend(flight.snapshots.into_iter().map(|(t, b)| Done::SnapshotSaved(t, b)));
         if let Some(s) = self.segs.back_mut() {
             s.end = self.at;
         }
         // The base is durable in the active segment, so files before it can be removed.
-        self.drop_superfluous();
+        self.remove_obsolete_files();
     }
-    fn drop_superfluous(&mut self) {
+    fn remove_obsolete_files(&mut self) {
         while let Some(old) = self.snapshots.drop_older(self.base.index) {
             self.trash.push_back(old);
         }
@@ -517,64 +526,66 @@ impl Log {
         if self.failed.is_some() {
             return;
         }
-        if what == What::Check {
+        if what == OpKind::Check {
             return self.check_read(result);
         }
         if let DiskDone::Failed(e) = result {
-            self.refused(what, e);
+            self.handle_disk_error(what, e);
             return;
         }
         match (what, result) {
-            (What::Batch, _) if !self.rules.report_after_flush => self.batch_done(),
-            (What::Batch, _) => self.submit(What::BatchFlush, DiskOp::Flush { file: self.file }, ops),
-            (What::BatchFlush, _) => self.batch_done(),
-            (What::Ahead, DiskDone::Created(file)) => {
-                if let Ahead::Creating { number, size } = self.ahead {
-                    self.ahead = Ahead::Ready { number, size, file };
+            (OpKind::Batch, _) if !self.rules.report_after_flush => self.batch_done(),
+            (OpKind::Batch, _) => self.submit(OpKind::BatchFlush, DiskOp::Flush { file: self.file }, ops),
+            (OpKind::BatchFlush, _) => self.batch_done(),
+            (OpKind::SegmentCreate, DiskDone::Created(file)) => {
+                if let NextSegment::Creating { number, size } = self.next_segment {
+                    self.next_segment = NextSegment::Ready { number, size, file };
                     self.need = None;
                 }
             }
-            (What::SnapCreate, DiskDone::Created(file)) => self.snapshots.went_on(Some(file)),
-            (What::SnapPiece, _) => self.snapshots.went_on(None),
-            (What::SnapFlush, _) => self.snapshot_done(),
-            (What::Remove, _) => {
+            (OpKind::SnapCreate, DiskDone::Created(file)) => self.snapshots.advance(Some(file)),
+            (OpKind::SnapPiece, _) => self.snapshots.advance(None),
+            (OpKind::SnapFlush, _) => self.snapshot_done(),
+            (OpKind::Remove, _) => {
                 self.trash_busy = false;
                 self.stats.removed += 1;
             }
-            (What::Super, _) => self.submit(What::SuperFlush, DiskOp::Flush { file: self.super_file }, ops),
-            (What::SuperFlush, _) => {
+            (OpKind::Super, _) => self.submit(OpKind::SuperFlush, DiskOp::Flush { file: self.super_file }, ops),
+            (OpKind::SuperFlush, _) => {
                 self.super_busy = false;
                 if let Some(ticket) = self.stop.filter(|_| self.sup.clean) {
                     self.stopped = true;
                     self.done.push(Done::Stopped(ticket));
                 }
             }
-            (What::Check, _) => {} // Handled above.
-            (What::Ahead | What::SnapCreate, other) => {
+            (OpKind::Check, _) => {} // Handled above.
+            (OpKind::SegmentCreate | OpKind::SnapCreate, other) => {
                 let detail = format!("unexpected result {other:?} while creating a Raft log file");
                 self.failed = Some(LogError::Disk(DiskError { kind: DiskErrorKind::Io, detail }));
             }
         }
     }
 
-    fn refused(&mut self, what: What, e: DiskError) {
+    fn handle_disk_error(&mut self, what: OpKind, e: DiskError) {
         match (what, e.kind) {
-            (What::Ahead, DiskErrorKind::Full) => {
-                self.ahead = Ahead::None;
+            (OpKind::SegmentCreate, DiskErrorKind::Full) => {
+                self.next_segment = NextSegment::None;
                 self.full = Some(e);
             }
-            (What::SnapCreate, DiskErrorKind::Full) => match self.snapshots.full() {
+            (OpKind::SnapCreate, DiskErrorKind::Full) => match self.snapshots.handle_disk_full() {
                 Some(ticket) => {
-                    self.done
-                        .push(Done::NotKept(ticket, format!("{e}; free up space on the disk of this metadata server")));
+                    self.done.push(Done::SnapshotAbandoned(
+                        ticket,
+                        format!("{e}; free up space on the disk of this metadata server"),
+                    ));
                 }
                 None => self.full = Some(e),
             },
             // The file is already gone, which is the desired outcome.
-            (What::Remove, DiskErrorKind::Missing) => self.trash_busy = false,
+            (OpKind::Remove, DiskErrorKind::Missing) => self.trash_busy = false,
             _ => {
                 let detail = match what {
-                    What::Super | What::SuperFlush => format!("`{SUPER}`: {}", e.detail),
+                    OpKind::Super | OpKind::SuperFlush => format!("`{SUPER}`: {}", e.detail),
                     _ => e.detail,
                 };
                 self.failed = Some(LogError::Disk(DiskError { kind: e.kind, detail }));

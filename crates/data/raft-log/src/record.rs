@@ -141,7 +141,7 @@ impl Record {
     }
 }
 fn record_crc(all: &[u8]) -> u32 {
-    checksum::around(all, 8)
+    checksum::crc32c_with_zeroed_field(all, 8)
 }
 
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"PRLT");
@@ -242,36 +242,36 @@ pub(crate) enum BadBatch {
     /// Part of the batch was never written.
     Torn,
     /// The batch was written completely, but has been corrupted since.
-    Rotten,
+    Corrupt,
     /// The batch is malformed in a way that its checksum does not explain.
-    Nonsense(&'static str),
+    Malformed(&'static str),
 }
 
 /// Decodes the records of the batch whose header is at the start of `bytes`.
 pub(crate) fn decode_batch(head: &BatchHead, bytes: &Bytes, checked: bool) -> Result<Vec<Record>, BadBatch> {
     let end = BATCH_HEAD + head.length as usize;
     if head.length as usize > BATCH_MAX || head.span() > bytes.len() {
-        return Err(BadBatch::Nonsense("a batch is longer than its segment"));
+        return Err(BadBatch::Malformed("a batch is longer than its segment"));
     }
     let raw = &bytes[..head.span()];
     let plain = match sector::unmark(raw, head.seq) {
         Some(p) => p,
         None if !checked => raw.chunks(SECTOR).flat_map(|s| &s[..sector::CONTENT]).copied().collect(),
-        None => return Err(if sector::any_blank(raw) { BadBatch::Torn } else { BadBatch::Rotten }),
+        None => return Err(if sector::has_blank_sector(raw) { BadBatch::Torn } else { BadBatch::Corrupt }),
     };
-    let matches = checksum::crc32c(&plain[BATCH_HEAD..end]) == head.crc && host::buffer::is_blank(&plain[end..]);
+    let matches = checksum::crc32c(&plain[BATCH_HEAD..end]) == head.crc && host::buffer::is_all_zeros(&plain[end..]);
     if checked && !matches {
-        return Err(BadBatch::Rotten);
+        return Err(BadBatch::Corrupt);
     }
     let mut body = Bytes::from(plain).slice(BATCH_HEAD..end);
     let mut records = Vec::new();
     while !body.is_empty() {
-        let (r, n) = Record::decode(&body).map_err(BadBatch::Nonsense)?;
+        let (r, n) = Record::decode(&body).map_err(BadBatch::Malformed)?;
         records.push(r);
         body = body.slice(n..);
     }
     if records.len() as u32 != head.count {
-        return Err(BadBatch::Nonsense("the number of records in a batch does not match its header"));
+        return Err(BadBatch::Malformed("the number of records in a batch does not match its header"));
     }
     Ok(records)
 }

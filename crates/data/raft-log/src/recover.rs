@@ -2,19 +2,19 @@
 
 use crate::LogConfig;
 use crate::block::{
-    BLOCK, Bad, Identity, SUPER, SUPER_BYTES, SegmentHead, SuperBlock, check_segment_bytes, padded, segment_name,
+    BLOCK, BadBlock, Identity, SUPER, SUPER_BYTES, SegmentHead, SuperBlock, check_segment_bytes, padded, segment_name,
     segment_number,
 };
-use crate::error::{Damage, LogError};
+use crate::error::{Corruption, LogError};
 use crate::log::{Log, Seg};
 use crate::record::{BadBatch, Base, BatchHead, HardState, LogEntry, Record, decode_batch, write_buffer};
 use crate::replay::Replay;
 use crate::rules::LogRules;
-use crate::sector::{SECTOR, any_blank};
+use crate::sector::{SECTOR, has_blank_sector};
 use crate::snapshot::{self, Snapshot};
 use bytes::Bytes;
-use host::buffer::{AlignedBuf, is_blank};
-use host::disk::{FileId, Folder};
+use host::buffer::{AlignedBuf, is_all_zeros};
+use host::disk::{Directory, FileId};
 use types::{ClusterId, MdsId};
 
 /// Parameters for opening a log.
@@ -30,7 +30,7 @@ pub struct OpenOptions {
 
 /// A batch that a power cut left incomplete. No part of it was ever reported as durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Cut {
+pub struct TornBatch {
     /// The file name of the segment.
     pub file: String,
     /// The byte offset of the batch.
@@ -51,7 +51,7 @@ pub struct Recovered {
     /// Consecutive entries, starting at `base.first`.
     pub entries: Vec<LogEntry>,
     /// Set if the last batch was torn and has been discarded.
-    pub cut: Option<Cut>,
+    pub torn: Option<TornBatch>,
     /// The log was shut down cleanly.
     pub clean: bool,
 }
@@ -61,7 +61,12 @@ pub struct Recovered {
 ///
 /// Fails if the directory is not empty, a parameter is out of range or disk I/O fails. The superblock is written last,
 /// so opening a partly formatted directory fails with [`LogError::NotFormatted`].
-pub fn format(dir: &mut dyn Folder, config: &LogConfig, hard: HardState, snapshot: &Snapshot) -> Result<(), LogError> {
+pub fn format(
+    dir: &mut dyn Directory,
+    config: &LogConfig,
+    hard: HardState,
+    snapshot: &Snapshot,
+) -> Result<(), LogError> {
     check_segment_bytes(config.segment_bytes)?;
     snapshot.check()?;
     if hard.term < snapshot.term || hard.commit > snapshot.index {
@@ -83,37 +88,37 @@ pub fn format(dir: &mut dyn Folder, config: &LogConfig, hard: HardState, snapsho
     dir.write(file, 0, &write_buffer(Some(head.encode()), id, 1, 1, 0, &records))?;
     dir.flush(file)?;
     let file = dir.create(SUPER, SUPER_BYTES)?;
-    let sup = SuperBlock { id, generation: 1, segment_bytes: config.segment_bytes, floor_seq: 1, clean: true };
+    let sup = SuperBlock { id, generation: 1, segment_bytes: config.segment_bytes, durable_seq: 1, clean: true };
     dir.write(file, sup.offset(), &sup.encode())?;
     dir.flush(file)?;
     Ok(())
 }
 
-fn read_super(dir: &mut dyn Folder, files: &[(String, u64)]) -> Result<(FileId, SuperBlock), LogError> {
+fn read_super(dir: &mut dyn Directory, files: &[(String, u64)]) -> Result<(FileId, SuperBlock), LogError> {
     let Some((_, size)) = files.iter().find(|(n, _)| n == SUPER) else {
         return Err(LogError::NotFormatted("`super` is missing".into()));
     };
     let damage =
-        |what: &str| Damage { file: SUPER.into(), offset: 0, from_index: 0, what: format!("superblock: {what}") };
+        |what: &str| Corruption { file: SUPER.into(), offset: 0, from_index: 0, what: format!("superblock: {what}") };
     if *size < SUPER_BYTES {
-        return Err(LogError::Damaged(damage("the file is too short")));
+        return Err(LogError::Corrupt(damage("the file is too short")));
     }
     let file = dir.open(SUPER)?;
     let bytes = dir.read(file, 0, SUPER_BYTES as usize)?;
     let both = [SuperBlock::decode(&bytes[..BLOCK]), SuperBlock::decode(&bytes[BLOCK..])];
     // Never fall back to the older slot if the other one was written by a newer version.
     for b in &both {
-        if let Err(Bad::Newer(what)) = b {
+        if let Err(BadBlock::Newer(what)) = b {
             return Err(LogError::Unsupported { file: SUPER.into(), what: what.clone() });
         }
     }
     let newest = both.iter().filter_map(|b| b.as_ref().ok()).max_by_key(|s| s.generation);
     match newest {
         Some(s) => Ok((file, *s)),
-        None if both.iter().all(|b| *b == Err(Bad::Blank)) => {
+        None if both.iter().all(|b| *b == Err(BadBlock::Blank)) => {
             Err(LogError::NotFormatted("`super` exists but was never written".into()))
         }
-        None => Err(LogError::Damaged(damage("both slots are invalid"))),
+        None => Err(LogError::Corrupt(damage("both slots are invalid"))),
     }
 }
 
@@ -121,10 +126,10 @@ struct SegFile {
     number: u64,
     file: FileId,
     bytes: Bytes,
-    head: Result<SegmentHead, Bad>,
+    head: Result<SegmentHead, BadBlock>,
 }
 
-fn read_segments(dir: &mut dyn Folder, files: &[(String, u64)], id: Identity) -> Result<Vec<SegFile>, LogError> {
+fn read_segments(dir: &mut dyn Directory, files: &[(String, u64)], id: Identity) -> Result<Vec<SegFile>, LogError> {
     let mut segs = Vec::new();
     let mut numbers: Vec<(u64, &str, u64)> =
         files.iter().filter_map(|(n, size)| segment_number(n).map(|x| (x, n.as_str(), *size))).collect();
@@ -134,8 +139,10 @@ fn read_segments(dir: &mut dyn Folder, files: &[(String, u64)], id: Identity) ->
         let size = usize::try_from(size).unwrap_or(usize::MAX) / BLOCK * BLOCK;
         let bytes = if size == 0 { Bytes::new() } else { dir.read(file, 0, size)? };
         let head = match SegmentHead::decode(&bytes) {
-            Ok(h) if h.id != id || h.number != number => Err(Bad::Invalid("the header belongs to another segment")),
-            Err(Bad::Newer(what)) => return Err(LogError::Unsupported { file: name.into(), what }),
+            Ok(h) if h.id != id || h.number != number => {
+                Err(BadBlock::Invalid("the header belongs to another segment"))
+            }
+            Err(BadBlock::Newer(what)) => return Err(LogError::Unsupported { file: name.into(), what }),
             other => other,
         };
         segs.push(SegFile { number, file, bytes, head });
@@ -165,20 +172,20 @@ fn evidence_after(segs: &[SegFile], id: Identity, seg: usize, offset: usize, seq
     None
 }
 
-fn rotten(seq: u64) -> String {
+fn corrupt_batch_message(seq: u64) -> String {
     format!("batch {seq} fails verification although none of its sectors is blank, so it is corrupt and not torn")
 }
 /// Returns true if the block at `at` was written completely but has no valid batch header.
-fn headless(s: &SegFile, id: Identity, at: usize) -> bool {
+fn has_corrupt_batch_header(s: &SegFile, id: Identity, at: usize) -> bool {
     let rest = s.bytes.get(at..).unwrap_or(&[]);
     let first = &rest[..rest.len().min(BLOCK)];
-    BatchHead::decode(id, s.number, at as u64, rest).is_none() && !any_blank(first)
+    BatchHead::decode(id, s.number, at as u64, rest).is_none() && !has_blank_sector(first)
 }
 /// Returns true if the segment header is invalid although it was written completely. Its first and last sectors are
 /// never blank once written.
-fn head_written(s: &SegFile) -> bool {
-    let blank = |from: usize| any_blank(s.bytes.get(from..from + SECTOR).unwrap_or(&[]));
-    matches!(s.head, Err(Bad::Invalid(_))) && !blank(0) && !blank(BLOCK - SECTOR)
+fn has_corrupt_segment_header(s: &SegFile) -> bool {
+    let blank = |from: usize| has_blank_sector(s.bytes.get(from..from + SECTOR).unwrap_or(&[]));
+    matches!(s.head, Err(BadBlock::Invalid(_))) && !blank(0) && !blank(BLOCK - SECTOR)
 }
 
 struct Walk {
@@ -193,17 +200,17 @@ struct Walk {
     /// The end offset of the last valid batch in each segment, or 0 if it has none.
     ends: Vec<usize>,
     /// The location of leftover data that is not a valid batch.
-    torn: Option<Cut>,
+    torn: Option<TornBatch>,
 }
 
 fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogError> {
     let corrupt = |seg: usize, at: usize, from_index: u64, what: String| {
-        LogError::Damaged(Damage { file: segment_name(segs[seg].number), offset: at as u64, from_index, what })
+        LogError::Corrupt(Corruption { file: segment_name(segs[seg].number), offset: at as u64, from_index, what })
     };
     // The oldest remaining segments may be preallocated ones that were never started.
-    let begun = segs.iter().find(|s| !matches!(s.head, Err(Bad::Blank))).or(segs.first());
+    let begun = segs.iter().find(|s| !matches!(s.head, Err(BadBlock::Blank))).or(segs.first());
     let Some(first) = begun else {
-        return Err(LogError::Damaged(Damage {
+        return Err(LogError::Corrupt(Corruption {
             file: segment_name(1),
             offset: 0,
             from_index: 0,
@@ -212,7 +219,7 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
     };
     let start = match &first.head {
         Ok(h) => h.first_seq,
-        Err(Bad::Invalid(what)) => {
+        Err(BadBlock::Invalid(what)) => {
             return Err(corrupt(0, 0, 0, format!("invalid header in the first segment: {what}")));
         }
         Err(_) => return Err(corrupt(0, 0, 0, "the header of the first segment is blank".into())),
@@ -231,7 +238,7 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
         match &s.head {
             Ok(h) if h.first_seq == w.seq => {}
             // This segment was preallocated but never started. Segment numbers may have gaps; batch numbers may not.
-            Err(Bad::Blank) => continue,
+            Err(BadBlock::Blank) => continue,
             // The header is torn or corrupt. The checks below determine which.
             _ => break,
         }
@@ -243,8 +250,10 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
             let records = match decode_batch(&head, &s.bytes.slice(at..), rules.torn_batch_left_out) {
                 Ok(r) => r,
                 Err(BadBatch::Torn) => break,
-                Err(BadBatch::Rotten) => return Err(corrupt(i, at, w.replay.next_index(), rotten(w.seq))),
-                Err(BadBatch::Nonsense(what)) => return Err(corrupt(i, at, w.replay.next_index(), what.into())),
+                Err(BadBatch::Corrupt) => {
+                    return Err(corrupt(i, at, w.replay.next_index(), corrupt_batch_message(w.seq)));
+                }
+                Err(BadBatch::Malformed(what)) => return Err(corrupt(i, at, w.replay.next_index(), what.into())),
             };
             for r in records {
                 if let Record::Entry(e) = &r {
@@ -257,8 +266,8 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
             (w.active, w.at) = (i, at);
             w.ends[i] = at;
         }
-        if at == BLOCK && headless(s, id, at) {
-            return Err(corrupt(i, at, w.replay.next_index(), rotten(w.seq)));
+        if at == BLOCK && has_corrupt_batch_header(s, id, at) {
+            return Err(corrupt(i, at, w.replay.next_index(), corrupt_batch_message(w.seq)));
         }
     }
     if w.seq == start {
@@ -270,18 +279,18 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
     }
     // No later batch exists. Decide whether the tail is torn or was written completely. Data after a torn segment
     // header belongs to the same write.
-    if headless(&segs[w.active], id, w.at) {
-        return Err(corrupt(w.active, w.at, w.replay.next_index(), rotten(w.seq)));
+    if has_corrupt_batch_header(&segs[w.active], id, w.at) {
+        return Err(corrupt(w.active, w.at, w.replay.next_index(), corrupt_batch_message(w.seq)));
     }
-    if let Some(i) = (w.active + 1..segs.len()).find(|i| head_written(&segs[*i])) {
+    if let Some(i) = (w.active + 1..segs.len()).find(|i| has_corrupt_segment_header(&segs[*i])) {
         let what = format!("the segment header before batch {} was written completely but is invalid", w.seq);
         return Err(corrupt(i, 0, w.replay.next_index(), what));
     }
-    let torn = |i: usize, from: usize| segs[i].bytes.get(from..).is_some_and(|b| !is_blank(b));
+    let torn = |i: usize, from: usize| segs[i].bytes.get(from..).is_some_and(|b| !is_all_zeros(b));
     if torn(w.active, w.at) {
-        w.torn = Some(Cut { file: segment_name(segs[w.active].number), offset: w.at as u64 });
+        w.torn = Some(TornBatch { file: segment_name(segs[w.active].number), offset: w.at as u64 });
     } else if let Some(i) = (w.active + 1..segs.len()).find(|i| torn(*i, 0)) {
-        w.torn = Some(Cut { file: segment_name(segs[i].number), offset: 0 });
+        w.torn = Some(TornBatch { file: segment_name(segs[i].number), offset: 0 });
     }
     Ok(w)
 }
@@ -291,7 +300,7 @@ fn walk(segs: &[SegFile], id: Identity, rules: LogRules) -> Result<Walk, LogErro
 ///
 /// Fails with [`LogError::Corrupt`], leaving the directory unchanged, if it finds invalid data that a power cut cannot
 /// explain. Also fails for another cluster or owner, a newer format or a disk error.
-pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recovered), LogError> {
+pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Log, Recovered), LogError> {
     let files = dir.list()?;
     let (super_file, mut sup) = read_super(dir, &files)?;
     let id = sup.id;
@@ -308,33 +317,34 @@ pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recover
     if let Some(s) = segs.iter().find(|s| (s.bytes.len() as u64) < sup.segment_bytes) {
         let what = format!("the segment is truncated: segments of this log have at least {} bytes", sup.segment_bytes);
         let (file, offset) = (segment_name(s.number), s.bytes.len() as u64);
-        return Err(LogError::Damaged(Damage { file, offset, from_index, what }));
+        return Err(LogError::Corrupt(Corruption { file, offset, from_index, what }));
     }
     let corrupt_at_tail = |what: String| {
-        LogError::Damaged(Damage { file: segment_name(segs[active].number), offset: at as u64, from_index, what })
+        LogError::Corrupt(Corruption { file: segment_name(segs[active].number), offset: at as u64, from_index, what })
     };
     let last_seq = seq - 1;
-    if last_seq < sup.floor_seq {
+    if last_seq < sup.durable_seq {
         return Err(corrupt_at_tail(format!(
             "the log ends with batch {last_seq}, but batch {} was durable",
-            sup.floor_seq
+            sup.durable_seq
         )));
     }
-    if sup.clean && last_seq != sup.floor_seq {
+    if sup.clean && last_seq != sup.durable_seq {
         return Err(corrupt_at_tail(format!(
             "the log was shut down cleanly after batch {} but has been modified since",
-            sup.floor_seq
+            sup.durable_seq
         )));
     }
     let oldest = segment_name(segs[0].number);
-    let (hard, base, entries) =
-        replay.finish().map_err(|what| LogError::Damaged(Damage { file: oldest, offset: 0, from_index: 0, what }))?;
+    let (hard, base, entries) = replay
+        .finish()
+        .map_err(|what| LogError::Corrupt(Corruption { file: oldest, offset: 0, from_index: 0, what }))?;
     let snapshot = snapshot::read(dir, id, base.index, base.term)?;
 
     // The directory is modified from here on. A killed process may have left its last batch unflushed, so flush it
     // before the caller relies on it.
     let tail = &segs[active].bytes[at..];
-    let dirty = tail.chunks(SECTOR).rposition(|s| !is_blank(s)).map_or(0, |n| padded((n + 1) * SECTOR));
+    let dirty = tail.chunks(SECTOR).rposition(|s| !is_all_zeros(s)).map_or(0, |n| padded((n + 1) * SECTOR));
     if dirty > 0 && options.rules.torn_is_wiped {
         // Zero the torn data, so that stale bytes never follow new batches.
         dir.write(segs[active].file, at as u64, &AlignedBuf::zeroed(dirty))?;
@@ -348,7 +358,7 @@ pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recover
     }
     let clean = sup.clean;
     sup.generation += 1;
-    sup.floor_seq = last_seq;
+    sup.durable_seq = last_seq;
     sup.clean = false;
     dir.write(super_file, sup.offset(), &sup.encode())?;
     dir.flush(super_file)?;
@@ -366,7 +376,7 @@ pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recover
         })
         .collect();
     let snapshot_file = (snapshot.index, snapshot.term, dir.open(&snapshot.name())?, snapshot.file_bytes());
-    let log = Log::opened(
+    let log = Log::from_recovery(
         sup,
         super_file,
         live,
@@ -376,5 +386,5 @@ pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Log, Recover
         options.rules,
         snapshot_file,
     );
-    Ok((log, Recovered { id, hard, base, snapshot, entries, cut: torn, clean }))
+    Ok((log, Recovered { id, hard, base, snapshot, entries, torn, clean }))
 }

@@ -17,7 +17,7 @@ marks::switches! {
         /// Files that a base makes obsolete are removed only after the base is durable.
         base_before_removal,
         /// The superblock refers only to durable batches.
-        floor_is_durable,
+        durable_seq_is_durable,
         /// Torn data is zeroed before new batches are written.
         torn_is_wiped,
     }

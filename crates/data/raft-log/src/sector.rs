@@ -41,8 +41,8 @@ pub(crate) fn unmark(sectors: &[u8], seq: u64) -> Option<Vec<u8>> {
     Some(out)
 }
 /// Returns true if any of the sectors is blank, or if there are none.
-pub(crate) fn any_blank(sectors: &[u8]) -> bool {
-    sectors.is_empty() || sectors.chunks(SECTOR).any(host::buffer::is_blank)
+pub(crate) fn has_blank_sector(sectors: &[u8]) -> bool {
+    sectors.is_empty() || sectors.chunks(SECTOR).any(host::buffer::is_all_zeros)
 }
 
 #[cfg(test)]
@@ -55,12 +55,12 @@ mod tests {
             let content: Vec<u8> = vec![0; n];
             let mut out = vec![0; span(n)];
             mark(&content, 7, &mut out);
-            assert!(!any_blank(&out) && out.len().is_multiple_of(4096), "{n}");
+            assert!(!has_blank_sector(&out) && out.len().is_multiple_of(4096), "{n}");
             assert_eq!(unmark(&out, 7).map(|p| p[..n].to_vec()), Some(content));
             assert_eq!(unmark(&out, 8), None);
             out[SECTOR - 1] ^= 1;
             assert_eq!(unmark(&out, 7), None);
         }
-        assert!(any_blank(&[]) && any_blank(&[0; SECTOR]));
+        assert!(has_blank_sector(&[]) && has_blank_sector(&[0; SECTOR]));
     }
 }

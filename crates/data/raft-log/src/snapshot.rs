@@ -1,15 +1,15 @@
 //! Snapshot files. A file is written completely before the log refers to it, and verified completely when it is read.
 
-use crate::block::{self, BLOCK, Bad, Identity, SNAPSHOT_META_MAX, SnapshotHead, padded, snapshot_name};
-use crate::error::{Damage, LogError};
+use crate::block::{self, BLOCK, BadBlock, Identity, SNAPSHOT_META_MAX, SnapshotHead, padded, snapshot_name};
+use crate::error::{Corruption, LogError};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
-use host::disk::Folder;
+use host::disk::Directory;
 
 /// Maximum size of a snapshot's data in bytes.
 pub const SNAPSHOT_MAX: usize = 1 << 30;
 /// The maximum size of one write in bytes.
-const PIECE: usize = 1 << 20;
+const WRITE_BYTES: usize = 1 << 20;
 
 /// The state of the state machine at one log index.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,17 +60,17 @@ impl Snapshot {
         if n == 0 {
             return Some((0, AlignedBuf::from_slice(&self.head(id)).freeze()));
         }
-        let from = (n - 1) * PIECE;
+        let from = (n - 1) * WRITE_BYTES;
         if from >= self.data.len() {
             return None;
         }
-        let part = &self.data[from..self.data.len().min(from + PIECE)];
+        let part = &self.data[from..self.data.len().min(from + WRITE_BYTES)];
         let mut buf = AlignedBuf::zeroed(padded(part.len()));
         buf[..part.len()].copy_from_slice(part);
         Some(((BLOCK + from) as u64, buf.freeze()))
     }
     /// Writes the file synchronously. Used only when formatting a log.
-    pub(crate) fn write(&self, dir: &mut dyn Folder, id: Identity) -> Result<(), LogError> {
+    pub(crate) fn write(&self, dir: &mut dyn Directory, id: Identity) -> Result<(), LogError> {
         let file = dir.create(&self.name(), self.file_bytes())?;
         let mut n = 0;
         while let Some((at, bytes)) = self.piece(id, n) {
@@ -83,10 +83,10 @@ impl Snapshot {
 }
 
 /// Reads and verifies the snapshot that the log refers to.
-pub(crate) fn read(dir: &mut dyn Folder, id: Identity, index: u64, term: u64) -> Result<Snapshot, LogError> {
+pub(crate) fn read(dir: &mut dyn Directory, id: Identity, index: u64, term: u64) -> Result<Snapshot, LogError> {
     let name = snapshot_name(index, term);
     let corrupt =
-        |offset: u64, what: String| LogError::Damaged(Damage { file: name.clone(), offset, from_index: 0, what });
+        |offset: u64, what: String| LogError::Corrupt(Corruption { file: name.clone(), offset, from_index: 0, what });
     if !dir.list()?.iter().any(|(n, _)| *n == name) {
         return Err(corrupt(0, "the log refers to this snapshot, but the file is missing".into()));
     }
@@ -97,9 +97,9 @@ pub(crate) fn read(dir: &mut dyn Folder, id: Identity, index: u64, term: u64) ->
     }
     let head = match SnapshotHead::decode(&dir.read(file, 0, BLOCK)?) {
         Ok(h) => h,
-        Err(Bad::Newer(what)) => return Err(LogError::Unsupported { file: name, what }),
-        Err(Bad::Blank) => return Err(corrupt(0, "the snapshot header is blank".into())),
-        Err(Bad::Invalid(what)) => return Err(corrupt(0, what.into())),
+        Err(BadBlock::Newer(what)) => return Err(LogError::Unsupported { file: name, what }),
+        Err(BadBlock::Blank) => return Err(corrupt(0, "the snapshot header is blank".into())),
+        Err(BadBlock::Invalid(what)) => return Err(corrupt(0, what.into())),
     };
     if head.id != id || head.index != index || head.term != term {
         return Err(corrupt(0, "the header belongs to another snapshot".into()));

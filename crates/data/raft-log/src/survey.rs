@@ -3,11 +3,11 @@
 use crate::block::{BLOCK, SUPER, SUPER_BYTES, SegmentHead, SuperBlock, segment_name, segment_number};
 use crate::error::LogError;
 use crate::record::BatchHead;
-use host::disk::Folder;
+use host::disk::Directory;
 
 /// The on-disk location of a batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BatchPlace {
+pub struct BatchLocation {
     /// The file name of the segment.
     pub file: String,
     /// The byte offset in the segment.
@@ -21,7 +21,7 @@ pub struct BatchPlace {
 /// Lists every batch with a valid header, sorted by sequence number, without writing anything.
 ///
 /// Errors: `NotFormatted` if there is no valid superblock, `Disk`.
-pub fn survey(dir: &mut dyn Folder) -> Result<Vec<BatchPlace>, LogError> {
+pub fn survey(dir: &mut dyn Directory) -> Result<Vec<BatchLocation>, LogError> {
     let file = dir.open(SUPER)?;
     let both = dir.read(file, 0, SUPER_BYTES as usize)?;
     let sup = both.chunks(BLOCK).filter_map(|b| SuperBlock::decode(b).ok()).max_by_key(|s| s.generation);
@@ -36,7 +36,12 @@ pub fn survey(dir: &mut dyn Folder) -> Result<Vec<BatchPlace>, LogError> {
         }
         let mut at = BLOCK;
         while let Some(h) = bytes.get(at..).and_then(|b| BatchHead::decode(sup.id, number, at as u64, b)) {
-            out.push(BatchPlace { file: segment_name(number), offset: at as u64, length: h.span() as u64, seq: h.seq });
+            out.push(BatchLocation {
+                file: segment_name(number),
+                offset: at as u64,
+                length: h.span() as u64,
+                seq: h.seq,
+            });
             at += h.span();
         }
     }

@@ -8,7 +8,7 @@ fn durable_appends_survive_crashes() {
     println!("{r:?}");
     assert!(r.failures.is_empty(), "{}", r.failures.join("\n"));
     // Check that the exploration covers the interesting cases.
-    assert!(r.images == 3000 && r.torn > 100 && r.more_than_promised > 100, "{r:?}");
+    assert!(r.images == 3000 && r.torn > 100 && r.more_than_acknowledged > 100, "{r:?}");
     assert!(r.bases > 10 && r.removed > 10 && r.continued > 50, "{r:?}");
 }
 

@@ -1,7 +1,7 @@
 //! Checks that golden files of format version 1 stay readable and that this build writes identical files.
 
 use bytes::Bytes;
-use host::disk::Folder;
+use host::disk::Directory;
 use host::memory::MemoryDisk;
 use raft_log::{Append, Base, HardState, Identity, LogConfig, LogEntry, OpenOptions, Snapshot, Ticket, format, open};
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use types::{ClusterId, MdsId};
 
 const ID: Identity = Identity { cluster: ClusterId(0x0123_4567_89ab_cdef), owner: MdsId(3) };
 
-fn folder() -> PathBuf {
+fn golden_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v1")
 }
 fn entry(index: u64, term: u64, kind: u8, data: &'static [u8]) -> LogEntry {
@@ -28,11 +28,11 @@ fn make() -> Vec<(String, Bytes)> {
     log.append(Ticket(1), Append { restart: None, entries: first, hard: None });
     let second = vec![entry(6, 3, 1, b"six"), entry(7, 3, 0, b"")];
     let hard = Some(HardState { term: 3, vote: 3, commit: 5 });
-    settle(&disk, &mut log);
+    run_until_idle(&disk, &mut log);
     log.append(Ticket(2), Append { restart: None, entries: second, hard });
-    settle(&disk, &mut log);
+    run_until_idle(&disk, &mut log);
     log.stop(Ticket(3));
-    settle(&disk, &mut log);
+    run_until_idle(&disk, &mut log);
     let mut d = disk.clone();
     let files = d.list().unwrap();
     files
@@ -44,7 +44,7 @@ fn make() -> Vec<(String, Bytes)> {
         .filter(|(_, b)| b.iter().any(|x| *x != 0))
         .collect()
 }
-fn settle(disk: &MemoryDisk, log: &mut raft_log::Log) {
+fn run_until_idle(disk: &MemoryDisk, log: &mut raft_log::Log) {
     let (mut ops, mut done) = (Vec::new(), Vec::new());
     loop {
         log.poll(&mut ops, &mut done);
@@ -60,7 +60,7 @@ fn settle(disk: &MemoryDisk, log: &mut raft_log::Log) {
 fn version_1_is_read() {
     let mut disk = MemoryDisk::new();
     let mut names = Vec::new();
-    for file in std::fs::read_dir(folder()).unwrap() {
+    for file in std::fs::read_dir(golden_dir()).unwrap() {
         let file = file.unwrap();
         let bytes = std::fs::read(file.path()).unwrap();
         let name = file.file_name().into_string().unwrap();
@@ -78,13 +78,13 @@ fn version_1_is_read() {
     assert_eq!(rec.base, Base { index: 4, term: 2, first: 5, prev_term: 2 });
     assert_eq!((&rec.snapshot.meta[..], &rec.snapshot.data[..]), (&b"who"[..], &b"the state"[..]));
     assert_eq!(rec.entries, [entry(5, 2, 0, b"five"), entry(6, 3, 1, b"six"), entry(7, 3, 0, b"")]);
-    assert!(rec.clean && rec.cut.is_none());
+    assert!(rec.clean && rec.torn.is_none());
 }
 
 #[test]
 fn this_build_writes_version_1() {
     for (name, bytes) in make() {
-        let golden = std::fs::read(folder().join(&name)).unwrap();
+        let golden = std::fs::read(golden_dir().join(&name)).unwrap();
         assert!(golden[..] == bytes[..], "`{name}` differs from the golden file");
     }
 }
@@ -94,8 +94,8 @@ fn this_build_writes_version_1() {
 #[test]
 #[ignore = "writes the golden files"]
 fn regenerate() {
-    std::fs::create_dir_all(folder()).unwrap();
+    std::fs::create_dir_all(golden_dir()).unwrap();
     for (name, bytes) in make() {
-        std::fs::write(folder().join(name), &bytes).unwrap();
+        std::fs::write(golden_dir().join(name), &bytes).unwrap();
     }
 }

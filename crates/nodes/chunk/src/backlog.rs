@@ -67,7 +67,7 @@ impl Backlog {
         self.clients.clone()
     }
     /// Removes a client whose connection has closed.
-    pub fn forget(&mut self, client: NodeId) {
+    pub fn remove_client(&mut self, client: NodeId) {
         self.clients.retain(|c| *c != client);
     }
 }

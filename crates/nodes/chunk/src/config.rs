@@ -1,6 +1,6 @@
 //! The startup configuration of a chunk server.
 
-use crate::care::Pace;
+use crate::scrub::Pace;
 use replica::rules::Rules;
 use types::{BootVerifier, ClusterId, CsId, Incarnation, MdsId, Nanos};
 use wire::server::Site;
@@ -43,7 +43,7 @@ pub struct ChunkConfig {
     /// Scrub periods and rate limits.
     pub pace: Pace,
     /// Incarnation and address of the co-located write proxy. The incarnation is `NONE` if there is no proxy.
-    pub steward: (Incarnation, String),
+    pub write_proxy: (Incarnation, String),
 }
 
 impl ChunkConfig {
@@ -67,7 +67,7 @@ impl ChunkConfig {
             max_files: u32::MAX,
             credit: 32 << 20,
             pace: Pace::default(),
-            steward: (Incarnation::NONE, String::new()),
+            write_proxy: (Incarnation::NONE, String::new()),
         }
     }
 }

@@ -4,13 +4,13 @@
 //! Reusing a page is equivalent to fetching it at the moment the source read it: a block of the joining replica changes
 //! only through a record of this join, and such a block would not be fetched either.
 
-use crate::fill::asked_by;
+use crate::resync::split_request_id;
 use crate::server::{ChunkServer, Work, as_cs};
 use chunk_store::Ticket;
 use marks::mark;
 use sha2::{Digest, Sha256};
-use types::{ChunkId, CopyId, NodeId, UNIT};
-use wire::CopyAns;
+use types::{ChunkId, NodeId, ReplicaId, UNIT};
+use wire::ReplicaReply;
 
 /// SHA-256 (FIPS 180-4) of a page.
 pub(crate) type PageDigest = [u8; 32];
@@ -26,8 +26,8 @@ impl ChunkServer {
         data.chunks(UNIT as usize).map(of).collect()
     }
     /// Handles the source's digests of a piece by reading the same piece locally.
-    pub(crate) fn source_digests(&mut self, from: NodeId, ans: &CopyAns, id: u64, theirs: Vec<PageDigest>) {
-        let (chunk, (to, id), ticket) = (ans.chunk, asked_by(id), self.ticket());
+    pub(crate) fn on_source_digests(&mut self, from: NodeId, ans: &ReplicaReply, id: u64, theirs: Vec<PageDigest>) {
+        let (chunk, (to, id), ticket) = (ans.chunk, split_request_id(id), self.ticket());
         let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to && p.epoch == ans.epoch) else { return };
         let Some((offset, length)) = as_cs(from).and_then(|cs| p.piece(id, cs)) else { return };
         if ans.refusal.is_none() && self.store.read(Ticket(ticket), chunk, offset, length, true, &mut self.sfx).is_ok()
@@ -40,7 +40,7 @@ impl ChunkServer {
         }
     }
     /// Compares the local content of a piece with the source's digests. `own` is empty if the local read failed.
-    pub(crate) fn compare_piece(&mut self, chunk: ChunkId, to: CopyId, id: u32, theirs: &[PageDigest], own: &[u8]) {
+    pub(crate) fn compare_piece(&mut self, chunk: ChunkId, to: ReplicaId, id: u32, theirs: &[PageDigest], own: &[u8]) {
         let own = self.digests(own);
         if let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == to) {
             mark!("pull.compared");

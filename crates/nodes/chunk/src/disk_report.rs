@@ -6,7 +6,7 @@ use wire::health::{DiskId, DiskReport};
 use wire::server::Space;
 
 /// After a refusal the server counts as out of space until it has gained this many bytes.
-const RELIEF: u64 = 1 << 20;
+const SPACE_RECOVERY_THRESHOLD: u64 = 1 << 20;
 
 /// Builds [`DiskReport`]s.
 #[derive(Default)]
@@ -25,7 +25,10 @@ impl DiskReporter {
         let unallocated = space.capacity.saturating_sub(space.allocated);
         self.low_water = match std::mem::take(&mut self.refused) {
             true => Some(unallocated),
-            false => self.low_water.map(|low| low.min(unallocated)).filter(|low| unallocated - low < RELIEF),
+            false => self
+                .low_water
+                .map(|low| low.min(unallocated))
+                .filter(|low| unallocated - low < SPACE_RECOVERY_THRESHOLD),
         };
         let owned = owned.min(space.capacity);
         let (growable, out_of_space) = (space.capacity - owned, self.low_water.is_some());

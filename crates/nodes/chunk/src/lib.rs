@@ -6,25 +6,25 @@
 //! and maintains the link to the metadata cluster.
 #![forbid(unsafe_code)]
 
-mod allowance;
 mod backlog;
-mod care;
 mod config;
 mod digests;
 mod disk_report;
-mod fill;
-mod group;
 mod linger;
-mod live;
+mod mds_link;
 mod merge;
 mod pull;
+mod rate_limit;
+mod resync;
 mod rollback;
+mod scrub;
 mod serve;
 mod server;
 mod tails;
 mod takeover;
 mod trash;
+mod volatile;
 
-pub use care::Pace;
 pub use config::ChunkConfig;
+pub use scrub::Pace;
 pub use server::ChunkServer;

@@ -6,9 +6,9 @@
 use types::Nanos;
 
 /// Maximum time for which records are batched.
-const LINGER: Nanos = Nanos::from_millis(5);
+const LINGER_MAX: Nanos = Nanos::from_millis(5);
 /// After this many writes without a flush, no flush is expected soon and batching starts.
-const UNFLUSHED: u32 = 8;
+const UNFLUSHED_THRESHOLD: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Linger {
@@ -20,17 +20,17 @@ pub(crate) struct Linger {
 
 impl Linger {
     /// Records a write.
-    pub fn written(&mut self, now: Nanos) {
+    pub fn note_write(&mut self, now: Nanos) {
         self.unflushed = self.unflushed.saturating_add(1);
-        self.until.get_or_insert(now + LINGER);
+        self.until.get_or_insert(now + LINGER_MAX);
     }
     /// Records a flush.
-    pub fn flushed(&mut self) {
+    pub fn note_flush(&mut self) {
         self.unflushed = 0;
     }
     /// Decides at the end of an event loop turn whether to continue batching. `may` is whether the store allows it.
-    pub fn goes_on(&mut self, now: Nanos, may: bool) -> bool {
-        self.until = self.until.filter(|until| may && now < *until && self.unflushed > UNFLUSHED);
+    pub fn keep_batching(&mut self, now: Nanos, may: bool) -> bool {
+        self.until = self.until.filter(|until| may && now < *until && self.unflushed > UNFLUSHED_THRESHOLD);
         self.until.is_some()
     }
     /// When the current batch must be written.
@@ -46,17 +46,17 @@ mod tests {
     #[test]
     fn only_unflushed_writes_are_batched_and_only_briefly() {
         let (mut l, now) = (Linger::default(), Nanos::from_secs(1));
-        for _ in 0..UNFLUSHED {
-            l.written(now);
-            assert!(!l.goes_on(now, true));
+        for _ in 0..UNFLUSHED_THRESHOLD {
+            l.note_write(now);
+            assert!(!l.keep_batching(now, true));
         }
-        l.written(now);
-        assert!(l.goes_on(now, true));
-        l.written(now + Nanos::from_millis(4));
-        assert_eq!(l.deadline(), now + LINGER);
-        assert!(!l.goes_on(now + LINGER, true) && l.deadline() == Nanos::NEVER);
-        l.written(now + LINGER);
-        l.flushed();
-        assert!(!l.goes_on(now + LINGER, true));
+        l.note_write(now);
+        assert!(l.keep_batching(now, true));
+        l.note_write(now + Nanos::from_millis(4));
+        assert_eq!(l.deadline(), now + LINGER_MAX);
+        assert!(!l.keep_batching(now + LINGER_MAX, true) && l.deadline() == Nanos::NEVER);
+        l.note_write(now + LINGER_MAX);
+        l.note_flush();
+        assert!(!l.keep_batching(now + LINGER_MAX, true));
     }
 }

@@ -1,47 +1,47 @@
 //! Merges and replacements, in which a replica adopts the content of a takeover's winner.
 
 use crate::pull::{Phase, Pull, Purpose};
-use crate::server::{ChunkServer, Then};
+use crate::server::{ChunkServer, Continuation};
 use chunk_store::{Extent, StoreError};
 use host::node::Effects;
 use marks::mark;
-use replica::copy::TAIL_BYTES_MAX;
-use replica::member::{lost, report, union};
-use replica::orders::{ConvergeVerdict, ReplaceVerdict, converged, replaced};
-use types::{ChunkId, CopyId, LeaseEpoch, Member, NodeId, Seq, SessionId, ViewVer};
-use wire::{CopyReq, CsToMds, Msg, OpDone, RangeRec};
+use replica::leader_commands::{ConvergeVerdict, ReplaceVerdict, state_after_merge, state_after_replace};
+use replica::member::{lost_report, report, union};
+use replica::state::TAIL_BYTES_MAX;
+use types::{ChunkId, LeaseEpoch, Member, NodeId, ReplicaId, Seq, SessionId, ViewVer};
+use wire::{CompletedOp, CsToMds, Msg, RecordRange, ReplicaRequest};
 
 /// A merge command from the leader.
 pub(crate) struct Converge {
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
-    pub copy: CopyId,
+    pub copy: ReplicaId,
     pub winner: Member,
     pub last: Seq,
-    pub ranges: Vec<RangeRec>,
+    pub ranges: Vec<RecordRange>,
     /// The shared-writer operations that the winner has applied.
-    pub ops: Vec<OpDone>,
+    pub ops: Vec<CompletedOp>,
 }
 /// A replacement command from the leader.
 pub(crate) struct Replace {
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
-    pub copy: CopyId,
-    pub supersedes: CopyId,
+    pub copy: ReplicaId,
+    pub supersedes: ReplicaId,
     pub source: Member,
 }
 
 /// Builds the request used to fetch data on the leader's behalf. It carries the fence's epoch, which the source has
 /// already promised, so the source does not compare `stable`.
-fn fetch(chunk: ChunkId, copy: CopyId, epoch: LeaseEpoch) -> CopyReq {
-    CopyReq {
+fn fetch_request(chunk: ChunkId, copy: ReplicaId, epoch: LeaseEpoch) -> ReplicaRequest {
+    ReplicaRequest {
         chunk,
-        copy,
+        replica: copy,
         member: true,
         session: SessionId::GROUP,
         epoch,
         ver: ViewVer(0),
-        short: true, // Does not claim that the view has all its replicas.
+        degraded: true, // Does not claim that the view has all its replicas.
         stable: Seq(0),
         flushed: Seq(0),
         stamp: 0,
@@ -50,28 +50,28 @@ fn fetch(chunk: ChunkId, copy: CopyId, epoch: LeaseEpoch) -> CopyReq {
 
 impl ChunkServer {
     /// Whether the replica has no change in flight.
-    fn settled(&mut self, chunk: ChunkId) -> bool {
-        self.live_of(chunk).is_none_or(|l| l.quiet())
+    fn is_settled(&mut self, chunk: ChunkId) -> bool {
+        self.volatile_state(chunk).is_none_or(|l| l.is_idle())
     }
 
     pub(crate) fn converge(&mut self, reply: NodeId, c: Converge, fx: &mut Effects) {
         let Some(ranges) = union(&c.ranges, TAIL_BYTES_MAX) else {
             mark!("merge.foreign-ranges");
-            self.note(format!("{}: refused merge under epoch {}: ranges are invalid or too large", c.chunk, c.epoch));
+            self.log(format!("{}: refused merge under epoch {}: ranges are invalid or too large", c.chunk, c.epoch));
             return self.send_converged(reply, c.chunk, c.copy, c.epoch, false, fx);
         };
         let me = self.cfg.cs;
-        match self.seat(c.chunk).converge(me, c.epoch, c.copy, c.winner, c.last, &ranges) {
+        match self.replica_context(c.chunk).check_converge(me, c.epoch, c.copy, c.winner, c.last, &ranges) {
             ConvergeVerdict::Ignore => {}
             ConvergeVerdict::Fail => self.send_converged(reply, c.chunk, c.copy, c.epoch, false, fx),
             // The merge may be applied in memory but not yet durable. In that case its completion sends the reply.
-            ConvergeVerdict::Done if self.settled(c.chunk) => {
+            ConvergeVerdict::Done if self.is_settled(c.chunk) => {
                 self.send_converged(reply, c.chunk, c.copy, c.epoch, true, fx)
             }
             ConvergeVerdict::Done => {}
             ConvergeVerdict::Keep => {
                 let result = self.end_merge(c.chunk, c.epoch, c.last, &ranges, &c.ops, Vec::new(), reply);
-                self.merge_taken(reply, c.chunk, c.copy, c.epoch, result, fx);
+                self.handle_merge_result(reply, c.chunk, c.copy, c.epoch, result, fx);
             }
             ConvergeVerdict::Pull => {
                 let running = self.pulls.get(&c.chunk);
@@ -81,7 +81,7 @@ impl ChunkServer {
                 }
                 let (last, staged) = (c.last, Vec::new());
                 let purpose = Purpose::Converge { reply, last, ranges: ranges.clone(), ops: c.ops, staged };
-                let req = fetch(c.chunk, c.copy, c.epoch);
+                let req = fetch_request(c.chunk, c.copy, c.epoch);
                 let mut p = Pull::new(&req, vec![c.winner], purpose, Phase::Data);
                 p.plan(&ranges);
                 self.pulls.insert(c.chunk, p);
@@ -91,9 +91,9 @@ impl ChunkServer {
     /// Applies merge pieces as they arrive. Only used when the `merge_in_one_record` rule is off.
     pub(crate) fn merge_early(&mut self, chunk: ChunkId, parts: Vec<Extent>) {
         if !self.cfg.rules.merge_in_one_record
-            && let Err(e) = self.patch(chunk, None, parts, false, None, Then::Nothing)
+            && let Err(e) = self.patch(chunk, None, parts, false, None, Continuation::Nothing)
         {
-            self.refused(&e);
+            self.handle_store_error(&e);
         }
     }
     /// Writes the staged ranges, `last`, the tail and the epoch as one record, so that a crash cannot leave a partial
@@ -106,7 +106,7 @@ impl ChunkServer {
             None => return,
         };
         // A newer fence may have arrived while the pieces were being fetched.
-        match self.seat(chunk).converge(self.cfg.cs, p.epoch, p.to, winner, last, &ranges) {
+        match self.replica_context(chunk).check_converge(self.cfg.cs, p.epoch, p.to, winner, last, &ranges) {
             ConvergeVerdict::Pull => {}
             ConvergeVerdict::Ignore => {
                 mark!("merge.overtaken");
@@ -116,7 +116,7 @@ impl ChunkServer {
         }
         staged.sort_by_key(|e| e.offset);
         let result = self.end_merge(chunk, p.epoch, last, &ranges, &ops, staged, reply);
-        self.merge_taken(reply, chunk, p.to, p.epoch, result, fx);
+        self.handle_merge_result(reply, chunk, p.to, p.epoch, result, fx);
     }
     #[allow(clippy::too_many_arguments)]
     fn end_merge(
@@ -125,31 +125,31 @@ impl ChunkServer {
         epoch: LeaseEpoch,
         last: Seq,
         ranges: &[(u32, u32)],
-        ops: &[OpDone],
+        ops: &[CompletedOp],
         staged: Vec<Extent>,
         reply: NodeId,
     ) -> Result<(), StoreError> {
-        let Some(c) = self.store.copy(chunk) else { return Err(StoreError::NoCopy(chunk)) };
-        let state = converged(&self.cfg.rules, c, epoch, last, ranges, ops);
-        self.patch(chunk, Some(state), staged, true, Some(last), Then::Converged { reply, epoch })?;
-        if let Some(l) = self.live_of(chunk) {
-            l.filled = None;
+        let Some(c) = self.store.replica(chunk) else { return Err(StoreError::NoReplica(chunk)) };
+        let state = state_after_merge(&self.cfg.rules, c, epoch, last, ranges, ops);
+        self.patch(chunk, Some(state), staged, true, Some(last), Continuation::Converged { reply, epoch })?;
+        if let Some(l) = self.volatile_state(chunk) {
+            l.resync = None;
         }
         Ok(())
     }
-    fn merge_taken(
+    fn handle_merge_result(
         &mut self,
         reply: NodeId,
         chunk: ChunkId,
-        copy: CopyId,
+        copy: ReplicaId,
         epoch: LeaseEpoch,
         result: Result<(), StoreError>,
         fx: &mut Effects,
     ) {
         if let Err(e) = result {
             // If the journal is merely full, the leader retries. Any other error fails this attempt.
-            if self.refused(&e).is_some() {
-                self.note(format!("{chunk}: merge under epoch {epoch} failed: {e}"));
+            if self.handle_store_error(&e).is_some() {
+                self.log(format!("{chunk}: merge under epoch {epoch} failed: {e}"));
                 self.send_converged(reply, chunk, copy, epoch, false, fx);
             }
         }
@@ -158,12 +158,12 @@ impl ChunkServer {
         &mut self,
         reply: NodeId,
         chunk: ChunkId,
-        copy: CopyId,
+        copy: ReplicaId,
         epoch: LeaseEpoch,
         ok: bool,
         fx: &mut Effects,
     ) {
-        let msg = CsToMds::Converged { cs: self.cfg.cs, chunk, copy, epoch, ok };
+        let msg = CsToMds::Converged { cs: self.cfg.cs, chunk, replica: copy, epoch, ok };
         fx.send.push((reply, Msg::CsToMds(msg)));
     }
 
@@ -173,57 +173,57 @@ impl ChunkServer {
             return;
         }
         let me = self.cfg.cs;
-        let verdict = self.seat(r.chunk).replace(r.chunk, me, r.epoch, r.copy, r.supersedes, r.source);
+        let verdict = self.replica_context(r.chunk).check_replace(r.chunk, me, r.epoch, r.copy, r.supersedes, r.source);
         let result = match verdict {
             ReplaceVerdict::Ignore => Ok(()),
             ReplaceVerdict::Fail => return self.send_replaced(reply, r.chunk, r.copy, r.epoch, false, fx),
             ReplaceVerdict::Done => {
-                if self.settled(r.chunk) {
+                if self.is_settled(r.chunk) {
                     self.send_replaced(reply, r.chunk, r.copy, r.epoch, true, fx);
                 }
                 Ok(())
             }
             ReplaceVerdict::Adopt(state) => {
-                let then = Then::Replaced { reply, epoch: r.epoch };
+                let then = Continuation::Replaced { reply, epoch: r.epoch };
                 self.pulls.remove(&r.chunk);
                 self.patch(r.chunk, Some(state), Vec::new(), true, None, then)
             }
             ReplaceVerdict::Copy(fresh) => {
-                let result = self.put_fresh(fresh, Then::ReplaceBegun);
+                let result = self.install_new_replica(fresh, Continuation::ReplaceBegun);
                 if result.is_ok() {
                     let purpose = Purpose::Replace { reply, state: None };
-                    let req = fetch(r.chunk, r.copy, r.epoch);
+                    let req = fetch_request(r.chunk, r.copy, r.epoch);
                     self.pulls.insert(r.chunk, Pull::new(&req, vec![r.source], purpose, Phase::Begin));
                 }
                 result
             }
         };
         if let Err(e) = result
-            && self.refused(&e).is_some()
+            && self.handle_store_error(&e).is_some()
         {
-            self.note(format!("{}: replacement under epoch {} failed: {e}", r.chunk, r.epoch));
+            self.log(format!("{}: replacement under epoch {} failed: {e}", r.chunk, r.epoch));
             self.send_replaced(reply, r.chunk, r.copy, r.epoch, false, fx);
         }
     }
-    pub(crate) fn replace_begun(&mut self, chunk: ChunkId, copy: CopyId) {
+    pub(crate) fn replace_begun(&mut self, chunk: ChunkId, copy: ReplicaId) {
         if let Some(p) = self.pulls.get_mut(&chunk).filter(|p| p.to == copy && p.phase == Phase::Begin) {
             p.enter(Phase::State);
         }
     }
     /// Completes a replacement whose data has been fetched and flushed, by adopting the source's state.
-    pub(crate) fn whole(&mut self, chunk: ChunkId) -> Result<(), StoreError> {
+    pub(crate) fn complete_replacement(&mut self, chunk: ChunkId) -> Result<(), StoreError> {
         let Some(p) = self.pulls.get(&chunk) else { return Ok(()) };
         let (to, epoch) = (p.to, p.epoch);
         let Purpose::Replace { reply, state: Some(source) } = &p.purpose else { return Ok(()) };
-        let (reply, state) = (*reply, replaced(to, epoch, source));
+        let (reply, state) = (*reply, state_after_replace(to, epoch, source));
         let last = state.last;
-        self.patch(chunk, Some(state), Vec::new(), true, Some(last), Then::Replaced { reply, epoch })
+        self.patch(chunk, Some(state), Vec::new(), true, Some(last), Continuation::Replaced { reply, epoch })
     }
     pub(crate) fn replace_done(&mut self, chunk: ChunkId, reply: NodeId, epoch: LeaseEpoch, fx: &mut Effects) {
         let fetched = self.pulls.remove(&chunk).is_some();
-        let Some(last) = self.store.copy(chunk).map(|c| c.last) else { return };
-        let Some(l) = self.live_of(chunk) else { return };
-        l.filled = None;
+        let Some(last) = self.store.replica(chunk).map(|c| c.last) else { return };
+        let Some(l) = self.volatile_state(chunk) else { return };
+        l.resync = None;
         if fetched {
             l.durable = last.min(l.held); // All of it was flushed before the new state was written.
         }
@@ -234,13 +234,13 @@ impl ChunkServer {
         &mut self,
         reply: NodeId,
         chunk: ChunkId,
-        copy: CopyId,
+        copy: ReplicaId,
         epoch: LeaseEpoch,
         ok: bool,
         fx: &mut Effects,
     ) {
-        let here = self.store.copy(chunk).filter(|c| c.copy == copy);
-        let report = here.map(report).unwrap_or_else(|| lost(chunk, copy));
+        let here = self.store.replica(chunk).filter(|c| c.copy == copy);
+        let report = here.map(report).unwrap_or_else(|| lost_report(chunk, copy));
         let msg = CsToMds::Replaced { cs: self.cfg.cs, epoch, ok, report };
         fx.send.push((reply, Msg::CsToMds(msg)));
     }

@@ -1,33 +1,33 @@
 //! The state machine that fetches a replica's content from other servers: piece scheduling, source selection and
 //! retries.
 
-use crate::allowance::Allowance;
-use crate::fill::Wanted;
-use crate::live::Filled;
+use crate::rate_limit::RateLimit;
+use crate::resync::PullKind;
+use crate::volatile::ResyncProgress;
 use chunk_store::Extent;
 use marks::mark;
 use std::collections::{BTreeMap, VecDeque};
-use types::{BLOCK, ChunkId, CopyId, CsId, LeaseEpoch, Member, Nanos, NodeId, Seq, SessionId, UNIT, ViewVer};
-use wire::server::COPY_COST;
-use wire::{CopyReport, CopyReq, DataCtl, OpDone};
+use types::{BLOCK, ChunkId, CsId, LeaseEpoch, Member, Nanos, NodeId, ReplicaId, Seq, SessionId, UNIT, ViewVer};
+use wire::server::REPLICA_OVERHEAD_BYTES;
+use wire::{CompletedOp, DataCtl, ReplicaReport, ReplicaRequest};
 
 /// Maximum size of one request in bytes.
-pub(crate) const PIECE: u32 = 1 << 20;
+pub(crate) const PIECE_MAX: u32 = 1 << 20;
 /// Maximum number of pieces in flight per replica. A piece counts until the store has accepted it.
-const DEPTH: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// If a source does not reply within this time, the piece is requested from the next source.
 pub(crate) const SOURCE_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// Number of retries of a piece before the whole pull fails.
-const TRIES: u32 = 8;
+const RETRIES_MAX: u32 = 8;
 /// A sentinel deadline for a piece that has arrived and is waiting for space in the store.
 const HELD: Nanos = Nanos(Nanos::NEVER.0 - 1);
 /// Delay before retrying a source that is still starting.
-const STARTING: Nanos = Nanos::from_millis(100);
+const STARTING_BACKOFF: Nanos = Nanos::from_millis(100);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Rest {
+enum Backoff {
     No,
-    Asked,
+    Requested,
     Until(Nanos),
 }
 
@@ -36,11 +36,11 @@ enum Rest {
 pub(crate) enum Purpose {
     /// A join. Data is written as it arrives. Metadata of records from before the join, notably the file size, is known
     /// only from the source's state.
-    Join { state: Option<CopyReport> },
+    Join { state: Option<ReplicaReport> },
     /// A replacement requested by `reply`. Like a join, but it adopts all of the source's state.
-    Replace { reply: NodeId, state: Option<CopyReport> },
+    Replace { reply: NodeId, state: Option<ReplicaReport> },
     /// A merge requested by `reply`. All data is staged in memory and written as one record.
-    Converge { reply: NodeId, last: Seq, ranges: Vec<(u32, u32)>, ops: Vec<OpDone>, staged: Vec<Extent> },
+    Converge { reply: NodeId, last: Seq, ranges: Vec<(u32, u32)>, ops: Vec<CompletedOp>, staged: Vec<Extent> },
 }
 
 /// The phase of a pull.
@@ -63,12 +63,12 @@ pub(crate) enum Phase {
 struct Piece {
     offset: u32,
     length: u32,
-    wanted: Wanted,
+    wanted: PullKind,
     tries: u32,
 }
 
 #[derive(Debug)]
-struct Flight {
+struct InFlight {
     piece: Piece,
     from: CsId,
     /// The timeout, or `NEVER` while the store is writing the piece.
@@ -80,11 +80,11 @@ struct Flight {
 pub(crate) struct Pull {
     pub chunk: ChunkId,
     /// The id of the local replica.
-    pub to: CopyId,
+    pub to: ReplicaId,
     pub epoch: LeaseEpoch,
     pub session: SessionId,
     pub ver: ViewVer,
-    pub short: bool,
+    pub degraded: bool,
     pub stable: Seq,
     pub flushed: Seq,
     pub sources: Vec<Member>,
@@ -95,13 +95,13 @@ pub(crate) struct Pull {
     pub phase: Phase,
     source: usize,
     /// Number of sources that could not list the changes.
-    clueless: usize,
+    sources_without_changes: usize,
     tries: u32,
     until: Nanos,
     /// Delays requests while a source is still starting.
-    rest: Rest,
+    backoff: Backoff,
     todo: VecDeque<Piece>,
-    flight: BTreeMap<u32, Flight>,
+    flight: BTreeMap<u32, InFlight>,
     /// Number of blocks to fetch, as far as known.
     pub total: u32,
     /// Number of those blocks that are complete.
@@ -109,14 +109,14 @@ pub(crate) struct Pull {
 }
 
 impl Pull {
-    pub fn new(req: &CopyReq, sources: Vec<Member>, purpose: Purpose, phase: Phase) -> Pull {
+    pub fn new(req: &ReplicaRequest, sources: Vec<Member>, purpose: Purpose, phase: Phase) -> Pull {
         Pull {
             chunk: req.chunk,
-            to: req.copy,
+            to: req.replica,
             epoch: req.epoch,
             session: req.session,
             ver: req.ver,
-            short: req.short,
+            degraded: req.degraded,
             stable: req.stable,
             flushed: req.flushed,
             sources,
@@ -124,10 +124,10 @@ impl Pull {
             purpose,
             phase,
             source: 0,
-            clueless: 0,
+            sources_without_changes: 0,
             tries: 0,
             until: Nanos::ZERO,
-            rest: Rest::No,
+            backoff: Backoff::No,
             todo: VecDeque::new(),
             flight: BTreeMap::new(),
             total: 0,
@@ -140,34 +140,34 @@ impl Pull {
     }
     /// Queues these ranges for fetching, in pieces of at most [`PIECE_MAX`] bytes.
     pub fn plan(&mut self, ranges: &[(u32, u32)]) {
-        self.plan_as(ranges, Wanted::Bytes);
+        self.plan_as(ranges, PullKind::Bytes);
     }
     /// Like [`Self::plan`], but can request digests instead of data.
-    pub fn plan_as(&mut self, ranges: &[(u32, u32)], wanted: Wanted) {
+    pub fn plan_as(&mut self, ranges: &[(u32, u32)], wanted: PullKind) {
         self.phase = Phase::Data;
         for &(offset, length) in ranges {
             self.total += length / BLOCK;
             let mut at = 0;
             while at < length {
-                let n = PIECE.min(length - at);
+                let n = PIECE_MAX.min(length - at);
                 self.todo.push_back(Piece { offset: offset + at, length: n, wanted, tries: 0 });
                 at += n;
             }
         }
     }
     /// Whether all planned pieces are stored.
-    pub fn complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.phase == Phase::Data && self.todo.is_empty() && self.flight.is_empty()
     }
-    fn request(&self, source: Member, now: Nanos) -> CopyReq {
-        CopyReq {
+    fn request(&self, source: Member, now: Nanos) -> ReplicaRequest {
+        ReplicaRequest {
             chunk: self.chunk,
-            copy: source.copy,
+            replica: source.copy,
             member: true,
             session: self.session,
             epoch: self.epoch,
             ver: self.ver,
-            short: self.short,
+            degraded: self.degraded,
             stable: self.stable,
             flushed: self.flushed,
             stamp: now.0,
@@ -185,18 +185,18 @@ impl Pull {
         &mut self,
         now: Nanos,
         ids: &mut u32,
-        filled: Option<&Filled>,
-        rate_limit: &mut Allowance,
+        filled: Option<&ResyncProgress>,
+        rate_limit: &mut RateLimit,
         out: &mut Vec<(CsId, DataCtl)>,
     ) -> Result<(), &'static str> {
         let Some(source) = self.current() else { return Err("no source replica is available") };
-        match self.rest {
-            Rest::Asked => {
-                self.rest = Rest::Until(now + STARTING);
+        match self.backoff {
+            Backoff::Requested => {
+                self.backoff = Backoff::Until(now + STARTING_BACKOFF);
                 return Ok(());
             }
-            Rest::Until(t) if now < t => return Ok(()),
-            Rest::Until(_) | Rest::No => self.rest = Rest::No,
+            Backoff::Until(t) if now < t => return Ok(()),
+            Backoff::Until(_) | Backoff::No => self.backoff = Backoff::No,
         }
         match self.phase {
             Phase::Begin | Phase::Settling => {}
@@ -206,17 +206,17 @@ impl Pull {
                 }
                 if self.until == Nanos::ZERO {
                     if self.phase == Phase::State {
-                        if rate_limit.spent_until(now).is_some() {
+                        if rate_limit.blocked_until(now).is_some() {
                             return Ok(());
                         }
-                        rate_limit.spend(now, COPY_COST);
+                        rate_limit.spend(now, REPLICA_OVERHEAD_BYTES);
                     }
                     let Some(source) = self.current() else { return Err("no source replica is available") };
                     self.until = now + SOURCE_TIMEOUT;
                     let req = self.request(source, now);
                     let ask = match self.phase {
                         Phase::State => DataCtl::ChunkState(req),
-                        _ => DataCtl::CopyList { req, to: self.to, since: self.since },
+                        _ => DataCtl::ListExtents { req, to: self.to, since: self.since },
                     };
                     out.push((source.cs, ask));
                 }
@@ -226,13 +226,13 @@ impl Pull {
                 for id in late {
                     self.failed(id)?;
                 }
-                while self.flight.len() < DEPTH {
-                    if rate_limit.spent_until(now).is_some() {
+                while self.flight.len() < IN_FLIGHT_MAX {
+                    if rate_limit.blocked_until(now).is_some() {
                         mark!("pull.paced");
                         break;
                     }
                     let Some(whole) = self.todo.pop_front() else { break };
-                    let (offset, length) = (whole.offset, rate_limit.piece(whole.length));
+                    let (offset, length) = (whole.offset, rate_limit.cap_request_size(whole.length));
                     if length < whole.length {
                         self.todo.push_front(Piece { offset: offset + length, length: whole.length - length, ..whole });
                     }
@@ -244,11 +244,11 @@ impl Pull {
                     *ids = ids.wrapping_add(1);
                     let source = if whole.tries == 0 { source } else { self.current().unwrap_or(source) };
                     let piece = Piece { length, ..whole };
-                    self.flight.insert(*ids, Flight { piece, from: source.cs, until: now + SOURCE_TIMEOUT });
+                    self.flight.insert(*ids, InFlight { piece, from: source.cs, until: now + SOURCE_TIMEOUT });
                     let (req, to, id) = (self.request(source, now), self.to, u64::from(*ids));
                     let ask = match piece.wanted {
-                        Wanted::Bytes => DataCtl::CopyRead { req, to, id, offset, length },
-                        Wanted::Digests => DataCtl::CopyDigests { req, to, id, offset, length },
+                        PullKind::Bytes => DataCtl::ReplicaRead { req, to, id, offset, length },
+                        PullKind::Digests => DataCtl::PageDigests { req, to, id, offset, length },
                     };
                     out.push((source.cs, ask));
                 }
@@ -262,7 +262,7 @@ impl Pull {
         self.tries += 1;
         self.source += 1;
         self.until = Nanos::ZERO;
-        if matches!(self.purpose, Purpose::Converge { .. }) || self.tries > TRIES {
+        if matches!(self.purpose, Purpose::Converge { .. }) || self.tries > RETRIES_MAX {
             return Err("the source replicas refused the request or timed out");
         }
         if self.phase == Phase::List {
@@ -273,9 +273,9 @@ impl Pull {
     }
     /// Tries the next source because the current one cannot list the changes. Returns false if none can, in which case
     /// every page must be compared.
-    pub fn asks_another(&mut self) -> bool {
-        self.clueless += 1;
-        if self.since.is_none() || self.clueless >= self.sources.len() {
+    pub fn try_next_for_changes(&mut self) -> bool {
+        self.sources_without_changes += 1;
+        if self.since.is_none() || self.sources_without_changes >= self.sources.len() {
             return false;
         }
         self.source += 1;
@@ -284,14 +284,14 @@ impl Pull {
         true
     }
     /// Retries the request shortly, because the source is still starting.
-    pub fn source_starts(&mut self) {
+    pub fn back_off(&mut self) {
         self.until = Nanos::ZERO;
-        self.rest = Rest::Asked;
+        self.backoff = Backoff::Requested;
     }
     /// Requeues piece `id` after a failure, or fails the pull if no retry is left.
     pub fn failed(&mut self, id: u32) -> Result<(), &'static str> {
         let Some(f) = self.flight.remove(&id) else { return Ok(()) };
-        if matches!(self.purpose, Purpose::Converge { .. }) || f.piece.tries >= TRIES {
+        if matches!(self.purpose, Purpose::Converge { .. }) || f.piece.tries >= RETRIES_MAX {
             return Err("failed to read a range from the source replicas");
         }
         if self.current().is_some_and(|m| m.cs == f.from) {
@@ -320,7 +320,7 @@ impl Pull {
         {
             return self.next_source();
         }
-        let lost = |f: &Flight| f.from == cs && f.until < HELD;
+        let lost = |f: &InFlight| f.from == cs && f.until < HELD;
         let ids: Vec<u32> = self.flight.iter().filter(|(_, f)| lost(f)).map(|(id, _)| *id).collect();
         ids.into_iter().try_for_each(|id| self.failed(id))
     }
@@ -343,14 +343,14 @@ impl Pull {
     }
     /// Queues the 64 KiB pages of a compared piece that differ. `same` takes a page's index within the piece.
     pub fn compared(&mut self, id: u32, same: impl Fn(usize) -> bool) {
-        let Some(Flight { piece, .. }) = self.flight.remove(&id) else { return };
+        let Some(InFlight { piece, .. }) = self.flight.remove(&id) else { return };
         let mut differ: Vec<Piece> = Vec::new();
         for (page, at) in (0..piece.length).step_by(UNIT as usize).enumerate() {
             let (offset, length) = (piece.offset + at, UNIT.min(piece.length - at));
             match differ.last_mut() {
                 _ if same(page) => self.done += length / BLOCK,
                 Some(p) if p.offset + p.length == offset => p.length += length,
-                _ => differ.push(Piece { offset, length, wanted: Wanted::Bytes, ..piece }),
+                _ => differ.push(Piece { offset, length, wanted: PullKind::Bytes, ..piece }),
             }
         }
         self.todo.extend(differ);
@@ -362,10 +362,10 @@ impl Pull {
     }
     /// When [`Self::step`] must be called next.
     pub fn deadline(&self) -> Nanos {
-        match self.rest {
-            Rest::Asked => return Nanos::ZERO,
-            Rest::Until(t) => return t,
-            Rest::No => {}
+        match self.backoff {
+            Backoff::Requested => return Nanos::ZERO,
+            Backoff::Until(t) => return t,
+            Backoff::No => {}
         }
         match self.phase {
             Phase::State | Phase::List => self.until,

@@ -3,7 +3,7 @@
 
 use crate::server::{ChunkServer, Work};
 use chunk_store::Ticket;
-use replica::copy::CopyState;
+use replica::state::ReplicaState;
 use types::{ChunkId, Term, ViewVer};
 use wire::CsToMds;
 use wire::events::Kind;
@@ -51,9 +51,9 @@ impl Rollback {
     }
     /// Makes a join compare pages instead of trusting the dirty map, if `old` may date from a memory snapshot. Only the
     /// leader that saw this process get further can detect that it was resumed from one; a later leader cannot.
-    pub fn restrict_origin(&self, term: Term, old: Option<&CopyState>, fresh: &mut CopyState) {
+    pub fn restrict_resync_base(&self, term: Term, old: Option<&ReplicaState>, fresh: &mut ReplicaState) {
         let unverified = self.first_term.is_some_and(|t| t < term) && old.is_some_and(|c| c.promised.term() < term);
-        if let Some(origin) = fresh.origin.as_mut().filter(|_| unverified) {
+        if let Some(origin) = fresh.resync_base.as_mut().filter(|_| unverified) {
             origin.ver = ViewVer(0);
         }
     }
@@ -79,20 +79,20 @@ impl ChunkServer {
         }
         let ticket = self.ticket();
         if let Err(e) = self.store.mark_all_unclean(Ticket(ticket), &mut self.sfx) {
-            self.refused(&e);
+            self.handle_store_error(&e);
             return;
         }
         self.works.insert(ticket, Work::Distrusted);
         (self.rollback.phase, self.rollback.round, self.rollback.absent_mark) =
             (Phase::Marking, round + 1, absent_mark);
         self.pulls.clear();
-        self.group.start_over();
+        self.mds_link.start_over();
         let text = format!(
             "its store is older than the one it last ran on (restored from a backup or snapshot?); its {} replicas are not \
              served until they have been checked against the other replicas and repaired",
-            self.store.copies().count()
+            self.store.replicas().count()
         );
-        self.notice(Kind::CsRestored, &text);
-        self.note(text);
+        self.report_event(Kind::CsRestored, &text);
+        self.log(text);
     }
 }

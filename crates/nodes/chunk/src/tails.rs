@@ -1,16 +1,16 @@
 //! Detects stale tails: records that stay unconfirmed as stable because their writer died or lost its lease and no
 //! other client has used the chunk since. They are reported to the leader, because the members may differ.
 
-use replica::copy::CopyState;
+use replica::state::ReplicaState;
 use std::collections::BTreeMap;
 use types::{ChunkId, Nanos, Seq};
 
 /// Age at which a tail is stale. A live writer announces `stable` in a fraction of this time.
-const STANDING: Nanos = Nanos::from_secs(5);
+const STALE_AFTER: Nanos = Nanos::from_secs(5);
 /// Number of replicas per scan.
-const STEP: usize = 1024;
+const SCAN_BATCH: usize = 1024;
 /// Maximum number of stale tails per report.
-const TOLD_MAX: usize = 64;
+const REPORT_MAX: usize = 64;
 
 /// State of the tail scan.
 #[derive(Debug, Default)]
@@ -27,9 +27,9 @@ impl Tails {
         self.cursor
     }
     /// Scans the next batch of replicas and returns the chunks with stale tails.
-    pub fn look<'a>(&mut self, now: Nanos, copies: impl Iterator<Item = &'a CopyState>) -> Vec<ChunkId> {
+    pub fn scan<'a>(&mut self, now: Nanos, copies: impl Iterator<Item = &'a ReplicaState>) -> Vec<ChunkId> {
         let mut scanned = 0;
-        for c in copies.take(STEP) {
+        for c in copies.take(SCAN_BATCH) {
             scanned += 1;
             self.cursor = c.chunk;
             if c.tail.is_empty() || c.unclean || c.joining.is_some() {
@@ -41,14 +41,14 @@ impl Tails {
                 *s = (c.last, now);
             }
         }
-        if scanned < STEP {
+        if scanned < SCAN_BATCH {
             self.cursor = ChunkId::NONE;
         }
-        let old = self.seen.iter().filter(|(_, (_, since))| now.since(*since) >= STANDING);
-        old.map(|(c, _)| *c).take(TOLD_MAX).collect()
+        let old = self.seen.iter().filter(|(_, (_, since))| now.since(*since) >= STALE_AFTER);
+        old.map(|(c, _)| *c).take(REPORT_MAX).collect()
     }
     /// Stops tracking a deleted replica.
-    pub fn forget(&mut self, chunk: ChunkId) {
+    pub fn remove(&mut self, chunk: ChunkId) {
         self.seen.remove(&chunk);
     }
 }
@@ -56,13 +56,13 @@ impl Tails {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::CopyId;
-    use wire::RangeRec;
+    use types::ReplicaId;
+    use wire::RecordRange;
 
-    fn copy(chunk: u64, last: u64, tail: bool) -> CopyState {
-        let mut c = CopyState::new(ChunkId(chunk), CopyId(1));
+    fn copy(chunk: u64, last: u64, tail: bool) -> ReplicaState {
+        let mut c = ReplicaState::new(ChunkId(chunk), ReplicaId(1));
         c.last = Seq(last);
-        c.tail = if tail { vec![RangeRec { seq: Seq(last), offset: 0, length: 4096 }] } else { vec![] };
+        c.tail = if tail { vec![RecordRange { seq: Seq(last), offset: 0, length: 4096 }] } else { vec![] };
         c
     }
 
@@ -71,26 +71,26 @@ mod tests {
         let mut t = Tails::default();
         let at = Nanos::from_secs;
         let all = [copy(1, 5, true), copy(2, 9, true), copy(3, 7, false)];
-        assert!(t.look(at(1), all.iter()).is_empty());
+        assert!(t.scan(at(1), all.iter()).is_empty());
         let all = [copy(1, 5, true), copy(2, 10, true), copy(3, 7, false)];
-        assert!(t.look(at(4), all.iter()).is_empty());
-        assert_eq!(t.look(at(6), all.iter()), [ChunkId(1)], "chunk 2 is still being written");
+        assert!(t.scan(at(4), all.iter()).is_empty());
+        assert_eq!(t.scan(at(6), all.iter()), [ChunkId(1)], "chunk 2 is still being written");
         let all = [copy(1, 5, false), copy(2, 10, true)];
-        assert_eq!(t.look(at(9), all.iter()), [ChunkId(2)]);
-        t.forget(ChunkId(2));
-        assert!(t.look(at(9), std::iter::empty()).is_empty());
+        assert_eq!(t.scan(at(9), all.iter()), [ChunkId(2)]);
+        t.remove(ChunkId(2));
+        assert!(t.scan(at(9), std::iter::empty()).is_empty());
     }
 
     #[test]
     fn replicas_are_scanned_in_batches() {
         let mut t = Tails::default();
-        let all: Vec<CopyState> = (1..=1500).map(|c| copy(c, 1, true)).collect();
+        let all: Vec<ReplicaState> = (1..=1500).map(|c| copy(c, 1, true)).collect();
         let behind = |t: &Tails| all.iter().filter(|c| c.chunk > t.cursor()).cloned().collect::<Vec<_>>();
         let b = behind(&t);
-        t.look(Nanos::from_secs(1), b.iter());
+        t.scan(Nanos::from_secs(1), b.iter());
         assert_eq!(t.cursor(), ChunkId(1024));
         let b = behind(&t);
-        t.look(Nanos::from_secs(1), b.iter());
+        t.scan(Nanos::from_secs(1), b.iter());
         assert_eq!((t.cursor(), t.seen.len()), (ChunkId::NONE, 1500));
     }
 }

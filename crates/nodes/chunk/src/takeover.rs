@@ -1,22 +1,22 @@
 //! The chunk server's handling of fences: storing them, waiting for read leases and in-flight writes, and replying.
 
-use crate::server::{ChunkServer, FenceWait, ServerThen, SessionWait, Then, Work};
+use crate::server::{ChunkServer, Continuation, FenceWait, ServerContinuation, SessionWait, Work};
 use host::node::Effects;
 use marks::mark;
-use replica::copy::CopyState;
-use replica::member::{lost, not_plain, report, store_fence};
-use replica::orders::{ClearVerdict, FenceVerdict};
-use types::{ChunkId, CopyId, LeaseEpoch, Nanos, NodeId, Seq, SessionId};
-use wire::{CopyReport, CsToMds, Msg};
+use replica::leader_commands::{ClearVerdict, FenceVerdict};
+use replica::member::{lost_report, needs_fence_report, report, store_fence};
+use replica::state::ReplicaState;
+use types::{ChunkId, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId};
+use wire::{CsToMds, Msg, ReplicaReport};
 
 /// How long a completed fence is retained, so that a retry does not wait for read leases granted after the original.
-const REMEMBERED: Nanos = Nanos::from_secs(30);
+const FENCE_RETENTION: Nanos = Nanos::from_secs(30);
 
 /// A command to mark an unclean replica as clean if it ends at the same record as a clean one.
 pub(crate) struct Clear {
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
-    pub copy: CopyId,
+    pub copy: ReplicaId,
     pub against: SessionId,
     pub written: LeaseEpoch,
     pub last: Seq,
@@ -32,7 +32,7 @@ impl ChunkServer {
         let key = (session, epoch);
         if dead {
             mark!("fence.session-dead");
-            self.promises.void(session);
+            self.read_leases.revoke(session);
         }
         if let Some(w) = self.session_fences.get_mut(&key) {
             mark!("fence.session-again");
@@ -45,12 +45,12 @@ impl ChunkServer {
         let known = self.store.server().blocked.get(&session).is_some_and(|e| *e >= epoch)
             || session < self.store.server().low_water;
         // A blocked session gets no new read leases, so only the existing ones have to expire.
-        let until = self.promises.clear_at(session, &self.cfg.rules);
+        let until = self.read_leases.fence_reply_time(session, &self.cfg.rules);
         if !known {
             let mut s = self.store.server().clone();
             s.blocked.insert(session, epoch);
-            if let Err(e) = self.set_server(s, ServerThen::Session(session, epoch)) {
-                self.refused(&e);
+            if let Err(e) = self.set_server(s, ServerContinuation::Session(session, epoch)) {
+                self.handle_store_error(&e);
                 return; // The leader retries.
             }
         }
@@ -58,8 +58,8 @@ impl ChunkServer {
         let storing = !known || self.server_pending();
         if known && storing {
             let s = self.store.server().clone();
-            if let Err(e) = self.set_server(s, ServerThen::Session(session, epoch)) {
-                self.refused(&e);
+            if let Err(e) = self.set_server(s, ServerContinuation::Session(session, epoch)) {
+                self.handle_store_error(&e);
                 return;
             }
         }
@@ -76,12 +76,12 @@ impl ChunkServer {
         reply: NodeId,
         chunk: ChunkId,
         epoch: LeaseEpoch,
-        copy: CopyId,
+        copy: ReplicaId,
         initial: bool,
         against: SessionId,
         fx: &mut Effects,
     ) {
-        let verdict = self.seat(chunk).fence(chunk, epoch, copy, initial);
+        let verdict = self.replica_context(chunk).check_fence(chunk, epoch, copy, initial);
         let state = match verdict {
             FenceVerdict::Ignore => return,
             FenceVerdict::Report(r) => return self.send_fenced(reply, epoch, r, fx),
@@ -91,11 +91,11 @@ impl ChunkServer {
         self.await_fence(reply, chunk, epoch, against, state, false);
     }
     /// Marks a replica that went through a power loss as clean, and fences it.
-    pub(crate) fn clear_copy(&mut self, reply: NodeId, c: Clear, fx: &mut Effects) {
-        let state = match self.seat(c.chunk).clear(c.epoch, c.copy, c.written, c.last) {
+    pub(crate) fn clear_unclean(&mut self, reply: NodeId, c: Clear, fx: &mut Effects) {
+        let state = match self.replica_context(c.chunk).check_clear(c.epoch, c.copy, c.written, c.last) {
             ClearVerdict::Ignore => return,
             ClearVerdict::Fail => {
-                let report = self.store.copy(c.chunk).map_or_else(|| lost(c.chunk, c.copy), report);
+                let report = self.store.replica(c.chunk).map_or_else(|| lost_report(c.chunk, c.copy), report);
                 return self.send_cleared(reply, c.epoch, false, report, fx);
             }
             ClearVerdict::Store(s) => Some(*s),
@@ -111,7 +111,7 @@ impl ChunkServer {
         chunk: ChunkId,
         epoch: LeaseEpoch,
         against: SessionId,
-        state: Option<CopyState>,
+        state: Option<ReplicaState>,
         cleared: bool,
     ) {
         if let Some(w) = self.fences.get_mut(&(chunk, epoch)) {
@@ -120,12 +120,12 @@ impl ChunkServer {
             w.cleared |= cleared;
             return;
         }
-        let until = self.promises.clear_at(against, &self.cfg.rules);
+        let until = self.read_leases.fence_reply_time(against, &self.cfg.rules);
         let mut storing = 0;
         let mut server = self.store.server().clone();
         if store_fence(&mut server, against, epoch) {
-            if let Err(e) = self.set_server(server, ServerThen::Fence(chunk, epoch)) {
-                self.refused(&e);
+            if let Err(e) = self.set_server(server, ServerContinuation::Fence(chunk, epoch)) {
+                self.handle_store_error(&e);
                 return; // The leader retries.
             }
             storing += 1;
@@ -133,8 +133,8 @@ impl ChunkServer {
         if let Some(s) = state {
             // The fence cancels any resync or merge of an older epoch.
             self.pulls.remove(&chunk);
-            if let Err(e) = self.patch(chunk, Some(s), Vec::new(), true, None, Then::FenceStored(epoch)) {
-                self.refused(&e);
+            if let Err(e) = self.patch(chunk, Some(s), Vec::new(), true, None, Continuation::FenceStored(epoch)) {
+                self.handle_store_error(&e);
                 return;
             }
             storing += 1;
@@ -149,7 +149,7 @@ impl ChunkServer {
 
     /// Replies to the fences that have nothing left to wait for.
     pub(crate) fn advance_fences(&mut self, now: Nanos, fx: &mut Effects) {
-        self.fences.retain(|_, w| !w.answered || now.since(w.until) < REMEMBERED);
+        self.fences.retain(|_, w| !w.answered || now.since(w.until) < FENCE_RETENTION);
         let due: Vec<(ChunkId, LeaseEpoch)> = self
             .fences
             .iter()
@@ -157,7 +157,7 @@ impl ChunkServer {
             .map(|(k, _)| *k)
             .collect();
         for (chunk, epoch) in due {
-            let Some(c) = self.store.copy(chunk) else {
+            let Some(c) = self.store.replica(chunk) else {
                 self.fences.remove(&(chunk, epoch));
                 continue;
             };
@@ -168,7 +168,7 @@ impl ChunkServer {
                 continue;
             }
             let r = report(c);
-            if self.live.get(&chunk).is_some_and(|l| !l.quiet()) {
+            if self.volatile.get(&chunk).is_some_and(|l| !l.is_idle()) {
                 mark!("fence.waits-for-writes");
                 continue; // Writes accepted before the fence must complete first.
             }
@@ -189,23 +189,23 @@ impl ChunkServer {
             .collect();
         for (session, epoch) in due {
             let Some(w) = self.session_fences.remove(&(session, epoch)) else { continue };
-            let reports = self.store.copies().filter(|c| not_plain(&self.cfg.rules, c, session)).map(|c| {
+            let reports = self.store.replicas().filter(|c| needs_fence_report(&self.cfg.rules, c, session)).map(|c| {
                 // Keep the reports small, as one message lists them all. The leader only needs to know whether there is
                 // a tail; the chunk fence returns the rest.
                 let tail = c.tail.last().copied().into_iter().collect();
-                CopyReport { recent: None, tail, ops: Vec::new(), ..report(c) }
+                ReplicaReport { recent: None, tail, ops: Vec::new(), ..report(c) }
             });
             let reports = reports.collect();
             let msg = CsToMds::SessionFenced { cs: self.cfg.cs, session, epoch, reports };
             fx.send.push((w.reply, Msg::CsToMds(msg)));
         }
     }
-    fn send_fenced(&mut self, reply: NodeId, epoch: LeaseEpoch, report: CopyReport, fx: &mut Effects) {
+    fn send_fenced(&mut self, reply: NodeId, epoch: LeaseEpoch, report: ReplicaReport, fx: &mut Effects) {
         let msg = CsToMds::Fenced { cs: self.cfg.cs, incarnation: self.cfg.incarnation, epoch, report };
         fx.send.push((reply, Msg::CsToMds(msg)));
     }
 
-    fn send_cleared(&mut self, reply: NodeId, epoch: LeaseEpoch, ok: bool, report: CopyReport, fx: &mut Effects) {
-        fx.send.push((reply, Msg::CsToMds(CsToMds::Cleared { cs: self.cfg.cs, epoch, ok, report })));
+    fn send_cleared(&mut self, reply: NodeId, epoch: LeaseEpoch, ok: bool, report: ReplicaReport, fx: &mut Effects) {
+        fx.send.push((reply, Msg::CsToMds(CsToMds::MarkedClean { cs: self.cfg.cs, epoch, ok, report })));
     }
 }

@@ -6,18 +6,18 @@ use chunk_store::{ChunkStore, StoreError, Ticket};
 use host::node::Effects;
 use marks::mark;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{ChunkId, CopyId, Nanos, NodeId, Term};
+use types::{ChunkId, Nanos, NodeId, ReplicaId, Term};
 use wire::settings::TRASH_HOURS;
 use wire::{CsToMds, Msg};
 
 /// Maximum number of chunks in the trash, which bounds its memory use.
 const CHUNKS_MAX: usize = 1 << 16;
 /// The data area grows for the trash only up to 1/N of the capacity, because segment files are never removed.
-const GROWS_FOR: u64 = 50;
+const GROWTH_LIMIT_DIVISOR: u64 = 50;
 /// The data area does not grow for the trash when less than 1/N of the capacity is free.
-const SHORT: u64 = 5;
+const LOW_SPACE_DIVISOR: u64 = 5;
 /// Maximum number of chunks purged per event loop turn.
-const AT_ONCE: usize = 64;
+const PURGE_BATCH: usize = 64;
 const HOUR: i64 = 3_600_000_000_000;
 
 /// An index of the chunks in the store's trash.
@@ -28,16 +28,16 @@ pub(crate) struct Trash {
     by_age: BTreeSet<(i64, ChunkId)>,
     pub bytes: u64,
     /// An operation has failed for lack of space.
-    pub in_the_way: bool,
+    pub space_needed: bool,
 }
 
 impl Trash {
-    pub fn of(store: &ChunkStore) -> Trash {
+    pub fn from_store(store: &ChunkStore) -> Trash {
         let mut trash = Trash::default();
-        store.trash().for_each(|s| trash.put(store, s.chunk, s.mtime));
+        store.trash().for_each(|s| trash.insert(store, s.chunk, s.mtime));
         trash
     }
-    fn put(&mut self, store: &ChunkStore, chunk: ChunkId, time: i64) {
+    fn insert(&mut self, store: &ChunkStore, chunk: ChunkId, time: i64) {
         let bytes = store.allocated(chunk).iter().map(|r| u64::from(r.1)).sum();
         self.chunks.insert(chunk, (time, bytes));
         self.by_age.insert((time, chunk));
@@ -51,66 +51,70 @@ impl ChunkServer {
         &mut self,
         now: Nanos,
         reply: NodeId,
-        (chunk, copy): (ChunkId, CopyId),
+        (chunk, copy): (ChunkId, ReplicaId),
         term: Term,
         trash: bool,
         fx: &mut Effects,
     ) {
         // The replica's promised epoch preserves the newest term across restarts.
-        let newest = self.store.copy(chunk).map_or(term, |c| c.promised.term()).max(self.group.term);
+        let newest = self.store.replica(chunk).map_or(term, |c| c.promised.term()).max(self.mds_link.term);
         if term < newest && self.cfg.rules.deletes_name_terms {
             return mark!("delete.outdated");
         }
-        if !self.seat(chunk).delete(copy) {
+        if !self.replica_context(chunk).should_delete(copy) {
             if self.works.values().any(|w| matches!(w, Work::Deleted { chunk: c, .. } if *c == chunk)) {
                 return; // The completion of the pending deletion sends the reply.
             }
             return self.send_deleted(reply, chunk, copy, fx);
         }
         let (t, time) = (self.ticket(), self.wall(now));
-        let trashed =
-            self.store.copy(chunk).filter(|_| trash && TRASH_HOURS.of(&self.settings) > 0).map(|c| c.trashed(time));
+        let trashed = self
+            .store
+            .replica(chunk)
+            .filter(|_| trash && TRASH_HOURS.value_in(&self.settings) > 0)
+            .map(|c| c.trashed(time));
         let result = match trashed {
             None => self.store.remove(Ticket(t), chunk, true, &mut self.sfx),
             Some(state) => {
                 let result = self.store.patch(Ticket(t), chunk, Some(state), Vec::new(), true, &mut self.sfx);
-                result.map(|()| self.trash.put(&self.store, chunk, time))
+                result.map(|()| self.trash.insert(&self.store, chunk, time))
             }
         };
         match result {
             Ok(()) => {
                 self.works.insert(t, Work::Deleted { reply, chunk, copy });
-                self.live.remove(&chunk);
-                self.tails.forget(chunk);
+                self.volatile.remove(&chunk);
+                self.tails.remove(chunk);
                 self.pulls.remove(&chunk);
                 self.fences.retain(|(c, _), _| *c != chunk);
             }
             Err(e) => {
-                self.refused(&e);
+                self.handle_store_error(&e);
             }
         }
     }
-    pub(crate) fn send_deleted(&mut self, reply: NodeId, chunk: ChunkId, copy: CopyId, fx: &mut Effects) {
-        fx.send.push((reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, copy })));
+    pub(crate) fn send_deleted(&mut self, reply: NodeId, chunk: ChunkId, copy: ReplicaId, fx: &mut Effects) {
+        fx.send.push((reply, Msg::CsToMds(CsToMds::Deleted { cs: self.cfg.cs, chunk, replica: copy })));
     }
 
     /// Purges chunks that have expired or whose space is needed, oldest first.
     pub(crate) fn step_trash(&mut self, now: Nanos) {
-        for _ in 0..AT_ONCE {
+        for _ in 0..PURGE_BATCH {
             let Some(&(time, chunk)) = self.trash.by_age.first() else { return };
             // The retention time is unknown until a leader has sent the settings.
-            let old = self.group.told
-                && (self.wall(now).saturating_sub(time) / HOUR) >= TRASH_HOURS.of(&self.settings) as i64;
-            let should_purge = old || std::mem::take(&mut self.trash.in_the_way) || self.short_of_room();
+            let old = self.mds_link.has_settings
+                && (self.wall(now).saturating_sub(time) / HOUR) >= TRASH_HOURS.value_in(&self.settings) as i64;
+            let should_purge = old || std::mem::take(&mut self.trash.space_needed) || self.is_low_on_space();
             if !should_purge || self.purge(chunk).is_err() {
                 return;
             }
         }
     }
-    fn short_of_room(&self) -> bool {
-        let (capacity, taken) = self.room();
-        let may_grow = self.trash.bytes <= capacity / GROWS_FOR && capacity.saturating_sub(taken) >= capacity / SHORT;
-        self.trash.chunks.len() > CHUNKS_MAX || self.store.cramped() && !may_grow
+    fn is_low_on_space(&self) -> bool {
+        let (capacity, taken) = self.capacity_and_used();
+        let may_grow = self.trash.bytes <= capacity / GROWTH_LIMIT_DIVISOR
+            && capacity.saturating_sub(taken) >= capacity / LOW_SPACE_DIVISOR;
+        self.trash.chunks.len() > CHUNKS_MAX || self.store.is_low_on_space() && !may_grow
     }
     /// Permanently removes a chunk from the trash, if present. After a store error it is still there.
     pub(crate) fn purge(&mut self, chunk: ChunkId) -> Result<(), StoreError> {

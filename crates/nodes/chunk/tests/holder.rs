@@ -8,15 +8,15 @@ use wire::*;
 #[test]
 fn writes_are_acknowledged_and_read_back() {
     let mut w = World::new(&[1025]);
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 2, b'a')));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 2, b'a')));
     let a = w.ack();
-    assert_eq!((a.last, a.refusal, a.copy, a.stamp), (Seq(1), None, CopyId(1), 5));
-    assert_eq!(a.promise, Some(LeaseEpoch::NONE));
+    assert_eq!((a.last, a.refusal, a.replica, a.stamp), (Seq(1), None, ReplicaId(1), 5));
+    assert_eq!(a.read_lease, Some(LeaseEpoch::NONE));
     assert!(a.credit > 0);
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 1), 2, 1, 1, b'b')));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 1), 2, 1, 1, b'b')));
     assert_eq!(w.ack().last, Seq(2));
     assert_eq!(w.bytes(1025, req(1, 1, 2), 0, 3), [b'a', b'b', 0]);
-    let c = w.copy(1025);
+    let c = w.replica(1025);
     assert_eq!((c.last, c.stable, c.tail.len()), (Seq(2), Seq(2), 0), "a read advances `stable`");
 }
 
@@ -26,9 +26,9 @@ fn acks_are_coalesced_and_durable_writes_wait_for_the_disk() {
     w.hold_disks = true;
     let mut m = write(req(1, 1, 0), 1, 0, 1, 1);
     m.header.flags |= flags::DURABLE;
-    w.tell(HOLDER, 1025, Msg::Write(m.clone()));
+    w.deliver(HOLDER, 1025, Msg::Write(m.clone()));
     for s in 2..=4 {
-        w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
+        w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
     }
     assert!(w.acks().is_empty(), "record 1 is not durable, so no later record is acknowledged");
     w.hold_disks = false;
@@ -42,15 +42,15 @@ fn acks_are_coalesced_and_durable_writes_wait_for_the_disk() {
 #[test]
 fn gaps_duplicates_and_bad_checksums() {
     let mut w = World::new(&[1025]);
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.take();
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 3, 0, 1, 3)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 3, 0, 1, 3)));
     assert_eq!(w.ack().last, Seq(1));
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 9)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 9)));
     assert_eq!(w.ack().last, Seq(1));
     let mut bad = write(req(1, 1, 0), 2, 0, 1, 2);
     bad.crcs[0] ^= 1;
-    w.tell(HOLDER, 1025, Msg::Write(bad));
+    w.deliver(HOLDER, 1025, Msg::Write(bad));
     assert_eq!(w.ack().refusal, Some(Refusal::BadCrc));
     assert_eq!(w.bytes(1025, req(1, 1, 1), 0, 1), [1]);
 }
@@ -60,16 +60,16 @@ fn a_killed_server_keeps_acknowledged_writes() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
     for s in 1..=5 {
-        w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
+        w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
     }
     assert_eq!(w.acks().last().unwrap().last, Seq(5), "acknowledged from the shared ring");
     w.kill(1025);
     w.hold_disks = false;
     w.start(1025);
-    w.tell(HOLDER, 1025, Msg::Data(DataCtl::Promise(req(1, 1, 5))));
+    w.deliver(HOLDER, 1025, Msg::Data(DataCtl::ReadLease(req(1, 1, 5))));
     w.run(ms(600));
     w.take();
-    assert!(!w.copy(1025).unclean);
+    assert!(!w.replica(1025).unclean);
     assert_eq!(w.bytes(1025, req(1, 1, 5), 1, 5), [1, 2, 3, 4, 5]);
 }
 
@@ -78,7 +78,7 @@ fn a_repeated_durable_write_is_flushed_before_it_is_acknowledged() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
     let m = write(req(1, 1, 0), 1, 0, 1, 7);
-    w.tell(HOLDER, 1025, Msg::Write(m.clone()));
+    w.deliver(HOLDER, 1025, Msg::Write(m.clone()));
     assert_eq!(w.ack().last, Seq(1));
     w.kill(1025);
     w.hold_disks = false;
@@ -88,34 +88,34 @@ fn a_repeated_durable_write_is_flushed_before_it_is_acknowledged() {
     w.hold_disks = true;
     let mut d = m;
     d.header.flags |= flags::DURABLE;
-    w.tell(HOLDER, 1025, Msg::Write(d));
+    w.deliver(HOLDER, 1025, Msg::Write(d));
     let early = w.acks();
     w.hold_disks = false;
     w.pump();
     let a = early.first().copied().unwrap_or_else(|| w.ack());
     assert_eq!((a.last, a.flushed), (Seq(1), Seq(1)));
-    w.power(1025);
+    w.cut_power(1025);
     w.start(1025);
-    assert_eq!(w.copy(1025).last, Seq(1), "a write acknowledged as durable survives a power loss");
+    assert_eq!(w.replica(1025).last, Seq(1), "a write acknowledged as durable survives a power loss");
 }
 
 #[test]
 fn power_loss_makes_replicas_unclean_and_absent_ones_lost() {
     let mut w = World::new(&[1025]);
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.ctl(1025, DataCtl::Flush { reqs: vec![req(1, 1, 1)], id: 3 });
-    w.power(1025);
+    w.cut_power(1025);
     w.absent_mark = ChunkId(20);
     w.start(1025);
     w.run(ms(700));
     w.take();
-    assert!(w.copy(1025).unclean);
+    assert!(w.replica(1025).unclean);
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Unclean));
-    let other = CopyReq { chunk: ChunkId(15), ..req(1, 1, 0) };
-    w.tell(HOLDER, 1025, Msg::Write(write(other, 1, 0, 1, 1)));
+    let other = ReplicaRequest { chunk: ChunkId(15), ..req(1, 1, 0) };
+    w.deliver(HOLDER, 1025, Msg::Write(write(other, 1, 0, 1, 1)));
     assert_eq!(w.ack().refusal, Some(Refusal::Unclean), "the replica may have existed before the power loss");
-    let newer = CopyReq { chunk: ChunkId(21), ..req(1, 1, 0) };
-    w.tell(HOLDER, 1025, Msg::Write(write(newer, 1, 0, 1, 1)));
+    let newer = ReplicaRequest { chunk: ChunkId(21), ..req(1, 1, 0) };
+    w.deliver(HOLDER, 1025, Msg::Write(write(newer, 1, 0, 1, 1)));
     assert_eq!(w.ack().refusal, None);
 }
 
@@ -123,10 +123,10 @@ fn power_loss_makes_replicas_unclean_and_absent_ones_lost() {
 fn flush_reports_what_is_durable() {
     let mut w = World::new(&[1025]);
     for s in 1..=3 {
-        w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
+        w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), s, s as u32, 1, s as u8)));
     }
     w.take();
-    let missing = CopyReq { chunk: ChunkId(33), copy: CopyId(4), stable: Seq(9), ..req(1, 1, 0) };
+    let missing = ReplicaRequest { chunk: ChunkId(33), replica: ReplicaId(4), stable: Seq(9), ..req(1, 1, 0) };
     w.ctl(1025, DataCtl::Flush { reqs: vec![req(1, 1, 3), missing], id: 8 });
     let answers = w.take().into_iter().find_map(|x| match x.2 {
         Msg::Data(DataCtl::FlushAck { answers, id: 8 }) => Some(answers),
@@ -134,32 +134,32 @@ fn flush_reports_what_is_durable() {
     });
     let answers = answers.unwrap();
     assert_eq!((answers[0].flushed, answers[0].refusal), (Seq(3), None));
-    assert_eq!(answers[1].refusal, Some(Refusal::NoCopy));
-    w.power(1025);
+    assert_eq!(answers[1].refusal, Some(Refusal::NoReplica));
+    w.cut_power(1025);
     w.start(1025);
-    let c = w.copy(1025);
+    let c = w.replica(1025);
     assert_eq!((c.last, c.unclean), (Seq(3), true));
 }
 
 #[test]
 fn nothing_is_served_before_registration() {
     let mut w = World::new(&[1025]);
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.take();
     w.kill(1025);
-    w.group_up = false;
+    w.leader_up = false;
     w.blocked = vec![(S1, ep(1))];
     w.start(1025);
     w.run(ms(700));
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Starting));
-    w.group_up = true;
+    w.leader_up = true;
     w.run(ms(700));
     assert_eq!(
         w.read(1025, req(1, 1, 1), 0, 1),
         Err(Refusal::Fenced),
         "blocked sessions are known before any request is served"
     );
-    let s2 = CopyReq { session: S2, epoch: ep(2), ..req(1, 1, 1) };
+    let s2 = ReplicaRequest { session: S2, epoch: ep(2), ..req(1, 1, 1) };
     assert_eq!(w.bytes(1025, s2, 0, 1), [1]);
 }
 
@@ -170,7 +170,7 @@ fn a_full_disk_refuses_writes_and_still_serves_reads() {
     let mut seq = 0;
     for unit in 0..80u32 {
         seq += 1;
-        w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, seq - 1), seq, unit * 16, 16, 1 + unit as u8)));
+        w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, seq - 1), seq, unit * 16, 16, 1 + unit as u8)));
         w.run(ms(20));
         let a = w.acks();
         if let Some(x) = a.iter().find(|a| a.refusal.is_some()) {
@@ -186,11 +186,11 @@ fn a_full_disk_refuses_writes_and_still_serves_reads() {
     d.header.kind = WriteKind::Discard;
     d.crcs.clear();
     d.payload = bytes::Bytes::new();
-    w.tell(HOLDER, 1025, Msg::Write(d));
+    w.deliver(HOLDER, 1025, Msg::Write(d));
     w.run(ms(200));
     assert_eq!(w.acks().last().unwrap().last, Seq(seq));
     for _ in 0..3 {
-        w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, seq), seq + 1, 640, 16, 200)));
+        w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, seq), seq + 1, 640, 16, 200)));
         w.run(ms(200));
     }
     assert_eq!(w.acks().last().unwrap().last, Seq(seq + 1));
@@ -200,11 +200,11 @@ fn a_full_disk_refuses_writes_and_still_serves_reads() {
 fn a_failed_disk_ends_the_process() {
     let mut w = World::new(&[1025]);
     w.hold_disks = true;
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     w.take();
     let (tag, _) = w.procs.get_mut(&CsId(1025)).unwrap().ops.pop_front().unwrap();
     let e = host::disk::DiskError { kind: host::disk::DiskErrorKind::Io, detail: "write `journal`: EIO".into() };
-    w.give(CsId(1025), host::node::Input::Disk(tag, host::disk::DiskDone::Failed(e)));
+    w.feed_input(CsId(1025), host::node::Input::Disk(tag, host::disk::DiskDone::Failed(e)));
     let fatal = w.procs[&CsId(1025)].fatal.clone().unwrap();
     assert!(fatal.contains("EIO") && fatal.contains("cs1025"), "{fatal}");
     w.hold_disks = false;
@@ -214,20 +214,20 @@ fn a_failed_disk_ends_the_process() {
 #[test]
 fn a_clean_stop_leaves_replicas_clean() {
     let mut w = World::new(&[1025]);
-    w.tell(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(1, 1, 0), 1, 0, 1, 1)));
     let now = w.now;
     let mut fx = host::node::Effects::default();
     w.node(1025).stop(now, &mut fx);
     w.procs.get_mut(&CsId(1025)).unwrap().ops.extend(fx.disk);
     w.pump();
     w.take();
-    assert!(w.node(1025).stopped());
+    assert!(w.node(1025).is_stopped());
     assert_eq!(w.node(1025).deadline(), Nanos::NEVER);
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Starting));
-    w.power(1025);
+    w.cut_power(1025);
     w.start(1025);
     w.run(ms(700));
-    assert!(!w.copy(1025).unclean);
+    assert!(!w.replica(1025).unclean);
     assert_eq!(w.bytes(1025, req(1, 1, 1), 0, 1), [1]);
 }
 
@@ -280,16 +280,16 @@ fn registration_follows_one_redirection_per_attempt() {
         turn(&mut n, ms(t), Input::Time);
     }
     assert_eq!((n.store().server().low_water, n.store().server().absent_mark), (SessionId(4), ChunkId(9)));
-    assert!(!n.ready(), "the inventory is not reconciled yet");
+    assert!(!n.is_ready(), "the inventory is not reconciled yet");
     assert_eq!(turn(&mut n, ms(21), Input::Message(mds(2), ok(6, 2))), [], "a deposed leader");
     let done = Msg::MdsToCs(MdsToCs::InventoryOk { incarnation: Incarnation(3), part: 0 });
     turn(&mut n, ms(22), Input::Message(mds(3), done));
-    assert!(n.ready());
+    assert!(n.is_ready());
     assert_eq!(turn(&mut n, ms(600), Input::Time), [mds(3)], "heartbeats go only to the leader");
     assert_eq!(
         turn(&mut n, ms(4000), Input::Time),
         [mds(1), mds(2), mds(3)],
         "after a leader timeout all servers are tried"
     );
-    assert!(n.ready(), "the inventory stays reconciled for this incarnation");
+    assert!(n.is_ready(), "the inventory stays reconciled for this incarnation");
 }

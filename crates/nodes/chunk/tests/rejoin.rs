@@ -5,24 +5,24 @@ mod harness;
 use bytes::Bytes;
 use harness::*;
 use replica::rules::Rules;
-use types::{CopyId, CsId, Member, Seq, SessionId, ViewVer};
-use wire::{CopyReq, CsToMds, DataCtl, MdsToCs, Msg, WriteKind};
+use types::{CsId, Member, ReplicaId, Seq, SessionId, ViewVer};
+use wire::{CsToMds, DataCtl, MdsToCs, Msg, ReplicaRequest, WriteKind};
 
 /// Blocks per region, so that region n begins at block `n * R`.
 const R: u32 = 16;
 
-fn send(w: &mut World, to: u32, r: CopyReq, seq: u64, block: u32, byte: u8) {
-    w.tell(HOLDER, to, Msg::Write(write(r, seq, block, 1, byte)));
+fn send(w: &mut World, to: u32, r: ReplicaRequest, seq: u64, block: u32, byte: u8) {
+    w.deliver(HOLDER, to, Msg::Write(write(r, seq, block, 1, byte)));
 }
-fn zeros(w: &mut World, to: u32, r: CopyReq, seq: u64, block: u32) {
+fn zeros(w: &mut World, to: u32, r: ReplicaRequest, seq: u64, block: u32) {
     let mut m = write(r, seq, block, 1, 0);
     m.header.kind = WriteKind::Zero;
     (m.crcs, m.payload) = (vec![], Bytes::new());
-    w.tell(HOLDER, to, Msg::Write(m));
+    w.deliver(HOLDER, to, Msg::Write(m));
 }
 /// Builds a request sent under view version `ver`, which is degraded if `short`.
-fn under(ver: u32, short: bool, copy: u32, stable: u64) -> CopyReq {
-    CopyReq { ver: ViewVer(ver), short, ..req(copy, 1, stable) }
+fn under(ver: u32, short: bool, copy: u32, stable: u64) -> ReplicaRequest {
+    ReplicaRequest { ver: ViewVer(ver), degraded: short, ..req(copy, 1, stable) }
 }
 
 /// Writes eight records to both servers, one per region. Then 1026 leaves with a ninth record that only it has, and
@@ -42,11 +42,11 @@ fn apart(rules: Rules) -> World {
     w
 }
 /// Makes 1026 join from 1025 with requests like `r`. Returns the number of blocks fetched.
-fn join(w: &mut World, r: CopyReq) -> u32 {
-    let (joiner, base) = (CopyReq { member: false, ..r }, r.stable);
+fn join(w: &mut World, r: ReplicaRequest) -> u32 {
+    let (joiner, base) = (ReplicaRequest { member: false, ..r }, r.stable);
     w.ctl(1026, DataCtl::JoinStart { req: joiner, base });
     w.take();
-    w.ctl(1026, DataCtl::Pull { req: joiner, sources: vec![Member { cs: CsId(1025), copy: CopyId(1) }] });
+    w.ctl(1026, DataCtl::Pull { req: joiner, sources: vec![Member { cs: CsId(1025), copy: ReplicaId(1) }] });
     w.run(ms(100));
     let states = w.take().into_iter().filter_map(|x| match x.2 {
         Msg::Data(DataCtl::JoinState { copied: true, done, .. }) => Some(done),
@@ -55,9 +55,9 @@ fn join(w: &mut World, r: CopyReq) -> u32 {
     states.last().expect("the join completes")
 }
 /// Whether both servers return the same content for the request `r`.
-fn same(w: &mut World, r: CopyReq) -> bool {
+fn same(w: &mut World, r: ReplicaRequest) -> bool {
     let mine = w.read(1026, r, 0, 10 * R).unwrap();
-    mine == w.read(1025, CopyReq { copy: CopyId(1), ..r }, 0, 10 * R).unwrap()
+    mine == w.read(1025, ReplicaRequest { replica: ReplicaId(1), ..r }, 0, 10 * R).unwrap()
 }
 
 #[test]
@@ -67,8 +67,8 @@ fn a_returning_replica_fetches_only_what_it_missed() {
     // of region 5 (where it had an unacknowledged record).
     assert_eq!(join(&mut w, under(3, true, 2, 11)), 5);
     assert!(same(&mut w, under(3, true, 2, 11)));
-    let c = w.copy(1026);
-    assert_eq!((c.joining, c.origin), (None, None));
+    let c = w.replica(1026);
+    assert_eq!((c.joining, c.resync_base), (None, None));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn resync_must_cover_the_old_tail_and_untracked_changes() {
 #[test]
 fn an_aborted_join_resumes_from_the_same_base() {
     let mut w = apart(Rules::ALL);
-    let joiner = CopyReq { member: false, ..under(3, true, 2, 11) };
+    let joiner = ReplicaRequest { member: false, ..under(3, true, 2, 11) };
     w.ctl(1026, DataCtl::JoinStart { req: joiner, base: Seq(11) });
     // Only the joining replica receives this record. Then both servers are killed.
     send(&mut w, 1026, joiner, 12, 6 * R, 66);
@@ -106,18 +106,18 @@ fn an_aborted_join_resumes_from_the_same_base() {
 }
 
 fn clear(w: &mut World, epoch: u64, last: u64) -> Option<(bool, bool)> {
-    let m = MdsToCs::Clear {
+    let m = MdsToCs::MarkClean {
         chunk: CHUNK,
         epoch: ep(epoch),
-        copy: CopyId(1),
+        replica: ReplicaId(1),
         against: SessionId::NONE,
         written: ep(1),
         last: Seq(last),
     };
-    w.group(1026, m);
+    w.deliver_from_leader(1026, m);
     w.run(ms(700));
     w.take().into_iter().find_map(|x| match x.2 {
-        Msg::CsToMds(CsToMds::Cleared { ok, report, epoch: e, .. }) if e == ep(epoch) => Some((ok, report.unclean)),
+        Msg::CsToMds(CsToMds::MarkedClean { ok, report, epoch: e, .. }) if e == ep(epoch) => Some((ok, report.unclean)),
         _ => None,
     })
 }
@@ -129,20 +129,20 @@ fn a_replica_that_lost_nothing_in_a_power_loss_becomes_clean() {
         send(&mut w, 1026, under(1, false, 1, s - 1), s, s as u32, s as u8);
     }
     w.ctl(1026, DataCtl::Flush { reqs: vec![under(1, false, 1, 3)], id: 1 });
-    w.power(1026);
+    w.cut_power(1026);
     w.start(1026);
     w.run(ms(700));
     w.take();
-    assert!(w.copy(1026).unclean && !w.copy(1026).damaged);
+    assert!(w.replica(1026).unclean && !w.replica(1026).damaged);
     assert_eq!(clear(&mut w, 8, 4), Some((false, true)), "one record is missing");
     assert_eq!(clear(&mut w, 9, 3), Some((true, false)));
     assert_eq!(clear(&mut w, 9, 3), Some((true, false)), "a retry gets the same reply");
     assert_eq!(clear(&mut w, 7, 3), None, "an older epoch is ignored");
-    let c = w.copy(1026);
+    let c = w.replica(1026);
     assert_eq!((c.unclean, c.promised, c.last), (false, ep(9), Seq(3)));
-    w.power(1026);
+    w.cut_power(1026);
     w.start(1026);
     w.run(ms(700));
-    assert!(w.copy(1026).unclean, "another power loss makes it unclean again");
-    assert_eq!(w.copy(1026).promised, ep(9), "the promised epoch is durable");
+    assert!(w.replica(1026).unclean, "another power loss makes it unclean again");
+    assert_eq!(w.replica(1026).promised, ep(9), "the promised epoch is durable");
 }

@@ -4,25 +4,25 @@
 mod harness;
 
 use harness::*;
-use host::disk::{DiskDone, DiskError, DiskErrorKind, DiskOp, Folder};
+use host::disk::{Directory, DiskDone, DiskError, DiskErrorKind, DiskOp};
 use host::node::Input;
 use types::*;
-use wire::integrity::Care;
+use wire::integrity::IntegrityMsg;
 use wire::*;
 
 /// Creates three servers whose replicas hold blocks `0..n` in the data area, with block i filled with i + 1.
 fn filled(n: u32) -> World {
     let mut w = World::new(&[1, 2, 3]);
-    w.members = (1..=3).map(|i| Member { cs: CsId(i), copy: CopyId(i) }).collect();
+    w.members = (1..=3).map(|i| Member { cs: CsId(i), copy: ReplicaId(i) }).collect();
     for i in 0..n {
         for cs in 1..=3 {
-            w.tell(HOLDER, cs, Msg::Write(write(req(cs, 1, u64::from(i)), u64::from(i) + 1, i, 1, i as u8 + 1)));
+            w.deliver(HOLDER, cs, Msg::Write(write(req(cs, 1, u64::from(i)), u64::from(i) + 1, i, 1, i as u8 + 1)));
         }
     }
     // Make all records stable. A clean shutdown then moves them from the journal to the data area.
     for cs in 1..=3 {
         w.ctl(cs, DataCtl::Stable(req(cs, 1, u64::from(n))));
-        w.restart_in_order(cs);
+        w.restart_cleanly(cs);
     }
     w.run(ms(1500));
     w.take();
@@ -36,7 +36,7 @@ fn flip(w: &mut World, id: u32, byte: u8) {
         let size = p.disk.size(f).unwrap();
         let all = p.disk.read(f, 0, size as usize).unwrap();
         if let Some(at) = all.chunks(4096).position(|b| b.iter().all(|x| *x == byte)) {
-            return p.disk.flip(name, at as u64 * 4096 + 99, 3);
+            return p.disk.flip_bits(name, at as u64 * 4096 + 99, 3);
         }
     }
     panic!("no such block");
@@ -72,7 +72,7 @@ fn a_scrub_finds_corruption_and_repairs_it_from_other_replicas() {
     let (a, b) = (w.reports[&CsId(1)], w.reports[&CsId(2)]);
     assert_eq!((a.found, a.mended, a.lost, a.pending), (4, 4, 0, 0), "{a:?}");
     assert_eq!((b.found, b.mended, b.lost), (1, 1, 0), "{b:?}");
-    assert!(w.news.iter().any(|n| n.contains("4 corrupt blocks")), "{:?}", w.news);
+    assert!(w.events.iter().any(|n| n.contains("4 corrupt blocks")), "{:?}", w.events);
     assert_eq!(w.bytes(1, req(1, 1, 40), 0, 40), (1..=40).collect::<Vec<u8>>());
     scrub(&mut w);
     assert_eq!(w.reports[&CsId(1)].found, 4, "nothing new");
@@ -82,15 +82,15 @@ fn a_scrub_finds_corruption_and_repairs_it_from_other_replicas() {
 fn corruption_reported_by_a_client_is_checked() {
     let mut w = filled(20);
     flip(&mut w, 3, 9);
-    let doubt = |offset, length| Msg::Care(Care::Doubt { chunk: CHUNK, offset, length });
-    w.tell(HOLDER, 3, doubt(8 * BLOCK, BLOCK));
+    let doubt = |offset, length| Msg::Integrity(IntegrityMsg::SuspectedCorruption { chunk: CHUNK, offset, length });
+    w.deliver(HOLDER, 3, doubt(8 * BLOCK, BLOCK));
     w.run(ms(2000));
     assert_eq!((w.reports[&CsId(3)].found, w.reports[&CsId(3)].mended), (1, 1));
     assert_eq!(w.bytes(3, req(3, 1, 20), 8, 1), [9]);
     // Report an intact block, an unallocated block and an invalid range.
-    w.tell(HOLDER, 3, doubt(8 * BLOCK, BLOCK));
-    w.tell(HOLDER, 3, doubt(900 * BLOCK, BLOCK));
-    w.tell(HOLDER, 3, doubt(u32::MAX, u32::MAX));
+    w.deliver(HOLDER, 3, doubt(8 * BLOCK, BLOCK));
+    w.deliver(HOLDER, 3, doubt(900 * BLOCK, BLOCK));
+    w.deliver(HOLDER, 3, doubt(u32::MAX, u32::MAX));
     w.run(ms(2000));
     assert_eq!(w.reports[&CsId(3)].found, 1);
 }
@@ -99,8 +99,8 @@ fn corruption_reported_by_a_client_is_checked() {
 fn corruption_found_by_a_peer_read_is_repaired() {
     let mut w = filled(40);
     flip(&mut w, 3, 37);
-    let to = CopyId(9);
-    w.ctl(3, DataCtl::CopyRead { req: req(3, 1, 40), to, id: 1, offset: 0, length: 40 * BLOCK });
+    let to = ReplicaId(9);
+    w.ctl(3, DataCtl::ReplicaRead { req: req(3, 1, 40), to, id: 1, offset: 0, length: 40 * BLOCK });
     w.run(ms(2000));
     assert_eq!((w.reports[&CsId(3)].found, w.reports[&CsId(3)].mended), (1, 1));
     assert_eq!(w.bytes(3, req(3, 1, 40), 36, 1), [37]);
@@ -118,13 +118,13 @@ fn a_block_corrupt_on_all_replicas_is_reported_lost_until_rewritten() {
         assert_eq!((r.found, r.mended, r.lost, r.given_up), (1, 0, 1, 0), "{r:?}");
     }
     w.run(ms(1500));
-    assert!(w.news.iter().any(|n| n.starts_with("LOST: 1 blocks of chunk")), "{:?}", w.news);
+    assert!(w.events.iter().any(|n| n.starts_with("LOST: 1 blocks of chunk")), "{:?}", w.events);
     // The returned data fails its checksum: the server does not make up content.
     w.ctl(1, DataCtl::Read { req: req(1, 1, 20), id: 9, offset: 8 * BLOCK, length: BLOCK });
     let read = w.take().into_iter().find_map(|x| if let Msg::Read(m) = x.2 { Some(m) } else { None }).unwrap();
     assert_ne!(checksum::crc32c(&read.payload), read.crcs[0]);
     for cs in 1..=3 {
-        w.tell(HOLDER, cs, Msg::Write(write(req(cs, 1, 20), 21, 8, 1, 77)));
+        w.deliver(HOLDER, cs, Msg::Write(write(req(cs, 1, 20), 21, 8, 1, 77)));
     }
     w.run(ms(120_000));
     for cs in 1..=3 {
@@ -136,13 +136,13 @@ fn a_block_corrupt_on_all_replicas_is_reported_lost_until_rewritten() {
 #[test]
 fn a_repair_completes_when_a_member_returns() {
     let mut w = filled(20);
-    w.cut = vec![CsId(2), CsId(3)];
+    w.partitioned = vec![CsId(2), CsId(3)];
     flip(&mut w, 1, 9);
     w.scrub_run += 1;
     w.run(ms(20_000));
     let r = w.reports[&CsId(1)];
     assert_eq!((r.found, r.mended, r.lost, r.run), (1, 0, 0, 0), "unreachable members do not prove a loss: {r:?}");
-    w.cut.clear();
+    w.partitioned.clear();
     w.run(ms(70_000));
     let r = w.reports[&CsId(1)];
     assert_eq!((r.mended, r.pending, r.run), (1, 0, w.scrub_run), "{r:?}");
@@ -152,9 +152,9 @@ fn a_repair_completes_when_a_member_returns() {
 fn a_diverged_replica_is_abandoned() {
     let mut w = filled(20);
     // Simulate a stale block with a matching stale checksum: server 2 has different content at the same record.
-    w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 20), 21, 8, 1, 50)));
-    w.tell(HOLDER, 2, Msg::Write(write(req(2, 1, 20), 21, 8, 1, 60)));
-    w.tell(HOLDER, 3, Msg::Write(write(req(3, 1, 20), 21, 8, 1, 50)));
+    w.deliver(HOLDER, 1, Msg::Write(write(req(1, 1, 20), 21, 8, 1, 50)));
+    w.deliver(HOLDER, 2, Msg::Write(write(req(2, 1, 20), 21, 8, 1, 60)));
+    w.deliver(HOLDER, 3, Msg::Write(write(req(3, 1, 20), 21, 8, 1, 50)));
     for cs in 1..=3 {
         w.ctl(cs, DataCtl::Stable(req(cs, 1, 21)));
     }
@@ -164,46 +164,50 @@ fn a_diverged_replica_is_abandoned() {
     odd.run(ms(3000));
     let given_up: Vec<u64> = (1..=3).map(|i| odd.reports[&CsId(i)].given_up).collect();
     assert_eq!(given_up, [0, 1, 0], "{:?}", odd.reports);
-    assert!(odd.copy(2).unclean && !odd.copy(1).unclean && !odd.copy(3).unclean);
-    assert!(odd.news.iter().any(|n| n.contains("the replica is marked corrupt")), "{:?}", odd.news);
+    assert!(odd.replica(2).unclean && !odd.replica(1).unclean && !odd.replica(3).unclean);
+    assert!(odd.events.iter().any(|n| n.contains("the replica is marked corrupt")), "{:?}", odd.events);
 
     // If the block is also corrupt, no member has content with the expected checksum.
     let mut w = filled(20);
     w.members.truncate(2);
-    w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 20), 21, 8, 1, 50)));
-    w.tell(HOLDER, 2, Msg::Write(write(req(2, 1, 20), 21, 8, 1, 60)));
+    w.deliver(HOLDER, 1, Msg::Write(write(req(1, 1, 20), 21, 8, 1, 50)));
+    w.deliver(HOLDER, 2, Msg::Write(write(req(2, 1, 20), 21, 8, 1, 60)));
     for cs in 1..=2 {
         w.ctl(cs, DataCtl::Stable(req(cs, 1, 21)));
-        w.restart_in_order(cs);
+        w.restart_cleanly(cs);
     }
     w.run(ms(1500));
     flip(&mut w, 2, 60);
-    w.tell(HOLDER, 2, Msg::Care(Care::Doubt { chunk: CHUNK, offset: 8 * BLOCK, length: BLOCK }));
+    w.deliver(
+        HOLDER,
+        2,
+        Msg::Integrity(IntegrityMsg::SuspectedCorruption { chunk: CHUNK, offset: 8 * BLOCK, length: BLOCK }),
+    );
     w.run(ms(60_000));
-    assert!(w.copy(2).unclean && !w.copy(1).unclean, "{:?}", w.reports);
+    assert!(w.replica(2).unclean && !w.replica(1).unclean, "{:?}", w.reports);
 }
 
 #[test]
 fn two_differing_replicas_are_reported_and_neither_is_abandoned() {
     let mut w = filled(4);
     w.members.truncate(2);
-    w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 4), 5, 2, 1, 50)));
-    w.tell(HOLDER, 2, Msg::Write(write(req(2, 1, 4), 5, 2, 1, 60)));
+    w.deliver(HOLDER, 1, Msg::Write(write(req(1, 1, 4), 5, 2, 1, 50)));
+    w.deliver(HOLDER, 2, Msg::Write(write(req(2, 1, 4), 5, 2, 1, 60)));
     for cs in 1..=2 {
         w.ctl(cs, DataCtl::Stable(req(cs, 1, 5)));
     }
     scrub(&mut w);
     scrub(&mut w);
     w.run(ms(2000));
-    let reported = w.news.iter().filter(|n| n.contains("no majority agrees")).count();
-    assert_eq!((reported, w.reports[&CsId(1)].differing), (1, 2), "{:?}", w.news);
-    assert!(!w.copy(1).unclean && !w.copy(2).unclean);
+    let reported = w.events.iter().filter(|n| n.contains("no majority agrees")).count();
+    assert_eq!((reported, w.reports[&CsId(1)].differing), (1, 2), "{:?}", w.events);
+    assert!(!w.replica(1).unclean && !w.replica(2).unclean);
 }
 
 #[test]
 fn a_tail_does_not_count_as_a_difference() {
     let mut w = filled(4);
-    w.tell(HOLDER, 1, Msg::Write(write(req(1, 1, 4), 5, 2, 1, 50)));
+    w.deliver(HOLDER, 1, Msg::Write(write(req(1, 1, 4), 5, 2, 1, 50)));
     scrub(&mut w);
     let r = w.reports[&CsId(1)];
     assert_eq!((r.compared, r.differing), (0, 0), "{r:?}");
@@ -214,7 +218,7 @@ fn scrub_progress_survives_a_restart() {
     let mut w = filled(40);
     scrub(&mut w);
     let passes = w.reports[&CsId(1)].passes;
-    w.restart_in_order(1);
+    w.restart_cleanly(1);
     w.run(ms(3000));
     let r = w.reports[&CsId(1)];
     assert_eq!((r.run, r.passes), (1, passes), "the completed scrub is still recorded: {r:?}");
@@ -229,7 +233,7 @@ fn a_failed_flush_stops_one_server_with_its_cause_and_the_others_continue() {
         Msg::Write(m)
     };
     w.hold_disks = true;
-    w.tell(HOLDER, 1, durable(1, 5));
+    w.deliver(HOLDER, 1, durable(1, 5));
     // Everything but the flush succeeds.
     for _ in 0..100 {
         let Some((tag, op)) = w.procs.get_mut(&CsId(1)).unwrap().ops.pop_front() else { break };
@@ -240,31 +244,31 @@ fn a_failed_flush_stops_one_server_with_its_cause_and_the_others_continue() {
             }
             op => w.procs.get_mut(&CsId(1)).unwrap().disk.run(op),
         };
-        w.give(CsId(1), Input::Disk(tag, done));
+        w.feed_input(CsId(1), Input::Disk(tag, done));
     }
     w.hold_disks = false;
     w.pump();
     let fatal = w.procs[&CsId(1)].fatal.clone().expect("the server exits");
     assert!(fatal.contains("Input/output error"), "{fatal}");
     assert!(
-        w.news.iter().any(|n| n.contains("Input/output error") && n.contains("chunk server 1 is shutting down")),
+        w.events.iter().any(|n| n.contains("Input/output error") && n.contains("chunk server 1 is shutting down")),
         "{:?}",
-        w.news
+        w.events
     );
     assert!(w.acks().iter().all(|a| a.last < Seq(5)), "a write that is not durable is not acknowledged");
     for cs in 2..=3 {
-        w.tell(HOLDER, cs, durable(cs, 5));
+        w.deliver(HOLDER, cs, durable(cs, 5));
         assert_eq!(w.ack().last, Seq(5));
         assert_eq!(w.bytes(cs, req(cs, 1, 4), 9, 1), [70]);
     }
 }
 
 /// Polls an inspection of [`CHUNK`] on server `cs` until it ends.
-fn inspect(w: &mut World, cs: u32, id: u64) -> integrity::ChunkLook {
+fn inspect(w: &mut World, cs: u32, id: u64) -> integrity::ChunkScrub {
     for _ in 0..100 {
-        w.tell(HOLDER, cs, Msg::Care(Care::Inspect { chunk: CHUNK, id }));
+        w.deliver(HOLDER, cs, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: CHUNK, id }));
         let said = |x: (CsId, NodeId, Msg)| match x.2 {
-            Msg::Care(Care::Inspected { id: i, look: progress, .. }) if i == id => Some(progress),
+            Msg::Integrity(IntegrityMsg::ScrubProgress { id: i, progress, .. }) if i == id => Some(progress),
             _ => None,
         };
         let progress = w.take().into_iter().find_map(said).expect("every poll gets a reply");
@@ -278,7 +282,7 @@ fn inspect(w: &mut World, cs: u32, id: u64) -> integrity::ChunkLook {
 
 #[test]
 fn an_inspection_counts_only_its_own_findings_and_repairs() {
-    use integrity::Compared::{Elsewhere, Same};
+    use integrity::ReplicaComparison::{Elsewhere, Same};
     let mut w = filled(40);
     flip(&mut w, 2, 30);
     assert_eq!(inspect(&mut w, 2, 1).found, 1, "the next inspection does not count this finding");
@@ -301,20 +305,20 @@ fn an_inspection_counts_only_its_own_findings_and_repairs() {
 fn an_inspection_reports_lost_blocks_and_waits_for_unreachable_members() {
     let mut w = filled(20);
     flip(&mut w, 1, 9);
-    w.cut = vec![CsId(2), CsId(3)];
-    w.tell(HOLDER, 1, Msg::Care(Care::Inspect { chunk: CHUNK, id: 1 }));
+    w.partitioned = vec![CsId(2), CsId(3)];
+    w.deliver(HOLDER, 1, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: CHUNK, id: 1 }));
     for _ in 0..32 {
         w.run(ms(500));
-        w.tell(HOLDER, 1, Msg::Care(Care::Inspect { chunk: CHUNK, id: 1 }));
+        w.deliver(HOLDER, 1, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: CHUNK, id: 1 }));
     }
     let open = w.take().into_iter().rev().find_map(|x| match x.2 {
-        Msg::Care(Care::Inspected { look: progress, .. }) => Some(progress),
+        Msg::Integrity(IntegrityMsg::ScrubProgress { progress, .. }) => Some(progress),
         _ => None,
     });
     let open = open.unwrap();
     assert_eq!((open.found, open.pending, open.lost, open.ended), (1, 1, 0, false));
-    assert_eq!(open.compared, integrity::Compared::NotNow);
-    w.cut.clear();
+    assert_eq!(open.compared, integrity::ReplicaComparison::NotNow);
+    w.partitioned.clear();
     assert_eq!(inspect(&mut w, 1, 1).mended, 1);
     for cs in 1..=3 {
         flip(&mut w, cs, 10);
@@ -327,22 +331,21 @@ fn an_inspection_reports_lost_blocks_and_waits_for_unreachable_members() {
 fn inspections_of_absent_chunks_end_and_excess_ones_are_queued() {
     let mut w = filled(4);
     let mut ask = |chunk, id| {
-        w.send(HOLDER, 1, Msg::Care(Care::Inspect { chunk, id }));
+        w.send(HOLDER, 1, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk, id }));
         w.pump();
         w.take().into_iter().find_map(|x| match x.2 {
-            Msg::Care(Care::Inspected { look: progress, .. }) => Some(progress),
+            Msg::Integrity(IntegrityMsg::ScrubProgress { progress, .. }) => Some(progress),
             _ => None,
         })
     };
     let absent = ask(ChunkId(999), 1).unwrap();
-    assert!(absent.ended && absent.given_up && absent.copy == CopyId::NONE);
+    assert!(absent.ended && absent.given_up && absent.copy == ReplicaId::NONE);
     w.hold_disks = true;
     for id in 0..300 {
-        w.send(HOLDER, 1, Msg::Care(Care::Inspect { chunk: CHUNK, id }));
+        w.send(HOLDER, 1, Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: CHUNK, id }));
     }
     w.pump();
-    let queued =
-        |m: &Msg| matches!(m, Msg::Care(Care::Inspected { look: progress, .. }) if progress.queued && !progress.ended);
+    let queued = |m: &Msg| matches!(m, Msg::Integrity(IntegrityMsg::ScrubProgress { progress, .. }) if progress.queued && !progress.ended);
     assert_eq!(w.take().iter().filter(|x| queued(&x.2)).count(), 300 - 64);
     w.hold_disks = false;
     w.run(ms(15_000));
@@ -353,7 +356,7 @@ fn inspections_of_absent_chunks_end_and_excess_ones_are_queued() {
 fn scrub_finds_an_idle_replica_that_lacks_an_acknowledged_write() {
     let mut w = filled(4);
     for cs in 1..=2 {
-        w.tell(HOLDER, cs, Msg::Write(write(req(cs, 1, 4), 5, 2, 1, 50)));
+        w.deliver(HOLDER, cs, Msg::Write(write(req(cs, 1, 4), 5, 2, 1, 50)));
         w.ctl(cs, DataCtl::Stable(req(cs, 1, 5)));
     }
     scrub(&mut w);

@@ -6,7 +6,7 @@ use replica::rules::Rules;
 use replica::sequencer::{SeqOut, Sequencer};
 use std::collections::BTreeMap;
 use types::*;
-use wire::meta::ViewWish;
+use wire::meta::ViewRequest;
 use wire::*;
 
 struct Holder {
@@ -19,21 +19,21 @@ struct Holder {
 
 impl Holder {
     fn new(members: &[(u32, u32)], now: Nanos) -> Holder {
-        let members = members.iter().map(|(cs, copy)| Member { cs: CsId(*cs), copy: CopyId(*copy) }).collect();
+        let members = members.iter().map(|(cs, copy)| Member { cs: CsId(*cs), copy: ReplicaId(*copy) }).collect();
         let view = View { ver: ViewVer(1), members, joiner: None };
         let seq = Sequencer::new(Rules::ALL, CHUNK, InodeId(7), S1, ep(1), 3, 2, view, Seq(0), now);
         Holder { seq, model: BTreeMap::new(), issued: 0, completed: 0 }
     }
-    fn deliver(&mut self, w: &mut World, out: SeqOut) -> Vec<ViewWish> {
+    fn deliver(&mut self, w: &mut World, out: SeqOut) -> Vec<ViewRequest> {
         assert!(!out.fenced);
         self.completed += out.completed.len() as u64;
         for (cs, m) in out.send {
             w.send(HOLDER, cs.0, m);
         }
-        out.wishes
+        out.view_changes
     }
     fn write(&mut self, w: &mut World, block: u32, byte: u8, durable: bool) {
-        if !self.seq.room(4096) || self.seq.overlaps(block * BLOCK, BLOCK) {
+        if !self.seq.has_capacity(4096) || self.seq.overlaps(block * BLOCK, BLOCK) {
             return;
         }
         let mut m = write(req(1, 1, 0), 1, block, 1, byte);
@@ -45,13 +45,13 @@ impl Holder {
         self.deliver(w, out);
     }
     /// Feeds replies and the current time to the sequencer. Returns its view change requests.
-    fn turn(&mut self, w: &mut World) -> Vec<ViewWish> {
+    fn turn(&mut self, w: &mut World) -> Vec<ViewRequest> {
         let mut out = SeqOut::default();
         for (cs, _, m) in w.take() {
             match m {
-                Msg::Data(DataCtl::Ack(a)) => self.seq.answer(cs, &a, w.now, &mut out),
+                Msg::Data(DataCtl::Ack(a)) => self.seq.on_reply(cs, &a, w.now, &mut out),
                 Msg::Data(DataCtl::JoinState { ans, copied, .. }) => {
-                    self.seq.join_state(cs, &ans, copied, w.now, &mut out)
+                    self.seq.on_join_state(cs, &ans, copied, w.now, &mut out)
                 }
                 _ => {}
             }
@@ -76,7 +76,7 @@ fn a_join_under_load_ends_with_equal_replicas() {
             rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (rng >> 33) % n
         };
-        let joiner = Member { cs: CsId(1027), copy: CopyId(4) };
+        let joiner = Member { cs: CsId(1027), copy: ReplicaId(4) };
         let (mut began, mut joined, mut killed) = (false, false, false);
         for step in 0..900u64 {
             for _ in 0..next(4) {
@@ -84,7 +84,7 @@ fn a_join_under_load_ends_with_equal_replicas() {
             }
             w.run(ms(1 + next(4)));
             for change in h.turn(&mut w) {
-                if change == ViewWish::Add(joiner) && !joined {
+                if change == ViewRequest::Add(joiner) && !joined {
                     joined = true;
                     let mut view = h.seq.view().clone();
                     view.members.push(joiner);
@@ -111,7 +111,7 @@ fn a_join_under_load_ends_with_equal_replicas() {
                 w.hold_disks = false;
                 w.start(1026);
                 let mut out = SeqOut::default();
-                h.seq.reset(CsId(1026), w.now, &mut out);
+                h.seq.on_connection_reset(CsId(1026), w.now, &mut out);
                 h.deliver(&mut w, out);
             }
         }
@@ -124,11 +124,11 @@ fn a_join_under_load_ends_with_equal_replicas() {
         assert!(h.issued > 200, "seed {seed}: {}", h.issued);
         let done = h.seq.done().0;
         for (cs, copy) in [(1025, 1), (1026, 1), (1027, 4)] {
-            let r = CopyReq { ver: ViewVer(3), ..req(copy, 1, done) };
+            let r = ReplicaRequest { ver: ViewVer(3), ..req(copy, 1, done) };
             let got = w.bytes(cs, r, 0, 600);
             let want: Vec<u8> = (0..600).map(|b| h.model.get(&b).copied().unwrap_or(0)).collect();
             assert_eq!(got, want, "seed {seed}: content of cs{cs}");
-            let c = w.copy(cs);
+            let c = w.replica(cs);
             assert_eq!(
                 (c.last, c.joining, c.unclean, c.tail.len()),
                 (Seq(done), None, false, 0),

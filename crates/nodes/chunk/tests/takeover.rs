@@ -5,16 +5,16 @@ use types::*;
 use wire::*;
 
 fn fence(epoch: u64, copy: u32, initial: bool) -> MdsToCs {
-    MdsToCs::FenceChunk { chunk: CHUNK, epoch: ep(epoch), copy: CopyId(copy), initial, against: S1 }
+    MdsToCs::FenceChunk { chunk: CHUNK, epoch: ep(epoch), replica: ReplicaId(copy), initial, against: S1 }
 }
 fn member(cs: u32, copy: u32) -> Member {
-    Member { cs: CsId(cs), copy: CopyId(copy) }
+    Member { cs: CsId(cs), copy: ReplicaId(copy) }
 }
 /// Writes records 1..=n to server `to`. Record s fills block s with the byte s, and announces at most `stable`.
 fn fill(w: &mut World, to: u32, n: u64, stable: u64) {
     for s in 1..=n {
         let m = write(req(1, 1, stable.min(s - 1)), s, s as u32, 1, s as u8);
-        w.tell(HOLDER, to, Msg::Write(m));
+        w.deliver(HOLDER, to, Msg::Write(m));
     }
     w.take();
 }
@@ -24,27 +24,27 @@ fn a_fence_waits_for_earlier_read_leases() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 3, 1);
     w.run(ms(100));
-    w.group(1025, fence(9, 1, true));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     assert!(w.fenced().is_none(), "the last reply granted a read lease of 0.56 s");
     assert_eq!(w.read(1025, req(1, 1, 1), 0, 1), Err(Refusal::Fenced), "older epochs are refused at once");
     // Read leases of other sessions, and those that carry the fence, do not extend the wait.
-    let other = CopyReq { session: S2, chunk: ChunkId(50), ..req(1, 1, 0) };
-    let same = CopyReq { chunk: ChunkId(51), ..req(1, 1, 0) };
+    let other = ReplicaRequest { session: S2, chunk: ChunkId(50), ..req(1, 1, 0) };
+    let same = ReplicaRequest { chunk: ChunkId(51), ..req(1, 1, 0) };
     w.run(ms(300));
-    w.ctl(1025, DataCtl::Promise(other));
-    assert_eq!(w.ack().promise, Some(LeaseEpoch::NONE));
-    w.ctl(1025, DataCtl::Promise(same));
-    assert_eq!(w.ack().promise, Some(ep(9)), "the read lease carries the fence");
+    w.ctl(1025, DataCtl::ReadLease(other));
+    assert_eq!(w.ack().read_lease, Some(LeaseEpoch::NONE));
+    w.ctl(1025, DataCtl::ReadLease(same));
+    assert_eq!(w.ack().read_lease, Some(ep(9)), "the read lease carries the fence");
     w.run(ms(155));
     assert!(w.fenced().is_none());
     w.run(ms(10));
     let r = w.fenced().unwrap();
     assert_eq!((r.last, r.stable, r.tail.len(), r.promised, r.unclean), (Seq(3), Seq(1), 2, ep(9), false));
     // A repeated fence gets an immediate reply.
-    w.group(1025, fence(9, 1, true));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     assert!(w.fenced().is_some());
     // A fence with a lower epoch gets no reply.
-    w.group(1025, fence(8, 1, true));
+    w.deliver_from_leader(1025, fence(8, 1, true));
     w.run(ms(1000));
     assert!(w.fenced().is_none());
 }
@@ -57,7 +57,7 @@ fn a_restarted_server_waits_before_replying_to_fences() {
     w.kill(1025);
     w.start(1025);
     w.run(ms(20));
-    w.group(1025, fence(9, 1, true));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     w.run(ms(500));
     assert!(w.fenced().is_none(), "the previous incarnation may have just granted a read lease");
     w.run(ms(60));
@@ -70,7 +70,7 @@ fn a_restarted_server_waits_before_replying_to_fences() {
     w.kill(1025);
     w.start(1025);
     w.run(ms(20));
-    w.group(1025, fence(9, 1, true));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     assert!(w.fenced().is_some(), "without the rule it replies at once");
 }
 
@@ -80,8 +80,8 @@ fn a_fence_waits_for_writes_in_flight() {
     w.hold_disks = true;
     let mut m = write(req(1, 1, 0), 1, 0, 1, 1);
     m.header.flags |= flags::DURABLE;
-    w.tell(HOLDER, 1025, Msg::Write(m));
-    w.group(1025, fence(9, 1, true));
+    w.deliver(HOLDER, 1025, Msg::Write(m));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     w.run(ms(1500));
     assert!(w.fenced().is_none());
     let now = w.now;
@@ -94,35 +94,35 @@ fn a_fence_waits_for_writes_in_flight() {
 #[test]
 fn absent_replicas_are_empty_or_lost() {
     let mut w = World::new(&[1025]);
-    w.group(1025, fence(3, 2, true));
+    w.deliver_from_leader(1025, fence(3, 2, true));
     let r = w.fenced().unwrap();
-    assert_eq!((r.copy, r.unclean, r.last, r.promised), (CopyId(2), false, Seq(0), ep(3)));
+    assert_eq!((r.replica, r.unclean, r.last, r.promised), (ReplicaId(2), false, Seq(0), ep(3)));
     // The epoch is stored, so an older holder cannot write to the replica.
-    w.tell(HOLDER, 1025, Msg::Write(write(req(2, 1, 0), 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(req(2, 1, 0), 1, 0, 1, 1)));
     assert_eq!(w.ack().refusal, Some(Refusal::Fenced));
     // An absent replica that is not an initial one must have been lost.
     let lost = MdsToCs::FenceChunk {
         chunk: ChunkId(60),
         epoch: ep(3),
-        copy: CopyId(9),
+        replica: ReplicaId(9),
         initial: false,
         against: SessionId::NONE,
     };
-    w.group(1025, lost);
+    w.deliver_from_leader(1025, lost);
     let r = w.fenced().unwrap();
-    assert_eq!((r.copy, r.unclean, r.chunk), (CopyId(9), true, ChunkId(60)));
+    assert_eq!((r.replica, r.unclean, r.chunk), (ReplicaId(9), true, ChunkId(60)));
 }
 
 #[test]
 fn a_session_fence_blocks_and_reports() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 2, 2);
-    let plain = CopyReq { chunk: ChunkId(11), session: S2, ..req(1, 1, 0) };
-    w.tell(OTHER, 1025, Msg::Write(write(plain, 1, 0, 1, 1)));
-    w.tell(OTHER, 1025, Msg::Data(DataCtl::Stable(CopyReq { stable: Seq(1), ..plain })));
+    let plain = ReplicaRequest { chunk: ChunkId(11), session: S2, ..req(1, 1, 0) };
+    w.deliver(OTHER, 1025, Msg::Write(write(plain, 1, 0, 1, 1)));
+    w.deliver(OTHER, 1025, Msg::Data(DataCtl::Stable(ReplicaRequest { stable: Seq(1), ..plain })));
     w.take();
     w.run(ms(100));
-    w.group(1025, MdsToCs::FenceSession { session: S1, epoch: ep(5), dead: false });
+    w.deliver_from_leader(1025, MdsToCs::FenceSession { session: S1, epoch: ep(5), dead: false });
     assert_eq!(w.read(1025, req(1, 7, 2), 0, 1), Err(Refusal::Fenced), "a blocked session is refused under any epoch");
     w.run(ms(440));
     assert!(w.take().is_empty());
@@ -147,7 +147,7 @@ fn read_leases_of_dead_processes_are_not_waited_for() {
     w.read(1025, req(1, 2, 2), 0, 1).unwrap();
     w.take();
     for dead in [false, true] {
-        w.group(1025, MdsToCs::FenceSession { session: S1, epoch: ep(5), dead });
+        w.deliver_from_leader(1025, MdsToCs::FenceSession { session: S1, epoch: ep(5), dead });
         w.run(ms(30));
         let answered = w.take().iter().any(|x| matches!(x.2, Msg::CsToMds(CsToMds::SessionFenced { session: S1, .. })));
         assert_eq!(answered, dead, "this also applies to a fence that is already waiting");
@@ -161,49 +161,49 @@ fn a_merge_takes_the_winners_content_in_one_step() {
     fill(&mut w, 1026, 4, 2);
     // The losing replica ends at record 4.
     for cs in [1025, 1026] {
-        w.group(cs, fence(9, 1, true));
+        w.deliver_from_leader(cs, fence(9, 1, true));
     }
     w.run(ms(700));
     w.take();
-    let ranges: Vec<RangeRec> =
-        (3..=6).map(|s| RangeRec { seq: Seq(s), offset: s as u32 * 4096, length: 4096 }).collect();
+    let ranges: Vec<RecordRange> =
+        (3..=6).map(|s| RecordRange { seq: Seq(s), offset: s as u32 * 4096, length: 4096 }).collect();
     let converge = MdsToCs::Converge {
         chunk: CHUNK,
         epoch: ep(9),
-        copy: CopyId(1),
+        replica: ReplicaId(1),
         winner: member(1025, 1),
         last: Seq(6),
         ranges: ranges.clone(),
         ops: vec![],
     };
     for cs in [1025, 1026] {
-        w.group(cs, converge.clone());
+        w.deliver_from_leader(cs, converge.clone());
         w.run(ms(20));
         assert_eq!(w.converged(), Some(true));
-        let c = w.copy(cs);
+        let c = w.replica(cs);
         assert_eq!((c.last, c.written, c.stable), (Seq(6), ep(9), Seq(2)));
         assert!(c.tail.iter().all(|r| r.seq == Seq(6)) && !c.tail.is_empty(), "the merged ranges stay in the tail");
     }
-    w.group(1026, converge.clone());
+    w.deliver_from_leader(1026, converge.clone());
     assert_eq!(w.converged(), Some(true), "a repeated merge succeeds without changes");
-    w.power(1026);
+    w.cut_power(1026);
     w.start(1026);
-    let c = w.copy(1026);
+    let c = w.replica(1026);
     assert_eq!((c.last, c.written), (Seq(6), ep(9)), "the merge was durable before the reply");
-    let next = CopyReq { session: S2, ..req(1, 20, 6) };
+    let next = ReplicaRequest { session: S2, ..req(1, 20, 6) };
     assert_eq!(w.bytes(1025, next, 1, 6), [1, 2, 3, 4, 5, 6]);
     // A merge addressed to another replica id fails.
     let foreign = MdsToCs::Converge {
         chunk: CHUNK,
         epoch: ep(9),
-        copy: CopyId(7),
+        replica: ReplicaId(7),
         winner: member(1025, 1),
         last: Seq(6),
         ranges,
         ops: vec![],
     };
     w.take();
-    w.group(1025, foreign);
+    w.deliver_from_leader(1025, foreign);
     assert_eq!(w.converged(), Some(false));
 }
 
@@ -212,26 +212,26 @@ fn a_merge_without_its_winner_fails_in_time() {
     let mut w = World::new(&[1025, 1026]);
     fill(&mut w, 1025, 3, 1);
     fill(&mut w, 1026, 2, 1);
-    w.group(1026, fence(9, 1, true));
+    w.deliver_from_leader(1026, fence(9, 1, true));
     w.run(ms(700));
     w.take();
-    w.cut = vec![CsId(1025)];
-    let ranges = vec![RangeRec { seq: Seq(3), offset: 2 * 4096, length: 2 * 4096 }];
+    w.partitioned = vec![CsId(1025)];
+    let ranges = vec![RecordRange { seq: Seq(3), offset: 2 * 4096, length: 2 * 4096 }];
     let m = MdsToCs::Converge {
         chunk: CHUNK,
         epoch: ep(9),
-        copy: CopyId(1),
+        replica: ReplicaId(1),
         winner: member(1025, 1),
         last: Seq(3),
         ranges,
         ops: vec![],
     };
-    w.group(1026, m);
+    w.deliver_from_leader(1026, m);
     w.run(ms(1900));
     assert_eq!(w.converged(), None);
     w.run(ms(200));
     assert_eq!(w.converged(), Some(false));
-    assert_eq!(w.copy(1026).last, Seq(2), "no part of the merge was applied");
+    assert_eq!(w.replica(1026).last, Seq(2), "no part of the merge was applied");
 }
 
 #[test]
@@ -241,22 +241,22 @@ fn a_join_copies_all_and_becomes_a_member() {
     // 3 MiB more, so that there are several pieces.
     for i in 0..48u64 {
         let m = write(req(1, 1, 5 + i), 6 + i, 16 + 16 * i as u32, 16, 100 + i as u8);
-        w.tell(HOLDER, 1025, Msg::Write(m));
+        w.deliver(HOLDER, 1025, Msg::Write(m));
         w.run(ms(2));
     }
     w.take();
     let base = 53;
-    let joiner = |stable| CopyReq { member: false, ..req(4, 1, stable) };
+    let joiner = |stable| ReplicaRequest { member: false, ..req(4, 1, stable) };
     w.ctl(1026, DataCtl::JoinStart { req: joiner(base), base: Seq(base) });
     let (ans, copied) = w.join_state().unwrap();
     assert_eq!((ans.last, copied, ans.refusal), (Seq(base), false, None));
     // A joining replica serves no reads.
     assert_eq!(w.read(1026, joiner(base), 0, 1), Err(Refusal::Joining));
     // The joining replica accepts records before the resync has reached their blocks.
-    w.tell(HOLDER, 1026, Msg::Write(write(joiner(base), base + 1, 2, 1, 222)));
+    w.deliver(HOLDER, 1026, Msg::Write(write(joiner(base), base + 1, 2, 1, 222)));
     assert_eq!(w.ack().last, Seq(base + 1));
-    let early = CopyReq { epoch: ep(2), ..joiner(base) };
-    w.tell(HOLDER, 1026, Msg::Write(write(early, base + 2, 2, 1, 9)));
+    let early = ReplicaRequest { epoch: ep(2), ..joiner(base) };
+    w.deliver(HOLDER, 1026, Msg::Write(write(early, base + 2, 2, 1, 9)));
     assert_eq!(w.ack().refusal, Some(Refusal::Joining), "only the join's epoch is accepted");
     let sources = vec![member(1030, 9), member(1025, 1)];
     w.ctl(1026, DataCtl::Pull { req: joiner(base), sources });
@@ -270,7 +270,7 @@ fn a_join_copies_all_and_becomes_a_member() {
     assert_eq!(got, [0, 1, 222, 3, 4, 5], "the record is newer than the copied block");
     let far = w.bytes(1026, m, 16, 48 * 16);
     assert!(far.chunks(16).enumerate().all(|(i, b)| b.iter().all(|x| *x == 100 + i as u8)));
-    assert!(w.copy(1026).joining.is_none());
+    assert!(w.replica(1026).joining.is_none());
     w.ctl(1026, DataCtl::Flush { reqs: vec![req(4, 1, base)], id: 1 });
     let flushed = w.take().into_iter().find_map(|x| match x.2 {
         Msg::Data(DataCtl::FlushAck { answers, .. }) => Some(answers[0].flushed),
@@ -282,13 +282,13 @@ fn a_join_copies_all_and_becomes_a_member() {
 #[test]
 fn copied_blocks_never_overwrite_records_of_the_join() {
     for (rules, kept) in
-        [(replica::rules::Rules::ALL, true), (replica::rules::Rules::without("copy_only_missing").unwrap(), false)]
+        [(replica::rules::Rules::ALL, true), (replica::rules::Rules::without("resync_only_missing").unwrap(), false)]
     {
         let mut w = World::with(&[1025, 1026], rules, None);
         fill(&mut w, 1025, 3, 3);
-        let joiner = CopyReq { member: false, ..req(4, 1, 3) };
+        let joiner = ReplicaRequest { member: false, ..req(4, 1, 3) };
         w.ctl(1026, DataCtl::JoinStart { req: joiner, base: Seq(3) });
-        w.tell(HOLDER, 1026, Msg::Write(write(joiner, 4, 2, 1, 222)));
+        w.deliver(HOLDER, 1026, Msg::Write(write(joiner, 4, 2, 1, 222)));
         w.ctl(1026, DataCtl::Pull { req: joiner, sources: vec![member(1025, 1)] });
         w.run(ms(50));
         let got = w.bytes(1026, req(4, 1, 3), 1, 3);
@@ -300,7 +300,7 @@ fn copied_blocks_never_overwrite_records_of_the_join() {
 fn a_partial_replica_is_invalid_after_a_restart_and_ids_never_decrease() {
     let mut w = World::new(&[1025, 1026]);
     fill(&mut w, 1025, 3, 3);
-    let joiner = CopyReq { member: false, ..req(4, 1, 3) };
+    let joiner = ReplicaRequest { member: false, ..req(4, 1, 3) };
     w.ctl(1026, DataCtl::JoinStart { req: joiner, base: Seq(3) });
     assert!(w.join_state().unwrap().0.refusal.is_none());
     w.kill(1026);
@@ -310,14 +310,14 @@ fn a_partial_replica_is_invalid_after_a_restart_and_ids_never_decrease() {
     for c in [
         DataCtl::JoinStart { req: joiner, base: Seq(3) },
         DataCtl::Pull { req: joiner, sources: vec![member(1025, 1)] },
-        DataCtl::JoinStart { req: CopyReq { copy: CopyId(3), ..joiner }, base: Seq(3) },
+        DataCtl::JoinStart { req: ReplicaRequest { replica: ReplicaId(3), ..joiner }, base: Seq(3) },
     ] {
         w.ctl(1026, c);
-        assert_eq!(w.join_state().unwrap().0.refusal, Some(Refusal::NoCopy));
+        assert_eq!(w.join_state().unwrap().0.refusal, Some(Refusal::NoReplica));
     }
-    w.tell(HOLDER, 1026, Msg::Write(write(joiner, 4, 0, 1, 1)));
-    assert_eq!(w.ack().refusal, Some(Refusal::NoCopy));
-    let again = CopyReq { copy: CopyId(5), ..joiner };
+    w.deliver(HOLDER, 1026, Msg::Write(write(joiner, 4, 0, 1, 1)));
+    assert_eq!(w.ack().refusal, Some(Refusal::NoReplica));
+    let again = ReplicaRequest { replica: ReplicaId(5), ..joiner };
     w.ctl(1026, DataCtl::JoinStart { req: again, base: Seq(3) });
     w.ctl(1026, DataCtl::Pull { req: again, sources: vec![member(1025, 1)] });
     w.run(ms(100));
@@ -331,36 +331,36 @@ fn a_replacement_takes_content_and_state() {
     fill(&mut w, 1025, 5, 3);
     fill(&mut w, 1026, 5, 5);
     let blocks = write(req(1, 1, 5), 6, 40, 2, 99);
-    w.tell(HOLDER, 1026, Msg::Write(blocks));
-    w.group(1025, fence(9, 1, true));
+    w.deliver(HOLDER, 1026, Msg::Write(blocks));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     w.run(ms(700));
     w.take();
     let replace = |supersedes, copy, source| MdsToCs::Replace {
         chunk: CHUNK,
         epoch: ep(9),
-        copy: CopyId(copy),
-        supersedes: CopyId(supersedes),
+        replica: ReplicaId(copy),
+        supersedes: ReplicaId(supersedes),
         source,
     };
-    w.group(1026, replace(0, 8, member(1025, 1)));
+    w.deliver_from_leader(1026, replace(0, 8, member(1025, 1)));
     assert_eq!(w.replaced().map(|r| r.0), Some(false), "only the superseded replica may be destroyed");
-    w.group(1026, replace(1, 8, member(1025, 1)));
+    w.deliver_from_leader(1026, replace(1, 8, member(1025, 1)));
     w.run(ms(100));
     let (ok, r) = w.replaced().unwrap();
     assert!(ok);
     assert_eq!(
-        (r.copy, r.last, r.stable, r.written, r.tail.len(), r.joining),
-        (CopyId(8), Seq(5), Seq(3), ep(1), 2, false)
+        (r.replica, r.last, r.stable, r.written, r.tail.len(), r.joining),
+        (ReplicaId(8), Seq(5), Seq(3), ep(1), 2, false)
     );
-    w.group(1026, replace(1, 8, member(1025, 1)));
+    w.deliver_from_leader(1026, replace(1, 8, member(1025, 1)));
     assert_eq!(w.replaced().map(|r| r.0), Some(true), "a repeated replacement succeeds");
-    let next = CopyReq { session: S2, ..req(8, 12, 5) };
+    let next = ReplicaRequest { session: S2, ..req(8, 12, 5) };
     assert_eq!(w.bytes(1026, next, 1, 5), [1, 2, 3, 4, 5]);
     assert_eq!(w.bytes(1026, next, 40, 2), [0, 0], "no data of the old replica is visible");
-    w.power(1026);
+    w.cut_power(1026);
     w.start(1026);
-    let c = w.copy(1026);
-    assert_eq!((c.copy, c.last, c.joining), (CopyId(8), Seq(5), None));
+    let c = w.replica(1026);
+    assert_eq!((c.copy, c.last, c.joining), (ReplicaId(8), Seq(5), None));
 }
 
 #[test]
@@ -368,24 +368,24 @@ fn an_unclean_replica_can_be_promoted() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 3, 3);
     w.ctl(1025, DataCtl::Flush { reqs: vec![req(1, 1, 3)], id: 1 });
-    w.power(1025);
+    w.cut_power(1025);
     w.start(1025);
     w.run(ms(700));
     w.take();
-    w.group(1025, fence(9, 1, true));
+    w.deliver_from_leader(1025, fence(9, 1, true));
     assert!(w.fenced().unwrap().unclean, "an unclean replica replies at once");
     let m = MdsToCs::Replace {
         chunk: CHUNK,
         epoch: ep(9),
-        copy: CopyId(2),
-        supersedes: CopyId(1),
+        replica: ReplicaId(2),
+        supersedes: ReplicaId(1),
         source: member(1025, 1),
     };
-    w.group(1025, m);
+    w.deliver_from_leader(1025, m);
     w.run(ms(20));
     let (ok, r) = w.replaced().unwrap();
-    assert_eq!((ok, r.unclean, r.copy, r.last), (true, false, CopyId(2), Seq(3)));
-    let next = CopyReq { session: S2, ..req(2, 12, 3) };
+    assert_eq!((ok, r.unclean, r.replica, r.last), (true, false, ReplicaId(2), Seq(3)));
+    let next = ReplicaRequest { session: S2, ..req(2, 12, 3) };
     assert_eq!(w.bytes(1025, next, 1, 3), [1, 2, 3]);
 }
 
@@ -393,40 +393,46 @@ fn an_unclean_replica_can_be_promoted() {
 fn delete_removes_exactly_the_given_replica() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 1, 0);
-    w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(5), term: types::Term(9), trash: false });
-    assert!(w.node(1025).copy(CHUNK).is_some());
+    w.deliver_from_leader(
+        1025,
+        MdsToCs::Delete { chunk: CHUNK, replica: ReplicaId(5), term: types::Term(9), trash: false },
+    );
+    assert!(w.node(1025).replica(CHUNK).is_some());
     w.take();
-    w.group(1025, MdsToCs::Delete { chunk: CHUNK, copy: CopyId(1), term: types::Term(9), trash: false });
+    w.deliver_from_leader(
+        1025,
+        MdsToCs::Delete { chunk: CHUNK, replica: ReplicaId(1), term: types::Term(9), trash: false },
+    );
     w.run(ms(10));
-    assert!(w.node(1025).copy(CHUNK).is_none());
-    let deleted = |x: &(CsId, NodeId, Msg)| matches!(x.2, Msg::CsToMds(CsToMds::Deleted { copy: CopyId(1), .. }));
+    assert!(w.node(1025).replica(CHUNK).is_none());
+    let deleted = |x: &(CsId, NodeId, Msg)| matches!(x.2, Msg::CsToMds(CsToMds::Deleted { replica: ReplicaId(1), .. }));
     assert_eq!(w.take().iter().filter(|x| deleted(x)).count(), 1);
     w.kill(1025);
     w.start(1025);
-    assert!(w.node(1025).copy(CHUNK).is_none());
+    assert!(w.node(1025).replica(CHUNK).is_none());
 }
 
 #[test]
 fn a_new_holder_queries_the_replica_position() {
     let mut w = World::new(&[1025]);
     fill(&mut w, 1025, 4, 2);
-    let next = CopyReq { session: S2, ..req(1, 6, 0) };
+    let next = ReplicaRequest { session: S2, ..req(1, 6, 0) };
     w.ctl(1025, DataCtl::ChunkState(next));
     let state = w.take().into_iter().find_map(|x| match x.2 {
         Msg::Data(DataCtl::State { ans, report }) => Some((ans, report.unwrap())),
         _ => None,
     });
     let (ans, r) = state.unwrap();
-    assert_eq!((r.last, r.written, r.tail.len(), ans.promise), (Seq(4), ep(1), 2, None));
+    assert_eq!((r.last, r.written, r.tail.len(), ans.read_lease), (Seq(4), ep(1), 2, None));
     // A `stable` that differs from the replica's last record is refused.
-    let wrong = CopyReq { stable: Seq(3), ..next };
+    let wrong = ReplicaRequest { stable: Seq(3), ..next };
     assert_eq!(w.read(1025, wrong, 1, 1), Err(Refusal::Diverged));
-    assert_eq!(w.bytes(1025, CopyReq { stable: Seq(4), ..next }, 1, 1), [1]);
+    assert_eq!(w.bytes(1025, ReplicaRequest { stable: Seq(4), ..next }, 1, 1), [1]);
     // An initial replica that was never written is created with the epoch stored.
-    let empty = CopyReq { chunk: ChunkId(70), ..next };
+    let empty = ReplicaRequest { chunk: ChunkId(70), ..next };
     w.take();
     w.ctl(1025, DataCtl::ChunkState(empty));
     assert_eq!(w.take().len(), 1);
-    w.tell(HOLDER, 1025, Msg::Write(write(CopyReq { epoch: ep(5), ..empty }, 1, 0, 1, 1)));
+    w.deliver(HOLDER, 1025, Msg::Write(write(ReplicaRequest { epoch: ep(5), ..empty }, 1, 0, 1, 1)));
     assert_eq!(w.ack().refusal, Some(Refusal::Fenced));
 }

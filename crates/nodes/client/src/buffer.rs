@@ -73,7 +73,7 @@ impl Buffer {
             e[skip..skip + data.len()].copy_from_slice(data);
             return;
         }
-        self.cut_out(offset, end);
+        self.remove_range(offset, end);
         self.bytes += data.len() as u64;
         if let Some((&at, e)) = self.extents.range_mut(..offset).next_back()
             && at + e.len() as u64 == offset
@@ -85,7 +85,7 @@ impl Buffer {
         self.extents.insert(offset, BytesMut::from(data));
     }
     /// Removes the bytes in `start..end`.
-    fn cut_out(&mut self, start: u64, end: u64) {
+    fn remove_range(&mut self, start: u64, end: u64) {
         if let Some((&at, e)) = self.extents.range_mut(..start).next_back()
             && at + e.len() as u64 > start
         {
@@ -137,7 +137,7 @@ impl Buffer {
         self.bytes = 0;
         self.filled.clear();
         self.full.clear();
-        join(std::mem::take(&mut self.extents), self.window)
+        coalesce(std::mem::take(&mut self.extents), self.window)
     }
     /// Removes and returns the windows that are entirely dirty.
     pub fn take_full(&mut self) -> Vec<Run> {
@@ -147,11 +147,11 @@ impl Buffer {
             self.bytes -= self.window;
             taken.extend(self.extents.extract_if(n * self.window..(n + 1) * self.window, |_, _| true));
         }
-        join(taken, self.window)
+        coalesce(taken, self.window)
     }
 }
 
-fn join(extents: BTreeMap<u64, BytesMut>, window: u64) -> Vec<Run> {
+fn coalesce(extents: BTreeMap<u64, BytesMut>, window: u64) -> Vec<Run> {
     let mut out: Vec<(u64, BytesMut)> = Vec::new();
     for (at, e) in extents {
         match out.last_mut() {

@@ -7,27 +7,27 @@ use wire::names::{MetaError, MetaOp, MetaOutcome, SetTime};
 
 /// The purpose of a metadata call, which determines how its reply is handled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum For {
+pub(crate) enum CallPurpose {
     /// An application operation, identified by its ticket.
-    Program(u64),
+    Application(u64),
     /// A request for a lease on a file.
     Lease(InodeId),
     /// A read of a file's inline data.
-    Body(InodeId, LeaseEpoch),
+    LoadInline(InodeId, LeaseEpoch),
     /// A size change for the operation with this ticket.
     Truncate { ino: InodeId, epoch: LeaseEpoch, ticket: u64, size: u64 },
     /// A write-out of a small file's inline data.
-    SetBody { ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64 },
+    SetInline { ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64 },
     /// The removal of inline data that has been moved to chunks.
-    Unbody(InodeId, LeaseEpoch),
+    RemoveInline(InodeId, LeaseEpoch),
     /// A query for the cluster's free space.
     Space,
     /// A probe that confirms contact with a leader.
     Contact,
     /// The cancellation of a lock wait.
-    Unwait(u64),
+    CancelLockWait(u64),
     /// A poll for whether a lock has been granted.
-    Waiting(u64),
+    PollLock(u64),
 }
 
 pub(crate) type Outcome = Result<MetaOutcome, MetaError>;
@@ -35,86 +35,88 @@ pub(crate) type Outcome = Result<MetaOutcome, MetaError>;
 impl Client {
     /// Handles the reply to a metadata call after any lease that came with it has been installed. `attrs_current` means
     /// that the attributes in the reply are valid under that lease.
-    pub(crate) fn group_answered(&mut self, purpose: For, op: &MetaOp, outcome: Outcome, attrs_current: bool) {
+    pub(crate) fn on_call_reply(&mut self, purpose: CallPurpose, op: &MetaOp, outcome: Outcome, attrs_current: bool) {
         if let Ok(MetaOutcome::Attr { attr, inline, .. }) = &outcome
             && attrs_current
         {
-            self.body_stands(attr.ino, *inline);
+            self.set_content_location(attr.ino, *inline);
         }
         match purpose {
-            For::Unwait(t) => self.unwaited(t, outcome),
-            For::Waiting(t) => self.waiting(t, outcome),
-            For::Program(t) => self.program_answered(t, op, outcome),
-            For::Lease(ino) => self.opened(ino, outcome.err()),
-            For::Body(ino, epoch) if self.under(ino, epoch) => {
+            CallPurpose::CancelLockWait(t) => self.end_lock_wait(t, outcome),
+            CallPurpose::PollLock(t) => self.on_lock_poll_reply(t, outcome),
+            CallPurpose::Application(t) => self.on_application_call_reply(t, op, outcome),
+            CallPurpose::Lease(ino) => self.on_open_reply(ino, outcome.err()),
+            CallPurpose::LoadInline(ino, epoch) if self.holds_epoch(ino, epoch) => {
                 let body = match outcome {
                     Ok(MetaOutcome::Body(b)) => Some(b),
                     _ => None,
                 };
-                self.body_loaded(ino, body);
+                self.on_inline_loaded(ino, body);
             }
-            For::Body(..) => {}
-            For::Truncate { ino, epoch, ticket, size } => self.truncated(ino, epoch, ticket, size, outcome),
-            For::SetBody { ino, epoch, ticket, version } => {
-                self.set_body_answered(ino, epoch, ticket, version, outcome)
+            CallPurpose::LoadInline(..) => {}
+            CallPurpose::Truncate { ino, epoch, ticket, size } => {
+                self.on_truncate_reply(ino, epoch, ticket, size, outcome)
             }
-            For::Unbody(ino, epoch) => {
-                if !self.call_over(ino, epoch) {
+            CallPurpose::SetInline { ino, epoch, ticket, version } => {
+                self.on_set_inline_reply(ino, epoch, ticket, version, outcome)
+            }
+            CallPurpose::RemoveInline(ino, epoch) => {
+                if !self.end_leased_call(ino, epoch) {
                     return;
                 }
                 match outcome {
-                    Ok(_) | Err(MetaError::Invalid) => self.unbodied(ino, None),
+                    Ok(_) | Err(MetaError::Invalid) => self.on_moved_to_chunks(ino, None),
                     Err(MetaError::NotHeld) => self.suspend(ino),
-                    Err(e) => self.unbodied(ino, Some(ClientError::Meta(e))),
+                    Err(e) => self.on_moved_to_chunks(ino, Some(ClientError::Meta(e))),
                 }
             }
-            For::Contact => self.contact_answered(),
-            For::Space => {
+            CallPurpose::Contact => self.end_contact_probe(),
+            CallPurpose::Space => {
                 if let Ok(MetaOutcome::Statfs { free, .. }) = outcome {
                     self.space = Some((free, self.now));
                 }
-                self.space_asked = Nanos::ZERO;
+                self.space_requested_at = Nanos::ZERO;
                 self.wake_starved();
             }
         }
     }
     /// Adopts the modification time that the leader assigned to a "set to now" request. The write-lease holder is
     /// authoritative for it from then on.
-    pub(crate) fn touched(&mut self, op: &MetaOp, outcome: &Outcome) {
+    pub(crate) fn adopt_touched_mtime(&mut self, op: &MetaOp, outcome: &Outcome) {
         if let (MetaOp::Setattr { set, .. }, Ok(MetaOutcome::Attr { attr, .. })) = (op, outcome)
             && set.mtime == Some(SetTime::Now)
-            && let Some(f) = self.files.get_mut(&attr.ino).filter(|f| f.writes())
+            && let Some(f) = self.files.get_mut(&attr.ino).filter(|f| f.has_write_lease())
         {
             f.mtime = attr.mtime;
             f.end_dirty = true;
             self.ends.insert(attr.ino);
         }
     }
-    fn program_answered(&mut self, ticket: u64, op: &MetaOp, outcome: Outcome) {
+    fn on_application_call_reply(&mut self, ticket: u64, op: &MetaOp, outcome: Outcome) {
         let reads = self.ops.get(&ticket).is_some_and(|o| matches!(o.kind, crate::op::OpKind::Read { .. }));
         if reads && let MetaOp::ReadBody { ino } = op {
-            return self.body_read(*ino, ticket, outcome);
+            return self.on_inline_read_reply(*ino, ticket, outcome);
         }
-        if matches!(op, MetaOp::Lock { wait: Some(_), .. }) && self.lock_answered(ticket, &outcome) {
+        if matches!(op, MetaOp::Lock { wait: Some(_), .. }) && self.on_lock_reply(ticket, &outcome) {
             return;
         }
-        self.answer(ticket, outcome.map(ClientAnswer::Meta).map_err(ClientError::Meta));
+        self.complete_op(ticket, outcome.map(ClientAnswer::Meta).map_err(ClientError::Meta));
     }
-    fn under(&self, ino: InodeId, epoch: LeaseEpoch) -> bool {
+    fn holds_epoch(&self, ino: InodeId, epoch: LeaseEpoch) -> bool {
         self.files.get(&ino).and_then(|f| f.epoch()) == Some(epoch)
     }
     /// Accounts for the end of a call that is valid only under the lease `epoch`. Returns whether that lease is still
     /// held.
-    fn call_over(&mut self, ino: InodeId, epoch: LeaseEpoch) -> bool {
-        let lease_held = self.under(ino, epoch);
+    fn end_leased_call(&mut self, ino: InodeId, epoch: LeaseEpoch) -> bool {
+        let lease_held = self.holds_epoch(ino, epoch);
         if let Some(f) = self.files.get_mut(&ino).filter(|_| lease_held) {
             f.calls = f.calls.saturating_sub(1);
         }
         self.dirty.insert(ino);
         lease_held
     }
-    fn set_body_answered(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64, outcome: Outcome) {
-        let lease_held = self.call_over(ino, epoch);
+    fn on_set_inline_reply(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, version: u64, outcome: Outcome) {
+        let lease_held = self.end_leased_call(ino, epoch);
         if outcome.is_err()
             && let Some(f) = self.files.get_mut(&ino)
         {
@@ -122,7 +124,7 @@ impl Client {
             f.handed_mark = 0;
         }
         match outcome {
-            Ok(_) if lease_held => self.body_set(ino, version),
+            Ok(_) if lease_held => self.on_inline_stored(ino, version),
             Ok(_) => {}
             Err(MetaError::NotHeld) if lease_held => {
                 self.note_dirty(ino);
@@ -133,7 +135,7 @@ impl Client {
             // An interrupted move left chunks behind, so the content must go to chunks.
             Err(_) if lease_held => {
                 self.note_dirty(ino);
-                self.start_unbody(ino);
+                self.start_move_to_chunks(ino);
             }
             Err(_) => {}
         }
@@ -141,7 +143,7 @@ impl Client {
         if gone && lease_held {
             self.drop_dirty(ino);
         }
-        let error = outcome.err().filter(|_| gone).map(crate::op::group_error);
+        let error = outcome.err().filter(|_| gone).map(crate::op::to_client_error);
         self.op_part_done(ticket, error);
     }
 
@@ -153,10 +155,10 @@ impl Client {
         f.calls += 1;
         let (end, zeroed) = (f.end(), f.zeroed);
         let op = MetaOp::Truncate { ino, size, epoch, end, zeroed };
-        self.call(For::Truncate { ino, epoch, ticket, size }, op, LeaseKind::None);
+        self.call(CallPurpose::Truncate { ino, epoch, ticket, size }, op, LeaseKind::None);
     }
-    fn truncated(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, size: u64, outcome: Outcome) {
-        let lease_held = self.call_over(ino, epoch);
+    fn on_truncate_reply(&mut self, ino: InodeId, epoch: LeaseEpoch, ticket: u64, size: u64, outcome: Outcome) {
+        let lease_held = self.end_leased_call(ino, epoch);
         if lease_held && let Some(f) = self.files.get_mut(&ino) {
             f.stage = crate::stage::Stage::None;
         }
@@ -165,15 +167,15 @@ impl Client {
                 let newer =
                     self.files.get(&ino).is_some_and(|f| f.lease.is_some() && f.truncate_gen < attr.truncate_gen);
                 if lease_held || newer {
-                    self.cut_at(ino, attr.size, attr.mtime, attr.truncate_gen, *zero, *inline);
+                    self.apply_truncate(ino, attr.size, attr.mtime, attr.truncate_gen, *zero, *inline);
                 }
             }
             Err(MetaError::NotHeld) => {
                 // The truncation was not applied. Retry it under the next lease.
-                return self.truncate_again(ino, ticket, size, lease_held);
+                return self.requeue_truncate(ino, ticket, size, lease_held);
             }
             _ => {}
         }
-        self.truncate_answered(ticket, outcome.map(ClientAnswer::Meta).map_err(crate::op::group_error));
+        self.complete_truncate(ticket, outcome.map(ClientAnswer::Meta).map_err(crate::op::to_client_error));
     }
 }

@@ -3,8 +3,8 @@
 
 use crate::file::{Content, Piece};
 use crate::op::OpKind;
-use crate::retry::Known;
-use crate::share::Tried;
+use crate::retry::Lookup;
+use crate::share::PriorAttempt;
 use crate::stage::Stage;
 use crate::{Client, ClientAnswer, ClientError};
 use bytes::Bytes;
@@ -18,19 +18,19 @@ pub(crate) const ZERO_MAX: u32 = 4 << 20;
 
 /// A queued change.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct QueuedChange {
     pub ticket: u64,
     pub since: Nanos,
     pub change: Change,
     /// Set if the change was sent to a write proxy or came from a shared writer, so it may already have been applied.
-    pub tried: Option<Tried>,
+    pub attempt: Option<PriorAttempt>,
     /// A dirty page that the front end can drop only after it has been written.
     pub page: bool,
 }
 
-impl Waiting {
-    pub fn new(ticket: u64, since: Nanos, change: Change) -> Waiting {
-        Waiting { ticket, since, change, tried: None, page: false }
+impl QueuedChange {
+    pub fn new(ticket: u64, since: Nanos, change: Change) -> QueuedChange {
+        QueuedChange { ticket, since, change, attempt: None, page: false }
     }
 }
 
@@ -60,13 +60,13 @@ pub(crate) enum Change {
 }
 
 /// The result of trying to start the change at the front of the queue.
-enum Next {
+enum StartResult {
     /// The change was started and leaves the queue.
-    Taken,
+    Started,
     /// The change cannot start yet.
     Wait,
     /// The operation ends with this result and changes nothing.
-    Ends(Result<ClientAnswer, ClientError>),
+    Finished(Result<ClientAnswer, ClientError>),
 }
 
 impl Client {
@@ -74,26 +74,26 @@ impl Client {
     pub(crate) fn pump_writes(&mut self, ino: InodeId, fx: &mut Effects) {
         loop {
             let Some(f) = self.files.get(&ino) else { return };
-            if !f.writes() || !f.stage.is_none() {
+            if !f.has_write_lease() || !f.stage.is_none() {
                 break;
             }
-            let Some(w) = f.waiting.front() else { break };
-            if f.too_late(w.since) && !f.waiting.iter().any(|w| w.page) {
+            let Some(w) = f.changes.front() else { break };
+            if f.is_for_next_lease(w.since) && !f.changes.iter().any(|w| w.page) {
                 mark!("client.left-for-the-next-lease");
                 break;
             }
-            let (ticket, since, change, tried) = (w.ticket, w.since, w.change.clone(), w.tried);
-            match self.take_change(ino, ticket, since, change, tried, fx) {
-                Next::Taken => {
+            let (ticket, since, change, tried) = (w.ticket, w.since, w.change.clone(), w.attempt);
+            match self.start_change(ino, ticket, since, change, tried, fx) {
+                StartResult::Started => {
                     self.pop_change(ino);
                     if tried.is_some_and(|t| t.part) {
                         self.op_part_done(ticket, None);
                     }
                 }
-                Next::Wait => break,
-                Next::Ends(answer) => {
+                StartResult::Wait => break,
+                StartResult::Finished(answer) => {
                     self.pop_change(ino);
-                    self.answer(ticket, answer);
+                    self.complete_op(ticket, answer);
                 }
             }
         }
@@ -101,23 +101,23 @@ impl Client {
     }
     fn pop_change(&mut self, ino: InodeId) {
         if let Some(f) = self.files.get_mut(&ino) {
-            f.waiting.pop_front();
+            f.changes.pop_front();
         }
     }
-    fn take_change(
+    fn start_change(
         &mut self,
         ino: InodeId,
         ticket: u64,
         since: Nanos,
         change: Change,
-        tried: Option<Tried>,
+        tried: Option<PriorAttempt>,
         fx: &mut Effects,
-    ) -> Next {
-        let Some(f) = self.files.get(&ino) else { return Next::Wait };
+    ) -> StartResult {
+        let Some(f) = self.files.get(&ino) else { return StartResult::Wait };
         let max_size = u64::from(u32::MAX) << f.layout.chunk_log2;
         let (offset, end) = match &change {
             Change::Write { at, data, .. } => {
-                let at = at.unwrap_or(f.taken_end.max(f.end()));
+                let at = at.unwrap_or(f.dequeued_end.max(f.end()));
                 (at, at.saturating_add(data.len() as u64))
             }
             Change::CompareWrite { offset, data, .. } => (*offset, offset.saturating_add(data.len() as u64)),
@@ -125,38 +125,38 @@ impl Client {
             Change::Truncate { size } => (*size, *size),
         };
         if end > max_size {
-            return Next::Ends(Err(ClientError::Meta(MetaError::TooLarge)));
+            return StartResult::Finished(Err(ClientError::Meta(MetaError::TooLarge)));
         }
-        if !self.body_known(ino) {
-            return Next::Wait;
+        if !self.ensure_location_known(ino) {
+            return StartResult::Wait;
         }
         if let Some(t) = tried.filter(|_| self.cfg.rules.retries_known) {
-            match self.look_up(ino, &t, matches!(change, Change::Write { at: None, .. }), since, fx) {
-                Known::Later => return Next::Wait,
-                Known::Nobody => {
-                    self.takes_own_lease(ticket);
-                    return Next::Ends(Err(ClientError::LeaseLost));
+            match self.look_up_operation(ino, &t, matches!(change, Change::Write { at: None, .. }), since, fx) {
+                Lookup::Pending => return StartResult::Wait,
+                Lookup::Unknown => {
+                    self.require_own_lease(ticket);
+                    return StartResult::Finished(Err(ClientError::LeaseLost));
                 }
-                Known::Past => {
-                    self.outdated_ask(ticket);
-                    return Next::Taken;
+                Lookup::Superseded => {
+                    self.drop_superseded_request(ticket);
+                    return StartResult::Started;
                 }
-                Known::Happened { at, placed } => {
-                    self.happened(ino, ticket, at, placed, t.part);
-                    return Next::Taken;
+                Lookup::Applied { at, placed } => {
+                    self.complete_applied(ino, ticket, at, placed, t.part);
+                    return StartResult::Started;
                 }
-                Known::Not => {}
+                Lookup::NotApplied => {}
             }
         }
         if let Change::Write { data, buffered: true, .. } = &change
-            && let Some(taken) = self.take_small(ino, ticket, offset, data)
+            && let Some(taken) = self.try_inline_write(ino, ticket, offset, data)
         {
-            return if taken { Next::Taken } else { Next::Wait };
+            return if taken { StartResult::Started } else { StartResult::Wait };
         }
-        if !matches!(change, Change::Truncate { .. }) && !self.body_left(ino) {
-            return Next::Wait;
+        if !matches!(change, Change::Truncate { .. }) && !self.ensure_in_chunks(ino) {
+            return StartResult::Wait;
         }
-        let Some(f) = self.files.get(&ino) else { return Next::Wait };
+        let Some(f) = self.files.get(&ino) else { return StartResult::Wait };
         let grows = match &change {
             Change::Zero { keep_size, .. } => !keep_size && end > f.end(),
             Change::Write { .. } => true,
@@ -165,100 +165,109 @@ impl Client {
         };
         if grows && f.zero.is_some_and(|z| end > z.0) {
             self.start_zeroing(ino);
-            return Next::Wait;
+            return StartResult::Wait;
         }
         match change {
-            Change::Write { data, buffered: true, .. } => self.take_buffered(ino, ticket, offset, data, since),
-            Change::Write { data, .. } if self.cfg.steward => self.take_shared(ino, ticket, offset, data, since, tried),
-            Change::Write { data, .. } => self.take_write(ino, ticket, offset, data, since),
+            Change::Write { data, buffered: true, .. } => self.start_buffered_write(ino, ticket, offset, data, since),
+            Change::Write { data, .. } if self.cfg.steward => {
+                self.start_proxied_write(ino, ticket, offset, data, since, tried)
+            }
+            Change::Write { data, .. } => self.start_direct_write(ino, ticket, offset, data, since),
             Change::CompareWrite { expected, data, .. } => {
-                self.take_compare(ino, ticket, offset, (expected, data), since, tried, fx)
+                self.start_compare_write(ino, ticket, offset, (expected, data), since, tried, fx)
             }
             Change::Zero { discard, keep_size, .. } => {
-                self.take_zero(ino, ticket, since, (offset, end), discard, keep_size, fx)
+                self.start_zero(ino, ticket, since, (offset, end), discard, keep_size, fx)
             }
-            Change::Truncate { size } => self.take_truncate(ino, ticket, size, fx),
+            Change::Truncate { size } => self.start_truncate(ino, ticket, size, fx),
         }
     }
 
-    fn take_buffered(&mut self, ino: InodeId, ticket: u64, offset: u64, data: Bytes, since: Nanos) -> Next {
-        match self.absorb(ino, offset, &data) {
-            crate::writeout::Room::Yes => {
-                self.place(ticket, offset);
-                self.op_done_at_once(ticket);
-                Next::Taken
-            }
-            crate::writeout::Room::Later => Next::Wait,
-            crate::writeout::Room::Through => self.take_write(ino, ticket, offset, data, since),
-        }
-    }
-    fn take_write(&mut self, ino: InodeId, ticket: u64, offset: u64, data: Bytes, since: Nanos) -> Next {
-        let record_max = self.cfg.record_max;
-        let end = offset + data.len() as u64;
-        let Some(f) = self.files.get(&ino) else { return Next::Wait };
-        if f.buffer.overlaps(offset, end) {
-            self.write_out(ino);
-        }
-        self.place(ticket, offset);
-        let Some(f) = self.files.get_mut(&ino) else { return Next::Wait };
-        f.taken_end = f.taken_end.max(end);
-        let pieces = cut(ticket, offset, data, f.layout.chunk_log2, record_max, since, false);
-        let n = pieces.len();
-        f.pieces.extend(pieces);
-        if let Some(op) = self.ops.get_mut(&ticket) {
-            op.left += n;
-        }
-        if n == 0 {
-            self.op_done_at_once(ticket);
-        }
-        Next::Taken
-    }
-    /// Starts a shared writer's write as a single record that carries its operation id.
-    fn take_shared(
+    fn start_buffered_write(
         &mut self,
         ino: InodeId,
         ticket: u64,
         offset: u64,
         data: Bytes,
         since: Nanos,
-        tried: Option<Tried>,
-    ) -> Next {
-        let Some(f) = self.files.get_mut(&ino) else { return Next::Wait };
+    ) -> StartResult {
+        match self.buffer_write(ino, offset, &data) {
+            crate::writeout::Room::Yes => {
+                self.set_append_offset(ticket, offset);
+                self.complete_immediately(ticket);
+                StartResult::Started
+            }
+            crate::writeout::Room::Later => StartResult::Wait,
+            crate::writeout::Room::Through => self.start_direct_write(ino, ticket, offset, data, since),
+        }
+    }
+    fn start_direct_write(&mut self, ino: InodeId, ticket: u64, offset: u64, data: Bytes, since: Nanos) -> StartResult {
+        let record_max = self.cfg.record_max;
         let end = offset + data.len() as u64;
-        let Some(t) = tried else { return Next::Ends(Err(ClientError::LeaseLost)) };
+        let Some(f) = self.files.get(&ino) else { return StartResult::Wait };
+        if f.buffer.overlaps(offset, end) {
+            self.write_out(ino);
+        }
+        self.set_append_offset(ticket, offset);
+        let Some(f) = self.files.get_mut(&ino) else { return StartResult::Wait };
+        f.dequeued_end = f.dequeued_end.max(end);
+        let pieces = split_write(ticket, offset, data, f.layout.chunk_log2, record_max, since, false);
+        let n = pieces.len();
+        f.pieces.extend(pieces);
+        if let Some(op) = self.ops.get_mut(&ticket) {
+            op.left += n;
+        }
+        if n == 0 {
+            self.complete_immediately(ticket);
+        }
+        StartResult::Started
+    }
+    /// Starts a shared writer's write as a single record that carries its operation id.
+    fn start_proxied_write(
+        &mut self,
+        ino: InodeId,
+        ticket: u64,
+        offset: u64,
+        data: Bytes,
+        since: Nanos,
+        tried: Option<PriorAttempt>,
+    ) -> StartResult {
+        let Some(f) = self.files.get_mut(&ino) else { return StartResult::Wait };
+        let end = offset + data.len() as u64;
+        let Some(t) = tried else { return StartResult::Finished(Err(ClientError::LeaseLost)) };
         let Some(piece) = one_record(ticket, offset, data, f.layout.chunk_log2, since) else {
-            self.takes_own_lease(ticket);
-            return Next::Ends(Err(ClientError::LeaseLost));
+            self.require_own_lease(ticket);
+            return StartResult::Finished(Err(ClientError::LeaseLost));
         };
-        f.taken_end = f.taken_end.max(end);
+        f.dequeued_end = f.dequeued_end.max(end);
         let op = (t.op, piece.offset);
-        self.place(ticket, offset);
+        self.set_append_offset(ticket, offset);
         self.add_piece(ino, Piece { op, ..piece });
-        Next::Taken
+        StartResult::Started
     }
     /// Starts a compare-and-write as a single record. For a shared writer the record carries the operation id.
-    fn take_compare(
+    fn start_compare_write(
         &mut self,
         ino: InodeId,
         ticket: u64,
         offset: u64,
         (expected, data): (Bytes, Bytes),
         since: Nanos,
-        tried: Option<Tried>,
+        tried: Option<PriorAttempt>,
         fx: &mut Effects,
-    ) -> Next {
+    ) -> StartResult {
         let end = offset + data.len() as u64;
-        let Some(f) = self.files.get(&ino) else { return Next::Wait };
+        let Some(f) = self.files.get(&ino) else { return StartResult::Wait };
         let Some(piece) = one_record(ticket, offset, data, f.layout.chunk_log2, since) else {
-            return Next::Ends(Err(ClientError::Meta(MetaError::Invalid)));
+            return StartResult::Finished(Err(ClientError::Meta(MetaError::Invalid)));
         };
-        let size = f.end().max(f.taken_end);
+        let size = f.end().max(f.dequeued_end);
         if end > size {
-            if !self.end_confirmed(ino, since, fx) {
-                return Next::Wait;
+            if !self.ensure_size_confirmed(ino, since, fx) {
+                return StartResult::Wait;
             }
             mark!("client.compared-past-the-end");
-            return Next::Ends(Ok(ClientAnswer::Differs(size.saturating_sub(offset))));
+            return StartResult::Finished(Ok(ClientAnswer::Differs(size.saturating_sub(offset))));
         }
         if f.buffer.overlaps(offset, end) {
             self.write_out(ino);
@@ -266,14 +275,14 @@ impl Client {
         let op = tried.filter(|_| self.cfg.steward).map_or_else(Default::default, |t| (t.op, piece.offset));
         let file_end = Some(0); // A compare-and-write never extends the file.
         self.add_piece(ino, Piece { expected: Some(expected), file_end, op, ..piece });
-        Next::Taken
+        StartResult::Started
     }
     /// Returns whether the leader has confirmed the lease, and so the file size, since `since`. If not, requests that
     /// confirmation. No chunk read lease covers the range beyond the end of the file (R3).
-    fn end_confirmed(&mut self, ino: InodeId, since: Nanos, fx: &mut Effects) -> bool {
-        let confirmed = self.files.get(&ino).is_some_and(|f| f.checked >= since);
+    fn ensure_size_confirmed(&mut self, ino: InodeId, since: Nanos, fx: &mut Effects) -> bool {
+        let confirmed = self.files.get(&ino).is_some_and(|f| f.confirmed_at >= since);
         if !confirmed {
-            self.map(ino, 0, false, fx);
+            self.request_map(ino, 0, false, fx);
         }
         confirmed
     }
@@ -286,7 +295,7 @@ impl Client {
             f.pieces.push_back(piece);
         }
     }
-    fn take_zero(
+    fn start_zero(
         &mut self,
         ino: InodeId,
         ticket: u64,
@@ -295,17 +304,17 @@ impl Client {
         discard: bool,
         keep_size: bool,
         fx: &mut Effects,
-    ) -> Next {
+    ) -> StartResult {
         self.write_out(ino);
-        let Some(f) = self.files.get(&ino) else { return Next::Wait };
-        let size = f.end().max(f.taken_end);
+        let Some(f) = self.files.get(&ino) else { return StartResult::Wait };
+        let size = f.end().max(f.dequeued_end);
         let busy = !f.pieces.is_empty() || f.in_flight > 0 || f.writing_out > 0;
-        if keep_size && end > size && !self.end_confirmed(ino, since, fx) {
-            return Next::Wait;
+        if keep_size && end > size && !self.ensure_size_confirmed(ino, since, fx) {
+            return StartResult::Wait;
         }
         let grow = !keep_size && end > size;
         if grow && busy {
-            return Next::Wait; // The new size is sent to the leader only when no write is in flight.
+            return StartResult::Wait; // The new size is sent to the leader only when no write is in flight.
         }
         let n = self.add_zeros(ino, ticket, since, offset, end.min(size), discard);
         if let Some(op) = self.ops.get_mut(&ticket) {
@@ -314,9 +323,9 @@ impl Client {
         if grow {
             self.call_truncate(ino, ticket, end);
         } else if n == 0 {
-            self.op_done_at_once(ticket);
+            self.complete_immediately(ticket);
         }
-        Next::Taken
+        StartResult::Started
     }
     /// Queues zero pieces for `start..end`, which must lie within the file. Returns the number of pieces.
     pub(crate) fn add_zeros(
@@ -329,29 +338,29 @@ impl Client {
         discard: bool,
     ) -> usize {
         let Some(f) = self.files.get_mut(&ino) else { return 0 };
-        let size = f.end().max(f.taken_end);
-        let pieces = cut_zeros(ticket, start, end, size, f.layout.chunk_log2, discard, since);
+        let size = f.end().max(f.dequeued_end);
+        let pieces = split_zeros(ticket, start, end, size, f.layout.chunk_log2, discard, since);
         let n = pieces.len();
         f.pieces.extend(pieces);
         self.dirty.insert(ino);
         n
     }
-    fn take_truncate(&mut self, ino: InodeId, ticket: u64, size: u64, fx: &mut Effects) -> Next {
-        if !self.written_out(ino) {
-            return Next::Wait;
+    fn start_truncate(&mut self, ino: InodeId, ticket: u64, size: u64, fx: &mut Effects) -> StartResult {
+        if !self.ensure_written_out(ino) {
+            return StartResult::Wait;
         }
-        let Some(f) = self.files.get_mut(&ino) else { return Next::Wait };
-        if !f.pieces.is_empty() || !f.settled() {
-            return Next::Wait;
+        let Some(f) = self.files.get_mut(&ino) else { return StartResult::Wait };
+        if !f.pieces.is_empty() || !f.is_settled() {
+            return StartResult::Wait;
         }
         let _ = fx;
         f.stage = Stage::Truncating;
         self.call_truncate(ino, ticket, size);
-        Next::Taken
+        StartResult::Started
     }
 
     /// Records the offset of an append, which is returned to the application.
-    pub(crate) fn place(&mut self, ticket: u64, offset: u64) {
+    pub(crate) fn set_append_offset(&mut self, ticket: u64, offset: u64) {
         if let Some(op) = self.ops.get_mut(&ticket)
             && let OpKind::Append { at, .. } = &mut op.kind
         {
@@ -359,7 +368,7 @@ impl Client {
         }
     }
     /// Completes an operation that has no pieces.
-    pub(crate) fn op_done_at_once(&mut self, ticket: u64) {
+    pub(crate) fn complete_immediately(&mut self, ticket: u64) {
         if let Some(op) = self.ops.get_mut(&ticket) {
             op.left += 1;
         }
@@ -368,7 +377,7 @@ impl Client {
 
     /// Handles queued pieces after a new lease under which other clients may have written. Appends with no issued piece
     /// are requeued to get a new offset. Partly issued appends and write-outs fail.
-    pub(crate) fn replace_appends(&mut self, ino: InodeId) {
+    pub(crate) fn requeue_appends(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let mut waiting = vec![];
         let mut lost = vec![];
@@ -396,25 +405,25 @@ impl Client {
         });
         for (ticket, since, data) in waiting.into_iter().rev() {
             let change = Change::Write { at: None, data, buffered: false };
-            f.waiting.push_front(Waiting::new(ticket, since, change));
+            f.changes.push_front(QueuedChange::new(ticket, since, change));
         }
         for t in lost {
             self.op_part_done(t, Some(ClientError::LeaseLost));
         }
     }
     /// Completes a queued operation with the leader's reply to its size change.
-    pub(crate) fn truncate_answered(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
+    pub(crate) fn complete_truncate(&mut self, ticket: u64, result: Result<ClientAnswer, ClientError>) {
         match (result, self.ops.get(&ticket).map(|o| &o.kind)) {
             (Err(e), _) => self.op_part_done(ticket, Some(e)),
             (Ok(_), Some(OpKind::Change { .. })) => self.op_part_done(ticket, None),
-            (Ok(a), _) => self.answer(ticket, Ok(a)),
+            (Ok(a), _) => self.complete_op(ticket, Ok(a)),
         }
     }
 }
 
 /// Splits a write at chunk boundaries and at multiples of `record_max`.
 #[allow(clippy::too_many_arguments)]
-pub(crate) fn cut(
+pub(crate) fn split_write(
     ticket: u64,
     mut offset: u64,
     mut data: Bytes,
@@ -440,7 +449,7 @@ pub(crate) fn cut(
             expected: None,
             file_end: None,
             since,
-            told: acknowledged,
+            acknowledged,
             op: Default::default(),
         });
         offset += n;
@@ -450,14 +459,14 @@ pub(crate) fn cut(
 
 /// Builds a single piece of any length. Returns `None` if the data crosses a chunk boundary.
 fn one_record(ticket: u64, offset: u64, data: Bytes, chunk_log2: u8, since: Nanos) -> Option<Piece> {
-    let mut pieces = cut(ticket, offset, data, chunk_log2, u32::MAX, since, false);
+    let mut pieces = split_write(ticket, offset, data, chunk_log2, u32::MAX, since, false);
     let first = pieces.pop();
     first.filter(|_| pieces.is_empty())
 }
 
 /// Splits the zeroing of `start..end` in a file of `size` bytes into partial blocks at the edges and whole blocks in
 /// between. Everything beyond the end of the file is already zero, so the last block counts as whole.
-pub(crate) fn cut_zeros(
+pub(crate) fn split_zeros(
     ticket: u64,
     start: u64,
     end: u64,
@@ -490,7 +499,7 @@ pub(crate) fn cut_zeros(
             expected: None,
             file_end: Some(0),
             since,
-            told: false,
+            acknowledged: false,
             op: Default::default(),
         });
         at += n;
@@ -508,7 +517,7 @@ mod tests {
 
     #[test]
     fn zeros_are_split_at_blocks_chunks_and_records() {
-        let z = |a, b, size| shape(&cut_zeros(1, a, b, size, 20, true, Nanos::ZERO));
+        let z = |a, b, size| shape(&split_zeros(1, a, b, size, 20, true, Nanos::ZERO));
         assert_eq!(z(0, 4096, 1 << 30), [(0, 0, 4096, true)]);
         assert_eq!(z(100, 200, 1 << 30), [(0, 100, 100, false)]);
         assert_eq!(z(100, 8192 + 5, 1 << 30), [(0, 100, 3996, false), (0, 4096, 4096, true), (0, 8192, 5, false)]);
@@ -519,7 +528,7 @@ mod tests {
             z(u64::from(m) - 4096, 2 * u64::from(m) + 4096, 1 << 30),
             [(0, m - 4096, 4096, true), (1, 0, m, true), (2, 0, 4096, true)]
         );
-        let big = cut_zeros(1, 0, 64 << 20, 64 << 20, 26, false, Nanos::ZERO);
+        let big = split_zeros(1, 0, 64 << 20, 64 << 20, 26, false, Nanos::ZERO);
         assert_eq!((big.len(), big[0].content.length()), (16, ZERO_MAX));
         assert!(z(5, 5, 10).is_empty());
     }

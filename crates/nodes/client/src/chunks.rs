@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use types::{ChunkId, CsId, InodeId, LeaseEpoch, Nanos, NodeId, Seq, View};
 use wire::meta::ChunkGrant;
 use wire::names::MetaError;
-use wire::{CopyAns, CopyReport, CopyReq, DataCtl, LeaseKind, Msg, ToMds};
+use wire::{DataCtl, LeaseKind, Msg, ReplicaReply, ReplicaReport, ReplicaRequest, ToMds};
 
-const ASK_AGAIN: Nanos = Nanos::from_millis(500);
+const MAP_RETRY_INTERVAL: Nanos = Nanos::from_millis(500);
 /// Time allowed for all members to report their position before the leader is asked to take the chunk over.
-pub(crate) const SETTLE: Nanos = Nanos::from_millis(300);
+pub(crate) const POSITION_TIMEOUT: Nanos = Nanos::from_millis(300);
 /// Number of chunks mapped by one request for a read.
 const MAP_AHEAD: u32 = 16;
 
@@ -23,23 +23,23 @@ impl Client {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = f.lease.clone() else { return };
-        let needs_ops = self.cfg.steward || f.waiting.iter().any(|w| w.tried.is_some());
+        let needs_ops = self.cfg.steward || f.changes.iter().any(|w| w.attempt.is_some());
         for g in chunks {
             if f.chunks.contains_key(&g.index) {
                 continue;
             }
             f.absent.remove(&g.index);
-            let view = as_holder(&l, g.view);
+            let view = view_for_lease(&l, g.view);
             self.chunks.insert(g.chunk, (ino, g.index));
             let c = Chunk {
                 id: g.chunk,
                 view,
                 seq: None,
-                known: g.last,
-                standing: BTreeMap::new(),
-                told: vec![],
+                known_last: g.last,
+                positions: BTreeMap::new(),
+                reported_ops: vec![],
                 ops: None,
-                asked: Nanos::ZERO,
+                queried_at: Nanos::ZERO,
                 since: now,
                 locked: vec![],
                 full: false,
@@ -47,56 +47,62 @@ impl Client {
             f.chunks.insert(g.index, Box::new(c));
             // Only the replicas know which shared-writer operations were applied, so query them if that is needed.
             if let Some(last) = g.last.filter(|_| !needs_ops) {
-                settle(f, g.index, &l, last, self.link.session, self.cfg.rules, now);
+                start_sequencer(f, g.index, &l, last, self.link.session, self.cfg.rules, now);
             }
-            f.note(g.index);
+            f.update_busy(g.index);
         }
     }
 
     /// Requests the chunk map of a leased file from index `first`, or the allocation of that chunk.
-    pub(crate) fn map(&mut self, ino: InodeId, first: u32, allocate: bool, fx: &mut Effects) {
+    pub(crate) fn request_map(&mut self, ino: InodeId, first: u32, allocate: bool, fx: &mut Effects) {
         let now = self.now;
-        let id = self.id();
+        let id = self.allocate_id();
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = &f.lease else { return };
-        if f.mapping.is_some_and(|m| now.since(m.asked) < ASK_AGAIN) {
+        if f.mapping.is_some_and(|m| now.since(m.sent_at) < MAP_RETRY_INTERVAL) {
             return;
         }
         let count = if allocate { 1 } else { MAP_AHEAD };
-        f.mapping = Some(Mapping { id, first, count, allocate, asked: now });
+        f.mapping = Some(Mapping { id, first, count, allocate, sent_at: now });
         let epoch = l.epoch;
-        self.tell_leader(ToMds::Map { session, incarnation, ino, epoch, first, count, allocate, id }, fx);
+        self.send_to_leader(ToMds::Map { session, incarnation, ino, epoch, first, count, allocate, id }, fx);
     }
-    pub(crate) fn mapped(&mut self, ino: InodeId, epoch: LeaseEpoch, id: u64, got: Result<Vec<ChunkGrant>, MetaError>) {
+    pub(crate) fn on_mapped(
+        &mut self,
+        ino: InodeId,
+        epoch: LeaseEpoch,
+        id: u64,
+        got: Result<Vec<ChunkGrant>, MetaError>,
+    ) {
         let Some(f) = self.files.get_mut(&ino) else { return };
-        let Some(Mapping { id: want, first, count, allocate, asked }) = f.mapping else { return };
+        let Some(Mapping { id: want, first, count, allocate, sent_at: asked }) = f.mapping else { return };
         if want != id || f.lease.as_ref().map(|l| l.epoch) != Some(epoch) {
             return;
         }
         f.mapping = None;
         match got {
             Ok(chunks) => {
-                f.checked = asked;
+                f.confirmed_at = asked;
                 if !allocate {
                     f.absent.extend((first..first.saturating_add(count)).map(|i| (i, asked)));
                 }
                 self.install_chunks(ino, chunks);
-                self.forget_cut(ino, first, count);
+                self.drop_truncated_unflushed(ino, first, count);
             }
             // The leader has ended the lease. In-flight operations wait for the next one.
             Err(MetaError::NotHeld) => {
                 mark!("client.map-not-held");
                 self.suspend(ino);
             }
-            Err(MetaError::NoSpace) if self.waits_for_room(ino) => {}
+            Err(MetaError::NoSpace) if self.wait_for_space(ino) => {}
             Err(e) => self.fail_pieces(ino, first, ClientError::Meta(e)),
         }
         self.dirty.insert(ino);
     }
 
     /// Drops the unflushed records of chunks that are no longer mapped. They were truncated away and need no flush.
-    fn forget_cut(&mut self, ino: InodeId, first: u32, count: u32) {
+    fn drop_truncated_unflushed(&mut self, ino: InodeId, first: u32, count: u32) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let (chunks, indices) = (&f.chunks, &f.indices);
         f.unflushed.retain(|id, _| match indices.get(id) {
@@ -107,84 +113,93 @@ impl Client {
 
     /// Handles a member's position, which is queried before the first access to a chunk whose last record or applied
     /// operations are unknown.
-    pub(crate) fn chunk_state(&mut self, cs: CsId, ans: CopyAns, report: Option<CopyReport>, fx: &mut Effects) {
+    pub(crate) fn on_chunk_state(
+        &mut self,
+        cs: CsId,
+        ans: ReplicaReply,
+        report: Option<ReplicaReport>,
+        fx: &mut Effects,
+    ) {
         let Some(&(ino, index)) = self.chunks.get(&ans.chunk) else { return };
         let rules = self.cfg.rules;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = f.lease.clone() else { return };
         let Some(c) = f.chunks.get_mut(&index) else { return };
-        if ans.epoch != l.epoch || c.seq.is_some() || !c.view.members.iter().any(|m| m.cs == cs && m.copy == ans.copy) {
+        if ans.epoch != l.epoch
+            || c.seq.is_some()
+            || !c.view.members.iter().any(|m| m.cs == cs && m.copy == ans.replica)
+        {
             return;
         }
         match (ans.refusal, report) {
             (None, Some(r)) if !r.unclean && !r.joining => {
-                if let Some(last) = c.known.filter(|k| *k <= r.last) {
-                    c.told = r.ops;
-                    return self.stand_at(ino, index, last);
+                if let Some(last) = c.known_last.filter(|k| *k <= r.last) {
+                    c.reported_ops = r.ops;
+                    return self.on_position_known(ino, index, last);
                 }
-                if c.standing.is_empty() {
-                    c.told = r.ops;
+                if c.positions.is_empty() {
+                    c.reported_ops = r.ops;
                 }
-                c.standing.insert(cs, (r.written, r.last));
-                let all = c.view.members.iter().all(|m| c.standing.contains_key(&m.cs));
-                let all = all || !rules.all_stand_alike;
-                let mut values = c.standing.values();
+                c.positions.insert(cs, (r.written, r.last));
+                let all = c.view.members.iter().all(|m| c.positions.contains_key(&m.cs));
+                let all = all || !rules.same_position_required;
+                let mut values = c.positions.values();
                 let first = values.next().copied();
                 let same = |v: &(LeaseEpoch, Seq)| {
                     first.is_some_and(|f| v.1 == f.1 && (v.0 == f.0 || !rules.written_epoch_decides))
                 };
-                let equal = values.all(same) || !rules.all_stand_alike;
+                let equal = values.all(same) || !rules.same_position_required;
                 if !equal {
                     mark!("client.members-differ");
-                    return self.unsettled(ino, ans.chunk, fx);
+                    return self.request_takeover(ino, ans.chunk, fx);
                 }
                 if all && let Some((_, last)) = first {
-                    self.stand_at(ino, index, last);
+                    self.on_position_known(ino, index, last);
                 }
             }
             (Some(wire::Refusal::Starting), _) => {}
-            _ => self.unsettled(ino, ans.chunk, fx),
+            _ => self.request_takeover(ino, ans.chunk, fx),
         }
     }
     /// Makes a chunk usable now that all its members are known to end at `last`.
-    fn stand_at(&mut self, ino: InodeId, index: u32, last: Seq) {
+    fn on_position_known(&mut self, ino: InodeId, index: u32, last: Seq) {
         let (session, rules, now) = (self.link.session, self.cfg.rules, self.now);
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = f.lease.clone() else { return };
         let Some(c) = f.chunks.get_mut(&index) else { return };
-        let mut ops = Ops::told(&c.told);
-        ops.cut(last);
+        let mut ops = Ops::from_list(&c.reported_ops);
+        ops.truncate(last);
         c.ops = Some(ops);
-        settle(f, index, &l, last, session, rules, now);
+        start_sequencer(f, index, &l, last, session, rules, now);
         let continued = f.continued;
-        self.resolve_limbo(ino, continued);
+        self.resolve_in_doubt(ino, continued);
         self.dirty.insert(ino);
     }
-    fn ask_standing(&mut self, ino: InodeId, index: u32, fx: &mut Effects) {
+    fn query_positions(&mut self, ino: InodeId, index: u32, fx: &mut Effects) {
         let now = self.now;
         let session = self.link.session;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = &f.lease else { return };
         let Some(c) = f.chunks.get_mut(&index) else { return };
-        if c.seq.is_some() || (c.asked != Nanos::ZERO && now.since(c.asked) < Nanos::from_millis(100)) {
+        if c.seq.is_some() || (c.queried_at != Nanos::ZERO && now.since(c.queried_at) < Nanos::from_millis(100)) {
             return;
         }
-        let first = c.asked == Nanos::ZERO;
+        let first = c.queried_at == Nanos::ZERO;
         if first {
             c.since = now;
         }
-        c.asked = now;
+        c.queried_at = now;
         f.busy.insert(index);
         for m in &c.view.members {
-            if !c.standing.contains_key(&m.cs) {
-                let req = CopyReq {
+            if !c.positions.contains_key(&m.cs) {
+                let req = ReplicaRequest {
                     chunk: c.id,
-                    copy: m.copy,
+                    replica: m.copy,
                     member: true,
                     session,
                     epoch: l.epoch,
                     ver: c.view.ver,
-                    short: c.view.members.len() < usize::from(f.layout.norm),
+                    degraded: c.view.members.len() < usize::from(f.layout.norm),
                     stable: Seq(0),
                     flushed: Seq(0),
                     stamp: now.0,
@@ -193,9 +208,9 @@ impl Client {
             }
         }
         let chunk = c.id;
-        if now.since(c.since) >= SETTLE {
+        if now.since(c.since) >= POSITION_TIMEOUT {
             mark!("client.members-silent");
-            self.unsettled(ino, chunk, fx);
+            self.request_takeover(ino, chunk, fx);
         }
     }
     /// Returns whether the chunk at `index` is ready for use, and requests whatever is missing if it is not.
@@ -216,12 +231,12 @@ impl Client {
         match f.chunks.get(&index) {
             Some(c) if c.seq.is_some() => Ready::Yes,
             Some(_) => {
-                self.ask_standing(ino, index, fx);
+                self.query_positions(ino, index, fx);
                 Ready::Wait
             }
             None if !allocate && f.absent.get(&index).is_some_and(|asked| *asked >= since) => Ready::Hole,
             None => {
-                self.map(ino, index, allocate, fx);
+                self.request_map(ino, index, allocate, fx);
                 Ready::Wait
             }
         }
@@ -231,7 +246,7 @@ impl Client {
     /// join.
     pub(crate) fn drive_joins(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(f) = self.files.get(&ino) else { return };
-        if !f.writes() || f.returning.is_some() || f.recalled {
+        if !f.has_write_lease() || f.returning.is_some() || f.recalled {
             return;
         }
         let joining = |i: &u32| f.chunks.get(i).is_some_and(|c| c.view.joiner.is_some() && c.seq.is_none());
@@ -241,7 +256,14 @@ impl Client {
         }
     }
     /// Handles a committed view.
-    pub(crate) fn record(&mut self, ino: InodeId, epoch: LeaseEpoch, chunk: ChunkId, view: View, fx: &mut Effects) {
+    pub(crate) fn on_view_committed(
+        &mut self,
+        ino: InodeId,
+        epoch: LeaseEpoch,
+        chunk: ChunkId,
+        view: View,
+        fx: &mut Effects,
+    ) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         if f.lease.as_ref().map(|l| l.epoch) != Some(epoch) {
@@ -253,7 +275,7 @@ impl Client {
             return;
         }
         let view = match &f.lease {
-            Some(l) => as_holder(l, view),
+            Some(l) => view_for_lease(l, view),
             None => return,
         };
         c.view = view.clone();
@@ -263,11 +285,11 @@ impl Client {
             Some(s) => s.adopt(view, now, &mut out),
             None => {
                 // The earlier replies may have come from replicas that are no longer members.
-                c.standing.clear();
-                c.asked = Nanos::ZERO;
+                c.positions.clear();
+                c.queried_at = Nanos::ZERO;
             }
         }
-        self.carry_out(ino, chunk, out, fx);
+        self.apply_sequencer_output(ino, chunk, out, fx);
     }
 }
 
@@ -283,12 +305,12 @@ pub(crate) enum Ready {
 
 /// Removes the joining replica from a reader's view, because only the writer drives a join. Before the leader commits a
 /// join of its own, it waits for readers to return their leases.
-fn as_holder(l: &Lease, view: View) -> View {
+fn view_for_lease(l: &Lease, view: View) -> View {
     View { joiner: view.joiner.filter(|_| l.kind == LeaseKind::Write), ..view }
 }
 
 /// Creates the sequencer of a chunk whose members all end at `last`.
-fn settle(
+fn start_sequencer(
     f: &mut File,
     index: u32,
     lease: &Lease,
@@ -311,5 +333,5 @@ fn settle(
         f.failed = f.failed.or(Some(ClientError::WritesLost));
     }
     c.seq = Some(Sequencer::new(rules, c.id, ino, session, lease.epoch, norm, min, c.view.clone(), last, now));
-    f.note(index);
+    f.update_busy(index);
 }

@@ -2,7 +2,7 @@
 //! invalidations, and unlinked files that are retained for it.
 
 use crate::Client;
-use crate::file::{File, Taken};
+use crate::file::{File, RevokedLease};
 use host::node::Effects;
 use marks::mark;
 use types::{InodeId, LeaseEpoch, Nanos};
@@ -57,7 +57,7 @@ impl Client {
     }
 
     /// Notifies the front end that an unlinked inode is retained for this session.
-    pub(crate) fn nameless(&mut self, ino: InodeId) {
+    pub(crate) fn on_orphan_retained(&mut self, ino: InodeId) {
         let event = Event::Nameless { ino };
         if !self.events.contains(&event) {
             self.events.push(event);
@@ -65,12 +65,12 @@ impl Client {
     }
     /// Records that the front end caches this file's content under the current lease, or under the one that pending
     /// operations are waiting for. If there is neither, it must not cache, and gets [`Event::Lost`] at once.
-    pub(crate) fn cached(&mut self, ino: InodeId) {
-        let may = |f: &&mut File| f.held().is_some() || f.waits_for() != LeaseKind::None;
+    pub(crate) fn mark_cached(&mut self, ino: InodeId) {
+        let may = |f: &&mut File| f.held().is_some() || f.lease_for_pending_ops() != LeaseKind::None;
         match self.files.get_mut(&ino).filter(may) {
             Some(f) => {
                 f.cached = true;
-                self.keeps_pages();
+                self.note_pages_cached();
             }
             None => self.events.push(Event::Lost { ino }),
         }
@@ -78,21 +78,21 @@ impl Client {
     }
     /// Records that an application's read or write has completed. A front end with a page cache may now have content
     /// cached under the current lease.
-    pub(crate) fn served(&mut self, ino: InodeId) {
+    pub(crate) fn note_served(&mut self, ino: InodeId) {
         let (now, pages) = (self.now, self.cfg.keeps_pages);
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.served = now;
         if pages && f.held().is_some() && !f.cached {
             f.cached = true;
-            self.keeps_pages();
+            self.note_pages_cached();
         }
     }
     /// Handles the front end's confirmation that it has dropped its cached content.
-    pub(crate) fn revoked(&mut self, ino: InodeId, epoch: LeaseEpoch, fx: &mut Effects) {
+    pub(crate) fn on_cache_dropped(&mut self, ino: InodeId, epoch: LeaseEpoch, fx: &mut Effects) {
         if let Some(f) = self.files.get_mut(&ino)
-            && f.taken.take_if(|t| t.epoch == epoch).is_some()
+            && f.revoked.take_if(|t| t.epoch == epoch).is_some()
         {
-            self.say_gone(ino, epoch, fx);
+            self.confirm_revocation(ino, epoch, fx);
         }
         if let Some(f) = self.files.get_mut(&ino).filter(|f| f.epoch() == Some(epoch)) {
             f.cached = false;
@@ -101,7 +101,7 @@ impl Client {
         }
     }
     /// Asks the front end to drop its cache before the lease is returned. Returns true once the return may proceed.
-    pub(crate) fn front_end_done(&mut self, ino: InodeId, _fx: &mut Effects) -> bool {
+    pub(crate) fn revoke_front_end_cache(&mut self, ino: InodeId, _fx: &mut Effects) -> bool {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return true };
         let Some(epoch) = f.epoch().filter(|_| f.cached) else { return true };
@@ -113,11 +113,11 @@ impl Client {
             }
             Some(t) => {
                 let reads = f.held().is_some_and(|l| l.kind == LeaseKind::Read);
-                if reads && f.waits_for() == LeaseKind::Write && !f.greedy {
+                if reads && f.lease_for_pending_ops() == LeaseKind::Write && !f.reads_need_write_lease {
                     // The write may be for a page that the kernel must drop. Both would block until the read lease
                     // ends.
                     mark!("client.greedy");
-                    f.greedy = true;
+                    f.reads_need_write_lease = true;
                 }
                 now.since(t) >= REVOKE_MAX
             }
@@ -125,21 +125,21 @@ impl Client {
     }
     /// Asks the front end to drop its cache after a forced revocation up to `epoch`. Returns false while it is doing
     /// so.
-    pub(crate) fn front_end_robbed(&mut self, ino: InodeId, epoch: LeaseEpoch) -> bool {
+    pub(crate) fn revoke_cache_after_fence(&mut self, ino: InodeId, epoch: LeaseEpoch) -> bool {
         let (now, rule) = (self.now, self.cfg.rules.pages_dropped_first);
         let Some(f) = self.files.get_mut(&ino) else { return true };
         let must_drop = f.epoch().is_some_and(|e| e <= epoch) && f.cached && rule;
         if must_drop {
-            mark!("client.robbed-of-pages");
+            mark!("client.pages-revoked");
             (f.cached, f.revoking) = (false, None);
-            f.taken = Some(Taken { epoch, since: now });
+            f.revoked = Some(RevokedLease { epoch, since: now });
             self.events.push(Event::Revoke { ino, epoch });
         }
-        f.taken.take_if(|t| now.since(t.since) >= REVOKE_MAX);
-        f.taken.is_none()
+        f.revoked.take_if(|t| now.since(t.since) >= REVOKE_MAX);
+        f.revoked.is_none()
     }
     /// Notifies the front end that the lease has ended.
-    pub(crate) fn front_end_lost(&mut self, ino: InodeId) {
+    pub(crate) fn notify_lease_lost(&mut self, ino: InodeId) {
         if let Some(f) = self.files.get_mut(&ino) {
             f.revoking = None;
             if std::mem::take(&mut f.cached) {
@@ -153,7 +153,7 @@ impl Client {
 mod tests {
     use super::*;
     use crate::ClientConfig;
-    use crate::change::{Change, Waiting};
+    use crate::change::{Change, QueuedChange};
     use crate::file::Lease;
     use types::{Incarnation, Layout, MdsId};
     use wire::meta::Grant;
@@ -167,18 +167,21 @@ mod tests {
     fn lease(epoch: u64) -> Option<Lease> {
         let epoch = LeaseEpoch(epoch);
         let (unsettled, since, share) = (Nanos::ZERO, Nanos::ZERO, LeaseEpoch::NONE);
-        Some(Lease { kind: LeaseKind::Read, epoch, unsettled, since, share })
+        Some(Lease { kind: LeaseKind::Read, epoch, takeover_requested_at: unsettled, since, share })
     }
 
     #[test]
     fn content_may_be_cached_under_a_held_or_requested_lease() {
         let mut c = client();
-        c.cached(INO);
+        c.mark_cached(INO);
         assert_eq!(c.events(), [Event::Lost { ino: INO }], "no lease is held or requested");
         c.file(INO).waiting_reads.push_back(1);
-        c.cached(INO);
+        c.mark_cached(INO);
         c.file(INO).lease = lease(1);
-        assert!(c.events().is_empty() && !c.front_end_done(INO, &mut Effects::default()), "the lease has been granted");
+        assert!(
+            c.events().is_empty() && !c.revoke_front_end_cache(INO, &mut Effects::default()),
+            "the lease has been granted"
+        );
         assert_eq!(c.events(), [Event::Revoke { ino: INO, epoch: LeaseEpoch(1) }]);
     }
 
@@ -187,8 +190,8 @@ mod tests {
         let mut c = client();
         let fx = &mut Effects::default();
         c.file(INO).lease = lease(1);
-        c.cached(INO);
-        assert!(!c.front_end_done(INO, fx));
+        c.mark_cached(INO);
+        assert!(!c.revoke_front_end_cache(INO, fx));
         let grant = Grant {
             session: c.link.session,
             incarnation: Incarnation(1),
@@ -200,13 +203,13 @@ mod tests {
             chunks: vec![],
             losses: vec![],
             share: LeaseEpoch::NONE,
-            unbroken: LeaseEpoch(1),
+            exclusive_since: LeaseEpoch(1),
             replaces: LeaseEpoch(1),
             zero: None,
         };
-        c.granted(grant, fx);
-        c.revoked(INO, LeaseEpoch(1), fx);
-        assert!(!c.front_end_done(INO, fx), "the confirmation was for the read lease");
+        c.on_grant(grant, fx);
+        c.on_cache_dropped(INO, LeaseEpoch(1), fx);
+        assert!(!c.revoke_front_end_cache(INO, fx), "the confirmation was for the read lease");
         let asked = [1, 2].map(|e| Event::Revoke { ino: INO, epoch: LeaseEpoch(e) });
         assert_eq!(c.events(), asked);
     }
@@ -215,32 +218,32 @@ mod tests {
     fn a_write_during_revocation_makes_later_reads_request_a_write_lease() {
         let mut c = client();
         c.file(INO).lease = lease(1);
-        c.cached(INO);
+        c.mark_cached(INO);
         let fx = &mut Effects::default();
-        assert!(!c.front_end_done(INO, fx) && !c.front_end_done(INO, fx));
-        assert_eq!(c.way(INO, LeaseKind::Read), LeaseKind::Read, "nothing was written");
-        c.file(INO).flush_wants = true;
-        assert!(!c.front_end_done(INO, fx));
-        assert_eq!(c.way(INO, LeaseKind::Read), LeaseKind::Read);
+        assert!(!c.revoke_front_end_cache(INO, fx) && !c.revoke_front_end_cache(INO, fx));
+        assert_eq!(c.lease_kind_to_request(INO, LeaseKind::Read), LeaseKind::Read, "nothing was written");
+        c.file(INO).flush_needs_lease = true;
+        assert!(!c.revoke_front_end_cache(INO, fx));
+        assert_eq!(c.lease_kind_to_request(INO, LeaseKind::Read), LeaseKind::Read);
         let change = Change::Write { at: Some(0), data: vec![1].into(), buffered: false };
-        c.file(INO).waiting.push_back(Waiting::new(1, Nanos::ZERO, change));
-        assert!(!c.front_end_done(INO, fx));
-        assert_eq!(c.way(INO, LeaseKind::Read), LeaseKind::Write);
+        c.file(INO).changes.push_back(QueuedChange::new(1, Nanos::ZERO, change));
+        assert!(!c.revoke_front_end_cache(INO, fx));
+        assert_eq!(c.lease_kind_to_request(INO, LeaseKind::Read), LeaseKind::Write);
     }
 
     #[test]
     fn caching_declared_during_a_return_applies_to_the_next_lease() {
         let mut c = client();
         c.file(INO).lease = lease(1);
-        c.cached(INO);
-        c.revoked(INO, LeaseEpoch(1), &mut Effects::default());
-        c.give_back(INO, &mut Effects::default());
+        c.mark_cached(INO);
+        c.on_cache_dropped(INO, LeaseEpoch(1), &mut Effects::default());
+        c.return_lease(INO, &mut Effects::default());
         c.file(INO).waiting_reads.push_back(1);
-        c.cached(INO);
-        c.returned(INO, LeaseEpoch(1));
+        c.mark_cached(INO);
+        c.on_returned(INO, LeaseEpoch(1));
         assert!(c.events().is_empty(), "nothing was cached under the old lease");
         c.file(INO).lease = lease(2);
-        assert!(!c.front_end_done(INO, &mut Effects::default()));
+        assert!(!c.revoke_front_end_cache(INO, &mut Effects::default()));
         assert_eq!(c.events(), [Event::Revoke { ino: INO, epoch: LeaseEpoch(2) }]);
     }
 }

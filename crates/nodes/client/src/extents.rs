@@ -3,7 +3,7 @@
 use crate::op::Extent;
 
 /// Covers `offset..offset + length` with alternating data and hole extents. `data` lists the data ranges in any order.
-pub(crate) fn whole(offset: u64, length: u64, mut data: Vec<(u64, u64)>) -> Vec<Extent> {
+pub(crate) fn fill_holes(offset: u64, length: u64, mut data: Vec<(u64, u64)>) -> Vec<Extent> {
     let end = offset + length;
     let mut out: Vec<Extent> = vec![];
     let mut push = |from: u64, to: u64, data: bool| {
@@ -34,7 +34,7 @@ mod tests {
     #[test]
     fn gaps_become_holes_and_adjacent_ranges_are_merged() {
         let w = |o, l, d: &[(u64, u64)]| {
-            whole(o, l, d.to_vec()).iter().map(|e| (e.offset, e.length, e.data)).collect::<Vec<_>>()
+            fill_holes(o, l, d.to_vec()).iter().map(|e| (e.offset, e.length, e.data)).collect::<Vec<_>>()
         };
         assert_eq!(w(0, 100, &[]), [(0, 100, false)]);
         assert_eq!(

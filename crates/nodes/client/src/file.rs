@@ -2,9 +2,9 @@
 
 use crate::FileView;
 use crate::buffer::Buffer;
-use crate::change::Waiting;
-use crate::share::{Part, Shared};
-use crate::small::{Body, Small};
+use crate::change::QueuedChange;
+use crate::inline::{Inline, InlineData};
+use crate::share::{ProxyRequest, Shared};
 use crate::stage::Stage;
 use bytes::Bytes;
 use replica::ops::Ops;
@@ -12,8 +12,8 @@ use replica::sequencer::Sequencer;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{ChunkId, CsId, InodeId, Layout, LeaseEpoch, Nanos, OpId, Seq, View};
 use wire::meta::{ChunkLoss, FileEnd};
-use wire::share::Placed;
-use wire::{LeaseKind, OpDone, WriteKind, WriteMsg};
+use wire::share::RecordLocation;
+use wire::{CompletedOp, LeaseKind, WriteKind, WriteMsg};
 
 /// A lease that this client holds.
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Lease {
     pub kind: LeaseKind,
     pub epoch: LeaseEpoch,
     /// When the leader was last asked to take over one of the file's chunks.
-    pub unsettled: Nanos,
+    pub takeover_requested_at: Nanos,
     /// When it was granted.
     pub since: Nanos,
     /// For a write proxy, the share epoch whose operations it may execute.
@@ -37,14 +37,14 @@ pub(crate) struct Chunk {
     pub seq: Option<Sequencer>,
     /// The last record according to the leader. If set, only the applied operations are missing, and one member's reply
     /// suffices.
-    pub known: Option<Seq>,
+    pub known_last: Option<Seq>,
     /// The position that each member has reported, used if the leader does not know the last record.
-    pub standing: BTreeMap<CsId, (LeaseEpoch, Seq)>,
+    pub positions: BTreeMap<CsId, (LeaseEpoch, Seq)>,
     /// The shared-writer operations reported by the first member to reply. They become `ops` once the position is
     /// known.
-    pub told: Vec<OpDone>,
+    pub reported_ops: Vec<CompletedOp>,
     pub ops: Option<Ops>,
-    pub asked: Nanos,
+    pub queried_at: Nanos,
     pub since: Nanos,
     /// Blocks locked by a read-modify-write, as (offset, length, token).
     pub locked: Vec<(u32, u32, u64)>,
@@ -54,15 +54,15 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Whether one more record of `length` bytes fits. Space is reserved for partial writes that are still reading.
-    pub fn has_room(&self, length: u32) -> bool {
+    pub fn has_capacity(&self, length: u32) -> bool {
         let reserved = self.locked.iter().map(|(_, length, _)| u64::from(*length)).sum();
-        self.seq.as_ref().is_some_and(|s| s.room_after(self.locked.len(), reserved, length))
+        self.seq.as_ref().is_some_and(|s| s.has_capacity_after(self.locked.len(), reserved, length))
     }
     /// Whether the chunk has a pending timer or is waiting for a reply.
-    fn busy(&self) -> bool {
+    fn is_busy(&self) -> bool {
         match &self.seq {
-            Some(s) => !s.quiet() || s.joiner().is_some() || s.unannounced(),
-            None => self.asked != Nanos::ZERO || self.view.joiner.is_some(),
+            Some(s) => !s.is_idle() || s.joiner().is_some() || s.has_unannounced_stable(),
+            None => self.queried_at != Nanos::ZERO || self.view.joiner.is_some(),
         }
     }
 }
@@ -91,7 +91,7 @@ impl Content {
         }
     }
     /// Recovers the content of a record that was not applied and must be reissued.
-    pub fn of(msg: WriteMsg) -> Content {
+    pub fn from_record(msg: WriteMsg) -> Content {
         let length = msg.header.length;
         match msg.header.kind {
             WriteKind::Zero => Content::Zero { length, discard: false },
@@ -115,7 +115,7 @@ pub(crate) struct Piece {
     /// When the piece was requested. The absence of its chunk must be confirmed after that time.
     pub since: Nanos,
     /// The write has been acknowledged to the application, so reads must see it.
-    pub told: bool,
+    pub acknowledged: bool,
     /// The shared writer's operation and its offset in the chunk. The id is the default for this client's own writes.
     pub op: (OpId, u32),
 }
@@ -132,16 +132,16 @@ impl Piece {
 }
 
 /// An application that submits its next request within this time of the last completion counts as streaming.
-const PAUSE: Nanos = Nanos::from_millis(2);
+const STREAMING_GAP: Nanos = Nanos::from_millis(2);
 /// How long after the grant a streaming application may keep a lease that other clients are waiting for.
-const LEAST: Nanos = Nanos::from_millis(10);
+const STREAMING_HOLD: Nanos = Nanos::from_millis(10);
 /// Requests begun within this time after a lease starts being returned are still served, because a front end needs some
 /// reads and writes to drop its pages. Without a limit, an application that never pauses would hold the file forever.
-const LAST_CALL: Nanos = Nanos::from_millis(10);
+const RETURN_GRACE: Nanos = Nanos::from_millis(10);
 
 /// An in-doubt write: one that was in flight when its lease was revoked.
 #[derive(Debug)]
-pub(crate) struct Limbo {
+pub(crate) struct InDoubtWrite {
     pub index: u32,
     pub chunk: ChunkId,
     pub epoch: LeaseEpoch,
@@ -154,7 +154,7 @@ pub(crate) struct Limbo {
 
 /// A lease that was forcibly revoked while a front end had content cached under it.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Taken {
+pub(crate) struct RevokedLease {
     /// The epoch in the leader's `Gone` message.
     pub epoch: LeaseEpoch,
     pub since: Nanos,
@@ -167,7 +167,7 @@ pub(crate) struct Mapping {
     pub first: u32,
     pub count: u32,
     pub allocate: bool,
-    pub asked: Nanos,
+    pub sent_at: Nanos,
 }
 
 /// The client's state of one file.
@@ -176,26 +176,26 @@ pub(crate) struct File {
     pub ino: InodeId,
     pub lease: Option<Lease>,
     /// Highest epoch seen in any grant, recall or revocation. Grants up to this epoch are ignored (L8).
-    pub deaf: LeaseEpoch,
-    pub asking: Option<LeaseKind>,
+    pub ignore_grants_upto: LeaseEpoch,
+    pub requested_lease: Option<LeaseKind>,
     /// When the lease was last requested. Requests are repeated because a grant can be lost in a leader change.
-    pub asked: Nanos,
+    pub requested_at: Nanos,
     pub layout: Layout,
     /// Whether the content is stored inline in the inode.
-    pub body: Body,
+    pub inline: Inline,
     /// The content of a small file, if loaded.
-    pub small: Option<Small>,
+    pub inline_data: Option<InlineData>,
     /// The file size including all issued writes.
     pub size: u64,
     /// The file size including all writes acknowledged to the application.
-    pub told_end: u64,
+    pub acknowledged_end: u64,
     /// The file size including all dequeued changes.
-    pub taken_end: u64,
+    pub dequeued_end: u64,
     pub mtime: i64,
     pub truncate_gen: u32,
     pub end_dirty: bool,
     /// The file size at the time its lease was revoked, retained until the leader acknowledges it.
-    pub owed: Option<FileEnd>,
+    pub unreported_end: Option<FileEnd>,
     /// The range left by a truncation. It must be durably zeroed before anything is written beyond its start.
     pub zero: Option<(u64, u64)>,
     /// That range has been zeroed. The leader learns this with the next size report.
@@ -210,12 +210,12 @@ pub(crate) struct File {
     /// Indices without a chunk, and when the leader was queried. The result is valid only for reads begun before then.
     pub absent: BTreeMap<u32, Nanos>,
     /// Send time of the last answered request about this lease, which proves that the lease was held at that time.
-    pub checked: Nanos,
+    pub confirmed_at: Nanos,
     pub mapping: Option<Mapping>,
     /// After an out-of-space error, changes are not retried before this time.
     pub full_until: Nanos,
     /// Queued changes in submission order.
-    pub waiting: VecDeque<Waiting>,
+    pub changes: VecDeque<QueuedChange>,
     pub pieces: VecDeque<Piece>,
     /// Bytes acknowledged to the application that are not yet in `pieces`.
     pub buffer: Buffer,
@@ -232,18 +232,18 @@ pub(crate) struct File {
     /// Writes issued and not acknowledged, read-modify-writes included.
     pub in_flight: usize,
     /// Epoch of the current or most recent lease.
-    pub own: LeaseEpoch,
+    pub last_epoch: LeaseEpoch,
     /// The write lease `last_epoch` was revoked, and no leader has granted the file to another session since.
     pub reclaimable: bool,
     /// No other session has held the file between the previous lease and the current one.
     pub continued: bool,
     pub recalled: bool,
     /// When the return of the lease began. Requests submitted later wait for the next lease.
-    pub leaves: Option<Nanos>,
+    pub draining_since: Option<Nanos>,
     /// When the application's last read or write completed.
     pub served: Nanos,
     /// The next request followed immediately, so the application is streaming.
-    pub streams: bool,
+    pub streaming: bool,
     pub closing: bool,
     pub returning: Option<Nanos>,
     /// The front end has content cached under the lease.
@@ -251,18 +251,18 @@ pub(crate) struct File {
     /// When the front end was asked to drop that content.
     pub revoking: Option<Nanos>,
     /// The front end is dropping content cached under a revoked lease, and the leader is waiting for that.
-    pub taken: Option<Taken>,
+    pub revoked: Option<RevokedLease>,
     /// A flush needs a lease.
-    pub flush_wants: bool,
+    pub flush_needs_lease: bool,
     pub unflushed: BTreeMap<ChunkId, (LeaseEpoch, Seq)>,
     /// Records that were unflushed when a write proxy wrote to the same chunk under a later lease. They may have been
     /// lost in between, which only proxies and grants can report. They are tracked separately so that newer records do
     /// not hide the loss.
-    pub unflushed_before: Vec<Placed>,
+    pub unflushed_before: Vec<RecordLocation>,
     /// Indices of the chunks that have unflushed records.
     pub indices: BTreeMap<ChunkId, u32>,
     /// Writes that were in flight when the lease was revoked. The next lease shows whether they were applied.
-    pub limbo: Vec<Limbo>,
+    pub in_doubt: Vec<InDoubtWrite>,
     /// The error that the next flush must report.
     pub failed: Option<crate::ClientError>,
     /// The file's permanent data losses, according to the last grant.
@@ -272,14 +272,14 @@ pub(crate) struct File {
     /// The share epoch under which the write proxy last refused operations.
     pub refused: LeaseEpoch,
     /// Unanswered requests to the write proxy.
-    pub parts: Vec<Part>,
+    pub proxy_requests: Vec<ProxyRequest>,
     /// A lower bound on the file size, as last reported by the write proxy or the leader.
     pub known_end: u64,
     /// The queued operations need a lease of this client's own instead of a write proxy.
-    pub alone: bool,
+    pub needs_own_lease: bool,
     /// Applications modify the file through memory mappings while other hosts use it, so reads also request a write
     /// lease. Under a read lease the kernel could not drop a dirty page, because it must write the page first.
-    pub greedy: bool,
+    pub reads_need_write_lease: bool,
 }
 
 impl File {
@@ -287,19 +287,19 @@ impl File {
         File {
             ino,
             lease: None,
-            deaf: LeaseEpoch::NONE,
-            asking: None,
-            asked: Nanos::ZERO,
+            ignore_grants_upto: LeaseEpoch::NONE,
+            requested_lease: None,
+            requested_at: Nanos::ZERO,
             layout: Layout::default(),
-            body: Body::Unknown,
-            small: None,
+            inline: Inline::Unknown,
+            inline_data: None,
             size: 0,
-            told_end: 0,
-            taken_end: 0,
+            acknowledged_end: 0,
+            dequeued_end: 0,
             mtime: 0,
             truncate_gen: 0,
             end_dirty: false,
-            owed: None,
+            unreported_end: None,
             zero: None,
             zeroed: false,
             stage: Stage::None,
@@ -307,10 +307,10 @@ impl File {
             chunks: BTreeMap::new(),
             busy: BTreeSet::new(),
             absent: BTreeMap::new(),
-            checked: Nanos::ZERO,
+            confirmed_at: Nanos::ZERO,
             mapping: None,
             full_until: Nanos::ZERO,
-            waiting: VecDeque::new(),
+            changes: VecDeque::new(),
             pieces: VecDeque::new(),
             buffer: Buffer::new(window),
             dirty_mark: 0,
@@ -320,45 +320,46 @@ impl File {
             waiting_reads: VecDeque::new(),
             stalled_reads: BTreeSet::new(),
             in_flight: 0,
-            own: LeaseEpoch::NONE,
+            last_epoch: LeaseEpoch::NONE,
             reclaimable: false,
             continued: false,
             recalled: false,
-            leaves: None,
+            draining_since: None,
             served: Nanos::ZERO,
-            streams: false,
+            streaming: false,
             closing: false,
             returning: None,
             cached: false,
-            taken: None,
+            revoked: None,
             revoking: None,
-            flush_wants: false,
+            flush_needs_lease: false,
             unflushed: BTreeMap::new(),
             unflushed_before: vec![],
             indices: BTreeMap::new(),
-            limbo: vec![],
+            in_doubt: vec![],
             failed: None,
             losses: vec![],
             shared: None,
             refused: LeaseEpoch::NONE,
-            parts: vec![],
+            proxy_requests: vec![],
             known_end: 0,
-            alone: false,
-            greedy: false,
+            needs_own_lease: false,
+            reads_need_write_lease: false,
         }
     }
     /// Whether a write lease is held.
-    pub fn writes(&self) -> bool {
+    pub fn has_write_lease(&self) -> bool {
         self.lease.as_ref().is_some_and(|l| l.kind == LeaseKind::Write)
     }
     /// The revoked write lease that a new leader should continue. After news of a later grant that never arrived, the client
     /// cannot know who has held the file.
     pub fn revoked_lease(&self) -> Option<LeaseEpoch> {
-        (self.reclaimable && self.deaf == self.own && self.has_unfinished_writes()).then_some(self.own)
+        (self.reclaimable && self.ignore_grants_upto == self.last_epoch && self.has_unfinished_writes())
+            .then_some(self.last_epoch)
     }
     /// Whether writes exist that fail if another session holds the file before this one does.
     pub fn has_unfinished_writes(&self) -> bool {
-        !self.limbo.is_empty() || self.dirty() || self.pieces.iter().any(|p| p.told)
+        !self.in_doubt.is_empty() || self.is_dirty() || self.pieces.iter().any(|p| p.acknowledged)
     }
     pub fn epoch(&self) -> Option<LeaseEpoch> {
         self.lease.as_ref().map(|l| l.epoch)
@@ -370,97 +371,99 @@ impl File {
     /// The file's attributes under the lease, even if the lease is being returned.
     pub fn view(&self) -> Option<FileView> {
         let Lease { kind, epoch, .. } = *self.lease.as_ref()?;
-        let dirty = self.dirty() || self.writing_out > 0;
+        let dirty = self.is_dirty() || self.writing_out > 0;
         Some(FileView { size: self.end(), mtime: self.mtime, kind, epoch, dirty })
     }
     pub fn sequencer(&self, index: u32) -> Option<&Sequencer> {
         self.chunks.get(&index).and_then(|c| c.seq.as_ref())
     }
     /// The kind of lease that the pending operations need.
-    pub fn waits_for(&self) -> LeaseKind {
-        if !self.waiting.is_empty() || !self.pieces.is_empty() || !self.limbo.is_empty() {
+    pub fn lease_for_pending_ops(&self) -> LeaseKind {
+        if !self.changes.is_empty() || !self.pieces.is_empty() || !self.in_doubt.is_empty() {
             LeaseKind::Write
-        } else if !self.waiting_reads.is_empty() || !self.stalled_reads.is_empty() || self.flush_wants {
+        } else if !self.waiting_reads.is_empty() || !self.stalled_reads.is_empty() || self.flush_needs_lease {
             LeaseKind::Read
         } else {
             LeaseKind::None
         }
     }
     /// The kind of lease needed for the pending operations and any dirty data.
-    pub fn wants(&self) -> LeaseKind {
-        if self.dirty() { LeaseKind::Write } else { self.waits_for() }
+    pub fn lease_needed(&self) -> LeaseKind {
+        if self.is_dirty() { LeaseKind::Write } else { self.lease_for_pending_ops() }
     }
     /// Whether writes acknowledged to the application are still only in memory.
-    pub fn dirty(&self) -> bool {
-        !self.buffer.is_empty() || self.small.as_ref().is_some_and(|s| s.dirty)
+    pub fn is_dirty(&self) -> bool {
+        !self.buffer.is_empty() || self.inline_data.as_ref().is_some_and(|s| s.dirty)
     }
     /// Records that the next flush must make this record durable.
-    pub fn note_unflushed(&mut self, p: Placed) {
+    pub fn note_unflushed(&mut self, p: RecordLocation) {
         let u = self.unflushed.entry(p.chunk).or_insert((p.epoch, p.record));
         *u = (*u).max((p.epoch, p.record));
         self.indices.insert(p.chunk, p.index);
     }
     /// Records the submission of a read or write, to detect streaming.
-    pub fn asked_for(&mut self, now: Nanos) {
-        self.streams = self.served != Nanos::ZERO && now.since(self.served) < PAUSE;
+    pub fn note_request(&mut self, now: Nanos) {
+        self.streaming = self.served != Nanos::ZERO && now.since(self.served) < STREAMING_GAP;
     }
     /// Until when a recalled lease is retained although no operation is pending. This lets a streaming application
     /// complete several requests per lease instead of paying for a handover on each.
-    pub fn stays_until(&self) -> Nanos {
+    pub fn retain_until(&self) -> Nanos {
         match &self.lease {
-            Some(l) if self.streams && self.leaves.is_none() => (l.since + LEAST).min(self.served + PAUSE),
+            Some(l) if self.streaming && self.draining_since.is_none() => {
+                (l.since + STREAMING_HOLD).min(self.served + STREAMING_GAP)
+            }
             _ => Nanos::ZERO,
         }
     }
     /// Whether a request submitted at `since` must wait for the next lease.
-    pub fn too_late(&self, since: Nanos) -> bool {
-        self.leaves.is_some_and(|t| since > t + LAST_CALL)
+    pub fn is_for_next_lease(&self, since: Nanos) -> bool {
+        self.draining_since.is_some_and(|t| since > t + RETURN_GRACE)
     }
     /// Whether write-outs or calls must still complete before the lease may be returned.
-    pub fn owes(&self) -> bool {
-        self.dirty() || self.writing_out > 0 || self.calls > 0 || self.pieces.iter().any(|p| p.told)
+    pub fn has_pending_write_out(&self) -> bool {
+        self.is_dirty() || self.writing_out > 0 || self.calls > 0 || self.pieces.iter().any(|p| p.acknowledged)
     }
     /// A measure of the work left before the lease can be returned: dirty blocks, pieces, records and calls. It
     /// decreases as the return makes progress.
-    pub fn left(&self) -> u64 {
-        let small = self.small.as_ref().map_or(0, |s| u64::from(s.dirty));
+    pub fn remaining_work(&self) -> u64 {
+        let small = self.inline_data.as_ref().map_or(0, |s| u64::from(s.dirty));
         let blocks = self.buffer.bytes().div_ceil(u64::from(types::BLOCK)) + small;
-        let acknowledged = self.pieces.iter().filter(|p| p.told);
+        let acknowledged = self.pieces.iter().filter(|p| p.acknowledged);
         let pieces: u64 = acknowledged.map(|p| u64::from(p.content.length().div_ceil(types::BLOCK)) + 1).sum();
         blocks + pieces + self.in_flight as u64 + self.writing_out as u64 + u64::from(self.calls)
     }
     /// The file size as the application sees it.
     pub fn end(&self) -> u64 {
-        self.size.max(self.told_end)
+        self.size.max(self.acknowledged_end)
     }
     /// Updates whether the chunk at `index` is in `busy`.
-    pub fn note(&mut self, index: u32) {
-        if self.chunks.get(&index).is_some_and(|c| c.busy()) {
+    pub fn update_busy(&mut self, index: u32) {
+        if self.chunks.get(&index).is_some_and(|c| c.is_busy()) {
             self.busy.insert(index);
         } else {
             self.busy.remove(&index);
         }
     }
     /// Whether no record is in flight.
-    pub fn settled(&self) -> bool {
-        let quiet = |i: &u32| self.sequencer(*i).is_none_or(Sequencer::quiet);
+    pub fn is_settled(&self) -> bool {
+        let quiet = |i: &u32| self.sequencer(*i).is_none_or(Sequencer::is_idle);
         self.in_flight == 0 && self.busy.iter().all(quiet)
     }
     /// Whether the file needs no timer processing.
-    pub fn quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.in_flight == 0
             && self.busy.is_empty()
-            && self.waits_for() == LeaseKind::None
-            && self.parts.is_empty()
-            && self.asking.is_none()
+            && self.lease_for_pending_ops() == LeaseKind::None
+            && self.proxy_requests.is_empty()
+            && self.requested_lease.is_none()
             && self.returning.is_none()
             && self.stage.is_none()
-            && (self.lease.is_some() || !self.dirty())
+            && (self.lease.is_some() || !self.is_dirty())
             && !self.recalled
             && !self.closing
     }
     /// Moves the last `n` pieces to the front. Used for the pieces of a stage, which all others wait for.
-    pub fn hurry(&mut self, n: usize) {
+    pub fn prioritize_last(&mut self, n: usize) {
         self.pieces.rotate_right(n.min(self.pieces.len()));
     }
     /// Builds the size report for the leader.
@@ -469,28 +472,28 @@ impl File {
         FileEnd { ino: self.ino, epoch, size, mtime, truncate_gen, zeroed: self.zeroed }
     }
     /// Saves the unreported size before the lease is dropped without being returned.
-    pub fn owe_end(&mut self) {
+    pub fn save_unreported_end(&mut self) {
         let writer = self.lease.as_ref().filter(|l| l.kind == LeaseKind::Write && self.end_dirty);
         if let Some(l) = writer {
-            self.owed = Some(self.file_end(l.epoch));
+            self.unreported_end = Some(self.file_end(l.epoch));
         }
         self.end_dirty = false;
     }
     /// Returns the size reports that the leader may not have yet.
-    pub fn ends(&self) -> impl Iterator<Item = FileEnd> + use<> {
-        let now = self.epoch().filter(|_| self.writes() && self.end_dirty).map(|e| self.file_end(e));
-        self.owed.into_iter().chain(now)
+    pub fn unreported_ends(&self) -> impl Iterator<Item = FileEnd> + use<> {
+        let now = self.epoch().filter(|_| self.has_write_lease() && self.end_dirty).map(|e| self.file_end(e));
+        self.unreported_end.into_iter().chain(now)
     }
     /// Recomputes the size fields from a new base `size`, after a report from the leader or a failed write.
-    pub fn set_ends(&mut self, size: u64) {
+    pub fn reset_size(&mut self, size: u64) {
         let log2 = self.layout.chunk_log2;
         let end = |p: &Piece| (u64::from(p.index) << log2) + u64::from(p.offset) + u64::from(p.content.length());
         let data = |p: &&Piece| matches!(p.content, Content::Data(_));
-        let acknowledged = self.pieces.iter().filter(data).filter(|p| p.told).map(end).max().unwrap_or(0);
+        let acknowledged = self.pieces.iter().filter(data).filter(|p| p.acknowledged).map(end).max().unwrap_or(0);
         let taken = self.pieces.iter().filter(data).map(end).max().unwrap_or(0);
-        let small = self.small.as_ref().map_or(0, |s| s.content.len() as u64);
+        let small = self.inline_data.as_ref().map_or(0, |s| s.content.len() as u64);
         self.size = size;
-        self.told_end = size.max(acknowledged).max(self.buffer.end()).max(small);
-        self.taken_end = self.told_end.max(taken);
+        self.acknowledged_end = size.max(acknowledged).max(self.buffer.end()).max(small);
+        self.dequeued_end = self.acknowledged_end.max(taken);
     }
 }

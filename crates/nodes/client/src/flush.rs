@@ -6,18 +6,18 @@ use host::node::Effects;
 use replica::sequencer::SeqOut;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, InodeId, Nanos, NodeId, Seq};
-use wire::{CopyReq, DataCtl, Msg};
+use wire::{DataCtl, Msg, ReplicaRequest};
 
-const AGAIN: Nanos = Nanos::from_millis(500);
+const RESEND_INTERVAL: Nanos = Nanos::from_millis(500);
 /// Retry interval while some chunks are not ready.
-const SOON: Nanos = Nanos::from_millis(5);
+const NOT_READY_RETRY_INTERVAL: Nanos = Nanos::from_millis(5);
 /// A flush with at most this many files, operations and chunks is rescanned on every event. A larger one waits
 /// [`SCAN_DELAY_PER_ITEM`] per item between scans.
-const FEW: usize = 256;
-const LOOK: Nanos = Nanos(5_000);
+const UNTHROTTLED_ITEMS_MAX: usize = 256;
+const SCAN_DELAY_PER_ITEM: Nanos = Nanos(5_000);
 const REQUESTS_MAX: usize = 512;
 /// Interval at which members that flush more slowly than others are reported.
-const LATE: Nanos = Nanos::from_millis(100);
+const SLOW_REPORT_INTERVAL: Nanos = Nanos::from_millis(100);
 
 /// What a flush waits for and how it reports lost writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,7 +67,7 @@ pub(crate) struct Flushing {
     /// When slow members are reported next.
     late_at: Nanos,
     /// When the flush's pending items are scanned next.
-    look_at: Nanos,
+    scan_at: Nanos,
     rounds: u32,
     /// Some chunks were not ready when the requests were last sent.
     incomplete: bool,
@@ -86,7 +86,7 @@ impl Flushing {
             error: None,
             sent: Nanos::ZERO,
             late_at: Nanos::NEVER,
-            look_at: Nanos::ZERO,
+            scan_at: Nanos::ZERO,
             rounds: 0,
             incomplete: false,
         }
@@ -110,34 +110,37 @@ impl Client {
     fn begin_flush(&mut self, ticket: u64, kind: Kind, ino: Option<InodeId>) {
         let files: BTreeSet<InodeId> = match ino {
             Some(i) => [i].into(),
-            None => {
-                self.unsynced.clone().into_iter().chain(self.ops.values().filter_map(|o| o.kind.changes())).collect()
-            }
+            None => self
+                .unsynced
+                .clone()
+                .into_iter()
+                .chain(self.ops.values().filter_map(|o| o.kind.modified_file()))
+                .collect(),
         };
-        let dirty = |i: &InodeId| self.files.get(i).filter(|f| f.dirty()).map(|f| (*i, f.dirty_mark));
+        let dirty = |i: &InodeId| self.files.get(i).filter(|f| f.is_dirty()).map(|f| (*i, f.dirty_mark));
         let unwritten = files.iter().filter_map(dirty).collect();
         let before = self.changes_of(&files);
         self.flushes.push(Flushing { before, unwritten, ..Flushing::new(ticket, kind, files) });
     }
     /// Starts the flush of a file's stage. It covers acknowledged records and does not wait for other operations.
-    pub(crate) fn start_own_flush(&mut self, ticket: u64, ino: InodeId) {
+    pub(crate) fn start_stage_flush(&mut self, ticket: u64, ino: InodeId) {
         self.flushes.push(Flushing::new(ticket, Kind::Stage, [ino].into()));
     }
     fn changes_of(&self, files: &BTreeSet<InodeId>) -> BTreeSet<u64> {
-        let of = |o: &crate::op::Op| o.kind.changes().is_some_and(|i| files.contains(&i));
+        let of = |o: &crate::op::Op| o.kind.modified_file().is_some_and(|i| files.contains(&i));
         self.ops.iter().filter(|(_, o)| of(o)).map(|(t, _)| *t).collect()
     }
     /// Writes out the data that was dirty when the flush began, and makes the flush wait for those write-outs. Returns
     /// whether all of them have started.
-    fn hand_out_dirty(&mut self, fl: &mut Flushing) -> bool {
+    fn write_out_for_flush(&mut self, fl: &mut Flushing) -> bool {
         let mut handed = BTreeSet::new();
         for (ino, mark) in std::mem::take(&mut fl.unwritten) {
             self.write_out(ino);
             let Some(f) = self.files.get(&ino) else { continue };
-            if !f.dirty() || f.handed_mark >= mark {
+            if !f.is_dirty() || f.handed_mark >= mark {
                 handed.insert(ino);
                 fl.handed.insert(ino, mark);
-            } else if f.failed.is_some() && f.small.is_some() {
+            } else if f.failed.is_some() && f.inline_data.is_some() {
                 // The content could be stored neither inline nor in a chunk. Report that instead of retrying forever.
             } else {
                 fl.unwritten.insert(ino, mark);
@@ -145,7 +148,7 @@ impl Client {
         }
         if !handed.is_empty() {
             let outs = self.changes_of(&handed);
-            fl.before.extend(outs.into_iter().filter(|t| t & crate::op::OWN_TICKETS != 0));
+            fl.before.extend(outs.into_iter().filter(|t| t & crate::op::INTERNAL_TICKETS != 0));
         }
         fl.unwritten.is_empty()
     }
@@ -153,7 +156,7 @@ impl Client {
     /// Puts files whose write-out was refused back on the list. True if there are any.
     fn requeue_refused(&self, fl: &mut Flushing) -> bool {
         let refused =
-            |(ino, mark): &(InodeId, u64)| self.files.get(ino).is_some_and(|f| f.dirty() && f.handed_mark < *mark);
+            |(ino, mark): &(InodeId, u64)| self.files.get(ino).is_some_and(|f| f.is_dirty() && f.handed_mark < *mark);
         fl.unwritten.extend(std::mem::take(&mut fl.handed).into_iter().filter(refused));
         !fl.unwritten.is_empty()
     }
@@ -166,8 +169,8 @@ impl Client {
                 lost.extend(f.failed.take().map(|e| (*ino, e)));
                 losses.extend(lost.get(ino).map(|e| (*ino, *e)));
             }
-            f.flush_wants &= fl.kind == Kind::WriteOut;
-            if f.unflushed.is_empty() && !f.dirty() && f.failed.is_none() {
+            f.flush_needs_lease &= fl.kind == Kind::WriteOut;
+            if f.unflushed.is_empty() && !f.is_dirty() && f.failed.is_none() {
                 self.unsynced.remove(ino);
             }
             if f.closing {
@@ -175,7 +178,7 @@ impl Client {
             }
         }
         match fl.kind {
-            Kind::PerFile => self.answer(fl.ticket, Ok(ClientAnswer::Synced(losses))),
+            Kind::PerFile => self.complete_op(fl.ticket, Ok(ClientAnswer::Synced(losses))),
             _ => self.op_part_done(fl.ticket, fl.error.or(losses.first().map(|l| l.1))),
         }
     }
@@ -193,7 +196,7 @@ impl Client {
             // The new targets have not been requested yet, so their servers are not late.
             (running.sent, running.late_at, running.rounds) = (Nanos::ZERO, Nanos::NEVER, 0);
         } else if !files.is_empty() {
-            let ticket = self.own_ticket();
+            let ticket = self.internal_ticket();
             self.flushes.push(Flushing::new(ticket, Kind::Periodic, files));
         }
     }
@@ -215,16 +218,16 @@ impl Client {
     }
     /// Advances one flush and returns whether it has completed. `lost` collects the losses reported in this round.
     fn pump_flush(&mut self, fl: &mut Flushing, lost: &mut BTreeMap<InodeId, ClientError>, fx: &mut Effects) -> bool {
-        if self.now < fl.look_at {
+        if self.now < fl.scan_at {
             return false;
         }
-        let handed = self.hand_out_dirty(fl);
+        let handed = self.write_out_for_flush(fl);
         fl.before.retain(|t| self.ops.contains_key(t));
         // This runs for every message, and most messages change one item. Throttle the scans of a large flush so that
         // they take only a small share of the time.
         let items = fl.unwritten.len() + fl.before.len() + fl.targets.as_ref().map_or(0, BTreeMap::len);
-        if items > FEW {
-            fl.look_at = self.now + Nanos(LOOK.0 * items as u64);
+        if items > UNTHROTTLED_ITEMS_MAX {
+            fl.scan_at = self.now + Nanos(SCAN_DELAY_PER_ITEM.0 * items as u64);
         }
         if !handed || !fl.before.is_empty() || self.requeue_refused(fl) {
             return false;
@@ -261,9 +264,9 @@ impl Client {
         });
         for ino in &open {
             if let Some(f) = self.files.get_mut(ino)
-                && !f.flush_wants
+                && !f.flush_needs_lease
             {
-                f.flush_wants = true;
+                f.flush_needs_lease = true;
                 self.dirty.insert(*ino);
             }
         }
@@ -272,13 +275,13 @@ impl Client {
             return true;
         }
         if self.now >= fl.late_at {
-            fl.late_at = self.now + LATE;
-            self.accuse_late(targets, fx);
+            fl.late_at = self.now + SLOW_REPORT_INTERVAL;
+            self.report_slow_members(targets, fx);
         }
-        let again = if fl.incomplete { SOON } else { AGAIN };
+        let again = if fl.incomplete { NOT_READY_RETRY_INTERVAL } else { RESEND_INTERVAL };
         if fl.sent == Nanos::ZERO || self.now.since(fl.sent) >= again {
             if fl.sent == Nanos::ZERO {
-                fl.late_at = self.now + LATE;
+                fl.late_at = self.now + SLOW_REPORT_INTERVAL;
             }
             fl.sent = self.now;
             fl.rounds += u32::from(!fl.incomplete);
@@ -287,22 +290,22 @@ impl Client {
         }
         false
     }
-    fn accuse_late(&mut self, targets: &BTreeMap<ChunkId, (InodeId, Seq)>, fx: &mut Effects) {
+    fn report_slow_members(&mut self, targets: &BTreeMap<ChunkId, (InodeId, Seq)>, fx: &mut Effects) {
         let now = self.now;
-        for (chunk, (ino, seq)) in targets.iter().take(FEW) {
+        for (chunk, (ino, seq)) in targets.iter().take(UNTHROTTLED_ITEMS_MAX) {
             let Some(f) = self.files.get_mut(ino) else { continue };
             let c = f.indices.get(chunk).and_then(|i| f.chunks.get_mut(i)).filter(|c| c.id == *chunk);
             let Some(s) = c.and_then(|c| c.seq.as_mut()) else { continue };
             let mut out = SeqOut::default();
-            s.accuse_late(*seq, now, &mut out);
-            if !out.wishes.is_empty() {
-                self.carry_out(*ino, *chunk, out, fx);
+            s.report_slow_flush(*seq, now, &mut out);
+            if !out.view_changes.is_empty() {
+                self.apply_sequencer_output(*ino, *chunk, out, fx);
             }
         }
     }
     fn send_flushes(&mut self, targets: &BTreeMap<ChunkId, (InodeId, Seq)>, rounds: u32, fx: &mut Effects) -> bool {
         let now = self.now;
-        let mut by_cs: BTreeMap<CsId, Vec<CopyReq>> = BTreeMap::new();
+        let mut by_cs: BTreeMap<CsId, Vec<ReplicaRequest>> = BTreeMap::new();
         let mut need_map = vec![];
         let mut waiting = false;
         let mut outs = vec![];
@@ -326,12 +329,12 @@ impl Client {
             }
             if rounds > 2 {
                 let mut out = SeqOut::default();
-                s.accuse_unflushed(now, &mut out);
+                s.report_unflushed(now, &mut out);
                 outs.push((*ino, *chunk, out));
             }
         }
         for (ino, chunk, out) in outs {
-            self.carry_out(ino, chunk, out, fx);
+            self.apply_sequencer_output(ino, chunk, out, fx);
         }
         waiting |= !need_map.is_empty();
         for (ino, index) in need_map {
@@ -339,7 +342,7 @@ impl Client {
         }
         for (cs, reqs) in by_cs {
             for part in reqs.chunks(REQUESTS_MAX) {
-                let id = self.id();
+                let id = self.allocate_id();
                 fx.send.push((NodeId::Cs(cs), Msg::Data(DataCtl::Flush { reqs: part.to_vec(), id })));
             }
         }
@@ -377,13 +380,13 @@ impl Client {
             };
             if let Some(s) = c.seq.as_mut().filter(|_| c.view.members.iter().any(|m| m.cs == cs)) {
                 let mut out = SeqOut::default();
-                s.accuse(cs, now, &mut out);
-                self.carry_out(ino, chunk, out, fx);
+                s.report_unresponsive(cs, now, &mut out);
+                self.apply_sequencer_output(ino, chunk, out, fx);
             }
         }
     }
     /// Drops the unflushed records of a file that can no longer be opened.
-    pub(crate) fn flush_impossible(&mut self, ino: InodeId) {
+    pub(crate) fn abandon_unflushed(&mut self, ino: InodeId) {
         if let Some(f) = self.files.get_mut(&ino) {
             f.unflushed.clear();
             f.unflushed_before.clear();

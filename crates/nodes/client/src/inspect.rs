@@ -6,89 +6,91 @@ use host::node::Effects;
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Incarnation, Nanos, NodeId};
 use wire::Msg;
-use wire::integrity::{Care, ChunkLook};
+use wire::integrity::{ChunkScrub, IntegrityMsg};
 
 /// Interval between polls.
-const AGAIN: Nanos = Nanos::from_millis(250);
+const POLL_INTERVAL: Nanos = Nanos::from_millis(250);
 /// A server that does not reply for this long counts as unresponsive.
-const SILENT: Nanos = Nanos::from_secs(10);
+const REPLY_TIMEOUT: Nanos = Nanos::from_secs(10);
 /// The wait ends if the inspection makes no progress for this long, because a pending repair may never finish.
-const STUCK: Nanos = Nanos::from_secs(30);
+const PROGRESS_TIMEOUT: Nanos = Nanos::from_secs(30);
 
 /// One inspection in progress.
 #[derive(Debug)]
-pub(crate) struct Inspecting {
+pub(crate) struct Inspection {
     cs: CsId,
     chunk: ChunkId,
     sent: Nanos,
-    heard: Nanos,
-    moved: Nanos,
-    look: ChunkLook,
+    last_reply: Nanos,
+    last_progress: Nanos,
+    progress: ChunkScrub,
     /// Corruption that earlier incarnations of the server found and resolved. The current one does not know about it.
-    before: ChunkLook,
+    before: ChunkScrub,
 }
 /// Inspections by ticket.
-pub(crate) type Inspections = BTreeMap<u64, Inspecting>;
+pub(crate) type Inspections = BTreeMap<u64, Inspection>;
 
-impl Inspecting {
-    fn take(&mut self, now: Nanos, progress: ChunkLook) {
-        self.heard = now;
-        if progress.life != self.look.life && self.look.life != Incarnation::NONE {
-            let over = self.look.mended + self.look.overtaken;
+impl Inspection {
+    fn update(&mut self, now: Nanos, progress: ChunkScrub) {
+        self.last_reply = now;
+        if progress.life != self.progress.life && self.progress.life != Incarnation::NONE {
+            let over = self.progress.mended + self.progress.overtaken;
             self.before.found += over;
-            self.before.mended += self.look.mended;
-            self.before.overtaken += self.look.overtaken;
+            self.before.mended += self.progress.mended;
+            self.before.overtaken += self.progress.overtaken;
         }
         let moved = progress.queued
             || (progress.checked, progress.mended, progress.compared)
-                != (self.look.checked, self.look.mended, self.look.compared);
-        if moved || progress.life != self.look.life {
-            self.moved = now;
+                != (self.progress.checked, self.progress.mended, self.progress.compared);
+        if moved || progress.life != self.progress.life {
+            self.last_progress = now;
         }
-        self.look = progress;
+        self.progress = progress;
     }
     /// Returns the totals over all incarnations of the server.
-    fn sum(&self) -> ChunkLook {
-        ChunkLook {
-            found: self.look.found + self.before.found,
-            mended: self.look.mended + self.before.mended,
-            overtaken: self.look.overtaken + self.before.overtaken,
-            ..self.look
+    fn sum(&self) -> ChunkScrub {
+        ChunkScrub {
+            found: self.progress.found + self.before.found,
+            mended: self.progress.mended + self.before.mended,
+            overtaken: self.progress.overtaken + self.before.overtaken,
+            ..self.progress
         }
     }
-    fn over(&self, now: Nanos) -> bool {
-        self.look.ended || now.since(self.heard) >= SILENT || now.since(self.moved) >= STUCK
+    fn is_over(&self, now: Nanos) -> bool {
+        self.progress.ended
+            || now.since(self.last_reply) >= REPLY_TIMEOUT
+            || now.since(self.last_progress) >= PROGRESS_TIMEOUT
     }
 }
 
 impl Client {
     pub(crate) fn start_inspect(&mut self, ticket: u64, cs: CsId, chunk: ChunkId) {
         let now = self.now;
-        let (progress, before) = (ChunkLook::default(), ChunkLook::default());
-        let i = Inspecting { cs, chunk, sent: Nanos::ZERO, heard: now, moved: now, look: progress, before };
+        let (progress, before) = (ChunkScrub::default(), ChunkScrub::default());
+        let i = Inspection { cs, chunk, sent: Nanos::ZERO, last_reply: now, last_progress: now, progress, before };
         self.inspections.insert(ticket, i);
         self.wake = Nanos::ZERO;
     }
     pub(crate) fn tick_inspections(&mut self, fx: &mut Effects) {
         let now = self.now;
-        let over: Vec<u64> = self.inspections.iter().filter(|(_, i)| i.over(now)).map(|(t, _)| *t).collect();
+        let over: Vec<u64> = self.inspections.iter().filter(|(_, i)| i.is_over(now)).map(|(t, _)| *t).collect();
         for t in over {
             let Some(i) = self.inspections.remove(&t) else { continue };
-            let silent = !i.look.ended && now.since(i.heard) >= SILENT;
-            self.answer(t, Ok(ClientAnswer::Inspected { look: i.sum(), silent }));
+            let silent = !i.progress.ended && now.since(i.last_reply) >= REPLY_TIMEOUT;
+            self.complete_op(t, Ok(ClientAnswer::Inspected { look: i.sum(), silent }));
         }
         for (t, i) in &mut self.inspections {
-            if i.sent == Nanos::ZERO || now.since(i.sent) >= AGAIN {
+            if i.sent == Nanos::ZERO || now.since(i.sent) >= POLL_INTERVAL {
                 i.sent = now;
-                fx.send.push((NodeId::Cs(i.cs), Msg::Care(Care::Inspect { chunk: i.chunk, id: *t })));
+                fx.send.push((NodeId::Cs(i.cs), Msg::Integrity(IntegrityMsg::ScrubChunk { chunk: i.chunk, id: *t })));
             }
         }
     }
-    pub(crate) fn inspected(&mut self, cs: CsId, chunk: ChunkId, id: u64, progress: ChunkLook) {
+    pub(crate) fn on_inspection_progress(&mut self, cs: CsId, chunk: ChunkId, id: u64, progress: ChunkScrub) {
         let now = self.now;
         if let Some(i) = self.inspections.get_mut(&id).filter(|i| i.cs == cs && i.chunk == chunk) {
-            i.take(now, progress);
-            if i.look.ended {
+            i.update(now, progress);
+            if i.progress.ended {
                 self.wake = Nanos::ZERO;
             }
         }
@@ -101,38 +103,54 @@ mod tests {
 
     #[test]
     fn repairs_by_an_earlier_incarnation_count_and_pending_ones_are_not_counted_twice() {
-        let look = |life, found, repaired, pending| ChunkLook {
+        let look = |life, found, repaired, pending| ChunkScrub {
             life: Incarnation(life),
             found,
             mended: repaired,
             pending,
-            ..ChunkLook::default()
+            ..ChunkScrub::default()
         };
         let at = Nanos::from_secs(1);
-        let (first, before) = (ChunkLook::default(), ChunkLook::default());
-        let mut i = Inspecting { cs: CsId(1), chunk: ChunkId(2), sent: at, heard: at, moved: at, look: first, before };
-        i.take(at, look(7, 5, 3, 2));
+        let (first, before) = (ChunkScrub::default(), ChunkScrub::default());
+        let mut i = Inspection {
+            cs: CsId(1),
+            chunk: ChunkId(2),
+            sent: at,
+            last_reply: at,
+            last_progress: at,
+            progress: first,
+            before,
+        };
+        i.update(at, look(7, 5, 3, 2));
         assert_eq!((i.sum().found, i.sum().mended), (5, 3));
-        i.take(at, look(8, 2, 0, 2));
+        i.update(at, look(8, 2, 0, 2));
         assert_eq!((i.sum().found, i.sum().mended, i.sum().pending), (5, 3, 2));
-        i.take(at, ChunkLook { ended: true, ..look(8, 2, 2, 0) });
+        i.update(at, ChunkScrub { ended: true, ..look(8, 2, 2, 0) });
         assert_eq!((i.sum().found, i.sum().mended, i.sum().pending), (5, 5, 0));
-        assert!(i.over(at));
+        assert!(i.is_over(at));
     }
     #[test]
     fn an_unresponsive_server_or_a_stalled_repair_ends_the_wait() {
         let at = Nanos::from_secs(1);
-        let open = ChunkLook { life: Incarnation(1), pending: 1, found: 1, ..ChunkLook::default() };
-        let (first, before) = (ChunkLook::default(), ChunkLook::default());
-        let mut i = Inspecting { cs: CsId(1), chunk: ChunkId(2), sent: at, heard: at, moved: at, look: first, before };
-        assert!(!i.over(at + Nanos::from_secs(9)) && i.over(at + SILENT));
+        let open = ChunkScrub { life: Incarnation(1), pending: 1, found: 1, ..ChunkScrub::default() };
+        let (first, before) = (ChunkScrub::default(), ChunkScrub::default());
+        let mut i = Inspection {
+            cs: CsId(1),
+            chunk: ChunkId(2),
+            sent: at,
+            last_reply: at,
+            last_progress: at,
+            progress: first,
+            before,
+        };
+        assert!(!i.is_over(at + Nanos::from_secs(9)) && i.is_over(at + REPLY_TIMEOUT));
         for s in 0..29 {
-            i.take(at + Nanos::from_secs(s), open);
-            assert!(!i.over(at + Nanos::from_secs(s)));
+            i.update(at + Nanos::from_secs(s), open);
+            assert!(!i.is_over(at + Nanos::from_secs(s)));
         }
-        i.take(at + STUCK, open);
-        assert!(i.over(at + STUCK));
-        i.take(at + STUCK, ChunkLook { queued: true, ..open });
-        assert!(!i.over(at + STUCK), "a queued inspection does not time out");
+        i.update(at + PROGRESS_TIMEOUT, open);
+        assert!(i.is_over(at + PROGRESS_TIMEOUT));
+        i.update(at + PROGRESS_TIMEOUT, ChunkScrub { queued: true, ..open });
+        assert!(!i.is_over(at + PROGRESS_TIMEOUT), "a queued inspection does not time out");
     }
 }

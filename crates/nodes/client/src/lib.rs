@@ -15,6 +15,7 @@
 //! - `share` and `proxy`: files that several clients write at once.
 #![forbid(unsafe_code)]
 
+mod attr_cache;
 mod buffer;
 mod calls;
 mod change;
@@ -24,26 +25,25 @@ mod events;
 mod extents;
 mod file;
 mod flush;
+mod inline;
 mod inspect;
 mod lease;
 mod locks;
-mod names;
 mod op;
+mod peers;
+mod proxy;
 mod read;
 mod retry;
 mod session;
 mod share;
-mod small;
 mod stage;
-mod steward;
 mod truncate;
-mod ways;
 mod window;
 mod write;
 mod writeout;
 
 pub use events::{Event, REVOKE_MAX};
-pub use locks::{LockCall, LockWish};
+pub use locks::{LockAction, LockCall};
 pub use op::{ClientAnswer, ClientError, ClientOp, Extent};
 
 use bytes::Bytes;
@@ -54,12 +54,12 @@ use replica::rules::Rules;
 use replica::sequencer::SeqOut;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, MdsId, Nanos, NodeId};
-use wire::integrity::Care;
+use wire::integrity::IntegrityMsg;
 use wire::load::Meter;
-use wire::meta::{DropReason, ViewWish};
+use wire::meta::{DropReason, ViewRequest};
 use wire::names::Attr;
 use wire::share::ShareCtl;
-use wire::{CopyAns, DataCtl, Msg, ToMds};
+use wire::{DataCtl, Msg, ReplicaReply, ToMds};
 
 /// Configuration of a [`Client`].
 #[derive(Clone, Debug)]
@@ -140,10 +140,10 @@ pub struct Client {
     link: session::Link,
     files: BTreeMap<InodeId, File>,
     chunks: BTreeMap<ChunkId, (InodeId, u32)>,
-    promises: BTreeMap<CsId, Promise>,
+    read_leases: BTreeMap<CsId, ReadLease>,
     ops: BTreeMap<u64, op::Op>,
     tokens: window::Window<write::Token>,
-    reads: window::Window<read::Reading>,
+    reads: window::Window<read::ReadPart>,
     flushes: Vec<flush::Flushing>,
     periodic_flush: Option<flush::Periodic>,
     inspections: inspect::Inspections,
@@ -152,16 +152,16 @@ pub struct Client {
     /// Files whose state has changed and that must be processed.
     dirty: BTreeSet<InodeId>,
     /// Files with a pending timer.
-    attention: BTreeSet<InodeId>,
+    timed_files: BTreeSet<InodeId>,
     /// When the file timers run next.
     files_due: Nanos,
     /// Files whose size the leader does not know yet. `ends_cursor` is where the next renewal continues reporting them.
     ends: BTreeSet<InodeId>,
-    ends_told: InodeId,
+    ends_cursor: InodeId,
     /// Files that may have unflushed writes or an error for the next flush.
     unsynced: BTreeSet<InodeId>,
     /// Highest epoch seen for files whose state has been released. A grant up to it may already have been returned.
-    deaf: LeaseEpoch,
+    ignore_grants_upto: LeaseEpoch,
     /// Dirty files, ordered by the time at which they must be written out.
     ages: BTreeSet<(Nanos, InodeId)>,
     /// Number of dirty bytes, including those being written out.
@@ -169,15 +169,15 @@ pub struct Client {
     /// Files with buffered writes that are waiting for buffer space.
     starved: BTreeSet<InodeId>,
     /// Servers that were slow to answer a read, and until when they are tried last.
-    late: BTreeMap<CsId, Nanos>,
-    ways: ways::Ways,
+    slow_servers: BTreeMap<CsId, Nanos>,
+    peers: peers::Peers,
     /// The write credit in bytes that each server last granted.
     credits: BTreeMap<CsId, u64>,
     /// The cluster's free space in bytes, and when it was reported.
     space: Option<(u64, Nanos)>,
-    space_asked: Nanos,
+    space_requested_at: Nanos,
     events: Vec<Event>,
-    keeping: names::Keeping,
+    attr_cache: attr_cache::AttrCache,
     contact: contact::Contact,
     /// Lock requests that are waiting for a grant.
     lock_waits: locks::Waiters,
@@ -185,7 +185,7 @@ pub struct Client {
     /// Operation ids in use for requests to write proxies.
     share_slots: share::Slots,
     /// The state of this client as a write proxy.
-    stewardship: steward::Stewardship,
+    proxy: proxy::WriteProxy,
     wake: Nanos,
     stats: ClientStats,
     /// Measures recent application I/O latency.
@@ -220,19 +220,19 @@ impl FileView {
 
 /// A chunk server's guarantee that it replies to no fence before `until`, by this client's clock.
 #[derive(Clone, Copy, Debug)]
-struct Promise {
+struct ReadLease {
     until: Nanos,
     fence: LeaseEpoch,
 }
 /// Duration of a chunk read lease on the client's clock, counted from the sending of the request.
-const PROMISE: Nanos = Nanos::from_millis(500);
+const READ_LEASE_DURATION: Nanos = Nanos::from_millis(500);
 /// Delay added between timer scans for each file with a pending timer.
-const FILE_LOOK: Nanos = Nanos(10_000);
+const SCAN_DELAY_PER_FILE: Nanos = Nanos(10_000);
 
 impl Client {
     /// Creates a client that has not contacted any server yet.
     pub fn new(mut cfg: ClientConfig, now: Nanos) -> Client {
-        cfg.record_max = cfg.record_max.min(replica::copy::TAIL_BYTES_MAX as u32);
+        cfg.record_max = cfg.record_max.min(replica::state::TAIL_BYTES_MAX as u32);
         let link = session::Link::new(&cfg);
         Client {
             cfg,
@@ -240,7 +240,7 @@ impl Client {
             link,
             files: BTreeMap::new(),
             chunks: BTreeMap::new(),
-            promises: BTreeMap::new(),
+            read_leases: BTreeMap::new(),
             ops: BTreeMap::new(),
             tokens: window::Window::new(),
             reads: window::Window::new(),
@@ -250,27 +250,27 @@ impl Client {
             next_id: 1,
             finished: Vec::new(),
             dirty: BTreeSet::new(),
-            attention: BTreeSet::new(),
+            timed_files: BTreeSet::new(),
             files_due: Nanos::ZERO,
             ends: BTreeSet::new(),
-            ends_told: InodeId::NONE,
+            ends_cursor: InodeId::NONE,
             unsynced: BTreeSet::new(),
-            deaf: LeaseEpoch::NONE,
+            ignore_grants_upto: LeaseEpoch::NONE,
             ages: BTreeSet::new(),
             buffered: 0,
             starved: BTreeSet::new(),
-            late: BTreeMap::new(),
-            ways: ways::Ways::default(),
+            slow_servers: BTreeMap::new(),
+            peers: peers::Peers::default(),
             credits: BTreeMap::new(),
             space: None,
-            space_asked: Nanos::ZERO,
+            space_requested_at: Nanos::ZERO,
             events: Vec::new(),
-            keeping: names::Keeping::default(),
+            attr_cache: attr_cache::AttrCache::default(),
             contact: contact::Contact::default(),
             lock_waits: locks::Waiters::new(),
             lockers: locks::Lockers::new(),
             share_slots: share::Slots::default(),
-            stewardship: steward::Stewardship::default(),
+            proxy: proxy::WriteProxy::default(),
             wake: Nanos::ZERO,
             stats: ClientStats::default(),
             meter: Meter::new(now),
@@ -295,11 +295,11 @@ impl Client {
     }
     /// Number of application operations in flight.
     pub fn outstanding(&self) -> usize {
-        self.ops.range(..op::OWN_TICKETS).count()
+        self.ops.range(..op::INTERNAL_TICKETS).count()
     }
     /// Whether the session is attached to a responsive leader.
     pub fn attached(&self) -> bool {
-        self.link.attached()
+        self.link.is_attached()
     }
     /// The session id, or `SessionId::NONE` if there is no session.
     pub fn session(&self) -> types::SessionId {
@@ -321,7 +321,7 @@ impl Client {
         self.buffered
     }
 
-    fn id(&mut self) -> u64 {
+    fn allocate_id(&mut self) -> u64 {
         self.next_id += 1;
         self.next_id
     }
@@ -330,30 +330,31 @@ impl Client {
     }
 
     /// Applies the output of the sequencer of `chunk`.
-    fn carry_out(&mut self, ino: InodeId, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
+    fn apply_sequencer_output(&mut self, ino: InodeId, chunk: ChunkId, out: SeqOut, fx: &mut Effects) {
         for (cs, m) in out.send {
             fx.send.push((NodeId::Cs(cs), m));
         }
         for t in out.completed {
             self.write_completed(t);
         }
-        if !out.wishes.is_empty() {
-            self.wish(ino, chunk, out.wishes, fx);
+        if !out.view_changes.is_empty() {
+            self.request_view_changes(ino, chunk, out.view_changes, fx);
         }
         if out.relay_failed {
-            self.ways.relay_failed(self.now);
+            self.peers.relay_failed(self.now);
         }
         if out.fenced {
-            self.unsettled(ino, chunk, fx);
+            self.request_takeover(ino, chunk, fx);
         }
         if let (Some(f), Some((_, index))) = (self.files.get_mut(&ino), self.chunks.get(&chunk)) {
-            f.note(*index);
+            f.update_busy(*index);
         }
         self.dirty.insert(ino);
     }
-    fn wish(&mut self, ino: InodeId, chunk: ChunkId, mut requests: Vec<ViewWish>, fx: &mut Effects) {
-        requests
-            .retain(|w| !matches!(w, ViewWish::Drop(m, DropReason::Silent) if self.ways.is_backlogged(m.cs, self.now)));
+    fn request_view_changes(&mut self, ino: InodeId, chunk: ChunkId, mut requests: Vec<ViewRequest>, fx: &mut Effects) {
+        requests.retain(
+            |w| !matches!(w, ViewRequest::Drop(m, DropReason::Silent) if self.peers.is_backlogged(m.cs, self.now)),
+        );
         if requests.is_empty() {
             return;
         }
@@ -364,26 +365,26 @@ impl Client {
         let changes = requests.into_iter().map(|w| (chunk, ver, w)).collect();
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
         let m = ToMds::ViewChange { session, incarnation, ino, epoch: l.epoch, changes };
-        self.tell_leader(m, fx);
+        self.send_to_leader(m, fx);
     }
     /// Asks the leader to take over a chunk that the client cannot recover by itself.
-    fn unsettled(&mut self, ino: InodeId, chunk: ChunkId, fx: &mut Effects) {
+    fn request_takeover(&mut self, ino: InodeId, chunk: ChunkId, fx: &mut Effects) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = &mut f.lease else { return };
-        if l.unsettled != Nanos::ZERO && now.since(l.unsettled) < Nanos::from_millis(500) {
+        if l.takeover_requested_at != Nanos::ZERO && now.since(l.takeover_requested_at) < Nanos::from_millis(500) {
             return;
         }
-        l.unsettled = now;
+        l.takeover_requested_at = now;
         let epoch = l.epoch;
         let (session, incarnation) = (self.link.session, self.cfg.incarnation);
-        self.tell_leader(ToMds::Unsettled { session, incarnation, ino, epoch, chunk }, fx);
+        self.send_to_leader(ToMds::Unsettled { session, incarnation, ino, epoch, chunk }, fx);
     }
 
     /// Handles the common part of a replica's reply: read lease, progress and refusal.
-    fn copy_answer(&mut self, cs: CsId, ans: &CopyAns, fx: &mut Effects) {
+    fn on_replica_reply(&mut self, cs: CsId, ans: &ReplicaReply, fx: &mut Effects) {
         self.credits.insert(cs, ans.credit);
-        self.ways.heard(cs, Nanos(ans.stamp), self.now);
+        self.peers.note_reply(cs, Nanos(ans.stamp), self.now);
         let Some(&(ino, index)) = self.chunks.get(&ans.chunk) else { return };
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
@@ -391,54 +392,58 @@ impl Client {
             return;
         }
         let Some(c) = f.chunks.get_mut(&index) else { return };
-        let member = c.view.members.iter().any(|m| m.cs == cs && m.copy == ans.copy);
+        let member = c.view.members.iter().any(|m| m.cs == cs && m.copy == ans.replica);
         c.full |= member && ans.refusal == Some(wire::Refusal::NoSpace);
-        if let (Some(fence), true, None) = (ans.promise, member, ans.refusal) {
-            let until = Nanos(ans.stamp) + PROMISE;
-            let p = self.promises.entry(cs).or_insert(Promise { until, fence });
+        if let (Some(fence), true, None) = (ans.read_lease, member, ans.refusal) {
+            let until = Nanos(ans.stamp) + READ_LEASE_DURATION;
+            let p = self.read_leases.entry(cs).or_insert(ReadLease { until, fence });
             p.until = p.until.max(until);
             p.fence = p.fence.max(fence);
             if fence > self.link.settled {
-                mark!("client.promise-unsettled");
+                mark!("client.read-lease-unsettled");
                 self.link.fence_seen = self.link.fence_seen.max(fence);
                 self.link.hurry_renew(now);
             }
         }
         if let Some(s) = &mut c.seq {
             let mut out = SeqOut::default();
-            s.answer(cs, ans, now, &mut out);
-            self.carry_out(ino, ans.chunk, out, fx);
+            s.on_reply(cs, ans, now, &mut out);
+            self.apply_sequencer_output(ino, ans.chunk, out, fx);
         }
     }
 
-    fn message(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
+    fn on_message(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
         match (from, msg) {
-            (NodeId::Mds(m), Msg::FromMds(x)) => self.mds_says(m, x, fx),
-            (NodeId::Cs(cs), Msg::Data(DataCtl::Ack(ans))) => self.copy_answer(cs, &ans, fx),
-            (NodeId::Cs(cs), Msg::Data(DataCtl::Backlogged)) => self.ways.note_backlog(cs, self.now),
-            (NodeId::Cs(cs), Msg::Read(d)) => self.read_answer(cs, d, fx),
+            (NodeId::Mds(m), Msg::FromMds(x)) => self.on_mds_message(m, x, fx),
+            (NodeId::Cs(cs), Msg::Data(DataCtl::Ack(ans))) => self.on_replica_reply(cs, &ans, fx),
+            (NodeId::Cs(cs), Msg::Data(DataCtl::Backlogged)) => self.peers.note_backlog(cs, self.now),
+            (NodeId::Cs(cs), Msg::Read(d)) => self.on_read_reply(cs, d, fx),
             (NodeId::Cs(cs), Msg::Data(DataCtl::FlushAck { answers, .. })) => {
                 for a in &answers {
-                    self.copy_answer(cs, a, fx);
+                    self.on_replica_reply(cs, a, fx);
                 }
             }
-            (NodeId::Cs(cs), Msg::Data(DataCtl::Allocated { ans, id, runs })) => self.allocation(cs, ans, id, runs, fx),
-            (NodeId::Cs(cs), Msg::Data(DataCtl::State { ans, report })) => self.chunk_state(cs, ans, report, fx),
+            (NodeId::Cs(cs), Msg::Data(DataCtl::Allocated { ans, id, runs })) => {
+                self.on_allocation_reply(cs, ans, id, runs, fx)
+            }
+            (NodeId::Cs(cs), Msg::Data(DataCtl::State { ans, report })) => self.on_chunk_state(cs, ans, report, fx),
             (NodeId::Cs(cs), Msg::Data(DataCtl::JoinState { ans, copied, .. })) => {
                 let Some(&(ino, index)) = self.chunks.get(&ans.chunk) else { return };
                 let now = self.now;
                 let seq = self.files.get_mut(&ino).and_then(|f| f.chunks.get_mut(&index)).and_then(|c| c.seq.as_mut());
                 if let Some(s) = seq {
                     let mut out = SeqOut::default();
-                    s.join_state(cs, &ans, copied, now, &mut out);
-                    self.carry_out(ino, ans.chunk, out, fx);
+                    s.on_join_state(cs, &ans, copied, now, &mut out);
+                    self.apply_sequencer_output(ino, ans.chunk, out, fx);
                 }
             }
             (NodeId::Client(c), Msg::Share(m)) => match m.ctl.clone() {
-                ShareCtl::Ask(what) => self.sharer_asks(c, m, what, fx),
-                ShareCtl::Answer(said) => self.steward_said(c, m, said),
+                ShareCtl::Request(what) => self.on_shared_writer_request(c, m, what, fx),
+                ShareCtl::Reply(said) => self.on_proxy_reply(c, m, said),
             },
-            (NodeId::Cs(cs), Msg::Care(Care::Inspected { chunk, id, look })) => self.inspected(cs, chunk, id, look),
+            (NodeId::Cs(cs), Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress: look })) => {
+                self.on_inspection_progress(cs, chunk, id, look)
+            }
             _ => {} // A message for another role, or from a newer version.
         }
     }
@@ -447,12 +452,12 @@ impl Client {
         match node {
             NodeId::Mds(m) => self.mds_reset(m),
             NodeId::Cs(cs) => self.server_reset(cs, false, fx),
-            NodeId::Client(c) => self.steward_reset(c),
+            NodeId::Client(c) => self.on_proxy_reset(c),
         }
     }
     /// Handles a broken connection to a chunk server. `dead` means that the leader knows the server to be down.
     pub(crate) fn server_reset(&mut self, cs: CsId, dead: bool, fx: &mut Effects) {
-        self.ways.reset(cs);
+        self.peers.reset(cs);
         let now = self.now;
         let mut outs = vec![];
         for (ino, f) in &mut self.files {
@@ -460,17 +465,17 @@ impl Client {
                 if let Some(s) = &mut c.seq {
                     let mut out = SeqOut::default();
                     if dead {
-                        s.down(cs, now, &mut out)
+                        s.on_server_down(cs, now, &mut out)
                     } else {
-                        s.reset(cs, now, &mut out)
+                        s.on_connection_reset(cs, now, &mut out)
                     }
                     outs.push((*ino, c.id, out));
                 }
             }
         }
         for (ino, chunk, out) in outs {
-            if !(out.send.is_empty() && out.wishes.is_empty()) {
-                self.carry_out(ino, chunk, out, fx);
+            if !(out.send.is_empty() && out.view_changes.is_empty()) {
+                self.apply_sequencer_output(ino, chunk, out, fx);
             }
         }
         self.reads_reset(cs, fx);
@@ -494,8 +499,8 @@ impl Client {
         if now < self.wake.min(self.link.deadline()) {
             return;
         }
-        if self.dormant() {
-            self.fall_asleep(fx);
+        if self.is_dormant() {
+            self.detach_idle_proxy(fx);
             self.wake = Nanos::NEVER;
             return;
         }
@@ -505,14 +510,14 @@ impl Client {
             self.tick_chunks(fx);
             self.tick_files(fx);
             // A flush of all files can make this set very large. Throttle the scans to a small share of the time.
-            self.files_due = now + Nanos(FILE_LOOK.0 * self.attention.len() as u64);
+            self.files_due = now + Nanos(SCAN_DELAY_PER_FILE.0 * self.timed_files.len() as u64);
         }
         self.tick_reads(fx);
         self.tick_flushes(fx);
         self.tick_buffers();
         self.tick_inspections(fx);
         self.tick_locks();
-        self.wake = now + Nanos::from_millis(if self.idle() { 500 } else { 20 });
+        self.wake = now + Nanos::from_millis(if self.is_idle() { 500 } else { 20 });
         if let Some((due, _)) = self.ages.first() {
             self.wake = self.wake.min(*due);
         }
@@ -521,7 +526,7 @@ impl Client {
     fn tick_chunks(&mut self, fx: &mut Effects) {
         let now = self.now;
         let mut outs = vec![];
-        for ino in &self.attention {
+        for ino in &self.timed_files {
             let Some(f) = self.files.get_mut(ino) else { continue };
             for index in &f.busy {
                 if let Some(c) = f.chunks.get_mut(index)
@@ -529,19 +534,19 @@ impl Client {
                     && s.deadline(now) <= now + Nanos::from_millis(50)
                 {
                     let mut out = SeqOut::default();
-                    s.queued(|cs| self.ways.newest(cs));
-                    s.set_backlogged(|cs| self.ways.is_backlogged(cs, now));
+                    s.note_queue_progress(|cs| self.peers.newest(cs));
+                    s.set_backlogged(|cs| self.peers.is_backlogged(cs, now));
                     s.tick(now, &mut out);
                     outs.push((*ino, c.id, out));
                 }
             }
         }
         for (ino, chunk, out) in outs {
-            self.carry_out(ino, chunk, out, fx);
+            self.apply_sequencer_output(ino, chunk, out, fx);
         }
     }
-    fn idle(&self) -> bool {
-        self.ops.is_empty() && self.attention.is_empty()
+    fn is_idle(&self) -> bool {
+        self.ops.is_empty() && self.timed_files.is_empty()
     }
 }
 
@@ -561,7 +566,7 @@ impl Node for Client {
                 if self.wake == Nanos::NEVER {
                     self.wake = self.now;
                 }
-                self.message(from, msg, fx);
+                self.on_message(from, msg, fx);
             }
             Input::Reset(node) => self.reset(node, fx),
             Input::Disk(..) => {}
@@ -573,7 +578,7 @@ impl Node for Client {
         self.tick(fx);
         self.pump(fx);
         if self.cfg.steward {
-            self.answer_sharers(fx);
+            self.reply_to_shared_writers(fx);
         }
     }
     fn set_wall_base(&mut self, wall_base: i64) {
@@ -594,3 +599,7 @@ impl Node for Client {
 fn block_crcs(data: &Bytes) -> Vec<u32> {
     data.chunks(types::BLOCK as usize).map(checksum::crc32c).collect()
 }
+
+/// The former name of [`LockAction`], kept for existing programs.
+#[doc(hidden)]
+pub use self::LockAction as LockWish;

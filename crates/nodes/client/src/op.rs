@@ -1,20 +1,20 @@
 //! The operations that an application submits to a client, their results, and the tracking of operations in flight.
 
 use crate::Client;
-use crate::calls::For;
-use crate::change::{Change, Waiting};
+use crate::calls::CallPurpose;
+use crate::change::{Change, QueuedChange};
 use crate::locks::LockCall;
 use bytes::Bytes;
 use host::node::Effects;
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId};
-use wire::integrity::ChunkLook;
+use wire::integrity::ChunkScrub;
 use wire::load::Work;
 use wire::names::{MetaError, MetaOp, MetaOutcome, SetTime};
 use wire::status::{ClusterReport, EventReport};
 use wire::{LeaseKind, ToMds};
 
 /// The bit that marks the tickets of the client's internal operations.
-pub(crate) const OWN_TICKETS: u64 = 1 << 63;
+pub(crate) const INTERNAL_TICKETS: u64 = 1 << 63;
 
 /// An operation that an application submits with [`Client::submit`].
 #[derive(Clone, Debug)]
@@ -212,7 +212,7 @@ pub enum ClientAnswer {
     /// The result of scrubbing one replica.
     Inspected {
         /// The server's last progress report, including repairs made before any restart of the server.
-        look: ChunkLook,
+        look: ChunkScrub,
         /// The server stopped replying before the scrub ended.
         silent: bool,
     },
@@ -269,7 +269,7 @@ impl Op {
     pub fn new(left: usize, kind: OpKind, now: Nanos) -> Op {
         Op { left, kind, error: None, since: now, work: None }
     }
-    fn counts(self, work: Work, bytes: usize) -> Op {
+    fn measured_as(self, work: Work, bytes: usize) -> Op {
         Op { work: Some((work, bytes as u32)), ..self }
     }
 }
@@ -298,7 +298,7 @@ pub(crate) enum OpKind {
         bytes: u64,
     },
     /// An internal step of a file's stage.
-    Own(Own),
+    Stage(StageStep),
     Extents {
         offset: u64,
         length: u64,
@@ -313,7 +313,7 @@ pub(crate) enum OpKind {
         /// The requested length. `length` is that clipped to the file size.
         wanted: u32,
         /// The lease under which `length` was determined.
-        under: LeaseEpoch,
+        lease_epoch: LeaseEpoch,
     },
     /// Waits for a metadata call, a flush or the return of a lease.
     Call,
@@ -325,25 +325,28 @@ pub(crate) enum OpKind {
 
 /// The internal steps of a file's stages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Own {
+pub(crate) enum StageStep {
     /// Zeroes the range left by a truncation. `ZerosFlush` follows.
     Zeros(InodeId, LeaseEpoch),
     ZerosFlush(InodeId, LeaseEpoch),
     /// Writes inline data to the first chunk. `InlineFlush` follows.
-    Body(InodeId, LeaseEpoch),
-    BodyFlush(InodeId, LeaseEpoch),
+    Inline(InodeId, LeaseEpoch),
+    InlineFlush(InodeId, LeaseEpoch),
 }
-impl Own {
+impl StageStep {
     /// Returns the step's file and lease epoch.
-    pub fn about(self) -> (InodeId, LeaseEpoch) {
+    pub fn file_and_epoch(self) -> (InodeId, LeaseEpoch) {
         match self {
-            Own::Zeros(i, e) | Own::ZerosFlush(i, e) | Own::Body(i, e) | Own::BodyFlush(i, e) => (i, e),
+            StageStep::Zeros(i, e)
+            | StageStep::ZerosFlush(i, e)
+            | StageStep::Inline(i, e)
+            | StageStep::InlineFlush(i, e) => (i, e),
         }
     }
 }
 impl OpKind {
     /// The file that the operation modifies, if any.
-    pub fn changes(&self) -> Option<InodeId> {
+    pub fn modified_file(&self) -> Option<InodeId> {
         match self {
             OpKind::Write { ino }
             | OpKind::Append { ino, .. }
@@ -355,7 +358,7 @@ impl OpKind {
     }
 }
 /// Converts a metadata error into the error that the application sees.
-pub(crate) fn group_error(e: MetaError) -> ClientError {
+pub(crate) fn to_client_error(e: MetaError) -> ClientError {
     match e {
         MetaError::SessionGone => ClientError::SessionLost,
         e => ClientError::Meta(e),
@@ -364,20 +367,20 @@ pub(crate) fn group_error(e: MetaError) -> ClientError {
 
 impl Client {
     /// Allocates a ticket for an internal operation. These lie above all application tickets.
-    pub(crate) fn own_ticket(&mut self) -> u64 {
-        OWN_TICKETS | self.id()
+    pub(crate) fn internal_ticket(&mut self) -> u64 {
+        INTERNAL_TICKETS | self.allocate_id()
     }
     fn queue(&mut self, ticket: u64, ino: InodeId, kind: OpKind, change: Change) {
         let op = Op::new(0, kind, self.now);
         let op = match &change {
-            Change::Write { data, .. } | Change::CompareWrite { data, .. } => op.counts(Work::Write, data.len()),
+            Change::Write { data, .. } | Change::CompareWrite { data, .. } => op.measured_as(Work::Write, data.len()),
             Change::Zero { .. } | Change::Truncate { .. } => op,
         };
         self.ops.insert(ticket, op);
         let since = self.now;
         let f = self.file(ino);
-        f.asked_for(since);
-        f.waiting.push_back(Waiting::new(ticket, since, change));
+        f.note_request(since);
+        f.changes.push_back(QueuedChange::new(ticket, since, change));
         self.dirty.insert(ino);
     }
 
@@ -385,7 +388,7 @@ impl Client {
         match op {
             ClientOp::Lock(c) => self.start_lock(ticket, c),
             ClientOp::Unwait { ticket: waits } => {
-                self.unwait(waits);
+                self.cancel_lock_wait(waits);
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
             }
             ClientOp::Meta { op, want } => {
@@ -398,25 +401,25 @@ impl Client {
                         f.mtime = t;
                     }
                     f.size = f.size.max(set.size.unwrap_or(0));
-                    if f.writes() && (matches!(set.mtime, Some(SetTime::At(_))) || set.size.is_some()) {
+                    if f.has_write_lease() && (matches!(set.mtime, Some(SetTime::At(_))) || set.size.is_some()) {
                         f.end_dirty = true;
                         self.ends.insert(*ino);
                     }
                 }
                 let shares = self.cfg.shares && want == LeaseKind::Write;
-                self.call(For::Program(ticket), op, if shares { LeaseKind::Shared } else { want });
+                self.call(CallPurpose::Application(ticket), op, if shares { LeaseKind::Shared } else { want });
             }
             ClientOp::Write { ino, offset, data, buffered } => {
                 let change = Change::Write { at: Some(offset), data: data.clone(), buffered };
                 self.queue(ticket, ino, OpKind::Write { ino }, change);
                 if data.is_empty() {
-                    self.unqueue(ticket, ino);
+                    self.complete_empty_change(ticket, ino);
                 }
             }
             ClientOp::WritePage { ino, offset, data } => {
                 let change = Change::Write { at: Some(offset), data, buffered: true };
                 self.queue(ticket, ino, OpKind::Write { ino }, change);
-                if let Some(w) = self.file(ino).waiting.back_mut() {
+                if let Some(w) = self.file(ino).changes.back_mut() {
                     w.page = true;
                 }
             }
@@ -434,7 +437,7 @@ impl Client {
                 let change = Change::Zero { offset, length, discard, keep_size };
                 self.queue(ticket, ino, OpKind::Change { ino }, change);
                 if length == 0 {
-                    self.unqueue(ticket, ino);
+                    self.complete_empty_change(ticket, ino);
                 }
             }
             ClientOp::Truncate { ino, size } => {
@@ -451,29 +454,29 @@ impl Client {
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
             }
             ClientOp::Cached { ino } => {
-                self.cached(ino);
+                self.mark_cached(ino);
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
             }
             ClientOp::Revoked { ino, epoch } => {
-                self.revoked(ino, epoch, fx);
+                self.on_cache_dropped(ino, epoch, fx);
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
             }
             ClientOp::Forgotten { number } => {
-                self.forgotten(number, fx);
+                self.on_invalidation_done(number, fx);
                 self.finished.push((ticket, Ok(ClientAnswer::Done)));
             }
             ClientOp::Read { ino, offset, length } => {
                 let (parts, under) = (vec![], LeaseEpoch::NONE);
-                let kind = OpKind::Read { ino, offset, length, parts, wanted: length, under };
-                self.ops.insert(ticket, Op::new(0, kind, self.now).counts(Work::Read, length as usize));
+                let kind = OpKind::Read { ino, offset, length, parts, wanted: length, lease_epoch: under };
+                self.ops.insert(ticket, Op::new(0, kind, self.now).measured_as(Work::Read, length as usize));
                 let now = self.now;
                 let f = self.file(ino);
-                f.asked_for(now);
+                f.note_request(now);
                 f.waiting_reads.push_back(ticket);
                 self.dirty.insert(ino);
             }
             ClientOp::Flush { ino } => {
-                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now).counts(Work::Flush, 0));
+                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now).measured_as(Work::Flush, 0));
                 self.start_flush(ticket, ino);
             }
             ClientOp::WriteOut { ino } => {
@@ -481,7 +484,7 @@ impl Client {
                 self.start_write_out(ticket, ino);
             }
             ClientOp::SyncAll => {
-                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now).counts(Work::Flush, 0));
+                self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now).measured_as(Work::Flush, 0));
                 self.start_sync_all(ticket);
             }
             ClientOp::Close { ino } => {
@@ -496,11 +499,11 @@ impl Client {
             }
             ClientOp::Status => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
-                self.ask_cluster(ticket, ToMds::Status { id: ticket }, fx);
+                self.query_cluster(ticket, ToMds::Status { id: ticket }, fx);
             }
             ClientOp::Events { after, most } => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
-                self.ask_cluster(ticket, ToMds::Events { id: ticket, after, most }, fx);
+                self.query_cluster(ticket, ToMds::Events { id: ticket, after, limit: most }, fx);
             }
             ClientOp::Scrub => {
                 self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
@@ -525,7 +528,7 @@ impl Client {
                 for (ino, f) in &mut self.files {
                     f.closing = true;
                     self.dirty.insert(*ino);
-                    self.attention.insert(*ino);
+                    self.timed_files.insert(*ino);
                 }
                 self.link.detaching = Some(ticket);
             }
@@ -533,8 +536,8 @@ impl Client {
     }
 
     /// Completes an empty change that was just queued.
-    fn unqueue(&mut self, ticket: u64, ino: InodeId) {
-        self.file(ino).waiting.pop_back();
+    fn complete_empty_change(&mut self, ticket: u64, ino: InodeId) {
+        self.file(ino).changes.pop_back();
         self.finish_op(ticket);
     }
     /// Records that one part of an operation has ended, and completes the operation after the last part.
@@ -550,25 +553,25 @@ impl Client {
         let Some(op) = self.ops.remove(&ticket) else { return };
         self.measure(&op);
         let answer = match (op.error, op.kind) {
-            (e, OpKind::Own(own)) => return self.own_done(own, e),
+            (e, OpKind::Stage(own)) => return self.on_stage_step_done(own, e),
             (e, OpKind::WriteOut { ino, bytes }) => return self.write_out_done(ino, bytes, e),
             (Some(e), _) => Err(e),
             (None, OpKind::Read { ino, offset, length, parts, .. }) => {
                 self.stats.reads += 1;
-                self.served(ino);
+                self.note_served(ino);
                 Ok(ClientAnswer::Data(assemble(offset, length, parts)))
             }
             (None, OpKind::Extents { offset, length, runs, .. }) => {
-                Ok(ClientAnswer::Extents(crate::extents::whole(offset, length, runs)))
+                Ok(ClientAnswer::Extents(crate::extents::fill_holes(offset, length, runs)))
             }
             (None, OpKind::Write { ino }) => {
                 self.stats.writes += 1;
-                self.served(ino);
+                self.note_served(ino);
                 Ok(ClientAnswer::Done)
             }
             (None, OpKind::Append { ino, at, .. }) => {
                 self.stats.writes += 1;
-                self.served(ino);
+                self.note_served(ino);
                 Ok(ClientAnswer::Placed(at.unwrap_or(0)))
             }
             (
@@ -580,12 +583,12 @@ impl Client {
     }
     fn measure(&mut self, op: &Op) {
         if let Some((work, bytes)) = op.work.filter(|_| op.error.is_none()) {
-            self.meter.note(self.now, work, bytes.into(), self.now.since(op.since));
+            self.meter.record(self.now, work, bytes.into(), self.now.since(op.since));
         }
     }
     /// Ends an operation with this result.
-    pub(crate) fn answer(&mut self, ticket: u64, answer: Result<ClientAnswer, ClientError>) {
-        if ticket & OWN_TICKETS != 0 {
+    pub(crate) fn complete_op(&mut self, ticket: u64, answer: Result<ClientAnswer, ClientError>) {
+        if ticket & INTERNAL_TICKETS != 0 {
             if let Some(op) = self.ops.get_mut(&ticket) {
                 op.error = op.error.or(answer.err());
                 self.finish_op(ticket);
@@ -595,7 +598,7 @@ impl Client {
                 self.measure(&op);
             }
             if let OpKind::Read { ino, .. } = op.kind {
-                self.served(ino);
+                self.note_served(ino);
             }
             self.finished.push((ticket, answer));
         }

@@ -1,6 +1,6 @@
 //! The session with the metadata cluster: leader discovery, attaching, renewal and exactly-once calls.
 
-use crate::calls::For;
+use crate::calls::CallPurpose;
 use crate::file::File;
 use crate::{Client, ClientAnswer, ClientConfig};
 use host::node::Effects;
@@ -14,23 +14,23 @@ use wire::share::Sharing;
 use wire::{FromMds, LeaseKind, Msg, ToMds};
 
 /// Duration of a session on the client's clock, counted from the sending of the last request that renewed it.
-const SESSION: Nanos = Nanos::from_secs(30);
-const RENEW: Nanos = Nanos::from_secs(5);
+const SESSION_DURATION: Nanos = Nanos::from_secs(30);
+const RENEW_INTERVAL: Nanos = Nanos::from_secs(5);
 /// Renewal interval while applications are active. The leader throttles recovery by the latency in these reports.
-const RENEW_BUSY: Nanos = Nanos::from_secs(1);
-const RENEW_HURRIED: Nanos = Nanos::from_millis(50);
-const ATTACH_AGAIN: Nanos = Nanos::from_millis(150);
-const CALL_AGAIN: Nanos = Nanos::from_millis(500);
+const BUSY_RENEW_INTERVAL: Nanos = Nanos::from_secs(1);
+const URGENT_RENEW_INTERVAL: Nanos = Nanos::from_millis(50);
+const ATTACH_RETRY_INTERVAL: Nanos = Nanos::from_millis(150);
+const CALL_RETRY_INTERVAL: Nanos = Nanos::from_millis(500);
 /// If the leader does not reply for this long, the client tries another server.
-const LEADER_SILENT: Nanos = Nanos::from_millis(900);
+const LEADER_TIMEOUT: Nanos = Nanos::from_millis(900);
 /// A non-leader's reply to a status query is accepted if no leader has answered within this time.
-const NO_LEADER: Nanos = Nanos::from_millis(300);
+const STALE_REPLY_DELAY: Nanos = Nanos::from_millis(300);
 /// Number of slots per session, which limits the calls in flight.
 pub(crate) const SLOTS: usize = 64;
 
 #[derive(Clone, Debug)]
 struct Call {
-    whom: For,
+    purpose: CallPurpose,
     op: MetaOp,
     want: LeaseKind,
 }
@@ -46,7 +46,7 @@ struct Slot {
 
 /// A query that any metadata server can answer, though only the leader's answer is current.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct ClusterQuery {
     what: ToMds,
     since: Nanos,
     sent: Nanos,
@@ -76,15 +76,15 @@ pub(crate) struct Link {
     slots: Vec<Slot>,
     queue: VecDeque<Call>,
     /// Cluster queries in flight, by ticket.
-    pub asked: BTreeMap<u64, Asked>,
+    pub queries: BTreeMap<u64, ClusterQuery>,
     /// Scrub requests in flight, by ticket, with the time when each was last sent.
     pub scrubs: BTreeMap<u64, Nanos>,
     pub detaching: Option<u64>,
     /// All metadata servers with their addresses, as last reported by the leader.
     known: Vec<(MdsId, String)>,
     /// That list has changed since it was last retrieved.
-    news: bool,
-    over: bool,
+    mds_changed: bool,
+    detached: bool,
 }
 
 impl Link {
@@ -107,33 +107,33 @@ impl Link {
             awaiting: None,
             slots: (0..SLOTS).map(|_| Slot::default()).collect(),
             queue: VecDeque::new(),
-            asked: BTreeMap::new(),
+            queries: BTreeMap::new(),
             scrubs: BTreeMap::new(),
             detaching: None,
             known: Vec::new(),
-            news: false,
-            over: false,
+            mds_changed: false,
+            detached: false,
         }
     }
-    pub fn attached(&self) -> bool {
+    pub fn is_attached(&self) -> bool {
         self.attached
     }
     /// Schedules an early renewal, because of an unsettled fence or an expired session.
     pub fn hurry_renew(&mut self, now: Nanos) {
-        self.renew_due = self.renew_due.min(self.renew_sent + RENEW_HURRIED).max(now);
+        self.renew_due = self.renew_due.min(self.renew_sent + URGENT_RENEW_INTERVAL).max(now);
     }
     /// Whether a lease request for this file is queued or in flight.
-    pub fn opening(&self, ino: InodeId) -> bool {
-        let is = |c: &Call| c.whom == For::Lease(ino);
+    pub fn is_opening(&self, ino: InodeId) -> bool {
+        let is = |c: &Call| c.purpose == CallPurpose::Lease(ino);
         self.queue.iter().any(is) || self.slots.iter().any(|s| s.call.as_ref().is_some_and(|(c, _)| is(c)))
     }
     pub fn deadline(&self) -> Nanos {
-        if self.over {
+        if self.detached {
             Nanos::NEVER
         } else if self.attached {
             self.renew_due
         } else {
-            self.attach_sent + ATTACH_AGAIN
+            self.attach_sent + ATTACH_RETRY_INTERVAL
         }
     }
     fn leader(&self) -> NodeId {
@@ -145,14 +145,14 @@ impl Link {
         self.features.get(&leader).is_some_and(|f| f.contains(Features::LEASE_RECLAIM))
     }
     /// Whether a read lease carried a fence that the leader has not yet settled with this session.
-    pub fn fences_unsettled(&self) -> bool {
+    pub fn has_unsettled_fences(&self) -> bool {
         self.fence_seen > self.settled
     }
     /// Whether the file's lease was granted by the leader of an earlier term.
-    pub fn of_an_earlier_term(&self, f: &File) -> bool {
+    pub fn is_from_earlier_term(&self, f: &File) -> bool {
         f.lease.as_ref().is_some_and(|l| l.epoch.term() < self.term)
     }
-    fn give_up_leader(&mut self) {
+    fn try_next_server(&mut self) {
         self.attached = false;
         self.awaiting = None;
         self.current = (self.current + 1) % self.mds.len();
@@ -162,7 +162,7 @@ impl Link {
 
 impl Client {
     /// Sends a message to the leader if attached. Otherwise it is dropped, and the caller's timer resends it later.
-    pub(crate) fn tell_leader(&mut self, m: ToMds, fx: &mut Effects) {
+    pub(crate) fn send_to_leader(&mut self, m: ToMds, fx: &mut Effects) {
         if self.link.attached {
             self.link.awaiting.get_or_insert(self.now);
             fx.send.push((self.link.leader(), Msg::ToMds(m)));
@@ -170,18 +170,18 @@ impl Client {
     }
 
     /// Whether `term` is older than the term in which this session is attached.
-    pub(crate) fn outdated(&self, term: Term) -> bool {
+    pub(crate) fn is_stale_term(&self, term: Term) -> bool {
         term < self.link.term && self.cfg.rules.old_terms_ignored
     }
 
     /// Queues a namespace call.
-    pub(crate) fn call(&mut self, purpose: For, op: MetaOp, want: LeaseKind) {
-        self.link.queue.push_back(Call { whom: purpose, op, want });
+    pub(crate) fn call(&mut self, purpose: CallPurpose, op: MetaOp, want: LeaseKind) {
+        self.link.queue.push_back(Call { purpose, op, want });
     }
     /// Removes the lock requests that have not been sent from the queue and returns their tickets.
-    pub(crate) fn unasked_locks(&mut self) -> Vec<u64> {
-        let ticket = |c: &Call| match (&c.op, c.whom) {
-            (MetaOp::Lock { .. }, For::Program(t)) => Some(t),
+    pub(crate) fn take_unsent_locks(&mut self) -> Vec<u64> {
+        let ticket = |c: &Call| match (&c.op, c.purpose) {
+            (MetaOp::Lock { .. }, CallPurpose::Application(t)) => Some(t),
             _ => None,
         };
         let tickets = self.link.queue.iter().filter_map(ticket).collect();
@@ -210,7 +210,7 @@ impl Client {
         }
     }
     /// Notes that a write lease has ended. Replies to calls already in flight may not reflect the file's final size.
-    pub(crate) fn wrote(&mut self, ino: InodeId) {
+    pub(crate) fn note_write_lease_ended(&mut self, ino: InodeId) {
         for s in self.link.slots.iter_mut().filter(|s| s.call.is_some()) {
             s.written.insert(ino);
         }
@@ -230,7 +230,7 @@ impl Client {
         let Some((c, sent)) = &mut s.call else { return };
         *sent = now;
         let (op, want, seq) = (c.op.clone().asked_by(session), c.want, s.seq);
-        self.tell_leader(ToMds::Meta { session, incarnation, slot: i as u16, seq, op, want }, fx);
+        self.send_to_leader(ToMds::Meta { session, incarnation, slot: i as u16, seq, op, want }, fx);
     }
 
     fn attach(&mut self, fx: &mut Effects) {
@@ -249,10 +249,10 @@ impl Client {
             held,
             ends: self.all_ends(),
             may_cache: self.cfg.may_cache,
-            about: self.cfg.about.clone(),
+            description: self.cfg.about.clone(),
             sharing: match (self.cfg.steward, self.cfg.shares) {
-                (true, _) => Sharing::Steward,
-                (_, true) => Sharing::Sharer,
+                (true, _) => Sharing::WriteProxy,
+                (_, true) => Sharing::SharedWriter,
                 _ => Sharing::No,
             },
             stamp: self.now.0,
@@ -264,28 +264,28 @@ impl Client {
 
     pub(crate) fn tick_session(&mut self, fx: &mut Effects) {
         let now = self.now;
-        if self.link.over {
+        if self.link.detached {
             return;
         }
-        let Link { asked, mds, .. } = &mut self.link;
-        for a in asked.values_mut().filter(|a| a.sent == Nanos::ZERO || now.since(a.sent) >= CALL_AGAIN) {
+        let Link { queries: asked, mds, .. } = &mut self.link;
+        for a in asked.values_mut().filter(|a| a.sent == Nanos::ZERO || now.since(a.sent) >= CALL_RETRY_INTERVAL) {
             a.sent = now;
             fx.send.extend(mds.iter().map(|m| (NodeId::Mds(*m), Msg::ToMds(a.what.clone()))));
         }
         for (ticket, sent) in self.link.scrubs.clone() {
-            if self.link.attached && (sent == Nanos::ZERO || now.since(sent) >= CALL_AGAIN) {
+            if self.link.attached && (sent == Nanos::ZERO || now.since(sent) >= CALL_RETRY_INTERVAL) {
                 self.link.scrubs.insert(ticket, now);
                 fx.send.push((self.link.leader(), Msg::ToMds(ToMds::Scrub { id: ticket })));
             }
         }
-        if self.link.attached && self.link.awaiting.is_some_and(|t| now.since(t) >= LEADER_SILENT) {
+        if self.link.attached && self.link.awaiting.is_some_and(|t| now.since(t) >= LEADER_TIMEOUT) {
             mark!("client.leader-silent");
-            self.link.give_up_leader();
+            self.link.try_next_server();
         }
         if !self.link.attached {
-            if self.link.attach_sent == Nanos::ZERO || now.since(self.link.attach_sent) >= ATTACH_AGAIN {
+            if self.link.attach_sent == Nanos::ZERO || now.since(self.link.attach_sent) >= ATTACH_RETRY_INTERVAL {
                 if self.link.attach_tries >= 2 {
-                    self.link.give_up_leader();
+                    self.link.try_next_server();
                 }
                 self.link.hops = 0;
                 self.attach(fx);
@@ -293,18 +293,18 @@ impl Client {
             return;
         }
         if now >= self.link.renew_due {
-            self.link.renew_due = now + RENEW;
+            self.link.renew_due = now + RENEW_INTERVAL;
             self.link.renew_sent = now;
-            let ends = self.some_ends();
+            let ends = self.next_ends_batch();
             let (session, incarnation) = (self.link.session, self.cfg.incarnation);
             let load = self.meter.load(now);
             if load.p99 != [0; 2] {
-                self.link.renew_due = now + RENEW_BUSY;
+                self.link.renew_due = now + BUSY_RENEW_INTERVAL;
             }
-            self.tell_leader(ToMds::Renew { session, incarnation, ends, load, stamp: now.0 }, fx);
+            self.send_to_leader(ToMds::Renew { session, incarnation, ends, load, stamp: now.0 }, fx);
         }
         for i in 0..SLOTS {
-            if self.link.slots[i].call.as_ref().is_some_and(|(_, sent)| now.since(*sent) >= CALL_AGAIN) {
+            if self.link.slots[i].call.as_ref().is_some_and(|(_, sent)| now.since(*sent) >= CALL_RETRY_INTERVAL) {
                 self.repeat_slot(i, fx);
             }
         }
@@ -314,46 +314,48 @@ impl Client {
     pub(crate) fn pump_detach(&mut self, fx: &mut Effects) {
         if let Some(ticket) = self.link.detaching
             && self.link.attached
-            && self
-                .files
-                .values()
-                .all(|f| f.lease.is_none() && f.asking.is_none() && f.owed.is_none() && f.parts.is_empty())
+            && self.files.values().all(|f| {
+                f.lease.is_none()
+                    && f.requested_lease.is_none()
+                    && f.unreported_end.is_none()
+                    && f.proxy_requests.is_empty()
+            })
             && self.link.queue.is_empty()
             && self.link.slots.iter().all(|s| s.call.is_none())
         {
             let (session, incarnation) = (self.link.session, self.cfg.incarnation);
-            self.tell_leader(ToMds::Detach { session, incarnation }, fx);
-            self.link.over = true;
+            self.send_to_leader(ToMds::Detach { session, incarnation }, fx);
+            self.link.detached = true;
             self.link.detaching = None;
             self.op_part_done(ticket, None);
         }
     }
 
     /// Cleanly ends the session of an idle write proxy.
-    pub(crate) fn fall_asleep(&mut self, fx: &mut Effects) {
+    pub(crate) fn detach_idle_proxy(&mut self, fx: &mut Effects) {
         if self.link.attached {
             let (session, incarnation) = (self.link.session, self.cfg.incarnation);
-            self.tell_leader(ToMds::Detach { session, incarnation }, fx);
+            self.send_to_leader(ToMds::Detach { session, incarnation }, fx);
             self.end_session();
         }
     }
     pub(crate) fn mds_reset(&mut self, m: MdsId) {
         if self.link.leader() == NodeId::Mds(m) {
-            self.link.give_up_leader();
+            self.link.try_next_server();
             // Reconnect soon, but not in a tight loop while all servers are down.
-            self.link.attach_sent = Nanos(self.now.0.saturating_sub(ATTACH_AGAIN.0 - 20_000_000));
+            self.link.attach_sent = Nanos(self.now.0.saturating_sub(ATTACH_RETRY_INTERVAL.0 - 20_000_000));
             self.wake = self.wake.min(self.now + Nanos::from_millis(20));
         }
     }
 
     /// Updates server addresses and replaces the list of metadata servers.
-    fn addresses(&mut self, servers: Vec<(NodeId, String)>, fx: &mut Effects) {
+    fn update_addresses(&mut self, servers: Vec<(NodeId, String)>, fx: &mut Effects) {
         let named = |n: &(NodeId, String)| if let NodeId::Mds(m) = n.0 { Some((m, n.1.clone())) } else { None };
         let known: Vec<(MdsId, String)> = servers.iter().filter_map(named).collect();
         let mds: Vec<MdsId> = known.iter().map(|k| k.0).collect();
         if !mds.is_empty() && known != self.link.known {
             self.link.known = known;
-            self.link.news = true;
+            self.link.mds_changed = true;
         }
         if !mds.is_empty() && mds != self.link.mds {
             let now = self.link.mds[self.link.current % self.link.mds.len()];
@@ -361,7 +363,7 @@ impl Client {
             self.link.mds = mds;
             match leads {
                 Some(i) => self.link.current = i,
-                None => self.link.give_up_leader(),
+                None => self.link.try_next_server(),
             }
         }
         fx.address.extend(servers);
@@ -379,11 +381,11 @@ impl Client {
     /// Returns all metadata servers with their client addresses, once after each change. The caller should persist them
     /// for the next start.
     pub fn new_metadata_servers(&mut self) -> Option<Vec<(MdsId, String)>> {
-        std::mem::take(&mut self.link.news).then(|| self.link.known.clone())
+        std::mem::take(&mut self.link.mds_changed).then(|| self.link.known.clone())
     }
 
     /// Adds the metadata servers listed by a non-leader. Its list may be stale, so none are removed.
-    fn further_servers(&mut self, mds: Vec<(MdsId, String)>, fx: &mut Effects) {
+    fn add_metadata_servers(&mut self, mds: Vec<(MdsId, String)>, fx: &mut Effects) {
         for (m, addr) in mds {
             if !self.link.mds.contains(&m) {
                 self.link.mds.push(m);
@@ -392,13 +394,13 @@ impl Client {
         }
     }
 
-    pub(crate) fn mds_says(&mut self, from: MdsId, m: FromMds, fx: &mut Effects) {
+    pub(crate) fn on_mds_message(&mut self, from: MdsId, m: FromMds, fx: &mut Effects) {
         let leader = self.link.leader() == NodeId::Mds(from);
         if leader {
             self.link.awaiting = None;
         }
         match m {
-            FromMds::AttachOk { session, term, settled, gone, servers, stamp } => {
+            FromMds::AttachOk { session, term, settled, revoked: gone, servers, stamp } => {
                 if term < self.link.term || !leader || (self.link.attached && term == self.link.term) {
                     return;
                 }
@@ -414,14 +416,14 @@ impl Client {
                 self.link.session = session;
                 self.link.term = term;
                 self.link.settled = self.link.settled.max(settled);
-                self.link.session_until = self.link.session_until.max(Nanos(stamp) + SESSION);
-                self.link.renew_due = self.now + RENEW;
+                self.link.session_until = self.link.session_until.max(Nanos(stamp) + SESSION_DURATION);
+                self.link.renew_due = self.now + RENEW_INTERVAL;
                 if !self.link.leader_reclaims() {
                     self.files.values_mut().for_each(|f| f.reclaimable = false);
                 }
-                self.addresses(servers, fx);
+                self.update_addresses(servers, fx);
                 for h in gone {
-                    self.gone(h.ino, h.epoch, fx);
+                    self.on_revoked(h.ino, h.epoch, fx);
                 }
                 for i in 0..SLOTS {
                     if self.link.slots[i].call.is_some() {
@@ -435,20 +437,20 @@ impl Client {
                 if term == self.link.term && self.link.attached {
                     self.settings = settings;
                     self.link.settled = self.link.settled.max(settled);
-                    self.link.session_until = self.link.session_until.max(Nanos(stamp) + SESSION);
-                    self.addresses(servers, fx);
+                    self.link.session_until = self.link.session_until.max(Nanos(stamp) + SESSION_DURATION);
+                    self.update_addresses(servers, fx);
                     self.renew_old_leases();
                     self.tick_reads(fx);
                 }
             }
             FromMds::SessionGone { session, term } => {
-                if session == self.link.session && !self.outdated(term) {
+                if session == self.link.session && !self.is_stale_term(term) {
                     mark!("client.session-over");
                     self.end_session();
                 }
             }
             FromMds::NotLeader { leader: hint, mds } => {
-                self.further_servers(mds, fx);
+                self.add_metadata_servers(mds, fx);
                 if leader {
                     self.link.attached = false;
                     self.link.attach_tries = 0;
@@ -466,47 +468,47 @@ impl Client {
                     }
                 }
             }
-            FromMds::MetaOk { session, slot, seq, outcome, grant, kept } => {
+            FromMds::MetaOk { session, slot, seq, outcome, grant, cacheable: kept } => {
                 if session == self.link.session {
                     self.call_done(usize::from(slot), seq, outcome, grant, kept, fx);
                 }
             }
-            FromMds::Shared { ino, share, steward: proxy, addr, attr, layout, chunks } => {
-                self.shared(ino, share, proxy, addr, &attr, layout, chunks, fx);
+            FromMds::Shared { ino, share, proxy, addr, attr, layout, newest_chunk: chunks } => {
+                self.on_proxy_assigned(ino, share, proxy, addr, &attr, layout, chunks, fx);
             }
-            FromMds::Tell { ino, epoch, number } => self.tell_end(ino, epoch, number, fx),
-            FromMds::Locked { number } => self.locked(number),
-            FromMds::Forget { term, number, inos } => self.forget(term, number, inos, fx),
-            FromMds::Grant(g) => self.granted(g, fx),
-            FromMds::Mapped { ino, epoch, id, chunks } => self.mapped(ino, epoch, id, chunks),
-            FromMds::Recall { ino, epoch, .. } => self.recall(ino, epoch, fx),
-            FromMds::ReturnOk { ino, epoch } => self.returned(ino, epoch),
-            FromMds::Gone { ino, epoch } => self.gone(ino, epoch, fx),
-            FromMds::Record { ino, epoch, chunk, view } => self.record(ino, epoch, chunk, view, fx),
+            FromMds::QueryFileEnd { ino, epoch, number } => self.report_file_end(ino, epoch, number, fx),
+            FromMds::Locked { number } => self.on_lock_granted(number),
+            FromMds::InvalidateAttrs { term, number, inos } => self.on_invalidate(term, number, inos, fx),
+            FromMds::Grant(g) => self.on_grant(g, fx),
+            FromMds::Mapped { ino, epoch, id, chunks } => self.on_mapped(ino, epoch, id, chunks),
+            FromMds::Recall { ino, epoch, .. } => self.on_recall(ino, epoch, fx),
+            FromMds::ReturnOk { ino, epoch } => self.on_returned(ino, epoch),
+            FromMds::Revoke { ino, epoch } => self.on_revoked(ino, epoch, fx),
+            FromMds::ViewUpdate { ino, epoch, chunk, view } => self.on_view_committed(ino, epoch, chunk, view, fx),
             FromMds::Down { cs } => self.server_reset(cs, true, fx),
-            FromMds::Nameless { ino } => self.nameless(ino),
-            FromMds::Scrubbing { id, run } => {
+            FromMds::Orphaned { ino } => self.on_orphan_retained(ino),
+            FromMds::ScrubStarted { id, run } => {
                 if self.link.scrubs.remove(&id).is_some() {
-                    self.answer(id, Ok(ClientAnswer::Scrubbing(run)));
+                    self.complete_op(id, Ok(ClientAnswer::Scrubbing(run)));
                 }
             }
-            FromMds::Status { id, report } => self.cluster_told(id, report.current, ClientAnswer::Status(report)),
-            FromMds::Events { id, current, events } => self.cluster_told(id, current, ClientAnswer::Events(events)),
+            FromMds::Status { id, report } => self.on_cluster_reply(id, report.current, ClientAnswer::Status(report)),
+            FromMds::Events { id, current, events } => self.on_cluster_reply(id, current, ClientAnswer::Events(events)),
         }
     }
 
     /// Sends a cluster query to all metadata servers.
-    pub(crate) fn ask_cluster(&mut self, ticket: u64, what: ToMds, fx: &mut Effects) {
-        self.link.asked.insert(ticket, Asked { what, since: self.now, sent: Nanos::ZERO });
+    pub(crate) fn query_cluster(&mut self, ticket: u64, what: ToMds, fx: &mut Effects) {
+        self.link.queries.insert(ticket, ClusterQuery { what, since: self.now, sent: Nanos::ZERO });
         self.wake = Nanos::ZERO;
         self.tick_session(fx);
     }
     /// Handles a reply to a cluster query. A non-leader's reply is used only if the leader's does not arrive.
-    fn cluster_told(&mut self, ticket: u64, current: bool, answer: ClientAnswer) {
-        let Some(a) = self.link.asked.get(&ticket) else { return };
-        if current || (!self.link.attached && self.now.since(a.since) >= NO_LEADER) {
-            self.link.asked.remove(&ticket);
-            self.answer(ticket, Ok(answer));
+    fn on_cluster_reply(&mut self, ticket: u64, current: bool, answer: ClientAnswer) {
+        let Some(a) = self.link.queries.get(&ticket) else { return };
+        if current || (!self.link.attached && self.now.since(a.since) >= STALE_REPLY_DELAY) {
+            self.link.queries.remove(&ticket);
+            self.complete_op(ticket, Ok(answer));
         }
     }
 
@@ -516,7 +518,7 @@ impl Client {
         seq: u32,
         mut outcome: Result<MetaOutcome, MetaError>,
         grant: Option<wire::meta::Grant>,
-        kept: Option<wire::meta::Kept>,
+        kept: Option<wire::meta::AttrCacheGrant>,
         fx: &mut Effects,
     ) {
         let Some(s) = self.link.slots.get_mut(slot) else { return };
@@ -527,11 +529,11 @@ impl Client {
         let asked = s.first_sent;
         let written = std::mem::take(&mut s.written);
         // Only a reply confirmed by a majority proves that there is no other leader.
-        if (kept.is_some() || call.whom == For::Contact) && outcome.is_ok() {
-            self.heard_of(asked);
+        if (kept.is_some() || call.purpose == CallPurpose::Contact) && outcome.is_ok() {
+            self.note_contact(asked);
         }
         if let Some(kept) = kept {
-            self.may_keep(kept, asked, wire::names::told(&call.op, &outcome));
+            self.allow_caching(kept, asked, wire::names::cacheable_inodes(&call.op, &outcome));
         }
         // The reply to a repeated call may be older than the lease that comes with it.
         let attrs_current = match (&grant, &outcome) {
@@ -539,28 +541,28 @@ impl Client {
             _ => false,
         };
         if let Some(g) = grant {
-            self.granted(g, fx);
+            self.on_grant(g, fx);
         }
-        self.touched(&call.op, &outcome);
+        self.adopt_touched_mtime(&call.op, &outcome);
         // Only replies to the application are corrected. Internal calls, such as a truncation, handle their own
         // replies.
         if let Ok(MetaOutcome::Attr { attr, .. } | MetaOutcome::Info { attr, .. }) = &mut outcome
-            && matches!(call.whom, For::Program(_))
+            && matches!(call.purpose, CallPurpose::Application(_))
             && self.cfg.rules.own_ends_known
-            && !self.as_written_here(attr)
+            && !self.apply_local_attrs(attr)
             && written.contains(&attr.ino)
         {
             mark!("client.answer-behind-own-writes");
             let op = if call.op.is_write() { MetaOp::Getattr { ino: attr.ino } } else { call.op };
-            return self.link.queue.push_front(Call { whom: call.whom, op, want: LeaseKind::None });
+            return self.link.queue.push_front(Call { purpose: call.purpose, op, want: LeaseKind::None });
         }
-        self.group_answered(call.whom, &call.op, outcome, attrs_current);
+        self.on_call_reply(call.purpose, &call.op, outcome, attrs_current);
     }
 
     /// Overrides `attr` with the local size if this client has the write lease, as only the writer knows the size until
     /// the leader confirms the return. Returns false if it has no such lease.
-    fn as_written_here(&self, attr: &mut Attr) -> bool {
-        let view = self.files.get(&attr.ino).filter(|f| f.writes()).and_then(File::view);
+    fn apply_local_attrs(&self, attr: &mut Attr) -> bool {
+        let view = self.files.get(&attr.ino).filter(|f| f.has_write_lease()).and_then(File::view);
         view.inspect(|v| v.correct(attr)).is_some()
     }
 
@@ -572,8 +574,8 @@ impl Client {
         self.link.attach_tries = 0;
         self.link.settled = LeaseEpoch::NONE;
         self.link.fence_seen = LeaseEpoch::NONE;
-        self.promises.clear();
-        self.keep_nothing();
+        self.read_leases.clear();
+        self.clear_attr_cache();
         self.session_lost();
         let mut unknown = vec![];
         let mut again = vec![];
@@ -585,13 +587,13 @@ impl Client {
             }
         }
         for c in unknown {
-            self.group_answered(c.whom, &c.op, Err(MetaError::SessionGone), false);
+            self.on_call_reply(c.purpose, &c.op, Err(MetaError::SessionGone), false);
         }
         for c in again {
-            match c.whom {
-                For::Program(_) => self.link.queue.push_front(c),
-                For::Space => self.space_asked = Nanos::ZERO,
-                For::Contact => self.contact_answered(),
+            match c.purpose {
+                CallPurpose::Application(_) => self.link.queue.push_front(c),
+                CallPurpose::Space => self.space_requested_at = Nanos::ZERO,
+                CallPurpose::Contact => self.end_contact_probe(),
                 _ => {}
             }
         }

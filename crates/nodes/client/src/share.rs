@@ -2,7 +2,7 @@
 //! the file's write proxy. If the proxy fails, unanswered operations are retried with the same id, either at the next
 //! proxy or under the client's own lease, unless the replicas show that they were applied.
 
-use crate::change::{Change, Waiting};
+use crate::change::{Change, QueuedChange};
 use crate::file::File;
 use crate::op::{Op, OpKind};
 use crate::{Client, ClientAnswer, ClientError};
@@ -12,21 +12,21 @@ use marks::mark;
 use std::collections::VecDeque;
 use types::{BLOCK, ChunkId, Incarnation, InodeId, Layout, LeaseEpoch, Nanos, NodeId, OpId};
 use wire::names::{Attr, MetaError};
-use wire::share::{Begun, Placed, ShareCtl, ShareError, ShareMsg, ShareOp, ShareSaid};
+use wire::share::{FirstAttempt, RecordLocation, ShareCtl, ShareError, ShareMsg, ShareOp, ShareReply};
 use wire::{LeaseKind, Msg};
 
 /// Maximum number of operations that a shared writer has in flight at write proxies, over all files.
 const SLOTS: usize = 32;
 /// An unanswered request is resent after this time.
-const AGAIN: Nanos = Nanos::from_millis(500);
+const RESEND_INTERVAL: Nanos = Nanos::from_millis(500);
 /// A proxy that does not reply for this long is abandoned, and the leader revokes its lease.
-const SILENT: Nanos = Nanos::from_secs(2);
+const PROXY_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// Maximum length of a compare-and-write. The expected and new data must fit into one message.
 const COMPARE_MAX: u32 = 256 << 10;
 /// Delay before retrying a share whose proxy refused operations, for example because it is returning the file.
-const PAUSE: Nanos = Nanos::from_millis(10);
+const REFUSED_RETRY_DELAY: Nanos = Nanos::from_millis(10);
 /// A file is flushed once it has this many unflushed records of earlier leases, so that they can be dropped.
-const BEFORE_MAX: usize = 64;
+const OLD_UNFLUSHED_MAX: usize = 64;
 /// Maximum length of a read through a proxy.
 const READ_MAX: u32 = 1 << 20;
 
@@ -34,39 +34,39 @@ const READ_MAX: u32 = 1 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shared {
     pub epoch: LeaseEpoch,
-    pub steward: Incarnation,
-    pub begun: Begun,
+    pub proxy: Incarnation,
+    pub begun: FirstAttempt,
     /// When the proxy last replied or was assigned.
-    pub heard: Nanos,
+    pub last_reply: Nanos,
     /// No request is sent before this time.
-    pub from: Nanos,
+    pub not_before: Nanos,
     /// The proxy has refused a request. The share ends once the remaining requests are answered.
     pub over: bool,
 }
 
 /// An unanswered request to a write proxy.
 #[derive(Clone, Debug)]
-pub(crate) struct Part {
+pub(crate) struct ProxyRequest {
     ticket: u64,
     op: OpId,
     what: ShareOp,
     data: Bytes,
     since: Nanos,
-    begun: Begun,
+    begun: FirstAttempt,
     /// When it was last sent, or zero if it has not been sent.
     sent: Nanos,
     /// An earlier proxy may already have applied it.
-    open: bool,
+    maybe_applied: bool,
     attempt: u32,
 }
 
 /// The identity and history of a change that was previously handed to a write proxy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Tried {
+pub(crate) struct PriorAttempt {
     pub op: OpId,
     /// A lower bound on the file size at that time.
     pub after: u64,
-    pub begun: Begun,
+    pub begun: FirstAttempt,
     /// The change is one part of an operation and is already counted in `Op::left`.
     pub part: bool,
     /// It has been sent at least once.
@@ -89,22 +89,23 @@ impl Client {
         self.share_max().min(COMPARE_MAX)
     }
     /// Chooses the kind of lease to request. `Shared` lets the leader choose between a lease and a write proxy.
-    pub(crate) fn way(&self, ino: InodeId, wants: LeaseKind) -> LeaseKind {
+    pub(crate) fn lease_kind_to_request(&self, ino: InodeId, wants: LeaseKind) -> LeaseKind {
         let Some(f) = self.files.get(&ino) else { return wants };
-        if f.greedy && wants == LeaseKind::Read {
+        if f.reads_need_write_lease && wants == LeaseKind::Read {
             return LeaseKind::Write;
         }
-        if f.alone && wants == LeaseKind::Read && self.cfg.shares {
+        if f.needs_own_lease && wants == LeaseKind::Read && self.cfg.shares {
             return LeaseKind::Write; // A read lease is not granted while a proxy holds the file.
         }
-        let shares = self.cfg.shares && !f.alone && wants == LeaseKind::Write && !f.dirty() && f.pieces.is_empty();
-        let short = |w: &Waiting| matches!(&w.change, Change::Write { .. } | Change::CompareWrite { .. });
-        if shares && f.limbo.is_empty() && f.waiting.iter().all(short) { LeaseKind::Shared } else { wants }
+        let shares =
+            self.cfg.shares && !f.needs_own_lease && wants == LeaseKind::Write && !f.is_dirty() && f.pieces.is_empty();
+        let short = |w: &QueuedChange| matches!(&w.change, Change::Write { .. } | Change::CompareWrite { .. });
+        if shares && f.in_doubt.is_empty() && f.changes.iter().all(short) { LeaseKind::Shared } else { wants }
     }
 
     /// Handles the leader's assignment of a write proxy for the file.
     #[allow(clippy::too_many_arguments)]
-    pub(crate) fn shared(
+    pub(crate) fn on_proxy_assigned(
         &mut self,
         ino: InodeId,
         share: LeaseEpoch,
@@ -116,14 +117,14 @@ impl Client {
         fx: &mut Effects,
     ) {
         if self.cfg.steward {
-            return self.not_steward(ino);
+            return self.on_proxy_unassigned(ino);
         }
         let now = self.now;
-        if !share.is_some() || self.outdated(share.term()) || !self.cfg.shares {
+        if !share.is_some() || self.is_stale_term(share.term()) || !self.cfg.shares {
             return;
         }
         let f = self.file(ino);
-        f.asking = None;
+        f.requested_lease = None;
         self.dirty.insert(ino);
         let f = self.file(ino);
         if let Some(l) = &f.lease {
@@ -137,12 +138,12 @@ impl Client {
         if !addr.is_empty() {
             fx.address.push((NodeId::Client(proxy), addr));
         }
-        self.give_up_steward(ino, false);
+        self.abandon_proxy(ino, false);
         let f = self.file(ino);
         f.layout = layout;
-        let begun = Begun { truncate_gen: attr.truncate_gen, chunks };
-        let from = if f.refused == share { now + PAUSE } else { now };
-        f.shared = Some(Shared { epoch: share, steward: proxy, begun, heard: from, from, over: false });
+        let begun = FirstAttempt { truncate_gen: attr.truncate_gen, newest_chunk: chunks };
+        let from = if f.refused == share { now + REFUSED_RETRY_DELAY } else { now };
+        f.shared = Some(Shared { epoch: share, proxy, begun, last_reply: from, not_before: from, over: false });
         f.known_end = attr.size;
         self.unplan_reads(ino);
         mark!("client.shares");
@@ -150,29 +151,29 @@ impl Client {
 
     /// Forwards the queued operations of a shared file to its write proxy.
     pub(crate) fn forward(&mut self, ino: InodeId, fx: &mut Effects) {
-        let from = self.files.get(&ino).and_then(|f| f.shared).map_or(Nanos::ZERO, |s| s.from);
+        let from = self.files.get(&ino).and_then(|f| f.shared).map_or(Nanos::ZERO, |s| s.not_before);
         if self.now < from {
             self.wake = self.wake.min(from);
             return;
         }
         if self.files.get(&ino).and_then(|f| f.shared).is_some_and(|s| s.over) {
-            if self.files.get(&ino).is_some_and(|f| f.parts.is_empty()) {
-                self.give_up_steward(ino, false);
+            if self.files.get(&ino).is_some_and(|f| f.proxy_requests.is_empty()) {
+                self.abandon_proxy(ino, false);
             }
-            return self.send_parts(ino, fx);
+            return self.send_proxy_requests(ino, fx);
         }
-        while self.take_change_to_share(ino) {}
-        while self.take_read_to_share(ino) {}
-        self.take_flush_to_share(ino);
-        self.send_parts(ino, fx);
+        while self.proxy_next_change(ino) {}
+        while self.proxy_next_read(ino) {}
+        self.proxy_flush(ino);
+        self.send_proxy_requests(ino, fx);
         let Some(f) = self.files.get(&ino) else { return };
-        let waits = f.waits_for() != LeaseKind::None;
-        if f.parts.is_empty() && waits && self.slots_free() > 0 {
+        let waits = f.lease_for_pending_ops() != LeaseKind::None;
+        if f.proxy_requests.is_empty() && waits && self.slots_free() > 0 {
             // The remaining operations cannot be proxied and need a lease.
-            self.give_up_steward(ino, true);
+            self.abandon_proxy(ino, true);
             self.dirty.insert(ino);
-        } else if f.parts.is_empty() && f.closing && !waits {
-            self.give_up_steward(ino, false);
+        } else if f.proxy_requests.is_empty() && f.closing && !waits {
+            self.abandon_proxy(ino, false);
             self.dirty.insert(ino);
         }
     }
@@ -180,7 +181,7 @@ impl Client {
         let busy = self.share_slots.0.iter().filter(|(_, t)| self.ops.contains_key(t)).count();
         SLOTS - busy.min(SLOTS)
     }
-    fn slot(&mut self, ticket: u64) -> OpId {
+    fn allocate_slot(&mut self, ticket: u64) -> OpId {
         let session = self.link.session;
         let free = self.share_slots.0.iter().position(|(_, t)| !self.ops.contains_key(t));
         let i = free.unwrap_or_else(|| {
@@ -198,11 +199,11 @@ impl Client {
         }
     }
 
-    fn take_change_to_share(&mut self, ino: InodeId) -> bool {
+    fn proxy_next_change(&mut self, ino: InodeId) -> bool {
         let (max_len, free) = (self.share_max(), self.slots_free());
         let Some(f) = self.files.get(&ino) else { return false };
-        let Some(w) = f.waiting.front() else { return false };
-        let (ticket, since, tried) = (w.ticket, w.since, w.tried);
+        let Some(w) = f.changes.front() else { return false };
+        let (ticket, since, tried) = (w.ticket, w.since, w.attempt);
         let log2 = f.layout.chunk_log2;
         let parts = match &w.change {
             Change::Write { at: None, data, .. } if data.len() > max_len as usize || data.is_empty() => return false,
@@ -210,8 +211,10 @@ impl Client {
                 let after = tried.map_or(f.known_end, |t| t.after);
                 vec![(ShareOp::Append { after }, data.clone())]
             }
-            Change::Write { at: Some(at), data, .. } => pieces(*at, data.clone(), log2, max_len),
-            Change::CompareWrite { offset, data, .. } if pieces(*offset, data.clone(), log2, max_len).len() != 1 => {
+            Change::Write { at: Some(at), data, .. } => split_for_proxy(*at, data.clone(), log2, max_len),
+            Change::CompareWrite { offset, data, .. }
+                if split_for_proxy(*offset, data.clone(), log2, max_len).len() != 1 =>
+            {
                 return false;
             }
             Change::CompareWrite { offset, expected, data } => {
@@ -224,7 +227,7 @@ impl Client {
             return false;
         }
         if let Some(f) = self.files.get_mut(&ino) {
-            f.waiting.pop_front();
+            f.changes.pop_front();
         }
         let counted = usize::from(tried.is_some_and(|t| t.part));
         if let Some(op) = self.ops.get_mut(&ticket) {
@@ -232,14 +235,24 @@ impl Client {
         }
         let now = self.begun(ino);
         for (what, data) in parts {
-            let op = tried.map_or_else(|| self.slot(ticket), |t| t.op);
+            let op = tried.map_or_else(|| self.allocate_slot(ticket), |t| t.op);
             let begun = tried.filter(|t| t.sent).map_or(now, |t| t.begun);
             let (open, attempt) = tried.map_or((false, 0), |t| (t.sent, t.attempt));
-            self.file(ino).parts.push(Part { ticket, op, what, data, since, begun, sent: Nanos::ZERO, open, attempt });
+            self.file(ino).proxy_requests.push(ProxyRequest {
+                ticket,
+                op,
+                what,
+                data,
+                since,
+                begun,
+                sent: Nanos::ZERO,
+                maybe_applied: open,
+                attempt,
+            });
         }
         true
     }
-    fn take_read_to_share(&mut self, ino: InodeId) -> bool {
+    fn proxy_next_read(&mut self, ino: InodeId) -> bool {
         if self.slots_free() == 0 {
             return false;
         }
@@ -254,10 +267,10 @@ impl Client {
             return false;
         }
         self.file(ino).waiting_reads.pop_front();
-        let op = self.slot(ticket);
+        let op = self.allocate_slot(ticket);
         let what = ShareOp::Read { offset, length: wanted };
         let (data, begun) = (Bytes::new(), self.begun(ino));
-        self.file(ino).parts.push(Part {
+        self.file(ino).proxy_requests.push(ProxyRequest {
             ticket,
             op,
             what,
@@ -265,18 +278,18 @@ impl Client {
             since,
             begun,
             sent: Nanos::ZERO,
-            open: false,
+            maybe_applied: false,
             attempt: 0,
         });
         true
     }
-    fn take_flush_to_share(&mut self, ino: InodeId) {
+    fn proxy_flush(&mut self, ino: InodeId) {
         let Some(f) = self.files.get(&ino) else { return };
-        let in_flight = f.parts.iter().any(|p| matches!(p.what, ShareOp::Flush { .. }));
-        if !f.flush_wants || in_flight || self.slots_free() == 0 {
+        let in_flight = f.proxy_requests.iter().any(|p| matches!(p.what, ShareOp::Flush { .. }));
+        if !f.flush_needs_lease || in_flight || self.slots_free() == 0 {
             return;
         }
-        let place = |(c, u): (&types::ChunkId, &(LeaseEpoch, types::Seq))| Placed {
+        let place = |(c, u): (&types::ChunkId, &(LeaseEpoch, types::Seq))| RecordLocation {
             chunk: *c,
             index: f.indices.get(c).copied().unwrap_or(0),
             epoch: u.0,
@@ -284,11 +297,11 @@ impl Client {
         };
         let records = f.unflushed_before.iter().copied().chain(f.unflushed.iter().map(place)).collect();
         let what = ShareOp::Flush { records };
-        let ticket = self.own_ticket();
+        let ticket = self.internal_ticket();
         self.ops.insert(ticket, Op::new(1, OpKind::Call, self.now));
-        let op = self.slot(ticket);
+        let op = self.allocate_slot(ticket);
         let (data, since, begun) = (Bytes::new(), self.now, self.begun(ino));
-        self.file(ino).parts.push(Part {
+        self.file(ino).proxy_requests.push(ProxyRequest {
             ticket,
             op,
             what,
@@ -296,72 +309,72 @@ impl Client {
             since,
             begun,
             sent: Nanos::ZERO,
-            open: false,
+            maybe_applied: false,
             attempt: 0,
         });
     }
-    fn begun(&self, ino: InodeId) -> Begun {
-        self.files.get(&ino).and_then(|f| f.shared).map_or(Begun::default(), |s| s.begun)
+    fn begun(&self, ino: InodeId) -> FirstAttempt {
+        self.files.get(&ino).and_then(|f| f.shared).map_or(FirstAttempt::default(), |s| s.begun)
     }
     /// Sends new requests and resends unanswered ones.
-    fn send_parts(&mut self, ino: InodeId, fx: &mut Effects) {
+    fn send_proxy_requests(&mut self, ino: InodeId, fx: &mut Effects) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(s) = f.shared else { return };
-        for p in f.parts.iter_mut().filter(|p| p.sent == Nanos::ZERO || now.since(p.sent) >= AGAIN) {
+        for p in f.proxy_requests.iter_mut().filter(|p| p.sent == Nanos::ZERO || now.since(p.sent) >= RESEND_INTERVAL) {
             p.sent = now;
-            let ctl = ShareCtl::Ask(p.what.clone());
-            let m = ShareMsg::bare(ino, s.epoch, p.op, s.begun.truncate_gen, ctl).with(p.data.clone());
-            let m = ShareMsg { begun: p.begun, attempt: p.attempt, ..m };
-            fx.send.push((NodeId::Client(s.steward), Msg::Share(m)));
+            let ctl = ShareCtl::Request(p.what.clone());
+            let m = ShareMsg::new(ino, s.epoch, p.op, s.begun.truncate_gen, ctl).with_payload(p.data.clone());
+            let m = ShareMsg { first_attempt: p.begun, attempt: p.attempt, ..m };
+            fx.send.push((NodeId::Client(s.proxy), Msg::Share(m)));
         }
         self.wake = self.wake.min(now + Nanos::from_millis(20));
     }
 
     /// Handles a write proxy's reply.
-    pub(crate) fn steward_said(&mut self, from: Incarnation, m: ShareMsg, reply: ShareSaid) {
+    pub(crate) fn on_proxy_reply(&mut self, from: Incarnation, m: ShareMsg, reply: ShareReply) {
         let now = self.now;
         let Some(f) = self.files.get_mut(&m.ino) else { return };
-        let Some(s) = f.shared.as_mut().filter(|s| (s.epoch, s.steward) == (m.share, from)) else { return };
-        let Some(i) = f.parts.iter().position(|p| (p.op, p.attempt) == (m.op, m.attempt)) else { return };
-        s.heard = now;
+        let Some(s) = f.shared.as_mut().filter(|s| (s.epoch, s.proxy) == (m.share, from)) else { return };
+        let Some(i) = f.proxy_requests.iter().position(|p| (p.op, p.attempt) == (m.op, m.attempt)) else { return };
+        s.last_reply = now;
         self.dirty.insert(m.ino);
         match reply {
-            ShareSaid::Over => {
+            ShareReply::Ended => {
                 f.refused = m.share;
-                return self.give_up_steward(m.ino, false);
+                return self.abandon_proxy(m.ino, false);
             }
-            ShareSaid::Alone => return self.give_up_steward(m.ino, true),
-            ShareSaid::Refused => {
+            ShareReply::NeedsLease => return self.abandon_proxy(m.ino, true),
+            ShareReply::Refused => {
                 mark!("client.share-refused");
                 s.over = true;
                 f.refused = m.share;
-                let part = f.parts.remove(i);
-                return self.put_back(m.ino, Part { sent: Nanos::ZERO, ..part });
+                let part = f.proxy_requests.remove(i);
+                return self.requeue_proxy_request(m.ino, ProxyRequest { sent: Nanos::ZERO, ..part });
             }
             _ if !m.is_intact() => return, // The request will be resent.
             _ => {}
         }
-        let part = f.parts.remove(i);
+        let part = f.proxy_requests.remove(i);
         self.free_slot(part.op);
         match (reply, part.what) {
             (
-                ShareSaid::Written { at, end, placed },
+                ShareReply::Written { at, end, location: placed },
                 ShareOp::Write { .. } | ShareOp::Append { .. } | ShareOp::CompareWrite { .. },
             ) => {
-                f_note(self.file(m.ino), end, placed);
+                note_proxied_write(self.file(m.ino), end, placed);
                 self.unsynced.insert(m.ino);
-                self.place(part.ticket, at);
+                self.set_append_offset(part.ticket, at);
                 self.op_part_done(part.ticket, None);
             }
-            (ShareSaid::Differs { at }, ShareOp::CompareWrite { .. }) => {
-                self.answer(part.ticket, Ok(ClientAnswer::Differs(at)));
+            (ShareReply::Mismatch { at }, ShareOp::CompareWrite { .. }) => {
+                self.complete_op(part.ticket, Ok(ClientAnswer::Differs(at)));
             }
-            (ShareSaid::Read, ShareOp::Read { length, .. }) if m.payload.len() <= length as usize => {
+            (ShareReply::Read, ShareOp::Read { length, .. }) if m.payload.len() <= length as usize => {
                 self.stats.reads += 1;
-                self.answer(part.ticket, Ok(ClientAnswer::Data(m.payload)));
+                self.complete_op(part.ticket, Ok(ClientAnswer::Data(m.payload)));
             }
-            (ShareSaid::Flushed, ShareOp::Flush { records }) => {
+            (ShareReply::Flushed, ShareOp::Flush { records }) => {
                 self.ops.remove(&part.ticket);
                 let f = self.file(m.ino);
                 f.unflushed_before.retain(|p| !records.contains(p));
@@ -370,19 +383,19 @@ impl Client {
                         f.unflushed.remove(&r.chunk);
                     }
                 }
-                f.flush_wants = false;
+                f.flush_needs_lease = false;
             }
-            (ShareSaid::Failed(_), ShareOp::Flush { records }) => {
+            (ShareReply::Failed(_), ShareOp::Flush { records }) => {
                 self.ops.remove(&part.ticket);
-                mark!("client.loss-told-by-steward");
+                mark!("client.loss-reported-by-proxy");
                 let f = self.file(m.ino);
                 f.unflushed.retain(|c, _| records.iter().all(|r| r.chunk != *c));
                 f.unflushed_before.retain(|p| !records.contains(p));
                 f.failed = f.failed.or(Some(ClientError::WritesLost));
-                f.flush_wants = false;
+                f.flush_needs_lease = false;
             }
-            (ShareSaid::Failed(e), ShareOp::Read { .. }) => self.end_read(part.ticket, Some(share_error(e))),
-            (ShareSaid::Failed(e), _) => self.op_part_done(part.ticket, Some(share_error(e))),
+            (ShareReply::Failed(e), ShareOp::Read { .. }) => self.end_read(part.ticket, Some(share_error(e))),
+            (ShareReply::Failed(e), _) => self.op_part_done(part.ticket, Some(share_error(e))),
             // The reply does not match the request. Fail the operation instead of letting it hang.
             (_, ShareOp::Flush { .. }) => drop(self.ops.remove(&part.ticket)),
             (_, ShareOp::Read { .. }) => self.end_read(part.ticket, Some(ClientError::LeaseLost)),
@@ -392,16 +405,16 @@ impl Client {
 
     /// Stops using the file's write proxy and requeues its unanswered requests. With `own_lease`, they are retried
     /// under this client's own lease.
-    pub(crate) fn give_up_steward(&mut self, ino: InodeId, own_lease: bool) {
+    pub(crate) fn abandon_proxy(&mut self, ino: InodeId, own_lease: bool) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.shared = None;
-        f.alone |= own_lease;
-        let parts = std::mem::take(&mut f.parts);
-        parts.into_iter().rev().for_each(|p| self.put_back(ino, p));
+        f.needs_own_lease |= own_lease;
+        let parts = std::mem::take(&mut f.proxy_requests);
+        parts.into_iter().rev().for_each(|p| self.requeue_proxy_request(ino, p));
         self.dirty.insert(ino);
     }
     /// Moves a proxy request back to the front of the file's queue.
-    fn put_back(&mut self, ino: InodeId, p: Part) {
+    fn requeue_proxy_request(&mut self, ino: InodeId, p: ProxyRequest) {
         let write = |at, data| Change::Write { at, data, buffered: false };
         let (change, after) = match p.what {
             ShareOp::Flush { .. } => return drop(self.ops.remove(&p.ticket)),
@@ -410,60 +423,64 @@ impl Client {
                 return self.file(ino).waiting_reads.push_front(p.ticket);
             }
             ShareOp::Write { offset } => (write(Some(offset), p.data), offset),
-            ShareOp::CompareWrite { offset } => (halves(offset, p.data), offset),
+            ShareOp::CompareWrite { offset } => (decode_compare_write(offset, p.data), offset),
             ShareOp::Append { after } => (write(None, p.data), after),
         };
-        let (sent, attempt) = (p.open || p.sent != Nanos::ZERO, p.attempt.wrapping_add(1));
-        let tried = Some(Tried { op: p.op, after, begun: p.begun, part: true, sent, attempt });
-        self.file(ino).waiting.push_front(Waiting { tried, ..Waiting::new(p.ticket, p.since, change) });
+        let (sent, attempt) = (p.maybe_applied || p.sent != Nanos::ZERO, p.attempt.wrapping_add(1));
+        let tried = Some(PriorAttempt { op: p.op, after, begun: p.begun, part: true, sent, attempt });
+        self.file(ino)
+            .changes
+            .push_front(QueuedChange { attempt: tried, ..QueuedChange::new(p.ticket, p.since, change) });
     }
     /// Abandons the file's write proxy if it has timed out.
     pub(crate) fn tick_share(&mut self, ino: InodeId) {
         let now = self.now;
         let silent = |f: &File| {
-            let oldest = f.parts.iter().filter(|p| p.sent != Nanos::ZERO).map(|p| p.since).min();
-            let waits = oldest.is_some_and(|t| now.since(t) >= SILENT);
-            waits && f.shared.is_some_and(|s| now.since(s.heard) >= SILENT)
+            let oldest = f.proxy_requests.iter().filter(|p| p.sent != Nanos::ZERO).map(|p| p.since).min();
+            let waits = oldest.is_some_and(|t| now.since(t) >= PROXY_TIMEOUT);
+            waits && f.shared.is_some_and(|s| now.since(s.last_reply) >= PROXY_TIMEOUT)
         };
         if self.files.get(&ino).is_some_and(silent) {
-            mark!("client.steward-silent");
-            self.give_up_steward(ino, true);
+            mark!("client.proxy-silent");
+            self.abandon_proxy(ino, true);
         }
     }
     /// Handles a broken connection to another client. If it is a write proxy, its requests are retried elsewhere.
-    pub(crate) fn steward_reset(&mut self, proxy: Incarnation) {
-        let through = |f: &File| f.shared.is_some_and(|s| s.steward == proxy);
+    pub(crate) fn on_proxy_reset(&mut self, proxy: Incarnation) {
+        let through = |f: &File| f.shared.is_some_and(|s| s.proxy == proxy);
         let files: Vec<InodeId> = self.files.iter().filter(|(_, f)| through(f)).map(|(ino, _)| *ino).collect();
         for ino in files {
-            mark!("client.steward-lost");
+            mark!("client.proxy-lost");
             // The proxy may be dead without the leader knowing. Requesting an exclusive lease makes the leader find
             // out.
-            self.give_up_steward(ino, true);
+            self.abandon_proxy(ino, true);
         }
     }
     /// Ends all shares after a leader change. A share is valid only under the leader that assigned it, and a proxy's
     /// lease must end before the locks of dead sessions are released.
     pub(crate) fn leave_shares(&mut self) {
         let files: Vec<InodeId> = self.files.iter().filter(|(_, f)| f.shared.is_some()).map(|(ino, _)| *ino).collect();
-        files.into_iter().for_each(|ino| self.give_up_steward(ino, false));
+        files.into_iter().for_each(|ino| self.abandon_proxy(ino, false));
     }
     /// Fails the requests sent to write proxies under a session that has ended, because their outcome is unknown.
-    pub(crate) fn parts_lost(&mut self, ino: InodeId) {
-        self.give_up_steward(ino, false);
+    pub(crate) fn fail_proxy_requests(&mut self, ino: InodeId) {
+        self.abandon_proxy(ino, false);
         let Some(f) = self.files.get_mut(&ino) else { return };
-        let lost: Vec<u64> =
-            take_out(&mut f.waiting, |w| w.tried.is_some_and(|t| t.sent)).into_iter().map(|w| w.ticket).collect();
+        let lost: Vec<u64> = extract_matching(&mut f.changes, |w| w.attempt.is_some_and(|t| t.sent))
+            .into_iter()
+            .map(|w| w.ticket)
+            .collect();
         for ticket in lost {
-            self.answer(ticket, Err(ClientError::SessionLost));
+            self.complete_op(ticket, Err(ClientError::SessionLost));
         }
     }
 }
 
-fn f_note(f: &mut File, end: u64, p: Placed) {
+fn note_proxied_write(f: &mut File, end: u64, p: RecordLocation) {
     f.known_end = f.known_end.max(end);
     if let Some((epoch, record)) = f.unflushed.get(&p.chunk).copied().filter(|u| u.0 < p.epoch) {
-        f.unflushed_before.push(Placed { epoch, record, ..p });
-        f.flush_wants |= f.unflushed_before.len() > BEFORE_MAX;
+        f.unflushed_before.push(RecordLocation { epoch, record, ..p });
+        f.flush_needs_lease |= f.unflushed_before.len() > OLD_UNFLUSHED_MAX;
     }
     f.note_unflushed(p);
 }
@@ -479,14 +496,14 @@ fn share_error(e: ShareError) -> ClientError {
 }
 
 /// Decodes a compare-and-write payload, which is the expected data followed by the new data.
-pub(crate) fn halves(offset: u64, both: Bytes) -> Change {
+pub(crate) fn decode_compare_write(offset: u64, both: Bytes) -> Change {
     let mut expected = both;
     let data = expected.split_off(expected.len() / 2);
     Change::CompareWrite { offset, expected, data }
 }
 
 /// Splits a write into requests that each lie within one chunk and have at most `max_len` bytes.
-fn pieces(mut at: u64, mut data: Bytes, chunk_log2: u8, max_len: u32) -> Vec<(ShareOp, Bytes)> {
+fn split_for_proxy(mut at: u64, mut data: Bytes, chunk_log2: u8, max_len: u32) -> Vec<(ShareOp, Bytes)> {
     let mut parts = vec![];
     while !data.is_empty() {
         let to_end = (1u64 << chunk_log2) - (at & ((1 << chunk_log2) - 1));
@@ -498,7 +515,10 @@ fn pieces(mut at: u64, mut data: Bytes, chunk_log2: u8, max_len: u32) -> Vec<(Sh
 }
 
 /// Removes and returns the entries that match the predicate, in order.
-fn take_out(queue: &mut VecDeque<Waiting>, mut fits: impl FnMut(&Waiting) -> bool) -> Vec<Waiting> {
+fn extract_matching(
+    queue: &mut VecDeque<QueuedChange>,
+    mut fits: impl FnMut(&QueuedChange) -> bool,
+) -> Vec<QueuedChange> {
     let mut out = vec![];
     for w in std::mem::take(queue) {
         if fits(&w) { out.push(w) } else { queue.push_back(w) }
@@ -512,7 +532,7 @@ mod tests {
 
     #[test]
     fn writes_are_split_at_chunk_boundaries_and_the_size_limit() {
-        let p = pieces((1 << 20) - 10, Bytes::from(vec![1; 100]), 20, 50);
+        let p = split_for_proxy((1 << 20) - 10, Bytes::from(vec![1; 100]), 20, 50);
         let of = |p: &(ShareOp, Bytes)| match p.0 {
             ShareOp::Write { offset } => (offset, p.1.len()),
             _ => (0, 0),

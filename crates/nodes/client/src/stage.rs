@@ -1,10 +1,10 @@
 //! Stages that must finish before a file's next change can start, chiefly zeroing the range left by a truncation and
 //! moving inline data to chunks. Both end with a flush, because another client may rely on the result next.
 
-use crate::calls::For;
-use crate::change::cut;
-use crate::op::{Op, OpKind, Own};
-use crate::small::Body;
+use crate::calls::CallPurpose;
+use crate::change::split_write;
+use crate::inline::Inline;
+use crate::op::{Op, OpKind, StageStep};
 use crate::{Client, ClientError};
 use bytes::Bytes;
 use types::{InodeId, LeaseEpoch};
@@ -22,7 +22,7 @@ pub(crate) enum Stage {
     /// The inline data is being loaded.
     Loading,
     /// The inline data is being moved to chunks.
-    Unbodying,
+    MovingToChunks,
 }
 
 impl Stage {
@@ -32,7 +32,7 @@ impl Stage {
 }
 
 impl Client {
-    fn begin(&mut self, ino: InodeId, stage: Stage) -> Option<LeaseEpoch> {
+    fn begin_stage(&mut self, ino: InodeId, stage: Stage) -> Option<LeaseEpoch> {
         let f = self.files.get_mut(&ino)?;
         let epoch = f.epoch()?;
         f.stage = stage;
@@ -42,9 +42,9 @@ impl Client {
     fn end_stage(&mut self, ino: InodeId, error: Option<ClientError>) {
         let Some(f) = self.files.get_mut(&ino) else { return };
         f.stage = Stage::None;
-        let first = if error.is_some() { f.waiting.pop_front() } else { None };
+        let first = if error.is_some() { f.changes.pop_front() } else { None };
         if let (Some(w), Some(e)) = (first, error) {
-            self.answer(w.ticket, Err(e));
+            self.complete_op(w.ticket, Err(e));
         } else if let Some(e) = error
             && let Some(f) = self.files.get_mut(&ino)
         {
@@ -52,79 +52,79 @@ impl Client {
         }
         self.dirty.insert(ino);
     }
-    fn own(&mut self, left: usize, step: Own) -> u64 {
-        let ticket = self.own_ticket();
-        self.ops.insert(ticket, Op::new(left, OpKind::Own(step), self.now));
+    fn add_stage_step(&mut self, left: usize, step: StageStep) -> u64 {
+        let ticket = self.internal_ticket();
+        self.ops.insert(ticket, Op::new(left, OpKind::Stage(step), self.now));
         ticket
     }
-    fn flush_for(&mut self, ino: InodeId, step: Own) {
-        let ticket = self.own(1, step);
-        self.start_own_flush(ticket, ino);
+    fn flush_stage(&mut self, ino: InodeId, step: StageStep) {
+        let ticket = self.add_stage_step(1, step);
+        self.start_stage_flush(ticket, ino);
     }
 
     /// Starts zeroing the range left by a truncation.
     pub(crate) fn start_zeroing(&mut self, ino: InodeId) {
         let Some(zero) = self.files.get(&ino).and_then(|f| f.zero) else { return };
-        let Some(epoch) = self.begin(ino, Stage::Zeroing) else { return };
+        let Some(epoch) = self.begin_stage(ino, Stage::Zeroing) else { return };
         if !self.cfg.rules.zero_before_growth {
             return self.zeros_durable(ino, epoch);
         }
-        let ticket = self.own(0, Own::Zeros(ino, epoch));
+        let ticket = self.add_stage_step(0, StageStep::Zeros(ino, epoch));
         let n = self.add_zeros(ino, ticket, self.now, zero.0, zero.1, true);
         if let Some(f) = self.files.get_mut(&ino) {
-            f.hurry(n);
+            f.prioritize_last(n);
         }
         if let Some(op) = self.ops.get_mut(&ticket) {
             op.left = n;
         }
         if n == 0 {
-            self.op_done_at_once(ticket);
+            self.complete_immediately(ticket);
         }
     }
     /// Starts moving the inline data to the first chunk, or loads it first if necessary.
-    pub(crate) fn start_unbody(&mut self, ino: InodeId) {
+    pub(crate) fn start_move_to_chunks(&mut self, ino: InodeId) {
         let record_max = self.cfg.record_max;
-        let Some(content) = self.files.get(&ino).and_then(|f| f.small.as_ref()).map(|s| s.content.clone()) else {
-            return self.load_body(ino);
+        let Some(content) = self.files.get(&ino).and_then(|f| f.inline_data.as_ref()).map(|s| s.content.clone()) else {
+            return self.load_inline(ino);
         };
-        let Some(epoch) = self.begin(ino, Stage::Unbodying) else { return };
-        let ticket = self.own(0, Own::Body(ino, epoch));
+        let Some(epoch) = self.begin_stage(ino, Stage::MovingToChunks) else { return };
+        let ticket = self.add_stage_step(0, StageStep::Inline(ino, epoch));
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
-        let pieces = cut(ticket, 0, Bytes::from(content), f.layout.chunk_log2, record_max, now, false);
+        let pieces = split_write(ticket, 0, Bytes::from(content), f.layout.chunk_log2, record_max, now, false);
         let n = pieces.len();
         f.pieces.extend(pieces);
-        f.hurry(n);
+        f.prioritize_last(n);
         if let Some(op) = self.ops.get_mut(&ticket) {
             op.left = n;
         }
         self.dirty.insert(ino);
         if n == 0 {
-            self.op_done_at_once(ticket);
+            self.complete_immediately(ticket);
         }
     }
     /// Requests the inline data from the leader.
-    pub(crate) fn load_body(&mut self, ino: InodeId) {
-        let Some(epoch) = self.begin(ino, Stage::Loading) else { return };
-        self.call(For::Body(ino, epoch), MetaOp::ReadBody { ino }, LeaseKind::None);
+    pub(crate) fn load_inline(&mut self, ino: InodeId) {
+        let Some(epoch) = self.begin_stage(ino, Stage::Loading) else { return };
+        self.call(CallPurpose::LoadInline(ino, epoch), MetaOp::ReadBody { ino }, LeaseKind::None);
     }
 
     /// Continues a stage after one of its steps has ended.
-    pub(crate) fn own_done(&mut self, step: Own, error: Option<ClientError>) {
-        let (ino, epoch) = step.about();
+    pub(crate) fn on_stage_step_done(&mut self, step: StageStep, error: Option<ClientError>) {
+        let (ino, epoch) = step.file_and_epoch();
         if self.files.get(&ino).and_then(|f| f.epoch()) != Some(epoch) {
             return; // The stage ended with its lease.
         }
         match (step, error) {
             (_, Some(e)) => self.end_stage(ino, Some(e)),
-            (Own::Zeros(..), None) => self.flush_for(ino, Own::ZerosFlush(ino, epoch)),
-            (Own::ZerosFlush(..), None) => self.zeros_durable(ino, epoch),
-            (Own::Body(..), None) => self.flush_for(ino, Own::BodyFlush(ino, epoch)),
-            (Own::BodyFlush(..), None) => {
+            (StageStep::Zeros(..), None) => self.flush_stage(ino, StageStep::ZerosFlush(ino, epoch)),
+            (StageStep::ZerosFlush(..), None) => self.zeros_durable(ino, epoch),
+            (StageStep::Inline(..), None) => self.flush_stage(ino, StageStep::InlineFlush(ino, epoch)),
+            (StageStep::InlineFlush(..), None) => {
                 if let Some(f) = self.files.get_mut(&ino) {
                     f.calls += 1;
                 }
-                self.call(For::Unbody(ino, epoch), MetaOp::Unbody { ino, epoch }, LeaseKind::None);
+                self.call(CallPurpose::RemoveInline(ino, epoch), MetaOp::Unbody { ino, epoch }, LeaseKind::None);
             }
         }
     }
@@ -137,13 +137,13 @@ impl Client {
         self.end_stage(ino, None);
     }
     /// Finishes the move to chunks once the inline data has been removed from the inode.
-    pub(crate) fn unbodied(&mut self, ino: InodeId, error: Option<ClientError>) {
+    pub(crate) fn on_moved_to_chunks(&mut self, ino: InodeId, error: Option<ClientError>) {
         if error.is_none()
             && let Some(f) = self.files.get_mut(&ino)
         {
-            f.body = Body::No;
-            if let Some(s) = f.small.take() {
-                f.told_end = f.told_end.max(s.content.len() as u64);
+            f.inline = Inline::No;
+            if let Some(s) = f.inline_data.take() {
+                f.acknowledged_end = f.acknowledged_end.max(s.content.len() as u64);
                 self.buffered = self.buffered.saturating_sub(s.counted);
             }
             self.note_clean(ino);
@@ -151,8 +151,8 @@ impl Client {
         self.end_stage(ino, error);
     }
     /// Handles the loaded inline data, or its absence.
-    pub(crate) fn body_loaded(&mut self, ino: InodeId, body: Option<Vec<u8>>) {
-        self.body_is(ino, body);
+    pub(crate) fn on_inline_loaded(&mut self, ino: InodeId, body: Option<Vec<u8>>) {
+        self.set_inline_data(ino, body);
         self.end_stage(ino, None);
     }
     /// Cancels the stage and its pieces when the lease ends, because they may be invalid under the next lease.
@@ -161,7 +161,7 @@ impl Client {
         f.stage = Stage::None;
         f.calls = 0;
         let ops = &self.ops;
-        f.pieces.retain(|p| !ops.get(&p.ticket).is_some_and(|o| matches!(o.kind, OpKind::Own(_))));
-        self.ops.retain(|_, o| !matches!(&o.kind, OpKind::Own(step) if step.about().0 == ino));
+        f.pieces.retain(|p| !ops.get(&p.ticket).is_some_and(|o| matches!(o.kind, OpKind::Stage(_))));
+        self.ops.retain(|_, o| !matches!(&o.kind, OpKind::Stage(step) if step.file_and_epoch().0 == ino));
     }
 }

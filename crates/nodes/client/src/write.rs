@@ -2,18 +2,18 @@
 
 use crate::chunks::Ready;
 use crate::file::{Content, Piece};
-use crate::op::{OWN_TICKETS, OpKind};
+use crate::op::{INTERNAL_TICKETS, OpKind};
 use crate::{Client, ClientAnswer, ClientError, block_crcs};
 use bytes::{Bytes, BytesMut};
 use host::node::Effects;
 use marks::mark;
 use replica::sequencer::SeqOut;
 use types::{BLOCK, Durability, InodeId, Nanos, OpId, Seq};
-use wire::share::Placed;
+use wire::share::RecordLocation;
 use wire::{WriteHeader, WriteKind, WriteMsg, flags};
 
 /// Retry interval for a write that is waiting for free space.
-const ROOM_AGAIN: Nanos = Nanos::from_millis(250);
+const NO_SPACE_RETRY_INTERVAL: Nanos = Nanos::from_millis(250);
 
 /// A piece of a write in flight.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Client {
             let Some(f) = self.files.get(&ino) else { return };
             // Skip the wait for free space if another client wants the file.
             let full = self.now < f.full_until && !f.recalled;
-            if !f.writes() || full || self.front_waits(ino) {
+            if !f.has_write_lease() || full || self.front_must_wait(ino) {
                 return;
             }
             let Some(p) = self.files.get(&ino).and_then(|f| f.pieces.front()) else { return };
@@ -73,29 +73,29 @@ impl Client {
     /// Returns whether the first piece must wait. It may have been queued under an earlier lease, and other clients may
     /// have truncated the file or stored inline data since, so it is subject to the same waits as a newly dequeued
     /// change.
-    fn front_waits(&mut self, ino: InodeId) -> bool {
+    fn front_must_wait(&mut self, ino: InodeId) -> bool {
         let Some(f) = self.files.get(&ino) else { return true };
         let Some(p) = f.pieces.front() else { return true };
-        if self.front_is_own(ino) || !self.cfg.rules.queued_writes_wait {
+        if self.is_front_from_stage(ino) || !self.cfg.rules.queued_writes_wait {
             return false;
         }
-        let (acknowledged, end) = (p.told, p.file_end_after(f.layout.chunk_log2));
+        let (acknowledged, end) = (p.acknowledged, p.file_end_after(f.layout.chunk_log2));
         if f.zero.is_some_and(|z| end > z.0) {
             if f.stage.is_none() {
                 self.start_zeroing(ino);
             }
-            return !self.front_is_own(ino);
+            return !self.is_front_from_stage(ino);
         }
-        if acknowledged || (self.body_known(ino) && self.body_left(ino)) {
+        if acknowledged || (self.ensure_location_known(ino) && self.ensure_in_chunks(ino)) {
             return false;
         }
-        !self.front_is_own(ino)
+        !self.is_front_from_stage(ino)
     }
     /// Whether the first piece belongs to a stage of the file.
-    fn front_is_own(&self, ino: InodeId) -> bool {
+    fn is_front_from_stage(&self, ino: InodeId) -> bool {
         let ticket = self.files.get(&ino).and_then(|f| f.pieces.front()).map(|p| p.ticket);
         let op = ticket.and_then(|t| self.ops.get(&t));
-        op.is_some_and(|o| matches!(o.kind, OpKind::Own(_)))
+        op.is_some_and(|o| matches!(o.kind, OpKind::Stage(_)))
     }
     /// Completes the first piece, which zeroes a hole and so has nothing to do.
     fn skip_front(&mut self, ino: InodeId) -> bool {
@@ -106,12 +106,12 @@ impl Client {
         true
     }
     /// Schedules a retry after an out-of-space error. Returns false if the error must go to the application instead.
-    pub(crate) fn waits_for_room(&mut self, ino: InodeId) -> bool {
+    pub(crate) fn wait_for_space(&mut self, ino: InodeId) -> bool {
         let now = self.now;
         let waits = self.cfg.waits_for_room;
         let Some(f) = self.files.get_mut(&ino).filter(|f| waits && !f.recalled) else { return false };
-        mark!("client.waits-for-room");
-        f.full_until = now + ROOM_AGAIN;
+        mark!("client.waits-for-space");
+        f.full_until = now + NO_SPACE_RETRY_INTERVAL;
         true
     }
     /// Fails the pieces for an index whose chunk cannot be allocated.
@@ -120,7 +120,7 @@ impl Client {
         // Only writes need a missing chunk to be allocated.
         let tickets: Vec<u64> = f.pieces.iter().filter(|p| p.index == index).map(|p| p.ticket).collect();
         f.pieces.retain(|p| p.index != index);
-        f.set_ends(f.size);
+        f.reset_size(f.size);
         for t in tickets {
             self.op_part_done(t, Some(why));
         }
@@ -132,7 +132,7 @@ impl Client {
         if bounded && !self.tokens.admits(ino) {
             return false;
         }
-        let id = self.id();
+        let id = self.allocate_id();
         let Some(f) = self.files.get_mut(&ino) else { return false };
         let Some(p) = f.pieces.front() else { return false };
         let chunk_base = u64::from(p.index) << f.layout.chunk_log2;
@@ -140,7 +140,7 @@ impl Client {
         let (first, last) = (start / BLOCK * BLOCK, end.div_ceil(BLOCK) * BLOCK);
         let Some(c) = f.chunks.get_mut(&p.index) else { return false };
         let Some(s) = &c.seq else { return false };
-        let fits = if bounded { c.has_room(last - first) } else { s.room(last - first) };
+        let fits = if bounded { c.has_capacity(last - first) } else { s.has_capacity(last - first) };
         if !fits || c.locked.iter().any(|(o, l, _)| *o < last && first < o + l) {
             return false;
         }
@@ -167,12 +167,12 @@ impl Client {
             self.tokens.insert(id, token);
             self.tokens.occupy(id, if matches!(p.content, Content::Data(_)) { last - first } else { 0 });
             if let Content::Edge { .. } = p.content {
-                self.nothing_to_write(id); // Everything beyond the end of the file is already zero.
+                self.complete_without_record(id); // Everything beyond the end of the file is already zero.
                 return true;
             }
             let content = match p.content {
                 Content::Data(d) if start != first || end != last => {
-                    Content::Data(fill(first, last, start, &d, None, None))
+                    Content::Data(pad_to_blocks(first, last, start, &d, None, None))
                 }
                 c => c,
             };
@@ -189,18 +189,18 @@ impl Client {
             self.tokens.insert(id, Token { rmw: Some(rmw), ..token });
             self.tokens.occupy(id, last - first);
             for range in ranges.into_iter().flatten() {
-                self.read_for(id, ino, index, range, fx);
+                self.read_for_rmw(id, ino, index, range, fx);
             }
         }
         true
     }
 
     /// Handles a block read for a partial write. `validated` means that read leases prove it to be current.
-    pub(crate) fn rmw_read(&mut self, id: u64, offset: u32, block: Bytes, validated: bool, fx: &mut Effects) {
+    pub(crate) fn on_rmw_read(&mut self, id: u64, offset: u32, block: Bytes, validated: bool, fx: &mut Effects) {
         let Some(t) = self.tokens.get_mut(&id) else { return };
         let (ino, index) = (t.ino, t.index);
         if t.rmw.as_ref().is_some_and(|r| r.expected.is_some()) {
-            return self.compared(id, offset, &block, fx);
+            return self.on_compare_read(id, offset, &block, fx);
         }
         let Some(r) = &mut t.rmw else { return };
         if offset == r.offset / BLOCK * BLOCK {
@@ -218,18 +218,18 @@ impl Client {
             c.locked.retain(|l| l.2 != id);
         }
         self.dirty.insert(ino);
-        if r.edge && validated && r.zero_already() {
-            return self.nothing_to_write(id);
+        if r.edge && validated && r.is_already_zero() {
+            return self.complete_without_record(id);
         }
         let end = r.offset + r.data.len() as u32;
         let (first, last) = (r.offset / BLOCK * BLOCK, end.div_ceil(BLOCK) * BLOCK);
-        let data = fill(first, last, r.offset, &r.data, r.head, r.tail);
+        let data = pad_to_blocks(first, last, r.offset, &r.data, r.head, r.tail);
         let log2 = self.files.get(&ino).map_or(0, |f| f.layout.chunk_log2);
         let file_end = r.file_end.unwrap_or((u64::from(index) << log2) + u64::from(end));
         self.issue(id, first, Content::Data(data), file_end, fx);
     }
     /// Continues a compare-and-write after its whole range has been read.
-    fn compared(&mut self, id: u64, first: u32, found: &[u8], fx: &mut Effects) {
+    fn on_compare_read(&mut self, id: u64, first: u32, found: &[u8], fx: &mut Effects) {
         let rules = self.cfg.rules;
         let Some(t) = self.tokens.get_mut(&id) else { return };
         let (ino, index, ticket) = (t.ino, t.index, t.ticket);
@@ -240,11 +240,11 @@ impl Client {
         }
         self.dirty.insert(ino);
         let at = (r.offset - first) as usize;
-        if let Some(n) = r.differs(first, found).filter(|_| rules.compared_first) {
+        if let Some(n) = r.first_mismatch(first, found).filter(|_| rules.compared_first) {
             mark!("client.compared-and-differs");
             f.in_flight = f.in_flight.saturating_sub(1);
             self.tokens.remove(&id);
-            return self.answer(ticket, Ok(ClientAnswer::Differs(n as u64)));
+            return self.complete_op(ticket, Ok(ClientAnswer::Differs(n as u64)));
         }
         // Bytes that a replica holds beyond the end of the file are not file content, so zero them.
         let behind = f.size.saturating_sub(u64::from(index) << f.layout.chunk_log2).saturating_sub(u64::from(first));
@@ -253,7 +253,7 @@ impl Client {
         buf[at..at + r.data.len()].copy_from_slice(&r.data);
         self.issue(id, first, Content::Data(buf.freeze()), 0, fx);
     }
-    fn nothing_to_write(&mut self, id: u64) {
+    fn complete_without_record(&mut self, id: u64) {
         let Some(t) = self.tokens.remove(&id) else { return };
         if let Some(f) = self.files.get_mut(&t.ino) {
             f.in_flight = f.in_flight.saturating_sub(1);
@@ -271,7 +271,7 @@ impl Client {
         f.size = f.size.max(file_end);
         // A write-out does not update mtime: that happened when the data was buffered, and mtime may have been set
         // since.
-        if t.ticket & OWN_TICKETS == 0 {
+        if t.ticket & INTERNAL_TICKETS == 0 {
             f.mtime = f.mtime.max(wall);
         }
         f.end_dirty = true;
@@ -296,49 +296,39 @@ impl Client {
             mtime,
             truncate_gen,
             op: t.op.0,
-            op_at: t.op.1,
+            op_offset: t.op.1,
             ..WriteHeader::default()
         };
         let msg = WriteMsg { header, crcs: block_crcs(&data), payload: data };
         let mut out = SeqOut::default();
         t.issued = true;
-        if let Some(a) = self.stewardship.asks.get_mut(&t.ticket) {
+        if let Some(a) = self.proxy.requests.get_mut(&t.ticket) {
             a.issued = true;
         }
-        s.relay_from(self.cfg.relay_min.filter(|_| self.ways.may_relay(&s.view().members, now)));
+        s.set_relay_threshold(self.cfg.relay_min.filter(|_| self.peers.may_relay(&s.view().members, now)));
         t.seq = s.write(msg, id, now, &mut out);
         if let Some(ops) = &mut c.ops {
             ops.note(&WriteHeader { seq: t.seq, ..header });
         }
         for r in self.reads.values_mut() {
-            r.met_write(chunk, offset, header.length);
+            r.invalidate_if_written(chunk, offset, header.length);
         }
         self.wake = self.wake.min(now + Nanos::from_millis(20));
-        self.carry_out(ino, chunk, out, fx);
+        self.apply_sequencer_output(ino, chunk, out, fx);
     }
 
     /// Requeues at the front a write that was not applied under the previous lease.
-    pub(crate) fn issue_again(&mut self, ino: InodeId, l: crate::file::Limbo) {
+    pub(crate) fn reissue(&mut self, ino: InodeId, l: crate::file::InDoubtWrite) {
         let Some(t) = self.tokens.remove(&l.token) else { return };
         let acknowledged = self.ops.get(&t.ticket).is_some_and(|o| matches!(o.kind, OpKind::WriteOut { .. }));
         let since = self.now;
         if let Some(f) = self.files.get_mut(&ino) {
             let (offset, file_end) = (l.msg.header.offset, Some(l.msg.header.file_end));
-            let content = Content::of(l.msg);
+            let content = Content::from_record(l.msg);
             let (ticket, index, op) = (t.ticket, l.index, t.op);
             let expected = None; // The comparison succeeded, and no other client has written since.
-            f.pieces.push_front(Piece {
-                ticket,
-                index,
-                offset,
-                content,
-                expected,
-                file_end,
-                since,
-                told: acknowledged,
-                op,
-            });
-            f.set_ends(f.size);
+            f.pieces.push_front(Piece { ticket, index, offset, content, expected, file_end, since, acknowledged, op });
+            f.reset_size(f.size);
         }
     }
 
@@ -349,10 +339,10 @@ impl Client {
             f.in_flight = f.in_flight.saturating_sub(1);
             let epoch = f.lease.as_ref().map(|l| l.epoch);
             if let (Some(e), Some(c)) = (epoch, f.chunks.get(&t.index)) {
-                let placed = Placed { chunk: c.id, index: t.index, epoch: e, record: t.seq };
+                let placed = RecordLocation { chunk: c.id, index: t.index, epoch: e, record: t.seq };
                 f.note_unflushed(placed);
                 self.unsynced.insert(t.ino);
-                if let Some(a) = self.stewardship.asks.get_mut(&t.ticket) {
+                if let Some(a) = self.proxy.requests.get_mut(&t.ticket) {
                     a.placed = Some(placed);
                 }
             }
@@ -366,11 +356,11 @@ impl Client {
         }
     }
     /// Fails a partial write because the rest of its block cannot be read.
-    pub(crate) fn rmw_lost(&mut self, id: u64, why: ClientError) {
+    pub(crate) fn fail_rmw(&mut self, id: u64, why: ClientError) {
         let Some(t) = self.tokens.remove(&id) else { return };
         self.drop_rmw_reads(t.ino, t.index, id);
         if let Some(f) = self.files.get_mut(&t.ino) {
-            f.set_ends(f.size);
+            f.reset_size(f.size);
         }
         self.dirty.insert(t.ino);
         self.op_part_done(t.ticket, Some(why));
@@ -398,7 +388,7 @@ impl Client {
                     expected,
                     file_end,
                     since,
-                    told: acknowledged,
+                    acknowledged,
                     op,
                 });
             }
@@ -422,14 +412,14 @@ impl Client {
     /// Whether data read for a partial write is used only in a record. Such a read needs no read leases: if the file's
     /// lease has ended and another client has written, a fenced member refuses the record. When read leases are
     /// unavailable, zeros are written even if they may be there already, and a matching compare-and-write proceeds.
-    pub(crate) fn goes_into_a_record(&self, token: u64, read: Option<(u32, &[u8])>) -> bool {
+    pub(crate) fn is_read_only_for_record(&self, token: u64, read: Option<(u32, &[u8])>) -> bool {
         let Some(t) = self.tokens.get(&token) else { return false };
         let Some(r) = &t.rmw else { return false };
         match &r.expected {
-            None => !r.edge || self.without_promises(t.ino),
+            None => !r.edge || self.lacks_read_leases(t.ino),
             Some(_) => {
-                let differs = read.is_none_or(|(first, found)| r.differs(first, found).is_some());
-                !differs && self.without_promises(t.ino)
+                let differs = read.is_none_or(|(first, found)| r.first_mismatch(first, found).is_some());
+                !differs && self.lacks_read_leases(t.ino)
             }
         }
     }
@@ -437,13 +427,13 @@ impl Client {
 
 impl Rmw {
     /// Returns the index of the first byte that differs from `expected`. `found` starts at chunk offset `first`.
-    fn differs(&self, first: u32, found: &[u8]) -> Option<usize> {
+    fn first_mismatch(&self, first: u32, found: &[u8]) -> Option<usize> {
         let at = (self.offset - first) as usize;
         let there = found.get(at..at + self.data.len())?;
         there.iter().zip(self.expected.iter().flatten()).position(|(a, b)| a != b)
     }
     /// Whether the part to be zeroed is already zero.
-    fn zero_already(&self) -> bool {
+    fn is_already_zero(&self) -> bool {
         let within = (self.offset % BLOCK) as usize;
         let block = self.head.as_ref().or(self.tail.as_ref());
         block.is_some_and(|b| b[within..within + self.data.len()].iter().all(|x| *x == 0))
@@ -451,7 +441,7 @@ impl Rmw {
 }
 
 /// Builds the blocks `first..last` with `data` at `start`. The uncovered bytes come from `head` and `tail`.
-fn fill(first: u32, last: u32, start: u32, data: &[u8], head: Option<Bytes>, tail: Option<Bytes>) -> Bytes {
+fn pad_to_blocks(first: u32, last: u32, start: u32, data: &[u8], head: Option<Bytes>, tail: Option<Bytes>) -> Bytes {
     let mut buf = BytesMut::zeroed((last - first) as usize);
     if let Some(h) = head {
         buf[..h.len()].copy_from_slice(&h);

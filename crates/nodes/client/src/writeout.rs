@@ -2,10 +2,10 @@
 //! written out on a flush, on a recall, when they get old or when too much is dirty. The file's next flush reports any
 //! failure.
 
-use crate::calls::For;
-use crate::change::cut;
+use crate::calls::CallPurpose;
+use crate::change::split_write;
+use crate::inline::Inline;
 use crate::op::{Op, OpKind};
-use crate::small::Body;
 use crate::{Client, ClientError};
 use types::{InodeId, Nanos};
 use wire::LeaseKind;
@@ -26,9 +26,9 @@ pub(crate) enum Room {
 
 impl Client {
     /// Stores a buffered write in memory if there is space for it.
-    pub(crate) fn absorb(&mut self, ino: InodeId, offset: u64, data: &[u8]) -> Room {
+    pub(crate) fn buffer_write(&mut self, ino: InodeId, offset: u64, data: &[u8]) -> Room {
         let n = data.len() as u64;
-        match self.room(ino, offset, n) {
+        match self.check_buffer_space(ino, offset, n) {
             Room::Yes => {}
             Room::Later => {
                 self.starved.insert(ino);
@@ -41,8 +41,8 @@ impl Client {
         let before = f.buffer.bytes();
         f.buffer.write(offset, data);
         let more = f.buffer.bytes() - before;
-        f.told_end = f.told_end.max(offset + n);
-        f.taken_end = f.taken_end.max(offset + n);
+        f.acknowledged_end = f.acknowledged_end.max(offset + n);
+        f.dequeued_end = f.dequeued_end.max(offset + n);
         f.mtime = f.mtime.max(wall);
         self.buffered += more;
         self.note_dirty(ino);
@@ -51,13 +51,13 @@ impl Client {
         }
         Room::Yes
     }
-    fn room(&mut self, ino: InodeId, offset: u64, n: u64) -> Room {
+    fn check_buffer_space(&mut self, ino: InodeId, offset: u64, n: u64) -> Room {
         let max = self.cfg.buffer_max;
         if n > max / 4 {
             return Room::Through;
         }
         if self.buffered + n > max {
-            self.relieve(ino);
+            self.free_buffer_space(ino);
             return Room::Later;
         }
         match self.credit(ino, offset) {
@@ -77,9 +77,9 @@ impl Client {
             return Some(c);
         }
         let now = self.now;
-        if self.space.is_none_or(|(_, at)| now.since(at) >= SPACE_AGE) && self.space_asked == Nanos::ZERO {
-            self.space_asked = now;
-            self.call(For::Space, MetaOp::Statfs, LeaseKind::None);
+        if self.space.is_none_or(|(_, at)| now.since(at) >= SPACE_AGE) && self.space_requested_at == Nanos::ZERO {
+            self.space_requested_at = now;
+            self.call(CallPurpose::Space, MetaOp::Statfs, LeaseKind::None);
         }
         self.space.map(|(free, _)| free)
     }
@@ -102,7 +102,7 @@ impl Client {
     pub(crate) fn note_clean(&mut self, ino: InodeId) {
         let age = self.cfg.buffer_age;
         let Some(f) = self.files.get_mut(&ino) else { return };
-        if !f.dirty()
+        if !f.is_dirty()
             && let Some(t) = f.dirty_since.take()
         {
             self.ages.remove(&(t + age, ino));
@@ -112,38 +112,38 @@ impl Client {
     /// Sends all of a file's dirty data to the chunk servers, or to the leader if it is inline.
     pub(crate) fn write_out(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
-        if !f.writes() || !f.dirty() {
+        if !f.has_write_lease() || !f.is_dirty() {
             return;
         }
-        if f.body == Body::Yes && f.small.is_none() {
+        if f.inline == Inline::Yes && f.inline_data.is_none() {
             return; // The inline data must move to chunks first.
         }
-        if f.small.is_some() {
+        if f.inline_data.is_some() {
             if f.writing_out == 0 && f.stage.is_none() {
                 f.handed_mark = f.dirty_mark;
-                self.write_out_small(ino);
+                self.write_out_inline(ino);
             }
             return;
         }
         f.handed_mark = f.dirty_mark;
         let runs = f.buffer.take();
-        self.hand_over(ino, runs);
+        self.queue_write_out(ino, runs);
     }
     fn write_out_full(&mut self, ino: InodeId) {
         let Some(f) = self.files.get_mut(&ino) else { return };
-        if f.writes() && f.body == Body::No && f.small.is_none() {
+        if f.has_write_lease() && f.inline == Inline::No && f.inline_data.is_none() {
             let runs = f.buffer.take_full();
-            self.hand_over(ino, runs);
+            self.queue_write_out(ino, runs);
         }
     }
-    fn hand_over(&mut self, ino: InodeId, runs: Vec<crate::buffer::Run>) {
+    fn queue_write_out(&mut self, ino: InodeId, runs: Vec<crate::buffer::Run>) {
         let (record_max, now) = (self.cfg.record_max, self.now);
         for r in runs {
-            let ticket = self.own_ticket();
+            let ticket = self.internal_ticket();
             let (start, bytes) = (r.offset, r.data.len() as u64);
             let Some(f) = self.files.get_mut(&ino) else { return };
             let log2 = f.layout.chunk_log2;
-            let pieces = cut(ticket, r.offset, r.data, log2, record_max, now, true);
+            let pieces = split_write(ticket, r.offset, r.data, log2, record_max, now, true);
             let kind = OpKind::WriteOut { ino, bytes };
             self.ops.insert(ticket, Op::new(pieces.len(), kind, self.now));
             f.pieces.extend(pieces);
@@ -151,16 +151,16 @@ impl Client {
             // A read in flight may return the old data, so invalidate it. A partial write needs exactly that old data.
             let end = start + bytes;
             for x in self.reads.values_mut().filter(|x| x.ino == ino && x.rmw.is_none()) {
-                x.met_range(log2, start, end);
+                x.invalidate_if_written_out(log2, start, end);
             }
         }
         self.note_clean(ino);
         self.dirty.insert(ino);
     }
     /// Starts a write-out and returns whether the servers have all of the file's data.
-    pub(crate) fn written_out(&mut self, ino: InodeId) -> bool {
+    pub(crate) fn ensure_written_out(&mut self, ino: InodeId) -> bool {
         self.write_out(ino);
-        self.files.get(&ino).is_none_or(|f| !f.owes())
+        self.files.get(&ino).is_none_or(|f| !f.has_pending_write_out())
     }
     /// Handles the end of a write-out.
     pub(crate) fn write_out_done(&mut self, ino: InodeId, bytes: u64, error: Option<ClientError>) {
@@ -169,7 +169,7 @@ impl Client {
             f.writing_out = f.writing_out.saturating_sub(1);
             if let Some(e) = error {
                 f.failed = f.failed.or(Some(e));
-                f.set_ends(f.size);
+                f.reset_size(f.size);
                 self.unsynced.insert(ino);
             }
         }
@@ -181,7 +181,7 @@ impl Client {
     }
 
     /// Frees buffer space by writing out this file and the one that has been dirty the longest.
-    fn relieve(&mut self, ino: InodeId) {
+    fn free_buffer_space(&mut self, ino: InodeId) {
         let oldest = self.ages.first().map(|(_, i)| *i);
         self.write_out(ino);
         if let Some(i) = oldest {
@@ -223,7 +223,7 @@ impl Client {
     /// next flush reports `why`.
     pub(crate) fn lose_dirty(&mut self, ino: InodeId, why: ClientError) {
         let Some(f) = self.files.get_mut(&ino) else { return };
-        let lost = f.dirty();
+        let lost = f.is_dirty();
         if lost {
             f.failed = f.failed.or(Some(why));
             self.unsynced.insert(ino);
@@ -233,10 +233,10 @@ impl Client {
         let Some(f) = self.files.get_mut(&ino) else { return };
         let mut tickets = vec![];
         f.pieces.retain(|p| {
-            if p.told {
+            if p.acknowledged {
                 tickets.push(p.ticket);
             }
-            !p.told
+            !p.acknowledged
         });
         for t in tickets {
             self.op_part_done(t, Some(why));

@@ -8,9 +8,9 @@ use types::MdsId;
 use wire::raft::{RaftConf, RaftConfChange, RaftEntry, RaftMessage, RaftSnapshot, SNAPSHOT_MAX};
 
 /// Upper bound on terms, which must fit into lease epochs. Only a faulty peer sends a larger one.
-const TERM_END: u64 = 1 << 24;
+const TERM_LIMIT: u64 = 1 << 24;
 /// Upper bound on indexes. Only a faulty peer sends a larger one, which could overflow when incremented.
-const INDEX_END: u64 = 1 << 62;
+const INDEX_LIMIT: u64 = 1 << 62;
 
 pub(crate) fn id(x: MdsId) -> u64 {
     u64::from(x.0)
@@ -120,13 +120,13 @@ fn change_from_pb(v2: &pb::ConfChangeV2) -> RaftConfChange {
 
 /// Returns the membership change in a library entry, or `None` if the entry is a command.
 pub(crate) fn change_of(e: &pb::Entry) -> Option<pb::ConfChangeV2> {
-    const OURS: &str = "membership changes in memory were encoded by the Raft library";
+    const ENCODED_BY_LIBRARY: &str = "membership changes in memory were encoded by the Raft library";
     match e.entry_type {
         EntryType::EntryNormal => None,
-        EntryType::EntryConfChangeV2 => Some(pb::ConfChangeV2::parse_from_bytes(&e.data).expect(OURS)),
+        EntryType::EntryConfChangeV2 => Some(pb::ConfChangeV2::parse_from_bytes(&e.data).expect(ENCODED_BY_LIBRARY)),
         // The library's legacy format for a single change. It is handled for completeness, but never proposed.
         EntryType::EntryConfChange => {
-            let v1 = pb::ConfChange::parse_from_bytes(&e.data).expect(OURS);
+            let v1 = pb::ConfChange::parse_from_bytes(&e.data).expect(ENCODED_BY_LIBRARY);
             let one = pb::ConfChangeSingle { change_type: v1.change_type, node_id: v1.node_id, ..Default::default() };
             Some(pb::ConfChangeV2 { changes: vec![one].into(), context: v1.context, ..Default::default() })
         }
@@ -135,7 +135,7 @@ pub(crate) fn change_of(e: &pb::Entry) -> Option<pb::ConfChangeV2> {
 
 const COMMAND: u8 = 0;
 const MEMBERSHIP: u8 = 1;
-fn parts(e: &pb::Entry) -> (u8, Bytes) {
+fn encode_entry(e: &pb::Entry) -> (u8, Bytes) {
     match change_of(e) {
         None => (COMMAND, e.data.clone()),
         Some(v2) => {
@@ -144,7 +144,7 @@ fn parts(e: &pb::Entry) -> (u8, Bytes) {
         }
     }
 }
-fn entry(kind: u8, index: u64, term: u64, data: Bytes) -> Result<pb::Entry, &'static str> {
+fn decode_entry(kind: u8, index: u64, term: u64, data: Bytes) -> Result<pb::Entry, &'static str> {
     let (entry_type, data) = match kind {
         COMMAND => (EntryType::EntryNormal, data),
         MEMBERSHIP => {
@@ -163,21 +163,21 @@ fn entry(kind: u8, index: u64, term: u64, data: Bytes) -> Result<pb::Entry, &'st
 
 /// Converts a library entry for the on-disk log.
 pub(crate) fn to_log(e: &pb::Entry) -> LogEntry {
-    let (kind, data) = parts(e);
+    let (kind, data) = encode_entry(e);
     LogEntry { index: e.index, term: e.term, kind, data }
 }
 /// Converts an entry of the on-disk log for the library.
 pub(crate) fn from_log(e: &LogEntry) -> Result<pb::Entry, &'static str> {
-    entry(e.kind, e.index, e.term, e.data.clone())
+    decode_entry(e.kind, e.index, e.term, e.data.clone())
 }
 
 /// Returns true if the message is a vote or pre-vote request.
-pub fn asks_for_vote(m: &RaftMessage) -> bool {
+pub fn is_vote_request(m: &RaftMessage) -> bool {
     [MessageType::MsgRequestVote, MessageType::MsgRequestPreVote].iter().any(|kind| *kind as u8 == m.kind)
 }
 /// Returns true for the message types that are sent between servers; the wire uses the library's numbering. Proposals
 /// and reads are never forwarded, and the remaining types are internal to the library.
-fn travels(kind: MessageType) -> bool {
+fn is_network_message(kind: MessageType) -> bool {
     match kind {
         MessageType::MsgAppend
         | MessageType::MsgAppendResponse
@@ -203,7 +203,7 @@ fn travels(kind: MessageType) -> bool {
 
 /// Converts a message for the wire. Returns `None` for types that are never sent.
 pub(crate) fn to_wire(mut m: pb::Message) -> Option<RaftMessage> {
-    if !travels(m.msg_type) {
+    if !is_network_message(m.msg_type) {
         return None;
     }
     let snapshot = m.snapshot.take().filter(|_| m.msg_type == MessageType::MsgSnapshot).map(|s| {
@@ -215,7 +215,7 @@ pub(crate) fn to_wire(mut m: pb::Message) -> Option<RaftMessage> {
         .entries
         .iter()
         .map(|e| {
-            let (kind, data) = parts(e);
+            let (kind, data) = encode_entry(e);
             RaftEntry { kind, term: e.term, index: e.index, data: data.to_vec(), context: Vec::new() }
         })
         .collect();
@@ -242,14 +242,15 @@ pub(crate) fn to_wire(mut m: pb::Message) -> Option<RaftMessage> {
 /// Converts a message from the wire. Rejects anything that a correct member would not send, because the library panics
 /// on some such input.
 pub(crate) fn from_wire(w: RaftMessage) -> Result<pb::Message, &'static str> {
-    let msg_type = MessageType::from_i32(i32::from(w.kind)).filter(|k| travels(*k)).ok_or("unknown message type")?;
+    let msg_type =
+        MessageType::from_i32(i32::from(w.kind)).filter(|k| is_network_message(*k)).ok_or("unknown message type")?;
     if !is_id(w.from) || !is_id(w.to) {
         return Err("invalid sender or receiver id");
     }
-    if w.term == 0 || w.term > TERM_END || [w.log_term, w.commit_term].iter().any(|t| *t >= TERM_END) {
+    if w.term == 0 || w.term > TERM_LIMIT || [w.log_term, w.commit_term].iter().any(|t| *t >= TERM_LIMIT) {
         return Err("a term is out of range");
     }
-    if [w.index, w.commit, w.reject_hint, w.request_snapshot].iter().any(|i| *i >= INDEX_END) {
+    if [w.index, w.commit, w.reject_hint, w.request_snapshot].iter().any(|i| *i >= INDEX_LIMIT) {
         return Err("an index is out of range");
     }
     if (msg_type == MessageType::MsgSnapshot) != w.snapshot.is_some()
@@ -273,10 +274,10 @@ pub(crate) fn from_wire(w: RaftMessage) -> Result<pb::Message, &'static str> {
             return Err("an entry is too large or has a context");
         }
         term = e.term;
-        m.entries.push(entry(e.kind, e.index, e.term, e.data.into())?);
+        m.entries.push(decode_entry(e.kind, e.index, e.term, e.data.into())?);
     }
     if let Some(s) = w.snapshot {
-        if s.index == 0 || s.index >= INDEX_END || s.term == 0 || s.term > w.term {
+        if s.index == 0 || s.index >= INDEX_LIMIT || s.term == 0 || s.term > w.term {
             return Err("the snapshot has an invalid index or term");
         }
         if s.data.len() > SNAPSHOT_MAX {

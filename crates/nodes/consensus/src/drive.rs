@@ -5,9 +5,9 @@ use crate::convert;
 use crate::effects::{
     Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role, SnapshotError, StateSnapshot,
 };
-use crate::group::Group;
+use crate::group::Membership;
 use crate::open::{OpenOptions, to_file};
-use crate::ram::{Kept, RamLog};
+use crate::ram::{RamLog, RamSnapshot};
 use bytes::Bytes;
 use host::disk::{DiskDone, Tag};
 use raft::eraftpb::{self as pb, MessageType};
@@ -22,16 +22,16 @@ const MESSAGE_BYTES: u64 = 1 << 20;
 /// Maximum number of unacknowledged append messages per member. A member that reconnects is sent all of them at once,
 /// so together they must stay well below a connection's send buffer limit (64 MiB). Otherwise the connection would be
 /// dropped every time.
-const INFLIGHT: usize = 32;
+const MAX_INFLIGHT_APPENDS: usize = 32;
 /// Maximum size of uncommitted proposals in bytes. Further proposals are rejected as busy.
-const UNCOMMITTED: u64 = 64 << 20;
+const MAX_UNCOMMITTED_BYTES: u64 = 64 << 20;
 /// Maximum size of the committed entries delivered in one `Ready`, in bytes.
 const APPLY_BYTES: u64 = 8 << 20;
 /// The number of election timeouts after which an unacknowledged snapshot is considered lost.
-const SNAPSHOT_PATIENCE: u32 = 4;
+const SNAPSHOT_TIMEOUT_ELECTIONS: u32 = 4;
 
 /// A `Ready` state whose messages are held until its log append is durable.
-struct Waiting {
+struct PendingReady {
     number: u64,
     /// `None` if nothing has to become durable. The entry then only preserves the order.
     ticket: Option<Ticket>,
@@ -47,16 +47,16 @@ pub struct Consensus {
     keep_entries: u64,
     pub(crate) node: RawNode<RamLog>,
     log: Log,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingReady>,
     ticket: u64,
     persisted: Ticket,
     /// The number of snapshots from peers that are being written to disk.
     installing: usize,
     /// The local snapshot that is being written to disk.
-    keeping: Option<(Ticket, Kept)>,
+    saving: Option<(Ticket, RamSnapshot)>,
     /// Membership configurations, each with the index at which it takes effect, oldest first. The first is that of the
     /// snapshot.
-    groups: Vec<(u64, RaftConf)>,
+    configurations: Vec<(u64, RaftConf)>,
     /// The index and term of the last entry delivered to the state machine.
     delivered: (u64, u64),
     role: Role,
@@ -76,13 +76,13 @@ impl Consensus {
             heartbeat_tick: o.heartbeat_ticks as usize,
             applied: ram.snapshot.index,
             max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: INFLIGHT,
+            max_inflight_msgs: MAX_INFLIGHT_APPENDS,
             check_quorum: true,
             pre_vote: true,
             batch_append: true,
             // Followers serve no requests, so they can learn of commits with the next entry or heartbeat.
             skip_bcast_commit: true,
-            max_uncommitted_size: UNCOMMITTED,
+            max_uncommitted_size: MAX_UNCOMMITTED_BYTES,
             max_committed_size_per_ready: APPLY_BYTES,
             ..raft::Config::default()
         };
@@ -102,8 +102,8 @@ impl Consensus {
             ticket: 0,
             persisted: Ticket(0),
             installing: 0,
-            keeping: None,
-            groups,
+            saving: None,
+            configurations: groups,
             delivered,
             role,
             reads: 0,
@@ -112,13 +112,13 @@ impl Consensus {
             fatal: None,
             out: Out::default(),
         };
-        c.set_timeout();
+        c.pin_election_timeout();
         Ok(c)
     }
 
     /// Replaces the library's election timeout, which comes from the thread's RNG, with a deterministic one. Must
     /// follow every call that may have drawn a new timeout.
-    pub(crate) fn set_timeout(&mut self) {
+    pub(crate) fn pin_election_timeout(&mut self) {
         let mut z = self.seed ^ convert::id(self.me).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         for x in [self.node.raft.term, 0x5851_f42d_4c95_7f2d] {
             z = (z ^ x).wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -132,9 +132,9 @@ impl Consensus {
 
     /// Returns the membership as of the last delivered entry.
     pub(crate) fn newest_conf(&self) -> &RaftConf {
-        &self.groups.last().expect("the snapshot's configuration is always present").1
+        &self.configurations.last().expect("the snapshot's configuration is always present").1
     }
-    fn dead(&self) -> bool {
+    fn is_halted(&self) -> bool {
         self.fatal.is_some() || self.stopping
     }
     fn fail(&mut self, e: ConsensusError) {
@@ -146,7 +146,7 @@ impl Consensus {
 
     /// Advances time by one tick.
     pub fn tick(&mut self) {
-        if self.dead() {
+        if self.is_halted() {
             return;
         }
         self.log.retry();
@@ -155,16 +155,16 @@ impl Consensus {
             return;
         }
         self.node.tick();
-        self.watch_snapshots();
-        self.set_timeout();
+        self.expire_snapshots();
+        self.pin_election_timeout();
     }
 
     /// Reports unacknowledged snapshots as failed. Otherwise, a lost snapshot would stall replication to its receiver
     /// forever.
-    fn watch_snapshots(&mut self) {
+    fn expire_snapshots(&mut self) {
         let conf = convert::conf(&self.node.raft.prs().conf().to_conf_state());
         let all = conf.voters.iter().chain(&conf.learners).chain(&conf.voters_outgoing);
-        let timeout = SNAPSHOT_PATIENCE * self.election;
+        let timeout = SNAPSHOT_TIMEOUT_ELECTIONS * self.election;
         let mut late = Vec::new();
         for id in all.copied() {
             let waits = self.node.raft.state == StateRole::Leader
@@ -188,10 +188,10 @@ impl Consensus {
     /// Starts an election immediately. Call it when the leader is known to be dead; pre-vote makes it harmless
     /// otherwise.
     pub fn campaign(&mut self) {
-        if !self.dead() && self.installing == 0 && !self.leads() {
+        if !self.is_halted() && self.installing == 0 && !self.is_leader() {
             // An error only means that this member is not a voter or is already the leader.
             let _ = self.node.campaign();
-            self.set_timeout();
+            self.pin_election_timeout();
         }
     }
 
@@ -200,7 +200,7 @@ impl Consensus {
     /// Fails if the message is malformed or not addressed to this member. The message is then dropped without any
     /// effect.
     pub fn step(&mut self, from: MdsId, message: RaftMessage) -> Result<(), MessageError> {
-        if self.dead() {
+        if self.is_halted() {
             return Ok(());
         }
         let refuse = |what: &str| Err(MessageError { from, what: what.into() });
@@ -215,19 +215,19 @@ impl Consensus {
         match m.msg_type {
             // The commit index in a heartbeat never exceeds what this member has acknowledged.
             MessageType::MsgHeartbeat if m.term >= term && m.commit > last => {
-                self.fail(ConsensusError::Forgot { acknowledged: m.commit, last });
+                self.fail(ConsensusError::LostEntries { acknowledged: m.commit, last });
                 return Ok(());
             }
             // Check this only on the leader. A member that led this term before a restart may have lost entries that it
             // had sent but not flushed, and may still receive their acknowledgements.
-            MessageType::MsgAppendResponse if self.leads() && m.term == term && !m.reject && m.index > last => {
+            MessageType::MsgAppendResponse if self.is_leader() && m.term == term && !m.reject && m.index > last => {
                 return refuse("it acknowledges entries that were never sent");
             }
             MessageType::MsgTimeoutNow if self.installing > 0 => return Ok(()),
             _ => {}
         }
         let result = self.node.step(m);
-        self.set_timeout();
+        self.pin_election_timeout();
         match result {
             // `StepPeerNotFound` is a late reply from a server that was removed, or whose addition this member has not
             // applied yet.
@@ -240,27 +240,27 @@ impl Consensus {
         let leader = (self.node.raft.leader_id != 0).then(|| convert::mds(self.node.raft.leader_id));
         Refused::NotLeader(NotLeader { leader: leader.filter(|l| *l != self.me) })
     }
-    pub(crate) fn leads(&self) -> bool {
-        !self.dead() && self.node.raft.state == StateRole::Leader
+    pub(crate) fn is_leader(&self) -> bool {
+        !self.is_halted() && self.node.raft.state == StateRole::Leader
     }
 
     /// Proposes a command of 1 to [`ENTRY_MAX`] bytes. The command is committed once it is delivered as
     /// [`Apply::Entry`]. After a role change, it may or may not commit.
     pub fn propose(&mut self, command: Vec<u8>) -> Result<(), Refused> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         if command.is_empty() || command.len() > ENTRY_MAX {
             return Err(Refused::Size(ENTRY_MAX));
         }
         let result = self.node.propose(Vec::new(), command);
-        self.set_timeout();
+        self.pin_election_timeout();
         result.map_err(|_| Refused::Busy)
     }
 
     /// Requests an index at which a read is linearizable. The result appears in [`Out::reads`] with `context`.
     pub fn read_index(&mut self, context: u64) -> Result<(), Refused> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         if !self.node.raft.commit_to_current_term() {
@@ -271,27 +271,27 @@ impl Consensus {
         let mut key = self.reads.to_le_bytes().to_vec();
         key.extend_from_slice(&context.to_le_bytes());
         self.node.read_index(key);
-        self.set_timeout();
+        self.pin_election_timeout();
         Ok(())
     }
 
     /// Transfers leadership to another voter. The transfer is complete when the role changes. Until then, or until an
     /// election timeout has passed, proposals are rejected as busy.
     pub fn transfer(&mut self, to: MdsId) -> Result<(), Refused> {
-        if !self.leads() {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         if !self.node.raft.prs().conf().to_conf_state().voters.contains(&convert::id(to)) {
-            return Err(Refused::Stranger(to));
+            return Err(Refused::NotVoter(to));
         }
         self.node.transfer_leader(convert::id(to));
-        self.set_timeout();
+        self.pin_election_timeout();
         Ok(())
     }
 
     /// Reports that the connection to a member broke, so recent messages may have been lost.
-    pub fn unreachable(&mut self, who: MdsId) {
-        if self.leads() {
+    pub fn report_unreachable(&mut self, who: MdsId) {
+        if self.is_leader() {
             self.node.report_unreachable(convert::id(who));
             self.node.report_snapshot(convert::id(who), SnapshotStatus::Failure);
         }
@@ -308,34 +308,34 @@ impl Consensus {
     }
     /// Starts scrubbing the log files. The result appears in [`Out::checked`].
     pub fn check_log(&mut self) {
-        if !self.dead() && !self.stopping {
+        if !self.is_halted() && !self.stopping {
             self.ticket += 1;
             self.log.check(Ticket(self.ticket));
         }
     }
     /// Returns true if the log has a corrupt segment, which only [`Self::purge`] removes.
-    pub fn log_damaged(&self) -> bool {
-        self.log.damaged_segments()
+    pub fn is_log_corrupt(&self) -> bool {
+        self.log.has_corrupt_segments()
     }
     fn snapshot_from(&mut self, index: u64, data: Bytes, margin: u64) -> Result<(), SnapshotError> {
         let ram = self.node.raft.raft_log.store();
-        if self.keeping.is_some() || self.installing > 0 || self.dead() {
+        if self.saving.is_some() || self.installing > 0 || self.is_halted() {
             return Err(SnapshotError::Busy);
         }
         if index > self.delivered.0 {
             return Err(SnapshotError::Ahead { applied: self.delivered.0 });
         }
         if data.len() > SNAPSHOT_MAX {
-            return Err(SnapshotError::Size { most: SNAPSHOT_MAX });
+            return Err(SnapshotError::Size { max: SNAPSHOT_MAX });
         }
         let first = (index + 1).saturating_sub(margin).max(ram.first);
-        let old = SnapshotError::Old { present: ram.snapshot.index };
+        let old = SnapshotError::Old { current: ram.snapshot.index };
         if index <= ram.snapshot.index {
             return Err(old);
         }
         let (Some(term), Some(prev_term)) = (ram.term_of(index), ram.term_of(first - 1)) else { return Err(old) };
-        let conf = self.groups.iter().rev().find(|(from, _)| *from <= index).map(|(_, c)| c.clone());
-        let snapshot = Kept {
+        let conf = self.configurations.iter().rev().find(|(from, _)| *from <= index).map(|(_, c)| c.clone());
+        let snapshot = RamSnapshot {
             index,
             term,
             conf: conf.expect("the oldest configuration takes effect at or before the snapshot"),
@@ -343,15 +343,15 @@ impl Consensus {
         };
         self.ticket += 1;
         let ticket = Ticket(self.ticket);
-        self.log.keep(ticket, to_file(&snapshot, false), first, prev_term).expect("bounds were checked above");
-        self.keeping = Some((ticket, snapshot));
+        self.log.save_snapshot(ticket, to_file(&snapshot, false), first, prev_term).expect("bounds were checked above");
+        self.saving = Some((ticket, snapshot));
         Ok(())
     }
 
     /// Shuts down cleanly: makes everything accepted durable, then sets [`Out::stopped`]. A leader should transfer
     /// leadership first.
     pub fn stop(&mut self) {
-        if !self.dead() {
+        if !self.is_halted() {
             self.pump();
             self.stopping = true;
             self.ticket += 1;
@@ -367,7 +367,7 @@ impl Consensus {
     /// Appends all effects of the inputs since the last poll to `out`.
     pub fn poll(&mut self, out: &mut Out) {
         self.pump();
-        let role = self.present_role();
+        let role = self.current_role();
         if role != self.role {
             self.role = role;
             out.role = Some(role);
@@ -377,16 +377,16 @@ impl Consensus {
         out.apply.append(&mut self.out.apply);
         out.reads.append(&mut self.out.reads);
         out.group = self.out.group.take().or(out.group.take());
-        out.snapshot_wanted |= self.node.raft.raft_log.store().wanted.take();
+        out.snapshot_wanted |= self.node.raft.raft_log.store().snapshot_wanted.take();
         out.snapshot = self.out.snapshot.take().or(out.snapshot.take());
         out.fatal = self.out.fatal.take().or(out.fatal.take());
         out.checked = self.out.checked.take().or(out.checked.take());
         out.stopped |= self.out.stopped;
     }
 
-    fn present_role(&self) -> Role {
+    fn current_role(&self) -> Role {
         let raft = &self.node.raft;
-        let leading = self.leads();
+        let leading = self.is_leader();
         Role {
             leader: (raft.leader_id != 0).then(|| convert::mds(raft.leader_id)),
             term: raft.term,
@@ -412,8 +412,8 @@ impl Consensus {
         self.node.raft.raft_log.store().bytes
     }
     /// Returns the error that is blocking progress if the disk is full.
-    pub fn full(&self) -> Option<&host::disk::DiskError> {
-        self.log.full()
+    pub fn disk_full_error(&self) -> Option<&host::disk::DiskError> {
+        self.log.disk_full_error()
     }
     /// Returns the log's counters.
     pub fn log_stats(&self) -> LogStats {
@@ -424,7 +424,7 @@ impl Consensus {
         let mut done = Vec::new();
         loop {
             self.log.poll(&mut self.out.disk, &mut done);
-            if let Some(e) = self.log.failed() {
+            if let Some(e) = self.log.failure() {
                 let e = ConsensusError::Log(e.clone());
                 self.fail(e);
             }
@@ -439,7 +439,7 @@ impl Consensus {
                 self.take_ready();
                 moved = true;
             }
-            self.set_timeout();
+            self.pin_election_timeout();
             if !moved {
                 return;
             }
@@ -449,21 +449,21 @@ impl Consensus {
     fn log_done(&mut self, d: Done) {
         match d {
             Done::Persisted(t) => self.persisted = self.persisted.max(t),
-            Done::Kept(t, base) => {
-                if let Some((_, snapshot)) = self.keeping.take_if(|(k, _)| *k == t) {
+            Done::SnapshotSaved(t, base) => {
+                if let Some((_, snapshot)) = self.saving.take_if(|(k, _)| *k == t) {
                     let index = snapshot.index;
                     let ram = self.node.mut_store();
                     // A newer snapshot from a peer may have replaced the log in memory during the write.
                     if index > ram.snapshot.index {
                         ram.compact(snapshot, base.first, base.prev_term);
-                        let at = self.groups.iter().rposition(|(from, _)| *from <= index).unwrap_or(0);
-                        self.groups.drain(..at);
+                        let at = self.configurations.iter().rposition(|(from, _)| *from <= index).unwrap_or(0);
+                        self.configurations.drain(..at);
                     }
                     self.out.snapshot = Some(Ok(index));
                 }
             }
-            Done::NotKept(t, why) => {
-                if self.keeping.take_if(|(k, _)| *k == t).is_some() {
+            Done::SnapshotAbandoned(t, why) => {
+                if self.saving.take_if(|(k, _)| *k == t).is_some() {
                     self.out.snapshot = Some(Err(why));
                 }
             }
@@ -514,11 +514,11 @@ impl Consensus {
             let s = rd.snapshot();
             let meta = s.get_metadata();
             let conf = convert::conf(meta.get_conf_state());
-            let snapshot = Kept { index: meta.index, term: meta.term, conf: conf.clone(), data: s.data.clone() };
+            let snapshot = RamSnapshot { index: meta.index, term: meta.term, conf: conf.clone(), data: s.data.clone() };
             append.restart = Some(to_file(&snapshot, false));
             install = Some(StateSnapshot { index: snapshot.index, term: snapshot.term, data: snapshot.data.clone() });
-            self.out.group = Some((snapshot.index, Group::of(&conf)));
-            self.groups = vec![(snapshot.index, conf)];
+            self.out.group = Some((snapshot.index, Membership::of(&conf)));
+            self.configurations = vec![(snapshot.index, conf)];
             self.node.mut_store().restart(snapshot);
             self.installing += 1;
         }
@@ -536,9 +536,9 @@ impl Consensus {
         } else if let Some(hard) = append.hard {
             // A change of only the commit index is safe to lose, so it is written with the next batch and nothing waits
             // for it.
-            self.log.note(hard);
+            self.log.update_commit(hard);
         }
-        self.waiting.push_back(Waiting { number, ticket, messages, install });
+        self.waiting.push_back(PendingReady { number, ticket, messages, install });
         self.deliver(committed);
     }
 
@@ -550,15 +550,15 @@ impl Consensus {
                 // A change that is no longer valid has no effect, and every member reaches the same conclusion.
                 if let Ok(conf) = self.node.apply_conf_change(c) {
                     let conf = convert::conf(&conf);
-                    let group = Group::of(&conf);
-                    if self.leads() && !group.voters.contains(&self.me) && !group.outgoing.contains(&self.me) {
+                    let group = Membership::of(&conf);
+                    if self.is_leader() && !group.voters.contains(&self.me) && !group.outgoing.contains(&self.me) {
                         // This leader has committed its own removal, which can happen if the leader that proposed it
                         // died. Step down, because the library does not expect a leader that is not a voter.
                         let term = self.node.raft.term;
                         self.node.raft.become_follower(term, 0);
                     }
                     self.out.group = Some((e.index, group));
-                    self.groups.push((e.index, conf));
+                    self.configurations.push((e.index, conf));
                 }
             }
             let data = if change.is_some() { Bytes::new() } else { e.data };

@@ -1,9 +1,9 @@
 //! The outputs and errors of a Raft member.
 
-use crate::group::Group;
+use crate::group::Membership;
 use bytes::Bytes;
 use host::disk::{DiskOp, Tag};
-use raft_log::{Damage, LogError};
+use raft_log::{Corruption, LogError};
 use std::fmt;
 use types::MdsId;
 use wire::raft::RaftMessage;
@@ -67,7 +67,7 @@ pub struct Out {
     /// The new role, if it changed.
     pub role: Option<Role>,
     /// The new membership and the index at which it took effect, if it changed.
-    pub group: Option<(u64, Group)>,
+    pub group: Option<(u64, Membership)>,
     /// A member needs a newer snapshot than the current one, whose configuration does not include it yet.
     pub snapshot_wanted: bool,
     /// The result of [`crate::Consensus::snapshot`]: its index, or the reason why it was abandoned.
@@ -75,7 +75,7 @@ pub struct Out {
     /// The member has failed permanently. The process should report the error and exit.
     pub fatal: Option<ConsensusError>,
     /// The corruption found by a log scrub that has just finished.
-    pub checked: Option<Vec<Damage>>,
+    pub checked: Option<Vec<Corruption>>,
     /// [`crate::Consensus::stop`] has finished.
     pub stopped: bool,
 }
@@ -110,17 +110,17 @@ pub enum Refused {
     Size(usize),
     /// This server is not a voter.
     #[error("metadata server {0} is not a voting member; choose one that is")]
-    Stranger(MdsId),
+    NotVoter(MdsId),
     /// The change would leave no voters, or too many.
     #[error(
-        "a metadata cluster must have between 1 and {most} voting servers, but this change would leave \
-         {asked}"
+        "a metadata cluster must have between 1 and {max} voting servers, but this change would leave \
+         {requested}"
     )]
     Voters {
         /// The number of voters after the change.
-        asked: usize,
+        requested: usize,
         /// The maximum number of voters.
-        most: usize,
+        max: usize,
     },
 }
 
@@ -141,10 +141,10 @@ pub enum SnapshotError {
     #[error("another snapshot is being written; wait for it to finish")]
     Busy,
     /// The index is not greater than that of the current snapshot.
-    #[error("the snapshot is not newer than the current one at index {present}")]
+    #[error("the snapshot is not newer than the current one at index {current}")]
     Old {
         /// The index of the current snapshot.
-        present: u64,
+        current: u64,
     },
     /// The index has not been delivered to the state machine yet.
     #[error("the snapshot index is beyond the last applied index {applied}")]
@@ -153,10 +153,10 @@ pub enum SnapshotError {
         applied: u64,
     },
     /// The snapshot is too large to be sent to a peer in one message.
-    #[error("a snapshot larger than {most} bytes cannot be sent to a peer")]
+    #[error("a snapshot larger than {max} bytes cannot be sent to a peer")]
     Size {
         /// The maximum size in bytes.
-        most: usize,
+        max: usize,
     },
 }
 
@@ -183,7 +183,7 @@ pub enum ConsensusError {
          flushed data, or its directory was restored from an old backup. Recreate it from its peers with \
          `pstorage make-mds` in a new directory"
     )]
-    Forgot {
+    LostEntries {
         /// An index that this member had acknowledged.
         acknowledged: u64,
         /// The last index in its log.

@@ -12,7 +12,7 @@ use wire::raft::{RaftConf, RaftConfChange};
 
 /// The membership as of the last delivered entry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Group {
+pub struct Membership {
     /// The voting members, in ascending order.
     pub voters: Vec<MdsId>,
     /// The non-voting members, which only receive the log, in ascending order.
@@ -21,17 +21,17 @@ pub struct Group {
     pub outgoing: Vec<MdsId>,
 }
 
-impl Group {
-    pub(crate) fn of(c: &RaftConf) -> Group {
+impl Membership {
+    pub(crate) fn of(c: &RaftConf) -> Membership {
         let ids = |list: &[u64]| list.iter().map(|i| convert::mds(*i)).collect();
-        Group { voters: ids(&c.voters), learners: ids(&c.learners), outgoing: ids(&c.voters_outgoing) }
+        Membership { voters: ids(&c.voters), learners: ids(&c.learners), outgoing: ids(&c.voters_outgoing) }
     }
     /// Returns true if `id` is a member in any role.
-    pub fn has(&self, id: MdsId) -> bool {
+    pub fn contains(&self, id: MdsId) -> bool {
         self.voters.contains(&id) || self.learners.contains(&id) || self.outgoing.contains(&id)
     }
     /// Returns true if the members for which `alive` holds form a quorum.
-    pub fn decides(&self, alive: impl Fn(MdsId) -> bool) -> bool {
+    pub fn has_quorum(&self, alive: impl Fn(MdsId) -> bool) -> bool {
         let has_majority =
             |list: &[MdsId]| list.is_empty() || 2 * list.iter().filter(|m| alive(**m)).count() > list.len();
         has_majority(&self.voters) && has_majority(&self.outgoing)
@@ -40,39 +40,39 @@ impl Group {
 
 /// The new role of one member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Part {
+pub enum MemberChange {
     /// The server becomes a voter.
     Voter(MdsId),
     /// The server becomes a learner, which receives the log but does not vote.
     Learner(MdsId),
     /// The server is removed.
-    Gone(MdsId),
+    Remove(MdsId),
 }
-impl Part {
+impl MemberChange {
     fn on_wire(self) -> (u8, u64) {
         match self {
-            Part::Voter(m) => (0, convert::id(m)),
-            Part::Gone(m) => (1, convert::id(m)),
-            Part::Learner(m) => (2, convert::id(m)),
+            MemberChange::Voter(m) => (0, convert::id(m)),
+            MemberChange::Remove(m) => (1, convert::id(m)),
+            MemberChange::Learner(m) => (2, convert::id(m)),
         }
     }
 }
 
 impl Consensus {
     /// Returns the membership as of the last delivered entry.
-    pub fn group(&self) -> Group {
-        Group::of(self.newest_conf())
+    pub fn membership(&self) -> Membership {
+        Membership::of(self.newest_conf())
     }
     /// Returns the highest index known to be replicated to member `id`. Returns `None` if this member is not the leader
     /// or `id` is not a member.
     pub fn matched(&self, id: MdsId) -> Option<u64> {
-        if !self.leads() {
+        if !self.is_leader() {
             return None;
         }
         self.node.raft.prs().get(convert::id(id)).map(|p| p.matched)
     }
     /// Returns the last index of the local log.
-    pub fn last(&self) -> u64 {
+    pub fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()
     }
 
@@ -81,8 +81,8 @@ impl Consensus {
     ///
     /// Fails if this member is not the leader, another change is in progress, or the result would have no voters or
     /// more than seven.
-    pub fn change(&mut self, parts: &[Part]) -> Result<(), Refused> {
-        if !self.leads() {
+    pub fn change_membership(&mut self, parts: &[MemberChange]) -> Result<(), Refused> {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         if self.node.raft.has_pending_conf() || !self.node.raft.commit_to_current_term() {
@@ -103,7 +103,7 @@ impl Consensus {
             }
         }
         if voters.is_empty() || voters.len() > VOTERS_MAX {
-            return Err(Refused::Voters { asked: voters.len(), most: VOTERS_MAX });
+            return Err(Refused::Voters { requested: voters.len(), max: VOTERS_MAX });
         }
         let changes = parts.iter().map(|p| p.on_wire()).collect();
         self.propose_change(&RaftConfChange { changes, ..RaftConfChange::default() })
@@ -111,7 +111,7 @@ impl Consensus {
     fn propose_change(&mut self, change: &RaftConfChange) -> Result<(), Refused> {
         let change: ConfChangeV2 = convert::change_to_pb(change).map_err(|_| Refused::Busy)?;
         let result = self.node.propose_conf_change(Vec::new(), change);
-        self.set_timeout();
+        self.pin_election_timeout();
         result.map_err(|_| Refused::Busy)
     }
 }

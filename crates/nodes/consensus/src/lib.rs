@@ -15,11 +15,11 @@ mod group;
 mod open;
 mod ram;
 
-pub use convert::asks_for_vote;
+pub use convert::is_vote_request;
 pub use drive::Consensus;
 pub use effects::{
     Apply, ConsensusError, Entry, MessageError, NotLeader, Out, Refused, Role, SnapshotError, StateSnapshot,
 };
-pub use group::{Group, Part};
+pub use group::{MemberChange, Membership};
 pub use open::{Config, OpenOptions, Recovered, format, open};
-pub use raft_log::{Damage, Identity};
+pub use raft_log::{Corruption, Identity};

@@ -3,16 +3,16 @@
 use crate::convert;
 use crate::drive::Consensus;
 use crate::effects::{ConsensusError, StateSnapshot};
-use crate::ram::{Kept, RamLog};
+use crate::ram::{RamLog, RamSnapshot};
 use bytes::Bytes;
-use host::disk::Folder;
-use raft_log::{Cut, HardState, Identity, LogConfig, Snapshot};
+use host::disk::Directory;
+use raft_log::{HardState, Identity, LogConfig, Snapshot, TornBatch};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, MdsId};
 use wire::raft::RaftConf;
 
 /// The index and term of the initial snapshot, which is the same on every member.
-const BIRTH: (u64, u64) = (1, 1);
+const INITIAL_SNAPSHOT: (u64, u64) = (1, 1);
 /// Maximum number of voters. Each additional voter adds a flush to the cost of a commit.
 pub(crate) const VOTERS_MAX: usize = 7;
 
@@ -65,7 +65,7 @@ pub struct Recovered {
     /// The voters as of the snapshot.
     pub voters: Vec<MdsId>,
     /// Set if the last batch of the log was torn by a power cut and has been discarded.
-    pub cut: Option<Cut>,
+    pub torn: Option<TornBatch>,
     /// The member was shut down cleanly.
     pub clean: bool,
 }
@@ -75,23 +75,23 @@ pub struct Recovered {
 struct Meta {
     version: u8,
     /// True for the initial snapshot, which `format` wrote.
-    birth: bool,
+    initial: bool,
     conf: RaftConf,
 }
 
 /// Converts a snapshot to its on-disk form.
-pub(crate) fn to_file(k: &Kept, initial: bool) -> Snapshot {
-    let meta = postcard::to_extend(&Meta { version: 1, birth: initial, conf: k.conf.clone() }, Vec::new());
+pub(crate) fn to_file(k: &RamSnapshot, initial: bool) -> Snapshot {
+    let meta = postcard::to_extend(&Meta { version: 1, initial, conf: k.conf.clone() }, Vec::new());
     let meta: Bytes = meta.expect("serializing into a growable vector cannot fail").into();
     Snapshot { index: k.index, term: k.term, meta, data: k.data.clone() }
 }
-fn from_file(s: &Snapshot) -> Result<(Kept, bool), &'static str> {
+fn from_file(s: &Snapshot) -> Result<(RamSnapshot, bool), &'static str> {
     let (m, rest) = postcard::take_from_bytes::<Meta>(&s.meta).map_err(|_| "the snapshot metadata is malformed")?;
     if m.version != 1 || !rest.is_empty() {
         return Err("the snapshot metadata has an unknown version");
     }
     convert::check_conf(&m.conf)?;
-    Ok((Kept { index: s.index, term: s.term, conf: m.conf, data: s.data.clone() }, m.birth))
+    Ok((RamSnapshot { index: s.index, term: s.term, conf: m.conf, data: s.data.clone() }, m.initial))
 }
 
 /// Formats the directory of a new member. All members start from the same snapshot, which has index 1, an empty state
@@ -99,7 +99,7 @@ fn from_file(s: &Snapshot) -> Result<(Kept, bool), &'static str> {
 /// not vote until it has been made a voter.
 ///
 /// Fails if the list of voters is invalid, the directory is not empty or disk I/O fails.
-pub fn format(dir: &mut dyn Folder, config: &Config) -> Result<(), ConsensusError> {
+pub fn format(dir: &mut dyn Directory, config: &Config) -> Result<(), ConsensusError> {
     let mut voters: Vec<u64> = config.voters.iter().map(|v| convert::id(*v)).collect();
     voters.sort_unstable();
     let conf = RaftConf { voters, ..RaftConf::default() };
@@ -109,11 +109,11 @@ pub fn format(dir: &mut dyn Folder, config: &Config) -> Result<(), ConsensusErro
             "a metadata cluster has at most {VOTERS_MAX} voters, and server id 0 is not allowed"
         )));
     }
-    let (index, term) = BIRTH;
+    let (index, term) = INITIAL_SNAPSHOT;
     let hard = HardState { term, vote: 0, commit: index };
     let log =
         LogConfig { id: Identity { cluster: config.cluster, owner: config.me }, segment_bytes: config.segment_bytes };
-    let initial = Kept { index, term, conf, data: Bytes::new() };
+    let initial = RamSnapshot { index, term, conf, data: Bytes::new() };
     raft_log::format(dir, &log, hard, &to_file(&initial, true))?;
     Ok(())
 }
@@ -121,7 +121,7 @@ pub fn format(dir: &mut dyn Folder, config: &Config) -> Result<(), ConsensusErro
 /// Starts a member. The first polls redeliver the committed entries after the snapshot.
 ///
 /// See [`ConsensusError`] for the errors. If the log is corrupt, the directory is left unchanged.
-pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Consensus, Recovered), ConsensusError> {
+pub fn open(dir: &mut dyn Directory, options: &OpenOptions) -> Result<(Consensus, Recovered), ConsensusError> {
     if options.heartbeat_ticks == 0 || options.election_ticks <= options.heartbeat_ticks {
         return Err(ConsensusError::Config(format!(
             "the election timeout ({} ticks) must exceed the heartbeat interval ({} ticks), and both must be \
@@ -142,7 +142,7 @@ pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Consensus, R
         entries: Default::default(),
         bytes: 0,
         snapshot: snapshot.clone(),
-        wanted: Default::default(),
+        snapshot_wanted: Default::default(),
     };
     (ram.hard.term, ram.hard.vote, ram.hard.commit) = (rec.hard.term, rec.hard.vote, rec.hard.commit);
     let entries: Result<Vec<_>, _> =
@@ -155,7 +155,7 @@ pub fn open(dir: &mut dyn Folder, options: &OpenOptions) -> Result<(Consensus, R
         snapshot: (!initial).then_some(state),
         next: snapshot.index + 1,
         voters: snapshot.conf.voters.iter().map(|v| convert::mds(*v)).collect(),
-        cut: rec.cut,
+        torn: rec.torn,
         clean: rec.clean,
     };
     Ok((consensus, recovered))

@@ -10,7 +10,7 @@ use wire::raft::RaftConf;
 
 /// A snapshot of the state machine, with the membership at its index.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct RamSnapshot {
     pub index: u64,
     pub term: u64,
     pub conf: RaftConf,
@@ -30,10 +30,10 @@ pub(crate) struct RamLog {
     pub entries: VecDeque<pb::Entry>,
     /// The total size of the entries' data in bytes.
     pub bytes: u64,
-    pub snapshot: Kept,
+    pub snapshot: RamSnapshot,
     /// Set when a member needs a newer snapshot. It is a `Cell` because the library requests snapshots through a shared
     /// reference.
-    pub wanted: Cell<bool>,
+    pub snapshot_wanted: Cell<bool>,
 }
 
 impl RamLog {
@@ -53,14 +53,14 @@ impl RamLog {
         }
     }
     /// Replaces the whole log with a snapshot from a peer.
-    pub fn restart(&mut self, s: Kept) {
+    pub fn restart(&mut self, s: RamSnapshot) {
         self.entries.clear();
         self.bytes = 0;
         (self.first, self.prev_term) = (s.index + 1, s.term);
         self.snapshot = s;
     }
     /// Installs a local snapshot and drops the entries before `first`.
-    pub fn compact(&mut self, s: Kept, first: u64, prev_term: u64) {
+    pub fn compact(&mut self, s: RamSnapshot, first: u64, prev_term: u64) {
         while self.first < first
             && let Some(old) = self.entries.pop_front()
         {
@@ -128,7 +128,7 @@ impl Storage for RamLog {
         let conf = &self.snapshot.conf;
         let named = [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|list| list.contains(&to));
         if self.snapshot.index < request_index || !named {
-            self.wanted.set(true);
+            self.snapshot_wanted.set(true);
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         let s = &self.snapshot;

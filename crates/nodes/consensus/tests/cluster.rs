@@ -2,7 +2,7 @@
 //! and slow disks.
 
 use bytes::Bytes;
-use consensus::{Apply, Config, Consensus, Group, OpenOptions, Out, Part, Refused, Role, format, open};
+use consensus::{Apply, Config, Consensus, MemberChange, Membership, OpenOptions, Out, Refused, Role, format, open};
 use host::disk::{DiskOp, Tag};
 use host::memory::MemoryDisk;
 use std::collections::BTreeMap;
@@ -31,14 +31,14 @@ fn mix(a: u64, bytes: &[u8]) -> u64 {
 struct Node {
     disk: MemoryDisk,
     core: Option<Consensus>,
-    flying: Vec<(Tag, DiskOp)>,
+    in_flight: Vec<(Tag, DiskOp)>,
     index: u64,
     hash: u64,
     snapshot_at: u64,
 }
 
 #[derive(Clone, Copy)]
-struct Weather {
+struct Faults {
     lose: u64,
     repeat: u64,
     crashes: bool,
@@ -46,17 +46,17 @@ struct Weather {
     /// Members are added, removed, promoted and demoted.
     changes: bool,
 }
-const CALM: Weather = Weather { lose: 0, repeat: 0, crashes: false, snapshots: true, changes: false };
-const STORM: Weather = Weather { lose: 12, repeat: 8, crashes: true, snapshots: true, changes: false };
+const NO_FAULTS: Faults = Faults { lose: 0, repeat: 0, crashes: false, snapshots: true, changes: false };
+const HEAVY_FAULTS: Faults = Faults { lose: 12, repeat: 8, crashes: true, snapshots: true, changes: false };
 
-struct World {
+struct Cluster {
     rng: Rng,
     nodes: Vec<Node>,
     /// Messages in flight, as (delivery time, sender, receiver, message).
     net: Vec<(u64, MdsId, MdsId, RaftMessage)>,
     now: u64,
     /// Every entry applied by any member: index → (term, hash after the entry).
-    truth: BTreeMap<u64, (u64, u64)>,
+    committed: BTreeMap<u64, (u64, u64)>,
     leaders: BTreeMap<u64, MdsId>,
     /// Pending reads: (member, context) → the highest index applied by any member when the read was requested.
     reads: BTreeMap<(usize, u64), u64>,
@@ -67,30 +67,30 @@ struct World {
     trace: u64,
     cut_off: Option<usize>,
     /// Every membership that any member has reported, by the index at which it took effect.
-    groups: BTreeMap<u64, Group>,
+    groups: BTreeMap<u64, Membership>,
     changes: u64,
 }
 
-impl World {
-    fn new(seed: u64, n: u32) -> World {
-        World::with_spares(seed, n, 0)
+impl Cluster {
+    fn new(seed: u64, n: u32) -> Cluster {
+        Cluster::with_spares(seed, n, 0)
     }
     /// Creates `n` initial voters, plus `spares` formatted servers that are not members yet.
-    fn with_spares(seed: u64, n: u32, spares: u32) -> World {
+    fn with_spares(seed: u64, n: u32, spares: u32) -> Cluster {
         let voters: Vec<MdsId> = (1..=n).map(MdsId).collect();
         let mut nodes = Vec::new();
         for me in &(1..=n + spares).map(MdsId).collect::<Vec<_>>() {
             let disk = MemoryDisk::new();
             let config = Config { cluster: CLUSTER, me: *me, voters: voters.clone(), segment_bytes: 64 << 10 };
             format(&mut disk.clone(), &config).unwrap();
-            nodes.push(Node { disk, core: None, flying: Vec::new(), index: 1, hash: 0, snapshot_at: 1 });
+            nodes.push(Node { disk, core: None, in_flight: Vec::new(), index: 1, hash: 0, snapshot_at: 1 });
         }
-        let mut w = World {
+        let mut w = Cluster {
             rng: Rng(seed),
             nodes,
             net: Vec::new(),
             now: 0,
-            truth: BTreeMap::new(),
+            committed: BTreeMap::new(),
             leaders: BTreeMap::new(),
             reads: BTreeMap::new(),
             proposed: 0,
@@ -125,7 +125,7 @@ impl World {
         }
         assert_eq!(rec.next, n.index + 1);
         n.snapshot_at = n.index;
-        n.flying.clear();
+        n.in_flight.clear();
         n.core = Some(core);
     }
     fn crash(&mut self, i: usize) {
@@ -133,7 +133,7 @@ impl World {
         self.nodes[i].core = None;
         self.reads.retain(|(node, _), _| *node != i);
         // Some of the in-flight writes may have been executed.
-        for (_, op) in std::mem::take(&mut self.nodes[i].flying) {
+        for (_, op) in std::mem::take(&mut self.nodes[i].in_flight) {
             if matches!(op, DiskOp::Write { .. }) && self.rng.below(2) == 0 {
                 self.nodes[i].disk.run(op);
             }
@@ -141,7 +141,7 @@ impl World {
         let mut rng = Rng(self.rng.next());
         self.nodes[i].disk.power_cut(|| rng.below(2) == 0);
     }
-    fn poll(&mut self, i: usize, faults: Weather) {
+    fn poll(&mut self, i: usize, faults: Faults) {
         let mut out = Out::default();
         let node = &mut self.nodes[i];
         let Some(core) = node.core.as_mut() else { return };
@@ -149,7 +149,7 @@ impl World {
         assert_eq!(out.fatal, None);
         self.trace =
             mix(self.trace, format!("{i}{:?}{:?}{:?}{:?}", out.messages, out.apply, out.reads, out.role).as_bytes());
-        node.flying.append(&mut out.disk);
+        node.in_flight.append(&mut out.disk);
         let (group, wanted) = (out.group.take(), out.snapshot_wanted);
         for a in out.apply {
             match a {
@@ -157,14 +157,14 @@ impl World {
                     assert_eq!(e.index, node.index + 1, "entries are delivered without gaps");
                     node.index = e.index;
                     node.hash = mix(node.hash, &e.data);
-                    let said = *self.truth.entry(e.index).or_insert((e.term, node.hash));
+                    let said = *self.committed.entry(e.index).or_insert((e.term, node.hash));
                     assert_eq!(said, (e.term, node.hash), "index {} differs at member {}", e.index, i + 1);
                 }
                 Apply::Snapshot(s) => {
                     assert!(s.index > node.index, "a snapshot never moves the state backwards");
                     node.index = s.index;
                     node.hash = u64::from_le_bytes(s.data[..8].try_into().unwrap());
-                    assert_eq!(self.truth.get(&s.index), Some(&(s.term, node.hash)), "installed state differs");
+                    assert_eq!(self.committed.get(&s.index), Some(&(s.term, node.hash)), "installed state differs");
                     node.snapshot_at = s.index;
                     self.installs += 1;
                 }
@@ -184,7 +184,7 @@ impl World {
             assert_eq!(leader, Some(me));
             assert_eq!(*self.leaders.entry(term).or_insert(me), me, "two leaders in term {term}");
             if ready {
-                let earlier = self.truth.iter().filter(|(_, (t, _))| *t < term).map(|(at, _)| *at).max();
+                let earlier = self.committed.iter().filter(|(_, (t, _))| *t < term).map(|(at, _)| *at).max();
                 assert!(earlier.unwrap_or(0) <= node.index, "leader of term {term} lacks committed entries");
             }
         }
@@ -216,9 +216,9 @@ impl World {
         }
     }
     fn applied_anywhere(&self) -> u64 {
-        self.truth.keys().next_back().copied().unwrap_or(1)
+        self.committed.keys().next_back().copied().unwrap_or(1)
     }
-    fn step(&mut self, faults: Weather) {
+    fn step(&mut self, faults: Faults) {
         self.now += 1;
         let mut due = Vec::new();
         let now = self.now;
@@ -239,11 +239,11 @@ impl World {
         for i in 0..self.nodes.len() {
             // Disks are slow and complete operations in any order.
             for _ in 0..self.rng.below(3) {
-                if self.nodes[i].flying.is_empty() || self.nodes[i].core.is_none() {
+                if self.nodes[i].in_flight.is_empty() || self.nodes[i].core.is_none() {
                     continue;
                 }
-                let k = self.rng.below(self.nodes[i].flying.len() as u64) as usize;
-                let (tag, op) = self.nodes[i].flying.swap_remove(k);
+                let k = self.rng.below(self.nodes[i].in_flight.len() as u64) as usize;
+                let (tag, op) = self.nodes[i].in_flight.swap_remove(k);
                 let done = self.nodes[i].disk.run(op);
                 self.nodes[i].core.as_mut().unwrap().complete(tag, done);
                 self.poll(i, faults);
@@ -279,7 +279,7 @@ impl World {
             self.cut_off = (self.rng.below(3) == 0).then(|| self.rng.below(self.nodes.len() as u64) as usize);
         }
     }
-    fn client(&mut self, i: usize, faults: Weather) {
+    fn client(&mut self, i: usize, faults: Faults) {
         let min_index = self.applied_anywhere();
         let dice = self.rng.below(40);
         let n = &mut self.nodes[i];
@@ -306,19 +306,24 @@ impl World {
             let voters = 1 + self.rng.below(5) as usize;
             for _ in 0..voters + self.rng.below(3) as usize {
                 let id = MdsId(1 + self.rng.below(all) as u32);
-                if parts.iter().all(|p: &Part| !matches!(p, Part::Voter(m) | Part::Learner(m) if *m == id)) {
-                    parts.push(if parts.len() < voters { Part::Voter(id) } else { Part::Learner(id) });
+                if parts
+                    .iter()
+                    .all(|p: &MemberChange| !matches!(p, MemberChange::Voter(m) | MemberChange::Learner(m) if *m == id))
+                {
+                    parts.push(if parts.len() < voters { MemberChange::Voter(id) } else { MemberChange::Learner(id) });
                 }
             }
             let core = self.nodes[i].core.as_mut().unwrap();
-            let named = |m: MdsId| parts.iter().any(|p| matches!(p, Part::Voter(n) | Part::Learner(n) if *n == m));
-            let g = core.group();
-            let gone: Vec<Part> =
-                g.voters.iter().chain(&g.learners).filter(|m| !named(**m)).map(|m| Part::Gone(*m)).collect();
+            let named = |m: MdsId| {
+                parts.iter().any(|p| matches!(p, MemberChange::Voter(n) | MemberChange::Learner(n) if *n == m))
+            };
+            let g = core.membership();
+            let gone: Vec<MemberChange> =
+                g.voters.iter().chain(&g.learners).filter(|m| !named(**m)).map(|m| MemberChange::Remove(*m)).collect();
             parts.extend(gone);
-            let _ = core.change(&parts);
-        } else if dice == 17 && faults.changes && core.role().ready && !core.group().outgoing.is_empty() {
-            let _ = core.change(&[]);
+            let _ = core.change_membership(&parts);
+        } else if dice == 17 && faults.changes && core.role().ready && !core.membership().outgoing.is_empty() {
+            let _ = core.change_membership(&[]);
         }
         self.poll(i, faults);
     }
@@ -334,7 +339,7 @@ impl World {
     fn leader(&self) -> Option<usize> {
         self.nodes.iter().position(|n| n.core.as_ref().is_some_and(|c| c.role().ready))
     }
-    fn run(&mut self, steps: u64, faults: Weather) {
+    fn run(&mut self, steps: u64, faults: Faults) {
         for _ in 0..steps {
             self.step(faults);
         }
@@ -348,9 +353,9 @@ impl World {
         }
         self.cut_off = None;
         let before = self.applied_anywhere();
-        self.run(1500, CALM);
-        let group = self.nodes[self.leader().expect("a leader is elected")].core.as_ref().unwrap().group();
-        let inside = |(i, n): (usize, &Node)| group.has(MdsId(i as u32 + 1)).then_some(n.index);
+        self.run(1500, NO_FAULTS);
+        let group = self.nodes[self.leader().expect("a leader is elected")].core.as_ref().unwrap().membership();
+        let inside = |(i, n): (usize, &Node)| group.contains(MdsId(i as u32 + 1)).then_some(n.index);
         let low = self.nodes.iter().enumerate().filter_map(inside).min().unwrap();
         assert!(low > before, "the cluster makes progress without faults: reached {low}, started at {before}");
     }
@@ -360,8 +365,8 @@ impl World {
 fn heavy_faults_lose_no_committed_entries() {
     let (mut crashes, mut installs, mut reads, mut elections, mut applied) = (0, 0, 0, 0, 0);
     for seed in 0..12 {
-        let mut w = World::new(seed, 3);
-        w.run(6000, STORM);
+        let mut w = Cluster::new(seed, 3);
+        w.run(6000, HEAVY_FAULTS);
         w.settle();
         crashes += w.crashes;
         installs += w.installs;
@@ -376,8 +381,8 @@ fn heavy_faults_lose_no_committed_entries() {
 #[test]
 fn same_seed_same_trace() {
     let run = |seed| {
-        let mut w = World::new(seed, 3);
-        w.run(3000, STORM);
+        let mut w = Cluster::new(seed, 3);
+        w.run(3000, HEAVY_FAULTS);
         (w.trace, w.applied_anywhere())
     };
     assert_eq!(run(3), run(3));
@@ -386,27 +391,27 @@ fn same_seed_same_trace() {
 
 #[test]
 fn one_voter_elects_itself_and_commits() {
-    let mut w = World::new(1, 1);
-    w.run(600, CALM);
+    let mut w = Cluster::new(1, 1);
+    w.run(600, NO_FAULTS);
     assert!(w.nodes[0].core.as_ref().unwrap().role().ready);
     let applied = w.nodes[0].index;
     assert!(applied > 50 && w.reads_done > 3, "{applied} {}", w.reads_done);
     w.crash(0);
     w.start(0);
-    w.run(600, CALM);
+    w.run(600, NO_FAULTS);
     assert!(w.nodes[0].index > applied);
 }
 
 #[test]
 fn a_member_that_was_offline_catches_up_from_a_snapshot() {
-    let mut w = World::new(2, 3);
-    w.run(300, CALM);
+    let mut w = Cluster::new(2, 3);
+    w.run(300, NO_FAULTS);
     w.crash(2);
-    w.run(1500, CALM);
+    w.run(1500, NO_FAULTS);
     let behind = w.nodes[0].core.as_ref().unwrap().applied();
     w.start(2);
     assert!(w.nodes[2].index + 50 < behind);
-    w.run(800, CALM);
+    w.run(800, NO_FAULTS);
     assert!(w.installs >= 1 && w.nodes[2].index > behind);
     // After a restart, it starts from the installed snapshot.
     w.crash(2);
@@ -416,20 +421,20 @@ fn a_member_that_was_offline_catches_up_from_a_snapshot() {
 
 #[test]
 fn five_voters_work_too() {
-    let mut w = World::new(9, 5);
-    w.run(2500, STORM);
+    let mut w = Cluster::new(9, 5);
+    w.run(2500, HEAVY_FAULTS);
     w.settle();
 }
 
 #[test]
 fn transfer_moves_leadership() {
-    let mut w = World::new(4, 3);
-    w.run(400, CALM);
+    let mut w = Cluster::new(4, 3);
+    w.run(400, NO_FAULTS);
     let leader = w.nodes.iter().position(|n| n.core.as_ref().unwrap().role().ready).unwrap();
     let to = MdsId((leader as u32 + 1) % 3 + 1);
-    assert_eq!(w.nodes[leader].core.as_mut().unwrap().transfer(MdsId(9)), Err(Refused::Stranger(MdsId(9))));
+    assert_eq!(w.nodes[leader].core.as_mut().unwrap().transfer(MdsId(9)), Err(Refused::NotVoter(MdsId(9))));
     w.nodes[leader].core.as_mut().unwrap().transfer(to).unwrap();
-    w.run(60, CALM);
+    w.run(60, NO_FAULTS);
     assert!(w.nodes[to.0 as usize - 1].core.as_ref().unwrap().role().leading);
     let refused = w.nodes[leader].core.as_mut().unwrap().propose(vec![1]);
     assert!(matches!(refused, Err(Refused::NotLeader(n)) if n.leader == Some(to)), "{refused:?}");
@@ -437,12 +442,12 @@ fn transfer_moves_leadership() {
 
 #[test]
 fn a_clean_shutdown_keeps_everything_and_is_recorded() {
-    let mut w = World::new(6, 3);
-    w.run(500, CALM);
+    let mut w = Cluster::new(6, 3);
+    w.run(500, NO_FAULTS);
     let applied = w.nodes[1].index;
     let mut core = w.nodes[1].core.take().unwrap();
     core.stop();
-    let (disk, mut flying) = (w.nodes[1].disk.clone(), std::mem::take(&mut w.nodes[1].flying));
+    let (disk, mut flying) = (w.nodes[1].disk.clone(), std::mem::take(&mut w.nodes[1].in_flight));
     let mut stopped = false;
     for _ in 0..10_000 {
         let mut out = Out::default();
@@ -458,9 +463,9 @@ fn a_clean_shutdown_keeps_everything_and_is_recorded() {
     assert!(stopped);
     disk.power_cut(|| false);
     let (_, rec) = open(&mut disk.clone(), &OpenOptions::default()).unwrap();
-    assert!(rec.clean && rec.cut.is_none());
+    assert!(rec.clean && rec.torn.is_none());
     w.start(1);
-    w.run(200, CALM);
+    w.run(200, NO_FAULTS);
     assert!(w.nodes[1].index > applied);
 }
 
@@ -468,8 +473,8 @@ fn a_clean_shutdown_keeps_everything_and_is_recorded() {
 fn membership_changes_survive_heavy_faults() {
     let (mut changes, mut applied, mut joined) = (0, 0, 0);
     for seed in 100..112 {
-        let mut w = World::with_spares(seed, 3, 3);
-        w.run(8000, Weather { changes: true, ..STORM });
+        let mut w = Cluster::with_spares(seed, 3, 3);
+        w.run(8000, Faults { changes: true, ..HEAVY_FAULTS });
         w.settle();
         changes += w.groups.len();
         applied += w.applied_anywhere();
@@ -481,48 +486,48 @@ fn membership_changes_survive_heavy_faults() {
 
 #[test]
 fn a_new_member_votes_only_after_it_is_promoted() {
-    let mut w = World::with_spares(11, 1, 2);
+    let mut w = Cluster::with_spares(11, 1, 2);
     // One of the spares never runs.
     w.nodes[2].core = None;
-    w.run(1500, CALM);
+    w.run(1500, NO_FAULTS);
     let behind = w.nodes[0].index;
     let core = w.nodes[0].core.as_mut().unwrap();
-    core.change(&[Part::Learner(MdsId(2)), Part::Learner(MdsId(3))]).unwrap();
-    assert_eq!(core.change(&[Part::Gone(MdsId(2))]), Err(Refused::Busy), "one change at a time");
-    w.run(600, CALM);
+    core.change_membership(&[MemberChange::Learner(MdsId(2)), MemberChange::Learner(MdsId(3))]).unwrap();
+    assert_eq!(core.change_membership(&[MemberChange::Remove(MdsId(2))]), Err(Refused::Busy), "one change at a time");
+    w.run(600, NO_FAULTS);
     let core = w.nodes[0].core.as_ref().unwrap();
-    let group = core.group();
+    let group = core.membership();
     assert_eq!((group.voters.len(), group.learners.len(), group.outgoing.len()), (1, 2, 0));
-    assert!(group.decides(|m| m == MdsId(1)) && !group.decides(|m| m != MdsId(1)));
+    assert!(group.has_quorum(|m| m == MdsId(1)) && !group.has_quorum(|m| m != MdsId(1)));
     // The old entries were compacted long ago, so the new member received a snapshot whose configuration includes it.
     assert!(w.installs >= 1 && w.nodes[1].index > behind, "{} behind {behind}", w.nodes[1].index);
     assert!(core.matched(MdsId(2)).unwrap() > behind && core.matched(MdsId(3)) == Some(0));
     let core = w.nodes[0].core.as_mut().unwrap();
-    core.change(&[Part::Voter(MdsId(2)), Part::Gone(MdsId(3))]).unwrap();
-    w.run(200, CALM);
-    assert_eq!(w.nodes[1].core.as_ref().unwrap().group().voters, [MdsId(1), MdsId(2)]);
+    core.change_membership(&[MemberChange::Voter(MdsId(2)), MemberChange::Remove(MdsId(3))]).unwrap();
+    w.run(200, NO_FAULTS);
+    assert_eq!(w.nodes[1].core.as_ref().unwrap().membership().voters, [MdsId(1), MdsId(2)]);
     // A quorum now needs both voters, and the new member resumes from its state after a power cut.
     w.crash(0);
-    w.run(400, CALM);
+    w.run(400, NO_FAULTS);
     assert!(!w.nodes[1].core.as_ref().unwrap().role().ready);
     w.crash(1);
     w.start(1);
     w.start(0);
     let before = w.applied_anywhere();
-    w.run(400, CALM);
-    assert!(w.nodes[1].index > before && w.nodes[1].core.as_ref().unwrap().group().voters.len() == 2);
+    w.run(400, NO_FAULTS);
+    assert!(w.nodes[1].index > before && w.nodes[1].core.as_ref().unwrap().membership().voters.len() == 2);
 }
 
 #[test]
 fn a_change_to_no_voters_or_too_many_is_rejected() {
-    let mut w = World::new(12, 3);
-    w.run(400, CALM);
+    let mut w = Cluster::new(12, 3);
+    w.run(400, NO_FAULTS);
     let leader = w.leader().unwrap();
     let core = w.nodes[leader].core.as_mut().unwrap();
-    let all = [1, 2, 3].map(|i| Part::Gone(MdsId(i)));
-    assert!(matches!(core.change(&all), Err(Refused::Voters { asked: 0, .. })));
-    let crowd: Vec<Part> = (4..9).map(|i| Part::Voter(MdsId(i))).collect();
-    assert!(matches!(core.change(&crowd), Err(Refused::Voters { asked: 8, .. })));
+    let all = [1, 2, 3].map(|i| MemberChange::Remove(MdsId(i)));
+    assert!(matches!(core.change_membership(&all), Err(Refused::Voters { requested: 0, .. })));
+    let crowd: Vec<MemberChange> = (4..9).map(|i| MemberChange::Voter(MdsId(i))).collect();
+    assert!(matches!(core.change_membership(&crowd), Err(Refused::Voters { requested: 8, .. })));
     let other = (leader + 1) % 3;
-    assert!(matches!(w.nodes[other].core.as_mut().unwrap().change(&all[..1]), Err(Refused::NotLeader(_))));
+    assert!(matches!(w.nodes[other].core.as_mut().unwrap().change_membership(&all[..1]), Err(Refused::NotLeader(_))));
 }

@@ -18,7 +18,7 @@ fn member(voters: &[u32]) -> (MemoryDisk, Consensus) {
     (disk, core)
 }
 /// Executes all disk operations and returns the accumulated effects.
-fn settle(disk: &MemoryDisk, core: &mut Consensus) -> Out {
+fn run_until_idle(disk: &MemoryDisk, core: &mut Consensus) -> Out {
     let mut all = Out::default();
     loop {
         core.poll(&mut all);
@@ -35,7 +35,7 @@ fn leader() -> (MemoryDisk, Consensus) {
     let (disk, mut core) = member(&[1]);
     for _ in 0..40 {
         core.tick();
-        settle(&disk, &mut core);
+        run_until_idle(&disk, &mut core);
     }
     assert!(core.role().ready);
     (disk, core)
@@ -128,7 +128,7 @@ fn random_messages_never_panic() {
             if rng.next().is_multiple_of(4) {
                 core.tick();
             }
-            let out = settle(&disk, &mut core);
+            let out = run_until_idle(&disk, &mut core);
             fatal += u64::from(out.fatal.is_some());
         }
         // Whatever the member accepted must be recoverable.
@@ -158,8 +158,8 @@ fn a_commit_index_beyond_the_log_stops_the_member() {
     let (disk, mut core) = member(&[1, 2, 3]);
     let m = RaftMessage { kind: 8, to: 1, from: 2, term: 4, commit: 50, ..RaftMessage::default() };
     core.step(MdsId(2), m).unwrap();
-    let out = settle(&disk, &mut core);
-    assert_eq!(out.fatal, Some(ConsensusError::Forgot { acknowledged: 50, last: 1 }));
+    let out = run_until_idle(&disk, &mut core);
+    assert_eq!(out.fatal, Some(ConsensusError::LostEntries { acknowledged: 50, last: 1 }));
     assert!(out.fatal.unwrap().to_string().contains("make-mds"));
     core.tick();
     assert!(matches!(core.propose(vec![1]), Err(Refused::NotLeader(_))));
@@ -183,14 +183,14 @@ fn membership_changes_use_our_encoding_in_the_log_and_on_the_wire() {
         ..RaftMessage::default()
     };
     core.step(MdsId(2), append.clone()).unwrap();
-    let out = settle(&disk, &mut core);
+    let out = run_until_idle(&disk, &mut core);
     let [Apply::Entry(a), Apply::Entry(b)] = &out.apply[..] else { panic!("{:?}", out.apply) };
     assert_eq!((a.index, &a.data[..], b.index, &b.data[..]), (2, &b""[..], 3, &b"x"[..]));
     // The log stores the change as received, and the next snapshot includes the learner.
     let (_, rec) = raft_log::open(&mut disk.fork(), &raft_log::OpenOptions::default()).unwrap();
     assert_eq!((rec.entries[0].kind, &rec.entries[0].data[..]), (1, &data[..]));
     core.snapshot(3, Bytes::from_static(b"s")).unwrap();
-    let out = settle(&disk, &mut core);
+    let out = run_until_idle(&disk, &mut core);
     assert_eq!(out.snapshot, Some(Ok(3)));
     let (_, rec) = raft_log::open(&mut disk.fork(), &raft_log::OpenOptions::default()).unwrap();
     assert_eq!(rec.base.index, 3);
@@ -209,17 +209,17 @@ fn invalid_calls_return_errors() {
     let (disk, mut core) = leader();
     assert_eq!(core.propose(Vec::new()), Err(Refused::Size(raft_log::ENTRY_MAX)));
     assert!(core.propose(b"a".to_vec()).is_ok());
-    settle(&disk, &mut core);
+    run_until_idle(&disk, &mut core);
     let at = core.applied();
     assert_eq!(core.snapshot(at + 1, Bytes::new()), Err(SnapshotError::Ahead { applied: at }));
-    assert_eq!(core.snapshot(1, Bytes::new()), Err(SnapshotError::Old { present: 1 }));
+    assert_eq!(core.snapshot(1, Bytes::new()), Err(SnapshotError::Old { current: 1 }));
     let large = Bytes::from(vec![0; wire::raft::SNAPSHOT_MAX + 1]);
     assert!(matches!(core.snapshot(at, large), Err(SnapshotError::Size { .. })));
     assert!(core.snapshot(at, Bytes::from_static(b"s")).is_ok());
     assert_eq!(core.snapshot(at, Bytes::new()), Err(SnapshotError::Busy));
-    assert_eq!(settle(&disk, &mut core).snapshot, Some(Ok(at)));
+    assert_eq!(run_until_idle(&disk, &mut core).snapshot, Some(Ok(at)));
     assert!(core.read_index(7).is_ok());
-    assert_eq!(settle(&disk, &mut core).reads, [(7, at)]);
+    assert_eq!(run_until_idle(&disk, &mut core).reads, [(7, at)]);
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn many_proposals_share_a_flush() {
     for i in 0..1000u32 {
         core.propose(i.to_le_bytes().to_vec()).unwrap();
     }
-    let out = settle(&disk, &mut core);
+    let out = run_until_idle(&disk, &mut core);
     assert_eq!(out.apply.len(), 1000);
     let batches = core.log_stats().batches - before.batches;
     println!("1000 proposals in {batches} batches");

@@ -62,7 +62,7 @@ impl Census {
                 let members = chunk.view.members.len();
                 let (reachable, awaited) =
                     (members - down().count(), down().filter(|cs| !offline.contains(cs)).count());
-                let counted = match chunk.short() {
+                let counted = match chunk.is_degraded() {
                     false => ChunkState::Healthy,
                     true if chunk.spare() == 0 => ChunkState::Urgent,
                     true => ChunkState::Degraded,

@@ -52,11 +52,12 @@ pub(crate) fn share_free_space(m: &mut MetaServer, cs: CsId, incarnation: Incarn
     if m.disks.reports.get(&cs).is_some_and(|r| r.incarnation != incarnation) {
         m.disks.remove(cs);
     }
-    let can_grow = |id: CsId| m.servers.get(&id).is_some_and(|s| s.duty.stays() && (id == cs || !s.dead(m.now)));
+    let can_grow =
+        |id: CsId| m.servers.get(&id).is_some_and(|s| s.admin_state.is_in_service() && (id == cs || !s.is_dead(m.now)));
     for (id, capacity) in m.disks.capacities(cs, can_grow) {
-        let kept = m.kept(capacity);
+        let kept = m.reserved_bytes(capacity);
         if let Some(server) = m.servers.get_mut(&id) {
-            (server.space.capacity, server.kept) = (capacity, kept);
+            (server.space.capacity, server.reserved) = (capacity, kept);
         }
     }
 }

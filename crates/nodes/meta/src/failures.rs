@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use types::{ChunkId, Member, Nanos};
 
 /// Number of consecutive failures after which a task is reported.
-const FAILURES: u32 = 3;
+const FAILURE_THRESHOLD: u32 = 3;
 /// Minimum age of the first attempt before a failing task is reported.
 const GRACE: Nanos = Nanos::from_secs(15);
 /// A takeover that runs for this long is reported even if it has never failed.
@@ -26,7 +26,7 @@ impl Streak {
         Streak { since: now, failures: 0, cause: None }
     }
     fn keeps_failing(&self, now: Nanos) -> bool {
-        self.failures >= FAILURES && now.since(self.since) >= GRACE
+        self.failures >= FAILURE_THRESHOLD && now.since(self.since) >= GRACE
     }
 }
 
@@ -88,7 +88,7 @@ impl Failures {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{CopyId, CsId};
+    use types::{CsId, ReplicaId};
 
     const CHUNK: ChunkId = ChunkId(7);
 
@@ -105,7 +105,8 @@ mod tests {
     #[test]
     fn a_copy_is_reported_until_it_succeeds_or_is_abandoned() {
         let at = Nanos::from_secs;
-        let members = |n: u32| (0..n).map(|i| Member { cs: CsId(1025 + i), copy: CopyId(i + 1) }).collect::<Vec<_>>();
+        let members =
+            |n: u32| (0..n).map(|i| Member { cs: CsId(1025 + i), copy: ReplicaId(i + 1) }).collect::<Vec<_>>();
         for (second, now_has, active, reported) in
             [(40, 2, true, 1), (40, 2, false, 1), (60, 2, false, 0), (31, 3, false, 0)]
         {

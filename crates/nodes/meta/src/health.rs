@@ -2,7 +2,7 @@
 
 use crate::MetaServer;
 use crate::failures::Streak;
-use crate::watch::seconds;
+use crate::monitor::seconds;
 use meta_state::ROOT;
 use std::collections::BTreeMap;
 use types::{ChunkId, CsId, Layout, Nanos};
@@ -11,15 +11,20 @@ use wire::jobs::Job;
 use wire::names::MetaOutcome;
 
 /// How long a layout is still checked after an allocation for it failed.
-const REFUSAL_KEPT: Nanos = Nanos::from_secs(60);
+const REFUSAL_TTL: Nanos = Nanos::from_secs(60);
 
 pub(crate) fn report(m: &MetaServer) -> Health {
-    let (true, MetaOutcome::Statfs { total, free, .. }) = (m.leads(), m.statfs()) else { return Health::default() };
+    let (true, MetaOutcome::Statfs { total, free, .. }) = (m.is_leader(), m.statfs()) else { return Health::default() };
     Health {
         allocatable_free: free,
         allocatable_total: total,
         shortage: shortage(m),
-        out_of_space: m.servers.keys().copied().filter(|cs| m.runs(*cs) && m.disks.is_out_of_space(*cs)).collect(),
+        out_of_space: m
+            .servers
+            .keys()
+            .copied()
+            .filter(|cs| m.is_running(*cs) && m.disks.is_out_of_space(*cs))
+            .collect(),
         failing: failing(m),
     }
 }
@@ -34,14 +39,14 @@ fn shortage(m: &MetaServer) -> Option<Shortage> {
     };
     // A cluster may keep all its files on other tiers than that of the root directory.
     let root_tier_exists = m.servers.values().any(|s| m.rule(&root).allows(s.tier()));
-    let refused = m.watch.seen.refused_layout.filter(|(at, _)| m.now.since(*at) < REFUSAL_KEPT).map(|(_, l)| l);
+    let refused = m.monitor.seen.refused_layout.filter(|(at, _)| m.now.since(*at) < REFUSAL_TTL).map(|(_, l)| l);
     root_tier_exists.then_some(root).into_iter().chain(refused).find_map(check)
 }
 
 /// Drops the failures of tasks that have ended.
 pub(crate) fn prune_failures(m: &mut MetaServer) {
     let Some(l) = &mut m.leader else { return };
-    l.failures.retain_takeovers(m.now, l.takeovers.keys().chain(l.takeovers_later.keys()).copied());
+    l.failures.retain_takeovers(m.now, l.takeovers.keys().chain(l.delayed_takeovers.keys()).copied());
     l.failures.retain_copies(m.now, |c| m.state.chunk(c).map(|r| (r.view.members, r.view.joiner.is_some())));
 }
 
@@ -54,7 +59,7 @@ pub(crate) fn failing(m: &MetaServer) -> Vec<Failing> {
     let mut details: BTreeMap<Task, String> =
         cases.iter().filter_map(|(task, cases)| Some((*task, describe(m, *task, cases)?))).collect();
     // Jobs wait for servers that are down, and those servers have their own warnings.
-    if m.servers.keys().all(|cs| m.runs(*cs)) {
+    if m.servers.keys().all(|cs| m.is_running(*cs)) {
         for (job, idle) in l.jobs.stalled(m.now) {
             let detail = || format!("job {} has made no progress for {}", job.name(), seconds(idle));
             details.entry(Task::Job(job)).or_insert_with(detail);
@@ -65,7 +70,7 @@ pub(crate) fn failing(m: &MetaServer) -> Vec<Failing> {
 
 /// Returns the job that is responsible for a chunk's new replica.
 fn job_of(m: &MetaServer, chunk: ChunkId) -> Job {
-    let Some(record) = m.state.chunk(chunk).filter(|r| !r.short()) else { return Job::Replicate };
+    let Some(record) = m.state.chunk(chunk).filter(|r| !r.is_degraded()) else { return Job::Replicate };
     let members: Vec<CsId> = record.view.members.iter().map(|member| member.cs).collect();
     match members.iter().find(|cs| m.leaving.contains(cs)) {
         Some(cs) => m.job_for(*cs),
@@ -77,7 +82,7 @@ fn job_of(m: &MetaServer, chunk: ChunkId) -> Job {
 fn describe(m: &MetaServer, task: Task, cases: &[(ChunkId, Streak)]) -> Option<String> {
     let (chunk, streak) = cases.iter().min_by_key(|(_, streak)| streak.since)?;
     let record = m.state.chunk(*chunk)?;
-    let servers: Vec<String> = record.copies().map(|member| member.cs.to_string()).collect();
+    let servers: Vec<String> = record.replicas().map(|member| member.cs.to_string()).collect();
     let subject = match task {
         Task::Takeover => "the takeover of".into(),
         Task::Job(job) => format!("job {}: copying", job.name()),

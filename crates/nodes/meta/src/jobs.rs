@@ -2,49 +2,49 @@
 //! small batches and counts it. Progress, rate and remaining time are derived from how the counts decrease.
 
 use crate::MetaServer;
-use crate::limits::{DRIFT_LOOKS, TICK};
+use crate::limits::{FULL_SCAN_BATCH, TICK};
 use std::collections::{BTreeMap, VecDeque};
 use types::{ChunkId, CsId, Nanos};
 use wire::jobs::{Job, JobReport};
-use wire::server::COPY_COST;
+use wire::server::REPLICA_OVERHEAD_BYTES;
 
 /// Pause between the end of one scan and the start of the next.
-const REST: Nanos = Nanos::from_millis(500);
+const SCAN_PAUSE: Nanos = Nanos::from_millis(500);
 /// The window over which the rate is averaged.
-const WINDOW: Nanos = Nanos::from_secs(120);
+const RATE_WINDOW: Nanos = Nanos::from_secs(120);
 /// Minimum observation time before a rate is reported.
-const EARLY: Nanos = Nanos::from_secs(2);
+const RATE_WINDOW_MIN: Nanos = Nanos::from_secs(2);
 
 /// A runnable job that makes no progress for this long is reported as stalled.
-const STALLED: Nanos = Nanos::from_secs(600);
+const STALL_TIMEOUT: Nanos = Nanos::from_secs(600);
 
 /// The remaining work of a job.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
-struct Left {
-    copies: u64,
+struct Remaining {
+    replicas: u64,
     bytes: u64,
     stuck: u64,
 }
-impl Left {
+impl Remaining {
     fn work(&self) -> u64 {
-        self.bytes + self.copies * COPY_COST
+        self.bytes + self.replicas * REPLICA_OVERHEAD_BYTES
     }
 }
 
 /// The progress of a job that has work.
 #[derive(Default)]
 struct Progress {
-    left: Left,
+    left: Remaining,
     /// Completed work, in the units of [`Remaining::work`].
     done: u64,
     /// Samples of the remaining work since it started to decrease, oldest first.
-    counts: VecDeque<(Nanos, Left)>,
+    counts: VecDeque<(Nanos, Remaining)>,
     /// When the job last advanced or had a known reason not to.
     advanced: Nanos,
 }
 
 impl Progress {
-    fn note(&mut self, now: Nanos, left: Left) {
+    fn record(&mut self, now: Nanos, left: Remaining) {
         if left.work() < self.left.work() || self.left.work() == 0 || left.stuck > 0 {
             self.advanced = now;
         }
@@ -56,15 +56,16 @@ impl Progress {
         }
         self.left = left;
         self.counts.push_back((now, left));
-        while self.counts.get(1).is_some_and(|(at, _)| now.since(*at) >= WINDOW) {
+        while self.counts.get(1).is_some_and(|(at, _)| now.since(*at) >= RATE_WINDOW) {
             self.counts.pop_front();
         }
     }
     fn report(&self, job: Job, paused: bool) -> JobReport {
-        let Left { copies, bytes, stuck } = self.left;
+        let Remaining { replicas: copies, bytes, stuck } = self.left;
         let work = self.left.work();
         let span = self.counts.front().zip(self.counts.back()).map(|(a, b)| (b.0.since(a.0), a.1));
-        let span = span.filter(|(time, _)| *time >= EARLY && !paused).map(|(time, first)| (time.as_millis(), first));
+        let span =
+            span.filter(|(time, _)| *time >= RATE_WINDOW_MIN && !paused).map(|(time, first)| (time.as_millis(), first));
         let rate = span.map_or(0, |(ms, first)| first.bytes.saturating_sub(bytes) / ms * 1000);
         let pace = span.filter(|_| stuck == 0).map(|(ms, first)| first.work().saturating_sub(work) / ms * 1000);
         let done = (u128::from(self.done) * 1000 / u128::from(self.done + work).max(1)) as u64;
@@ -87,30 +88,33 @@ pub(crate) struct Jobs {
     open: BTreeMap<Job, Progress>,
     /// The last chunk scanned, and the work found so far.
     at: ChunkId,
-    found: BTreeMap<Job, Left>,
+    found: BTreeMap<Job, Remaining>,
     next: Nanos,
     /// Number of scans completed since the last change. The first of them may have started before the change.
     ended: u8,
-    others_move: bool,
+    priority_moves: bool,
 }
 
 impl Jobs {
     /// Invalidates the counts after a change that the current scan may have missed.
-    pub fn count_anew(&mut self) {
+    pub fn invalidate_counts(&mut self) {
         self.ended = 0;
     }
     /// Returns true if the remaining work is not known yet.
-    pub fn counting(&self) -> bool {
+    pub fn is_counting(&self) -> bool {
         self.ended < 2
     }
     /// Returns the stalled jobs and their idle times. Jobs that yield to others or are slow by design are not checked.
     pub fn stalled(&self, now: Nanos) -> impl Iterator<Item = (Job, Nanos)> {
         let idle = move |job| Some((job, now.since(self.open.get(&job)?.advanced)));
-        [Job::Replicate, Job::Release, Job::Trim].into_iter().filter_map(idle).filter(|(_, idle)| *idle >= STALLED)
+        [Job::Replicate, Job::Release, Job::Trim]
+            .into_iter()
+            .filter_map(idle)
+            .filter(|(_, idle)| *idle >= STALL_TIMEOUT)
     }
     /// Returns true if a job with a higher priority than balancing is moving replicas.
-    pub fn others_move(&self) -> bool {
-        self.others_move
+    pub fn has_priority_moves(&self) -> bool {
+        self.priority_moves
     }
 }
 
@@ -122,17 +126,17 @@ impl MetaServer {
         let mut jobs = std::mem::take(&mut l.jobs);
         let known = self.state.degraded().len() + self.state.surplus().len() + self.leaving.len() > 0;
         let any = known
-            || self.drifts()
-            || jobs.counting()
+            || self.has_placement_scan()
+            || jobs.is_counting()
             || jobs.at.is_some()
             || jobs.open.keys().any(|j| *j != Job::Scrub);
-        let some: Vec<ChunkId> = self.state.chunks_after(jobs.at).take(if any { DRIFT_LOOKS } else { 0 }).collect();
+        let some: Vec<ChunkId> = self.state.chunks_after(jobs.at).take(if any { FULL_SCAN_BATCH } else { 0 }).collect();
         some.iter().for_each(|c| self.count_chunk(*c, &mut jobs.found));
-        (jobs.at, jobs.next) = match some.get(DRIFT_LOOKS - 1) {
+        (jobs.at, jobs.next) = match some.get(FULL_SCAN_BATCH - 1) {
             Some(last) => (*last, now + TICK),
             None => {
                 self.end_count(&mut jobs);
-                (ChunkId::NONE, now + REST)
+                (ChunkId::NONE, now + SCAN_PAUSE)
             }
         };
         if let Some(l) = &mut self.leader {
@@ -142,48 +146,52 @@ impl MetaServer {
     fn end_count(&self, jobs: &mut Jobs) {
         let mut found = std::mem::take(&mut jobs.found);
         // Many chunks are candidates for balancing, but only the total deficit has to move.
-        found.entry(Job::Balance).and_modify(|left| *left = Left { bytes: self.uneven(), ..Left::default() });
-        found.insert(Job::Scrub, Left { bytes: self.unscrubbed(), ..Left::default() });
+        found
+            .entry(Job::Balance)
+            .and_modify(|left| *left = Remaining { bytes: self.imbalance(), ..Remaining::default() });
+        found.insert(Job::Scrub, Remaining { bytes: self.unscrubbed_bytes(), ..Remaining::default() });
         found.retain(|_, left| left.work() > 0);
-        let moves = |(job, left): (&Job, &Left)| *job < Job::Balance && left.stuck < left.copies && !self.paused(*job);
-        jobs.others_move = found.iter().any(moves);
+        let moves = |(job, left): (&Job, &Remaining)| {
+            *job < Job::Balance && left.stuck < left.replicas && !self.is_paused(*job)
+        };
+        jobs.priority_moves = found.iter().any(moves);
         jobs.ended = jobs.ended.saturating_add(1);
         jobs.open.retain(|job, _| found.contains_key(job));
         for (job, left) in found {
             let progress = jobs.open.entry(job).or_default();
-            if self.paused(job) {
+            if self.is_paused(job) {
                 progress.counts.clear();
                 progress.advanced = self.now;
             }
-            progress.note(self.now, left);
+            progress.record(self.now, left);
         }
     }
-    fn count_chunk(&self, c: ChunkId, found: &mut BTreeMap<Job, Left>) {
+    fn count_chunk(&self, c: ChunkId, found: &mut BTreeMap<Job, Remaining>) {
         let Some(rec) = self.state.chunk(c) else { return };
         let (p, rule) = (self.placing(), self.rule_of(c));
-        let size = p.bytes_of(c);
-        let filling = rec.view.joiner.and_then(|j| self.servers.get(&j.cs)?.filling.iter().find(|f| f.0 == c));
+        let size = p.replica_bytes(c);
+        let filling = rec.view.joiner.and_then(|j| self.servers.get(&j.cs)?.resyncing.iter().find(|f| f.0 == c));
         let mut has = filling.map_or(0, |f| f.1);
         let mut add = |job: Job, stuck: bool| {
             let left = found.entry(job).or_default();
-            left.copies += 1;
+            left.replicas += 1;
             left.bytes += size.saturating_sub(std::mem::take(&mut has));
             left.stuck += u64::from(stuck);
         };
         let (mut stay, go): (Vec<CsId>, Vec<CsId>) =
             rec.view.members.iter().map(|m| m.cs).partition(|cs| !self.leaving.contains(cs));
-        let missing = rule.copies.saturating_sub(stay.len());
+        let missing = rule.replicas.saturating_sub(stay.len());
         if missing > 0 {
-            let source = rec.view.members.iter().any(|m| self.runs(m.cs));
-            let places = if source { p.choose_but(&go, missing, rule, &stay, c.0).len() } else { 0 };
+            let source = rec.view.members.iter().any(|m| self.is_running(m.cs));
+            let places = if source { p.choose_excluding(&go, missing, rule, &stay, c.0).len() } else { 0 };
             return (0..missing)
                 .for_each(|n| add(go.get(n).map_or(Job::Replicate, |cs| self.job_for(*cs)), n >= places));
         }
-        (rule.copies..rec.view.members.len()).for_each(|_| add(Job::Trim, false));
-        if self.at_rest(&rec).is_none() {
+        (rule.replicas..rec.view.members.len()).for_each(|_| add(Job::Trim, false));
+        if self.stable_servers(&rec).is_none() {
             return;
         }
-        while stay.len() > rule.copies
+        while stay.len() > rule.replicas
             && let Some(worst) = p.worst(rule, &stay)
         {
             stay.retain(|cs| *cs != worst);
@@ -194,13 +202,13 @@ impl MetaServer {
             stay.push(to);
             add(Job::Relocate, false);
         }
-        if p.even_out(rule, &stay, c.0).is_some() {
+        if p.rebalance(rule, &stay, c.0).is_some() {
             add(Job::Balance, false);
         }
     }
     /// Returns the bytes that a manual scrub still has to read.
-    fn unscrubbed(&self) -> u64 {
-        let asked = self.reports.iter().filter(|(cs, r)| r.integrity.asked != 0 && self.runs(**cs));
+    fn unscrubbed_bytes(&self) -> u64 {
+        let asked = self.reports.iter().filter(|(cs, r)| r.integrity.asked != 0 && self.is_running(**cs));
         asked
             .map(|(cs, r)| self.servers[cs].space.allocated / 1000 * 1000u64.saturating_sub(r.integrity.done.into()))
             .sum()
@@ -210,7 +218,7 @@ impl MetaServer {
     pub(crate) fn jobs(&self) -> Vec<JobReport> {
         let Some(l) = &self.leader else { return Vec::new() };
         let idle = Progress::default();
-        let report = |job: Job| l.jobs.open.get(&job).unwrap_or(&idle).report(job, self.paused(job));
+        let report = |job: Job| l.jobs.open.get(&job).unwrap_or(&idle).report(job, self.is_paused(job));
         Job::ALL.into_iter().map(report).filter(|r| r.paused || r.is_open()).collect()
     }
 }
@@ -224,7 +232,7 @@ mod tests {
         let mut jobs = Jobs::default();
         let mut stalled = |minute: u64, copies: u64, stuck: u64| {
             let now = Nanos::from_secs(60 * minute);
-            jobs.open.entry(Job::Trim).or_default().note(now, Left { copies, bytes: 0, stuck });
+            jobs.open.entry(Job::Trim).or_default().record(now, Remaining { replicas: copies, bytes: 0, stuck });
             jobs.stalled(now).count() == 1
         };
         assert_eq!([stalled(20, 5, 0), stalled(29, 6, 0), stalled(31, 6, 0)], [false, false, true]);
@@ -235,7 +243,7 @@ mod tests {
     fn rate_and_eta_follow_the_counts() {
         let mut p = Progress::default();
         let mut note = |second: u64, gb: u64, stuck: u64| {
-            p.note(Nanos::from_secs(second), Left { copies: 0, bytes: gb * 1_000_000_000, stuck });
+            p.record(Nanos::from_secs(second), Remaining { replicas: 0, bytes: gb * 1_000_000_000, stuck });
             let r = p.report(Job::Release, false);
             (r.done, r.rate / 1_000_000, r.eta)
         };

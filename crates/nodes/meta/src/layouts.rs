@@ -17,13 +17,13 @@ use wire::names::{FileKind, MetaOp};
 impl MetaServer {
     /// Returns the regular file whose layout the operation changes. Returns `None` for a retry, which is served from
     /// the reply cache.
-    pub(crate) fn laid_out_by(&self, r: &PendingRead) -> Option<InodeId> {
+    pub(crate) fn layout_target(&self, r: &PendingRead) -> Option<InodeId> {
         let MetaOp::SetLayout { ino, .. } = r.op else { return None };
         let file = self.state.inode(ino).is_some_and(|i| i.attr.kind == FileKind::File);
-        (file && !self.state.answered(r.id())).then_some(ino)
+        (file && !self.state.has_cached_reply(r.id())).then_some(ino)
     }
     /// Queues a layout change behind the file's other waiters. Client retries are queued only once.
-    pub(crate) fn want_layout(&mut self, ino: InodeId, r: PendingRead, fx: &mut Effects) {
+    pub(crate) fn queue_layout_change(&mut self, ino: InodeId, r: PendingRead, fx: &mut Effects) {
         self.end_share(ino, fx);
         let Some(l) = &mut self.leader else { return };
         let f = l.file(ino);
@@ -33,12 +33,12 @@ impl MetaServer {
         }
     }
     /// Handles a layout change at the head of the queue. Returns true if the next waiter may be served.
-    pub(crate) fn lay_out(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
+    pub(crate) fn serve_layout_change(&mut self, ino: InodeId, fx: &mut Effects) -> bool {
         let now = self.now;
         let Some(l) = &mut self.leader else { return false };
         // A fenced session that has not noticed the fence may keep reading for a while. Let other waiters go first
         // meanwhile.
-        let reads_on = l.fences.values().any(|x| !x.committed || x.reads_on(now));
+        let reads_on = l.fences.values().any(|x| !x.committed || x.may_still_read(now));
         let Some(f) = l.files.get_mut(&ino) else { return false };
         if reads_on && self.cfg.rules.layouts_wait_for_readers {
             mark!("layout.reader-left");
@@ -50,7 +50,10 @@ impl MetaServer {
             recall(f, &holders, now, ino, fx, &l.attached);
             return false;
         }
-        if f.deposed.iter().any(|d| !d.fenced_all) || !self.all_told() || self.prepare(ino, Some(LeaseKind::Write)) {
+        if f.revoked.iter().any(|d| !d.fenced_all)
+            || !self.check_all_declared()
+            || self.prepare_grant(ino, Some(LeaseKind::Write))
+        {
             return false;
         }
         let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) else { return false };

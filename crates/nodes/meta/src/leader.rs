@@ -1,10 +1,10 @@
 //! The leader's in-memory state: leases, fences, takeovers, joins, and the status of servers and sessions. It is
 //! rebuilt in every term from what sessions and servers report when they attach and register (L6).
 
-use crate::limits::{DEAD_AFTER_RESET, RECALL_MOST, RECALL_STUCK, SERVER_SILENT};
+use crate::limits::{DEAD_AFTER_RESET, RECALL_STALL_TIMEOUT, RECALL_TOTAL_TIMEOUT, SERVER_TIMEOUT};
 use crate::placing::Placing;
 use crate::reclaim::{Reclaims, RevokedWriter};
-use meta_state::Duty;
+use meta_state::AdminState;
 use placement::Rule;
 use replica::sequencer::Sequencer;
 use replica::takeover::{Retry, Seal, Servers, Takeover};
@@ -18,7 +18,7 @@ use wire::server::{Site, Space};
 #[derive(Clone, Debug)]
 pub(crate) struct Attached {
     pub incarnation: Incarnation,
-    pub heard: Nanos,
+    pub last_seen: Nanos,
     /// When the connection broke, if no message has arrived since.
     pub reset: Option<Nanos>,
     /// True if the client process is known to be dead.
@@ -29,7 +29,7 @@ pub(crate) struct Attached {
     /// The session's role in shared writing.
     pub sharing: wire::share::Sharing,
     /// The client's host and purpose, for display.
-    pub about: String,
+    pub description: String,
     /// The I/O load and latency of the client's applications.
     pub load: Load,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Held {
     pub kind: LeaseKind,
     pub epoch: LeaseEpoch,
     /// The epoch since which this session has held the file without another holder in between.
-    pub unbroken: LeaseEpoch,
+    pub exclusive_since: LeaseEpoch,
     /// The earlier lease of the same session that this one replaces.
     pub replaces: LeaseEpoch,
     /// For a write proxy, the share whose operations it executes.
@@ -52,17 +52,17 @@ pub(crate) struct Held {
 impl Held {
     pub fn new(kind: LeaseKind, epoch: LeaseEpoch) -> Held {
         let (replaces, share) = (LeaseEpoch::NONE, LeaseEpoch::NONE);
-        Held { kind, epoch, unbroken: epoch, replaces, share, recalled: None, reclaims: Reclaims::default() }
+        Held { kind, epoch, exclusive_since: epoch, replaces, share, recalled: None, reclaims: Reclaims::default() }
     }
     /// Returns the record to keep when this lease is revoked from `session`, or `None` for a read lease.
     pub fn revoked(&self, session: SessionId) -> Option<RevokedWriter> {
-        let Held { epoch, unbroken, reclaims, .. } = *self;
+        let Held { epoch, exclusive_since: unbroken, reclaims, .. } = *self;
         (self.kind == LeaseKind::Write).then_some(RevokedWriter {
             session,
             epoch,
-            unbroken,
+            exclusive_since: unbroken,
             reclaims,
-            floor_proposed: false,
+            min_epoch_proposed: false,
         })
     }
 }
@@ -73,31 +73,33 @@ pub(crate) struct Recalled {
     pub since: Nanos,
     pub sent: Nanos,
     /// When the holder last replied to the recall.
-    pub said: Nanos,
+    pub last_reply: Nanos,
     /// When the holder last made progress.
-    pub moved: Nanos,
+    pub last_progress: Nanos,
     /// The remaining work that it reported then.
-    pub left: u64,
+    pub remaining: u64,
 }
 
 impl Recalled {
     pub fn new(now: Nanos) -> Recalled {
-        Recalled { since: now, sent: now, said: now, moved: now, left: u64::MAX }
+        Recalled { since: now, sent: now, last_reply: now, last_progress: now, remaining: u64::MAX }
     }
     /// Returns true if the holder has reported that it is returning the lease.
-    pub fn answered(&self) -> bool {
-        self.left < u64::MAX
+    pub fn has_replied(&self) -> bool {
+        self.remaining < u64::MAX
     }
     /// Returns true if the holder was silent for `timeout`, stopped making progress, or exceeded the total time limit.
-    pub fn ignored(&self, now: Nanos, timeout: Nanos) -> bool {
-        now.since(self.said) >= timeout || now.since(self.moved) >= RECALL_STUCK || now.since(self.since) >= RECALL_MOST
+    pub fn is_overdue(&self, now: Nanos, timeout: Nanos) -> bool {
+        now.since(self.last_reply) >= timeout
+            || now.since(self.last_progress) >= RECALL_STALL_TIMEOUT
+            || now.since(self.since) >= RECALL_TOTAL_TIMEOUT
     }
     /// Records the remaining work that the holder reported.
-    pub fn leaving(&mut self, now: Nanos, left: u64) {
-        self.said = now;
-        if left < self.left {
-            self.left = left;
-            self.moved = now;
+    pub fn record_progress(&mut self, now: Nanos, left: u64) {
+        self.last_reply = now;
+        if left < self.remaining {
+            self.remaining = left;
+            self.last_progress = now;
         }
     }
 }
@@ -111,7 +113,7 @@ pub(crate) struct Waiter {
 
 /// A revoked lease whose holder has not acknowledged the revocation yet.
 #[derive(Clone, Debug)]
-pub(crate) struct Deposed {
+pub(crate) struct Revoked {
     pub session: SessionId,
     pub epoch: LeaseEpoch,
     /// Epoch of the fence that revoked the lease.
@@ -119,7 +121,7 @@ pub(crate) struct Deposed {
     pub since: Nanos,
     pub sent: Nanos,
     /// True if the holder is unresponsive and the revocation was proposed to the log, so that later leaders know of it.
-    pub flooring: bool,
+    pub min_epoch_proposed: bool,
     /// True once the revocation is committed and all chunks of the file are marked for fencing.
     pub fenced_all: bool,
 }
@@ -132,10 +134,10 @@ pub(crate) struct FileLease {
     pub queue: VecDeque<Waiter>,
     /// Pending layout changes. Each has one `SessionId::GROUP` entry in `queue`.
     pub layouts: VecDeque<crate::propose::PendingRead>,
-    pub deposed: Vec<Deposed>,
+    pub revoked: Vec<Revoked>,
     /// Sessions with an unacknowledged revocation, each with the time until which its kernel may still serve cached
     /// pages.
-    pub shown: BTreeMap<SessionId, Nanos>,
+    pub cached_until: BTreeMap<SessionId, Nanos>,
     /// Chunks that must be taken over before the next grant.
     pub suspects: BTreeSet<ChunkId>,
     /// The most recently revoked writer, until the next grant.
@@ -143,14 +145,14 @@ pub(crate) struct FileLease {
     /// Attribute queries that are waiting for the writer.
     pub stats: Vec<crate::propose::PendingRead>,
     /// The next writer, and the attribute invalidations that must complete before it gets the lease.
-    pub forgetting: Option<(SessionId, Vec<crate::keepers::Wait>)>,
+    pub invalidating: Option<(SessionId, Vec<crate::attr_cache::Wait>)>,
     /// Set while several sessions write the file through a write proxy.
     pub share: Option<crate::share::Share>,
-    pub turns: crate::share::Turns,
+    pub contention: crate::share::Contention,
     /// A size query sent to the write proxy, which replies without returning its lease.
-    pub telling: Option<crate::share::Telling>,
+    pub end_query: Option<crate::share::EndQuery>,
     /// Write proxy leases that are not known to have ended.
-    pub stewarded: Vec<crate::share::Stewarded>,
+    pub proxy_leases: Vec<crate::share::ProxyLease>,
 }
 impl FileLease {
     pub fn writer(&self) -> Option<(SessionId, LeaseEpoch)> {
@@ -160,25 +162,25 @@ impl FileLease {
     /// not possible if chunks need a takeover, which requires that the file has no holders.
     pub fn may_upgrade(&self, session: SessionId) -> bool {
         let reads = |h: &Held| h.kind == LeaseKind::Read && h.recalled.is_none();
-        self.holders.get(&session).is_some_and(reads) && self.suspects.is_empty() && self.deposed.is_empty()
+        self.holders.get(&session).is_some_and(reads) && self.suspects.is_empty() && self.revoked.is_empty()
     }
     /// Returns true if a writer was revoked and the file size is unknown until its chunks have been taken over. `busy`
     /// means that such a takeover is in progress.
-    pub fn gathering(&self, busy: bool) -> bool {
-        self.deposed.iter().any(|d| !d.fenced_all)
+    pub fn is_recovering_end(&self, busy: bool) -> bool {
+        self.revoked.iter().any(|d| !d.fenced_all)
             || (self.last_writer.is_some() && (busy || (self.holders.is_empty() && !self.suspects.is_empty())))
     }
-    pub fn idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.holders.is_empty()
             && self.queue.is_empty()
-            && self.deposed.is_empty()
-            && self.shown.is_empty()
+            && self.revoked.is_empty()
+            && self.cached_until.is_empty()
             && self.suspects.is_empty()
             && self.last_writer.is_none()
             && self.stats.is_empty()
             && self.share.is_none()
-            && self.stewarded.is_empty()
-            && self.telling.is_none()
+            && self.proxy_leases.is_empty()
+            && self.end_query.is_none()
     }
 }
 
@@ -186,7 +188,7 @@ impl FileLease {
 #[derive(Clone, Debug)]
 pub(crate) struct SessionFence {
     pub epoch: LeaseEpoch,
-    pub answered: BTreeSet<CsId>,
+    pub acked_by: BTreeSet<CsId>,
     pub sent: Nanos,
     pub committed: bool,
     pub settling: bool,
@@ -201,7 +203,7 @@ pub(crate) struct SessionFence {
 }
 impl SessionFence {
     /// Returns true if the client may still be reading, unaware of the fence.
-    pub fn reads_on(&self, now: Nanos) -> bool {
+    pub fn may_still_read(&self, now: Nanos) -> bool {
         !self.dead && now < self.reads_until
     }
 }
@@ -215,7 +217,7 @@ pub(crate) struct Running {
 
 /// A takeover that is scheduled to restart.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Later {
+pub(crate) struct DelayedTakeover {
     pub ino: InodeId,
     pub at: Nanos,
     /// Number of restarts so far.
@@ -224,7 +226,7 @@ pub(crate) struct Later {
 }
 
 /// A join that the leader drives because the chunk has no writer.
-pub(crate) struct GroupJoin {
+pub(crate) struct LeaderJoin {
     pub ino: InodeId,
     pub seq: Sequencer,
     pub member: Member,
@@ -243,58 +245,58 @@ pub(crate) struct Server {
     /// The location that the server reported to this metadata server, if any.
     pub site: Option<Site>,
     /// Replicas that it is resyncing, with the bytes copied so far.
-    pub filling: Vec<(ChunkId, u64)>,
+    pub resyncing: Vec<(ChunkId, u64)>,
     /// Evidence that the server is unresponsive.
-    pub charges: crate::witnesses::Charges,
-    pub heard: Nanos,
+    pub suspicion: crate::witnesses::Suspicion,
+    pub last_seen: Nanos,
     pub reset: Option<Nanos>,
     /// True if the server's parent process reported its death.
-    pub certified: bool,
+    pub confirmed_dead: bool,
     /// True if clients were notified that the server is down.
-    pub mourned: bool,
+    pub down_announced: bool,
     pub space: Space,
     /// Bytes reserved as a margin that new replicas must not use.
-    pub kept: u64,
+    pub reserved: u64,
     /// The load on its disk.
     pub load: Load,
     /// Since when its disk has been much slower than the others.
-    pub drags: Option<Nanos>,
+    pub slow_since: Option<Nanos>,
     /// The server counts as slow until this time, after its disk was slow for long enough.
     pub slow_until: Nanos,
-    pub trouble: String,
+    pub last_error: String,
     /// True if the server has registered in this term.
-    pub known: bool,
+    pub registered: bool,
     /// Number of replicas assigned to the server when it last reported its usage.
-    pub copies: u64,
+    pub replicas: u64,
     /// Its administrative state.
-    pub duty: Duty,
+    pub admin_state: AdminState,
     /// When its chunks were last marked for takeover because of unclean replicas.
     pub swept: Nanos,
     /// Incarnation and address of the write proxy in the server's process, or `NONE` if there is none.
-    pub steward: (Incarnation, String),
+    pub proxy: (Incarnation, String),
 }
 impl Server {
     /// Returns the bytes available for new replicas.
     pub fn free(&self) -> u64 {
-        self.space.capacity.saturating_sub(self.kept).saturating_sub(self.space.allocated)
+        self.space.capacity.saturating_sub(self.reserved).saturating_sub(self.space.allocated)
     }
     pub fn tier(&self) -> u8 {
         self.site.as_ref().map_or(0, |s| s.tier)
     }
     /// Returns true if the server's disk is slow and should be avoided where possible.
-    pub fn slow(&self, now: Nanos) -> bool {
+    pub fn is_slow(&self, now: Nanos) -> bool {
         now < self.slow_until
     }
-    pub fn dead(&self, now: Nanos) -> bool {
-        self.certified
+    pub fn is_dead(&self, now: Nanos) -> bool {
+        self.confirmed_dead
             || self.reset.is_some_and(|t| now.since(t) >= DEAD_AFTER_RESET)
-            || now.since(self.heard) >= SERVER_SILENT
+            || now.since(self.last_seen) >= SERVER_TIMEOUT
     }
 }
 
 /// A lease holder's unconfirmed complaint about a member.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Accusation {
+pub(crate) struct Complaint {
     pub first: Nanos,
     pub newest: Nanos,
 }
@@ -306,7 +308,7 @@ pub(crate) struct Leader {
     counter: u64,
     pub attached: BTreeMap<SessionId, Attached>,
     /// True once every session has either declared its leases or been fenced.
-    pub all_told: bool,
+    pub all_declared: bool,
     pub nodes: BTreeMap<Incarnation, SessionId>,
     pub files: BTreeMap<InodeId, FileLease>,
     /// Sessions that may have a file open without holding a lease on it.
@@ -318,43 +320,43 @@ pub(crate) struct Leader {
     pub fences: BTreeMap<SessionId, SessionFence>,
     pub takeovers: BTreeMap<ChunkId, Running>,
     pub takeover_queue: VecDeque<ChunkId>,
-    pub takeovers_later: BTreeMap<ChunkId, Later>,
+    pub delayed_takeovers: BTreeMap<ChunkId, DelayedTakeover>,
     /// The result of each chunk's last takeover, if that left an unresponsive member in the view. At most
     /// [`SEALS_MAX`](crate::limits::SEALS_MAX) entries.
     pub seals: BTreeMap<ChunkId, Seal>,
-    pub joins: BTreeMap<ChunkId, GroupJoin>,
+    pub joins: BTreeMap<ChunkId, LeaderJoin>,
     /// Surplus members to drop once the other members have verified their replicas.
-    pub partings: BTreeMap<ChunkId, crate::partings::Parting>,
+    pub trims: BTreeMap<ChunkId, crate::trim::Trim>,
     /// Number of verification requests so far.
-    pub vouches: u64,
+    pub verifications: u64,
     /// Servers for which `DropCs` is proposed but not yet applied.
     pub dropping: BTreeSet<CsId>,
     /// Chunks with a view change that is proposed but not yet applied.
     pub changing: BTreeSet<ChunkId>,
-    pub accused: BTreeMap<(ChunkId, Member), Accusation>,
+    pub complaints: BTreeMap<(ChunkId, Member), Complaint>,
     /// Members to drop unless they reply during the takeover of their chunk.
     pub unwanted: BTreeSet<(ChunkId, Member)>,
     pub join_began: BTreeMap<ChunkId, Nanos>,
     /// Replicas that were unclean or resyncing in their server's latest inventory.
-    pub doubtful: BTreeSet<(CsId, ChunkId)>,
+    pub unusable: BTreeSet<(CsId, ChunkId)>,
     /// Servers that have sent a complete inventory in this term.
-    pub counted: BTreeSet<CsId>,
+    pub inventoried: BTreeSet<CsId>,
     /// For each file, the number of unapplied proposals that a grant must wait for: size updates, truncations and
     /// unlinks.
-    pub ending: BTreeMap<InodeId, u32>,
+    pub pending_updates: BTreeMap<InodeId, u32>,
     /// For each directory entry, the number of unapplied operations that create, remove or rename it.
-    pub naming: BTreeMap<crate::names::Name, u32>,
+    pub pending_entries: BTreeMap<crate::namespace::Name, u32>,
     /// Operations that are waiting for one of those entries.
     pub deferred: Vec<crate::propose::PendingRead>,
     /// The clients' attribute caches. `held_back` holds the operations that are waiting for invalidations.
-    pub keepers: crate::keepers::Keepers,
-    pub held_back: Vec<crate::names::HeldBack>,
+    pub attr_caches: crate::attr_cache::AttrCaches,
+    pub held_back: Vec<crate::namespace::HeldBack>,
     /// True while a `Reap` command is in flight.
     pub reaping: bool,
     /// Number of size queries sent to write proxies so far.
-    pub tells: u64,
+    pub end_queries: u64,
     /// Sessions to block as soon as no write proxy can execute operations for them.
-    pub leaving: BTreeSet<SessionId>,
+    pub pending_blocks: BTreeSet<SessionId>,
     /// Sessions that detached cleanly and whose `CloseSession` is not yet applied.
     pub closing: BTreeSet<SessionId>,
     pub throttle: crate::throttle::Throttle,
@@ -369,7 +371,7 @@ impl Leader {
             since: now,
             counter: 0,
             attached: BTreeMap::new(),
-            all_told: false,
+            all_declared: false,
             nodes: BTreeMap::new(),
             files: BTreeMap::new(),
             openers: crate::openers::Openers::default(),
@@ -378,26 +380,26 @@ impl Leader {
             fences: BTreeMap::new(),
             takeovers: BTreeMap::new(),
             takeover_queue: VecDeque::new(),
-            takeovers_later: BTreeMap::new(),
+            delayed_takeovers: BTreeMap::new(),
             seals: BTreeMap::new(),
             joins: BTreeMap::new(),
-            partings: BTreeMap::new(),
-            vouches: 0,
+            trims: BTreeMap::new(),
+            verifications: 0,
             dropping: BTreeSet::new(),
             changing: BTreeSet::new(),
-            accused: BTreeMap::new(),
+            complaints: BTreeMap::new(),
             unwanted: BTreeSet::new(),
             join_began: BTreeMap::new(),
-            doubtful: BTreeSet::new(),
-            counted: BTreeSet::new(),
-            ending: BTreeMap::new(),
-            naming: BTreeMap::new(),
+            unusable: BTreeSet::new(),
+            inventoried: BTreeSet::new(),
+            pending_updates: BTreeMap::new(),
+            pending_entries: BTreeMap::new(),
             deferred: Vec::new(),
-            keepers: crate::keepers::Keepers::default(),
+            attr_caches: crate::attr_cache::AttrCaches::default(),
             held_back: Vec::new(),
             reaping: false,
-            tells: 0,
-            leaving: BTreeSet::new(),
+            end_queries: 0,
+            pending_blocks: BTreeSet::new(),
             closing: BTreeSet::new(),
             throttle: Default::default(),
             jobs: Default::default(),
@@ -415,7 +417,7 @@ impl Leader {
     }
     /// Records that `fence` revokes a lease. The lease counts as held until the holder acknowledges the revocation or
     /// all chunks are fenced. `sent` is when the holder was last notified. The holder may still have the file open.
-    pub fn take_lease(
+    pub fn record_revocation(
         &mut self,
         ino: InodeId,
         session: SessionId,
@@ -424,8 +426,8 @@ impl Leader {
         (since, sent): (Nanos, Nanos),
     ) {
         self.openers.insert(ino, session);
-        let d = Deposed { session, epoch, fence, since, sent, flooring: false, fenced_all: false };
-        self.file(ino).deposed.push(d);
+        let d = Revoked { session, epoch, fence, since, sent, min_epoch_proposed: false, fenced_all: false };
+        self.file(ino).revoked.push(d);
     }
     pub fn file(&mut self, ino: InodeId) -> &mut FileLease {
         self.dirty.insert(ino);
@@ -435,7 +437,7 @@ impl Leader {
     pub fn settled(&self, session: SessionId) -> LeaseEpoch {
         let mut settled = self.newest();
         for f in self.files.values() {
-            for d in f.deposed.iter().filter(|d| d.session == session) {
+            for d in f.revoked.iter().filter(|d| d.session == session) {
                 settled = settled.min(LeaseEpoch(d.fence.0 - 1));
             }
             if let Some(h) = f.holders.get(&session)
@@ -448,8 +450,8 @@ impl Leader {
         settled
     }
     /// Returns true if the member's replica is not known to be clean and complete.
-    pub fn doubts(&self, chunk: ChunkId, m: &Member) -> bool {
-        !self.counted.contains(&m.cs) || self.doubtful.contains(&(m.cs, chunk))
+    pub fn is_unverified(&self, chunk: ChunkId, m: &Member) -> bool {
+        !self.inventoried.contains(&m.cs) || self.unusable.contains(&(m.cs, chunk))
     }
     /// Returns true if a replica may be added to this view, with or without replacing others.
     ///
@@ -458,22 +460,22 @@ impl Leader {
     /// members have acknowledged the fence, the rest are too few for a read in this view or in any larger earlier one
     /// (L5).
     pub fn may_grow(&self, view: &View, min: u8, now: Nanos) -> bool {
-        self.fences.values().filter(|f| f.committed && f.reads_on(now)).all(|f| {
-            let heard = view.members.iter().filter(|m| f.answered.contains(&m.cs)).count();
+        self.fences.values().filter(|f| f.committed && f.may_still_read(now)).all(|f| {
+            let heard = view.members.iter().filter(|m| f.acked_by.contains(&m.cs)).count();
             heard >= usize::from(min)
         })
     }
     /// Returns true if a takeover of the chunk is running, queued or scheduled to restart.
-    pub fn taking(&self, chunk: ChunkId) -> bool {
+    pub fn is_taking_over(&self, chunk: ChunkId) -> bool {
         self.takeovers.contains_key(&chunk)
-            || self.takeovers_later.contains_key(&chunk)
+            || self.delayed_takeovers.contains_key(&chunk)
             || self.takeover_queue.contains(&chunk)
     }
     /// Returns true if the file has an unapplied update, or a takeover that is running or scheduled to restart.
-    pub fn busy(&self, ino: InodeId) -> bool {
-        self.ending.contains_key(&ino)
+    pub fn is_busy(&self, ino: InodeId) -> bool {
+        self.pending_updates.contains_key(&ino)
             || self.takeovers.values().any(|t| t.ino == ino)
-            || self.takeovers_later.values().any(|t| t.ino == ino)
+            || self.delayed_takeovers.values().any(|t| t.ino == ino)
     }
 }
 
@@ -485,13 +487,13 @@ pub(crate) struct ServersFor<'a> {
     pub holders_gone: bool,
 }
 impl Servers for ServersFor<'_> {
-    fn dead(&self, cs: CsId) -> bool {
-        self.placing.servers.get(&cs).is_none_or(|s| s.dead(self.placing.now))
+    fn is_dead(&self, cs: CsId) -> bool {
+        self.placing.servers.get(&cs).is_none_or(|s| s.is_dead(self.placing.now))
     }
     fn choose(&self, n: usize, members: &[CsId]) -> Vec<CsId> {
-        self.placing.choose_even_full(n, self.rule, members, self.seed)
+        self.placing.choose_urgent(n, self.rule, members, self.seed)
     }
-    fn holders_gone(&self) -> bool {
+    fn have_holders_stopped(&self) -> bool {
         self.holders_gone
     }
 }

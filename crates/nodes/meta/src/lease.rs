@@ -1,10 +1,13 @@
 //! File leases: queueing, recalls, revocations and grants. See `docs/internals/protocols/sessions-and-leases.md`.
 
-use crate::leader::{FileLease, GroupJoin, Held, Recalled, SessionFence, Waiter};
-use crate::limits::{AGAIN, CONTACT_KEPT, GONE, GONE_BARE, GRANT_CHUNKS, RECALL, RECALL_RESET, RECALL_SILENT};
-use crate::propose::{PendingRead, Then};
+use crate::leader::{FileLease, Held, LeaderJoin, Recalled, SessionFence, Waiter};
+use crate::limits::{
+    GRANT_CHUNKS, RECALL_RESET_TIMEOUT, RECALL_TIMEOUT, RECALL_UNCACHED_TIMEOUT, RETRY_INTERVAL, REVOKE_TIMEOUT,
+    REVOKE_UNCACHED_TIMEOUT, STALE_PAGES_TIMEOUT,
+};
+use crate::propose::{OnApply, PendingRead};
 use crate::reclaim::{RevokedWriter, Step};
-use crate::share::{Ended, Way};
+use crate::share::{Ended, Route};
 use crate::{MetaServer, joins, takeovers};
 use host::node::Effects;
 use marks::mark;
@@ -16,7 +19,7 @@ use wire::share::Sharing;
 use wire::{FromMds, LeaseKind};
 
 /// Chooses servers for the first chunk of a file that is about to be created.
-pub(crate) fn place_for(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
+pub(crate) fn place_first_chunk(m: &MetaServer, op: &MetaOp) -> Option<Vec<CsId>> {
     match op {
         MetaOp::Create { parent, body: None, layout, .. } => {
             let layout = layout.or_else(|| m.state.inode(*parent).map(|i| i.layout))?;
@@ -39,7 +42,7 @@ pub(crate) fn recall_for_stat(m: &mut MetaServer, r: &PendingRead) -> bool {
         Ok(MetaOutcome::Attr { attr, .. } | MetaOutcome::Info { attr, .. }) if attr.kind == FileKind::File => attr.ino,
         _ => return false,
     };
-    let known = m.end_known(ino);
+    let known = m.is_end_known(ino);
     let Some(l) = &mut m.leader else { return false };
     // Also wait while the size left by a former writer is still being recovered.
     let writer = l.files.get(&ino).and_then(|f| f.writer());
@@ -56,7 +59,7 @@ pub(crate) fn recall_for_stat(m: &mut MetaServer, r: &PendingRead) -> bool {
 
 impl MetaServer {
     /// Handles a lease request. Returns the grant if it is available at once; otherwise the grant is sent later.
-    pub(crate) fn want(
+    pub(crate) fn request_lease(
         &mut self,
         ino: InodeId,
         session: SessionId,
@@ -67,9 +70,9 @@ impl MetaServer {
         if attr_kind != FileKind::File {
             return None;
         }
-        let want = match self.share_instead(ino, session, want, fx) {
-            Way::Lease(want) => want,
-            Way::Sent => return None,
+        let want = match self.route_lease_request(ino, session, want, fx) {
+            Route::Lease(want) => want,
+            Route::Redirected => return None,
         };
         let l = self.leader.as_mut()?;
         let f = l.file(ino);
@@ -102,7 +105,7 @@ impl MetaServer {
                 self.send_session(g.session, FromMds::Grant(g), fx);
             }
             if let Some(l) = &mut self.leader
-                && l.files.get(&ino).is_some_and(|f| f.idle())
+                && l.files.get(&ino).is_some_and(|f| f.is_idle())
             {
                 l.files.remove(&ino);
             }
@@ -112,13 +115,13 @@ impl MetaServer {
     /// Serves the queries that are waiting for a file's size, by asking the writer or by running them once the size is
     /// known.
     fn serve_stats(&mut self, ino: InodeId, fx: &mut Effects) {
-        let waits = |f: &FileLease| !f.stats.is_empty() || f.telling.is_some();
+        let waits = |f: &FileLease| !f.stats.is_empty() || f.end_query.is_some();
         if !self.leader.as_ref().and_then(|l| l.files.get(&ino)).is_some_and(waits) {
             return;
         }
-        self.all_told();
-        let known = self.end_known(ino);
-        if self.ask_steward(ino, fx) {
+        self.check_all_declared();
+        let known = self.is_end_known(ino);
+        if self.query_proxy_end(ino, fx) {
             return;
         }
         let Some(l) = &mut self.leader else { return };
@@ -139,21 +142,21 @@ impl MetaServer {
             .leader
             .as_ref()
             .and_then(|l| l.files.get(&ino))
-            .is_none_or(|f| f.holders.is_empty() && f.deposed.is_empty())
+            .is_none_or(|f| f.holders.is_empty() && f.revoked.is_empty())
         {
-            self.commit_ready(ino);
+            self.commit_ready_joins(ino);
         }
         loop {
             let Some(l) = &mut self.leader else { return grants };
             let Some(f) = l.files.get(&ino) else { return grants };
             let Some(w) = f.queue.front().cloned() else { break };
             if w.session == SessionId::GROUP {
-                if !self.lay_out(ino, fx) {
+                if !self.serve_layout_change(ino, fx) {
                     break;
                 }
                 continue;
             }
-            let upgrades = !l.busy(ino) && l.fences.is_empty() && f.may_upgrade(w.session);
+            let upgrades = !l.is_busy(ino) && l.fences.is_empty() && f.may_upgrade(w.session);
             let Some(f) = l.files.get_mut(&ino) else { return grants };
             // Skip waiters that have disconnected or whose session has ended. They would never return the lease, and
             // the next waiter would have to wait for a timeout. A client that reconnects repeats its request.
@@ -162,8 +165,8 @@ impl MetaServer {
                 f.queue.pop_front();
                 continue;
             }
-            if self.stewards_in_vain(ino, w.session) {
-                self.tell_not_shared(ino, w.session, fx);
+            if self.is_unassigned_proxy(ino, w.session) {
+                self.send_not_shared(ino, w.session, fx);
                 if let Some(l) = &mut self.leader {
                     l.file(ino).queue.pop_front();
                 }
@@ -189,15 +192,15 @@ impl MetaServer {
                 break;
             }
             // Every revoked holder must have acknowledged, or all its chunks must have been fenced.
-            if f.deposed.iter().any(|d| !d.fenced_all) {
+            if f.revoked.iter().any(|d| !d.fenced_all) {
                 break;
             }
-            let cached_elsewhere = f.shown.iter().any(|(s, until)| *s != w.session && now < *until);
+            let cached_elsewhere = f.cached_until.iter().any(|(s, until)| *s != w.session && now < *until);
             if w.want == LeaseKind::Write && cached_elsewhere && self.cfg.rules.pages_waited_for {
                 mark!("lease.waits-for-pages");
                 break;
             }
-            if !self.all_told() && self.cfg.rules.sessions_told_before_grants {
+            if !self.check_all_declared() && self.cfg.rules.sessions_notified_before_grants {
                 mark!("lease.waits-for-sessions");
                 break; // L6. The sweep fences the sessions that do not attach in time.
             }
@@ -205,15 +208,15 @@ impl MetaServer {
             if l.fences.values().any(|f| !f.committed) {
                 break;
             }
-            if self.prepare(ino, Some(w.want)) {
+            if self.prepare_grant(ino, Some(w.want)) {
                 break;
             }
             match serve_revoked_writer(self, ino, w.session) {
                 Step::Reclaim => continue,
-                Step::RaiseFloor(_) | Step::Wait => break,
+                Step::RaiseMinEpoch(_) | Step::Wait => break,
                 Step::Proceed => {}
             }
-            if !self.forgotten(ino, w.session, w.want, fx) {
+            if !self.invalidate_attr_caches(ino, w.session, w.want, fx) {
                 break;
             }
             let share = self.share_of(ino, w.session);
@@ -224,16 +227,19 @@ impl MetaServer {
             // If no other session held the file in between, the session's exclusive period continues.
             let before = f.holders.get(&w.session);
             let replaces = before.map_or(LeaseEpoch::NONE, |h| h.epoch);
-            let continued = before.map(|h| h.unbroken);
+            let continued = before.map(|h| h.exclusive_since);
             let revoked = f.last_writer.take().filter(|d| d.session == w.session);
-            let unbroken = revoked.map(|d| d.unbroken).or(continued).unwrap_or(epoch);
-            let reclaims = revoked.filter(|_| !f.queue.is_empty()).map(|d| d.reclaims.and_one_more(now));
+            let unbroken = revoked.map(|d| d.exclusive_since).or(continued).unwrap_or(epoch);
+            let reclaims = revoked.filter(|_| !f.queue.is_empty()).map(|d| d.reclaims.incremented(now));
             let reclaims = reclaims.unwrap_or_default();
             if before.is_some() {
                 mark!("lease.upgraded");
             }
-            f.holders.insert(w.session, Held { unbroken, replaces, share, reclaims, ..Held::new(w.want, epoch) });
-            self.share_granted(ino, w.session, epoch);
+            f.holders.insert(
+                w.session,
+                Held { exclusive_since: unbroken, replaces, share, reclaims, ..Held::new(w.want, epoch) },
+            );
+            self.track_proxy_lease(ino, w.session, epoch);
             if let Some(g) = self.grant_message(ino, w.session, w.want, epoch) {
                 grants.push(g);
             }
@@ -241,67 +247,67 @@ impl MetaServer {
         if let Some(l) = &mut self.leader
             && let Some(f) = l.files.get(&ino)
             && f.holders.is_empty()
-            && f.deposed.iter().all(|d| d.fenced_all)
+            && f.revoked.iter().all(|d| d.fenced_all)
             && !f.suspects.is_empty()
         {
-            self.prepare(ino, None);
+            self.prepare_grant(ino, None);
         }
         grants
     }
 
     /// A write-lease holder changes attributes without contacting the leader, so other clients must drop their cached
     /// attributes before the lease is granted. Returns true once they have.
-    fn forgotten(&mut self, ino: InodeId, session: SessionId, want: LeaseKind, fx: &mut Effects) -> bool {
-        let (now, rule) = (self.now, self.cfg.rules.changes_forgotten_first);
+    fn invalidate_attr_caches(&mut self, ino: InodeId, session: SessionId, want: LeaseKind, fx: &mut Effects) -> bool {
+        let (now, rule) = (self.now, self.cfg.rules.attrs_invalidated_first);
         let Some(l) = self.leader.as_mut().filter(|_| want == LeaseKind::Write && rule) else { return true };
         let Some(f) = l.files.get_mut(&ino) else { return true };
-        if let Some((_, waits)) = f.forgetting.as_ref().filter(|(s, _)| *s == session) {
-            let over = waits.iter().all(|w| l.keepers.is_over(*w, now));
+        if let Some((_, waits)) = f.invalidating.as_ref().filter(|(s, _)| *s == session) {
+            let over = waits.iter().all(|w| l.attr_caches.is_invalidated(*w, now));
             if over {
-                f.forgetting = None;
+                f.invalidating = None;
             }
             return over;
         }
-        let invalidations = l.keepers.demand(session, &[ino], now);
+        let invalidations = l.attr_caches.invalidate(session, &[ino], now);
         if invalidations.is_empty() {
             return true;
         }
-        let waits = self.send_forgets(invalidations, fx);
+        let waits = self.send_invalidations(invalidations, fx);
         if let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) {
-            f.forgetting = Some((session, waits));
+            f.invalidating = Some((session, waits));
         }
         false
     }
 
     /// Returns true if the file has no writer and its committed attributes are current.
-    pub(crate) fn nobody_writes(&self, ino: InodeId) -> bool {
+    pub(crate) fn has_current_attrs(&self, ino: InodeId) -> bool {
         let file = self.leader.as_ref().and_then(|l| l.files.get(&ino));
-        file.is_none_or(|f| f.writer().is_none()) && self.end_known(ino)
+        file.is_none_or(|f| f.writer().is_none()) && self.is_end_known(ino)
     }
     /// Returns true if the size of a file without a writer is known. A writer that was fenced, or disappeared before
     /// this term, may have written beyond the committed size. The size is then unknown until the replicas have reported
     /// it.
-    fn end_known(&self, ino: InodeId) -> bool {
+    fn is_end_known(&self, ino: InodeId) -> bool {
         let Some(l) = &self.leader else { return false };
         let file = l.files.get(&ino);
-        if file.is_some_and(|f| f.gathering(l.busy(ino))) {
+        if file.is_some_and(|f| f.is_recovering_end(l.is_busy(ino))) {
             return false;
         }
         // Readers are granted a lease only once the size is known.
         if file.is_some_and(|f| !f.holders.is_empty()) {
             return true;
         }
-        if !l.all_told || l.ending.contains_key(&ino) || l.fences.values().any(|f| !f.committed) {
+        if !l.all_declared || l.pending_updates.contains_key(&ino) || l.fences.values().any(|f| !f.committed) {
             return false;
         }
         // Every member has all acknowledged writes, so one server's reply to a session fence suffices if its replica is
         // clean and has no tail.
         let open = |view: &types::View| {
-            let heard = |f: &SessionFence| view.members.iter().any(|m| f.answered.contains(&m.cs));
+            let heard = |f: &SessionFence| view.members.iter().any(|m| f.acked_by.contains(&m.cs));
             l.fences.values().any(|f| !heard(f))
         };
         let listed = |c: ChunkId| l.fences.values().any(|f| f.chunks.contains(&c));
-        let pending_takeover = |c: ChunkId| l.taking(c) || file.is_some_and(|f| f.suspects.contains(&c));
+        let pending_takeover = |c: ChunkId| l.is_taking_over(c) || file.is_some_and(|f| f.suspects.contains(&c));
         let uncertain = |c: ChunkId| {
             !l.lasts.contains_key(&c)
                 && (listed(c) || pending_takeover(c) || self.state.chunk(c).is_some_and(|r| open(&r.view)))
@@ -311,7 +317,7 @@ impl MetaServer {
 
     /// Starts the takeovers that must finish before a grant, and cancels leader-driven joins if a session wants to
     /// write. Returns true if the grant has to wait.
-    pub(crate) fn prepare(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
+    pub(crate) fn prepare_grant(&mut self, ino: InodeId, want: Option<LeaseKind>) -> bool {
         let Some(l) = &mut self.leader else { return true };
         let Some(f) = l.files.get_mut(&ino) else { return false };
         let suspects = std::mem::take(&mut f.suspects);
@@ -321,8 +327,8 @@ impl MetaServer {
         let chunks: Vec<ChunkId> = self.state.all_chunks(ino).map(|(_, c, _)| c).collect();
         // Readers can coexist with a join until it is ready to commit. A writer cannot, because it becomes the
         // sequencer.
-        let reads = want == Some(LeaseKind::Read) && f.deposed.is_empty();
-        let blocks_grant = |j: &GroupJoin| !reads || j.ready || j.committing;
+        let reads = want == Some(LeaseKind::Read) && f.revoked.is_empty();
+        let blocks_grant = |j: &LeaderJoin| !reads || j.ready || j.committing;
         if want.is_some() && !reads {
             cancel.extend(chunks.iter().filter(|c| l.joins.contains_key(c)));
         }
@@ -331,7 +337,7 @@ impl MetaServer {
             // individually.
             for c in &chunks {
                 let rec = self.state.chunk(*c);
-                let open = rec.is_some_and(|r| r.view.members.iter().any(|m| self.unanswered(m.cs)));
+                let open = rec.is_some_and(|r| r.view.members.iter().any(|m| self.has_unacked_fence(m.cs)));
                 let known = self.leader.as_ref().is_some_and(|l| l.lasts.contains_key(c));
                 if open && !known {
                     take.push(*c);
@@ -350,7 +356,7 @@ impl MetaServer {
         let joining = |c: ChunkId| {
             self.cfg.rules.joins_end_before_grants && self.state.chunk(c).is_some_and(|r| r.view.joiner.is_some())
         };
-        l.busy(ino)
+        l.is_busy(ino)
             || chunks.iter().any(|c| {
                 l.joins.get(c).is_some_and(blocks_grant)
                     || l.takeover_queue.contains(c)
@@ -365,7 +371,7 @@ impl MetaServer {
         let chunks = self.state.all_chunks(ino).take(GRANT_CHUNKS);
         let chunks = chunks.filter_map(|(index, chunk, _)| self.chunk_grant(index, chunk)).collect();
         let held = l.files.get(&ino).and_then(|f| f.holders.get(&session));
-        let (unbroken, replaces) = held.map_or((epoch, LeaseEpoch::NONE), |h| (h.unbroken, h.replaces));
+        let (unbroken, replaces) = held.map_or((epoch, LeaseEpoch::NONE), |h| (h.exclusive_since, h.replaces));
         let share = held.map_or(LeaseEpoch::NONE, |h| h.share);
         Some(Grant {
             session,
@@ -376,8 +382,8 @@ impl MetaServer {
             attr,
             layout,
             chunks,
-            losses: self.state.losses(ino).map(told).collect(),
-            unbroken,
+            losses: self.state.losses(ino).map(to_chunk_loss).collect(),
+            exclusive_since: unbroken,
             replaces,
             zero,
             share,
@@ -391,16 +397,16 @@ impl MetaServer {
 
     /// Records the remaining work that the holder of a recalled lease reports. The leader keeps waiting as long as it
     /// decreases.
-    pub(crate) fn leaving(&mut self, session: SessionId, ino: InodeId, epoch: LeaseEpoch, left: u64) {
+    pub(crate) fn handle_recall_progress(&mut self, session: SessionId, ino: InodeId, epoch: LeaseEpoch, left: u64) {
         let now = self.now;
         let file = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino));
         let held = file.and_then(|f| f.holders.get_mut(&session)).filter(|h| h.epoch == epoch);
         if let Some(r) = held.and_then(|h| h.recalled.as_mut()) {
-            r.leaving(now, left);
+            r.record_progress(now, left);
         }
     }
     /// Handles a returned lease. The file size is committed before the lease is released.
-    pub(crate) fn take_back(
+    pub(crate) fn handle_return(
         &mut self,
         session: SessionId,
         ino: InodeId,
@@ -414,13 +420,13 @@ impl MetaServer {
         let writer = held == Some((epoch, LeaseKind::Write));
         match end {
             Some(e) if writer && e.ino == ino => {
-                let cmd = Command::SetEnds { ends: vec![e], source: EndSource::Holder, time: self.wall() };
-                self.propose(&cmd, Then::Return { session, ino, epoch, lasts });
+                let cmd = Command::SetEnds { ends: vec![e], source: EndSource::Holder, time: self.wall_time() };
+                self.propose(&cmd, OnApply::Return { session, ino, epoch, lasts });
             }
-            _ => self.return_now(session, ino, epoch, if writer { lasts } else { vec![] }, fx),
+            _ => self.complete_return(session, ino, epoch, if writer { lasts } else { vec![] }, fx),
         }
     }
-    pub(crate) fn return_now(
+    pub(crate) fn complete_return(
         &mut self,
         session: SessionId,
         ino: InodeId,
@@ -448,40 +454,45 @@ impl MetaServer {
                 }
             }
         }
-        self.share_over(ino, session, epoch, Ended::Returned);
+        self.end_proxy_leases(ino, session, epoch, Ended::Returned);
         self.send_session(session, FromMds::ReturnOk { ino, epoch }, fx);
     }
 
     /// Proposes file sizes reported by a takeover, a fence or a former holder. Grants for these files wait for the
     /// commit, because a grant contains the size. `notify` is the former holder to acknowledge, or `None` if the sizes
     /// come from replicas. Returns false if the proposal failed.
-    pub(crate) fn find_ends(&mut self, ends: Vec<FileEnd>, notify: Option<SessionId>) -> bool {
+    pub(crate) fn propose_ends(&mut self, ends: Vec<FileEnd>, notify: Option<SessionId>) -> bool {
         let of: Vec<(InodeId, LeaseEpoch)> = ends.iter().map(|e| (e.ino, e.epoch)).collect();
         let source = if notify.is_some() { EndSource::Former } else { EndSource::Fence };
-        let cmd = Command::SetEnds { ends, source, time: self.wall() };
-        let proposed = self.propose(&cmd, Then::Ends { ends: of.clone(), tell: notify });
+        let cmd = Command::SetEnds { ends, source, time: self.wall_time() };
+        let proposed = self.propose(&cmd, OnApply::Ends { ends: of.clone(), notify });
         if let Some(l) = self.leader.as_mut().filter(|_| proposed) {
             for (ino, _) in of {
-                *l.ending.entry(ino).or_default() += 1;
+                *l.pending_updates.entry(ino).or_default() += 1;
             }
         }
         proposed
     }
     /// Records that one of the updates that block a grant of this file was applied.
-    pub(crate) fn known(&mut self, ino: InodeId) {
+    pub(crate) fn on_update_applied(&mut self, ino: InodeId) {
         let Some(l) = &mut self.leader else { return };
-        let left = l.ending.get(&ino).map_or(0, |n| n.saturating_sub(1));
+        let left = l.pending_updates.get(&ino).map_or(0, |n| n.saturating_sub(1));
         if left == 0 {
-            l.ending.remove(&ino);
+            l.pending_updates.remove(&ino);
             l.dirty.insert(ino);
         } else {
-            l.ending.insert(ino, left);
+            l.pending_updates.insert(ino, left);
         }
     }
     /// Completes `propose_ends` after the commit.
-    pub(crate) fn ended(&mut self, ends: &[(InodeId, LeaseEpoch)], notify: Option<SessionId>, fx: &mut Effects) {
+    pub(crate) fn on_ends_applied(
+        &mut self,
+        ends: &[(InodeId, LeaseEpoch)],
+        notify: Option<SessionId>,
+        fx: &mut Effects,
+    ) {
         for (ino, _) in ends {
-            self.known(*ino);
+            self.on_update_applied(*ino);
         }
         for (ino, epoch) in ends.iter().copied() {
             if let Some(session) = notify {
@@ -491,23 +502,23 @@ impl MetaServer {
     }
 
     /// Revokes all leases on a file. Each counts as held until its holder acknowledges or all chunks are fenced.
-    pub(crate) fn depose(&mut self, ino: InodeId, fx: &mut Effects) {
+    pub(crate) fn revoke_all_leases(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
         let holders: Vec<SessionId> = l.file(ino).holders.keys().copied().collect();
         for session in holders {
-            self.depose_session(ino, session, fx);
+            self.revoke_lease(ino, session, fx);
         }
     }
     /// Revokes one session's lease on a file.
-    pub(crate) fn depose_session(&mut self, ino: InodeId, session: SessionId, fx: &mut Effects) {
+    pub(crate) fn revoke_lease(&mut self, ino: InodeId, session: SessionId, fx: &mut Effects) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
         let fence = l.mint();
         let Some(held) = l.file(ino).holders.remove(&session) else { return };
         let epoch = held.epoch;
-        l.take_lease(ino, session, epoch, fence, (now, now));
-        self.share_over(ino, session, epoch, Ended::Taken);
-        self.may_show(ino, session);
+        l.record_revocation(ino, session, epoch, fence, (now, now));
+        self.end_proxy_leases(ino, session, epoch, Ended::Revoked);
+        self.track_stale_pages(ino, session);
         let Some(l) = &mut self.leader else { return };
         if let Some(writer) = held.revoked(session) {
             l.file(ino).last_writer = Some(writer);
@@ -515,30 +526,36 @@ impl MetaServer {
                 l.lasts.remove(&c);
             }
         }
-        self.send_session(session, FromMds::Gone { ino, epoch }, fx);
+        self.send_session(session, FromMds::Revoke { ino, epoch }, fx);
     }
     /// Records that the kernel of a session that lost this file may serve cached pages until the session acknowledges
     /// or its contact period expires. That period runs from its last message: later requests are answered only after
     /// the revocation.
-    pub(crate) fn may_show(&mut self, ino: InodeId, session: SessionId) {
+    pub(crate) fn track_stale_pages(&mut self, ino: InodeId, session: SessionId) {
         let Some(l) = self.leader.as_mut().filter(|_| self.state.may_cache(session)) else { return };
-        let heard = l.attached.get(&session).map_or(self.now, |a| a.heard);
-        l.file(ino).shown.insert(session, heard + CONTACT_KEPT);
+        let heard = l.attached.get(&session).map_or(self.now, |a| a.last_seen);
+        l.file(ino).cached_until.insert(session, heard + STALE_PAGES_TIMEOUT);
     }
-    pub(crate) fn gone_ok(&mut self, session: SessionId, ino: InodeId, epoch: LeaseEpoch, end: Option<FileEnd>) {
+    pub(crate) fn handle_revoke_ack(
+        &mut self,
+        session: SessionId,
+        ino: InodeId,
+        epoch: LeaseEpoch,
+        end: Option<FileEnd>,
+    ) {
         if let Some(e) = end.filter(|e| e.ino == ino)
-            && !self.find_ends(vec![e], Some(session))
+            && !self.propose_ends(vec![e], Some(session))
         {
             mark!("lease.end-not-proposed");
             return; // The client will retry.
         }
         // The holder issues no more writes, but earlier ones may still be on their way to the servers.
-        self.share_over(ino, session, epoch, Ended::Fenced);
+        self.end_proxy_leases(ino, session, epoch, Ended::Fenced);
         let Some(l) = &mut self.leader else { return };
         let f = l.file(ino);
-        f.deposed.retain(|d| d.session != session || d.epoch > epoch);
-        if f.deposed.iter().all(|d| d.session != session) {
-            f.shown.remove(&session);
+        f.revoked.retain(|d| d.session != session || d.epoch > epoch);
+        if f.revoked.iter().all(|d| d.session != session) {
+            f.cached_until.remove(&session);
         }
         // The session may still count as a holder: it missed a grant, or declared a lease that an earlier leader revoked.
         if f.holders.get(&session).is_some_and(|h| h.epoch <= epoch) {
@@ -547,31 +564,31 @@ impl MetaServer {
     }
     /// Commits the revocation of a lease whose holder does not acknowledge it, so that a later leader rejects the
     /// lease.
-    fn raise_floor(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
-        if !self.cfg.rules.lease_floors {
-            return self.floored(ino, session, epoch);
+    fn propose_min_lease_epoch(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
+        if !self.cfg.rules.min_lease_epochs {
+            return self.on_min_lease_epoch_applied(ino, session, epoch);
         }
-        mark!("lease.floor-raised");
+        mark!("lease.min-epoch-raised");
         let min_epoch = LeaseEpoch(epoch.0 + 1);
-        let proposed =
-            self.propose(&Command::LeaseFloor { ino, epoch: min_epoch }, Then::Floor { ino, session, epoch });
+        let proposed = self
+            .propose(&Command::MinLeaseEpoch { ino, epoch: min_epoch }, OnApply::MinLeaseEpoch { ino, session, epoch });
         let file = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino));
-        let deposed = file.and_then(|f| f.deposed.iter_mut().find(|d| d.session == session && d.epoch == epoch));
+        let deposed = file.and_then(|f| f.revoked.iter_mut().find(|d| d.session == session && d.epoch == epoch));
         if let Some(d) = deposed {
-            d.flooring = proposed;
+            d.min_epoch_proposed = proposed;
         }
     }
     /// Marks all chunks of the file for fencing once the revocation is committed.
-    pub(crate) fn floored(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
+    pub(crate) fn on_min_lease_epoch_applied(&mut self, ino: InodeId, session: SessionId, epoch: LeaseEpoch) {
         let Some(l) = &mut self.leader else { return };
         let Some(f) = l.files.get_mut(&ino) else { return };
-        let Some(d) = f.deposed.iter_mut().find(|d| d.session == session && d.epoch == epoch) else { return };
+        let Some(d) = f.revoked.iter_mut().find(|d| d.session == session && d.epoch == epoch) else { return };
         d.fenced_all = true;
         f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
         l.dirty.insert(ino);
     }
     /// Handles a holder's report that it cannot use a chunk: revokes the file's leases and schedules a takeover.
-    pub(crate) fn chunk_unsettled(
+    pub(crate) fn handle_unsettled_chunk(
         &mut self,
         session: SessionId,
         ino: InodeId,
@@ -584,25 +601,25 @@ impl MetaServer {
         let held = l.files.get(&ino).and_then(|f| f.holders.get(&session)).is_some_and(|h| h.epoch == epoch);
         if !held || !belongs {
             mark!("lease.unsettled-not-held");
-            return self.send_session(session, FromMds::Gone { ino, epoch }, fx);
+            return self.send_session(session, FromMds::Revoke { ino, epoch }, fx);
         }
         mark!("lease.unsettled");
         l.file(ino).suspects.insert(chunk);
         l.lasts.remove(&chunk);
-        self.suspect_next(ino, chunk);
-        self.depose(ino, fx);
+        self.mark_following_suspect(ino, chunk);
+        self.revoke_all_leases(ino, fx);
     }
-    pub(crate) fn forget_file(&mut self, ino: InodeId, fx: &mut Effects) {
+    pub(crate) fn on_file_removed(&mut self, ino: InodeId, fx: &mut Effects) {
         let Some(l) = &mut self.leader else { return };
         if let Some(f) = l.files.remove(&ino) {
             for r in f.stats {
                 self.new_reads.push(r);
             }
             for (s, h) in f.holders {
-                self.send_session(s, FromMds::Gone { ino, epoch: h.epoch }, fx);
+                self.send_session(s, FromMds::Revoke { ino, epoch: h.epoch }, fx);
             }
             for r in f.layouts {
-                self.answer_op(r.client, r.id(), &r.op, r.want, Err(MetaError::NotFound), fx);
+                self.reply_to_op(r.client, r.id(), &r.op, r.want, Err(MetaError::NotFound), fx);
             }
             for w in f.queue.into_iter().filter(|w| w.session != SessionId::GROUP) {
                 self.log
@@ -622,44 +639,44 @@ impl MetaServer {
             for (s, h) in &mut f.holders {
                 let Some(r) = &mut h.recalled else { continue };
                 let reset = l.attached.get(s).is_none_or(|a| a.reset.is_some());
-                let timeout = match r.answered() {
-                    _ if reset => RECALL_RESET,
-                    false if !self.state.may_cache(*s) => RECALL_SILENT,
-                    _ => RECALL,
+                let timeout = match r.has_replied() {
+                    _ if reset => RECALL_RESET_TIMEOUT,
+                    false if !self.state.may_cache(*s) => RECALL_UNCACHED_TIMEOUT,
+                    _ => RECALL_TIMEOUT,
                 };
-                if r.ignored(now, timeout) {
+                if r.is_overdue(now, timeout) {
                     mark!("lease.recall-ignored");
                     log.push(format!("session {s} did not return its lease on inode {ino} in time; revoking it"));
                     revoke.push(*ino);
-                } else if now.since(r.sent) >= AGAIN {
+                } else if now.since(r.sent) >= RETRY_INTERVAL {
                     r.sent = now;
                     let m = FromMds::Recall { ino: *ino, epoch: h.epoch, keep: LeaseKind::None };
                     send.push((*s, m));
                 }
             }
-            for d in &mut f.deposed {
-                if now.since(d.sent) >= AGAIN {
+            for d in &mut f.revoked {
+                if now.since(d.sent) >= RETRY_INTERVAL {
                     d.sent = now;
-                    send.push((d.session, FromMds::Gone { ino: *ino, epoch: d.epoch }));
+                    send.push((d.session, FromMds::Revoke { ino: *ino, epoch: d.epoch }));
                 }
                 // No acknowledgement can arrive over a broken connection, and the recall has already waited for a
                 // reconnect.
                 let reset = l.attached.get(&d.session).is_none_or(|a| a.reset.is_some());
                 let timeout = match self.state.may_cache(d.session) {
                     _ if reset => Nanos::ZERO,
-                    true => GONE,
-                    false => GONE_BARE,
+                    true => REVOKE_TIMEOUT,
+                    false => REVOKE_UNCACHED_TIMEOUT,
                 };
-                if !d.flooring && now.since(d.since) >= timeout {
+                if !d.min_epoch_proposed && now.since(d.since) >= timeout {
                     unacknowledged.push((*ino, d.session, d.epoch));
                 }
             }
-            let shown = f.shown.len();
-            f.shown.retain(|_, until| now < *until);
-            if f.shown.len() < shown {
+            let shown = f.cached_until.len();
+            f.cached_until.retain(|_, until| now < *until);
+            if f.cached_until.len() < shown {
                 l.dirty.insert(*ino);
             }
-            if !f.queue.is_empty() || !f.stats.is_empty() || !f.suspects.is_empty() || f.telling.is_some() {
+            if !f.queue.is_empty() || !f.stats.is_empty() || !f.suspects.is_empty() || f.end_query.is_some() {
                 l.dirty.insert(*ino);
             }
         }
@@ -668,30 +685,30 @@ impl MetaServer {
             self.send_session(s, m, fx);
         }
         for (ino, session, epoch) in unacknowledged {
-            self.raise_floor(ino, session, epoch);
+            self.propose_min_lease_epoch(ino, session, epoch);
         }
         for ino in revoke {
             if let Some(f) = self.leader.as_mut().and_then(|l| l.files.get_mut(&ino)) {
                 f.suspects.extend(self.state.all_chunks(ino).map(|(_, c, _)| c));
             }
-            self.depose(ino, fx);
+            self.revoke_all_leases(ino, fx);
         }
     }
 }
 
 /// Decides how to treat the file's revoked writer before `waiter` is granted the file, and carries it out.
 fn serve_revoked_writer(m: &mut MetaServer, ino: InodeId, waiter: SessionId) -> Step {
-    let (rules, min_epoch) = (m.cfg.rules, m.state.inode(ino).map(|i| i.lease_floor));
+    let (rules, min_epoch) = (m.cfg.rules, m.state.inode(ino).map(|i| i.min_lease_epoch));
     let (Some(l), Some(min_epoch)) = (&mut m.leader, min_epoch) else { return Step::Proceed };
     let Some(f) = l.files.get_mut(&ino) else { return Step::Proceed };
     let Some(writer) = f.last_writer.filter(|w| w.session != waiter) else { return Step::Proceed };
     let attached = l.attached.get(&writer.session);
     // A write proxy needs neither a reclaim nor a minimum epoch: its clients retry with operation ids that the replicas
     // remember.
-    if attached.is_some_and(|a| a.sharing == Sharing::Steward) {
+    if attached.is_some_and(|a| a.sharing == Sharing::WriteProxy) {
         return Step::Proceed;
     }
-    let confirmed = f.deposed.iter().all(|d| d.session != writer.session);
+    let confirmed = f.revoked.iter().all(|d| d.session != writer.session);
     let may_reclaim = confirmed && attached.is_some_and(|a| a.reset.is_none()) && rules.revoked_writers_reclaim;
     let step = writer.before_other_grant(may_reclaim, min_epoch, m.now);
     match step {
@@ -699,11 +716,13 @@ fn serve_revoked_writer(m: &mut MetaServer, ino: InodeId, waiter: SessionId) -> 
             f.queue.retain(|w| w.session != writer.session);
             f.queue.push_front(Waiter { session: writer.session, want: LeaseKind::Write });
         }
-        Step::RaiseFloor(_) if !rules.floor_before_other_grants || !rules.lease_floors => return Step::Proceed,
-        Step::RaiseFloor(epoch) => {
-            let proposed = m.propose(&Command::LeaseFloor { ino, epoch }, Then::Nothing);
+        Step::RaiseMinEpoch(_) if !rules.min_epoch_before_other_grants || !rules.min_lease_epochs => {
+            return Step::Proceed;
+        }
+        Step::RaiseMinEpoch(epoch) => {
+            let proposed = m.propose(&Command::MinLeaseEpoch { ino, epoch }, OnApply::Nothing);
             if let Some(l) = &mut m.leader {
-                l.file(ino).last_writer = Some(RevokedWriter { floor_proposed: proposed, ..writer });
+                l.file(ino).last_writer = Some(RevokedWriter { min_epoch_proposed: proposed, ..writer });
             }
         }
         Step::Wait | Step::Proceed => {}
@@ -711,7 +730,7 @@ fn serve_revoked_writer(m: &mut MetaServer, ino: InodeId, waiter: SessionId) -> 
     step
 }
 
-fn told(l: meta_state::Loss) -> ChunkLoss {
+fn to_chunk_loss(l: meta_state::Loss) -> ChunkLoss {
     ChunkLoss { chunk: l.chunk, epoch: l.epoch, written: l.written, last: l.last }
 }
 

@@ -14,31 +14,32 @@
 //! The modules share [`leader::Leader`], which exists only while this server is the leader.
 #![forbid(unsafe_code)]
 
-mod agree;
-mod care;
+mod attr_cache;
 mod census;
 mod disks;
+mod divergence;
+mod event_history;
 mod failures;
 mod health;
+mod integrity;
 mod jobs;
 mod joins;
-mod keepers;
 mod layouts;
 mod leader;
+mod leader_lease;
 mod lease;
 mod limits;
+mod log_scrub;
 mod maps;
 mod members;
-mod names;
+mod monitor;
+mod namespace;
 mod openers;
-mod partings;
 mod placing;
 mod propose;
 mod reclaim;
 mod recovery;
-mod reign;
 mod revoke;
-mod said;
 mod server;
 mod session;
 mod share;
@@ -46,9 +47,8 @@ mod status;
 mod suspects;
 mod takeovers;
 mod throttle;
-mod upkeep;
+mod trim;
 mod views;
-mod watch;
 mod witnesses;
 
 pub use propose::entry_payload;
@@ -57,17 +57,17 @@ use consensus::Consensus;
 use host::disk::{DiskDone, Tag};
 use host::node::{Effects, Input, Node};
 use leader::{Leader, Server};
-use limits::{HAND_OVER, MDS_SILENT, TICK};
-use maps::MapAsk;
+use limits::{LEADER_TRANSFER_TIMEOUT, MDS_TIMEOUT, TICK};
+use maps::MapRequest;
 use marks::mark;
 use meta_state::{Command, State};
-use propose::{PendingRead, Then};
+use propose::{OnApply, PendingRead};
 use replica::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, MdsId, Nanos, NodeId, SessionId};
 use wire::health::HealthMsg;
-use wire::integrity::Care;
-use wire::load::Vitals;
+use wire::integrity::IntegrityMsg;
+use wire::load::ResourceUsage;
 use wire::{Msg, ToMds};
 
 /// The startup configuration of a metadata server.
@@ -84,7 +84,7 @@ pub struct MetaConfig {
     /// Rule switches. All are on in production.
     pub rules: Rules,
     /// The command that initializes the cluster. The first leader proposes it if the state is still empty.
-    pub found: Option<Command>,
+    pub init: Option<Command>,
 }
 
 /// A metadata server.
@@ -97,43 +97,43 @@ pub struct MetaServer {
     leader_hint: Option<MdsId>,
     servers: BTreeMap<CsId, Server>,
     disks: disks::Disks,
-    places: placing::Places,
+    placement_cache: placing::PlacementCache,
     /// Servers whose replicas are being rebuilt elsewhere, because they are being released or have been offline for too
     /// long.
     leaving: BTreeSet<CsId>,
-    looks: recovery::Looks,
-    pending: BTreeMap<u64, Then>,
+    scans: recovery::Scans,
+    pending: BTreeMap<u64, OnApply>,
     next_proposal: u64,
     reads: BTreeMap<u64, Vec<PendingRead>>,
     new_reads: Vec<PendingRead>,
-    maps: BTreeMap<u64, Vec<MapAsk>>,
-    new_maps: Vec<MapAsk>,
+    maps: BTreeMap<u64, Vec<MapRequest>>,
+    new_maps: Vec<MapRequest>,
     next_read: u64,
     ready_reads: Vec<(u64, u64)>,
-    reign: reign::Reign,
+    leader_lease: leader_lease::LeaderLease,
     /// Start time of this incarnation.
-    begun: Nanos,
+    started: Nanos,
     next_tick: Nanos,
     next_sweep: Nanos,
     last_snapshot: u64,
     /// True if a peer needs a newer snapshot than the current one.
     snapshot_wanted: bool,
-    reports: care::Reports,
-    agreement: agree::Agreement,
-    watch: watch::Watch,
-    upkeep: upkeep::Upkeep,
-    peers_heard: BTreeMap<MdsId, Nanos>,
+    reports: integrity::Reports,
+    digests: divergence::Digests,
+    monitor: monitor::Monitor,
+    log_scrub: log_scrub::LogScrub,
+    peers_last_seen: BTreeMap<MdsId, Nanos>,
     /// The latest resource metrics reported by each metadata server.
-    vitals: BTreeMap<MdsId, Vitals>,
+    vitals: BTreeMap<MdsId, ResourceUsage>,
     /// The peer addresses last passed to the event loop.
-    members_told: BTreeMap<MdsId, String>,
+    published_addresses: BTreeMap<MdsId, String>,
     /// True if peer addresses may have changed since then.
-    members_touched: bool,
+    members_dirty: bool,
     next_members: Nanos,
     /// True if this server has ever been a member of the Raft group.
     was_member: bool,
     /// During shutdown, the deadline for transferring leadership. The server stops earlier if another one takes over.
-    hand_over: Option<Nanos>,
+    transfer_deadline: Option<Nanos>,
     out: consensus::Out,
     log: Vec<String>,
     stopping: bool,
@@ -144,7 +144,7 @@ impl MetaServer {
     /// Creates a server from an opened log and the state loaded from its snapshot.
     pub fn new(cfg: MetaConfig, consensus: Consensus, state: State, now: Nanos) -> MetaServer {
         let last_snapshot = state.position().index;
-        let was_member = consensus.group().has(cfg.id);
+        let was_member = consensus.membership().contains(cfg.id);
         MetaServer {
             cfg,
             now,
@@ -154,9 +154,9 @@ impl MetaServer {
             leader_hint: None,
             servers: BTreeMap::new(),
             disks: disks::Disks::default(),
-            places: placing::Places::default(),
+            placement_cache: placing::PlacementCache::default(),
             leaving: BTreeSet::new(),
-            looks: recovery::Looks::default(),
+            scans: recovery::Scans::default(),
             pending: BTreeMap::new(),
             next_proposal: 1,
             reads: BTreeMap::new(),
@@ -165,23 +165,23 @@ impl MetaServer {
             new_maps: Vec::new(),
             next_read: 1,
             ready_reads: Vec::new(),
-            reign: reign::Reign::default(),
-            begun: now,
+            leader_lease: leader_lease::LeaderLease::default(),
+            started: now,
             next_tick: now + TICK,
             next_sweep: now,
             last_snapshot,
             snapshot_wanted: false,
-            reports: care::Reports::new(),
-            agreement: agree::Agreement::default(),
-            watch: watch::Watch::default(),
-            upkeep: upkeep::Upkeep::new(now),
-            peers_heard: BTreeMap::new(),
+            reports: integrity::Reports::new(),
+            digests: divergence::Digests::default(),
+            monitor: monitor::Monitor::default(),
+            log_scrub: log_scrub::LogScrub::new(now),
+            peers_last_seen: BTreeMap::new(),
             vitals: BTreeMap::new(),
-            members_told: BTreeMap::new(),
-            members_touched: true,
+            published_addresses: BTreeMap::new(),
+            members_dirty: true,
             next_members: now,
             was_member,
-            hand_over: None,
+            transfer_deadline: None,
             out: consensus::Out::default(),
             log: Vec::new(),
             stopping: false,
@@ -193,21 +193,21 @@ impl MetaServer {
         &self.state
     }
     /// Returns true if this server is the leader and has applied all entries of earlier terms.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.leader.is_some()
     }
     /// Starts a clean shutdown. [`Self::is_stopped`] returns true once the log is marked clean.
     pub fn stop(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = self.now.max(now);
-        if self.hand_over.is_none() && self.consensus.role().leading {
-            self.hand_over = self.next_leader().map(|_| self.now + HAND_OVER);
+        if self.transfer_deadline.is_none() && self.consensus.role().leading {
+            self.transfer_deadline = self.next_leader().map(|_| self.now + LEADER_TRANSFER_TIMEOUT);
         }
         self.step_stop(fx);
     }
     /// Chooses the next leader: the reachable voter with the longest log.
     fn next_leader(&self) -> Option<MdsId> {
-        let heard = |m: &MdsId| self.peers_heard.get(m).is_some_and(|t| self.now.since(*t) < MDS_SILENT);
-        let voters = self.consensus.group().voters;
+        let heard = |m: &MdsId| self.peers_last_seen.get(m).is_some_and(|t| self.now.since(*t) < MDS_TIMEOUT);
+        let voters = self.consensus.membership().voters;
         voters.into_iter().filter(heard).max_by_key(|m| self.consensus.matched(*m))
     }
     /// Stops the server, unless a leadership transfer is still in progress.
@@ -215,25 +215,25 @@ impl MetaServer {
         if self.stopping {
             return;
         }
-        let hands_over = self.hand_over.is_some_and(|until| self.now < until) && self.consensus.role().leading;
+        let hands_over = self.transfer_deadline.is_some_and(|until| self.now < until) && self.consensus.role().leading;
         if hands_over {
             if let Some(next) = self.next_leader() {
-                self.hand_to(next);
+                self.transfer_leadership(next);
             }
         } else {
             self.stopping = true;
             self.consensus.stop();
         }
-        self.turn_consensus(fx);
+        self.drive_consensus(fx);
     }
     /// Transfers leadership to `next`. This ends the leader lease, because `next` may take over at any time.
-    pub(crate) fn hand_to(&mut self, next: MdsId) {
-        self.reign.gives_away();
+    pub(crate) fn transfer_leadership(&mut self, next: MdsId) {
+        self.leader_lease.surrender();
         // An error means that this server is no longer the leader.
         let _ = self.consensus.transfer(next);
     }
     /// Returns true once shutdown is complete.
-    pub fn stopped(&self) -> bool {
+    pub fn is_stopped(&self) -> bool {
         self.stopped
     }
     /// Returns the current leader, if known.
@@ -241,13 +241,13 @@ impl MetaServer {
         self.leader_hint
     }
     /// Returns the number of takeovers and joins in progress. Always 0 on a follower.
-    pub fn busy(&self) -> usize {
+    pub fn tasks_in_progress(&self) -> usize {
         self.leader
             .as_ref()
-            .map_or(0, |l| l.takeovers.len() + l.takeovers_later.len() + l.joins.len() + l.takeover_queue.len())
+            .map_or(0, |l| l.takeovers.len() + l.delayed_takeovers.len() + l.joins.len() + l.takeover_queue.len())
     }
 
-    pub(crate) fn wall(&self) -> i64 {
+    pub(crate) fn wall_time(&self) -> i64 {
         self.cfg.wall_base.saturating_add_unsigned(self.now.0)
     }
     pub(crate) fn send_session(&self, session: SessionId, m: wire::FromMds, fx: &mut Effects) {
@@ -256,15 +256,15 @@ impl MetaServer {
         }
     }
 
-    fn message(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
+    fn handle_message(&mut self, from: NodeId, msg: Msg, fx: &mut Effects) {
         match (from, msg) {
             (NodeId::Mds(m), Msg::Raft(r)) => {
-                if self.is_out(m, fx) {
+                if self.reject_if_removed(m, fx) {
                     return;
                 }
-                self.peers_heard.insert(m, self.now);
-                if consensus::asks_for_vote(&r)
-                    && self.now < self.begun + limits::MUTE
+                self.peers_last_seen.insert(m, self.now);
+                if consensus::is_vote_request(&r)
+                    && self.now < self.started + limits::STARTUP_VOTE_DELAY
                     && self.cfg.rules.restarted_do_not_vote
                 {
                     mark!("group.mute");
@@ -275,12 +275,14 @@ impl MetaServer {
                 }
             }
             (NodeId::Client(c), Msg::ToMds(ToMds::Status { id })) => self.status(c, id, fx),
-            (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, most })) => self.events(c, id, after, most, fx),
+            (NodeId::Client(c), Msg::ToMds(ToMds::Events { id, after, limit: most })) => {
+                self.events(c, id, after, most, fx)
+            }
             (NodeId::Client(_), Msg::Health(HealthMsg::Query)) => {
                 fx.send.push((from, Msg::Health(HealthMsg::Reply(Box::new(health::report(self))))));
             }
             (NodeId::Cs(cs), Msg::Health(HealthMsg::Disk(report))) => self.disks.record(cs, report),
-            (_, Msg::ToMds(ToMds::Death { node, incarnation })) => self.death(node, incarnation, fx),
+            (_, Msg::ToMds(ToMds::Death { node, incarnation })) => self.handle_death(node, incarnation, fx),
             (NodeId::Client(c), Msg::ToMds(m)) => {
                 if self.leader.is_none() {
                     let leader = self.leader_hint.filter(|l| *l != self.cfg.id);
@@ -288,9 +290,9 @@ impl MetaServer {
                     return;
                 }
                 if let ToMds::Scrub { id } = m {
-                    return self.ask_scrub(c, id);
+                    return self.request_scrub(c, id);
                 }
-                self.client(c, m, fx);
+                self.handle_client_message(c, m, fx);
             }
             (NodeId::Cs(cs), Msg::CsToMds(m)) => {
                 if self.leader.is_none() {
@@ -298,17 +300,17 @@ impl MetaServer {
                     fx.send.push((from, Msg::MdsToCs(wire::MdsToCs::NotLeader { leader, mds: self.peers() })));
                     return;
                 }
-                self.server_message(cs, m, fx);
+                self.handle_server_message(cs, m, fx);
             }
-            (NodeId::Mds(from), Msg::Care(Care::Left)) => self.told_out(from, fx),
-            (NodeId::Mds(from), Msg::Care(m)) => self.agreement_message(from, m, fx),
-            (NodeId::Cs(cs), Msg::Care(m)) if self.leader.is_some() => self.care(cs, m, fx),
-            (NodeId::Cs(cs), Msg::Data(d)) => self.join_message(cs, d, fx),
+            (NodeId::Mds(from), Msg::Integrity(IntegrityMsg::Removed)) => self.handle_removed(from, fx),
+            (NodeId::Mds(from), Msg::Integrity(m)) => self.handle_peer_message(from, m, fx),
+            (NodeId::Cs(cs), Msg::Integrity(m)) if self.leader.is_some() => self.handle_integrity_message(cs, m, fx),
+            (NodeId::Cs(cs), Msg::Data(d)) => self.handle_join_message(cs, d, fx),
             _ => {} // The message is for another role or from a newer version.
         }
     }
 
-    fn reset(&mut self, node: NodeId) {
+    fn handle_reset(&mut self, node: NodeId) {
         let now = self.now;
         match node {
             NodeId::Cs(cs) => {
@@ -329,7 +331,7 @@ impl MetaServer {
         }
     }
 
-    fn time(&mut self, fx: &mut Effects) {
+    fn handle_time(&mut self, fx: &mut Effects) {
         if self.stopping {
             return;
         }
@@ -344,7 +346,7 @@ impl MetaServer {
             self.next_tick = self.now + TICK;
         }
         if ticks > 0 {
-            self.step_upkeep();
+            self.step_log_scrub();
         }
         if self.leader.is_some() && self.now >= self.next_sweep {
             self.next_sweep = self.now + Nanos::from_millis(50);
@@ -359,12 +361,12 @@ impl MetaServer {
         self.sweep_servers(fx);
         self.sweep_takeovers(fx);
         self.sweep_joins(fx);
-        self.sweep_accusations();
+        self.expire_complaints();
         self.sweep_recovery(fx);
         self.sweep_throttle();
         self.sweep_leases(fx);
-        self.sweep_keepers(fx);
-        self.ask_for_digests();
+        self.sweep_attr_caches(fx);
+        self.request_digests();
         self.reap();
         self.sweep_members();
     }
@@ -377,27 +379,27 @@ impl Node for MetaServer {
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         self.now = self.now.max(now);
         match input {
-            Input::Message(from, msg) => self.message(from, msg, fx),
-            Input::Reset(node) => self.reset(node),
-            Input::Disk(tag, done) => self.disk(tag, done, fx),
+            Input::Message(from, msg) => self.handle_message(from, msg, fx),
+            Input::Reset(node) => self.handle_reset(node),
+            Input::Disk(tag, done) => self.handle_disk(tag, done, fx),
             Input::Time => {}
         }
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.now = self.now.max(now);
-        self.time(fx);
+        self.handle_time(fx);
         // A commit may unblock waiters. Serve them now, because the next input may be a long time away.
         for _ in 0..4 {
             self.serve_dirty(fx);
-            self.turn_consensus(fx);
+            self.drive_consensus(fx);
             if self.leader.as_ref().is_none_or(|l| l.dirty.is_empty()) {
                 break;
             }
         }
-        if self.hand_over.is_some() {
+        if self.transfer_deadline.is_some() {
             self.step_stop(fx);
         }
-        self.tell_addresses(fx);
+        self.publish_addresses(fx);
         fx.log.append(&mut self.log);
     }
     fn set_wall_base(&mut self, wall_base: i64) {
@@ -410,7 +412,7 @@ impl Node for MetaServer {
 }
 
 impl MetaServer {
-    fn disk(&mut self, tag: Tag, done: DiskDone, fx: &mut Effects) {
+    fn handle_disk(&mut self, tag: Tag, done: DiskDone, fx: &mut Effects) {
         if let DiskDone::Failed(e) = &done {
             fx.log.push(format!("metadata log I/O failed: {e}"));
         }

@@ -1,77 +1,77 @@
 //! Timeouts and limits of the metadata server, and the relations between them.
 
 use types::Nanos;
-use wire::meta::CONTACT;
+use wire::meta::CONTACT_TIMEOUT;
 
 /// The Raft tick interval.
 pub const TICK: Nanos = Nanos::from_millis(50);
 /// Duration of the leader lease after a majority has confirmed the leader. It is well below the 10 ticks for which
 /// followers refuse to vote, because a follower that was paused processes several ticks at once.
-pub const REIGN: Nanos = Nanos::from_millis(200);
+pub const LEADER_LEASE: Nanos = Nanos::from_millis(200);
 /// How long a server refuses to vote after it starts, because it may have confirmed a leader lease before the restart.
-pub const MUTE: Nanos = Nanos::from_millis(250);
+pub const STARTUP_VOTE_DELAY: Nanos = Nanos::from_millis(250);
 /// The session timeout on the leader, counted from the session's last message: 1.12 × 30 s.
-pub const SESSION_KEPT: Nanos = Nanos::from_millis(33_600);
+pub const SESSION_TIMEOUT: Nanos = Nanos::from_millis(33_600);
 /// How long the holder of a recalled lease may be silent.
-pub const RECALL: Nanos = Nanos::from_millis(3_000);
+pub const RECALL_TIMEOUT: Nanos = Nanos::from_millis(3_000);
 /// How long a holder that reports its remaining write-back may go without progress. A server that it is waiting for may
 /// first have to be declared dead.
-pub const RECALL_STUCK: Nanos = Nanos::from_millis(10_000);
+pub const RECALL_STALL_TIMEOUT: Nanos = Nanos::from_millis(10_000);
 /// Total time limit of a recall, regardless of progress.
-pub const RECALL_MOST: Nanos = Nanos::from_secs(30);
+pub const RECALL_TOTAL_TIMEOUT: Nanos = Nanos::from_secs(30);
 /// The recall timeout for a holder whose connection is broken.
-pub const RECALL_RESET: Nanos = Nanos::from_millis(300);
+pub const RECALL_RESET_TIMEOUT: Nanos = Nanos::from_millis(300);
 /// How long a disconnected session may take to reconnect before it is ended, if its locks block other sessions.
-pub const LEFT: Nanos = Nanos::from_millis(500);
+pub const LOCK_RECONNECT_TIMEOUT: Nanos = Nanos::from_millis(500);
 /// The recall timeout for a holder that does not cache, and so can lose only its in-flight operations.
-pub const RECALL_SILENT: Nanos = Nanos::from_millis(500);
+pub const RECALL_UNCACHED_TIMEOUT: Nanos = Nanos::from_millis(500);
 /// How long a holder may take to acknowledge a revocation before all chunks of the file are fenced.
-pub const GONE: Nanos = Nanos::from_millis(500);
+pub const REVOKE_TIMEOUT: Nanos = Nanos::from_millis(500);
 /// The revocation timeout for a holder that does not cache.
-pub const GONE_BARE: Nanos = Nanos::from_millis(300);
+pub const REVOKE_UNCACHED_TIMEOUT: Nanos = Nanos::from_millis(300);
 /// How long an unresponsive holder's kernel may serve cached pages after a revocation: 1.12 × [`CONTACT_TIMEOUT`].
-pub const CONTACT_KEPT: Nanos = Nanos::from_millis(2_800);
+pub const STALE_PAGES_TIMEOUT: Nanos = Nanos::from_millis(2_800);
 /// How long a new leader waits for sessions to attach before it fences the rest, if any request is waiting (L6). By
 /// then, the pages cached under the previous leader have expired.
-pub const ATTACH: Nanos = CONTACT_KEPT;
+pub const ATTACH_TIMEOUT: Nanos = STALE_PAGES_TIMEOUT;
 /// A chunk server whose connection broke is declared dead unless it reconnects within this time. Writes to its chunks
 /// stall for that long.
 pub const DEAD_AFTER_RESET: Nanos = Nanos::from_millis(50);
 /// A chunk server that sends nothing for this long is declared dead.
-pub const SERVER_SILENT: Nanos = Nanos::from_millis(2_000);
+pub const SERVER_TIMEOUT: Nanos = Nanos::from_millis(2_000);
 /// A member is dropped after complaints for this long, even if its server appears healthy.
-pub const ACCUSED: Nanos = Nanos::from_millis(2_000);
+pub const COMPLAINT_DURATION: Nanos = Nanos::from_millis(2_000);
 /// A complaint expires unless it is repeated within this time.
-pub const ACCUSATION_KEPT: Nanos = Nanos::from_millis(1_000);
+pub const COMPLAINT_TTL: Nanos = Nanos::from_millis(1_000);
 /// How long a server may take to reply to the leader's probe after a complaint.
-pub const PROBE: Nanos = Nanos::from_millis(300);
+pub const PROBE_TIMEOUT: Nanos = Nanos::from_millis(300);
 /// How long a disk request may stall before writes continue without that disk.
-pub const HICCUP: Nanos = Nanos::from_secs(6);
+pub const DISK_STALL_TIMEOUT: Nanos = Nanos::from_secs(6);
 /// Maximum number of replicas dropped from a server per [`DROP_BUDGET_WINDOW`] on one holder's complaints. The limit is
 /// 1 % of the server's replicas if that is more.
-pub const BUDGET: u64 = 16;
+pub const DROP_BUDGET: u64 = 16;
 /// The period to which [`DROP_BUDGET`] applies.
-pub const BUDGET_SPAN: Nanos = Nanos::from_secs(10);
+pub const DROP_BUDGET_WINDOW: Nanos = Nanos::from_secs(10);
 /// Minimum average request latency of a slow disk, in microseconds.
 pub const SLOW_US: u64 = 50_000;
 /// Minimum ratio of a slow disk's latency to the median of the other disks.
-pub const SLOWER: u64 = 8;
+pub const SLOW_FACTOR: u64 = 8;
 /// How long a disk must exceed both thresholds to count as slow. This excludes brief stalls.
-pub const DRAGS: Nanos = Nanos::from_secs(5);
+pub const SLOW_DURATION: Nanos = Nanos::from_secs(5);
 /// How long a disk remains marked as slow. Once it is avoided, its latency no longer shows the problem.
-pub const SLOW_KEPT: Nanos = Nanos::from_secs(300);
+pub const SLOW_TTL: Nanos = Nanos::from_secs(300);
 /// Interval for resending unacknowledged messages.
-pub const AGAIN: Nanos = Nanos::from_millis(300);
+pub const RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
 /// A metadata server that sends nothing for this long is considered unreachable.
-pub const MDS_SILENT: Nanos = Nanos::from_millis(1_000);
+pub const MDS_TIMEOUT: Nanos = Nanos::from_millis(1_000);
 /// A voter that is unreachable for this long is replaced by a learner, if one is available.
-pub const MDS_SWAP: Nanos = Nanos::from_secs(60);
+pub const MDS_SWAP_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// How long a stopping leader waits for another server to take over.
-pub const HAND_OVER: Nanos = Nanos::from_millis(1_500);
+pub const LEADER_TRANSFER_TIMEOUT: Nanos = Nanos::from_millis(1_500);
 /// Maximum number of concurrent takeovers.
 pub const TAKEOVERS_MAX: usize = 64;
 /// Background takeovers start only below this number of takeovers, because some may be stuck waiting for servers.
-pub const TAKEN_MAX: usize = 16;
+pub const BACKGROUND_TAKEOVERS_MAX: usize = 16;
 /// Maximum number of chunks for which the result of a takeover with an unresponsive member is retained.
 pub const SEALS_MAX: usize = 100_000;
 /// Maximum number of concurrent joins.
@@ -85,28 +85,34 @@ pub const MOVES_MAX: usize = 24;
 /// Moves pause while this many chunks have a surplus member that has yet to be dropped.
 pub const SURPLUS_MAX: usize = 64;
 /// Interval for repeating the request that members verify their replicas.
-pub const VOUCH: Nanos = Nanos::from_millis(2_000);
+pub const VERIFY_RETRY_INTERVAL: Nanos = Nanos::from_millis(2_000);
 /// Number of degraded or surplus chunks scanned per sweep.
-pub const LACK_LOOKS: usize = 128;
+pub const DEGRADED_SCAN_BATCH: usize = 128;
 /// Number of chunks scanned per sweep for each leaving server.
-pub const LEAVE_LOOKS: usize = 64;
+pub const LEAVING_SCAN_BATCH: usize = 64;
 /// Number of chunks per step of a full scan, which runs when servers have changed or usage is unbalanced.
-pub const DRIFT_LOOKS: usize = 256;
+pub const FULL_SCAN_BATCH: usize = 256;
 /// A join is cancelled if its server makes no progress for this long.
 pub const JOIN_TIMEOUT: Nanos = Nanos::from_secs(60);
 /// If a holder's join makes no progress for this long, the leader recalls the lease to drive the join itself.
-pub const JOIN_IDLE: Nanos = Nanos::from_secs(10);
+pub const JOIN_IDLE_TIMEOUT: Nanos = Nanos::from_secs(10);
 /// Number of log entries between snapshots.
 pub const SNAPSHOT_EVERY: u64 = 20_000;
 /// Maximum number of rows and chunks removed by one `Reap` command.
 pub const REAP_STEPS: u32 = 256;
 /// Maximum number of orphan notifications sent to a session at once.
-pub const NAMELESS_MAX: usize = 1024;
+pub const ORPHAN_NOTICES_MAX: usize = 1024;
 /// Maximum number of deletions requested from one server at once.
 pub const DELETES_MAX: usize = 256;
 
-const _: () = assert!(SESSION_KEPT.0 > 30_000_000_000 + 30_000_000_000 / 10, "must allow for 5 % drift on both clocks");
-const _: () = assert!(CONTACT_KEPT.0 > CONTACT.0 + CONTACT.0 / 10, "must allow for 5 % drift on both clocks");
-const _: () = assert!(GONE.0 < RECALL.0 && DEAD_AFTER_RESET.0 < SERVER_SILENT.0);
 const _: () =
-    assert!(MUTE.0 > REIGN.0 + REIGN.0 / 10 && 2 * REIGN.0 < 10 * TICK.0, "must allow for 5 % drift on both clocks");
+    assert!(SESSION_TIMEOUT.0 > 30_000_000_000 + 30_000_000_000 / 10, "must allow for 5 % drift on both clocks");
+const _: () = assert!(
+    STALE_PAGES_TIMEOUT.0 > CONTACT_TIMEOUT.0 + CONTACT_TIMEOUT.0 / 10,
+    "must allow for 5 % drift on both clocks"
+);
+const _: () = assert!(REVOKE_TIMEOUT.0 < RECALL_TIMEOUT.0 && DEAD_AFTER_RESET.0 < SERVER_TIMEOUT.0);
+const _: () = assert!(
+    STARTUP_VOTE_DELAY.0 > LEADER_LEASE.0 + LEADER_LEASE.0 / 10 && 2 * LEADER_LEASE.0 < 10 * TICK.0,
+    "must allow for 5 % drift on both clocks"
+);

@@ -3,7 +3,7 @@
 
 use crate::MetaServer;
 use crate::limits::MAP_CHUNKS;
-use crate::propose::Then;
+use crate::propose::OnApply;
 use host::node::Effects;
 use meta_state::{AllocError, Command, Outcome};
 use types::{InodeId, LeaseEpoch, Seq, SessionId};
@@ -13,7 +13,7 @@ use wire::{FromMds, LeaseKind};
 
 /// A lease holder's request for a range of a file's chunks.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct MapAsk {
+pub(crate) struct MapRequest {
     pub session: SessionId,
     pub ino: InodeId,
     pub epoch: LeaseEpoch,
@@ -21,7 +21,7 @@ pub(crate) struct MapAsk {
     pub first: u32,
     pub count: u32,
 }
-impl MapAsk {
+impl MapRequest {
     fn range(&self) -> std::ops::Range<u32> {
         self.first..self.first.saturating_add(self.count)
     }
@@ -29,9 +29,9 @@ impl MapAsk {
 
 impl MetaServer {
     /// Handles a `Map` request. If `allocate` is set, missing chunks are created.
-    pub(crate) fn map(&mut self, a: MapAsk, allocate: bool, fx: &mut Effects) {
-        let a = MapAsk { count: a.count.clamp(1, MAP_CHUNKS), ..a };
-        let Some(kind) = self.held(&a) else { return self.mapped(&a, Err(MetaError::NotHeld), fx) };
+    pub(crate) fn handle_map(&mut self, a: MapRequest, allocate: bool, fx: &mut Effects) {
+        let a = MapRequest { count: a.count.clamp(1, MAP_CHUNKS), ..a };
+        let Some(kind) = self.held_lease(&a) else { return self.send_map_result(&a, Err(MetaError::NotHeld), fx) };
         if !allocate {
             // Reply after a read index, so that both the lease and the absence of a chunk are confirmed to be current.
             self.new_maps.push(a);
@@ -49,30 +49,30 @@ impl MetaServer {
             chunks.push((i, v));
         }
         // A new leader soon learns which servers are alive. Until then, drop the request and let the client retry.
-        let unheard = self.servers.values().any(|s| !s.known && !s.dead(self.now));
+        let unheard = self.servers.values().any(|s| !s.registered && !s.is_dead(self.now));
         if unheard && chunks.iter().any(|(_, v)| v.len() < usize::from(layout.norm)) {
             return;
         }
         let enough = chunks.iter().all(|(_, v)| v.len() >= usize::from(layout.min));
         if !enough {
-            self.watch.seen.no_room(self.now, layout, chunks.iter().map(|(_, v)| v.len()).min().unwrap_or(0));
+            self.monitor.seen.record_no_space(self.now, layout, chunks.iter().map(|(_, v)| v.len()).min().unwrap_or(0));
         }
         if kind != LeaseKind::Write || !enough {
             let e = if enough { MetaError::NotHeld } else { MetaError::NoSpace };
-            return self.mapped(&a, Err(e), fx);
+            return self.send_map_result(&a, Err(e), fx);
         }
-        self.propose(&Command::AllocChunks { ino: a.ino, chunks }, Then::Alloc(a));
+        self.propose(&Command::AllocChunks { ino: a.ino, chunks }, OnApply::Alloc(a));
     }
     /// Replies to a `Map` request whose read index has been reached.
-    pub(crate) fn map_now(&mut self, a: MapAsk, fx: &mut Effects) {
-        if self.held(&a).is_some() {
+    pub(crate) fn serve_map(&mut self, a: MapRequest, fx: &mut Effects) {
+        if self.held_lease(&a).is_some() {
             return self.send_map(&a, fx);
         }
-        self.mapped(&a, Err(MetaError::NotHeld), fx);
-        self.send_session(a.session, FromMds::Gone { ino: a.ino, epoch: a.epoch }, fx);
+        self.send_map_result(&a, Err(MetaError::NotHeld), fx);
+        self.send_session(a.session, FromMds::Revoke { ino: a.ino, epoch: a.epoch }, fx);
     }
     /// Handles the outcome of a chunk allocation.
-    pub(crate) fn allocated(&mut self, a: MapAsk, outcome: Outcome, fx: &mut Effects) {
+    pub(crate) fn on_allocated(&mut self, a: MapRequest, outcome: Outcome, fx: &mut Effects) {
         match outcome {
             Outcome::Chunks(Ok(made)) => {
                 if let Some(l) = &mut self.leader {
@@ -94,22 +94,22 @@ impl MetaServer {
                     AllocError::NotReplicated => MetaError::Unsupported,
                     _ => MetaError::NoSpace,
                 };
-                self.mapped(&a, Err(e), fx);
+                self.send_map_result(&a, Err(e), fx);
             }
             _ => {}
         }
     }
 
     /// Returns the kind of the lease named in the request, if the session holds it.
-    fn held(&self, a: &MapAsk) -> Option<LeaseKind> {
+    fn held_lease(&self, a: &MapRequest) -> Option<LeaseKind> {
         let holder = self.leader.as_ref()?.files.get(&a.ino)?.holders.get(&a.session)?;
         (holder.epoch == a.epoch).then_some(holder.kind)
     }
-    fn send_map(&self, a: &MapAsk, fx: &mut Effects) {
+    fn send_map(&self, a: &MapRequest, fx: &mut Effects) {
         let chunk = |i| self.state.chunk_at(a.ino, i).and_then(|c| self.chunk_grant(i, c));
-        self.mapped(a, Ok(a.range().filter_map(chunk).collect()), fx);
+        self.send_map_result(a, Ok(a.range().filter_map(chunk).collect()), fx);
     }
-    fn mapped(&self, a: &MapAsk, chunks: Result<Vec<ChunkGrant>, MetaError>, fx: &mut Effects) {
+    fn send_map_result(&self, a: &MapRequest, chunks: Result<Vec<ChunkGrant>, MetaError>, fx: &mut Effects) {
         self.send_session(a.session, FromMds::Mapped { ino: a.ino, epoch: a.epoch, id: a.id, chunks }, fx);
     }
 }

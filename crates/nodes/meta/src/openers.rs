@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use types::{InodeId, SessionId};
 
 /// Maximum number of entries. Beyond it, those with the lowest inode ids are evicted.
-const MOST: usize = 1 << 20;
+const ENTRIES_MAX: usize = 1 << 20;
 
 /// The possible openers, indexed by file and, for cleanup, by session.
 #[derive(Default)]
@@ -19,7 +19,7 @@ impl Openers {
     pub fn insert(&mut self, ino: InodeId, session: SessionId) {
         self.files.insert((ino, session));
         self.sessions.insert((session, ino));
-        if self.files.len() > MOST
+        if self.files.len() > ENTRIES_MAX
             && let Some((ino, session)) = self.files.pop_first()
         {
             self.sessions.remove(&(session, ino));
@@ -31,13 +31,13 @@ impl Openers {
         self.sessions.remove(&(session, ino));
     }
     /// Removes all entries of a session that has ended.
-    pub fn session_over(&mut self, session: SessionId) {
+    pub fn remove_session(&mut self, session: SessionId) {
         for ino in self.files_of(session) {
             self.remove(ino, session);
         }
     }
     /// Removes all entries of a file that lost its last link. The orphan table tracks its openers from now on.
-    pub fn nameless(&mut self, ino: InodeId) {
+    pub fn remove_file(&mut self, ino: InodeId) {
         let sessions: Vec<SessionId> = self.of(ino).collect();
         sessions.into_iter().for_each(|s| self.remove(ino, s));
     }
@@ -63,9 +63,9 @@ mod tests {
         }
         assert_eq!(o.of(InodeId(1)).collect::<Vec<_>>(), [SessionId(1), SessionId(2)]);
         o.remove(InodeId(1), SessionId(2));
-        o.session_over(SessionId(1));
+        o.remove_session(SessionId(1));
         assert_eq!(o.of(InodeId(1)).count() + o.of(InodeId(2)).count(), 0);
-        o.nameless(InodeId(3));
+        o.remove_file(InodeId(3));
         assert!(o.files.is_empty() && o.sessions.is_empty());
     }
 }

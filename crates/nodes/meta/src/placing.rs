@@ -11,10 +11,10 @@ use wire::server::Site;
 use wire::settings::STRICT_TIER;
 
 /// Interval for rebuilding the placement table from server reports. Only liveness has to be more current than that.
-const REFRESH: Nanos = Nanos::from_secs(1);
+const REFRESH_INTERVAL: Nanos = Nanos::from_secs(1);
 
 /// A placement table and the conditions under which it was built.
-struct Made {
+struct CachedTable {
     at: Nanos,
     servers: usize,
     table: Tiers,
@@ -22,11 +22,11 @@ struct Made {
 
 /// The cached placement table, which is rebuilt when it is stale.
 #[derive(Default)]
-pub(crate) struct Places(RefCell<Option<Made>>);
+pub(crate) struct PlacementCache(RefCell<Option<CachedTable>>);
 
-impl Places {
+impl PlacementCache {
     /// Discards the table after a change of servers, their capacities or their replicas.
-    pub fn changed(&self) {
+    pub fn invalidate(&self) {
         *self.0.borrow_mut() = None;
     }
 }
@@ -35,9 +35,9 @@ impl Places {
 #[derive(Clone, Copy)]
 pub(crate) struct Placing<'a> {
     pub servers: &'a BTreeMap<CsId, Server>,
-    pub places: &'a Places,
+    pub cache: &'a PlacementCache,
     /// Servers that accept no replicas because theirs are being rebuilt elsewhere.
-    pub without: &'a BTreeSet<CsId>,
+    pub excluded: &'a BTreeSet<CsId>,
     pub state: &'a State,
     pub now: Nanos,
 }
@@ -45,19 +45,19 @@ pub(crate) struct Placing<'a> {
 impl Placing<'_> {
     /// Chooses up to `n` more servers for a chunk with replicas on `members`, in separate domains where possible.
     pub fn choose(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
-        self.choose_but(&[], n, rule, members, seed)
+        self.choose_excluding(&[], n, rule, members, seed)
     }
     /// Like [`Self::choose`], but never chooses a server in `not`. Those servers do not occupy their domains.
-    pub fn choose_but(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
-        self.with(|m| m.table.choose(n, rule, members, |cs| self.open(cs) && !not.contains(&cs), seed))
+    pub fn choose_excluding(&self, not: &[CsId], n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+        self.with(|m| m.table.choose(n, rule, members, |cs| self.is_eligible(cs) && !not.contains(&cs), seed))
     }
     /// Like [`Self::choose`], for replicas that cannot wait for free space. It may use the reserved margin of a disk,
     /// and any tier.
-    pub fn choose_even_full(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
+    pub fn choose_urgent(&self, n: usize, rule: Rule, members: &[CsId], seed: u64) -> Vec<CsId> {
         let mut all = self.choose(n, rule, members, seed);
         if all.len() < n {
             let taken = [members, all.as_slice()].concat();
-            let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.known && !s.dead(self.now));
+            let runs = |cs: CsId| self.servers.get(&cs).is_some_and(|s| s.registered && !s.is_dead(self.now));
             all.extend(
                 self.with(|m| m.table.choose(n - all.len(), Rule { strict: false, ..rule }, &taken, runs, seed)),
             );
@@ -70,50 +70,50 @@ impl Placing<'_> {
     }
     /// Returns a move `(from, to)` that improves the spread or brings a replica closer to its tier.
     pub fn relocate(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<(CsId, CsId)> {
-        self.with(|m| m.table.relocate(rule, members, |cs| self.open(cs), seed))
+        self.with(|m| m.table.relocate(rule, members, |cs| self.is_eligible(cs), seed))
     }
     /// Returns the server to which one of these replicas should move to improve the balance.
-    pub fn even_out(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<CsId> {
-        self.with(|m| m.table.even_out(rule, members, |cs| self.open(cs), seed))
+    pub fn rebalance(&self, rule: Rule, members: &[CsId], seed: u64) -> Option<CsId> {
+        self.with(|m| m.table.rebalance(rule, members, |cs| self.is_eligible(cs), seed))
     }
     /// Returns the servers' total deficit in bytes for files with this rule. 0 means sufficiently balanced.
-    pub fn lacking(&self, rule: Rule) -> u64 {
-        self.with(|m| m.table.lacking(rule))
+    pub fn total_deficit(&self, rule: Rule) -> u64 {
+        self.with(|m| m.table.total_deficit(rule))
     }
     /// Returns the best member to drop: one that shares a domain, is on the wrong tier, or is the fullest.
     pub fn worst(&self, rule: Rule, members: &[CsId]) -> Option<CsId> {
         self.with(|m| m.table.worst(rule, members))
     }
     /// Returns all servers that accept new replicas.
-    pub fn all_open(&self) -> impl Iterator<Item = CsId> {
-        self.servers.keys().copied().filter(|cs| self.open(*cs))
+    pub fn eligible_servers(&self) -> impl Iterator<Item = CsId> {
+        self.servers.keys().copied().filter(|cs| self.is_eligible(*cs))
     }
     /// Returns true if the server accepts new replicas.
-    fn open(&self, cs: CsId) -> bool {
+    fn is_eligible(&self, cs: CsId) -> bool {
         self.servers.get(&cs).is_some_and(|s| {
-            let well = s.known && !s.dead(self.now) && !s.slow(self.now) && s.trouble.is_empty();
-            well && s.duty.stays() && !self.without.contains(&cs) && s.free() > 0
+            let well = s.registered && !s.is_dead(self.now) && !s.is_slow(self.now) && s.last_error.is_empty();
+            well && s.admin_state.is_in_service() && !self.excluded.contains(&cs) && s.free() > 0
         })
     }
     /// Reserves space on a server for a new replica of this chunk that has not been proposed yet.
-    pub fn expect(&self, cs: CsId, chunk: ChunkId) {
-        let bytes = self.bytes_of(chunk);
-        self.with(|m| m.table.expect(cs, bytes));
+    pub fn reserve(&self, cs: CsId, chunk: ChunkId) {
+        let bytes = self.replica_bytes(chunk);
+        self.with(|m| m.table.reserve(cs, bytes));
     }
     /// Returns an upper bound for the size of a replica of this chunk, based on the committed file size.
-    pub fn bytes_of(&self, chunk: ChunkId) -> u64 {
+    pub fn replica_bytes(&self, chunk: ChunkId) -> u64 {
         let file = self.state.chunk(chunk).and_then(|c| Some((c.index, self.state.inode(c.ino)?)));
         file.map_or(0, |(index, i)| {
             let log2 = u32::from(i.layout.chunk_log2);
             i.attr.size.saturating_sub(u64::from(index) << log2).min(1 << log2)
         })
     }
-    fn with<T>(&self, f: impl FnOnce(&mut Made) -> T) -> T {
-        let mut places = self.places.0.borrow_mut();
-        let good = |m: &Made| self.now.since(m.at) < REFRESH && m.servers == self.servers.len();
+    fn with<T>(&self, f: impl FnOnce(&mut CachedTable) -> T) -> T {
+        let mut places = self.cache.0.borrow_mut();
+        let good = |m: &CachedTable| self.now.since(m.at) < REFRESH_INTERVAL && m.servers == self.servers.len();
         let made = match places.take().filter(good) {
             Some(m) => places.insert(m),
-            None => places.insert(Made { at: self.now, servers: self.servers.len(), table: self.table() }),
+            None => places.insert(CachedTable { at: self.now, servers: self.servers.len(), table: self.table() }),
         };
         f(made)
     }
@@ -123,9 +123,9 @@ impl Placing<'_> {
         let mut coming: BTreeMap<CsId, (u64, u64)> = BTreeMap::new();
         for (c, j) in self.state.joining().filter_map(|c| Some((c, self.state.chunk(c)?.view.joiner?))) {
             let (n, bytes) = coming.entry(j.cs).or_default();
-            (*n, *bytes) = (*n + 1, *bytes + self.bytes_of(c));
+            (*n, *bytes) = (*n + 1, *bytes + self.replica_bytes(c));
         }
-        let there = self.servers.iter().filter(|(cs, s)| s.duty.stays() && !self.without.contains(cs));
+        let there = self.servers.iter().filter(|(cs, s)| s.admin_state.is_in_service() && !self.excluded.contains(cs));
         // A server that has been offline since before this term is assumed to be at the site of other servers on its
         // host.
         let sites: BTreeMap<&str, &Site> =
@@ -135,7 +135,7 @@ impl Placing<'_> {
             // Replica counts change faster than servers report, so extrapolate the usage. A replica that was joining at
             // the time of the report is partly included in it.
             let (n, bytes) = coming.get(cs).copied().unwrap_or_default();
-            let (copies, then) = (self.state.copies_on(*cs), s.copies);
+            let (copies, then) = (self.state.replicas_on(*cs), s.replicas);
             let each = s.space.allocated / then.max(1);
             let new = copies.saturating_sub(then).saturating_sub(n);
             let used = s.space.allocated.saturating_add(new * each).saturating_add(bytes);
@@ -152,12 +152,12 @@ impl Placing<'_> {
 
 impl MetaServer {
     pub(crate) fn placing(&self) -> Placing<'_> {
-        let (servers, places, without) = (&self.servers, &self.places, &self.leaving);
-        Placing { servers, places, without, state: &self.state, now: self.now }
+        let (servers, places, without) = (&self.servers, &self.placement_cache, &self.leaving);
+        Placing { servers, cache: places, excluded: without, state: &self.state, now: self.now }
     }
     /// Returns the placement rule for a file with this layout.
     pub(crate) fn rule(&self, layout: &Layout) -> Rule {
-        Rule::of(layout, self.number(&STRICT_TIER) == 1)
+        Rule::of(layout, self.setting_value(&STRICT_TIER) == 1)
     }
     /// Returns the placement rule for the file that contains this chunk.
     pub(crate) fn rule_of(&self, chunk: ChunkId) -> Rule {
@@ -169,9 +169,9 @@ impl MetaServer {
     pub(crate) fn place_joiner(&self, chunk: ChunkId, members: &[CsId]) -> Option<CsId> {
         let (p, rule) = (self.placing(), self.rule_of(chunk));
         let chosen = *p.choose(1, rule, members, self.seed(chunk)).first()?;
-        let left = p.all_open().filter(|cs| !members.contains(cs) && self.state.remnant(*cs, chunk));
+        let left = p.eligible_servers().filter(|cs| !members.contains(cs) && self.state.has_resync_base(*cs, chunk));
         let mut left = left.filter(|cs| rule.allows(self.servers[cs].tier()));
-        left.find(|cs| p.with(|m| m.table.as_good(rule, members, *cs, chosen))).or(Some(chosen))
+        left.find(|cs| p.with(|m| m.table.is_at_least_as_good(rule, members, *cs, chosen))).or(Some(chosen))
     }
     /// Returns a seed that differs per chunk, so that chunks placed in the same sweep do not all pick the same server.
     pub(crate) fn seed(&self, chunk: ChunkId) -> u64 {

@@ -4,48 +4,48 @@
 //! proposer uses the token to find the continuation for the outcome. All other servers only apply the command.
 
 use crate::leader::Leader;
+use crate::leader_lease::LeaderLease;
 use crate::limits::SNAPSHOT_EVERY;
-use crate::maps::MapAsk;
-use crate::names::UnderWay;
-use crate::reign::Reign;
+use crate::maps::MapRequest;
+use crate::namespace::InFlightOp;
 use crate::{MetaServer, joins, lease, takeovers, views};
 use consensus::Apply;
 use host::node::Effects;
-use meta_state::{Command, Duty, Outcome, State};
+use meta_state::{AdminState, Command, Outcome, State};
 use std::fmt::Display;
 use types::{ChunkId, CsId, Incarnation, InodeId, LeaseEpoch, Nanos, NodeId, OpId, SessionId, Term};
 use wire::events::{self, Kind};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::{FromMds, LeaseKind, Msg};
 
-const TOKEN: usize = 16;
+const TOKEN_LEN: usize = 16;
 
 /// Returns the encoded command of an entry, for tools that print a log. Returns `None` if the entry is shorter than a
 /// token, as the empty entry of a new leader is.
 pub fn entry_payload(data: &[u8]) -> Option<&[u8]> {
-    data.get(TOKEN..)
+    data.get(TOKEN_LEN..)
 }
 
 /// The continuation to run when a command proposed by this leader has been applied.
 #[derive(Debug)]
-pub(crate) enum Then {
+pub(crate) enum OnApply {
     Nothing,
-    Op(UnderWay),
+    Op(InFlightOp),
     Attach { client: Incarnation, who: crate::session::Attaching },
     Register { cs: CsId, incarnation: Incarnation, lost_memory: bool },
-    Alloc(MapAsk),
+    Alloc(MapRequest),
     Return { session: SessionId, ino: InodeId, epoch: LeaseEpoch, lasts: Vec<(ChunkId, types::Seq)> },
     View { chunk: ChunkId },
     Takeover { chunk: ChunkId, epoch: LeaseEpoch },
     Blocked { session: SessionId },
     Settled { session: SessionId },
     JoinCancelled { chunk: ChunkId },
-    Ends { ends: Vec<(InodeId, LeaseEpoch)>, tell: Option<SessionId> },
+    Ends { ends: Vec<(InodeId, LeaseEpoch)>, notify: Option<SessionId> },
     Reaped,
     Scrub { client: Incarnation, id: u64 },
-    News { cs: CsId, incarnation: Incarnation, number: u64 },
-    Floor { ino: InodeId, session: SessionId, epoch: LeaseEpoch },
-    Told(Vec<PendingRead>),
+    ServerEvent { cs: CsId, incarnation: Incarnation, number: u64 },
+    MinLeaseEpoch { ino: InodeId, session: SessionId, epoch: LeaseEpoch },
+    ProxyEnd(Vec<PendingRead>),
 }
 
 /// A client request. A read waits until all entries committed before it have been applied.
@@ -68,9 +68,9 @@ impl PendingRead {
 
 impl MetaServer {
     /// Proposes a command. Returns false if this server is no longer the leader.
-    pub(crate) fn propose(&mut self, cmd: &Command, then: Then) -> bool {
+    pub(crate) fn propose(&mut self, cmd: &Command, then: OnApply) -> bool {
         let number = self.next_proposal;
-        let mut data = Vec::with_capacity(TOKEN + 128);
+        let mut data = Vec::with_capacity(TOKEN_LEN + 128);
         data.extend_from_slice(&self.cfg.nonce.to_le_bytes());
         data.extend_from_slice(&number.to_le_bytes());
         data.extend_from_slice(&cmd.encode());
@@ -78,37 +78,37 @@ impl MetaServer {
             return false;
         }
         self.next_proposal += 1;
-        if !matches!(then, Then::Nothing) {
+        if !matches!(then, OnApply::Nothing) {
             self.pending.insert(number, then);
         }
         true
     }
     /// Proposes an entry for the cluster's event log. `about` identifies the affected server or host.
     pub(crate) fn event(&mut self, kind: Kind, about: impl Display, text: impl Display) {
-        self.event_line(events::line(kind, about, text));
+        self.event_line(events::format_line(kind, about, text));
     }
     /// Proposes an already formatted [event line](events::line).
     pub(crate) fn event_line(&mut self, text: String) {
-        let time = self.wall();
-        self.propose(&Command::Event { time, text }, Then::Nothing);
+        let time = self.wall_time();
+        self.propose(&Command::Event { time, text }, OnApply::Nothing);
     }
     pub(crate) fn read(&mut self, r: PendingRead) {
         self.new_reads.push(r);
     }
 
     /// Drives Raft until it is idle: applies committed entries, serves ready reads, and emits messages and disk writes.
-    pub(crate) fn turn_consensus(&mut self, fx: &mut Effects) {
+    pub(crate) fn drive_consensus(&mut self, fx: &mut Effects) {
         if !self.new_reads.is_empty() || !self.new_maps.is_empty() {
             let ctx = self.next_read;
             self.next_read += 1;
             let reads = std::mem::take(&mut self.new_reads);
             let maps = std::mem::take(&mut self.new_maps);
             // Every acknowledged write has been applied here, so under a leader lease the local state is current.
-            let asked = if self.reign.is_certain(self.now) || !self.cfg.rules.reads_confirmed {
+            let asked = if self.leader_lease.is_valid(self.now) || !self.cfg.rules.reads_confirmed {
                 self.ready_reads.push((ctx, 0));
                 Ok(())
             } else {
-                self.reign.asks(ctx, self.now);
+                self.leader_lease.request_sent(ctx, self.now);
                 self.consensus.read_index(ctx)
             };
             match asked {
@@ -137,12 +137,12 @@ impl MetaServer {
             let checked = out.checked.take();
             let apply = std::mem::take(&mut out.apply);
             self.stopped |= std::mem::take(&mut out.stopped);
-            out.reads.iter().for_each(|(ctx, _)| self.reign.confirmed(*ctx));
+            out.reads.iter().for_each(|(ctx, _)| self.leader_lease.confirmed(*ctx));
             self.ready_reads.append(&mut out.reads);
             let role = out.role.take();
             self.out = out;
             if let Some(found) = checked {
-                self.log_checked(&found, fx);
+                self.on_log_checked(&found, fx);
             }
             if let Some(r) = &role {
                 self.leader_hint = r.leader;
@@ -158,7 +158,7 @@ impl MetaServer {
                             state.set_lock_rules(self.state.lock_rules());
                             self.state = state;
                             self.last_snapshot = s.index;
-                            self.members_touched = true;
+                            self.members_dirty = true;
                         }
                         Err(e) => {
                             let (id, index) = (self.cfg.id, s.index);
@@ -170,14 +170,14 @@ impl MetaServer {
                 }
             }
             if let Some((_, group)) = group {
-                self.group_changed(&group, fx);
+                self.on_group_changed(&group, fx);
             }
             self.snapshot_wanted |= wanted;
             if let Some(r) = role
                 && r.ready
                 && self.leader.is_none()
             {
-                self.lead(Term(r.term), fx);
+                self.become_leader(Term(r.term), fx);
             }
             self.serve_reads(fx);
             if !moved || fx.fatal.is_some() {
@@ -194,23 +194,23 @@ impl MetaServer {
         }
     }
 
-    fn lead(&mut self, term: Term, fx: &mut Effects) {
+    fn become_leader(&mut self, term: Term, fx: &mut Effects) {
         fx.log.push(format!("leading in term {}", term.0));
         let mut l = Leader::new(term, self.now);
         for s in self.servers.values_mut() {
-            s.heard = self.now;
-            s.known = false;
+            s.last_seen = self.now;
+            s.registered = false;
             s.reset = None;
-            s.certified = false;
+            s.confirmed_dead = false;
             s.swept = Nanos::ZERO;
         }
-        let dropped = |cs: CsId| self.state.duty(cs) == Duty::Dropped;
+        let dropped = |cs: CsId| self.state.admin_state(cs) == AdminState::Dropped;
         for (cs, r) in self.state.servers().filter(|(cs, r)| r.incarnation.is_some() && !dropped(*cs)) {
-            self.servers.entry(cs).or_insert_with(|| crate::server::unknown(&r.addr, &r.host, self.now));
+            self.servers.entry(cs).or_insert_with(|| crate::server::unregistered(&r.addr, &r.host, self.now));
         }
         for (session, s) in self.state.sessions() {
             if s.may_cache {
-                l.keepers.inherit(session, self.now);
+                l.attr_caches.inherit(session, self.now);
             }
         }
         // Restart the fence of every blocked session that is not yet settled.
@@ -221,9 +221,9 @@ impl MetaServer {
             }
         }
         self.leader = Some(l);
-        self.forget_proposed_news();
-        if let (None, Some(found)) = (self.state.cluster(), self.cfg.found.clone()) {
-            self.propose(&found, Then::Nothing);
+        self.reset_proposed_events();
+        if let (None, Some(found)) = (self.state.cluster(), self.cfg.init.clone()) {
+            self.propose(&found, OnApply::Nothing);
         }
         self.next_sweep = self.now;
     }
@@ -237,7 +237,7 @@ impl MetaServer {
         self.maps.clear();
         self.new_maps.clear();
         self.ready_reads.clear();
-        self.reign = Reign::default();
+        self.leader_lease = LeaderLease::default();
     }
 
     fn apply(&mut self, index: u64, data: &[u8], fx: &mut Effects) {
@@ -246,7 +246,7 @@ impl MetaServer {
             return;
         };
         let nonce = u64::from_le_bytes(data[..8].try_into().expect("the slice has eight bytes"));
-        let number = u64::from_le_bytes(data[8..TOKEN].try_into().expect("the slice has eight bytes"));
+        let number = u64::from_le_bytes(data[8..TOKEN_LEN].try_into().expect("the slice has eight bytes"));
         let cmd = match Command::decode(body) {
             Ok(c) => c,
             Err(e) => {
@@ -259,74 +259,74 @@ impl MetaServer {
             }
         };
         let outcome = self.state.apply(index, &cmd);
-        self.members_touched |= crate::members::touches(&cmd);
-        for t in self.state.granted() {
+        self.members_dirty |= crate::members::changes_members(&cmd);
+        for t in self.state.take_granted() {
             // This does nothing on followers, which have no attached sessions.
             self.send_session(t.session, FromMds::Locked { number: t.number }, fx);
         }
-        if crate::agree::is_place(index, &cmd) {
-            self.note_digest(index, fx);
+        if crate::divergence::is_digest_point(index, &cmd) {
+            self.record_digest(index, fx);
         }
         let then = if nonce == self.cfg.nonce { self.pending.remove(&number) } else { None };
         if self.leader.is_some() {
-            self.gone_inodes(&outcome, fx);
+            self.drop_removed_inodes(&outcome, fx);
             if let Some(then) = then {
-                self.then(then, outcome, fx);
+                self.run_continuation(then, outcome, fx);
             }
         }
     }
     /// Drops the leases on files that the command removed.
-    fn gone_inodes(&mut self, outcome: &Outcome, fx: &mut Effects) {
+    fn drop_removed_inodes(&mut self, outcome: &Outcome, fx: &mut Effects) {
         match outcome {
             Outcome::Op { gone, .. } | Outcome::Ended { gone } => {
                 for ino in gone {
-                    self.forget_file(*ino, fx);
+                    self.on_file_removed(*ino, fx);
                 }
             }
-            Outcome::Batch(v) => v.iter().for_each(|o| self.gone_inodes(o, fx)),
+            Outcome::Batch(v) => v.iter().for_each(|o| self.drop_removed_inodes(o, fx)),
             _ => {}
         }
     }
 
-    fn then(&mut self, then: Then, outcome: Outcome, fx: &mut Effects) {
+    fn run_continuation(&mut self, then: OnApply, outcome: Outcome, fx: &mut Effects) {
         match then {
-            Then::Nothing => {}
-            Then::Op(op) => self.op_done(op, outcome, fx),
-            Then::Attach { client, who } => {
+            OnApply::Nothing => {}
+            OnApply::Op(op) => self.on_op_applied(op, outcome, fx),
+            OnApply::Attach { client, who } => {
                 if let Outcome::Session(Ok(session)) = outcome {
-                    self.attach_now(client, session, &who, fx);
+                    self.complete_attach(client, session, &who, fx);
                 }
             }
-            Then::Register { cs, incarnation, lost_memory } => {
-                self.registered(cs, incarnation, lost_memory, outcome, fx)
+            OnApply::Register { cs, incarnation, lost_memory } => {
+                self.on_registered(cs, incarnation, lost_memory, outcome, fx)
             }
-            Then::Alloc(asked) => self.allocated(asked, outcome, fx),
-            Then::Return { session, ino, epoch, lasts } => self.return_now(session, ino, epoch, lasts, fx),
-            Then::View { chunk } => views::view_changed(self, chunk, outcome, fx),
-            Then::Takeover { chunk, epoch } => takeovers::takeover_committed(self, chunk, epoch, outcome, fx),
-            Then::Blocked { session } => self.session_blocked(session, fx),
-            Then::Settled { session } => {
+            OnApply::Alloc(asked) => self.on_allocated(asked, outcome, fx),
+            OnApply::Return { session, ino, epoch, lasts } => self.complete_return(session, ino, epoch, lasts, fx),
+            OnApply::View { chunk } => views::view_changed(self, chunk, outcome, fx),
+            OnApply::Takeover { chunk, epoch } => takeovers::takeover_committed(self, chunk, epoch, outcome, fx),
+            OnApply::Blocked { session } => self.on_session_blocked(session, fx),
+            OnApply::Settled { session } => {
                 if let Some(l) = &mut self.leader {
                     l.fences.remove(&session);
                 }
             }
-            Then::JoinCancelled { chunk } => joins::join_cancelled(self, chunk, outcome, fx),
-            Then::Ends { ends, tell: notify } => self.ended(&ends, notify, fx),
-            Then::Scrub { client, id } => self.scrub_asked(client, id, fx),
-            Then::News { cs, incarnation, number } => self.news_logged(cs, incarnation, number),
-            Then::Reaped => self.reaped(),
-            Then::Floor { ino, session, epoch } => self.floored(ino, session, epoch),
-            Then::Told(reads) => reads.into_iter().for_each(|r| self.answer_now(&r, fx)),
+            OnApply::JoinCancelled { chunk } => joins::join_cancelled(self, chunk, outcome, fx),
+            OnApply::Ends { ends, notify } => self.on_ends_applied(&ends, notify, fx),
+            OnApply::Scrub { client, id } => self.on_scrub_requested(client, id, fx),
+            OnApply::ServerEvent { cs, incarnation, number } => self.on_server_event_logged(cs, incarnation, number),
+            OnApply::Reaped => self.on_reaped(),
+            OnApply::MinLeaseEpoch { ino, session, epoch } => self.on_min_lease_epoch_applied(ino, session, epoch),
+            OnApply::ProxyEnd(reads) => reads.into_iter().for_each(|r| self.reply_to_query(&r, fx)),
         }
     }
 
     fn serve_reads(&mut self, fx: &mut Effects) {
         let applied = self.state.position().index;
-        self.all_told();
+        self.check_all_declared();
         let ready: Vec<(u64, u64)> = self.ready_reads.extract_if(.., |r| r.1 <= applied).collect();
         for (ctx, _) in ready {
             for m in self.maps.remove(&ctx).unwrap_or_default() {
-                self.map_now(m, fx);
+                self.serve_map(m, fx);
             }
             for r in self.reads.remove(&ctx).unwrap_or_default() {
                 if self.leader.is_none() {
@@ -336,17 +336,17 @@ impl MetaServer {
                     // Another session is writing the file. The query is queued until the size is known.
                     continue;
                 }
-                self.answer_now(&r, fx);
+                self.reply_to_query(&r, fx);
             }
         }
     }
-    fn answer_now(&mut self, r: &PendingRead, fx: &mut Effects) {
-        let result = self.answer_question(r.session, &r.op);
-        self.answer_op(r.client, r.id(), &r.op, r.want, result, fx);
+    fn reply_to_query(&mut self, r: &PendingRead, fx: &mut Effects) {
+        let result = self.evaluate_query(r.session, &r.op);
+        self.reply_to_op(r.client, r.id(), &r.op, r.want, result, fx);
     }
 
     /// Replies to a namespace operation, and includes the requested lease if it is available at once.
-    pub(crate) fn answer_op(
+    pub(crate) fn reply_to_op(
         &mut self,
         client: Incarnation,
         id: OpId,
@@ -361,10 +361,10 @@ impl MetaServer {
         };
         let mut grant = None;
         if let (Some(ino), true) = (ino, want != LeaseKind::None) {
-            grant = self.want(ino, id.session, want, fx);
+            grant = self.request_lease(ino, id.session, want, fx);
         }
-        let cacheable = self.keep(id.session, op, &outcome);
-        let m = FromMds::MetaOk { session: id.session, slot: id.slot, seq: id.seq, outcome, grant, kept: cacheable };
+        let cacheable = self.grant_attr_cache(id.session, op, &outcome);
+        let m = FromMds::MetaOk { session: id.session, slot: id.slot, seq: id.seq, outcome, grant, cacheable };
         fx.send.push((NodeId::Client(client), Msg::FromMds(m)));
     }
 }

@@ -19,7 +19,7 @@ pub(crate) struct Reclaims {
 }
 
 impl Reclaims {
-    pub fn and_one_more(self, now: Nanos) -> Reclaims {
+    pub fn incremented(self, now: Nanos) -> Reclaims {
         Reclaims { count: self.count + 1, first: if self.count == 0 { now } else { self.first } }
     }
     fn are_exhausted(&self, now: Nanos) -> bool {
@@ -34,10 +34,10 @@ pub(crate) struct RevokedWriter {
     /// Epoch of the revoked lease.
     pub epoch: LeaseEpoch,
     /// No other session has held the file since this epoch.
-    pub unbroken: LeaseEpoch,
+    pub exclusive_since: LeaseEpoch,
     pub reclaims: Reclaims,
     /// True if a minimum lease epoch above `epoch` was proposed.
-    pub floor_proposed: bool,
+    pub min_epoch_proposed: bool,
 }
 
 /// What must happen before another session is granted the file.
@@ -47,7 +47,7 @@ pub(crate) enum Step {
     Reclaim,
     /// Commit this minimum lease epoch. The writer will declare its revoked lease to the next leader, which must reject
     /// it.
-    RaiseFloor(LeaseEpoch),
+    RaiseMinEpoch(LeaseEpoch),
     /// Wait until the minimum lease epoch is committed.
     Wait,
     /// Grant the file to the other session.
@@ -62,10 +62,10 @@ impl RevokedWriter {
             Step::Reclaim
         } else if min_epoch > self.epoch {
             Step::Proceed
-        } else if self.floor_proposed {
+        } else if self.min_epoch_proposed {
             Step::Wait
         } else {
-            Step::RaiseFloor(LeaseEpoch(self.epoch.0 + 1))
+            Step::RaiseMinEpoch(LeaseEpoch(self.epoch.0 + 1))
         }
     }
 }
@@ -78,13 +78,14 @@ mod tests {
     fn priority_ends_after_both_limits_and_then_the_min_epoch_is_raised() {
         let (epoch, start) = (LeaseEpoch(7), Nanos::from_secs(1));
         let late = start + RECLAIM_TIME;
-        let reclaims = Reclaims::default().and_one_more(start);
-        let mut w = RevokedWriter { session: SessionId(1), epoch, unbroken: epoch, reclaims, floor_proposed: false };
+        let reclaims = Reclaims::default().incremented(start);
+        let mut w =
+            RevokedWriter { session: SessionId(1), epoch, exclusive_since: epoch, reclaims, min_epoch_proposed: false };
         assert_eq!(w.before_other_grant(true, LeaseEpoch::NONE, late), Step::Reclaim);
-        w.reclaims = w.reclaims.and_one_more(start).and_one_more(start);
+        w.reclaims = w.reclaims.incremented(start).incremented(start);
         assert_eq!(w.before_other_grant(true, LeaseEpoch::NONE, start), Step::Reclaim);
-        assert_eq!(w.before_other_grant(true, epoch, late), Step::RaiseFloor(LeaseEpoch(8)));
-        w.floor_proposed = true;
+        assert_eq!(w.before_other_grant(true, epoch, late), Step::RaiseMinEpoch(LeaseEpoch(8)));
+        w.min_epoch_proposed = true;
         assert_eq!(w.before_other_grant(false, epoch, start), Step::Wait);
         assert_eq!(w.before_other_grant(false, LeaseEpoch(8), start), Step::Proceed);
     }

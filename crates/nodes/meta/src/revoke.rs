@@ -2,48 +2,48 @@
 //! that makes the client stop the application I/O that the locks protect (P7, P10).
 
 use crate::MetaServer;
-use crate::limits::ATTACH;
-use crate::names::Answer;
+use crate::limits::ATTACH_TIMEOUT;
+use crate::namespace::OpResult;
 use crate::propose::PendingRead;
 use host::node::Effects;
 use std::collections::BTreeMap;
 use types::{InodeId, SessionId};
 use wire::events::Kind;
-use wire::locks::Family;
+use wire::locks::LockFamily;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
 impl MetaServer {
-    fn lives(&self, session: SessionId) -> bool {
+    fn is_session_live(&self, session: SessionId) -> bool {
         self.state.session(session).is_some_and(|s| s.block.is_none())
     }
     /// Returns the host and mount point of a session.
-    fn about(&self, session: SessionId) -> &str {
-        self.leader.as_ref().and_then(|l| l.attached.get(&session)).map_or("not connected", |a| &a.about)
+    fn session_description(&self, session: SessionId) -> &str {
+        self.leader.as_ref().and_then(|l| l.attached.get(&session)).map_or("not connected", |a| &a.description)
     }
 
     /// Blocks `session` on an operator's request. The requesting client retries and gets its reply once the block is
     /// committed.
     pub(crate) fn end_session(&mut self, session: SessionId, request: PendingRead, fx: &mut Effects) {
-        if session == request.session || !self.lives(session) {
+        if session == request.session || !self.is_session_live(session) {
             return self.read(request);
         }
         let Some(l) = &self.leader else { return };
         // C5: the session's kernel may still serve pages cached under the previous leader.
-        let too_soon = !l.attached.contains_key(&session) && self.now.since(l.since) < ATTACH;
-        if too_soon || l.fences.contains_key(&session) || l.leaving.contains(&session) {
+        let too_soon = !l.attached.contains_key(&session) && self.now.since(l.since) < ATTACH_TIMEOUT;
+        if too_soon || l.fences.contains_key(&session) || l.pending_blocks.contains(&session) {
             return;
         }
-        let (whom, by) = (self.about(session), self.about(request.session));
+        let (whom, by) = (self.session_description(session), self.session_description(request.session));
         let text = format!("session of client {session} ({whom}) was ended and its locks released by `revoke` on {by}");
         self.block(session, fx);
         self.event(Kind::Revoked, session, text);
     }
 
     /// Evaluates `op` if it is one of the queries that `revoke` uses.
-    pub(crate) fn about_revoking(&self, op: &MetaOp) -> Option<Answer> {
+    pub(crate) fn evaluate_revoke_query(&self, op: &MetaOp) -> Option<OpResult> {
         match op {
             MetaOp::Lockers { inos } => Some(Ok(self.lockers(inos))),
-            MetaOp::EndSession { session } if self.lives(*session) => Some(Err(MetaError::Invalid)),
+            MetaOp::EndSession { session } if self.is_session_live(*session) => Some(Err(MetaError::Invalid)),
             MetaOp::EndSession { .. } => Some(Ok(MetaOutcome::Done)),
             _ => None,
         }
@@ -51,11 +51,11 @@ impl MetaServer {
     fn lockers(&self, inos: &[InodeId]) -> MetaOutcome {
         let mut all = BTreeMap::new();
         for ino in inos {
-            let files = [Family::Bytes, Family::Whole].map(|family| self.state.locks().file(*ino, family));
+            let files = [LockFamily::Bytes, LockFamily::Whole].map(|family| self.state.locks().file(*ino, family));
             for lock in files.into_iter().flatten().flat_map(|(held, _)| held) {
                 all.entry(lock.owner.session).or_insert(*ino);
             }
         }
-        MetaOutcome::Lockers(all.into_iter().map(|(s, ino)| (s, self.about(s).to_owned(), ino)).collect())
+        MetaOutcome::Lockers(all.into_iter().map(|(s, ino)| (s, self.session_description(s).to_owned(), ino)).collect())
     }
 }

@@ -6,109 +6,107 @@ pub(crate) mod identity;
 use crate::MetaServer;
 use crate::disks;
 use crate::leader::Server;
-use crate::limits::{DELETES_MAX, DRAGS, PROBE, SLOW_KEPT, SLOW_US, SLOWER};
-use crate::propose::Then;
+use crate::limits::{DELETES_MAX, PROBE_TIMEOUT, SLOW_DURATION, SLOW_FACTOR, SLOW_TTL, SLOW_US};
+use crate::propose::OnApply;
 use crate::takeovers;
 use host::node::Effects;
 use marks::mark;
-use meta_state::{Command, Duty, Outcome, RegisterResult};
-use types::{ChunkId, CopyId, CsId, Incarnation, Nanos, NodeId};
+use meta_state::{AdminState, Command, Outcome, RegisterResult};
+use types::{ChunkId, CsId, Incarnation, Nanos, NodeId, ReplicaId};
 use wire::events::Kind;
 use wire::load::Load;
 use wire::server::Space;
 use wire::{CsToMds, FromMds, MdsToCs, Msg};
 
 /// Creates the entry for a server that is known only from the replicated state.
-pub(crate) fn unknown(addr: &str, host: &str, now: Nanos) -> Server {
+pub(crate) fn unregistered(addr: &str, host: &str, now: Nanos) -> Server {
     Server {
         incarnation: Incarnation::NONE,
         addr: addr.into(),
         host: host.into(),
         site: None,
-        filling: Vec::new(),
-        charges: Default::default(),
-        heard: now,
+        resyncing: Vec::new(),
+        suspicion: Default::default(),
+        last_seen: now,
         reset: None,
-        certified: false,
-        mourned: false,
+        confirmed_dead: false,
+        down_announced: false,
         space: Space::default(),
-        kept: 0,
+        reserved: 0,
         load: Load::default(),
-        drags: None,
+        slow_since: None,
         slow_until: Nanos::ZERO,
-        trouble: String::new(),
-        known: false,
-        copies: 0,
-        duty: Duty::Serves,
+        last_error: String::new(),
+        registered: false,
+        replicas: 0,
+        admin_state: AdminState::Serving,
         swept: Nanos::ZERO,
-        steward: (Incarnation::NONE, String::new()),
+        proxy: (Incarnation::NONE, String::new()),
     }
 }
 
 impl MetaServer {
     /// Handles a message from a chunk server. Leader only.
-    pub(crate) fn server_message(&mut self, from: CsId, m: CsToMds, fx: &mut Effects) {
+    pub(crate) fn handle_server_message(&mut self, from: CsId, m: CsToMds, fx: &mut Effects) {
         if !admission::screen(self, from, &m, fx) {
             return;
         }
         let now = self.now;
         if let Some(s) = self.servers.get_mut(&from)
-            && s.known
+            && s.registered
         {
-            s.heard = now;
+            s.last_seen = now;
         }
         match m {
-            CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site, space, steward: proxy }
-                if cs == from =>
-            {
-                if self.state.duty(cs) == Duty::Dropped {
+            CsToMds::Register { cs, incarnation, boot, lost_memory, addr, host, site, space, proxy } if cs == from => {
+                if self.state.admin_state(cs) == AdminState::Dropped {
                     return fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Dropped { cs })));
                 }
-                let (copies, reserved) = (self.state.copies_on(cs), self.kept(space.capacity));
+                let (copies, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
                 let known = self.state.server(cs).map_or(Incarnation::NONE, |s| s.incarnation);
-                self.watch.seen.registers(cs, incarnation, known, lost_memory);
+                self.monitor.seen.record_registration(cs, incarnation, known, lost_memory);
                 if self.servers.get(&cs).is_some_and(|s| s.incarnation != incarnation)
                     && let Some(l) = &mut self.leader
                 {
-                    l.counted.remove(&cs); // The inventory of an earlier incarnation is no longer valid.
+                    l.inventoried.remove(&cs); // The inventory of an earlier incarnation is no longer valid.
                 }
-                let s = self.servers.entry(cs).or_insert_with(|| unknown(&addr, &host, now));
+                let s = self.servers.entry(cs).or_insert_with(|| unregistered(&addr, &host, now));
                 s.addr = addr.clone();
                 s.host = host.clone();
                 s.site = Some(site);
-                (s.space, s.kept) = (space, reserved);
-                s.copies = copies;
-                s.steward = proxy;
+                (s.space, s.reserved) = (space, reserved);
+                s.replicas = copies;
+                s.proxy = proxy;
                 disks::share_free_space(self, cs, incarnation);
-                self.places.changed();
+                self.placement_cache.invalidate();
                 fx.address.push((NodeId::Cs(cs), addr.clone()));
-                let (time, capacity) = (self.wall(), space.capacity);
+                let (time, capacity) = (self.wall_time(), space.capacity);
                 let cmd = Command::RegisterCs { cs, incarnation, boot, lost_memory, addr, host, capacity, time };
-                self.propose(&cmd, Then::Register { cs, incarnation, lost_memory });
+                self.propose(&cmd, OnApply::Register { cs, incarnation, lost_memory });
             }
-            CsToMds::Inventory { cs, incarnation, part, last, copies, doubtful }
-                if cs == from && self.current(cs, incarnation) =>
+            CsToMds::Inventory { cs, incarnation, part, last, replicas: copies, unusable: doubtful }
+                if cs == from && self.is_current(cs, incarnation) =>
             {
                 if let Some(l) = &mut self.leader {
                     if part == 0 {
-                        l.doubtful.retain(|(c, _)| *c != cs);
-                        l.counted.remove(&cs);
+                        l.unusable.retain(|(c, _)| *c != cs);
+                        l.inventoried.remove(&cs);
                     }
-                    l.doubtful.extend(doubtful.into_iter().map(|c| (cs, c)));
+                    l.unusable.extend(doubtful.into_iter().map(|c| (cs, c)));
                     if last {
-                        l.counted.insert(cs);
+                        l.inventoried.insert(cs);
                     }
                 }
                 self.reconcile(cs, &copies, fx);
                 if last {
-                    self.doubt(cs);
+                    self.check_unusable_replicas(cs);
                 }
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::InventoryOk { incarnation, part })));
             }
-            CsToMds::Heartbeat { cs, incarnation, space, load, trouble: last_error, tails, filling, stalled }
+            CsToMds::Heartbeat { cs, incarnation, space, load, last_error, tails, resyncing: filling, stalled }
                 if cs == from =>
             {
-                if !self.current(cs, incarnation) {
+                if !self.is_current(cs, incarnation) {
                     // The server must register with this leader first.
                     fx.send.push((
                         NodeId::Cs(cs),
@@ -120,71 +118,71 @@ impl MetaServer {
                 let low_water = self.state.low_water();
                 let Some(l) = &mut self.leader else { return };
                 let before = self.servers.get(&cs).map_or(0, |s| s.space.fetched);
-                l.throttle.spent(space.fetched.saturating_sub(before));
-                let (term, rate_limit) = (l.term, l.throttle.share());
-                self.fills(cs, filling);
-                let (copies, reserved) = (self.state.copies_on(cs), self.kept(space.capacity));
-                let is_slow = self.drags(cs, &load);
+                l.throttle.charge(space.fetched.saturating_sub(before));
+                let (term, rate_limit) = (l.term, l.throttle.rate_limit_per_server());
+                self.record_resync_progress(cs, filling);
+                let (copies, reserved) = (self.state.replicas_on(cs), self.reserved_bytes(space.capacity));
+                let is_slow = self.has_high_latency(cs, &load);
                 let settings = self.state.settings().filter(|(name, _)| name.starts_with("cs.")).collect();
                 if let Some(s) = self.servers.get_mut(&cs) {
-                    (s.space, s.kept, s.load) = (space, reserved, load);
-                    s.drags = is_slow.then(|| s.drags.unwrap_or(now));
-                    if s.drags.is_some_and(|since| now.since(since) >= DRAGS) {
-                        s.slow_until = now + SLOW_KEPT;
+                    (s.space, s.reserved, s.load) = (space, reserved, load);
+                    s.slow_since = is_slow.then(|| s.slow_since.unwrap_or(now));
+                    if s.slow_since.is_some_and(|since| now.since(since) >= SLOW_DURATION) {
+                        s.slow_until = now + SLOW_TTL;
                     }
-                    s.copies = copies;
-                    s.trouble = last_error;
-                    s.charges.stalled = stalled;
-                    if stalled >= PROBE {
-                        s.charges.stalled_at = Some(now);
+                    s.replicas = copies;
+                    s.last_error = last_error;
+                    s.suspicion.stalled = stalled;
+                    if stalled >= PROBE_TIMEOUT {
+                        s.suspicion.stalled_at = Some(now);
                     }
                     s.reset = None;
                 }
                 disks::share_free_space(self, cs, incarnation);
-                let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, allowance: rate_limit };
+                let m = MdsToCs::HeartbeatOk { incarnation, term, low_water, servers, settings, rate_limit };
                 fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
                 self.sweep_unclean(cs, space.unclean);
                 for chunk in tails {
-                    self.tail_stands(cs, chunk);
+                    self.handle_stale_tail(cs, chunk);
                 }
             }
             CsToMds::SessionFenced { cs, session, epoch, reports } if cs == from => {
-                self.session_fenced(cs, session, epoch, reports, fx);
+                self.handle_session_fenced(cs, session, epoch, reports, fx);
             }
             CsToMds::Fenced { cs, epoch, report, .. } if cs == from => takeovers::fenced(self, cs, epoch, report, fx),
-            CsToMds::Cleared { cs, epoch, ok, report } if cs == from => {
+            CsToMds::MarkedClean { cs, epoch, ok, report } if cs == from => {
                 takeovers::cleared(self, cs, epoch, ok, report, fx)
             }
-            CsToMds::Converged { cs, chunk, copy, epoch, ok } if cs == from => {
+            CsToMds::Converged { cs, chunk, replica: copy, epoch, ok } if cs == from => {
                 takeovers::converged(self, cs, chunk, copy, epoch, ok, fx);
             }
             CsToMds::Replaced { cs, epoch, ok, report } if cs == from => {
                 takeovers::replaced(self, cs, epoch, ok, report, fx)
             }
-            CsToMds::Vouched { cs, incarnation, number, copies } if cs == from => {
-                self.vouched(cs, incarnation, number, &copies);
+            CsToMds::Verified { cs, incarnation, number, replicas: copies } if cs == from => {
+                self.handle_verified(cs, incarnation, number, &copies);
             }
-            CsToMds::Deleted { cs, chunk, copy } if cs == from => {
-                self.propose(&Command::Deleted { cs, chunk, copy }, Then::Nothing);
+            CsToMds::Deleted { cs, chunk, replica: copy } if cs == from => {
+                self.propose(&Command::Deleted { cs, chunk, copy }, OnApply::Nothing);
             }
             _ => {} // The id in the message does not match the sender.
         }
     }
     /// Returns true if the server reports a much higher disk latency than the other servers.
-    fn drags(&self, cs: CsId, load: &Load) -> bool {
+    fn has_high_latency(&self, cs: CsId, load: &Load) -> bool {
         if load.recent < SLOW_US {
             return false;
         }
-        let others = self.servers.iter().filter(|(id, s)| **id != cs && s.known && !s.dead(self.now));
+        let others = self.servers.iter().filter(|(id, s)| **id != cs && s.registered && !s.is_dead(self.now));
         let mut others: Vec<u64> = others.map(|(_, s)| s.load.recent).collect();
         others.sort_unstable();
-        others.get(others.len() / 2).is_some_and(|median| load.recent >= SLOWER * median)
+        others.get(others.len() / 2).is_some_and(|median| load.recent >= SLOW_FACTOR * median)
     }
-    pub(crate) fn current(&self, cs: CsId, incarnation: Incarnation) -> bool {
-        self.servers.get(&cs).is_some_and(|s| s.known && s.incarnation == incarnation)
+    pub(crate) fn is_current(&self, cs: CsId, incarnation: Incarnation) -> bool {
+        self.servers.get(&cs).is_some_and(|s| s.registered && s.incarnation == incarnation)
     }
 
-    pub(crate) fn registered(
+    pub(crate) fn on_registered(
         &mut self,
         cs: CsId,
         incarnation: Incarnation,
@@ -206,11 +204,11 @@ impl MetaServer {
         let term = l.term;
         if let Some(s) = self.servers.get_mut(&cs) {
             s.incarnation = incarnation;
-            s.known = true;
-            s.heard = now;
+            s.registered = true;
+            s.last_seen = now;
             s.reset = None;
-            s.certified = false;
-            s.trouble.clear();
+            s.confirmed_dead = false;
+            s.last_error.clear();
             if lost_memory {
                 // Check again even if an earlier incarnation was checked recently. Nothing else would detect a replica
                 // that vanished without a trace.
@@ -258,14 +256,14 @@ impl MetaServer {
         s.swept = now;
         let chunks: Vec<ChunkId> = self.state.chunks_on(cs, ChunkId::NONE).collect();
         for c in chunks {
-            self.suspect(c);
+            self.mark_suspect(c);
         }
     }
 
     /// Deletes the replicas in a server's inventory that are no longer needed.
-    fn reconcile(&mut self, cs: CsId, copies: &[(ChunkId, CopyId)], fx: &mut Effects) {
-        let (known, newer): (Vec<&(ChunkId, CopyId)>, Vec<_>) =
-            copies.iter().partition(|c| self.state.handed_out(c.0, c.1));
+    fn reconcile(&mut self, cs: CsId, copies: &[(ChunkId, ReplicaId)], fx: &mut Effects) {
+        let (known, newer): (Vec<&(ChunkId, ReplicaId)>, Vec<_>) =
+            copies.iter().partition(|c| self.state.may_have_allocated(c.0, c.1));
         if !newer.is_empty() {
             mark!("delete.unknown-here");
             let text = format!(
@@ -277,32 +275,32 @@ impl MetaServer {
             self.event(Kind::MdsDiffer, cs.to_string(), text);
         }
         for (chunk, copy) in known {
-            let busy = self.leader.as_ref().is_some_and(|l| l.taking(*chunk) || l.changing.contains(chunk));
+            let busy = self.leader.as_ref().is_some_and(|l| l.is_taking_over(*chunk) || l.changing.contains(chunk));
             let wanted = self.state.chunk(*chunk).is_some_and(|r| {
                 let v = &r.view;
                 let counted = v.members.iter().chain(&v.joiner).any(|m| m.cs == cs && m.copy == *copy);
                 // An uncommitted replacement that overwrote a member may hold the only remaining data. A former member
                 // is a useful resync base while the chunk is degraded.
-                counted || v.on(cs).is_some_and(|m| *copy > m.copy) || r.short() && v.on(cs).is_none()
+                counted || v.on(cs).is_some_and(|m| *copy > m.copy) || r.is_degraded() && v.on(cs).is_none()
             });
             if !wanted && !busy {
                 self.delete(cs, *chunk, *copy, fx);
             }
         }
     }
-    fn delete(&self, cs: CsId, chunk: ChunkId, copy: CopyId, fx: &mut Effects) {
+    fn delete(&self, cs: CsId, chunk: ChunkId, copy: ReplicaId, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
-        let m = MdsToCs::Delete { chunk, copy, term: l.term, trash: self.state.chunk(chunk).is_none() };
+        let m = MdsToCs::Delete { chunk, replica: copy, term: l.term, trash: self.state.chunk(chunk).is_none() };
         fx.send.push((NodeId::Cs(cs), Msg::MdsToCs(m)));
     }
 
     /// Handles a parent process's report that a node has died.
-    pub(crate) fn death(&mut self, node: NodeId, incarnation: Incarnation, fx: &mut Effects) {
+    pub(crate) fn handle_death(&mut self, node: NodeId, incarnation: Incarnation, fx: &mut Effects) {
         match node {
             NodeId::Cs(cs) => {
                 let Some(s) = self.servers.get_mut(&cs) else { return };
                 if !incarnation.is_some() || s.incarnation == incarnation {
-                    s.certified = true;
+                    s.confirmed_dead = true;
                     self.next_sweep = self.next_sweep.min(self.now);
                 }
             }
@@ -325,11 +323,11 @@ impl MetaServer {
     }
     /// Notifies clients as soon as a server is declared dead, so that they repeat drop requests that the leader ignored
     /// earlier.
-    fn tell_down(&mut self, fx: &mut Effects) {
+    fn announce_dead_servers(&mut self, fx: &mut Effects) {
         let Some(l) = &self.leader else { return };
         for (cs, s) in &mut self.servers {
-            let dead = s.dead(self.now);
-            let announced = std::mem::replace(&mut s.mourned, dead);
+            let dead = s.is_dead(self.now);
+            let announced = std::mem::replace(&mut s.down_announced, dead);
             if dead && !announced {
                 let to = l.attached.values().map(|a| NodeId::Client(a.incarnation));
                 fx.send.extend(to.map(|c| (c, Msg::FromMds(FromMds::Down { cs: *cs }))));
@@ -338,14 +336,14 @@ impl MetaServer {
     }
 
     pub(crate) fn sweep_servers(&mut self, fx: &mut Effects) {
-        self.tell_down(fx);
+        self.announce_dead_servers(fx);
         let now = self.now;
         let Some(l) = &self.leader else { return };
         if now.since(l.since).as_millis() % 500 > 60 {
             return; // The rest needs to run only twice a second.
         }
         for (cs, s) in &self.servers {
-            if s.dead(now) || !s.known {
+            if s.is_dead(now) || !s.registered {
                 continue;
             }
             for (chunk, copy, _) in self.state.tombstones(*cs).take(DELETES_MAX) {

@@ -4,20 +4,20 @@ use crate::MetaServer;
 use crate::census::Census;
 use crate::leader::{Attached, Server, SessionFence};
 use host::node::Effects;
-use meta_state::Duty;
+use meta_state::AdminState;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, Durability, Incarnation, Nanos, NodeId, SessionId};
-use wire::integrity::Care;
-use wire::load::{Load, Vitals};
+use wire::integrity::IntegrityMsg;
+use wire::load::{Load, ResourceUsage};
 use wire::share::Sharing;
 use wire::status::{
-    CLIENTS_TOLD, CleanupReport, ClientReport, ClusterReport, CsReport, CsState, EventReport, LOCKS_TOLD, LockReport,
-    MdsReport,
+    CleanupReport, ClientReport, ClusterReport, CsReport, CsState, EventReport, LockReport, MAX_REPORTED_CLIENTS,
+    MAX_REPORTED_LOCKS, MdsReport,
 };
 use wire::{FromMds, Msg};
 
 /// Number of recent events in a report.
-const EVENTS: usize = 100;
+const REPORTED_EVENTS: usize = 100;
 
 impl MetaServer {
     /// Replies to a status query.
@@ -28,10 +28,10 @@ impl MetaServer {
 
     /// Stores this server's resource metrics, which the host process measures, and forwards them to the leader for
     /// status reports.
-    pub fn set_vitals(&mut self, vitals: Vitals, fx: &mut Effects) {
+    pub fn set_vitals(&mut self, vitals: ResourceUsage, fx: &mut Effects) {
         self.vitals.insert(self.cfg.id, vitals);
         if let Some(leader) = self.leader_hint.filter(|l| *l != self.cfg.id) {
-            fx.send.push((NodeId::Mds(leader), Msg::Care(Care::Vitals(vitals))));
+            fx.send.push((NodeId::Mds(leader), Msg::Integrity(IntegrityMsg::Vitals(vitals))));
         }
     }
     /// Returns the last applied log index.
@@ -44,15 +44,15 @@ impl MetaServer {
         let Some(l) = &self.leader else { return Default::default() };
         let mut leases: BTreeMap<SessionId, u64> = BTreeMap::new();
         l.files.values().flat_map(|f| f.holders.keys()).for_each(|s| *leases.entry(*s).or_default() += 1);
-        let applications = || l.attached.iter().filter(|(_, a)| a.sharing != Sharing::Steward);
+        let applications = || l.attached.iter().filter(|(_, a)| a.sharing != Sharing::WriteProxy);
         let all = applications().fold(Load::default(), |sum, (_, a)| sum.and(a.load));
         let report = |(session, a): (&SessionId, &Attached)| ClientReport {
             session: *session,
-            about: a.about.clone(),
+            about: a.description.clone(),
             leases: leases.get(session).copied().unwrap_or(0),
             load: a.load,
         };
-        (applications().take(CLIENTS_TOLD).map(report).collect(), all)
+        (applications().take(MAX_REPORTED_CLIENTS).map(report).collect(), all)
     }
 
     /// Sends a client the newest events that follow event number `after`.
@@ -70,11 +70,11 @@ impl MetaServer {
         census.blocked + census.offline
     }
     pub(crate) fn census(&self, offline: &BTreeSet<CsId>) -> Census {
-        if !self.leads() {
+        if !self.is_leader() {
             // Only the leader receives heartbeats, so a follower cannot report any chunk as healthy.
             return Census { healthy: 0, ..Census::take(&self.state, &BTreeSet::new(), offline) };
         }
-        let unreachable = self.servers.keys().copied().filter(|cs| !self.runs(*cs)).collect();
+        let unreachable = self.servers.keys().copied().filter(|cs| !self.is_running(*cs)).collect();
         Census::take(&self.state, &unreachable, offline)
     }
 
@@ -83,18 +83,18 @@ impl MetaServer {
         let fences = self.leader.iter().flat_map(|l| &l.fences);
         let report = |(session, f): (&SessionId, &SessionFence)| CleanupReport {
             session: *session,
-            servers: self.servers.keys().filter(|cs| !f.answered.contains(cs)).copied().collect(),
+            servers: self.servers.keys().filter(|cs| !f.acked_by.contains(cs)).copied().collect(),
             chunks: f.chunks.len() as u64,
         };
         fences.map(report).collect()
     }
 
     fn cs_state(&self, cs: CsId, s: &Server, offline: &BTreeSet<CsId>) -> CsState {
-        match (self.state.duty(cs), s.known && !s.dead(self.now)) {
-            (Duty::Releasing | Duty::Dropped, _) => CsState::Releasing,
-            (Duty::Maintenance, _) => CsState::Maintenance,
-            (_, true) if s.trouble.is_empty() && s.slow(self.now) => CsState::Slow,
-            (_, true) if s.trouble.is_empty() => CsState::Active,
+        match (self.state.admin_state(cs), s.registered && !s.is_dead(self.now)) {
+            (AdminState::Releasing | AdminState::Dropped, _) => CsState::Releasing,
+            (AdminState::Maintenance, _) => CsState::Maintenance,
+            (_, true) if s.last_error.is_empty() && s.is_slow(self.now) => CsState::Slow,
+            (_, true) if s.last_error.is_empty() => CsState::Active,
             (_, true) => CsState::Failed,
             _ if offline.contains(&cs) => CsState::Offline,
             _ => CsState::Inactive,
@@ -106,9 +106,9 @@ impl MetaServer {
         let s = &self.state;
         let counts = s.counts();
         let root = s.inode(meta_state::ROOT).map(|i| i.layout).unwrap_or_default();
-        let heard = |m| self.peers_heard.get(&m).is_some_and(|t| now.since(*t) < Nanos::from_secs(2));
+        let heard = |m| self.peers_last_seen.get(&m).is_some_and(|t| now.since(*t) < Nanos::from_secs(2));
         let leads = self.leader.is_some();
-        let group = self.consensus.group();
+        let group = self.consensus.membership();
         let mds = self
             .peers()
             .into_iter()
@@ -125,7 +125,7 @@ impl MetaServer {
         let offline = self.offline();
         // A released server that never registered is listed until it is dropped.
         let never = s.releasing().filter(|cs| !self.servers.contains_key(cs));
-        let never: Vec<(CsId, Server)> = never.map(|cs| (cs, crate::server::unknown("", "", now))).collect();
+        let never: Vec<(CsId, Server)> = never.map(|cs| (cs, crate::server::unregistered("", "", now))).collect();
         let cs = self
             .servers
             .iter()
@@ -136,21 +136,22 @@ impl MetaServer {
                 host: x.host.clone(),
                 site: x.site.clone().unwrap_or_default(),
                 trash: x.space.trash,
-                alive: x.known && !x.dead(now),
+                alive: x.registered && !x.is_dead(now),
                 state: self.cs_state(*id, x, &offline),
                 capacity: x.space.capacity,
                 allocated: x.space.allocated,
                 free: x.free(),
                 overhead: x.space.overhead,
-                copies: s.copies_on(*id),
+                copies: s.replicas_on(*id),
                 unclean: x.space.unclean,
                 fetched: x.space.fetched,
-                trouble: x.trouble.clone(),
+                trouble: x.last_error.clone(),
                 integrity: self.reports.get(id).map(|r| r.integrity).unwrap_or_default(),
                 load: x.load,
             })
             .collect();
-        let dead = self.servers.iter().filter(|(_, x)| leads && x.dead(now)).map(|(id, _)| NodeId::Cs(*id)).collect();
+        let dead =
+            self.servers.iter().filter(|(_, x)| leads && x.is_dead(now)).map(|(id, _)| NodeId::Cs(*id)).collect();
         let locks = s.locks();
         let held = locks.held().map(|(ino, family, l)| LockReport { ino, family, lock: *l, waits: false });
         let waits = locks.waits().map(|(ino, family, w)| LockReport { ino, family, lock: w.lock, waits: true });
@@ -175,10 +176,10 @@ impl MetaServer {
             standby: census.standby,
             urgent: census.urgent,
             overcommitted: s.surplus().len() as u64,
-            braked: self.braked(&offline).map(|(hosts, _)| hosts),
+            braked: self.recovery_suspension(&offline).map(|(hosts, _)| hosts),
             jobs: self.jobs(),
-            counting: self.leader.as_ref().is_none_or(|l| l.jobs.counting()),
-            allowance: self.leader.as_ref().and_then(|l| l.throttle.allowance()),
+            counting: self.leader.as_ref().is_none_or(|l| l.jobs.is_counting()),
+            allowance: self.leader.as_ref().and_then(|l| l.throttle.rate_limit()),
             single: census.single,
             joining: counts.joining,
             inodes: counts.inodes,
@@ -187,12 +188,12 @@ impl MetaServer {
             applied: s.position().index,
             term: self.leader.as_ref().map_or(0, |l| l.term.0),
             led: self.leader.as_ref().map_or(0, |l| now.since(l.since).as_millis() / 1000),
-            events: s.events(EVENTS).into_iter().map(|e| EventReport::new(e.seq, e.time, &e.text)).collect(),
+            events: s.events(REPORTED_EVENTS).into_iter().map(|e| EventReport::new(e.seq, e.time, &e.text)).collect(),
             scrub: self.scrub_run(),
             dead,
             locks_held: locks.held().count() as u64,
             locks_waited: locks.waits().count() as u64,
-            locks: waits.chain(held).take(LOCKS_TOLD).collect(),
+            locks: waits.chain(held).take(MAX_REPORTED_LOCKS).collect(),
             cleanups: self.cleanups(),
             clients,
             load,

@@ -1,21 +1,21 @@
 //! Runs takeovers on the leader: starts, steps and restarts them, and sends or proposes the actions that they request.
 
 use crate::MetaServer;
-use crate::leader::{Later, Running, ServersFor};
+use crate::leader::{DelayedTakeover, Running, ServersFor};
 use crate::limits::{SEALS_MAX, TAKEOVERS_MAX, TICK};
 use crate::placing::Placing;
-use crate::propose::Then;
+use crate::propose::OnApply;
 use host::node::Effects;
 use marks::mark;
 use meta_state::{Command, EndSource, Outcome, ViewChange, ViewResult};
 use replica::takeover::{Action, Retry, Takeover};
-use types::{ChunkId, CopyId, CsId, LeaseEpoch, Nanos, NodeId, SessionId};
+use types::{ChunkId, CsId, LeaseEpoch, Nanos, NodeId, ReplicaId, SessionId};
 use wire::events::{self, Kind};
 use wire::meta::FileEnd;
-use wire::{CopyReport, Msg};
+use wire::{Msg, ReplicaReport};
 
 impl MetaServer {
-    fn turn_takeover(&mut self, chunk: ChunkId, actions: Vec<Action>, fx: &mut Effects) {
+    fn run_takeover_actions(&mut self, chunk: ChunkId, actions: Vec<Action>, fx: &mut Effects) {
         for a in actions {
             let Some(l) = &mut self.leader else { return };
             let Some(r) = l.takeovers.get(&chunk) else { return };
@@ -25,8 +25,8 @@ impl MetaServer {
                 Action::Change { drop, add, loss } => {
                     let Some(rec) = self.state.chunk(chunk) else { return }; // The next step cleans up.
                     let ver = rec.view.ver;
-                    let time = self.wall();
-                    let then = Then::Takeover { chunk, epoch };
+                    let time = self.wall_time();
+                    let then = OnApply::Takeover { chunk, epoch };
                     if let Some((written, last)) = loss {
                         let named = self.cfg.rules.losses_name_takeovers;
                         let epoch = if named { epoch } else { LeaseEpoch(written.0 + 1) };
@@ -35,13 +35,13 @@ impl MetaServer {
                             "chunk {chunk} of inode {ino}: all its servers lost their memory in a crash or \
                              power loss; unflushed writes after record {last} are lost"
                         );
-                        let event = Command::Event { time, text: events::line(Kind::Lost, "", text) };
-                        let change = ViewChange::Crown { survivors: add };
+                        let event = Command::Event { time, text: events::format_line(Kind::Lost, "", text) };
+                        let change = ViewChange::Reset { survivors: add };
                         let change = Command::ChangeView { chunk, ver, change };
                         self.propose(&Command::Batch(vec![change, loss, event]), then);
                     } else {
                         for m in drop.iter().filter(|m| !add.iter().any(|a| a.cs == m.cs)) {
-                            self.note_drop(
+                            self.record_drop(
                                 chunk,
                                 ver,
                                 m.cs,
@@ -58,8 +58,8 @@ impl MetaServer {
                         self.propose(&all, then);
                     }
                 }
-                Action::Mint(count) => {
-                    self.propose(&Command::MintCopies { chunk, count }, Then::Takeover { chunk, epoch });
+                Action::AllocateIds(count) => {
+                    self.propose(&Command::MintReplicaIds { chunk, count }, OnApply::Takeover { chunk, epoch });
                 }
                 Action::Done { last, winner } => {
                     if let Some(r) = l.takeovers.remove(&chunk) {
@@ -74,8 +74,8 @@ impl MetaServer {
                             }
                         }
                         // Every participant is clean now, whatever its server reported about the previous replica.
-                        let stay = !self.cfg.rules.doubts_end;
-                        l.doubtful.retain(|(cs, c)| stay || *c != chunk || !r.takeover.answered(*cs));
+                        let stay = !self.cfg.rules.suspicions_end;
+                        l.unusable.retain(|(cs, c)| stay || *c != chunk || !r.takeover.has_clean_reply(*cs));
                     }
                     l.unwanted.retain(|(c, _)| *c != chunk);
                     l.lasts.insert(chunk, last);
@@ -88,10 +88,10 @@ impl MetaServer {
                         truncate_gen: winner.truncate_gen,
                         zeroed: false,
                     };
-                    if winner.file_end > 0 && self.state.end_says_more(&end, EndSource::Fence) {
-                        self.find_ends(vec![end], None);
+                    if winner.file_end > 0 && self.state.end_may_change_state(&end, EndSource::Fence) {
+                        self.propose_ends(vec![end], None);
                     }
-                    self.doubt_again(chunk);
+                    self.recheck_after_takeover(chunk);
                 }
                 Action::Restart(why) => {
                     let (restarts, retry) = (r.restarts + 1, r.takeover.retry());
@@ -102,7 +102,7 @@ impl MetaServer {
                     l.takeovers.remove(&chunk);
                     // Restart immediately at first, then with increasing delays.
                     let wait = Nanos::from_millis(if restarts < 3 { 0 } else { u64::from(restarts.min(20)) * 50 });
-                    l.takeovers_later.insert(chunk, Later { ino, at: self.now + wait, restarts, retry });
+                    l.delayed_takeovers.insert(chunk, DelayedTakeover { ino, at: self.now + wait, restarts, retry });
                     return;
                 }
             }
@@ -110,21 +110,21 @@ impl MetaServer {
     }
     pub(crate) fn sweep_takeovers(&mut self, fx: &mut Effects) {
         self.start_queued();
-        self.start_again();
+        self.restart_due();
         let Some(l) = &mut self.leader else { return };
         let chunks: Vec<ChunkId> = l.takeovers.keys().copied().collect();
         for c in chunks {
-            self.step(c, fx);
+            self.step_takeover(c, fx);
         }
     }
-    fn start_again(&mut self) {
+    fn restart_due(&mut self) {
         let now = self.now;
         let Some(l) = &mut self.leader else { return };
-        let due: Vec<(ChunkId, Later)> =
-            l.takeovers_later.iter().filter(|(_, a)| a.at <= now).map(|(c, a)| (*c, *a)).collect();
+        let due: Vec<(ChunkId, DelayedTakeover)> =
+            l.delayed_takeovers.iter().filter(|(_, a)| a.at <= now).map(|(c, a)| (*c, *a)).collect();
         for (c, later) in due {
             if let Some(l) = &mut self.leader {
-                l.takeovers_later.remove(&c);
+                l.delayed_takeovers.remove(&c);
             }
             begin(self, c, later.restarts, later.retry);
         }
@@ -139,10 +139,15 @@ impl MetaServer {
             begin(self, c, 0, Retry::default());
         }
     }
-    fn step(&mut self, chunk: ChunkId, fx: &mut Effects) {
+    fn step_takeover(&mut self, chunk: ChunkId, fx: &mut Effects) {
         let (now, rule) = (self.now, self.rule_of(chunk));
-        let placing =
-            Placing { servers: &self.servers, places: &self.places, without: &self.leaving, state: &self.state, now };
+        let placing = Placing {
+            servers: &self.servers,
+            cache: &self.placement_cache,
+            excluded: &self.leaving,
+            state: &self.state,
+            now,
+        };
         let Some(l) = &mut self.leader else { return };
         let Some(r) = l.takeovers.get_mut(&chunk) else { return };
         let Some(rec) = self.state.chunk(chunk) else {
@@ -152,25 +157,25 @@ impl MetaServer {
             l.takeovers.remove(&chunk);
             l.seals.remove(&chunk);
             l.unwanted.retain(|(c, _)| *c != chunk);
-            l.doubtful.retain(|(_, c)| *c != chunk);
+            l.unusable.retain(|(_, c)| *c != chunk);
             l.dirty.insert(ino);
             return;
         };
         let ino = r.ino;
-        let gone = l.files.get(&ino).is_none_or(|f| f.holders.is_empty() && f.deposed.is_empty());
-        let fences_acked = !self.cfg.rules.fences_heard_before_growth || l.may_grow(&rec.view, rec.min, now);
+        let gone = l.files.get(&ino).is_none_or(|f| f.holders.is_empty() && f.revoked.is_empty());
+        let fences_acked = !self.cfg.rules.fences_seen_before_growth || l.may_grow(&rec.view, rec.min, now);
         let holders_gone = gone && fences_acked;
         let Some(r) = l.takeovers.get_mut(&chunk) else { return };
         let s = ServersFor { placing, rule, seed: r.takeover.epoch().0, holders_gone };
         let actions = r.takeover.step(now, &s);
-        self.turn_takeover(chunk, actions, fx);
+        self.run_takeover_actions(chunk, actions, fx);
     }
 }
 
 /// Queues a takeover of a chunk that has no lease holders.
 pub(crate) fn start_takeover(m: &mut MetaServer, chunk: ChunkId) {
     let Some(l) = &mut m.leader else { return };
-    if !l.taking(chunk) {
+    if !l.is_taking_over(chunk) {
         l.lasts.remove(&chunk);
         l.takeover_queue.push_back(chunk);
         m.start_queued();
@@ -186,76 +191,83 @@ fn begin(m: &mut MetaServer, chunk: ChunkId, restarts: u32, retry: Retry) {
     if l.changing.contains(&chunk) {
         mark!("takeover.waits-for-a-change");
         // The takeover must start from the view that results from the pending change.
-        l.takeovers_later.insert(chunk, Later { ino: rec.ino, at: now + TICK, restarts, retry });
+        l.delayed_takeovers.insert(chunk, DelayedTakeover { ino: rec.ino, at: now + TICK, restarts, retry });
         return;
     }
     l.joins.remove(&chunk);
     let epoch = l.mint();
     let view = rec.view.clone();
     let revoked: Vec<SessionId> =
-        l.files.get(&rec.ino).map(|f| f.deposed.iter().map(|d| d.session).collect()).unwrap_or_default();
+        l.files.get(&rec.ino).map(|f| f.revoked.iter().map(|d| d.session).collect()).unwrap_or_default();
     let against = match revoked.as_slice() {
         [one] => *one,
         _ => SessionId::NONE,
     };
-    let takeover = Takeover::new(rules, chunk, epoch, usize::from(rec.min), view, CopyId(rec.initial), against, now);
+    let takeover = Takeover::new(rules, chunk, epoch, usize::from(rec.min), view, ReplicaId(rec.initial), against, now);
     let accused = l.unwanted.iter().filter(|(c, _)| *c == chunk).map(|(_, m)| *m).collect();
-    let takeover = takeover.accusing(accused).after(l.seals.get(&chunk).copied()).retrying(retry);
+    let takeover = takeover.with_suspects(accused).with_previous_seal(l.seals.get(&chunk).copied()).retrying(retry);
     l.takeovers.insert(chunk, Running { takeover, ino: rec.ino, restarts });
     m.next_sweep = m.next_sweep.min(now);
 }
 /// Handles a server's reply to a chunk fence.
-pub(crate) fn fenced(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, report: CopyReport, fx: &mut Effects) {
+pub(crate) fn fenced(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, report: ReplicaReport, fx: &mut Effects) {
     let chunk = report.chunk;
     let Some(l) = &mut m.leader else { return };
     let Some(r) = l.takeovers.get_mut(&chunk) else {
         // The takeover finished without this server. A server may have no trace of a lost replica and so cannot list it
         // in its inventory.
         let member = m.state.chunk(chunk).and_then(|c| c.view.on(cs));
-        if report.unclean && member.is_some_and(|x| x.copy == report.copy) {
+        if report.unclean && member.is_some_and(|x| x.copy == report.replica) {
             mark!("takeover.answered-too-late");
-            l.doubtful.insert((cs, chunk));
-            m.doubt(cs);
+            l.unusable.insert((cs, chunk));
+            m.check_unusable_replicas(cs);
         }
         return;
     };
-    r.takeover.fenced(cs, epoch, report);
-    m.step(chunk, fx);
+    r.takeover.on_fenced(cs, epoch, report);
+    m.step_takeover(chunk, fx);
 }
 /// Handles a server's reply to a request to mark an unclean replica as clean.
-pub(crate) fn cleared(m: &mut MetaServer, cs: CsId, epoch: LeaseEpoch, ok: bool, report: CopyReport, fx: &mut Effects) {
+pub(crate) fn cleared(
+    m: &mut MetaServer,
+    cs: CsId,
+    epoch: LeaseEpoch,
+    ok: bool,
+    report: ReplicaReport,
+    fx: &mut Effects,
+) {
     let chunk = report.chunk;
     let Some(r) = m.leader.as_mut().and_then(|l| l.takeovers.get_mut(&chunk)) else { return };
-    r.takeover.cleared(cs, epoch, report, ok);
-    m.step(chunk, fx);
+    r.takeover.on_cleared(cs, epoch, report, ok);
+    m.step_takeover(chunk, fx);
 }
 pub(crate) fn converged(
     m: &mut MetaServer,
     cs: CsId,
     chunk: ChunkId,
-    copy: CopyId,
+    copy: ReplicaId,
     epoch: LeaseEpoch,
     ok: bool,
     fx: &mut Effects,
 ) {
     let Some(r) = m.leader.as_mut().and_then(|l| l.takeovers.get_mut(&chunk)) else { return };
-    let actions = r.takeover.converged(cs, epoch, copy, ok);
-    m.turn_takeover(chunk, actions, fx);
+    let actions = r.takeover.on_converged(cs, epoch, copy, ok);
+    m.run_takeover_actions(chunk, actions, fx);
 }
 pub(crate) fn replaced(
     m: &mut MetaServer,
     cs: CsId,
     epoch: LeaseEpoch,
     ok: bool,
-    report: CopyReport,
+    report: ReplicaReport,
     fx: &mut Effects,
 ) {
     let now = m.now;
     let chunk = report.chunk;
     let Some(r) = m.leader.as_mut().and_then(|l| l.takeovers.get_mut(&chunk)) else { return };
-    let actions = r.takeover.replaced(cs, epoch, report, ok, now);
-    m.turn_takeover(chunk, actions, fx);
-    m.step(chunk, fx);
+    let actions = r.takeover.on_replaced(cs, epoch, report, ok, now);
+    m.run_takeover_actions(chunk, actions, fx);
+    m.step_takeover(chunk, fx);
 }
 /// Passes the outcome of an applied command to the takeover that proposed it.
 pub(crate) fn takeover_committed(
@@ -271,7 +283,7 @@ pub(crate) fn takeover_committed(
         o => o,
     };
     let changed = matches!(outcome, Outcome::View(ViewResult::Ok(_)));
-    let gone = matches!(outcome, Outcome::View(ViewResult::Gone) | Outcome::Copies(None));
+    let gone = matches!(outcome, Outcome::View(ViewResult::Gone) | Outcome::ReplicaIds(None));
     let Some(l) = &mut m.leader else { return };
     if gone {
         l.takeovers.remove(&chunk);
@@ -280,13 +292,13 @@ pub(crate) fn takeover_committed(
     }
     let Some(r) = l.takeovers.get_mut(&chunk).filter(|r| r.takeover.epoch() == epoch) else { return };
     let actions = match outcome {
-        Outcome::View(ViewResult::Ok(view)) => r.takeover.committed(view, now),
-        Outcome::Copies(Some(ids)) => r.takeover.minted(&ids, now),
-        _ => r.takeover.refused(),
+        Outcome::View(ViewResult::Ok(view)) => r.takeover.on_committed(view, now),
+        Outcome::ReplicaIds(Some(ids)) => r.takeover.on_ids_allocated(&ids, now),
+        _ => r.takeover.on_commit_refused(),
     };
     if changed {
-        m.tell_view(chunk, fx);
+        m.announce_view(chunk, fx);
     }
-    m.turn_takeover(chunk, actions, fx);
-    m.step(chunk, fx);
+    m.run_takeover_actions(chunk, actions, fx);
+    m.step_takeover(chunk, fx);
 }

@@ -5,59 +5,59 @@
 use crate::MetaServer;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{CsId, Nanos, SessionId};
-use wire::load::{Load, RECENT};
+use wire::load::{Load, RECENT_SECS};
 use wire::settings::LATENCY_GROWTH;
 
 /// Interval between adjustments.
-const STEP: Nanos = Nanos::from_secs(1);
+const ADJUST_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Maximum age of the activity that a client's report may reflect.
-const LAG: Nanos = Nanos::from_secs(RECENT + 2);
+const REPORT_LAG: Nanos = Nanos::from_secs(RECENT_SECS + 2);
 /// Initial cluster-wide rate limit, in bytes per second.
-const FIRST: u64 = 96 << 20;
+const INITIAL_RATE: u64 = 96 << 20;
 /// Minimum cluster-wide rate limit, so that redundancy is restored regardless of client latency.
-const LEAST: u64 = 48 << 20;
+const MIN_RATE: u64 = 48 << 20;
 
 /// The feedback controller for the recovery rate.
 pub(crate) struct Throttle {
     rate: u64,
     /// True if some client is busy enough to report a latency, and a limit is configured.
-    felt: bool,
+    active: bool,
     /// Baseline 99th percentile latency in µs, by session and kind of operation.
-    usual: BTreeMap<(SessionId, usize), u64>,
+    baselines: BTreeMap<(SessionId, usize), u64>,
     /// Until this time, client reports are affected by recovery and do not represent the baseline.
-    disturbed: Nanos,
+    disturbed_until: Nanos,
     next: Nanos,
     /// Bytes used since the last adjustment.
     used: u64,
     /// Number of servers that are resyncing replicas.
-    filling: u64,
+    resyncing_servers: u64,
 }
 
 impl Default for Throttle {
     fn default() -> Throttle {
         Throttle {
-            rate: FIRST,
-            felt: false,
-            usual: BTreeMap::new(),
-            disturbed: Nanos::ZERO,
+            rate: INITIAL_RATE,
+            active: false,
+            baselines: BTreeMap::new(),
+            disturbed_until: Nanos::ZERO,
             next: Nanos::ZERO,
             used: 0,
-            filling: 0,
+            resyncing_servers: 0,
         }
     }
 }
 
 impl Throttle {
     /// Returns the cluster-wide rate limit in bytes per second, or `None` if there is no limit.
-    pub fn allowance(&self) -> Option<u64> {
-        self.felt.then_some(self.rate)
+    pub fn rate_limit(&self) -> Option<u64> {
+        self.active.then_some(self.rate)
     }
     /// Returns the rate limit for one server.
-    pub fn share(&self) -> Option<u64> {
-        self.allowance().map(|rate| rate / self.filling.max(1))
+    pub fn rate_limit_per_server(&self) -> Option<u64> {
+        self.rate_limit().map(|rate| rate / self.resyncing_servers.max(1))
     }
     /// Accounts for fetched bytes, or for started work of equivalent cost.
-    pub fn spent(&mut self, bytes: u64) {
+    pub fn charge(&mut self, bytes: u64) {
         self.used = self.used.saturating_add(bytes);
     }
     /// Adjusts the rate once. `limit` is the permitted latency increase in percent, or 0 for no limit.
@@ -66,11 +66,11 @@ impl Throttle {
         for (session, load) in clients {
             let counts = [load.reads.saturating_add(load.writes), load.flushes];
             for (kind, p99) in load.p99.map(|p| p.min(u32::MAX.into())).into_iter().enumerate().filter(|p| p.1 > 0) {
-                let quiet = now >= self.disturbed;
+                let quiet = now >= self.disturbed_until;
                 // For a client first seen during recovery, assume that its latency is already raised by the target
                 // amount.
                 let first = if quiet { p99 } else { p99 * 100 / (100 + limit / 2) };
-                let baseline = self.usual.entry((session, kind)).or_insert(first);
+                let baseline = self.baselines.entry((session, kind)).or_insert(first);
                 if quiet {
                     // Raise the baseline slowly, so that one bad second does not distort it.
                     *baseline = if p99 < *baseline {
@@ -78,7 +78,7 @@ impl Throttle {
                     } else {
                         (*baseline * 7 + p99.min(*baseline * 2)).div_ceil(8)
                     };
-                } else if self.rate == LEAST {
+                } else if self.rate == MIN_RATE {
                     // Latency that stays high at the minimum rate has another cause, such as other load.
                     *baseline = (*baseline * 63 + p99) / 64;
                 }
@@ -87,14 +87,14 @@ impl Throttle {
                 weights += u128::from(counts[kind]);
             }
         }
-        self.felt = weights > 0 && limit > 0;
+        self.active = weights > 0 && limit > 0;
         let used = std::mem::take(&mut self.used);
-        if self.felt && now < self.disturbed {
+        if self.active && now < self.disturbed_until {
             // Take small steps, because the effect is reported seconds later. Hold the rate near the target to keep
             // time estimates stable.
             match (sum / weights) as u64 * 100 / limit {
                 0..50 if used >= self.rate / 2 => self.rate += self.rate / 10,
-                90.. => self.rate = (self.rate - self.rate / 10).max(LEAST),
+                90.. => self.rate = (self.rate - self.rate / 10).max(MIN_RATE),
                 _ => {}
             }
         }
@@ -103,18 +103,18 @@ impl Throttle {
 
 impl MetaServer {
     pub(crate) fn sweep_throttle(&mut self) {
-        let (now, limit) = (self.now, self.number(&LATENCY_GROWTH));
+        let (now, limit) = (self.now, self.setting_value(&LATENCY_GROWTH));
         let Some(l) = &mut self.leader else { return };
         let resyncing: BTreeSet<CsId> =
             self.state.joining().filter_map(|c| Some(self.state.chunk(c)?.view.joiner?.cs)).collect();
-        l.throttle.filling = resyncing.len() as u64;
+        l.throttle.resyncing_servers = resyncing.len() as u64;
         if !resyncing.is_empty() {
-            l.throttle.disturbed = now + LAG;
+            l.throttle.disturbed_until = now + REPORT_LAG;
         }
         if now >= l.throttle.next {
-            l.throttle.next = now + STEP;
-            l.throttle.usual.retain(|(session, _), _| l.attached.contains_key(session));
-            let heard = l.attached.iter().filter(|(_, a)| now.since(a.heard) < LAG);
+            l.throttle.next = now + ADJUST_INTERVAL;
+            l.throttle.baselines.retain(|(session, _), _| l.attached.contains_key(session));
+            let heard = l.attached.iter().filter(|(_, a)| now.since(a.last_seen) < REPORT_LAG);
             l.throttle.step(now, limit, heard.map(|(session, a)| (*session, a.load)));
         }
     }
@@ -126,30 +126,30 @@ mod tests {
 
     /// Returns the rate limit in MiB/s after a minute of recovery. The client's baseline is 1,000 µs, and `p99` maps
     /// the rate in MiB/s to its latency.
-    fn settles(limit: u64, p99: impl Fn(u64) -> u64) -> Option<u64> {
+    fn settled_rate(limit: u64, p99: impl Fn(u64) -> u64) -> Option<u64> {
         let mut t = Throttle::default();
         let client = |p99| [(SessionId(5), Load { writes: 9000, p99: [p99, 0], ..Load::default() })].into_iter();
         t.step(Nanos::ZERO, limit, client(1000));
-        t.disturbed = Nanos::NEVER;
-        let mut rates = vec![FIRST; RECENT as usize];
+        t.disturbed_until = Nanos::NEVER;
+        let mut rates = vec![INITIAL_RATE; RECENT_SECS as usize];
         for second in 0..60 {
-            t.spent(t.rate.min(2000 << 20));
+            t.charge(t.rate.min(2000 << 20));
             t.step(Nanos::from_secs(second as u64), limit, client(p99(rates[second] >> 20)));
             rates.push(t.rate);
         }
-        t.allowance().map(|rate| rate >> 20)
+        t.rate_limit().map(|rate| rate >> 20)
     }
 
     #[test]
     fn rate_adapts_to_client_latency() {
-        assert!(matches!(settles(100, |rate| 1000 + 2 * rate), Some(200..=500)));
-        assert!(matches!(settles(20, |rate| 1000 + 2 * rate), Some(40..=100)));
-        assert!(matches!(settles(100, |rate| 1000 + 15 * rate), Some(48..=66)));
+        assert!(matches!(settled_rate(100, |rate| 1000 + 2 * rate), Some(200..=500)));
+        assert!(matches!(settled_rate(20, |rate| 1000 + 2 * rate), Some(40..=100)));
+        assert!(matches!(settled_rate(100, |rate| 1000 + 15 * rate), Some(48..=66)));
         assert!(
-            matches!(settles(100, |_| 1000), Some(2000..=5000)),
+            matches!(settled_rate(100, |_| 1000), Some(2000..=5000)),
             "the limit grows to about twice the used rate at most"
         );
-        assert_eq!(settles(100, |_| 900_000), Some(LEAST >> 20), "the rate never drops below the minimum");
-        assert_eq!((settles(100, |_| 0), settles(0, |_| 5000)), (None, None));
+        assert_eq!(settled_rate(100, |_| 900_000), Some(MIN_RATE >> 20), "the rate never drops below the minimum");
+        assert_eq!((settled_rate(100, |_| 0), settled_rate(0, |_| 5000)), (None, None));
     }
 }

@@ -3,7 +3,9 @@
 //! complaint. On one holder's complaint alone, it is dropped only after a delay and within a budget.
 
 use crate::MetaServer;
-use crate::limits::{ACCUSATION_KEPT, ACCUSED, BUDGET, BUDGET_SPAN, HICCUP, PROBE};
+use crate::limits::{
+    COMPLAINT_DURATION, COMPLAINT_TTL, DISK_STALL_TIMEOUT, DROP_BUDGET, DROP_BUDGET_WINDOW, PROBE_TIMEOUT,
+};
 use host::node::Effects;
 use marks::mark;
 use types::{CsId, Nanos, NodeId, SessionId, View};
@@ -11,16 +13,16 @@ use wire::{MdsToCs, Msg};
 
 /// Evidence that a server is unresponsive.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Charges {
+pub(crate) struct Suspicion {
     /// How long a disk request has been stalled, as reported by the server.
     pub stalled: Nanos,
     /// When the server last reported a stall.
     pub stalled_at: Option<Nanos>,
     probed: Nanos,
     /// The session that complained last, and when.
-    accuser: (SessionId, Nanos),
+    last_complaint: (SessionId, Nanos),
     /// Until this time, the server counts as having complaints from two sessions.
-    by_two: Nanos,
+    corroborated_until: Nanos,
     /// Number of replicas dropped on a single holder's complaint, and the start of that budget window.
     spent: (u64, Nanos),
 }
@@ -28,33 +30,40 @@ pub(crate) struct Charges {
 impl MetaServer {
     /// Returns true if the member on `cs` should be treated as unresponsive. Session `by` has been complaining since
     /// `first`.
-    pub(crate) fn witnessed(&mut self, view: &View, cs: CsId, by: SessionId, first: Nanos, fx: &mut Effects) -> bool {
+    pub(crate) fn confirm_complaint(
+        &mut self,
+        view: &View,
+        cs: CsId,
+        by: SessionId,
+        first: Nanos,
+        fx: &mut Effects,
+    ) -> bool {
         let (now, rules) = (self.now, self.cfg.rules);
         let silent = self.probe(view, first, fx);
         // If other members are unresponsive too, the leader itself may be partitioned, or this may be the last good
         // replica.
-        if silent == [cs] && now.since(first) >= PROBE && view.members.len() > 1 && rules.accused_are_probed {
+        if silent == [cs] && now.since(first) >= PROBE_TIMEOUT && view.members.len() > 1 && rules.suspects_are_probed {
             mark!("views.probe-failed");
             return true;
         }
-        let budget = BUDGET.max(self.state.copies_on(cs) / 100);
+        let budget = DROP_BUDGET.max(self.state.replicas_on(cs) / 100);
         let Some(s) = self.servers.get_mut(&cs) else { return true };
-        let (slow, c) = (s.slow(now), &mut s.charges);
-        let (before, at) = std::mem::replace(&mut c.accuser, (by, now));
-        if before != by && before.is_some() && now.since(at) <= ACCUSATION_KEPT {
-            c.by_two = now + ACCUSATION_KEPT;
+        let (slow, c) = (s.is_slow(now), &mut s.suspicion);
+        let (before, at) = std::mem::replace(&mut c.last_complaint, (by, now));
+        if before != by && before.is_some() && now.since(at) <= COMPLAINT_TTL {
+            c.corroborated_until = now + COMPLAINT_TTL;
         }
-        if now.since(first) < ACCUSED {
+        if now.since(first) < COMPLAINT_DURATION {
             return false;
         }
-        if !slow && c.stalled_at.is_some_and(|at| at >= first) && rules.hiccups_are_waited_for {
+        if !slow && c.stalled_at.is_some_and(|at| at >= first) && rules.short_stalls_are_tolerated {
             mark!("views.disk-waited-for");
-            return c.stalled >= HICCUP || now.since(first) >= HICCUP;
+            return c.stalled >= DISK_STALL_TIMEOUT || now.since(first) >= DISK_STALL_TIMEOUT;
         }
-        if slow || now < c.by_two || !rules.drops_have_a_budget {
+        if slow || now < c.corroborated_until || !rules.drops_have_a_budget {
             return true;
         }
-        if now.since(c.spent.1) >= BUDGET_SPAN {
+        if now.since(c.spent.1) >= DROP_BUDGET_WINDOW {
             c.spent = (0, now);
         }
         if c.spent.0 >= budget {
@@ -68,10 +77,10 @@ impl MetaServer {
     fn probe(&mut self, view: &View, since: Nanos, fx: &mut Effects) -> Vec<CsId> {
         let mut silent = vec![];
         for m in &view.members {
-            let Some(s) = self.servers.get_mut(&m.cs).filter(|s| s.heard <= since) else { continue };
+            let Some(s) = self.servers.get_mut(&m.cs).filter(|s| s.last_seen <= since) else { continue };
             silent.push(m.cs);
-            if self.now.since(s.charges.probed).0 >= PROBE.0 / 4 {
-                s.charges.probed = self.now;
+            if self.now.since(s.suspicion.probed).0 >= PROBE_TIMEOUT.0 / 4 {
+                s.suspicion.probed = self.now;
                 fx.send.push((NodeId::Cs(m.cs), Msg::MdsToCs(MdsToCs::Probe)));
             }
         }

@@ -11,11 +11,11 @@ use wire::events::{self, Kind};
 use wire::health::{Failing, HealthMsg, Task};
 use wire::names::{MetaOp, NewInode};
 use wire::server::Space;
-use wire::{CopyReport, CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
+use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport, ToMds};
 
 const CLIENT: Incarnation = Incarnation(101);
 const SPACE: Space =
-    Space { capacity: 1 << 40, allocated: 0, overhead: 0, copies: 0, unclean: 0, fetched: 0, trash: 0 };
+    Space { capacity: 1 << 40, allocated: 0, overhead: 0, replicas: 0, unclean: 0, fetched: 0, trash: 0 };
 
 /// A leader with scripted chunk servers, which never finish copying a replica.
 struct Cluster {
@@ -41,12 +41,12 @@ impl Cluster {
         let layout = Layout { norm: 3, min: 2, ..Layout::default() };
         let found = Some(Command::Init { cluster, name: "t".into(), layout, mds: vec![], time: 1 });
         let peers = vec![(me, "mds".into())];
-        let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 9, rules: Rules::ALL, found };
+        let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 9, rules: Rules::ALL, init: found };
         let now = Nanos::from_secs(1);
         let leader = MetaServer::new(cfg, log, State::new(), now);
         let (servers, failing, session) = (vec![], vec![], SessionId::NONE);
         let mut c = Cluster { disk, leader, now, servers, session, seq: 0, merges_fail: false, failing };
-        c.pass(5);
+        c.advance(5);
         c.client_sends(Msg::ToMds(ToMds::Attach {
             incarnation: CLIENT,
             session,
@@ -54,7 +54,7 @@ impl Cluster {
             ends: vec![],
             may_cache: false,
             sharing: wire::share::Sharing::No,
-            about: String::new(),
+            description: String::new(),
             stamp: 0,
         }));
         c.add_server();
@@ -78,9 +78,9 @@ impl Cluster {
             host: format!("host{cs}"),
             site: Default::default(),
             space: SPACE,
-            steward: (Incarnation::NONE, String::new()),
+            proxy: (Incarnation::NONE, String::new()),
         };
-        let inventory = CsToMds::Inventory { cs, incarnation, part: 0, last: true, copies: vec![], doubtful: vec![] };
+        let inventory = CsToMds::Inventory { cs, incarnation, part: 0, last: true, replicas: vec![], unusable: vec![] };
         for m in [register, inventory] {
             self.deliver(Input::Message(NodeId::Cs(cs), Msg::CsToMds(m)));
         }
@@ -117,13 +117,14 @@ impl Cluster {
             (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceSession { session, epoch, .. })) => {
                 return Some(CsToMds::SessionFenced { cs, session, epoch, reports: vec![] });
             }
-            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceChunk { chunk, epoch, copy, .. })) => {
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceChunk { chunk, epoch, replica: copy, .. })) => {
                 let last = Seq(if self.merges_fail { cs.0.into() } else { 0 });
-                let report = CopyReport { unclean: false, absent: false, last, ..replica::member::lost(chunk, copy) };
+                let report =
+                    ReplicaReport { unclean: false, absent: false, last, ..replica::member::lost_report(chunk, copy) };
                 return Some(CsToMds::Fenced { cs, incarnation: Incarnation(cs.0.into()), epoch, report });
             }
-            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Converge { chunk, epoch, copy, .. })) => {
-                return Some(CsToMds::Converged { cs, chunk, copy, epoch, ok: !self.merges_fail });
+            (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::Converge { chunk, epoch, replica: copy, .. })) => {
+                return Some(CsToMds::Converged { cs, chunk, replica: copy, epoch, ok: !self.merges_fail });
             }
             _ => {}
         }
@@ -131,7 +132,7 @@ impl Cluster {
     }
 
     /// Advances time and returns the tasks that are failing afterwards.
-    fn pass(&mut self, seconds: u32) -> Vec<Task> {
+    fn advance(&mut self, seconds: u32) -> Vec<Task> {
         for _ in 0..seconds * 20 {
             self.now = self.now + Nanos::from_millis(50);
             for cs in self.servers.clone() {
@@ -140,14 +141,14 @@ impl Cluster {
                     incarnation: Incarnation(cs.0.into()),
                     space: SPACE,
                     load: Default::default(),
-                    trouble: String::new(),
+                    last_error: String::new(),
                     tails: vec![],
-                    filling: vec![],
+                    resyncing: vec![],
                     stalled: Nanos::ZERO,
                 };
                 self.deliver(Input::Message(NodeId::Cs(cs), Msg::CsToMds(heartbeat)));
             }
-            self.leader.tell_people(self.now);
+            self.leader.report_events(self.now);
             self.deliver(Input::Time);
         }
         self.client_sends(Msg::Health(HealthMsg::Query));
@@ -157,7 +158,7 @@ impl Cluster {
     /// Returns the subjects of the events of this kind.
     fn events(&self, kind: Kind) -> Vec<String> {
         let all = self.leader.state().events(usize::MAX);
-        all.iter().map(|e| events::read(&e.text)).filter(|e| e.kind == kind).map(|e| e.about.into()).collect()
+        all.iter().map(|e| events::parse_line(&e.text)).filter(|e| e.kind == kind).map(|e| e.subject.into()).collect()
     }
 }
 
@@ -167,12 +168,12 @@ fn a_takeover_that_keeps_failing_is_reported_once_until_it_succeeds() {
     c.merges_fail = true;
     // Repair begins with a takeover.
     c.add_server();
-    assert_eq!(c.pass(5), [], "a few retries are routine");
-    assert_eq!(c.pass(30), [Task::Takeover]);
+    assert_eq!(c.advance(5), [], "a few retries are routine");
+    assert_eq!(c.advance(30), [Task::Takeover]);
     assert!(c.failing[0].detail.contains("1025") && c.failing[0].detail.contains("has failed"), "{:?}", c.failing);
     assert_eq!(c.events(Kind::TaskFailing), ["takeover"]);
     c.merges_fail = false;
-    assert_eq!(c.pass(10), []);
+    assert_eq!(c.advance(10), []);
     assert_eq!(c.events(Kind::TaskRecovered), ["takeover"]);
 }
 
@@ -180,7 +181,7 @@ fn a_takeover_that_keeps_failing_is_reported_once_until_it_succeeds() {
 fn a_repair_that_keeps_failing_is_reported() {
     let mut c = Cluster::new();
     c.add_server();
-    assert_eq!(c.pass(30), []);
-    assert_eq!(c.pass(200), [Task::Job(wire::jobs::Job::Replicate)]);
+    assert_eq!(c.advance(30), []);
+    assert_eq!(c.advance(200), [Task::Job(wire::jobs::Job::Replicate)]);
     assert_eq!(c.events(Kind::TaskFailing), ["replicate"]);
 }

@@ -5,20 +5,20 @@ use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
 use meta::{MetaConfig, MetaServer};
 use meta_state::{Command, ROOT, State};
-use replica::member::lost;
+use replica::member::lost_report;
 use replica::rules::Rules;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Nanos, NodeId,
+    BootVerifier, ChunkId, ClusterId, CsId, Incarnation, InodeId, Layout, LeaseEpoch, MdsId, Nanos, NodeId, ReplicaId,
     SessionId,
 };
 use wire::events::{self, Kind};
 use wire::load::Load;
-use wire::meta::{DropReason, FileEnd, HeldLease, ViewWish};
+use wire::meta::{DropReason, FileEnd, HeldLease, ViewRequest};
 use wire::names::{Attr, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 use wire::server::Space;
 use wire::share::Sharing;
-use wire::{CopyReport, CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ToMds};
+use wire::{CsToMds, FromMds, LeaseKind, MdsToCs, Msg, ReplicaReport, ToMds};
 
 const CLUSTER: ClusterId = ClusterId(5);
 
@@ -41,12 +41,12 @@ struct Group {
     server: MetaServer,
     now: Nanos,
     /// Messages sent to each client, oldest first.
-    told: BTreeMap<Incarnation, Vec<FromMds>>,
+    received: BTreeMap<Incarnation, Vec<FromMds>>,
     sessions: BTreeMap<Incarnation, SessionId>,
     /// Session fences sent to chunk servers, oldest first.
     fences: Vec<(CsId, SessionId, LeaseEpoch)>,
     /// Chunks for which a fence was sent.
-    asked: BTreeSet<ChunkId>,
+    fenced_chunks: BTreeSet<ChunkId>,
     seq: u32,
 }
 
@@ -66,9 +66,18 @@ impl Group {
         let now = Nanos::from_secs(1);
         let server = open(&mut disk, 9, Some(found), now);
         let (told, sessions) = (BTreeMap::new(), BTreeMap::new());
-        let mut g = Group { disk, server, now, told, sessions, fences: vec![], asked: BTreeSet::new(), seq: 0 };
+        let mut g = Group {
+            disk,
+            server,
+            now,
+            received: told,
+            sessions,
+            fences: vec![],
+            fenced_chunks: BTreeSet::new(),
+            seq: 0,
+        };
         g.advance(100);
-        assert!(g.server.leads() && g.server.state().cluster().is_some());
+        assert!(g.server.is_leader() && g.server.state().cluster().is_some());
         for c in [A, B, C] {
             g.attach(c, SessionId::NONE);
         }
@@ -76,23 +85,23 @@ impl Group {
     }
     /// Restarts the server. It becomes a new leader that knows only the committed state.
     fn restart(&mut self) {
-        self.succeed();
+        self.restart_until_leader();
         self.advance(100);
     }
     /// Like `restart`, but returns as soon as the server is the leader.
-    fn succeed(&mut self) {
+    fn restart_until_leader(&mut self) {
         self.server = open(&mut self.disk, 10, None, self.now);
-        self.told.clear();
+        self.received.clear();
         self.fences.clear();
         let mut turns = 0;
-        while !self.server.leads() {
+        while !self.server.is_leader() {
             self.advance(1);
             turns += 1;
             assert!(turns < 100, "the server did not become leader");
         }
     }
     fn attach(&mut self, c: Incarnation, session: SessionId) {
-        self.say(
+        self.send(
             c,
             ToMds::Attach {
                 incarnation: c,
@@ -101,20 +110,20 @@ impl Group {
                 ends: vec![],
                 may_cache: false,
                 sharing: Sharing::No,
-                about: String::new(),
+                description: String::new(),
                 stamp: 0,
             },
         );
         self.turn();
-        let heard = self.told.get_mut(&c).map(std::mem::take).unwrap_or_default();
+        let heard = self.received.get_mut(&c).map(std::mem::take).unwrap_or_default();
         let [FromMds::AttachOk { session, .. }] = heard[..] else { panic!("{heard:?}") };
         self.sessions.insert(c, session);
     }
     fn register(&mut self, n: u64, allocated: u64) {
         let space = Space { capacity: 100_000, allocated, ..Space::default() };
-        self.register_life(n, Incarnation(70 + n), false, space);
+        self.register_incarnation(n, Incarnation(70 + n), false, space);
     }
-    fn register_life(&mut self, n: u64, incarnation: Incarnation, lost_memory: bool, space: Space) {
+    fn register_incarnation(&mut self, n: u64, incarnation: Incarnation, lost_memory: bool, space: Space) {
         let cs = CsId(1025 + n as u32);
         let register = CsToMds::Register {
             site: Default::default(),
@@ -125,15 +134,15 @@ impl Group {
             addr: format!("cs{n}"),
             host: format!("host{n}"),
             space,
-            steward: (Incarnation::NONE, String::new()),
+            proxy: (Incarnation::NONE, String::new()),
         };
         self.message(NodeId::Cs(cs), Msg::CsToMds(register));
         self.turn();
     }
-    fn beat(&mut self, n: u64) {
-        self.beat_with(n, Load::default());
+    fn heartbeat(&mut self, n: u64) {
+        self.heartbeat_with(n, Load::default());
     }
-    fn beat_with(&mut self, n: u64, load: Load) {
+    fn heartbeat_with(&mut self, n: u64, load: Load) {
         let (cs, incarnation) = (CsId(1025 + n as u32), Incarnation(70 + n));
         let space = Space { capacity: 100_000, ..Space::default() };
         let m = CsToMds::Heartbeat {
@@ -141,40 +150,40 @@ impl Group {
             incarnation,
             space,
             load,
-            trouble: String::new(),
+            last_error: String::new(),
             tails: vec![],
-            filling: vec![],
+            resyncing: vec![],
             stalled: Nanos::ZERO,
         };
         self.message(NodeId::Cs(cs), Msg::CsToMds(m));
     }
     /// Advances time while the listed chunk servers send heartbeats. Returns all events since the cluster was
     /// initialized.
-    fn watched(&mut self, seconds: u32, answer: &[u64]) -> Vec<(Kind, String)> {
+    fn run_monitor(&mut self, seconds: u32, answer: &[u64]) -> Vec<(Kind, String)> {
         for _ in 0..seconds {
-            answer.iter().for_each(|n| self.beat(*n));
+            answer.iter().for_each(|n| self.heartbeat(*n));
             self.advance(20);
-            self.server.tell_people(self.now);
+            self.server.report_events(self.now);
             self.turn();
         }
         let all = self.server.state().events(100);
-        all.iter().map(|e| events::read(&e.text)).map(|e| (e.kind, e.about.to_string())).collect()
+        all.iter().map(|e| events::parse_line(&e.text)).map(|e| (e.kind, e.subject.to_string())).collect()
     }
     /// Sends an empty inventory from server `n`.
     fn inventory(&mut self, n: u64) {
         let (cs, incarnation) = (CsId(1025 + n as u32), Incarnation(70 + n));
-        let m = CsToMds::Inventory { cs, incarnation, part: 0, last: true, copies: vec![], doubtful: vec![] };
+        let m = CsToMds::Inventory { cs, incarnation, part: 0, last: true, replicas: vec![], unusable: vec![] };
         self.message(NodeId::Cs(cs), Msg::CsToMds(m));
         self.turn();
     }
-    fn keep(&mut self, to: NodeId, m: Msg) {
+    fn capture(&mut self, to: NodeId, m: Msg) {
         match (to, m) {
-            (NodeId::Client(c), Msg::FromMds(m)) => self.told.entry(c).or_default().push(m),
+            (NodeId::Client(c), Msg::FromMds(m)) => self.received.entry(c).or_default().push(m),
             (NodeId::Cs(cs), Msg::MdsToCs(MdsToCs::FenceSession { session, epoch, .. })) => {
                 self.fences.push((cs, session, epoch));
             }
             (NodeId::Cs(_), Msg::MdsToCs(MdsToCs::FenceChunk { chunk, .. })) => {
-                self.asked.insert(chunk);
+                self.fenced_chunks.insert(chunk);
             }
             _ => {}
         }
@@ -186,7 +195,7 @@ impl Group {
             self.server.settle(self.now, &mut fx);
             assert_eq!(fx.fatal, None);
             for (to, m) in fx.send.drain(..) {
-                self.keep(to, m);
+                self.capture(to, m);
             }
             if fx.disk.is_empty() {
                 return;
@@ -205,17 +214,17 @@ impl Group {
             self.now = self.now + Nanos::from_millis(50);
             let mut fx = Effects::default();
             self.server.input(self.now, Input::Time, &mut fx);
-            fx.send.drain(..).for_each(|(to, m)| self.keep(to, m));
+            fx.send.drain(..).for_each(|(to, m)| self.capture(to, m));
             self.turn();
         }
     }
     fn message(&mut self, from: NodeId, m: Msg) {
         let mut fx = Effects::default();
         self.server.input(self.now, Input::Message(from, m), &mut fx);
-        fx.send.drain(..).for_each(|(to, m)| self.keep(to, m));
+        fx.send.drain(..).for_each(|(to, m)| self.capture(to, m));
         assert!(fx.disk.is_empty());
     }
-    fn say(&mut self, c: Incarnation, m: ToMds) {
+    fn send(&mut self, c: Incarnation, m: ToMds) {
         self.message(NodeId::Client(c), Msg::ToMds(m));
     }
     /// Sends a request without waiting for the reply, and returns its sequence number.
@@ -226,7 +235,7 @@ impl Group {
     }
     fn repeat(&mut self, c: Incarnation, seq: u32, op: MetaOp, want: LeaseKind) {
         let session = self.sessions[&c];
-        self.say(c, ToMds::Meta { session, incarnation: c, slot: (seq % 64) as u16, seq, op, want });
+        self.send(c, ToMds::Meta { session, incarnation: c, slot: (seq % 64) as u16, seq, op, want });
     }
     /// Returns the latest reply to a request, and the epoch of the lease granted with it.
     fn answer(&mut self, c: Incarnation, seq: u32) -> (Answer, LeaseEpoch) {
@@ -234,7 +243,7 @@ impl Group {
         self.answered(c, seq).expect("the request got no reply")
     }
     fn answered(&self, c: Incarnation, seq: u32) -> Option<(Answer, LeaseEpoch)> {
-        let mut mine = self.told.get(&c).into_iter().flatten().rev();
+        let mut mine = self.received.get(&c).into_iter().flatten().rev();
         mine.find_map(|m| match m {
             FromMds::MetaOk { seq: s, outcome, grant, .. } if *s == seq => {
                 Some((outcome.clone(), grant.as_ref().map_or(LeaseEpoch::NONE, |g| g.epoch)))
@@ -242,14 +251,14 @@ impl Group {
             _ => None,
         })
     }
-    fn ask(&mut self, c: Incarnation, op: MetaOp) -> Answer {
+    fn call(&mut self, c: Incarnation, op: MetaOp) -> Answer {
         let seq = self.begin(c, op, LeaseKind::None);
         self.answer(c, seq).0
     }
     /// Registers three chunk servers.
     fn servers(&mut self) {
         for n in 0..3 {
-            assert!(matches!(self.ask(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
+            assert!(matches!(self.call(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
             self.register(n, 0);
         }
     }
@@ -258,7 +267,7 @@ impl Group {
         self.create_as(c, name, Some(vec![]), want)
     }
     /// Creates a file with a chunk and requests a write lease on it.
-    fn stored(&mut self, c: Incarnation) -> (InodeId, LeaseEpoch) {
+    fn create_with_chunk(&mut self, c: Incarnation) -> (InodeId, LeaseEpoch) {
         self.create_as(c, "f", None, LeaseKind::Write)
     }
     fn create_as(
@@ -275,9 +284,9 @@ impl Group {
         (attr(outcome).ino, epoch)
     }
     /// Drains the client's messages and returns the inodes of its orphan notifications.
-    fn nameless(&mut self, c: Incarnation) -> Vec<InodeId> {
-        let heard = self.told.get_mut(&c).map(std::mem::take).unwrap_or_default();
-        heard.into_iter().filter_map(|m| if let FromMds::Nameless { ino } = m { Some(ino) } else { None }).collect()
+    fn take_orphans(&mut self, c: Incarnation) -> Vec<InodeId> {
+        let heard = self.received.get_mut(&c).map(std::mem::take).unwrap_or_default();
+        heard.into_iter().filter_map(|m| if let FromMds::Orphaned { ino } = m { Some(ino) } else { None }).collect()
     }
 }
 
@@ -285,7 +294,7 @@ fn open(disk: &mut MemoryDisk, nonce: u64, found: Option<Command>, now: Nanos) -
     let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed: 1, ..consensus::OpenOptions::default() };
     let (log, _) = consensus::open(disk, &options).unwrap();
     let (peers, rules) = (vec![(ME, "mds".into())], Rules::ALL);
-    MetaServer::new(MetaConfig { id: ME, peers, wall_base: 0, nonce, rules, found }, log, State::new(), now)
+    MetaServer::new(MetaConfig { id: ME, peers, wall_base: 0, nonce, rules, init: found }, log, State::new(), now)
 }
 
 fn new() -> NewInode {
@@ -314,12 +323,12 @@ fn only_the_lease_holder_changes_the_size() {
     let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
     assert!(epoch.is_some());
     let cut = |size, epoch| MetaOp::Truncate { ino, size, epoch, end: 0, zeroed: false };
-    assert_eq!(g.ask(B, cut(5, epoch)), Err(MetaError::NotHeld));
-    assert_eq!(g.ask(A, cut(5, LeaseEpoch(epoch.0 + 1))), Err(MetaError::NotHeld));
+    assert_eq!(g.call(B, cut(5, epoch)), Err(MetaError::NotHeld));
+    assert_eq!(g.call(A, cut(5, LeaseEpoch(epoch.0 + 1))), Err(MetaError::NotHeld));
     let body = MetaOp::SetBody { ino, body: b"hello".to_vec(), mtime: None, epoch };
-    assert_eq!(g.ask(B, body.clone()), Err(MetaError::NotHeld));
-    assert_eq!(g.ask(B, MetaOp::Unbody { ino, epoch }), Err(MetaError::NotHeld));
-    assert_eq!(attr(g.ask(A, body)).size, 5);
+    assert_eq!(g.call(B, body.clone()), Err(MetaError::NotHeld));
+    assert_eq!(g.call(B, MetaOp::Unbody { ino, epoch }), Err(MetaError::NotHeld));
+    assert_eq!(attr(g.call(A, body)).size, 5);
     let op = cut(3, epoch);
     let seq = g.begin(A, op.clone(), LeaseKind::None);
     let (first, _) = g.answer(A, seq);
@@ -327,12 +336,12 @@ fn only_the_lease_holder_changes_the_size() {
     // A size report from before the truncation arrives late.
     let end = Some(FileEnd { ino, epoch, size: 5, mtime: 0, truncate_gen: 0, zeroed: false });
     let (session, keep, lasts) = (g.sessions[&A], LeaseKind::None, vec![]);
-    g.say(A, ToMds::Return { session, incarnation: A, ino, epoch, keep, end, lasts });
+    g.send(A, ToMds::Return { session, incarnation: A, ino, epoch, keep, end, lasts });
     g.turn();
     g.repeat(A, seq, op, LeaseKind::None);
     assert_eq!(g.answer(A, seq).0, first, "a retry gets the cached reply even after the lease was returned");
-    assert_eq!(g.ask(A, cut(1, epoch)), Err(MetaError::NotHeld));
-    let now = attr(g.ask(B, MetaOp::Getattr { ino }));
+    assert_eq!(g.call(A, cut(1, epoch)), Err(MetaError::NotHeld));
+    let now = attr(g.call(B, MetaOp::Getattr { ino }));
     assert_eq!((now.size, now.truncate_gen), (3, 1));
 }
 
@@ -341,7 +350,7 @@ fn only_the_lease_holder_changes_the_size() {
 /// much sooner.
 #[test]
 fn next_writer_waits_for_an_unresponsive_holders_cached_pages() {
-    let granted = |g: &Group, c| g.told.get(&c).into_iter().flatten().any(|m| matches!(m, FromMds::Grant(_)));
+    let granted = |g: &Group, c| g.received.get(&c).into_iter().flatten().any(|m| matches!(m, FromMds::Grant(_)));
     let until_granted = |g: &mut Group, c| {
         (1..=200)
             .find(|_| {
@@ -355,7 +364,7 @@ fn next_writer_waits_for_an_unresponsive_holders_cached_pages() {
         let mut g = Group::new();
         let holder = Incarnation(104);
         let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
-        g.say(
+        g.send(
             holder,
             ToMds::Attach {
                 incarnation: holder,
@@ -364,18 +373,20 @@ fn next_writer_waits_for_an_unresponsive_holders_cached_pages() {
                 ends,
                 may_cache: caches,
                 sharing: Sharing::No,
-                about: String::new(),
+                description: String::new(),
                 stamp: 0,
             },
         );
         g.turn();
-        let Some(FromMds::AttachOk { session, .. }) = g.told[&holder].last().cloned() else { panic!("not attached") };
+        let Some(FromMds::AttachOk { session, .. }) = g.received[&holder].last().cloned() else {
+            panic!("not attached")
+        };
         g.sessions.insert(holder, session);
         let (ino, epoch) = g.create(holder, "f", LeaseKind::Write);
         assert!(epoch.is_some());
         // The holder stays in contact until the lease is recalled.
         g.advance(20);
-        g.say(holder, ToMds::Renew { session, incarnation: holder, ends: vec![], load: Load::default(), stamp: 1 });
+        g.send(holder, ToMds::Renew { session, incarnation: holder, ends: vec![], load: Load::default(), stamp: 1 });
         g.begin(B, MetaOp::Open { ino }, want);
         took.push(until_granted(&mut g, B).expect("the lease was never granted"));
     }
@@ -392,7 +403,7 @@ fn waiting_truncation_does_not_outlive_its_lease() {
     let mut g = Group::new();
     let cacher = Incarnation(104);
     let (session, held, ends) = (SessionId::NONE, vec![], vec![]);
-    g.say(
+    g.send(
         cacher,
         ToMds::Attach {
             incarnation: cacher,
@@ -401,18 +412,18 @@ fn waiting_truncation_does_not_outlive_its_lease() {
             ends,
             may_cache: true,
             sharing: Sharing::No,
-            about: String::new(),
+            description: String::new(),
             stamp: 0,
         },
     );
     g.turn();
     let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
     let body = MetaOp::SetBody { ino, body: b"hello".to_vec(), mtime: None, epoch };
-    assert_eq!(attr(g.ask(A, body)).size, 5);
+    assert_eq!(attr(g.call(A, body)).size, 5);
     // The next leader does not know what the caching client has cached, and that client never attaches.
-    g.succeed();
+    g.restart_until_leader();
     let (session, held) = (g.sessions[&A], vec![HeldLease { ino, kind: LeaseKind::Write, epoch }]);
-    g.say(
+    g.send(
         A,
         ToMds::Attach {
             incarnation: A,
@@ -421,7 +432,7 @@ fn waiting_truncation_does_not_outlive_its_lease() {
             ends: vec![],
             may_cache: false,
             sharing: Sharing::No,
-            about: String::new(),
+            description: String::new(),
             stamp: 1,
         },
     );
@@ -430,7 +441,7 @@ fn waiting_truncation_does_not_outlive_its_lease() {
     let seq = g.begin(A, cut.clone(), LeaseKind::None);
     g.turn();
     assert_eq!(g.answered(A, seq), None, "the truncation must wait");
-    g.say(A, ToMds::GoneOk { session, incarnation: A, ino, epoch, end: None });
+    g.send(A, ToMds::RevokeAck { session, incarnation: A, ino, epoch, end: None });
     g.advance(30);
     assert_eq!(g.answer(A, seq).0, Err(MetaError::NotHeld));
     let size = |g: &Group| match g.server.state().query(&MetaOp::Getattr { ino }) {
@@ -448,10 +459,10 @@ fn waiting_truncation_does_not_outlive_its_lease() {
 #[test]
 fn recall_waits_while_the_holder_makes_progress() {
     const SILENT: u64 = u64::MAX;
-    let taken = |g: &Group| g.told[&A].iter().any(|m| matches!(m, FromMds::Gone { .. }));
+    let taken = |g: &Group| g.received[&A].iter().any(|m| matches!(m, FromMds::Revoke { .. }));
     let leaving = |g: &mut Group, ino, epoch, left| {
         let (session, incarnation) = (g.sessions[&A], A);
-        g.say(A, ToMds::Leaving { session, incarnation, ino, epoch, left });
+        g.send(A, ToMds::RecallProgress { session, incarnation, ino, epoch, remaining: left });
     };
     // Each case lists the remaining work reported every 2.5 s, and the number of such intervals that the leader waits.
     let halting = [9, 8, 7, 7, 7, 7, 7, 7];
@@ -462,7 +473,7 @@ fn recall_waits_while_the_holder_makes_progress() {
         let (ino, epoch) = g.create(A, "f", LeaseKind::Write);
         g.begin(B, MetaOp::Getattr { ino }, LeaseKind::None);
         g.advance(2);
-        assert!(g.told[&A].iter().any(|m| matches!(m, FromMds::Recall { .. })));
+        assert!(g.received[&A].iter().any(|m| matches!(m, FromMds::Recall { .. })));
         leaving(&mut g, ino, epoch, 100);
         let kept = reports.iter().take_while(|left| {
             g.advance(50);
@@ -483,9 +494,9 @@ fn session_that_ends_during_its_request_gets_no_lease() {
     let (ino, _) = g.create(A, "f", LeaseKind::None);
     g.begin(B, MetaOp::Open { ino }, LeaseKind::Write);
     let (session, incarnation) = (g.sessions[&B], B);
-    g.say(B, ToMds::Detach { session, incarnation });
+    g.send(B, ToMds::Detach { session, incarnation });
     g.advance(2);
-    g.told.clear();
+    g.received.clear();
     let seq = g.begin(C, MetaOp::Open { ino }, LeaseKind::Write);
     g.advance(2);
     let (answer, epoch) = g.answer(C, seq);
@@ -504,31 +515,31 @@ fn disconnected_waiters_are_skipped() {
     let mut fx = Effects::default();
     g.server.input(g.now, Input::Reset(NodeId::Client(B)), &mut fx);
     let (session, keep, lasts) = (g.sessions[&A], LeaseKind::None, vec![]);
-    g.say(A, ToMds::Return { session, incarnation: A, ino, epoch, keep, end: None, lasts });
+    g.send(A, ToMds::Return { session, incarnation: A, ino, epoch, keep, end: None, lasts });
     g.turn();
-    let granted = |g: &Group, c| g.told[&c].iter().any(|m| matches!(m, FromMds::Grant(_)));
-    assert!(granted(&g, C) && !granted(&g, B), "{:?} {:?}", g.told[&B], g.told[&C]);
+    let granted = |g: &Group, c| g.received[&c].iter().any(|m| matches!(m, FromMds::Grant(_)));
+    assert!(granted(&g, C) && !granted(&g, B), "{:?} {:?}", g.received[&B], g.received[&C]);
 }
 
 #[test]
 fn file_open_in_another_session_becomes_its_orphan() {
     let mut g = Group::new();
     let (ino, _) = g.create(A, "f", LeaseKind::Read);
-    assert_eq!(attr(g.ask(B, unlink("f"))).nlink, 0);
-    assert_eq!(g.nameless(A), [ino]);
-    assert_eq!(g.nameless(B), []);
-    assert_eq!(attr(g.ask(A, MetaOp::Getattr { ino })).nlink, 0);
-    g.say(A, ToMds::Renew { session: g.sessions[&A], incarnation: A, ends: vec![], load: Load::default(), stamp: 0 });
+    assert_eq!(attr(g.call(B, unlink("f"))).nlink, 0);
+    assert_eq!(g.take_orphans(A), [ino]);
+    assert_eq!(g.take_orphans(B), []);
+    assert_eq!(attr(g.call(A, MetaOp::Getattr { ino })).nlink, 0);
+    g.send(A, ToMds::Renew { session: g.sessions[&A], incarnation: A, ends: vec![], load: Load::default(), stamp: 0 });
     g.turn();
-    assert_eq!(g.nameless(A), [ino], "a renewal repeats the notification");
-    assert_eq!(g.ask(B, MetaOp::Forget { ino }), Ok(MetaOutcome::Done));
-    assert!(g.ask(B, MetaOp::Getattr { ino }).is_ok(), "another session's Forget has no effect");
-    assert_eq!(g.ask(A, MetaOp::Forget { ino }), Ok(MetaOutcome::Done));
-    assert_eq!(g.ask(A, MetaOp::Getattr { ino }), Err(MetaError::NotFound));
+    assert_eq!(g.take_orphans(A), [ino], "a renewal repeats the notification");
+    assert_eq!(g.call(B, MetaOp::Forget { ino }), Ok(MetaOutcome::Done));
+    assert!(g.call(B, MetaOp::Getattr { ino }).is_ok(), "another session's Forget has no effect");
+    assert_eq!(g.call(A, MetaOp::Forget { ino }), Ok(MetaOutcome::Done));
+    assert_eq!(g.call(A, MetaOp::Getattr { ino }), Err(MetaError::NotFound));
     let (ino, _) = g.create(A, "g", LeaseKind::Read);
-    assert_eq!(attr(g.ask(A, unlink("g"))).nlink, 0);
+    assert_eq!(attr(g.call(A, unlink("g"))).nlink, 0);
     assert_eq!(
-        g.ask(A, MetaOp::Getattr { ino }),
+        g.call(A, MetaOp::Getattr { ino }),
         Err(MetaError::NotFound),
         "the unlinking session declared that the file is not open"
     );
@@ -551,11 +562,11 @@ fn operations_wait_for_pending_changes_to_their_entries() {
     let mut gone: Vec<InodeId> = [removed, last].into_iter().map(|a| attr(a).ino).collect();
     gone.sort();
     assert_eq!(gone, [x, z]);
-    let mut kept = g.nameless(C);
+    let mut kept = g.take_orphans(C);
     kept.sort();
     assert_eq!(kept, [x, z]);
     for ino in [x, z] {
-        assert_eq!(attr(g.ask(C, MetaOp::Getattr { ino })).nlink, 0);
+        assert_eq!(attr(g.call(C, MetaOp::Getattr { ino })).nlink, 0);
     }
 }
 
@@ -563,11 +574,11 @@ fn operations_wait_for_pending_changes_to_their_entries() {
 fn orphans_of_an_ended_session_are_removed() {
     let mut g = Group::new();
     for _ in 0..600 {
-        let made = g.ask(A, MetaOp::Tmpfile { parent: ROOT, new: new(), layout: None });
+        let made = g.call(A, MetaOp::Tmpfile { parent: ROOT, new: new(), layout: None });
         assert_eq!(attr(made).nlink, 0);
     }
     assert_eq!(g.server.state().counts().files, 600);
-    g.say(A, ToMds::Detach { session: g.sessions[&A], incarnation: A });
+    g.send(A, ToMds::Detach { session: g.sessions[&A], incarnation: A });
     g.advance(3);
     assert_eq!(g.server.state().counts().files, 0);
     g.server.state().check().unwrap();
@@ -576,13 +587,13 @@ fn orphans_of_an_ended_session_are_removed() {
 #[test]
 fn statfs_divides_reported_space_by_the_replica_count() {
     let mut g = Group::new();
-    let ask = |g: &mut Group| match g.ask(A, MetaOp::Statfs) {
+    let ask = |g: &mut Group| match g.call(A, MetaOp::Statfs) {
         Ok(MetaOutcome::Statfs { total, free, files }) => (total, free, files),
         other => panic!("{other:?}"),
     };
     assert_eq!(ask(&mut g), (0, 0, 1));
     for n in 0..4u64 {
-        assert!(matches!(g.ask(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
+        assert!(matches!(g.call(A, MetaOp::NewCs { nonce: 50 + n }), Ok(MetaOutcome::Cs(..))));
         g.register(n, 15_000 * n);
     }
     let copies = u64::from(LAYOUT.norm);
@@ -600,16 +611,16 @@ fn every_memory_loss_triggers_a_check() {
     let mut g = Group::new();
     let space = Space { capacity: 100_000, ..Space::default() };
     g.servers();
-    g.register_life(0, Incarnation(80), true, space);
-    let (ino, epoch) = g.stored(A);
+    g.register_incarnation(0, Incarnation(80), true, space);
+    let (ino, epoch) = g.create_with_chunk(A);
     let (_, chunk, _) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let (session, incarnation) = (g.sessions[&A], A);
-    g.say(A, ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] });
+    g.send(A, ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] });
     g.advance(4);
-    assert!(g.asked.is_empty(), "a returned empty chunk needs no takeover");
-    g.register_life(0, Incarnation(81), true, space);
+    assert!(g.fenced_chunks.is_empty(), "a returned empty chunk needs no takeover");
+    g.register_incarnation(0, Incarnation(81), true, space);
     g.advance(4);
-    assert!(g.asked.contains(&chunk), "the chunk may have had writes that were lost");
+    assert!(g.fenced_chunks.contains(&chunk), "the chunk may have had writes that were lost");
 }
 
 /// A member may report a lost replica after a takeover has finished without it. Nothing else would detect that loss.
@@ -618,25 +629,28 @@ fn loss_reported_after_the_takeover_triggers_another() {
     let mut g = Group::new();
     g.servers();
     (0..3).for_each(|n| g.inventory(n));
-    let (ino, epoch) = g.stored(A);
+    let (ino, epoch) = g.create_with_chunk(A);
     let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let member = record.view.members[0];
     let (session, incarnation) = (g.sessions[&A], A);
-    g.say(A, ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] });
+    g.send(A, ToMds::Return { session, incarnation, ino, epoch, keep: LeaseKind::None, end: None, lasts: vec![] });
     g.advance(4);
-    let late = |g: &mut Group, report: CopyReport| {
+    let late = |g: &mut Group, report: ReplicaReport| {
         let incarnation = Incarnation(70 + u64::from(member.cs.0) - 1025);
         let m = CsToMds::Fenced { cs: member.cs, incarnation, epoch, report };
         g.message(NodeId::Cs(member.cs), Msg::CsToMds(m));
         g.advance(4);
-        g.asked.contains(&chunk)
+        g.fenced_chunks.contains(&chunk)
     };
     assert!(
-        !late(&mut g, CopyReport { unclean: false, absent: false, ..lost(chunk, member.copy) }),
+        !late(&mut g, ReplicaReport { unclean: false, absent: false, ..lost_report(chunk, member.copy) }),
         "a clean replica needs no takeover"
     );
-    assert!(!late(&mut g, lost(chunk, CopyId(member.copy.0 + 9))), "a replica outside the view needs no takeover");
-    assert!(late(&mut g, lost(chunk, member.copy)));
+    assert!(
+        !late(&mut g, lost_report(chunk, ReplicaId(member.copy.0 + 9))),
+        "a replica outside the view needs no takeover"
+    );
+    assert!(late(&mut g, lost_report(chunk, member.copy)));
 }
 
 /// A writer and the leader both die, so only the replicas know the file size. Queries must wait for the replicas
@@ -645,14 +659,14 @@ fn loss_reported_after_the_takeover_triggers_another() {
 fn query_waits_for_a_size_that_only_replicas_know() {
     let mut g = Group::new();
     g.servers();
-    let (ino, epoch) = g.stored(A);
+    let (ino, epoch) = g.create_with_chunk(A);
     let dead = g.sessions[&A];
     let others = [B, C].map(|c| (c, g.sessions[&c]));
     g.restart();
     (0..3).for_each(|n| g.register(n, 0));
     others.into_iter().for_each(|(c, session)| g.attach(c, session));
 
-    let listed = |g: &mut Group| match g.ask(C, MetaOp::Readdir { ino: ROOT, after: vec![], limit: 9 }) {
+    let listed = |g: &mut Group| match g.call(C, MetaOp::Readdir { ino: ROOT, after: vec![], limit: 9 }) {
         Ok(MetaOutcome::Names { entries, .. }) => entries.iter().all(|e| e.certain),
         other => panic!("{other:?}"),
     };
@@ -666,14 +680,14 @@ fn query_waits_for_a_size_that_only_replicas_know() {
     assert_eq!(g.answered(B, seq), None, "no replica has reported yet");
     let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let member = record.view.members[0];
-    let report = CopyReport {
+    let report = ReplicaReport {
         unclean: false,
         absent: false,
         written: epoch,
         session: dead,
         file: ino,
         file_end: 8192,
-        ..lost(chunk, member.copy)
+        ..lost_report(chunk, member.copy)
     };
     let m = CsToMds::SessionFenced { cs: member.cs, session: dead, epoch: fence, reports: vec![report] };
     g.message(NodeId::Cs(member.cs), Msg::CsToMds(m));
@@ -690,18 +704,18 @@ fn no_member_is_dropped_while_all_are_down() {
         let mut g = Group::new();
         g.servers();
         (0..3).for_each(|n| g.inventory(n));
-        let (ino, epoch) = g.stored(A);
+        let (ino, epoch) = g.create_with_chunk(A);
         let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
         let view = record.view;
         for m in view.members.iter().take(dead as usize) {
-            g.say(C, ToMds::Death { node: NodeId::Cs(m.cs), incarnation: Incarnation::NONE });
+            g.send(C, ToMds::Death { node: NodeId::Cs(m.cs), incarnation: Incarnation::NONE });
         }
-        let request = ViewWish::Drop(view.members[0], DropReason::Reset);
+        let request = ViewRequest::Drop(view.members[0], DropReason::Reset);
         let (session, incarnation, changes) = (g.sessions[&A], A, vec![(chunk, view.ver, request)]);
-        g.say(A, ToMds::ViewChange { session, incarnation, ino, epoch, changes });
+        g.send(A, ToMds::ViewChange { session, incarnation, ino, epoch, changes });
         g.advance(3);
-        let taken = |m: &FromMds| matches!(m, FromMds::Gone { .. } | FromMds::Recall { .. });
-        let lost = g.told.get(&A).is_some_and(|t| t.iter().any(taken));
+        let taken = |m: &FromMds| matches!(m, FromMds::Revoke { .. } | FromMds::Recall { .. });
+        let lost = g.received.get(&A).is_some_and(|t| t.iter().any(taken));
         let now = g.server.state().chunk(chunk).expect("the chunk exists").view.members.len();
         (now < view.members.len(), lost)
     };
@@ -716,14 +730,14 @@ fn slow_member_is_dropped_if_enough_remain() {
     let mut g = Group::new();
     g.servers();
     (0..3).for_each(|n| g.inventory(n));
-    let (ino, epoch) = g.stored(A);
+    let (ino, epoch) = g.create_with_chunk(A);
     let (_, chunk, record) = g.server.state().all_chunks(ino).next().expect("the file has a chunk");
     let (slow, before) = (record.view.members[0], record.view.members.len());
     let late = |g: &mut Group| {
         let view = g.server.state().chunk(chunk).expect("the chunk exists").view;
-        let requests = view.members.iter().map(|m| (chunk, view.ver, ViewWish::Drop(*m, DropReason::Late)));
+        let requests = view.members.iter().map(|m| (chunk, view.ver, ViewRequest::Drop(*m, DropReason::Late)));
         let (session, incarnation, changes) = (g.sessions[&A], A, requests.collect());
-        g.say(A, ToMds::ViewChange { session, incarnation, ino, epoch, changes });
+        g.send(A, ToMds::ViewChange { session, incarnation, ino, epoch, changes });
         g.turn();
         g.server.state().chunk(chunk).expect("the chunk exists").view.members
     };
@@ -731,7 +745,7 @@ fn slow_member_is_dropped_if_enough_remain() {
         for _ in 0..seconds {
             for n in 0..3 {
                 let recent = if CsId(1025 + n) == slow.cs { 200_000 } else { 1_000 };
-                g.beat_with(n.into(), Load { recent, ..Load::default() });
+                g.heartbeat_with(n.into(), Load { recent, ..Load::default() });
             }
             g.advance(20);
         }
@@ -748,18 +762,18 @@ fn slow_member_is_dropped_if_enough_remain() {
 /// cached pages have expired (C5).
 #[test]
 fn an_operator_ends_the_session_that_holds_a_lock() {
-    use wire::locks::{Family, Lock, LockKind, LockOwner};
+    use wire::locks::{Lock, LockFamily, LockKind, LockOwner};
     let mut g = Group::new();
     let (ino, _) = g.create(A, "f", LeaseKind::None);
     let (session, own) = (g.sessions[&A], g.sessions[&B]);
     let lock = Lock { owner: LockOwner { session, key: 1 }, kind: LockKind::Write, start: 0, end: 1, pid: 1 };
-    g.ask(A, MetaOp::Lock { ino, family: Family::Bytes, lock, wait: None }).unwrap();
-    let lockers = |g: &mut Group, ino| g.ask(B, MetaOp::Lockers { inos: vec![ino] }).unwrap();
+    g.call(A, MetaOp::Lock { ino, family: LockFamily::Bytes, lock, wait: None }).unwrap();
+    let lockers = |g: &mut Group, ino| g.call(B, MetaOp::Lockers { inos: vec![ino] }).unwrap();
     assert_eq!(lockers(&mut g, ino), MetaOutcome::Lockers(vec![(session, String::new(), ino)]));
     assert_eq!(lockers(&mut g, ROOT), MetaOutcome::Lockers(vec![]));
-    assert_eq!(g.ask(B, MetaOp::EndSession { session: own }), Err(MetaError::Invalid));
+    assert_eq!(g.call(B, MetaOp::EndSession { session: own }), Err(MetaError::Invalid));
 
-    g.succeed();
+    g.restart_until_leader();
     g.attach(B, own);
     let (end, begun) = (MetaOp::EndSession { session }, g.now);
     assert!(end.is_for_operators());
@@ -771,7 +785,7 @@ fn an_operator_ends_the_session_that_holds_a_lock() {
     assert!((2_800..3_500).contains(&g.now.since(begun).as_millis()), "{:?}", g.now.since(begun));
     assert_eq!(g.answer(B, seq).0, Ok(MetaOutcome::Done));
     assert_eq!(lockers(&mut g, ino), MetaOutcome::Lockers(vec![]));
-    assert_eq!(g.watched(0, &[]), [(Kind::Revoked, session.to_string())]);
+    assert_eq!(g.run_monitor(0, &[]), [(Kind::Revoked, session.to_string())]);
 }
 
 /// A server's outage and return are each reported once, even across leader changes, and only after a delay.
@@ -782,16 +796,16 @@ fn server_outage_is_reported_once() {
     let of = |n: u64| (1025 + n).to_string();
     let mut expected = vec![(Kind::Leader, String::new())];
     expected.extend((0..3).map(|n| (Kind::CsStarted, of(n))));
-    assert_eq!(g.watched(3, &[0, 1, 2]), expected);
-    assert_eq!(g.watched(5, &[0, 1]), expected, "a short outage may be a restart");
+    assert_eq!(g.run_monitor(3, &[0, 1, 2]), expected);
+    assert_eq!(g.run_monitor(5, &[0, 1]), expected, "a short outage may be a restart");
     expected.push((Kind::CsSilent, of(2)));
-    assert_eq!(g.watched(20, &[0, 1]), expected);
+    assert_eq!(g.run_monitor(20, &[0, 1]), expected);
     g.restart();
     (0..2).for_each(|n| g.register(n, 0));
     expected.push((Kind::Leader, String::new()));
-    assert_eq!(g.watched(20, &[0, 1]), expected, "the new leader must not repeat the event");
+    assert_eq!(g.run_monitor(20, &[0, 1]), expected, "the new leader must not repeat the event");
     g.register(2, 0);
     expected.push((Kind::CsBack, of(2)));
-    assert_eq!(g.watched(3, &[0, 1, 2]), expected);
-    assert_eq!(g.watched(400, &[0, 1])[expected.len() + 1..], [(Kind::CsOffline, of(2))]);
+    assert_eq!(g.run_monitor(3, &[0, 1, 2]), expected);
+    assert_eq!(g.run_monitor(400, &[0, 1])[expected.len() + 1..], [(Kind::CsOffline, of(2))]);
 }

@@ -20,13 +20,13 @@ struct Member {
     ops: VecDeque<(Tag, DiskOp)>,
     fatal: Option<String>,
     /// The peer addresses that the server has published.
-    told: BTreeMap<NodeId, String>,
+    addresses: BTreeMap<NodeId, String>,
 }
 struct Group {
     now: Nanos,
     members: BTreeMap<MdsId, Member>,
     net: VecDeque<(MdsId, NodeId, Msg)>,
-    heard: Vec<(Incarnation, FromMds)>,
+    replies: Vec<(Incarnation, FromMds)>,
     clients: u64,
     /// The longest period without a leader, in steps of 50 ms.
     gap: u32,
@@ -37,9 +37,9 @@ fn start(me: MdsId, disk: &mut MemoryDisk, found: Option<Command>, now: Nanos) -
     let options = consensus::OpenOptions { cluster: Some(CLUSTER), seed, ..consensus::OpenOptions::default() };
     let (log, recovered) = consensus::open(disk, &options).unwrap();
     let state = recovered.snapshot.map_or_else(State::new, |s| State::load(&s.data).unwrap());
-    let cfg = MetaConfig { id: me, peers: vec![], wall_base: 0, nonce: now.0 + seed, rules: Rules::ALL, found };
+    let cfg = MetaConfig { id: me, peers: vec![], wall_base: 0, nonce: now.0 + seed, rules: Rules::ALL, init: found };
     let server = MetaServer::new(cfg, log, state, now);
-    Member { disk: disk.clone(), server, ops: VecDeque::new(), fatal: None, told: BTreeMap::new() }
+    Member { disk: disk.clone(), server, ops: VecDeque::new(), fatal: None, addresses: BTreeMap::new() }
 }
 fn format(me: MdsId, born: &[MdsId]) -> MemoryDisk {
     let mut disk = MemoryDisk::new();
@@ -59,7 +59,7 @@ impl Group {
         let found = Command::Init { cluster: CLUSTER, name: "t".into(), layout: Layout::default(), mds, time: 1 };
         let first = start(me, &mut format(me, &[me]), Some(found), now);
         let (members, net, heard) = (BTreeMap::from([(me, first)]), VecDeque::new(), vec![]);
-        let mut g = Group { now, members, net, heard, clients: 100, gap: 0 };
+        let mut g = Group { now, members, net, replies: heard, clients: 100, gap: 0 };
         g.advance(60);
         assert_eq!(g.leader(), Some(me));
         g.gap = 0;
@@ -77,23 +77,23 @@ impl Group {
         g
     }
     fn leader(&self) -> Option<MdsId> {
-        self.members.iter().find(|(_, m)| m.fatal.is_none() && m.server.leads()).map(|(id, _)| *id)
+        self.members.iter().find(|(_, m)| m.fatal.is_none() && m.server.is_leader()).map(|(id, _)| *id)
     }
     fn deliver(&mut self, to: MdsId, input: Input) {
         let Some(m) = self.members.get_mut(&to).filter(|m| m.fatal.is_none()) else { return };
         let mut fx = Effects::default();
         m.server.input(self.now, input, &mut fx);
         m.server.settle(self.now, &mut fx);
-        self.carry_out(to, fx);
+        self.apply_effects(to, fx);
     }
-    fn carry_out(&mut self, who: MdsId, fx: Effects) {
+    fn apply_effects(&mut self, who: MdsId, fx: Effects) {
         let Some(m) = self.members.get_mut(&who) else { return };
         m.ops.extend(fx.disk);
         m.fatal = m.fatal.take().or(fx.fatal);
-        m.told.extend(fx.address);
+        m.addresses.extend(fx.address);
         for (node, msg) in fx.send {
             match (node, msg) {
-                (NodeId::Client(c), Msg::FromMds(m)) => self.heard.push((c, m)),
+                (NodeId::Client(c), Msg::FromMds(m)) => self.replies.push((c, m)),
                 (NodeId::Mds(other), msg) => {
                     let msg = Msg::decode_frame(&msg.encode()).unwrap();
                     self.net.push_back((other, NodeId::Mds(who), msg));
@@ -140,12 +140,12 @@ impl Group {
             ends,
             may_cache: false,
             sharing: Sharing::No,
-            about: String::new(),
+            description: String::new(),
             stamp: 0,
         };
         self.deliver(leader, Input::Message(NodeId::Client(c), Msg::ToMds(attach)));
         self.pump();
-        let session = self.heard.iter().find_map(|(to, m)| match m {
+        let session = self.replies.iter().find_map(|(to, m)| match m {
             FromMds::AttachOk { session, .. } if *to == c => Some(*session),
             _ => None,
         });
@@ -153,7 +153,7 @@ impl Group {
         let meta = ToMds::Meta { session, incarnation: c, slot: 1, seq: 1, op, want: LeaseKind::None };
         self.deliver(leader, Input::Message(NodeId::Client(c), Msg::ToMds(meta)));
         self.pump();
-        let answer = self.heard.iter().find_map(|(to, m)| match m {
+        let answer = self.replies.iter().find_map(|(to, m)| match m {
             FromMds::MetaOk { outcome, .. } if *to == c => Some(outcome.clone()),
             _ => None,
         });
@@ -192,7 +192,7 @@ impl Group {
         let leader = self.leader().expect("no leader");
         let c = Incarnation(99);
         self.deliver(leader, Input::Message(NodeId::Client(c), Msg::ToMds(ToMds::Status { id: 1 })));
-        let (_, m) = self.heard.pop().unwrap();
+        let (_, m) = self.replies.pop().unwrap();
         match m {
             FromMds::Status { report, .. } => report,
             other => panic!("{other:?}"),
@@ -202,7 +202,7 @@ impl Group {
         self.report().mds.iter().filter(|m| m.voter).map(|m| m.id.0).collect()
     }
     /// Asserts that all running servers have the same state.
-    fn agree(&mut self) {
+    fn assert_same_state(&mut self) {
         self.advance(40);
         let run: Vec<_> = self.members.values().filter(|m| m.fatal.is_none()).collect();
         let digests: Vec<u64> = run.iter().map(|m| m.server.state().digest()).collect();
@@ -225,7 +225,7 @@ fn one_three_five_and_back() {
     // Every server knows all peer addresses, regardless of when it was added.
     for m in [1, 2, 3] {
         let others: Vec<u32> = (1..=3).filter(|o| *o != m).collect();
-        let addresses = &g.members[&MdsId(m)].told;
+        let addresses = &g.members[&MdsId(m)].addresses;
         assert!(others.iter().all(|o| addresses[&NodeId::Mds(MdsId(*o))] == address(MdsId(*o))), "{m}: {addresses:?}");
     }
     for _ in 0..2 {
@@ -234,7 +234,7 @@ fn one_three_five_and_back() {
     }
     g.advance(60);
     assert_eq!(g.voters(), [1, 2, 3, 4, 5]);
-    g.agree();
+    g.assert_same_state();
     assert_eq!(g.gap, 0, "the cluster must always have had a leader");
     // Kill and replace two servers, including the leader.
     let leader = g.leader().unwrap();
@@ -265,7 +265,7 @@ fn one_three_five_and_back() {
     let message = |m: MdsId| g.members[&m].fatal.clone().unwrap_or_default();
     assert!(message(leader).contains("has left the group"), "{}", message(leader));
     assert!(message(MdsId(last)).contains("has left the group"), "{}", message(MdsId(last)));
-    g.agree();
+    g.assert_same_state();
     assert!(g.gap <= 30, "without a leader for {} ms", g.gap * 50);
 }
 
@@ -290,7 +290,7 @@ fn one_that_is_never_started_costs_no_quorum() {
     g.run(b);
     g.advance(60);
     assert_eq!(g.voters(), [1, 2, 3, 4, 5]);
-    g.agree();
+    g.assert_same_state();
 }
 
 #[test]
@@ -314,7 +314,7 @@ fn steps_that_lose_the_quorum_are_refused() {
     assert_eq!(g.voters().len(), 1);
     let last = g.voters()[0];
     assert_eq!(g.remove(last), Err(MetaError::Quorum));
-    g.agree();
+    g.assert_same_state();
 }
 
 #[test]
@@ -332,7 +332,7 @@ fn learner_replaces_a_voter_after_a_long_outage() {
     g.run(away);
     g.advance(60);
     assert_eq!(g.voters().len(), 3, "the returning server is now a learner");
-    g.agree();
+    g.assert_same_state();
 }
 
 #[test]
@@ -343,10 +343,10 @@ fn a_leader_hands_over_before_it_stops() {
     let mut fx = Effects::default();
     let now = g.now;
     g.members.get_mut(&leader).unwrap().server.stop(now, &mut fx);
-    g.carry_out(leader, fx);
+    g.apply_effects(leader, fx);
     g.pump();
     g.advance(3);
-    assert!(g.members[&leader].server.stopped());
+    assert!(g.members[&leader].server.is_stopped());
     assert!(g.leader().is_some_and(|l| l != leader));
     assert!(g.gap <= 2, "without a leader for {} ms", g.gap * 50);
 }

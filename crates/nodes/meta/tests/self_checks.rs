@@ -1,6 +1,6 @@
 //! Self-checks of a three-server metadata cluster: state digests are compared, and corrupt logs are repaired.
 
-use host::disk::{DiskOp, Folder, Tag};
+use host::disk::{Directory, DiskOp, Tag};
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
 use meta::{MetaConfig, MetaServer};
@@ -8,7 +8,7 @@ use meta_state::{Command, State};
 use replica::rules::Rules;
 use std::collections::{BTreeMap, VecDeque};
 use types::{ClusterId, Incarnation, Layout, MdsId, Nanos, NodeId};
-use wire::integrity::Care;
+use wire::integrity::IntegrityMsg;
 use wire::{FromMds, Msg, ToMds};
 
 const CLUSTER: ClusterId = ClusterId(5);
@@ -43,7 +43,7 @@ impl Group {
             let layout = Layout::default();
             let found = Some(Command::Init { cluster: CLUSTER, name: "t".into(), layout, mds: vec![], time: 1 });
             let peers = ids.iter().map(|m| (*m, format!("mds{m}"))).collect();
-            let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 70 + seed, rules: Rules::ALL, found };
+            let cfg = MetaConfig { id: me, peers, wall_base: 0, nonce: 70 + seed, rules: Rules::ALL, init: found };
             let server = MetaServer::new(cfg, log, State::new(), now);
             (me, Member { disk, server, ops: VecDeque::new(), fatal: None })
         };
@@ -54,7 +54,7 @@ impl Group {
         g
     }
     fn leader(&self) -> Option<MdsId> {
-        self.members.iter().find(|(_, m)| m.server.leads()).map(|(id, _)| *id)
+        self.members.iter().find(|(_, m)| m.server.is_leader()).map(|(id, _)| *id)
     }
     fn follower(&self) -> MdsId {
         let leader = self.leader();
@@ -71,7 +71,9 @@ impl Group {
             match (node, msg) {
                 (NodeId::Client(_), Msg::FromMds(m)) => self.replies.push(m),
                 (NodeId::Mds(other), mut msg) => {
-                    if let (Msg::Care(Care::State { digest, .. }), true) = (&mut msg, self.liar == Some(to)) {
+                    if let (Msg::Integrity(IntegrityMsg::StateDigest { digest, .. }), true) =
+                        (&mut msg, self.liar == Some(to))
+                    {
                         *digest ^= 1;
                     }
                     let msg = Msg::decode_frame(&msg.encode()).unwrap();
@@ -110,7 +112,7 @@ impl Group {
             .state()
             .events(100)
             .iter()
-            .map(|e| wire::events::read(&e.text).text.to_owned())
+            .map(|e| wire::events::parse_line(&e.text).text.to_owned())
             .collect()
     }
     /// Requests a manual scrub and returns its number.
@@ -120,7 +122,7 @@ impl Group {
         self.deliver(leader, Input::Message(NodeId::Client(CLIENT), Msg::ToMds(ToMds::Scrub { id: 9 })));
         self.pump();
         match self.replies[..] {
-            [FromMds::Scrubbing { id: 9, run }] => run,
+            [FromMds::ScrubStarted { id: 9, run }] => run,
             ref other => panic!("{other:?}"),
         }
     }
@@ -165,7 +167,7 @@ fn diverged_member_exits_with_instructions() {
     let newest = g.members[&odd].server.state().position().index;
     let right = g.members[&odd].server.state().digest();
     for index in newest.saturating_sub(20)..=newest {
-        let other = Msg::Care(Care::Differs { index, digest: right ^ 1 });
+        let other = Msg::Integrity(IntegrityMsg::StateDiverged { index, digest: right ^ 1 });
         // The claim is ignored unless it comes from the leader.
         let third = *g.members.keys().find(|m| **m != leader && **m != odd).unwrap();
         g.deliver(odd, Input::Message(NodeId::Mds(third), other.clone()));
@@ -186,7 +188,7 @@ fn corrupt_log_is_repaired_and_reopens() {
         let disk = &g.members[&id].disk;
         let names: Vec<String> = disk.clone().list().unwrap().into_iter().map(|f| f.0).collect();
         let segment = names.iter().find(|n| n.starts_with("log-")).unwrap();
-        disk.flip(segment, 4096 + 70, 2);
+        disk.flip_bits(segment, 4096 + 70, 2);
         g.scrub();
         g.advance(400);
         let whole = format!("metadata server {id}: log repaired");

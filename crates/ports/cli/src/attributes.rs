@@ -1,7 +1,7 @@
 //! `get-attr` and `set-attr`: show and change the layout of files, and the layout that new files in a directory
 //! inherit.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::fs;
 use crate::link::Link;
 use crate::{make, units};
@@ -19,8 +19,8 @@ use wire::status::CsReport;
 /// Failure domain names, indexed by the value stored in a layout.
 const DOMAINS: [&str; 5] = ["disk", "host", "rack", "row", "room"];
 /// Maximum number of changes in flight.
-const ASKED: usize = 64;
-const PATIENCE: Duration = Duration::from_secs(20);
+const MAX_IN_FLIGHT: usize = 64;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Show the storage attributes of a file or directory.
 #[derive(clap::Args)]
@@ -75,7 +75,7 @@ pub struct SetAttr {
 }
 
 /// Parses a size such as `64M` and returns its base-2 logarithm, or `None` if it is not a power of two.
-fn size(text: &str) -> Option<u8> {
+fn parse_size_log2(text: &str) -> Option<u8> {
     let at = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(at);
     let shift = match unit.trim_end_matches("iB").trim_end_matches('B').to_ascii_uppercase().as_str() {
@@ -119,7 +119,7 @@ fn parse(changes: &[String]) -> Result<Change> {
                 None => bail!("invalid failure-domain `{value}`: expected one of {}", DOMAINS.join(", ")),
             },
             "chunk-size" => {
-                let log2 = size(value).filter(|l| (CHUNK_LOG2_MIN..=CHUNK_LOG2_MAX).contains(l));
+                let log2 = parse_size_log2(value).filter(|l| (CHUNK_LOG2_MIN..=CHUNK_LOG2_MAX).contains(l));
                 let (least, most) = (units::bytes(1 << CHUNK_LOG2_MIN), units::bytes(1 << CHUNK_LOG2_MAX));
                 let log2 = log2.with_context(|| {
                     format!(
@@ -137,9 +137,9 @@ fn parse(changes: &[String]) -> Result<Change> {
 }
 
 /// Connects to the cluster that holds `target` and resolves the path to an inode.
-pub fn open(at: &At, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> {
+pub fn open(at: &ClusterSpec, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> {
     if in_cluster {
-        let mut link = Link::open(at, PATIENCE)?;
+        let mut link = Link::open(at, CONNECT_TIMEOUT)?;
         let ino = fs::attributes(&mut link, target)?.ino;
         return Ok((link, ino));
     }
@@ -155,20 +155,20 @@ pub fn open(at: &At, in_cluster: bool, target: &str) -> Result<(Link, InodeId)> 
     if let Some(other) = at.name.as_deref().filter(|n| *n != name) {
         bail!("`{target}` is in cluster `{name}`, not `{other}`; omit -c");
     }
-    let at = At { name: Some(name.into()), bootstrap: at.bootstrap.clone(), ways: at.ways.clone() };
-    Ok((Link::open(&at, PATIENCE)?, InodeId(meta.ino())))
+    let at = ClusterSpec { name: Some(name.into()), bootstrap: at.bootstrap.clone(), methods: at.methods.clone() };
+    Ok((Link::open(&at, CONNECT_TIMEOUT)?, InodeId(meta.ino())))
 }
 
-fn layout(link: &mut Link, ino: InodeId) -> Result<(FileKind, Layout)> {
+fn get_layout(link: &mut Link, ino: InodeId) -> Result<(FileKind, Layout)> {
     match link.meta(MetaOp::Getattr { ino })?? {
         MetaOutcome::Attr { attr, layout, .. } => Ok((attr.kind, layout)),
         other => bail!("unexpected reply from the cluster: expected attributes, got {other:?}"),
     }
 }
 
-pub fn get_attr(at: &At, a: &GetAttr) -> Result<()> {
+pub fn get_attr(at: &ClusterSpec, a: &GetAttr) -> Result<()> {
     let (mut link, ino) = open(at, a.path, &a.target)?;
-    let (kind, l) = layout(&mut link, ino)?;
+    let (kind, l) = get_layout(&mut link, ino)?;
     link.close()?;
     let domain = DOMAINS.get(usize::from(l.domain)).copied().unwrap_or("?");
     let (replicas, durability) = (format!("{}:{}", l.norm, l.min), format!("{:?}", l.durability).to_lowercase());
@@ -189,7 +189,7 @@ pub fn get_attr(at: &At, a: &GetAttr) -> Result<()> {
     Ok(())
 }
 
-pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
+pub fn set_attr(at: &ClusterSpec, a: &SetAttr) -> Result<()> {
     let change = parse(&a.changes)?;
     let (mut link, ino) = open(at, a.path, &a.target)?;
     let mut set = Ok(MetaOutcome::Done);
@@ -197,10 +197,12 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
         set = set.and(link.meta(op)?);
     }
     let changed = match set {
-        Ok(_) if a.recursive && layout(&mut link, ino)?.0 == FileKind::Dir => below(&mut link, ino, change, a.quiet),
+        Ok(_) if a.recursive && get_layout(&mut link, ino)?.0 == FileKind::Dir => {
+            set_recursively(&mut link, ino, change, a.quiet)
+        }
         Ok(_) => Ok(1),
         Err(MetaError::Invalid)
-            if change.layout.chunk_log2.is_some() && layout(&mut link, ino)?.0 == FileKind::File =>
+            if change.layout.chunk_log2.is_some() && get_layout(&mut link, ino)?.0 == FileKind::File =>
         {
             Err(anyhow::anyhow!(
                 "cannot change the chunk size of `{}` because it already has data; set chunk-size on a \
@@ -210,12 +212,12 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
         }
         Err(e) => Err(anyhow::anyhow!("`{}`: {e}", a.target)),
     };
-    let (wanted, report) = (layout(&mut link, ino), link.status());
+    let (wanted, report) = (get_layout(&mut link, ino), link.status());
     let closed = link.close();
     let changed = changed?;
     closed?;
     if let (Ok((_, wanted)), Ok(report)) = (wanted, report) {
-        lacks(change, &wanted, &report.cs).iter().for_each(|what| eprintln!("pstorage: {what}"));
+        layout_warnings(change, &wanted, &report.cs).iter().for_each(|what| eprintln!("pstorage: {what}"));
     }
     if changed > 1 {
         println!("Files and directories changed: {changed}.");
@@ -224,7 +226,7 @@ pub fn set_attr(at: &At, a: &SetAttr) -> Result<()> {
 }
 
 /// Returns a warning for each part of the new layout that the running chunk servers cannot satisfy.
-fn lacks(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
+fn layout_warnings(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
     let (norm, min, mut warnings) = (usize::from(l.norm), usize::from(l.min), vec![]);
     let alive = || servers.iter().filter(|c| c.alive);
     let running = alive().count();
@@ -259,13 +261,13 @@ fn lacks(change: Change, l: &Layout, servers: &[CsReport]) -> Vec<String> {
 }
 
 /// Applies `change` to everything below `root`. Returns the number of inodes changed, including `root`.
-fn below(link: &mut Link, root: InodeId, change: Change, quiet: bool) -> Result<u64> {
+fn set_recursively(link: &mut Link, root: InodeId, change: Change, quiet: bool) -> Result<u64> {
     let bar = fs::progress_bar(quiet, "changed");
     // Existing files keep their chunk size.
     let for_files = Change { layout: LayoutChange { chunk_log2: None, ..change.layout }, ..change };
     let (mut done, mut todo) = (1, vec![root]);
     while let Some(dir) = todo.pop() {
-        let mut pages = fs::Pages::of(dir);
+        let mut pages = fs::DirReader::of(dir);
         while let Some(entries) = pages.next(link)? {
             for e in entries {
                 let change = match e.attr.kind {
@@ -280,12 +282,12 @@ fn below(link: &mut Link, root: InodeId, change: Change, quiet: bool) -> Result<
                 for op in change.ops(e.attr.ino) {
                     link.submit(ClientOp::Meta { op, want: LeaseKind::None });
                 }
-                link.settle(ASKED)?;
+                link.drain(MAX_IN_FLIGHT)?;
                 bar.set_position(done);
             }
         }
     }
-    link.settle(0)?;
+    link.drain(0)?;
     bar.finish_and_clear();
     Ok(done)
 }

@@ -1,12 +1,12 @@
 //! `auth-node`: authenticates this host to a password-protected cluster, changes the password, or revokes a host.
 
-use crate::cluster::{At, client_address, parse_bootstrap};
+use crate::cluster::{ClusterSpec, client_address, parse_bootstrap};
 use crate::link::Link;
 use crate::make::host_name;
-use crate::probe::Asker;
+use crate::probe::ProbeIdentity;
 use crate::{find, keys, known};
 use anyhow::{Context, Result, anyhow, bail};
-use net::{Line, LineError};
+use net::{BlockingConnection, ConnectionError};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::io::{BufRead, IsTerminal, Read, Write};
 use std::net::SocketAddr;
@@ -19,15 +19,15 @@ use types::{Incarnation, NodeId};
 use wire::Msg;
 use wire::hello::{Hello, Security};
 use wire::names::{MetaError, MetaOp};
-use wire::trust::{Secret, Why};
+use wire::trust::{RejectReason, Secret};
 
 /// Time to wait for a reply from a server.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before retrying metadata servers that cannot issue keys yet.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for a password change, and again for this host's new key to arrive. It allows for a leader election,
 /// which takes a few seconds.
-const CHANGE: Duration = Duration::from_secs(30);
+const PASSWORD_CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Authenticate this host to a cluster, change the cluster password, or revoke a host.
 #[derive(clap::Args)]
@@ -59,30 +59,30 @@ pub struct AuthNode {
     revoke: Option<String>,
 }
 
-pub fn auth_node(at: &At, a: &AuthNode) -> Result<()> {
+pub fn auth_node(at: &ClusterSpec, a: &AuthNode) -> Result<()> {
     let name = at.name()?;
     match &a.revoke {
         Some(host) => revoke(at, name, host),
-        None if a.change_password => change(at, name, a.stdin),
-        None => let_in(at, name, a),
+        None if a.change_password => change_password(at, name, a.stdin),
+        None => authenticate(at, name, a),
     }
 }
 
 /// Prompts for a password without echo, twice if it is `new`. With `stdin`, reads one line of standard input instead.
-pub fn ask(stdin: bool, what: &str, new: bool) -> Result<Vec<u8>> {
+pub fn read_password(stdin: bool, what: &str, new: bool) -> Result<Vec<u8>> {
     let password = if stdin {
-        line()?
+        read_stdin_line()?
     } else {
-        let first = hidden(&format!("{what}: "))?;
-        if new && hidden(&format!("{what} (repeat): "))? != first {
+        let first = prompt_without_echo(&format!("{what}: "))?;
+        if new && prompt_without_echo(&format!("{what} (repeat): "))? != first {
             bail!("the passwords do not match; nothing was changed");
         }
         first
     };
-    trust::password::check(&password)?;
+    trust::password::validate(&password)?;
     Ok(password)
 }
-fn line() -> Result<Vec<u8>> {
+fn read_stdin_line() -> Result<Vec<u8>> {
     let mut bytes = vec![];
     // Read one byte beyond the limit, plus CR LF, so that an overlong password is rejected instead of truncated.
     std::io::stdin()
@@ -95,7 +95,7 @@ fn line() -> Result<Vec<u8>> {
     }
     Ok(bytes)
 }
-fn hidden(what: &str) -> Result<Vec<u8>> {
+fn prompt_without_echo(what: &str) -> Result<Vec<u8>> {
     let stdin = std::io::stdin();
     if !stdin.is_terminal() {
         bail!(
@@ -111,47 +111,47 @@ fn hidden(what: &str) -> Result<Vec<u8>> {
     tcsetattr(&stdin, OptionalActions::Flush, &quiet)?;
     eprint!("{what}");
     std::io::stderr().flush()?;
-    let read = line();
+    let read = read_stdin_line();
     tcsetattr(&stdin, OptionalActions::Now, &before)?;
     read
 }
 
 /// An unauthenticated connection to a metadata server.
-struct Door {
-    line: Line,
+struct EnrolConnection {
+    line: BlockingConnection,
     hello: Hello,
 }
 /// Why a metadata server did not issue a key.
-enum Closed {
+enum EnrolFailure {
     /// This server failed; another one may succeed.
-    Next(String),
+    TryNext(String),
     /// The server is running but cannot issue keys yet.
-    Yet(String),
+    NotReady(String),
     /// No other server would succeed either.
-    For(anyhow::Error),
+    Fatal(anyhow::Error),
 }
-fn knock(name: &str, at: SocketAddr) -> Result<Door, Closed> {
-    let next = |e: LineError| Closed::Next(format!("{at}: {e}"));
-    let mut line = Line::open(client_address(at), PATIENCE, None).map_err(next)?;
-    let me = Incarnation(host::random::nonzero_u64().map_err(|e| Closed::For(e.into()))?);
+fn connect_unauthenticated(name: &str, at: SocketAddr) -> Result<EnrolConnection, EnrolFailure> {
+    let next = |e: ConnectionError| EnrolFailure::TryNext(format!("{at}: {e}"));
+    let mut line = BlockingConnection::open(client_address(at), REPLY_TIMEOUT, None).map_err(next)?;
+    let me = Incarnation(host::random::nonzero_u64().map_err(|e| EnrolFailure::Fatal(e.into()))?);
     let mine = Hello::new(types::ClusterId::NONE, name, NodeId::Client(me), me);
     line.send(&Msg::Hello(Box::new(mine))).map_err(next)?;
     match line.receive().map_err(next)? {
-        Msg::Hello(h) if h.name != name => Err(Closed::For(anyhow!(
+        Msg::Hello(h) if h.name != name => Err(EnrolFailure::Fatal(anyhow!(
             "the server at {at} belongs to cluster `{}`, not `{name}`; correct the cluster name or the address",
             h.name
         ))),
-        Msg::Hello(h) if h.security != Security::Sealed => Err(Closed::For(anyhow!(
+        Msg::Hello(h) if h.security != Security::Sealed => Err(EnrolFailure::Fatal(anyhow!(
             "cluster `{name}` has no password, so no authentication is needed: its servers accept any \
                  host that can reach them"
         ))),
-        Msg::Hello(hello) => Ok(Door { line, hello: *hello }),
-        _ => Err(Closed::Next(format!("{at}: unexpected reply to the handshake"))),
+        Msg::Hello(hello) => Ok(EnrolConnection { line, hello: *hello }),
+        _ => Err(EnrolFailure::TryNext(format!("{at}: unexpected reply to the handshake"))),
     }
 }
 
 /// Requests a key for this host, trying each metadata server in turn.
-struct Newcomer<'a> {
+struct KeyRequest<'a> {
     name: &'a str,
     host: String,
     role: Role,
@@ -159,19 +159,19 @@ struct Newcomer<'a> {
     /// The password, once the user has entered it.
     password: Option<Vec<u8>>,
 }
-impl Newcomer<'_> {
+impl KeyRequest<'_> {
     /// Requests a key from one server. The user is prompted for the password only after a server that needs it has
     /// responded.
-    fn asks(&mut self, address: SocketAddr) -> Result<Key, Closed> {
-        let first = knock(self.name, address)?;
+    fn try_server(&mut self, address: SocketAddr) -> Result<Key, EnrolFailure> {
+        let first = connect_unauthenticated(self.name, address)?;
         let (mut connection, password) = match &self.password {
             Some(p) => (first, p),
             None => {
-                let typed =
-                    ask(self.stdin, &format!("Password for cluster {}", self.name), false).map_err(Closed::For)?;
+                let typed = read_password(self.stdin, &format!("Password for cluster {}", self.name), false)
+                    .map_err(EnrolFailure::Fatal)?;
                 // Reconnect, because typing may have taken longer than the server keeps an unauthenticated connection
                 // open.
-                let connection = if self.stdin { first } else { knock(self.name, address)? };
+                let connection = if self.stdin { first } else { connect_unauthenticated(self.name, address)? };
                 (connection, &*self.password.insert(typed))
             }
         };
@@ -182,23 +182,25 @@ impl Newcomer<'_> {
                 _ => Err(EnrolError::Unexpected.into()),
             }
         });
-        let next = |why: &dyn std::fmt::Display| Closed::Next(format!("{address}: {why:#}"));
+        let next = |why: &dyn std::fmt::Display| EnrolFailure::TryNext(format!("{address}: {why:#}"));
         match key {
-            Ok(key) if key.has_expired(keys::wall()) => {
+            Ok(key) if key.has_expired(keys::unix_time()) => {
                 Err(next(&"the issued key has already expired by this host's clock; check the clocks of both hosts"))
             }
             Ok(key) => Ok(key),
             Err(e) => Err(match e.downcast_ref::<EnrolError>() {
-                Some(EnrolError::Refused(Why::NotHere)) => Closed::Yet(format!("{address}: {e}")),
-                Some(EnrolError::Password(PasswordError::Wrong) | EnrolError::Refused(Why::Password)) => {
-                    Closed::For(anyhow::anyhow!(
+                Some(EnrolError::Refused(RejectReason::Unavailable)) => {
+                    EnrolFailure::NotReady(format!("{address}: {e}"))
+                }
+                Some(EnrolError::Password(PasswordError::Wrong) | EnrolError::Refused(RejectReason::Password)) => {
+                    EnrolFailure::Fatal(anyhow::anyhow!(
                         "authentication of host {} to cluster `{}` failed: {e}; try again, or set a new \
                          password with `auth-node --change-password` on a host that has a key",
                         self.host,
                         self.name
                     ))
                 }
-                Some(_) => Closed::For(
+                Some(_) => EnrolFailure::Fatal(
                     e.context(format!("authentication of host {} to cluster `{}` failed", self.host, self.name)),
                 ),
                 None => next(&e),
@@ -206,22 +208,22 @@ impl Newcomer<'_> {
         }
     }
     /// Tries each address, and retries for a limited time while any server is still starting up.
-    fn goes_round(&mut self, addresses: &[SocketAddr]) -> Result<Key> {
+    fn try_servers(&mut self, addresses: &[SocketAddr]) -> Result<Key> {
         let mut until = None;
         loop {
             let (mut errors, mut starting) = (vec![], false);
             for address in addresses {
-                match self.asks(*address) {
+                match self.try_server(*address) {
                     Ok(key) => return Ok(key),
-                    Err(Closed::For(e)) => return Err(e),
-                    Err(Closed::Next(why)) => errors.push(why),
-                    Err(Closed::Yet(why)) => {
+                    Err(EnrolFailure::Fatal(e)) => return Err(e),
+                    Err(EnrolFailure::TryNext(why)) => errors.push(why),
+                    Err(EnrolFailure::NotReady(why)) => {
                         starting = true;
                         errors.push(why);
                     }
                 }
             }
-            if !starting || Instant::now() > *until.get_or_insert_with(|| Instant::now() + PATIENCE) {
+            if !starting || Instant::now() > *until.get_or_insert_with(|| Instant::now() + REPLY_TIMEOUT) {
                 bail!(
                     "no metadata server of cluster `{}` issued a key ({}); check that one is running and \
                      that the address is correct",
@@ -229,34 +231,34 @@ impl Newcomer<'_> {
                     errors.join("; ")
                 );
             }
-            std::thread::sleep(AGAIN);
+            std::thread::sleep(RETRY_INTERVAL);
         }
     }
 }
 
-fn let_in(at: &At, name: &str, a: &AuthNode) -> Result<()> {
+fn authenticate(at: &ClusterSpec, name: &str, a: &AuthNode) -> Result<()> {
     let role = if a.client_only { Role::Client } else { Role::Server };
     if a.client_only && keys::find(name).is_ok_and(|k| k.is_some_and(|k| k.facts.role == Role::Server)) {
         bail!(
             "this host already has a server key, and its servers would be rejected with a client-only key; \
              if it runs no servers, remove `{}` first",
-            keys::place(name)?.display()
+            keys::key_path(name)?.display()
         );
     }
     // Probe without a key, because any key that this host already has may be outdated.
     let me = Incarnation(host::random::nonzero_u64()?);
-    let asked = find::find(at, Asker::without_key(me), PATIENCE)?.asked;
+    let asked = find::find(at, ProbeIdentity::without_key(me), REPLY_TIMEOUT)?.probed_address;
     let others = match at.bootstrap[..] {
-        [] => find::written_down(name, &at.ways, []),
+        [] => find::local_addresses(name, &at.methods, []),
         _ => parse_bootstrap(&at.bootstrap)?,
     };
     let addresses: Vec<_> = std::iter::once(asked).chain(others.into_iter().filter(|o| *o != asked)).collect();
     let host = a.host.clone().unwrap_or_else(host_name);
-    let mut request = Newcomer { name, host, role, stdin: a.stdin, password: None };
-    let key = request.goes_round(&addresses)?;
+    let mut request = KeyRequest { name, host, role, stdin: a.stdin, password: None };
+    let key = request.try_servers(&addresses)?;
     let path = keys::write(name, &key)?;
     // Cache the cluster's addresses, so that later commands do not need -b.
-    if let Ok(group) = find::find(at, Asker::with_key(me), PATIENCE) {
+    if let Ok(group) = find::find(at, ProbeIdentity::with_key(me), REPLY_TIMEOUT) {
         known::remember(name, group.cluster, &group.mds);
     }
     let (host, may) = (request.host, if a.client_only { "mount" } else { "run servers and mount" });
@@ -267,58 +269,58 @@ fn let_in(at: &At, name: &str, a: &AuthNode) -> Result<()> {
     Ok(())
 }
 
-fn change(at: &At, name: &str, stdin: bool) -> Result<()> {
-    let mut link = Link::open(at, PATIENCE)?;
+fn change_password(at: &ClusterSpec, name: &str, stdin: bool) -> Result<()> {
+    let mut link = Link::open(at, REPLY_TIMEOUT)?;
     let Some(before) = link.key().cloned() else {
         bail!(
             "cluster `{name}` was created without a password and one cannot be added; create a new cluster \
              with `make-mds -I -p`"
         );
     };
-    let password = ask(stdin, &format!("New password for cluster {name}"), true)?;
-    let authority = Secret(Authority::found(link.cluster)?.encode());
-    let op = MetaOp::ChangePassword { authority, password: Secret(Record::of(&password)?.encode()) };
-    let Some(done) = link.meta_within(CHANGE, op)? else {
+    let password = read_password(stdin, &format!("New password for cluster {name}"), true)?;
+    let authority = Secret(Authority::generate(link.cluster)?.encode());
+    let op = MetaOp::ChangePassword { authority, password: Secret(Record::new(&password)?.encode()) };
+    let Some(done) = link.meta_with_timeout(PASSWORD_CHANGE_TIMEOUT, op)? else {
         bail!(
             "timed out after {} s waiting for confirmation, so the password may or may not have changed. \
              Once `pstorage -c {name} status` shows a leader, run `pstorage -c {name} auth-node` here with \
              the new password. If it is rejected, the old password is still valid and you can repeat the \
              change",
-            CHANGE.as_secs()
+            PASSWORD_CHANGE_TIMEOUT.as_secs()
         );
     };
     done.map_err(|e| anyhow!("failed to change the password: {e}"))?;
     // Like every connected host, this one receives its new key over the existing connection.
     let started = Instant::now();
     while link.key().is_some_and(|k| k.authority == before.authority) {
-        if started.elapsed() > CHANGE {
+        if started.elapsed() > PASSWORD_CHANGE_TIMEOUT {
             bail!(
                 "the password was changed, but this host has not received a new key; run `pstorage -c {name} \
                  auth-node`"
             );
         }
-        link.turn(Duration::from_millis(50))?;
+        link.poll(Duration::from_millis(50))?;
     }
     if let Some(key) = link.key() {
         keys::write_newer(name, key)?;
     }
     let mut notified = false;
-    while link.password_is_changing() {
-        if !notified && started.elapsed() > Duration::from_nanos(2 * change::LEAST.0) {
+    while link.is_changing_password() {
+        if !notified && started.elapsed() > Duration::from_nanos(2 * change::MIN_DURATION.0) {
             notified = true;
             eprintln!(
                 "pstorage: the password was changed; waiting up to a minute for the remaining hosts to \
                  receive new keys"
             );
         }
-        if started.elapsed() > Duration::from_nanos(change::MOST.0) + CHANGE {
+        if started.elapsed() > Duration::from_nanos(change::MAX_DURATION.0) + PASSWORD_CHANGE_TIMEOUT {
             bail!(
                 "the password was changed, but old keys are still valid because too few metadata servers are \
                  running to complete the change; see `pstorage -c {name} status`. The change completes \
                  automatically once they are back"
             );
         }
-        link.turn(Duration::from_millis(50))?;
+        link.poll(Duration::from_millis(50))?;
     }
     link.close()?;
     println!(
@@ -328,8 +330,8 @@ fn change(at: &At, name: &str, stdin: bool) -> Result<()> {
     Ok(())
 }
 
-fn revoke(at: &At, name: &str, host: &str) -> Result<()> {
-    let mut link = Link::open(at, PATIENCE)?;
+fn revoke(at: &ClusterSpec, name: &str, host: &str) -> Result<()> {
+    let mut link = Link::open(at, REPLY_TIMEOUT)?;
     let Some(key) = link.key() else {
         bail!(
             "cannot revoke a host: cluster `{name}` has no password and accepts any host that can reach its \
@@ -341,7 +343,7 @@ fn revoke(at: &At, name: &str, host: &str) -> Result<()> {
     }
     match link.meta(MetaOp::Revoke { host: host.into() })? {
         Ok(_) => {}
-        Err(MetaError::Invalid) => bail!("host `{host}`: {}", Why::HostName),
+        Err(MetaError::Invalid) => bail!("host `{host}`: {}", RejectReason::HostName),
         Err(e) => bail!("failed to revoke host `{host}`: {e}"),
     }
     link.close()?;

@@ -1,13 +1,13 @@
 //! `bench`: measures the cluster through the client library and, in the same run, the raw disk through the I/O layer
 //! that the servers use.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientOp};
 use host::buffer::AlignedBuf;
-use host::disk::{DiskDone, DiskOp, FileId, Folder, Tag};
+use host::disk::{Directory, DiskDone, DiskOp, FileId, Tag};
 use host::real::{Options, RealDisk};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub struct Bench {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum What {
+enum Workload {
     RandRead,
     RandWrite,
     WriteFlush,
@@ -50,30 +50,30 @@ enum What {
 }
 struct Case {
     name: &'static str,
-    what: What,
+    workload: Workload,
     bytes: u32,
     depth: usize,
 }
 /// Random writes run last: the servers keep writing them back for several seconds, which would slow down any later
 /// case.
 const CASES: [Case; 7] = [
-    Case { name: "1M sequential write, QD8", what: What::SeqWrite, bytes: 1 << 20, depth: 8 },
-    Case { name: "1M sequential read, QD8", what: What::SeqRead, bytes: 1 << 20, depth: 8 },
-    Case { name: "4K random read, QD1", what: What::RandRead, bytes: 4096, depth: 1 },
-    Case { name: "4K random read, QD32", what: What::RandRead, bytes: 4096, depth: 32 },
-    Case { name: "4K random write, QD1", what: What::RandWrite, bytes: 4096, depth: 1 },
-    Case { name: "4K random write, QD32", what: What::RandWrite, bytes: 4096, depth: 32 },
-    Case { name: "4K write + flush, QD1", what: What::WriteFlush, bytes: 4096, depth: 1 },
+    Case { name: "1M sequential write, QD8", workload: Workload::SeqWrite, bytes: 1 << 20, depth: 8 },
+    Case { name: "1M sequential read, QD8", workload: Workload::SeqRead, bytes: 1 << 20, depth: 8 },
+    Case { name: "4K random read, QD1", workload: Workload::RandRead, bytes: 4096, depth: 1 },
+    Case { name: "4K random read, QD32", workload: Workload::RandRead, bytes: 4096, depth: 32 },
+    Case { name: "4K random write, QD1", workload: Workload::RandWrite, bytes: 4096, depth: 1 },
+    Case { name: "4K random write, QD32", workload: Workload::RandWrite, bytes: 4096, depth: 32 },
+    Case { name: "4K write + flush, QD1", workload: Workload::WriteFlush, bytes: 4096, depth: 1 },
 ];
 
 #[derive(Default)]
-struct Figures {
+struct Measurement {
     ops: u64,
     secs: f64,
     micros: Vec<u32>,
     cpu: f64,
 }
-impl Figures {
+impl Measurement {
     fn percentile(&self, p: f64) -> u32 {
         let i = ((self.micros.len().max(1) - 1) as f64 * p) as usize;
         self.micros.get(i).copied().unwrap_or(0)
@@ -100,15 +100,15 @@ impl Random {
 
 /// The system under test. It accepts numbered operations and reports which of them have completed.
 trait Target {
-    fn begin(&mut self, id: u64, what: What, offset: u64, data: &Bytes) -> Result<()>;
-    fn done(&mut self) -> Result<Vec<u64>>;
+    fn submit(&mut self, id: u64, what: Workload, offset: u64, data: &Bytes) -> Result<()>;
+    fn poll_completed(&mut self) -> Result<Vec<u64>>;
 }
 
-fn run(t: &mut dyn Target, c: &Case, size: u64, seconds: f64, cpu: &dyn Fn() -> f64) -> Result<Figures> {
+fn run(t: &mut dyn Target, c: &Case, size: u64, seconds: f64, cpu: &dyn Fn() -> f64) -> Result<Measurement> {
     let mut rng = Random(0x9e37_79b9_7f4a_7c15 ^ c.depth as u64);
     let data: Vec<Bytes> = (0..8).map(|_| rng.data(c.bytes as usize)).collect();
     let blocks = size / u64::from(c.bytes);
-    let mut f = Figures::default();
+    let mut f = Measurement::default();
     let mut in_flight: BTreeMap<u64, Instant> = BTreeMap::new();
     let (started, cpu_before) = (Instant::now(), cpu());
     let limit = Duration::from_secs_f64(seconds);
@@ -116,16 +116,19 @@ fn run(t: &mut dyn Target, c: &Case, size: u64, seconds: f64, cpu: &dyn Fn() -> 
     loop {
         let time_left = started.elapsed() < limit;
         while time_left && in_flight.len() < c.depth {
-            let block =
-                if matches!(c.what, What::SeqRead | What::SeqWrite) { next % blocks } else { rng.next() % blocks };
+            let block = if matches!(c.workload, Workload::SeqRead | Workload::SeqWrite) {
+                next % blocks
+            } else {
+                rng.next() % blocks
+            };
             in_flight.insert(next, Instant::now());
-            t.begin(next, c.what, block * u64::from(c.bytes), &data[(next % 8) as usize])?;
+            t.submit(next, c.workload, block * u64::from(c.bytes), &data[(next % 8) as usize])?;
             next += 1;
         }
         if in_flight.is_empty() {
             break;
         }
-        for id in t.done()? {
+        for id in t.poll_completed()? {
             if let Some(at) = in_flight.remove(&id) {
                 f.ops += 1;
                 f.micros.push(at.elapsed().as_micros().min(u128::from(u32::MAX)) as u32);
@@ -144,20 +147,20 @@ struct Cluster<'a> {
     ids: BTreeMap<u64, (u64, bool)>,
 }
 impl Target for Cluster<'_> {
-    fn begin(&mut self, id: u64, what: What, offset: u64, data: &Bytes) -> Result<()> {
+    fn submit(&mut self, id: u64, what: Workload, offset: u64, data: &Bytes) -> Result<()> {
         let ino = self.ino;
         let op = match what {
-            What::RandRead | What::SeqRead => ClientOp::Read { ino, offset, length: data.len() as u32 },
+            Workload::RandRead | Workload::SeqRead => ClientOp::Read { ino, offset, length: data.len() as u32 },
             _ => ClientOp::Write { ino, offset, data: data.clone(), buffered: false },
         };
         let t = self.link.submit(op);
-        self.ids.insert(t, (id, what == What::WriteFlush));
+        self.ids.insert(t, (id, what == Workload::WriteFlush));
         Ok(())
     }
-    fn done(&mut self) -> Result<Vec<u64>> {
-        self.link.turn(Duration::from_millis(100))?;
+    fn poll_completed(&mut self) -> Result<Vec<u64>> {
+        self.link.poll(Duration::from_millis(100))?;
         let mut out = vec![];
-        for (t, a) in self.link.take() {
+        for (t, a) in self.link.take_completed() {
             a?;
             match self.ids.remove(&t) {
                 Some((id, true)) => {
@@ -179,17 +182,17 @@ struct Raw {
     reaped: Vec<(Tag, DiskDone)>,
 }
 impl Target for Raw {
-    fn begin(&mut self, id: u64, what: What, offset: u64, data: &Bytes) -> Result<()> {
+    fn submit(&mut self, id: u64, what: Workload, offset: u64, data: &Bytes) -> Result<()> {
         let file = self.file;
         let op = match what {
-            What::RandRead | What::SeqRead => DiskOp::Read { file, offset, len: data.len() as u32 },
+            Workload::RandRead | Workload::SeqRead => DiskOp::Read { file, offset, len: data.len() as u32 },
             _ => DiskOp::Write { file, offset, data: vec![data.clone()] },
         };
-        self.flush.insert(id, what == What::WriteFlush);
+        self.flush.insert(id, what == Workload::WriteFlush);
         self.disk.submit(Tag(id), op);
         Ok(())
     }
-    fn done(&mut self) -> Result<Vec<u64>> {
+    fn poll_completed(&mut self) -> Result<Vec<u64>> {
         self.disk.commit()?;
         self.disk.wait(&mut self.reaped, Duration::from_millis(100))?;
         let mut out = vec![];
@@ -209,7 +212,7 @@ impl Target for Raw {
 }
 
 /// Returns the CPU seconds used by this process and by all other local processes that run the same executable.
-fn cpu_of_all() -> f64 {
+fn total_cpu_seconds() -> f64 {
     let me = std::env::current_exe().ok();
     let mut ns = host::clock::process_cpu().0;
     for e in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -227,7 +230,7 @@ fn cpu_of_all() -> f64 {
     ns as f64 / 1e9
 }
 
-pub fn bench(at: &At, a: &Bench) -> Result<()> {
+pub fn bench(at: &ClusterSpec, a: &Bench) -> Result<()> {
     let size = a.size << 20;
     if size < 16 << 20 {
         bail!("invalid --size {}: the minimum is 16 MiB", a.size);
@@ -253,7 +256,7 @@ pub fn bench(at: &At, a: &Bench) -> Result<()> {
 }
 
 fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
-    let fill = Case { name: "fill", what: What::SeqWrite, bytes: 1 << 20, depth: 8 };
+    let fill = Case { name: "fill", workload: Workload::SeqWrite, bytes: 1 << 20, depth: 8 };
     let mut c = Cluster { link, ino, ids: BTreeMap::new() };
     // Fill the whole file first, so that no case reads or overwrites a hole.
     let mut at = 0;
@@ -261,10 +264,10 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
     while at < size || !c.ids.is_empty() {
         while at < size && c.ids.len() < fill.depth {
             let data = rng.data(fill.bytes as usize);
-            c.begin(at, fill.what, at, &data)?;
+            c.submit(at, fill.workload, at, &data)?;
             at += u64::from(fill.bytes);
         }
-        c.done()?;
+        c.poll_completed()?;
     }
     c.link.run(ClientOp::Flush { ino: Some(ino) })??;
     let mut raw = raw_disk(&a.raw, size)?;
@@ -279,12 +282,12 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
         if crate::output::is_closed() {
             break;
         }
-        let x = run(&mut c, case, size, a.seconds, &cpu_of_all)?;
+        let x = run(&mut c, case, size, a.seconds, &total_cpu_seconds)?;
         let own = || host::clock::process_cpu().0 as f64 / 1e9;
         let y = run(&mut raw, case, size, a.seconds, &own)?;
-        let rate = |f: &Figures| f.ops as f64 / f.secs;
-        let cpu = |f: &Figures| f.cpu * 1e6 / f.ops.max(1) as f64;
-        let show = |f: &Figures| {
+        let rate = |f: &Measurement| f.ops as f64 / f.secs;
+        let cpu = |f: &Measurement| f.cpu * 1e6 / f.ops.max(1) as f64;
+        let show = |f: &Measurement| {
             let r = rate(f);
             if case.bytes >= 1 << 20 {
                 format!("{:.0} MB/s", r * f64::from(case.bytes) / 1e6)
@@ -293,7 +296,7 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
             }
         };
         if a.json {
-            let v = |f: &Figures| json!({"per_s": rate(f), "p50_us": f.percentile(0.5), "p99_us": f.percentile(0.99), "cpu_us": cpu(f), "ops": f.ops});
+            let v = |f: &Measurement| json!({"per_s": rate(f), "p50_us": f.percentile(0.5), "p99_us": f.percentile(0.99), "cpu_us": cpu(f), "ops": f.ops});
             println!("{}", json!({"case": case.name, "bytes": case.bytes, "cluster": v(&x), "raw": v(&y)}));
         } else {
             println!(
@@ -311,17 +314,17 @@ fn measure(link: &mut Link, ino: InodeId, size: u64, a: &Bench) -> Result<()> {
         }
     }
     drop(raw);
-    std::fs::remove_dir_all(raw_folder(&a.raw)).context("failed to remove the raw disk test file")?;
+    std::fs::remove_dir_all(raw_dir(&a.raw)).context("failed to remove the raw disk test file")?;
     Ok(())
 }
 
-fn raw_folder(dir: &Path) -> PathBuf {
+fn raw_dir(dir: &Path) -> PathBuf {
     dir.join(format!("pstorage-bench-{}", std::process::id()))
 }
 fn raw_disk(dir: &Path, size: u64) -> Result<Raw> {
-    let test_dir = raw_folder(dir);
+    let test_dir = raw_dir(dir);
     std::fs::create_dir(&test_dir).with_context(|| format!("failed to create `{}`", test_dir.display()))?;
     let disk = RealDisk::open(&test_dir, Options::default())?;
-    let file = disk.folder().create("raw", size)?;
+    let file = disk.directory().create("raw", size)?;
     Ok(Raw { disk, file, flush: BTreeMap::new(), reaped: vec![] })
 }

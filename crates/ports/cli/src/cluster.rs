@@ -1,10 +1,10 @@
 //! Parsing of cluster names and of metadata server addresses, as given with `-b` or in `clusters/NAME/bs.list`.
 
 use crate::defaults;
-use crate::find::Way;
+use crate::find::DiscoveryMethod;
 use anyhow::{Context, Result, bail};
 pub use discovery::MDS_PORT;
-use discovery::list::{bare, words};
+use discovery::list::{parse_ip, split_entries};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 
@@ -13,24 +13,24 @@ pub const BOOTSTRAP_LIST: &str = "bs.list";
 
 /// The cluster that a command operates on, and how to find it.
 #[derive(Clone)]
-pub struct At {
+pub struct ClusterSpec {
     /// The value of `-c`.
     pub name: Option<String>,
     /// The values of `-b`.
     pub bootstrap: Vec<String>,
     /// The discovery methods from `--find-by`, or all of them by default.
-    pub ways: Vec<Way>,
+    pub methods: Vec<DiscoveryMethod>,
 }
 
 /// Checks that a cluster name is safe to use as a file name, a DNS label and a shell word.
 pub fn check_name(name: &str) -> Result<()> {
-    if !discovery::is_name(name) {
+    if !discovery::is_valid_cluster_name(name) {
         bail!("invalid cluster name `{name}`: use 1 to 63 characters from a-z, A-Z, 0-9, `_` and `-`");
     }
     Ok(())
 }
 
-impl At {
+impl ClusterSpec {
     /// Returns the validated cluster name. Without `-c`, this is the host's default cluster.
     pub fn name(&self) -> Result<&str> {
         let n = match &self.name {
@@ -44,12 +44,12 @@ impl At {
 
 /// Returns the directory named by `PSTORAGE_CONFIG`. If it is set, the host's own configuration is neither read nor
 /// changed.
-pub fn own_folder() -> Option<PathBuf> {
+pub fn config_dir_override() -> Option<PathBuf> {
     std::env::var_os("PSTORAGE_CONFIG").map(PathBuf::from)
 }
 /// Returns the directories that may hold `clusters/NAME`. New files are written to the first one.
-pub fn config_folders() -> Vec<PathBuf> {
-    if let Some(own) = own_folder() {
+pub fn config_dirs() -> Vec<PathBuf> {
+    if let Some(own) = config_dir_override() {
         return vec![own];
     }
     let system = PathBuf::from("/etc/pstorage");
@@ -62,7 +62,7 @@ pub fn config_folders() -> Vec<PathBuf> {
 
 /// Parses the values of `-b`: `ADDR[:PORT]` entries separated by commas, spaces, tabs or semicolons.
 pub fn parse_bootstrap(all: &[String]) -> Result<Vec<SocketAddr>> {
-    let words = all.iter().flat_map(|text| words(text));
+    let words = all.iter().flat_map(|text| split_entries(text));
     let out: Vec<SocketAddr> = words.map(|w| parse_address(w, MDS_PORT)).collect::<Result<_>>()?;
     if out.is_empty() {
         bail!("-b contains no address; expected for example 192.168.1.1 or 192.168.1.1:{MDS_PORT}");
@@ -74,12 +74,12 @@ pub fn parse_bootstrap(all: &[String]) -> Result<Vec<SocketAddr>> {
 /// skipped.
 pub fn bootstrap_list(name: &str) -> Vec<SocketAddr> {
     let mut out = vec![];
-    for dir in config_folders() {
+    for dir in config_dirs() {
         let path = dir.join("clusters").join(name).join(BOOTSTRAP_LIST);
         match std::fs::read_to_string(&path) {
             Ok(text) => {
                 let list = discovery::list::parse(&text);
-                for bad in &list.bad {
+                for bad in &list.invalid {
                     eprintln!("pstorage: `{}`, {bad}", path.display());
                 }
                 out.extend(list.addresses);
@@ -96,7 +96,7 @@ pub fn parse_address(text: &str, port: u16) -> Result<SocketAddr> {
     if let Ok(a) = text.parse::<SocketAddr>() {
         return Ok(a);
     }
-    if let Some(ip) = bare(text) {
+    if let Some(ip) = parse_ip(text) {
         return Ok(SocketAddr::new(ip, port));
     }
     let full = if text.contains(':') { text.to_string() } else { format!("{text}:{port}") };
@@ -110,7 +110,7 @@ pub fn client_address(a: SocketAddr) -> SocketAddr {
     SocketAddr::new(a.ip(), a.port().wrapping_add(1))
 }
 /// Converts a metadata server's client address to its peer address.
-pub fn lower_address(a: SocketAddr) -> SocketAddr {
+pub fn peer_address(a: SocketAddr) -> SocketAddr {
     SocketAddr::new(a.ip(), a.port().wrapping_sub(1))
 }
 

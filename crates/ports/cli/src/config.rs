@@ -1,6 +1,6 @@
 //! `get-config` and `set-config`: show and change cluster-wide settings.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use anyhow::{Context, Result, anyhow, bail};
 use serde_json::json;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 use wire::settings::{ALL, Setting};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Show the cluster's settings and their descriptions.
 #[derive(clap::Args)]
@@ -43,13 +43,13 @@ pub struct SetConfig {
     version: Option<u64>,
 }
 
-fn setting(name: &str) -> Result<&'static Setting> {
+fn find_setting(name: &str) -> Result<&'static Setting> {
     let names = || ALL.iter().map(|s| s.name).collect::<Vec<_>>().join(", ");
-    Setting::named(name).with_context(|| format!("unknown setting `{name}`; valid settings are {}", names()))
+    Setting::from_name(name).with_context(|| format!("unknown setting `{name}`; valid settings are {}", names()))
 }
 
 /// Extracts the settings version and the explicitly set values from a reply.
-fn answered(r: Result<MetaOutcome, MetaError>) -> Result<(u64, Vec<(String, String)>)> {
+fn parse_reply(r: Result<MetaOutcome, MetaError>) -> Result<(u64, Vec<(String, String)>)> {
     match r {
         Ok(MetaOutcome::Settings { version, set }) => Ok((version, set)),
         Ok(_) => bail!("unexpected reply from the cluster: expected settings"),
@@ -61,38 +61,38 @@ fn answered(r: Result<MetaOutcome, MetaError>) -> Result<(u64, Vec<(String, Stri
     }
 }
 
-pub fn get_config(at: &At, a: &GetConfig) -> Result<()> {
-    let only = a.name.as_deref().map(setting).transpose()?;
-    let mut link = Link::open(at, PATIENCE)?;
-    let (version, set) = answered(link.meta(MetaOp::Settings)?)?;
+pub fn get_config(at: &ClusterSpec, a: &GetConfig) -> Result<()> {
+    let only = a.name.as_deref().map(find_setting).transpose()?;
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
+    let (version, set) = parse_reply(link.meta(MetaOp::Settings)?)?;
     link.close()?;
     if let Some(s) = only {
-        println!("{}", s.of(&set));
+        println!("{}", s.value_in(&set));
         return Ok(());
     }
     if a.json {
-        let all = ALL.iter().map(|s| (s.name.to_owned(), json!(s.of(&set))));
+        let all = ALL.iter().map(|s| (s.name.to_owned(), json!(s.value_in(&set))));
         println!("{}", json!({"version": version, "settings": all.collect::<serde_json::Map<_, _>>()}));
         return Ok(());
     }
     println!("Settings of cluster {}, version {version}", at.name()?);
     for s in &ALL {
-        let (now, default) = (s.of(&set), s.usual);
+        let (now, default) = (s.value_in(&set), s.default);
         let changed = if now == default { String::new() } else { format!(" (default {default})") };
-        println!("\n  {} = {now}{changed}\n      {}", s.name, s.what);
+        println!("\n  {} = {now}{changed}\n      {}", s.name, s.description);
     }
     Ok(())
 }
 
 /// Parses and validates `NAME=VALUE` arguments.
-fn changes(texts: &[String]) -> Result<Vec<(String, String)>> {
+fn parse_changes(texts: &[String]) -> Result<Vec<(String, String)>> {
     let one = |text: &String| {
         let (name, value) =
             text.split_once('=').with_context(|| format!("invalid argument `{text}`: expected NAME=VALUE"))?;
-        let s = setting(name.trim())?;
+        let s = find_setting(name.trim())?;
         let value = match value.trim() {
             "" => String::new(),
-            v => s.read(v).map_err(|e| anyhow!(e))?.to_string(),
+            v => s.parse(v).map_err(|e| anyhow!(e))?.to_string(),
         };
         Ok((s.name.to_owned(), value))
     };
@@ -104,14 +104,14 @@ fn changes(texts: &[String]) -> Result<Vec<(String, String)>> {
     Ok(all)
 }
 
-pub fn set_config(at: &At, a: &SetConfig) -> Result<()> {
-    let changes = changes(&a.changes)?;
-    let mut link = Link::open(at, PATIENCE)?;
+pub fn set_config(at: &ClusterSpec, a: &SetConfig) -> Result<()> {
+    let changes = parse_changes(&a.changes)?;
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     let names: Vec<String> = changes.iter().map(|c| c.0.clone()).collect();
-    let (version, set) = answered(link.meta(MetaOp::Configure { changes, version: a.version })?)?;
+    let (version, set) = parse_reply(link.meta(MetaOp::Configure { changes, version: a.version })?)?;
     link.close()?;
     for name in names {
-        println!("{name} = {}", setting(&name)?.of(&set));
+        println!("{name} = {}", find_setting(&name)?.value_in(&set));
     }
     println!("Settings are now at version {version}.");
     Ok(())
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn changes_are_validated_before_connecting() {
-        let read = |all: &[&str]| changes(&all.iter().map(|s| s.to_string()).collect::<Vec<_>>());
+        let read = |all: &[&str]| parse_changes(&all.iter().map(|s| s.to_string()).collect::<Vec<_>>());
         let pair = |n: &str, v: &str| (n.to_owned(), v.to_owned());
         assert_eq!(
             read(&["mds.wd.offline_tout = 9000", "cs.scrub.days="]).unwrap(),

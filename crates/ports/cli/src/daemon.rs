@@ -1,41 +1,41 @@
 //! `mdsd` and `csd`: run a metadata server or a chunk server.
 
+mod file_watch;
 mod options;
-mod presence;
 mod space;
 mod syslog;
 mod user;
 
-pub use options::file as options_file;
+pub use options::file_name as options_file;
 
-use crate::cluster::{At, client_address, lower_address, parse_bootstrap};
+use crate::cluster::{ClusterSpec, client_address, parse_bootstrap, peer_address};
 use crate::observe::{Observer, Ports};
-use crate::register::Kind;
+use crate::registry::Kind;
 use crate::repo::{self, CsRepo, MdsRepo};
-use crate::vitals::Pulse;
-use crate::{find, founding, keys, link, logging, notify, probe};
+use crate::vitals::VitalsSampler;
+use crate::{find, keys, link, logging, notify, probe, trust_setup};
 use anyhow::{Context, Result, anyhow, bail};
 use chunk::{ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
 use discovery::zeroconf::{Announcement, responder::Service};
+use file_watch::FileWatch;
 use host::boot::BootId;
 use host::disk::{DiskErrorKind, Ring};
-use host::lock::{FolderLock, LockError};
+use host::lock::{DirectoryLock, LockError};
 use host::node::{Effects, Node};
 use host::real::{Options, RealDisk};
-use host::shm::{SHM_FOLDER, ShmRing};
+use host::shm::{SHM_DIR, ShmRing};
 use meta::{MetaConfig, MetaServer};
 use meta_state::{Command, MemoryKv, State};
 use net::{HangupFlag, Loop, LoopConfig, stop_on_signals};
 use options::HostOptions;
-use presence::Presence;
 use replica::rules::Rules;
 use space::Space;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use syslog::Forwarder;
-use trust::{Keeper, Key};
+use trust::{Key, TrustManager};
 use types::{BootVerifier, CsId, Incarnation, MdsId, NodeId};
 use wire::hello::Hello;
 use wire::settings::SCRUB_DAYS;
@@ -82,7 +82,7 @@ pub struct Daemon {
 }
 
 /// If `on` is set, arranges for this process to receive SIGTERM when its parent exits.
-pub fn follow_parent(on: bool) -> Result<()> {
+pub fn stop_with_parent(on: bool) -> Result<()> {
     if on {
         let parent = rustix::process::getppid();
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
@@ -95,11 +95,11 @@ pub fn follow_parent(on: bool) -> Result<()> {
 }
 
 /// Time that a failing server gives its peers to read its final report before the connections are reset.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const FINAL_REPORT_DELAY: Duration = Duration::from_millis(100);
 /// Time limit for a clean shutdown. After it the process exits anyway.
-const STOP: Duration = Duration::from_secs(20);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-fn incarnation() -> Result<Incarnation> {
+fn new_incarnation() -> Result<Incarnation> {
     Ok(Incarnation(host::random::nonzero_u64().context("failed to get random bytes")?))
 }
 
@@ -107,17 +107,18 @@ fn incarnation() -> Result<Incarnation> {
 /// `after` following each iteration.
 fn run<N: Node>(event_loop: &mut Loop<N>, banner: &str, mut after: impl FnMut(&mut Loop<N>)) -> Result<()> {
     stop_on_signals(&event_loop.stop_handle()).context("failed to install signal handlers")?;
-    let mut watchdog = notify::Watchdog::begin(event_loop.stop_handle())?;
+    let mut watchdog = notify::Watchdog::start(event_loop.stop_handle())?;
     eprintln!("{banner}");
     notify::ready(banner);
     let turned = |event_loop: &mut Loop<N>| {
-        watchdog.turned();
+        watchdog.tick();
         after(event_loop);
     };
     if let Err(e) = event_loop.run_with(turned) {
         // A chunk server uses this report to record the cause of its failure in the event log.
-        event_loop.last_words(|m| matches!(m, wire::Msg::Care(wire::integrity::Care::Report { .. })));
-        std::thread::sleep(LAST_WORDS);
+        event_loop
+            .send_final_messages(|m| matches!(m, wire::Msg::Integrity(wire::integrity::IntegrityMsg::Report { .. })));
+        std::thread::sleep(FINAL_REPORT_DELAY);
         bail!("{e}");
     }
     notify::stopping();
@@ -126,37 +127,37 @@ fn run<N: Node>(event_loop: &mut Loop<N>, banner: &str, mut after: impl FnMut(&m
 
 /// Handles `-D`, `-l` and `-u`. Returns true if the server was started in a background process, in which case the
 /// caller is done.
-fn elsewhere(a: &Daemon) -> Result<bool> {
-    if let Some(log) = a.log.as_ref().filter(|_| !user::changed()) {
-        if a.daemonize && !notify::in_background() {
+fn apply_process_options(a: &Daemon) -> Result<bool> {
+    if let Some(log) = a.log.as_ref().filter(|_| !user::has_switched()) {
+        if a.daemonize && !notify::is_in_background() {
             notify::start(notify::same_command()?, log)?;
             return Ok(true);
         }
         notify::log_to(log)?;
     }
     if let Some(name) = &a.user {
-        user::change(name, &a.repository)?;
+        user::switch_to(name, &a.repository)?;
     }
     Ok(false)
 }
 
 pub fn mdsd(a: &Daemon) -> Result<()> {
-    if elsewhere(a)? {
+    if apply_process_options(a)? {
         return Ok(());
     }
-    follow_parent(a.with_parent)?;
+    stop_with_parent(a.with_parent)?;
     let dir = a.repository.as_path();
     let desc: MdsRepo = repo::read(dir, "mds.json", "make-mds")?;
-    let _lock = lock(dir)?;
+    let _lock = lock_repository(dir)?;
     let path = dir.join("mds.json");
     let cluster = repo::cluster_id(&path, &desc.cluster_id)?;
     Space::prepare(dir);
     let disk = open_disk(dir, Options::default())?;
-    let file_watch = Presence::watch(disk.folder(), path.clone())?;
+    let file_watch = FileWatch::watch(disk.directory(), path.clone())?;
     let seed = host::random::nonzero_u64()?;
     let owner = Some(MdsId(desc.id));
     let options = consensus::OpenOptions { cluster: Some(cluster), owner, seed, ..consensus::OpenOptions::default() };
-    let (log_core, recovered) = consensus::open(&mut disk.folder(), &options)
+    let (log_core, recovered) = consensus::open(&mut disk.directory(), &options)
         .with_context(|| format!("failed to open metadata server {} in `{}`", desc.id, dir.display()))?;
     let state = match &recovered.snapshot {
         Some(s) => {
@@ -170,7 +171,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     }
     let me = MdsId(desc.id);
     let Some(own) = peers.iter().find(|p| p.0 == me).map(|p| p.1) else {
-        bail!("{}: metadata server {} is missing from its own peer list", repo::damaged(&path), desc.id);
+        bail!("{}: metadata server {} is missing from its own peer list", repo::corrupt_message(&path), desc.id);
     };
     // Only the initial members create the cluster. A server that was added later joins an existing one.
     let init = || Command::Init {
@@ -180,17 +181,17 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
         mds: peers.iter().map(|(m, a)| (*m, a.to_string())).collect(),
         time: desc.created,
     };
-    let found = desc.born.is_empty().then(|| founding::command(init(), dir)).transpose()?;
-    let secured = desc.secured || state.trust_number() > 0;
-    let trust = if secured { Some(founding::keeper(&desc, cluster, &state, dir)?) } else { None };
-    let incarnation_id = incarnation()?;
+    let found = desc.born.is_empty().then(|| trust_setup::init_command(init(), dir)).transpose()?;
+    let secured = desc.secured || state.trust_version() > 0;
+    let trust = if secured { Some(trust_setup::load_host_key(&desc, cluster, &state, dir)?) } else { None };
+    let incarnation_id = new_incarnation()?;
     let cfg = MetaConfig {
         id: me,
         peers: peers.iter().map(|(m, a)| (*m, client_address(*a).to_string())).collect(),
         wall_base: link::wall_base(),
         nonce: incarnation_id.0,
         rules: Rules::ALL,
-        found,
+        init: found,
     };
     let node = MetaServer::new(cfg, log_core, state, host::clock::now());
     let hello = Hello::new(cluster, &desc.cluster, NodeId::Mds(me), incarnation_id);
@@ -203,24 +204,24 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
     let mut event_loop = Loop::new(node, config).map_err(|e| anyhow!("metadata server {me}: {e}"))?;
     let begin = |wanted: bool| wanted.then(|| announce(&desc.cluster, cluster, me, own)).flatten();
     let mut announced = begin(desc.announce);
-    let mut watch = founding::Watch::new(&desc.cluster);
-    let mut sampler = Pulse::new(host::clock::now());
+    let mut watch = trust_setup::TrustWatcher::new(&desc.cluster);
+    let mut sampler = VitalsSampler::new(host::clock::now());
     let hangup = HangupFlag::install().context("failed to install signal handlers")?;
     let banner = format!("metadata server {me} of cluster `{}` is listening on {own}", desc.cluster);
     let HostOptions { level, metrics, syslog } = HostOptions::read(Kind::Mds, a);
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
-    let mut forwarder = syslog.map(|to| Forwarder::begin(&desc.cluster, dir, to)).transpose()?;
+    let mut forwarder = syslog.map(|to| Forwarder::start(&desc.cluster, dir, to)).transpose()?;
     run(&mut event_loop, &banner, |event_loop| {
-        observer.turned(event_loop);
+        observer.tick(event_loop);
         if secured {
-            watch.look(event_loop);
+            watch.poll(event_loop);
         }
         let now = event_loop.now();
-        if event_loop.node_mut().tell_people(now) {
+        if event_loop.node_mut().report_events(now) {
             event_loop.apply(Effects::default());
         }
-        if sampler.due(now) {
-            if let Some(reason) = file_watch.lost() {
+        if sampler.is_due(now) {
+            if let Some(reason) = file_watch.take_failure() {
                 let fatal = Some(format!(
                     "metadata server {me}: {reason}. Remount its disk and restart it; if the files are lost, \
                      remove the server with `rm-mds` and add a new one with `make-mds`"
@@ -228,10 +229,10 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
                 return event_loop.apply(Effects { fatal, ..Effects::default() });
             }
             let (applied, disk, mut fx) = (event_loop.node().applied(), event_loop.disk_load(), Effects::default());
-            event_loop.node_mut().set_vitals(sampler.look(now, applied, disk), &mut fx);
+            event_loop.node_mut().set_vitals(sampler.sample(now, applied, disk), &mut fx);
             event_loop.apply(fx);
             if let Some(f) = &mut forwarder {
-                f.look(event_loop.node().state());
+                f.forward_new_events(event_loop.node().state());
             }
         }
         if hangup.take() {
@@ -247,7 +248,7 @@ pub fn mdsd(a: &Daemon) -> Result<()> {
         }
     })?;
     drop(announced);
-    finish(&mut event_loop, MetaServer::stop, MetaServer::stopped)
+    shut_down(&mut event_loop, MetaServer::stop, MetaServer::is_stopped)
 }
 
 /// Announces a metadata server by multicast until the result is dropped. A server on a loopback address is not
@@ -257,18 +258,18 @@ fn announce(name: &str, cluster: types::ClusterId, me: MdsId, address: SocketAdd
         return None;
     }
     let service = Service { cluster: name.into(), id: cluster.0, mds: me.0, address };
-    let started = Announcement::begin(service);
+    let started = Announcement::start(service);
     started.inspect_err(|e| eprintln!("metadata server {me}: failed to start multicast announcements: {e}")).ok()
 }
 
-pub fn csd(at: &At, a: &Daemon) -> Result<()> {
-    if elsewhere(a)? {
+pub fn csd(at: &ClusterSpec, a: &Daemon) -> Result<()> {
+    if apply_process_options(a)? {
         return Ok(());
     }
-    follow_parent(a.with_parent)?;
+    stop_with_parent(a.with_parent)?;
     let dir = a.repository.as_path();
     let mut desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
-    let _lock = lock(dir)?;
+    let _lock = lock_repository(dir)?;
     let path = dir.join("cs.json");
     let cluster = repo::cluster_id(&path, &desc.cluster_id)?;
     let cs = CsId(desc.id);
@@ -276,14 +277,14 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     let keeper = || key.clone().map(|k| keys::keeper_of(&desc.cluster, k)).transpose();
     let (trust, proxy_trust) = (keeper()?, keeper()?);
     let boot = BootId::read()?;
-    let ring = ShmRing::open(Path::new(SHM_FOLDER), cluster, cs, &boot, desc.ring_bytes as usize)
+    let ring = ShmRing::open(Path::new(SHM_DIR), cluster, cs, &boot, desc.ring_bytes as usize)
         .with_context(|| format!("chunk server {cs}"))?;
     let ring: Box<dyn Ring> = Box::new(ring);
     let space = Space::prepare(dir);
     let reserve = space.reserve();
-    let disk = open_disk(dir, Options { reserve, zeros: host::folder::Zeros::Allocated, ..Options::default() })?;
-    let file_watch = Presence::watch(disk.folder(), path.clone())?;
-    let incarnation_id = replica::lineage::tracked(incarnation()?);
+    let disk = open_disk(dir, Options { reserve, zeros: host::directory::ZeroFill::Allocated, ..Options::default() })?;
+    let file_watch = FileWatch::watch(disk.directory(), path.clone())?;
+    let incarnation_id = replica::lineage::tracked(new_incarnation()?);
     let mut peer_addresses = vec![];
     for (id, text) in &desc.mds {
         peer_addresses.push((*id, repo::address(&path, text)?));
@@ -292,26 +293,26 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     // addresses.
     let addresses: Vec<SocketAddr> = peer_addresses.iter().map(|l| l.1).collect();
     let near = match at.bootstrap[..] {
-        [] => find::written_down(&desc.cluster, &at.ways, addresses),
+        [] => find::local_addresses(&desc.cluster, &at.methods, addresses),
         _ => parse_bootstrap(&at.bootstrap)?,
     };
     let search = find::Search {
         name: &desc.cluster,
-        near,
-        want: Some(cluster),
-        ways: &at.ways,
-        who: probe::Asker::with_key(incarnation_id),
+        local_addresses: near,
+        expected_id: Some(cluster),
+        methods: &at.methods,
+        identity: probe::ProbeIdentity::with_key(incarnation_id),
     };
     let mds: Vec<(MdsId, SocketAddr)> = match search.run(Duration::ZERO) {
         Ok(g) if !g.mds.is_empty() => g.mds,
-        Err(e) if e.is::<probe::Stranger>() => {
+        Err(e) if e.is::<probe::Rejected>() => {
             return Err(e).with_context(|| {
                 format!("chunk server {cs}: the metadata servers that responded are not those of its cluster")
             });
         }
         _ => peer_addresses.iter().map(|(i, a)| (MdsId(*i), client_address(*a))).collect(),
     };
-    let known: Vec<(u32, String)> = mds.iter().map(|(m, a)| (m.0, lower_address(*a).to_string())).collect();
+    let known: Vec<(u32, String)> = mds.iter().map(|(m, a)| (m.0, peer_address(*a).to_string())).collect();
     if known != desc.mds {
         desc.mds = known;
         // A full disk must not prevent the server from starting.
@@ -321,12 +322,12 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     }
     let listen = repo::address(&path, &desc.addr)?;
     // Reserve a free port before creating the node, because the node advertises its address.
-    let reserved = (listen.port() == 0).then(|| reserve_port(here(cs, listen, &mds))).transpose()?;
+    let reserved = (listen.port() == 0).then(|| reserve_port(listen_address(cs, listen, &mds))).transpose()?;
     let listen = reserved.as_ref().map_or(listen, |(_, at)| *at);
     let (host, site) = crate::site::of(&desc).with_context(|| format!("chunk server {cs}"))?;
     let peers: Vec<(NodeId, String)> = mds.iter().map(|(m, a)| (NodeId::Mds(*m), a.to_string())).collect();
-    let (proxy, send_key_to_proxy) = steward(cs, cluster, &desc.cluster, listen, &peers, proxy_trust)?;
-    let mut own_pace = pace(&path, desc.scrub_days)?;
+    let (proxy, send_key_to_proxy) = start_write_proxy(cs, cluster, &desc.cluster, listen, &peers, proxy_trust)?;
+    let mut own_pace = configured_scrub_pace(&path, desc.scrub_days)?;
     let cfg = ChunkConfig {
         addr: listen.to_string(),
         host,
@@ -337,10 +338,10 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
         pace: own_pace,
         disk_free: space.free(),
         max_files: store_files(),
-        steward: proxy,
-        ..ChunkConfig::new(cs, cluster, incarnation_id, verifier(&boot), host::clock::now())
+        write_proxy: proxy,
+        ..ChunkConfig::new(cs, cluster, incarnation_id, boot_verifier(&boot), host::clock::now())
     };
-    let mut node = ChunkServer::open(&mut disk.folder(), Some(ring), cfg)
+    let mut node = ChunkServer::open(&mut disk.directory(), Some(ring), cfg)
         .map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     node.set_disk_exhausted(space.is_exhausted());
     explain_limits(cs, &node, &space);
@@ -359,20 +360,20 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
     let newest = |l: &Loop<ChunkServer>| l.key().map(|k| (k.facts.number, k.facts.until));
     let mut last_key = newest(&event_loop);
     // The cluster-wide scrub period in days, or 0 if none is set.
-    let mut days = SCRUB_DAYS.usual;
+    let mut days = SCRUB_DAYS.default;
     let mut last_poll = Instant::now();
     let mut space_checked = last_poll;
     let HostOptions { level, metrics, .. } = HostOptions::read(Kind::Cs, a);
     let mut observer = Observer::new(&mut event_loop, &desc.cluster, level, metrics.as_ref());
     run(&mut event_loop, &banner, |event_loop| {
-        observer.turned(event_loop);
+        observer.tick(event_loop);
         if space.is_copy_on_write() && space_checked.elapsed() >= COW_CHECK {
             space_checked = Instant::now();
             event_loop.node_mut().set_disk_exhausted(space.is_exhausted());
         }
-        if last_poll.elapsed() >= LOOK {
+        if last_poll.elapsed() >= POLL_INTERVAL {
             last_poll = Instant::now();
-            if let Some(reason) = file_watch.lost() {
+            if let Some(reason) = file_watch.take_failure() {
                 let (now, mut fx) = (event_loop.now(), Effects::default());
                 event_loop.node_mut().store_vanished(now, &reason, &mut fx);
                 return event_loop.apply(fx);
@@ -382,10 +383,10 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
             if let Some(free) = space.free() {
                 event_loop.node_mut().set_disk_free(free);
             }
-            let wanted = SCRUB_DAYS.of(event_loop.node().settings());
+            let wanted = SCRUB_DAYS.value_in(event_loop.node().settings());
             if std::mem::replace(&mut days, wanted) != wanted {
                 let now = event_loop.now();
-                event_loop.node_mut().set_pace(pace_within(wanted, own_pace), now);
+                event_loop.node_mut().set_pace(effective_scrub_pace(wanted, own_pace), now);
             }
         }
         if newest(event_loop) != last_key {
@@ -393,12 +394,12 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
             event_loop.key().cloned().into_iter().for_each(&send_key_to_proxy);
         }
         if let Some(known) = event_loop.node_mut().new_metadata_servers()
-            && let Err(e) = remember(dir, &known)
+            && let Err(e) = save_mds_addresses(dir, &known)
         {
             eprintln!("chunk server {cs}: failed to save the metadata server addresses: {e:#}");
         }
         for text in event_loop.notices() {
-            event_loop.node_mut().notice(founding::kind_of_notice(&text), &text);
+            event_loop.node_mut().report_event(trust_setup::kind_of_notice(&text), &text);
         }
         if !hangup.take() {
             return;
@@ -408,13 +409,13 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
             Ok(pace) => {
                 own_pace = pace;
                 let now = event_loop.now();
-                event_loop.node_mut().set_pace(pace_within(days, own_pace), now);
+                event_loop.node_mut().set_pace(effective_scrub_pace(days, own_pace), now);
                 eprintln!("chunk server {cs}: reloaded `{}`", path.display());
             }
             Err(e) => eprintln!("chunk server {cs}: reload failed: {e:#}; keeping the previous configuration"),
         }
     })?;
-    finish(&mut event_loop, ChunkServer::stop, ChunkServer::stopped)
+    shut_down(&mut event_loop, ChunkServer::stop, ChunkServer::is_stopped)
 }
 
 /// Starts the write proxy: a client inside the chunk server process that writes on behalf of shared writers. It has its
@@ -422,15 +423,15 @@ pub fn csd(at: &At, a: &Daemon) -> Result<()> {
 ///
 /// Returns the proxy's incarnation and address, and a callback that passes renewed host keys to it. An idle proxy has
 /// no connection over which it could receive them.
-fn steward(
+fn start_write_proxy(
     cs: CsId,
     cluster: types::ClusterId,
     name: &str,
     listen: SocketAddr,
     mds: &[(NodeId, String)],
-    trust: Option<Keeper>,
+    trust: Option<TrustManager>,
 ) -> Result<((Incarnation, String), Box<dyn Fn(Key)>)> {
-    let incarnation_id = incarnation()?;
+    let incarnation_id = new_incarnation()?;
     let ids = mds.iter().filter_map(|(n, _)| if let NodeId::Mds(m) = n { Some(*m) } else { None }).collect();
     let default = ClientConfig::new(ids, incarnation_id, link::wall_base());
     let node = Client::new(ClientConfig { steward: true, ..default }, host::clock::now());
@@ -464,12 +465,12 @@ fn steward(
 
 /// Stores the current metadata server addresses, so that this server can still find the cluster after all the original
 /// metadata servers have been replaced.
-fn remember(dir: &Path, known: &[(MdsId, String)]) -> Result<()> {
+fn save_mds_addresses(dir: &Path, known: &[(MdsId, String)]) -> Result<()> {
     let mut desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
     let mut mds = vec![];
     for (m, a) in known {
         let a: SocketAddr = a.parse().with_context(|| format!("invalid address `{a}` for metadata server {m}"))?;
-        mds.push((m.0, lower_address(a).to_string()));
+        mds.push((m.0, peer_address(a).to_string()));
     }
     if mds != desc.mds {
         desc.mds = mds;
@@ -481,11 +482,11 @@ fn remember(dir: &Path, known: &[(MdsId, String)]) -> Result<()> {
 /// Rereads `cs.json` and returns the only setting that can change at run time, the scrub pace.
 fn reload(dir: &Path) -> Result<Pace> {
     let desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
-    pace(&dir.join("cs.json"), desc.scrub_days)
+    configured_scrub_pace(&dir.join("cs.json"), desc.scrub_days)
 }
 
 /// Returns the scrub pace for a cluster-wide period of `days`. With 0, the server's own setting applies.
-fn pace_within(days: u64, own: Pace) -> Pace {
+fn effective_scrub_pace(days: u64, own: Pace) -> Pace {
     match days {
         0 => own,
         days => Pace { period: types::Nanos::from_secs(days * 86_400), ..own },
@@ -493,7 +494,7 @@ fn pace_within(days: u64, own: Pace) -> Pace {
 }
 
 /// Converts `scrub_days` from the configuration file at `path` to a scrub pace.
-fn pace(path: &Path, days: Option<f64>) -> Result<Pace> {
+fn configured_scrub_pace(path: &Path, days: Option<f64>) -> Result<Pace> {
     let default = Pace::default();
     let Some(days) = days else { return Ok(default) };
     if !(0.001..=3650.0).contains(&days) {
@@ -507,19 +508,19 @@ fn pace(path: &Path, days: Option<f64>) -> Result<Pace> {
 }
 
 /// Locks the repository. Retries briefly, because a server that was just killed may still hold the lock.
-fn lock(dir: &Path) -> Result<FolderLock> {
+fn lock_repository(dir: &Path) -> Result<DirectoryLock> {
     let started = Instant::now();
     loop {
-        match FolderLock::take(dir) {
-            Err(LockError::Held { .. }) if started.elapsed() < DYING => std::thread::sleep(DYING / 100),
+        match DirectoryLock::acquire(dir) {
+            Err(LockError::Held { .. }) if started.elapsed() < LOCK_TIMEOUT => std::thread::sleep(LOCK_TIMEOUT / 100),
             taken => return Ok(taken?),
         }
     }
 }
-const DYING: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Stops the node and runs the event loop until it has left its repository in a clean state.
-fn finish<N: Node>(
+fn shut_down<N: Node>(
     event_loop: &mut Loop<N>,
     stop: fn(&mut N, types::Nanos, &mut Effects),
     stopped: fn(&N) -> bool,
@@ -530,10 +531,10 @@ fn finish<N: Node>(
     stop(event_loop.node_mut(), now, &mut fx);
     event_loop.apply(fx);
     while !stopped(event_loop.node()) {
-        if started.elapsed() > STOP {
+        if started.elapsed() > SHUTDOWN_TIMEOUT {
             bail!(
                 "shutdown timed out after {} s waiting for the disk; the server will recover on its next start",
-                STOP.as_secs()
+                SHUTDOWN_TIMEOUT.as_secs()
             );
         }
         event_loop.turn(Some(Duration::from_millis(100))).map_err(|e| anyhow!("{e}"))?;
@@ -542,7 +543,7 @@ fn finish<N: Node>(
 }
 
 /// Interval at which the daemon passes disk load, free space and settings to the chunk server.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Overwrites use up a copy-on-write file system at the speed of the disk, so its free space is read this often.
 const COW_CHECK: Duration = Duration::from_millis(20);
 
@@ -572,7 +573,7 @@ fn explain_limits(cs: CsId, node: &ChunkServer, space: &Space) {
 }
 
 fn open_disk(dir: &Path, options: Options) -> Result<RealDisk> {
-    let store = repo::store_folder(dir);
+    let store = repo::store_dir(dir);
     RealDisk::open(&store, options).map_err(|e| match e.kind {
         DiskErrorKind::Missing => anyhow!(
             "`{}` is missing; restore it from a backup, or create a new repository in another directory",
@@ -582,14 +583,14 @@ fn open_disk(dir: &Path, options: Options) -> Result<RealDisk> {
     })
 }
 /// Derives the boot verifier, which changes whenever the host loses its memory contents, from the boot id.
-fn verifier(boot: &BootId) -> BootVerifier {
+fn boot_verifier(boot: &BootId) -> BootVerifier {
     // 64-bit FNV-1a is enough: the value only has to differ between boots.
     let h =
         boot.as_str().bytes().fold(0xcbf2_9ce4_8422_2325u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
     BootVerifier(h.max(1))
 }
 /// Returns the configured address. If this host no longer has it, returns the local address that routes to the cluster.
-fn here(cs: CsId, configured: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
+fn listen_address(cs: CsId, configured: SocketAddr, mds: &[(MdsId, SocketAddr)]) -> SocketAddr {
     let moved = std::net::UdpSocket::bind(configured).is_err_and(|e| e.kind() == std::io::ErrorKind::AddrNotAvailable);
     let Some(ip) = mds.iter().filter(|_| moved).find_map(|(_, a)| crate::make::own_address(*a).ok()) else {
         return configured;

@@ -1,8 +1,8 @@
 //! Per-host defaults for commands: the contents of `pstorage.conf`, and the default cluster.
 
-use crate::cluster::config_folders;
-use crate::find::Way;
-use crate::register;
+use crate::cluster::config_dirs;
+use crate::find::DiscoveryMethod;
+use crate::registry;
 use anyhow::{Result, anyhow, bail};
 use clap::ValueEnum;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,15 +13,15 @@ const FILE: &str = "pstorage.conf";
 
 /// The parsed contents of `pstorage.conf`.
 #[derive(Default, Debug, PartialEq, Eq)]
-struct Said {
+struct Defaults {
     cluster: Option<String>,
-    find_by: Vec<Way>,
+    find_by: Vec<DiscoveryMethod>,
     /// Display options for `stat` and `top`, by name.
-    shown: BTreeMap<String, String>,
+    display: BTreeMap<String, String>,
 }
 
 /// Names of the display options that `stat` and `top` read.
-pub const SHOWN: [&str; 7] = [
+pub const DISPLAY_OPTIONS: [&str; 7] = [
     "numeric.addrs",
     "refresh.time",
     "freespace.threshold.mb",
@@ -41,12 +41,12 @@ pub fn assignments(text: &str) -> impl Iterator<Item = (usize, &str, &str)> {
 }
 
 /// Parses the file. Returns the valid settings and an error message for each invalid line.
-fn parse(text: &str) -> (Said, Vec<String>) {
-    let (mut defaults, mut errors) = (Said::default(), vec![]);
+fn parse(text: &str) -> (Defaults, Vec<String>) {
+    let (mut defaults, mut errors) = (Defaults::default(), vec![]);
     for (i, name, value) in assignments(text) {
         match name {
-            "cluster" if discovery::is_name(value) => defaults.cluster = Some(value.into()),
-            "find-by" => match value.split(',').map(|w| Way::from_str(w.trim(), false)).collect() {
+            "cluster" if discovery::is_valid_cluster_name(value) => defaults.cluster = Some(value.into()),
+            "find-by" => match value.split(',').map(|w| DiscoveryMethod::from_str(w.trim(), false)).collect() {
                 Ok(methods) => defaults.find_by = methods,
                 Err(_) => errors.push(format!(
                     "line {}: invalid find-by `{value}`: expected a comma-separated list of `list`, `dns` \
@@ -55,9 +55,11 @@ fn parse(text: &str) -> (Said, Vec<String>) {
                 )),
             },
             "cluster" => errors.push(format!("line {}: invalid cluster name `{value}`", i + 1)),
-            _ if SHOWN.contains(&name) && !value.is_empty() => drop(defaults.shown.insert(name.into(), value.into())),
+            _ if DISPLAY_OPTIONS.contains(&name) && !value.is_empty() => {
+                drop(defaults.display.insert(name.into(), value.into()))
+            }
             _ => {
-                let known = SHOWN.join(", ");
+                let known = DISPLAY_OPTIONS.join(", ");
                 errors.push(format!(
                     "line {}: unknown option `{name}`; valid options are cluster, find-by, {known}",
                     i + 1
@@ -68,19 +70,19 @@ fn parse(text: &str) -> (Said, Vec<String>) {
     (defaults, errors)
 }
 
-fn said() -> &'static Said {
-    static DEFAULTS: OnceLock<Said> = OnceLock::new();
+fn load() -> &'static Defaults {
+    static DEFAULTS: OnceLock<Defaults> = OnceLock::new();
     DEFAULTS.get_or_init(|| {
-        let mut all = Said::default();
-        for path in config_folders().into_iter().map(|d| d.join(FILE)) {
+        let mut all = Defaults::default();
+        for path in config_dirs().into_iter().map(|d| d.join(FILE)) {
             // The file is optional.
             let Ok(text) = std::fs::read_to_string(&path) else { continue };
             let (defaults, errors) = parse(&text);
             errors.iter().for_each(|w| eprintln!("pstorage: `{}`, {w}", path.display()));
             all.cluster = all.cluster.or(defaults.cluster);
             all.find_by = if all.find_by.is_empty() { defaults.find_by } else { all.find_by };
-            for (name, value) in defaults.shown {
-                all.shown.entry(name).or_insert(value);
+            for (name, value) in defaults.display {
+                all.display.entry(name).or_insert(value);
             }
         }
         all
@@ -88,29 +90,29 @@ fn said() -> &'static Said {
 }
 
 /// Returns the configured discovery methods, or all of them by default.
-pub fn ways() -> Vec<Way> {
-    match &said().find_by[..] {
-        [] => Way::ALL.to_vec(),
+pub fn discovery_methods() -> Vec<DiscoveryMethod> {
+    match &load().find_by[..] {
+        [] => DiscoveryMethod::ALL.to_vec(),
         some => some.to_vec(),
     }
 }
 
 /// Returns the value of one of the [`DISPLAY_OPTIONS`].
-pub fn shown(name: &str) -> Option<&'static str> {
-    said().shown.get(name).map(String::as_str)
+pub fn display_option(name: &str) -> Option<&'static str> {
+    load().display.get(name).map(String::as_str)
 }
 
 /// Returns the cluster to use without `-c`: the one in `pstorage.conf`, or else the only one that this host knows.
 pub fn cluster() -> Result<&'static str> {
     static KNOWN: OnceLock<BTreeSet<String>> = OnceLock::new();
-    if let Some(name) = &said().cluster {
+    if let Some(name) = &load().cluster {
         return Ok(name);
     }
-    let known = KNOWN.get_or_init(known);
+    let known = KNOWN.get_or_init(known_clusters);
     let mut names = known.iter();
     match (names.next(), names.next()) {
         (Some(only), None) => Ok(only),
-        (None, _) => Err(nameless()),
+        (None, _) => Err(no_cluster_error()),
         _ => {
             let all: Vec<&str> = known.iter().map(String::as_str).collect();
             bail!(
@@ -121,7 +123,7 @@ pub fn cluster() -> Result<&'static str> {
     }
 }
 /// Returns the error for a missing cluster name.
-pub fn nameless() -> anyhow::Error {
+pub fn no_cluster_error() -> anyhow::Error {
     anyhow!(
         "no cluster specified; use -c NAME or set PSTORAGE_NAME. `pstorage discover` lists the clusters on \
          this network"
@@ -129,12 +131,12 @@ pub fn nameless() -> anyhow::Error {
 }
 
 /// Returns the clusters that have configuration or registered servers on this host.
-fn known() -> BTreeSet<String> {
-    let dirs = config_folders().into_iter().filter_map(|d| std::fs::read_dir(d.join("clusters")).ok());
+fn known_clusters() -> BTreeSet<String> {
+    let dirs = config_dirs().into_iter().filter_map(|d| std::fs::read_dir(d.join("clusters")).ok());
     let mut names: BTreeSet<String> =
         dirs.flatten().flatten().filter_map(|e| e.file_name().into_string().ok()).collect();
-    names.extend(register::read().unwrap_or_default().into_iter().map(|e| e.cluster));
-    names.retain(|n| discovery::is_name(n));
+    names.extend(registry::read().unwrap_or_default().into_iter().map(|e| e.cluster));
+    names.retain(|n| discovery::is_valid_cluster_name(n));
     names
 }
 
@@ -145,11 +147,11 @@ mod tests {
     #[test]
     fn valid_lines_are_parsed_and_invalid_lines_are_reported() {
         let (defaults, errors) = parse("# x\n\ncluster = mycl # ours\nfind-by=dns, list\ncs.sort = free\n");
-        let (cluster, find_by) = (Some("mycl".into()), vec![Way::Dns, Way::List]);
-        assert_eq!(defaults, Said { cluster, find_by, shown: [("cs.sort".into(), "free".into())].into() });
+        let (cluster, find_by) = (Some("mycl".into()), vec![DiscoveryMethod::Dns, DiscoveryMethod::List]);
+        assert_eq!(defaults, Defaults { cluster, find_by, display: [("cs.sort".into(), "free".into())].into() });
         assert!(errors.is_empty(), "{errors:?}");
         let (defaults, errors) = parse("cluster = a b\nfind-by = luck\ncolour = red\ncluster\n");
-        assert_eq!(defaults, Said::default());
+        assert_eq!(defaults, Defaults::default());
         let lines: Vec<bool> =
             errors.iter().enumerate().map(|(i, w)| w.starts_with(&format!("line {}", i + 1))).collect();
         assert_eq!(lines, [true; 4], "{errors:?}");

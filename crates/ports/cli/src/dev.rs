@@ -1,13 +1,13 @@
 //! `dev`: runs a complete cluster of real processes in one local directory, for evaluation, development and testing.
 
-use crate::cluster::{At, BOOTSTRAP_LIST, MDS_PORT, check_name, config_folders};
+use crate::cluster::{BOOTSTRAP_LIST, ClusterSpec, MDS_PORT, check_name, config_dirs};
 use crate::link::Link;
 use crate::make::{self, NewCs, NewMds, layout, parse_durability, parse_replicas};
 use crate::repo::{self, CsRepo, MdsRepo};
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use client::{ClientAnswer, ClientOp};
-use host::lock::FolderLock;
+use host::lock::DirectoryLock;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -50,7 +50,7 @@ pub struct Dev {
 /// The contents of `dev.json`.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct DevFolder {
+struct DevConfig {
     version: u32,
     name: String,
     /// Base of a block of eight loopback addresses.
@@ -67,7 +67,7 @@ struct Process {
     child: Child,
     started: Instant,
     restarts: u32,
-    again: Option<Instant>,
+    restart_at: Option<Instant>,
 }
 
 /// Merging 16 MiB of tails produces a single record, and a record can take at most a quarter of the journal.
@@ -90,13 +90,13 @@ pub fn dev(a: Dev) -> Result<()> {
             .with_context(|| format!("failed to create mount point `{}`", point.display()))?;
     }
     let dir = a.dir.clone().map_or_else(|| default_dir(&a.name), Ok)?;
-    repo::make_folder(&dir)?;
+    repo::create_dirs(&dir)?;
     if !dir.join("dev.json").exists() {
         // Check before locking, so that not even a lock file is left in an unrelated directory.
         check_empty(&dir)?;
     }
-    let _lock = FolderLock::take(&dir)?;
-    let (config, fresh) = open_folder(&dir, &a)?;
+    let _lock = DirectoryLock::acquire(&dir)?;
+    let (config, fresh) = open_dir(&dir, &a)?;
     let base = Ipv4Addr::from(config.net);
     let mds: Vec<(u32, SocketAddr)> = (1..=config.mds).map(|i| (i, host_address(base, i, MDS_PORT))).collect();
     let list: Vec<String> = mds.iter().map(|m| m.1.to_string()).collect();
@@ -109,7 +109,7 @@ pub fn dev(a: Dev) -> Result<()> {
                 cluster,
                 id: *id,
                 peers: &mds,
-                born: &[],
+                initial_voters: &[],
                 layout,
                 segment_bytes: LOG_SEGMENT,
                 secured: false,
@@ -128,7 +128,7 @@ pub fn dev(a: Dev) -> Result<()> {
         all.push(start(&exe, NodeId::Mds(MdsId(*id)), args, dir.join(format!("mds{id}.log")))?);
     }
     let stop = stop_flag()?;
-    let at = At { name: Some(a.name.clone()), bootstrap: list, ways: vec![] };
+    let at = ClusterSpec { name: Some(a.name.clone()), bootstrap: list, methods: vec![] };
     let mut known: Vec<CsId> = vec![];
     for i in 1..=config.cs {
         let repo = dir.join(format!("cs{i}"));
@@ -146,7 +146,7 @@ pub fn dev(a: Dev) -> Result<()> {
             // Left over from a start that was interrupted before the server had an id.
             std::fs::remove_dir_all(&repo).with_context(|| format!("failed to remove `{}`", repo.display()))?;
         }
-        repo::create_folder(&repo)?;
+        repo::create_repository_dir(&repo)?;
         let id = make::new_cs_id(&mut link)?;
         let addr = host_address(base, (i - 1) % 6 + 1, 2600 + i as u16);
         let host = format!("{}-host{i}", a.name);
@@ -168,15 +168,15 @@ pub fn dev(a: Dev) -> Result<()> {
         make::new_cs(&repo, &new)?;
         all.push(start_cs(&exe, &dir, i, id)?);
     }
-    if !proof(&mut link, &mut all, &exe, &stop)? {
-        return end(all);
+    if !smoke_test(&mut link, &mut all, &exe, &stop)? {
+        return stop_all(all);
     }
     if let Some(point) = &a.mount {
         let outside = device(point)?;
         all.push(start_mount(&exe, &dir, &at, point)?);
         let mounted = wait_mounted(&mut link, &mut all, &exe, &stop, (point, outside));
         if !matches!(mounted, Ok(true)) {
-            end(all)?;
+            stop_all(all)?;
             return mounted.map(drop);
         }
     }
@@ -198,13 +198,13 @@ pub fn dev(a: Dev) -> Result<()> {
         a.name
     );
     while !stop() {
-        link.turn(Duration::from_millis(10))?;
-        link.take();
-        tend(&mut all, &exe, Some(&mut link))?;
+        link.poll(Duration::from_millis(10))?;
+        link.take_completed();
+        supervise(&mut all, &exe, Some(&mut link))?;
     }
     println!("stopping");
     drop(link);
-    end(all)
+    stop_all(all)
 }
 
 fn start_cs(exe: &Path, dir: &Path, i: u32, id: CsId) -> Result<Process> {
@@ -213,7 +213,7 @@ fn start_cs(exe: &Path, dir: &Path, i: u32, id: CsId) -> Result<Process> {
     start(exe, NodeId::Cs(id), args, dir.join(format!("cs{i}.log")))
 }
 
-fn start_mount(exe: &Path, dir: &Path, at: &At, point: &Path) -> Result<Process> {
+fn start_mount(exe: &Path, dir: &Path, at: &ClusterSpec, point: &Path) -> Result<Process> {
     let mut args = vec!["-c".into(), at.name()?.to_owned()];
     args.extend(at.bootstrap.iter().flat_map(|b| ["-b".to_owned(), b.clone()]));
     args.extend(["mount", "--foreground", "--with-parent"].map(String::from));
@@ -237,17 +237,17 @@ fn wait_mounted(
 ) -> Result<bool> {
     let started = Instant::now();
     while device(point).is_ok_and(|d| d == outside) {
-        link.turn(Duration::from_millis(10))?;
+        link.poll(Duration::from_millis(10))?;
         if let Some(p) = all.last_mut().filter(|p| p.node.is_none())
             && let Some(status) = p.child.try_wait()?
         {
             // A mount failure will not fix itself, so the process is not restarted.
-            p.again = Some(started);
+            p.restart_at = Some(started);
             let log = std::fs::read_to_string(&p.log).unwrap_or_default();
             bail!("the mount process exited ({status}): {}", log.lines().last().unwrap_or_default());
         }
         if let [servers @ .., _] = &mut *all {
-            tend(servers, exe, None)?;
+            supervise(servers, exe, None)?;
         }
         if stop() {
             return Ok(false);
@@ -272,47 +272,47 @@ fn wait_mounted(
 }
 
 /// Checks the cluster with a durable 4 KiB write and a read. Returns false if a stop was requested first.
-fn proof(link: &mut Link, all: &mut [Process], exe: &Path, stop: &dyn Fn() -> bool) -> Result<bool> {
+fn smoke_test(link: &mut Link, all: &mut [Process], exe: &Path, stop: &dyn Fn() -> bool) -> Result<bool> {
     let name = format!(".pstorage-ready-{:08x}", host::random::nonzero_u64()? as u32).into_bytes();
     let new = NewInode { mode: 0o600, uid: 0, gid: 0, mtime: None, exact: true };
     let parent = types::InodeId(1);
     let op = MetaOp::Create { parent, name: name.clone(), new, body: None, layout: None, exclusive: true };
     let t = link.submit(ClientOp::Meta { op, want: LeaseKind::Write });
-    let Some(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) = step(link, t, all, exe, stop)? else {
+    let Some(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) = wait_for_reply(link, t, all, exe, stop)? else {
         return Ok(false);
     };
     let data = Bytes::from(vec![0x5a; 4096]);
     loop {
         let t = link.submit(ClientOp::Write { ino: attr.ino, offset: 0, data: data.clone(), buffered: false });
-        match step(link, t, all, exe, stop) {
+        match wait_for_reply(link, t, all, exe, stop) {
             Ok(Some(_)) => break,
             Ok(None) => return Ok(false),
             // The chunk servers are still starting.
             Err(e)
                 if e.downcast_ref::<client::ClientError>() == Some(&client::ClientError::Meta(MetaError::NoSpace)) =>
             {
-                link.turn(Duration::from_millis(5))?;
+                link.poll(Duration::from_millis(5))?;
             }
             Err(e) => return Err(e),
         }
     }
     let t = link.submit(ClientOp::Flush { ino: Some(attr.ino) });
-    if step(link, t, all, exe, stop)?.is_none() {
+    if wait_for_reply(link, t, all, exe, stop)?.is_none() {
         return Ok(false);
     }
     let t = link.submit(ClientOp::Read { ino: attr.ino, offset: 0, length: 4096 });
-    match step(link, t, all, exe, stop)? {
+    match wait_for_reply(link, t, all, exe, stop)? {
         Some(ClientAnswer::Data(d)) if d == data => {}
         Some(_) => bail!("test write to the cluster read back different data; this is a bug"),
         None => return Ok(false),
     }
     let t = link.submit(ClientOp::Close { ino: attr.ino });
-    step(link, t, all, exe, stop)?;
+    wait_for_reply(link, t, all, exe, stop)?;
     let t = link.submit(ClientOp::Meta { op: MetaOp::Unlink { parent, name, keep: false }, want: LeaseKind::None });
-    Ok(step(link, t, all, exe, stop)?.is_some())
+    Ok(wait_for_reply(link, t, all, exe, stop)?.is_some())
 }
 /// Waits for the operation `ticket` while supervising the children. Returns `None` if a stop was requested first.
-fn step(
+fn wait_for_reply(
     link: &mut Link,
     ticket: u64,
     all: &mut [Process],
@@ -320,13 +320,13 @@ fn step(
     stop: &dyn Fn() -> bool,
 ) -> Result<Option<ClientAnswer>> {
     loop {
-        link.turn(Duration::from_millis(10))?;
-        for (t, a) in link.take() {
+        link.poll(Duration::from_millis(10))?;
+        for (t, a) in link.take_completed() {
             if t == ticket {
                 return Ok(Some(a?));
             }
         }
-        tend(all, exe, None)?;
+        supervise(all, exe, None)?;
         if stop() {
             return Ok(None);
         }
@@ -338,7 +338,7 @@ fn start(exe: &Path, node: NodeId, args: Vec<String>, log: PathBuf) -> Result<Pr
 }
 fn start_process(exe: &Path, node: Option<NodeId>, args: Vec<String>, log: PathBuf) -> Result<Process> {
     let child = spawn(exe, &args, &log)?;
-    Ok(Process { node, args, log, child, started: Instant::now(), restarts: 0, again: None })
+    Ok(Process { node, args, log, child, started: Instant::now(), restarts: 0, restart_at: None })
 }
 fn spawn(exe: &Path, args: &[String], log: &Path) -> Result<Child> {
     let out = std::fs::OpenOptions::new().create(true).append(true).open(log);
@@ -351,11 +351,11 @@ fn spawn(exe: &Path, args: &[String], log: &Path) -> Result<Child> {
 }
 
 /// Restarts children that have exited, and reports their death to the cluster.
-fn tend(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<()> {
+fn supervise(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<()> {
     for p in all {
-        if let Some(t) = p.again {
+        if let Some(t) = p.restart_at {
             if Instant::now() >= t {
-                p.again = None;
+                p.restart_at = None;
                 p.child = spawn(exe, &p.args, &p.log)?;
                 p.started = Instant::now();
             }
@@ -364,7 +364,7 @@ fn tend(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<
         let Some(status) = p.child.try_wait()? else { continue };
         if p.node.is_none() && status.success() {
             println!("unmounted; the cluster is still running");
-            p.again = Some(Instant::now() + Duration::from_secs(1 << 30));
+            p.restart_at = Some(Instant::now() + Duration::from_secs(1 << 30));
             continue;
         }
         if let (Some(link), Some(node)) = (&mut link, p.node) {
@@ -374,7 +374,7 @@ fn tend(all: &mut [Process], exe: &Path, mut link: Option<&mut Link>) -> Result<
         // Restart immediately at first, and back off if the child keeps exiting.
         let wait = Duration::from_millis(if p.restarts <= 2 { 0 } else { 100 << p.restarts.min(8) });
         println!("{} exited ({status}); restarting it, see its log {}", p.name(), p.log.display());
-        p.again = Some(Instant::now() + wait);
+        p.restart_at = Some(Instant::now() + wait);
     }
     Ok(())
 }
@@ -385,7 +385,7 @@ impl Process {
     }
     /// Shutdown order, lowest first: the mount writes back its data, then the chunk servers notify the metadata servers
     /// that they are stopping.
-    fn order(&self) -> u8 {
+    fn shutdown_order(&self) -> u8 {
         match self.node {
             None => 0,
             Some(NodeId::Cs(_)) => 1,
@@ -395,9 +395,10 @@ impl Process {
 }
 
 /// Stops all children in order. The mount gets a long timeout because it may hold the only copy of buffered writes.
-fn end(mut all: Vec<Process>) -> Result<()> {
+fn stop_all(mut all: Vec<Process>) -> Result<()> {
     for order in 0..3 {
-        let mut some: Vec<&mut Process> = all.iter_mut().filter(|p| p.order() == order && p.again.is_none()).collect();
+        let mut some: Vec<&mut Process> =
+            all.iter_mut().filter(|p| p.shutdown_order() == order && p.restart_at.is_none()).collect();
         for p in &mut some {
             if let Some(pid) = i32::try_from(p.child.id()).ok().and_then(Pid::from_raw) {
                 // The process may already have exited.
@@ -434,9 +435,9 @@ fn default_dir(name: &str) -> Result<PathBuf> {
 }
 
 /// Opens or initializes the cluster directory. The flag is true if the metadata servers have yet to be created.
-fn open_folder(dir: &Path, a: &Dev) -> Result<(DevFolder, bool)> {
+fn open_dir(dir: &Path, a: &Dev) -> Result<(DevConfig, bool)> {
     if dir.join("dev.json").exists() {
-        let f: DevFolder = repo::read(dir, "dev.json", "dev")?;
+        let f: DevConfig = repo::read(dir, "dev.json", "dev")?;
         if f.name != a.name {
             bail!("`{}` belongs to cluster `{}`; use --name {} or a different --dir", dir.display(), f.name, f.name);
         }
@@ -451,7 +452,7 @@ fn open_folder(dir: &Path, a: &Dev) -> Result<(DevFolder, bool)> {
                 f.cs
             );
         }
-        let more = DevFolder { cs: a.cs, ..f };
+        let more = DevConfig { cs: a.cs, ..f };
         repo::write(dir, "dev.json", &more)?;
         let fresh = (1..=more.mds).any(|i| !dir.join(format!("mds{i}")).join("mds.json").exists());
         if fresh {
@@ -467,7 +468,7 @@ fn open_folder(dir: &Path, a: &Dev) -> Result<(DevFolder, bool)> {
     }
     check_empty(dir)?;
     let net = free_net()?;
-    let f = DevFolder { version: repo::REPO_VERSION, name: a.name.clone(), net, mds: a.mds, cs: a.cs };
+    let f = DevConfig { version: repo::REPO_VERSION, name: a.name.clone(), net, mds: a.mds, cs: a.cs };
     repo::write(dir, "dev.json", &f)?;
     Ok((f, true))
 }
@@ -510,7 +511,7 @@ fn free_net() -> Result<[u8; 4]> {
 
 /// Writes the cluster's bootstrap list, so that other commands can find it by name.
 fn register(name: &str, list: &[String]) -> Result<()> {
-    let Some(config_dir) = config_folders().into_iter().next() else {
+    let Some(config_dir) = config_dirs().into_iter().next() else {
         bail!("no configuration directory; set HOME or XDG_CONFIG_HOME")
     };
     let dir = config_dir.join("clusters").join(name);

@@ -1,6 +1,6 @@
 //! `get-event`: prints the cluster's event log, which is the same from every host.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::units;
 use anyhow::Result;
@@ -33,10 +33,10 @@ pub struct GetEvent {
     #[arg(short, long, value_name = "KIND", value_delimiter = ',', value_parser = kinds())]
     kind: Vec<Kind>,
     /// Show only events at or after TIME: `30m`, `12h`, `3d`, `08:00`, `2026-12-01` or `2026-12-01 08:00`.
-    #[arg(long, value_name = "TIME", value_parser = units::moment)]
+    #[arg(long, value_name = "TIME", value_parser = units::parse_time)]
     since: Option<i64>,
     /// Show only events before TIME.
-    #[arg(long, value_name = "TIME", value_parser = units::moment)]
+    #[arg(long, value_name = "TIME", value_parser = units::parse_time)]
     until: Option<i64>,
     /// Print JSON, one event per line.
     #[arg(long)]
@@ -48,12 +48,12 @@ fn severities() -> impl TypedValueParser<Value = Severity> {
     PossibleValuesParser::new(Severity::ALL.map(Severity::name)).map(named)
 }
 fn kinds() -> impl TypedValueParser<Value = Kind> {
-    let all = Kind::ALL.iter().map(|k| PossibleValue::new(k.name()).help(k.meaning()));
-    PossibleValuesParser::new(all).map(|n| Kind::named(&n).unwrap_or(Kind::Other))
+    let all = Kind::ALL.iter().map(|k| PossibleValue::new(k.name()).help(k.description()));
+    PossibleValuesParser::new(all).map(|n| Kind::from_name(&n).unwrap_or(Kind::Other))
 }
 
 impl GetEvent {
-    fn wants(&self, e: &EventReport) -> bool {
+    fn matches(&self, e: &EventReport) -> bool {
         let severity = || Severity::ALL.into_iter().find(|s| s.name() == e.severity);
         self.severity.is_none_or(|least| severity().is_none_or(|s| s >= least))
             && (self.kind.is_empty() || self.kind.iter().any(|k| k.name() == e.kind))
@@ -76,19 +76,19 @@ fn row(time: &str, source: &str, severity: &str, text: &str) -> String {
 }
 
 /// Interval between polls for new events.
-const STEP: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-pub fn get_event(at: &At, a: &GetEvent) -> Result<()> {
-    let mut link = Link::for_questions(at, Duration::from_secs(5))?;
+pub fn get_event(at: &ClusterSpec, a: &GetEvent) -> Result<()> {
+    let mut link = Link::open_for_queries(at, Duration::from_secs(5))?;
     link.stop_on_signals()?;
-    let ended = tell(&mut link, a);
+    let ended = print_events(&mut link, a);
     // Ctrl-C is the normal way to end `--follow`.
-    if a.follow && link.was_stopped() { Ok(()) } else { ended }
+    if a.follow && link.was_interrupted() { Ok(()) } else { ended }
 }
 
-fn tell(link: &mut Link, a: &GetEvent) -> Result<()> {
+fn print_events(link: &mut Link, a: &GetEvent) -> Result<()> {
     let all = link.events(0)?;
-    let wanted: Vec<&EventReport> = all.iter().filter(|e| a.wants(e)).collect();
+    let wanted: Vec<&EventReport> = all.iter().filter(|e| a.matches(e)).collect();
     if !a.json {
         println!("{}", row("TIME", "SYS", "SEV", "MESSAGE"));
     }
@@ -96,10 +96,10 @@ fn tell(link: &mut Link, a: &GetEvent) -> Result<()> {
     a.print(&wanted[first..])?;
     let mut newest = all.last().map_or(0, |e| e.seq);
     while a.follow && !crate::output::is_closed() {
-        link.rest(STEP)?;
+        link.sleep(POLL_INTERVAL)?;
         let news = link.events(newest)?;
         newest = news.last().map_or(newest, |e| e.seq);
-        a.print(&news.iter().filter(|e| a.wants(e)).collect::<Vec<_>>())?;
+        a.print(&news.iter().filter(|e| a.matches(e)).collect::<Vec<_>>())?;
     }
     Ok(())
 }
@@ -108,7 +108,7 @@ fn tell(link: &mut Link, a: &GetEvent) -> Result<()> {
 mod tests {
     use super::*;
     use clap::Parser;
-    use wire::events::line;
+    use wire::events::format_line;
 
     #[derive(Parser)]
     struct Line {
@@ -119,12 +119,12 @@ mod tests {
         let a = Line::parse_from(["get-event"].iter().chain(args)).a;
         let at = |secs: i64| secs * 1_000_000_000;
         let all = [
-            EventReport::new(1, at(0), &line(Kind::CsStarted, 1025, "x")),
-            EventReport::new(2, at(86_400), &line(Kind::CsSilent, 1025, "x")),
-            EventReport::new(3, at(2 * 86_400), &line(Kind::Lost, 1026, "x")),
+            EventReport::new(1, at(0), &format_line(Kind::CsStarted, 1025, "x")),
+            EventReport::new(2, at(86_400), &format_line(Kind::CsSilent, 1025, "x")),
+            EventReport::new(3, at(2 * 86_400), &format_line(Kind::Lost, 1026, "x")),
             EventReport::new(4, at(3 * 86_400), "legacy event without a kind"),
         ];
-        all.iter().filter(|e| a.wants(e)).map(|e| e.seq).collect()
+        all.iter().filter(|e| a.matches(e)).map(|e| e.seq).collect()
     }
 
     #[test]
@@ -141,7 +141,7 @@ mod tests {
     fn kinds_are_documented() {
         let page = include_str!("../../../../docs/reference/events.md");
         for k in Kind::ALL {
-            let row = format!("| `{k}` | {} | {} | {} |", k.source().name(), k.severity().name(), k.meaning());
+            let row = format!("| `{k}` | {} | {} | {} |", k.source().name(), k.severity().name(), k.description());
             assert!(page.contains(&row), "docs/reference/events.md lacks this line:\n{row}");
         }
     }

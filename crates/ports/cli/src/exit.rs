@@ -7,9 +7,9 @@ pub const UNHEALTHY: u8 = 3;
 /// A requested server or mount is not running. The value follows service(8).
 pub const NOT_RUNNING: u8 = 3;
 /// A disk lost data that it had reported as flushed.
-pub const DISK_LOSES: u8 = 3;
+pub const DISK_LOST_DATA: u8 = 3;
 /// No server of the requested kind is configured on this host. The value follows service(8).
-pub const NOT_SET_UP: u8 = 6;
+pub const NOT_CONFIGURED: u8 = 6;
 /// The code that mount(8) expects from a helper after a usage error.
 const HELPER_USAGE: u8 = 1;
 /// The code that mount(8) expects from a helper after a mount failure.
@@ -29,7 +29,7 @@ pub const CODES: [(u8, &str); 6] = [
         "The cluster responds but is not healthy (status, scrub); a disk lost flushed data (hwflush-check); \
          or a requested server or mount is not running (service).",
     ),
-    (NOT_SET_UP, "No server of the requested kind is configured on this host (service)."),
+    (NOT_CONFIGURED, "No server of the requested kind is configured on this host (service)."),
     (HELPER_FAILED, "Mounting failed when called by mount(8)."),
 ];
 

@@ -3,13 +3,13 @@
 //! Locally stored addresses are probed first. If none responds, DNS and then multicast are queried while the local
 //! addresses are retried. A reply is accepted only if it comes from the expected cluster.
 
-use crate::cluster::{At, bootstrap_list, parse_bootstrap};
+use crate::cluster::{ClusterSpec, bootstrap_list, parse_bootstrap};
 use crate::known;
-use crate::probe::{Ambiguous, Asker, Group, NoAnswer, Stranger, probe};
+use crate::probe::{AmbiguousName, ClusterInfo, ProbeIdentity, Rejected, Unreachable, probe};
 use anyhow::{Result, anyhow};
 use discovery::dns::resolver::Resolver;
 use discovery::dns::{Conf, conf, search};
-use discovery::{Clue, zeroconf};
+use discovery::{Candidate, zeroconf};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use types::ClusterId;
 
 /// A method of resolving a cluster name to metadata server addresses.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, clap::ValueEnum)]
-pub enum Way {
+pub enum DiscoveryMethod {
     /// The bootstrap list `clusters/NAME/bs.list`.
     List,
     /// DNS SRV and TXT records.
@@ -25,22 +25,22 @@ pub enum Way {
     /// Multicast DNS.
     Zeroconf,
 }
-impl Way {
+impl DiscoveryMethod {
     /// All methods, in the order in which they are tried.
-    pub const ALL: [Way; 3] = [Way::List, Way::Dns, Way::Zeroconf];
+    pub const ALL: [DiscoveryMethod; 3] = [DiscoveryMethod::List, DiscoveryMethod::Dns, DiscoveryMethod::Zeroconf];
 }
 
 /// Time limit for resolving one name through DNS.
-const DNS: Duration = Duration::from_millis(2500);
+const DNS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Time to listen for multicast replies, enough for one query and one retransmission.
-pub const ZEROCONF: Duration = Duration::from_millis(2300);
+pub const ZEROCONF_TIMEOUT: Duration = Duration::from_millis(2300);
 /// Delay between attempts.
-const PAUSE: Duration = Duration::from_millis(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(30);
 /// The TSIG key for zone transfers, in the format written by `tsig-keygen`.
 const TRANSFER_KEY: &str = "/etc/pstorage/transfer.key";
 
 /// Reads this host's resolver configuration and zone transfer key.
-pub fn dns() -> Conf {
+pub fn dns_config() -> Conf {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
     let mut c = Conf::parse(&text, &crate::make::host_name());
     if let Ok(text) = std::fs::read_to_string(TRANSFER_KEY) {
@@ -56,21 +56,21 @@ pub fn dns() -> Conf {
 }
 
 /// Finds the cluster described by `at`. Known addresses that do not respond are retried for up to `timeout`.
-pub fn find(at: &At, identity: Asker, timeout: Duration) -> Result<Group> {
+pub fn find(at: &ClusterSpec, identity: ProbeIdentity, timeout: Duration) -> Result<ClusterInfo> {
     let name = at.name()?;
     if !at.bootstrap.is_empty() {
         // `-b` is authoritative. It is also how users choose between clusters with the same name, so there is no
         // fallback.
         let near = parse_bootstrap(&at.bootstrap)?;
-        return Search { name, near, want: None, ways: &[], who: identity }.run(timeout);
+        return Search { name, local_addresses: near, expected_id: None, methods: &[], identity }.run(timeout);
     }
     let known = known::read(name);
-    let near = written_down(name, &at.ways, known.iter().flat_map(|k| k.mds.clone()));
+    let near = local_addresses(name, &at.methods, known.iter().flat_map(|k| k.mds.clone()));
     let want = known.as_ref().map(|k| k.id);
-    let found = Search { name, near, want, ways: &at.ways, who: identity }.run(timeout);
+    let found = Search { name, local_addresses: near, expected_id: want, methods: &at.methods, identity }.run(timeout);
     match known {
         Some(k) => found.map_err(|e| {
-            if !e.is::<Stranger>() {
+            if !e.is::<Rejected>() {
                 return e;
             }
             let (id, path) = (k.id.0, k.path.display());
@@ -84,8 +84,12 @@ pub fn find(at: &At, identity: Asker, timeout: Duration) -> Result<Group> {
 }
 
 /// Returns the locally stored addresses of a cluster: its bootstrap list, followed by the `remembered` ones.
-pub fn written_down(name: &str, methods: &[Way], remembered: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAddr> {
-    let mut near = if methods.contains(&Way::List) { bootstrap_list(name) } else { vec![] };
+pub fn local_addresses(
+    name: &str,
+    methods: &[DiscoveryMethod],
+    remembered: impl IntoIterator<Item = SocketAddr>,
+) -> Vec<SocketAddr> {
+    let mut near = if methods.contains(&DiscoveryMethod::List) { bootstrap_list(name) } else { vec![] };
     for a in remembered {
         if !near.contains(&a) {
             near.push(a);
@@ -99,45 +103,45 @@ pub struct Search<'a> {
     /// The cluster name.
     pub name: &'a str,
     /// Peer addresses stored on this host.
-    pub near: Vec<SocketAddr>,
+    pub local_addresses: Vec<SocketAddr>,
     /// The expected cluster id, if known.
-    pub want: Option<ClusterId>,
+    pub expected_id: Option<ClusterId>,
     /// Discovery methods to use in addition to the local addresses.
-    pub ways: &'a [Way],
+    pub methods: &'a [DiscoveryMethod],
     /// The identity to present to the servers.
-    pub who: Asker,
+    pub identity: ProbeIdentity,
 }
 
 impl Search<'_> {
     /// Searches for `timeout`, but at least until every method has been tried once.
-    pub fn run(&self, timeout: Duration) -> Result<Group> {
+    pub fn run(&self, timeout: Duration) -> Result<ClusterInfo> {
         let started = Instant::now();
-        let mut network: Option<Receiver<Result<Group>>> = None;
+        let mut network: Option<Receiver<Result<ClusterInfo>>> = None;
         let mut network_error: Option<anyhow::Error> = None;
         loop {
-            let local_error = match self.near[..] {
+            let local_error = match self.local_addresses[..] {
                 [] => None,
-                _ => match probe(self.name, &self.near, self.want, self.who) {
+                _ => match probe(self.name, &self.local_addresses, self.expected_id, self.identity) {
                     Ok(g) => return Ok(g),
-                    Err(e) if e.is::<Ambiguous>() => return Err(e),
+                    Err(e) if e.is::<AmbiguousName>() => return Err(e),
                     Err(e) => Some(e),
                 },
             };
-            match network.get_or_insert_with(|| self.far()).recv_timeout(PAUSE) {
+            match network.get_or_insert_with(|| self.start_network_search()).recv_timeout(RETRY_INTERVAL) {
                 Ok(Ok(g)) => return Ok(g),
-                Ok(Err(e)) if e.is::<Ambiguous>() => return Err(e),
+                Ok(Err(e)) if e.is::<AmbiguousName>() => return Err(e),
                 Ok(Err(e)) => network_error = Some(e),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => std::thread::sleep(PAUSE),
+                Err(RecvTimeoutError::Disconnected) => std::thread::sleep(RETRY_INTERVAL),
             }
             let Some(tried) = &network_error else { continue };
             let timed_out = started.elapsed() >= timeout;
             match local_error {
-                Some(e) if timed_out || e.is::<Stranger>() => return Err(both(e, tried)),
+                Some(e) if timed_out || e.is::<Rejected>() => return Err(with_network_errors(e, tried)),
                 Some(_) => {}
                 None => {
                     // The cluster or the network may still be starting.
-                    if timed_out || !tried.downcast_ref::<Nowhere>().is_some_and(|n| n.again) {
+                    if timed_out || !tried.downcast_ref::<DiscoveryError>().is_some_and(|n| n.retryable) {
                         return Err(network_error.take().expect("the network search error was checked above"));
                     }
                     (network, network_error) = (None, None);
@@ -147,15 +151,15 @@ impl Search<'_> {
     }
 
     /// Starts DNS and multicast discovery on a separate thread.
-    fn far(&self) -> Receiver<Result<Group>> {
+    fn start_network_search(&self) -> Receiver<Result<ClusterInfo>> {
         let (sender, receiver) = channel();
         // A cluster with only loopback addresses is local to this host, so the network cannot know it.
-        let own = !self.near.is_empty() && self.near.iter().all(|a| a.ip().is_loopback());
-        let methods = if own { vec![] } else { self.ways.to_vec() };
-        let (name, want, identity) = (self.name.to_owned(), self.want, self.who);
+        let own = !self.local_addresses.is_empty() && self.local_addresses.iter().all(|a| a.ip().is_loopback());
+        let methods = if own { vec![] } else { self.methods.to_vec() };
+        let (name, want, identity) = (self.name.to_owned(), self.expected_id, self.identity);
         let ask = {
             let sender = sender.clone();
-            move || drop(sender.send(ask_network(&name, &methods, want, identity)))
+            move || drop(sender.send(search_network(&name, &methods, want, identity)))
         };
         if let Err(e) = std::thread::Builder::new().name("find".into()).spawn(ask) {
             let _ = sender.send(Err(e.into()));
@@ -165,11 +169,11 @@ impl Search<'_> {
 }
 
 /// Adds the results of network discovery, if it ran, to the error `e`.
-fn both(e: anyhow::Error, tried: &anyhow::Error) -> anyhow::Error {
-    match tried.downcast_ref::<Nowhere>() {
-        Some(n) if !n.said.is_empty() && !e.is::<Stranger>() => {
-            let message = format!("{e:#}. Network discovery also failed: {}", n.said.join("; "));
-            NoAnswer { message, addresses: silent_addresses(&e).to_vec() }.into()
+fn with_network_errors(e: anyhow::Error, tried: &anyhow::Error) -> anyhow::Error {
+    match tried.downcast_ref::<DiscoveryError>() {
+        Some(n) if !n.details.is_empty() && !e.is::<Rejected>() => {
+            let message = format!("{e:#}. Network discovery also failed: {}", n.details.join("; "));
+            Unreachable { message, addresses: unreachable_addresses(&e).to_vec() }.into()
         }
         _ => e,
     }
@@ -178,31 +182,31 @@ fn both(e: anyhow::Error, tried: &anyhow::Error) -> anyhow::Error {
 /// Whether a search failed because the cluster's servers are down, as opposed to the cluster being unknown or rejecting
 /// this host.
 pub fn is_down(e: &anyhow::Error) -> bool {
-    e.is::<NoAnswer>() || e.downcast_ref::<Nowhere>().is_some_and(|n| !n.silent.is_empty())
+    e.is::<Unreachable>() || e.downcast_ref::<DiscoveryError>().is_some_and(|n| !n.unreachable.is_empty())
 }
 
 /// Returns the peer addresses that did not respond during a failed search.
-pub fn silent_addresses(e: &anyhow::Error) -> &[SocketAddr] {
-    let listed = e.downcast_ref::<NoAnswer>().map(|n| &n.addresses);
-    listed.or(e.downcast_ref::<Nowhere>().map(|n| &n.silent)).map_or(&[], Vec::as_slice)
+pub fn unreachable_addresses(e: &anyhow::Error) -> &[SocketAddr] {
+    let listed = e.downcast_ref::<Unreachable>().map(|n| &n.addresses);
+    listed.or(e.downcast_ref::<DiscoveryError>().map(|n| &n.unreachable)).map_or(&[], Vec::as_slice)
 }
 
 /// No discovery method found a responding metadata server.
 #[derive(Debug, Default, thiserror::Error)]
 #[error("{}", self.message())]
-pub struct Nowhere {
+pub struct DiscoveryError {
     name: String,
-    said: Vec<String>,
+    details: Vec<String>,
     /// Whether any method returned addresses for the cluster.
-    named: bool,
+    has_addresses: bool,
     /// The addresses that were found but did not respond.
-    silent: Vec<SocketAddr>,
+    unreachable: Vec<SocketAddr>,
     /// Whether the failure may be temporary.
-    again: bool,
+    retryable: bool,
 }
-impl Nowhere {
+impl DiscoveryError {
     fn message(&self) -> String {
-        let Nowhere { name, said, named, .. } = self;
+        let DiscoveryError { name, details: said, has_addresses: named, .. } = self;
         let why = if said.is_empty() { "it has no bootstrap list".into() } else { said.join("; ") };
         if *named {
             return format!(
@@ -217,24 +221,29 @@ impl Nowhere {
     }
 }
 
-fn ask_network(name: &str, methods: &[Way], want: Option<ClusterId>, identity: Asker) -> Result<Group> {
-    let mut error = Nowhere { name: name.into(), ..Nowhere::default() };
-    if methods.contains(&Way::Dns) {
-        let conf = dns();
-        let found = search::find(&Resolver::new(&conf, Instant::now() + DNS), name);
+fn search_network(
+    name: &str,
+    methods: &[DiscoveryMethod],
+    want: Option<ClusterId>,
+    identity: ProbeIdentity,
+) -> Result<ClusterInfo> {
+    let mut error = DiscoveryError { name: name.into(), ..DiscoveryError::default() };
+    if methods.contains(&DiscoveryMethod::Dns) {
+        let conf = dns_config();
+        let found = search::find(&Resolver::new(&conf, Instant::now() + DNS_TIMEOUT), name);
         if conf.domains.is_empty() {
-            error.said.push("DNS: /etc/resolv.conf has no `search` domain".into());
+            error.details.push("DNS: /etc/resolv.conf has no `search` domain".into());
         }
-        error.again |= found.troubles.iter().any(|t| !t.fault.is_final());
-        error.said.extend(found.troubles.iter().map(ToString::to_string));
-        if let Some(g) = error.try_at("DNS", addresses(&found.clues, name), want, identity)? {
+        error.retryable |= found.errors.iter().any(|t| !t.error.is_final());
+        error.details.extend(found.errors.iter().map(ToString::to_string));
+        if let Some(g) = error.try_addresses("DNS", addresses(&found.candidates, name), want, identity)? {
             return Ok(g);
         }
     }
-    if methods.contains(&Way::Zeroconf) {
+    if methods.contains(&DiscoveryMethod::Zeroconf) {
         let mut tried = vec![];
         let mut found_cluster = None;
-        let heard = zeroconf::browse(Instant::now() + ZEROCONF, |clues| {
+        let heard = zeroconf::browse(Instant::now() + ZEROCONF_TIMEOUT, |clues| {
             let new: Vec<SocketAddr> = addresses(clues, name).into_iter().filter(|a| !tried.contains(a)).collect();
             // Without a known id, wait for all replies, because two clusters may share the name.
             if want.is_some() && !new.is_empty() {
@@ -247,10 +256,10 @@ fn ask_network(name: &str, methods: &[Way], want: Option<ClusterId>, identity: A
             return Ok(g);
         }
         match heard.map(|clues| addresses(&clues, name)) {
-            Err(e) => error.said.push(e),
-            Ok(all) if all.is_empty() => error.said.push("no multicast announcement received".into()),
+            Err(e) => error.details.push(e),
+            Ok(all) if all.is_empty() => error.details.push("no multicast announcement received".into()),
             Ok(all) => {
-                if let Some(g) = error.try_at("multicast", all, want, identity)? {
+                if let Some(g) = error.try_addresses("multicast", all, want, identity)? {
                     return Ok(g);
                 }
             }
@@ -259,24 +268,24 @@ fn ask_network(name: &str, methods: &[Way], want: Option<ClusterId>, identity: A
     Err(error.into())
 }
 
-impl Nowhere {
-    fn try_at(
+impl DiscoveryError {
+    fn try_addresses(
         &mut self,
         way: &str,
         addresses: Vec<SocketAddr>,
         want: Option<ClusterId>,
-        identity: Asker,
-    ) -> Result<Option<Group>> {
+        identity: ProbeIdentity,
+    ) -> Result<Option<ClusterInfo>> {
         if addresses.is_empty() {
             return Ok(None);
         }
         match probe(&self.name, &addresses, want, identity) {
             Ok(g) => Ok(Some(g)),
-            Err(e) if e.is::<Ambiguous>() => Err(e),
+            Err(e) if e.is::<AmbiguousName>() => Err(e),
             Err(e) => {
-                (self.named, self.again) = (true, !e.is::<Stranger>());
-                self.silent = silent_addresses(&e).to_vec();
-                self.said.push(format!("{way}: {e:#}"));
+                (self.has_addresses, self.retryable) = (true, !e.is::<Rejected>());
+                self.unreachable = unreachable_addresses(&e).to_vec();
+                self.details.push(format!("{way}: {e:#}"));
                 Ok(None)
             }
         }
@@ -284,6 +293,6 @@ impl Nowhere {
 }
 
 /// Returns the addresses that discovery found for exactly this name.
-fn addresses(clues: &[Clue], name: &str) -> Vec<SocketAddr> {
+fn addresses(clues: &[Candidate], name: &str) -> Vec<SocketAddr> {
     clues.iter().filter(|c| c.name == name).flat_map(|c| c.addresses.clone()).collect()
 }

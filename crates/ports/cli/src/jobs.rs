@@ -1,6 +1,6 @@
 //! `jobs`: shows, pauses, resumes and waits for the cluster's background jobs.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::table::{Cell, Table};
 use crate::units;
@@ -33,7 +33,7 @@ pub struct Jobs {
     /// Action to take. Without one, the jobs are listed.
     action: Option<Action>,
     /// Jobs to act on. Defaults to all.
-    #[arg(value_name = "JOB", value_parser = job)]
+    #[arg(value_name = "JOB", value_parser = parse_job)]
     which: Vec<Job>,
     /// Print JSON.
     #[arg(long)]
@@ -51,16 +51,16 @@ enum Action {
 }
 
 /// Interval between status polls.
-const STEP: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Interval between progress lines when standard error is not a terminal.
-const LINE: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-fn job(name: &str) -> Result<Job, String> {
+fn parse_job(name: &str) -> Result<Job, String> {
     let all = || format!("valid jobs are {}", Job::ALL.map(Job::name).join(", "));
     Job::ALL.into_iter().find(|j| j.name() == name).ok_or_else(all)
 }
 
-pub fn jobs(at: &At, a: &Jobs) -> Result<()> {
+pub fn jobs(at: &ClusterSpec, a: &Jobs) -> Result<()> {
     let which = if a.which.is_empty() { &Job::ALL[..] } else { &a.which };
     let mut link = Link::open(at, Duration::from_secs(10))?;
     match a.action {
@@ -70,7 +70,7 @@ pub fn jobs(at: &At, a: &Jobs) -> Result<()> {
         }
         Some(action) => {
             let value = if action == Action::Pause { "1" } else { "" };
-            let changes = which.iter().map(|j| (j.paused().name.into(), value.into())).collect();
+            let changes = which.iter().map(|j| (j.pause_setting().name.into(), value.into())).collect();
             link.meta(MetaOp::Configure { changes, version: None })??;
         }
         None => {}
@@ -101,13 +101,13 @@ fn table(jobs: &[JobReport]) -> Table {
             Cell::number(j.copies, j.copies as f64),
             Cell::number(units::bytes(j.bytes), j.bytes as f64),
             Cell::number(format!("{}/s", units::bytes(j.rate)), j.rate as f64),
-            Cell::text(outlook(j)),
+            Cell::text(format_eta(j)),
         ]
     };
     Table { columns: &["JOB", "DONE", "REPLICAS", "LEFT", "RATE", "ETA"], rows: jobs.iter().map(row).collect() }
 }
 
-fn outlook(j: &JobReport) -> String {
+fn format_eta(j: &JobReport) -> String {
     match j.eta {
         _ if j.paused => "paused".into(),
         _ if j.stuck > 0 => format!("{} replicas are waiting for a server", j.stuck),
@@ -119,7 +119,7 @@ fn outlook(j: &JobReport) -> String {
 /// Formats a job's progress as one line.
 pub fn line(j: &JobReport) -> String {
     let (left, rate) = (units::bytes(j.bytes), units::bytes(j.rate));
-    format!("{}: {} % done, {left} left, {rate}/s; {}", j.job.name(), j.done / 10, outlook(j))
+    format!("{}: {} % done, {left} left, {rate}/s; {}", j.job.name(), j.done / 10, format_eta(j))
 }
 
 /// Shows the progress of the first of these jobs that has pending work, until `is_done` returns true for a leader's
@@ -141,12 +141,12 @@ pub fn follow(
         if let Some(j) = r.jobs.iter().find(|j| which.contains(&j.job) && j.is_open()) {
             if terminal {
                 eprint!("\r{}\x1b[K", line(j));
-            } else if last_printed.is_none_or(|t| t.elapsed() >= LINE) {
+            } else if last_printed.is_none_or(|t| t.elapsed() >= LOG_INTERVAL) {
                 eprintln!("{}", line(j));
                 last_printed = Some(Instant::now());
             }
         }
-        link.rest(STEP).with_context(hint)?;
+        link.sleep(POLL_INTERVAL).with_context(hint)?;
     }
     if terminal {
         eprint!("\r\x1b[K");

@@ -1,27 +1,27 @@
 //! This host's key for a password-protected cluster, stored in `clusters/NAME/auth_digest.key` or in the file named by
 //! `PSTORAGE_KEY`.
 
-use crate::cluster::config_folders;
+use crate::cluster::config_dirs;
 use anyhow::{Context, Result, anyhow, bail};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
-use trust::keeper::Store;
-use trust::{Keeper, Key, Role};
+use trust::manager::KeyStore;
+use trust::{Key, Role, TrustManager};
 use types::Incarnation;
 
 const FILE: &str = "auth_digest.key";
 
-fn places(name: &str) -> Vec<PathBuf> {
+fn search_paths(name: &str) -> Vec<PathBuf> {
     match std::env::var_os("PSTORAGE_KEY") {
         Some(path) => vec![path.into()],
-        None => config_folders().into_iter().map(|d| d.join("clusters").join(name).join(FILE)).collect(),
+        None => config_dirs().into_iter().map(|d| d.join("clusters").join(name).join(FILE)).collect(),
     }
 }
 /// Returns the path to which a new key is written.
-pub fn place(name: &str) -> Result<PathBuf> {
-    places(name).into_iter().next().context("no configuration directory; set HOME or XDG_CONFIG_HOME")
+pub fn key_path(name: &str) -> Result<PathBuf> {
+    search_paths(name).into_iter().next().context("no configuration directory; set HOME or XDG_CONFIG_HOME")
 }
 fn read_at(path: &Path) -> Result<Option<Key>> {
     Key::read(path).map_err(|e| match e {
@@ -33,7 +33,7 @@ fn read_at(path: &Path) -> Result<Option<Key>> {
 }
 /// Reads this host's key. `None` means that it has none and assumes the cluster has no password.
 pub fn find(name: &str) -> Result<Option<Key>> {
-    for path in places(name) {
+    for path in search_paths(name) {
         if let Some(key) = read_at(&path)? {
             return Ok(Some(key));
         }
@@ -48,17 +48,17 @@ pub fn client_id(name: &str) -> Result<Incarnation> {
 }
 
 /// Returns the seconds since the Unix epoch.
-pub fn wall() -> u64 {
+pub fn unix_time() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 
 /// Stores a cluster's host key in its key file.
-struct File {
+struct KeyFile {
     name: String,
     /// Version number of the newest key in the file.
     saved: Arc<AtomicU64>,
 }
-impl Store for File {
+impl KeyStore for KeyFile {
     fn save(&mut self, key: &Key) {
         // Write on a separate thread, so that a slow disk cannot delay lease renewal.
         let (name, key, saved) = (self.name.clone(), key.clone(), self.saved.clone());
@@ -79,7 +79,7 @@ impl Store for File {
 }
 /// Writes a key, unless another process on this host has already stored a newer one.
 pub fn write_newer(name: &str, key: &Key) -> Result<()> {
-    let path = place(name)?;
+    let path = key_path(name)?;
     if read_at(&path).ok().flatten().is_some_and(|old| !key.is_newer_than(&old)) {
         return Ok(());
     }
@@ -87,30 +87,30 @@ pub fn write_newer(name: &str, key: &Key) -> Result<()> {
 }
 /// Writes a key and returns its path.
 pub fn write(name: &str, key: &Key) -> Result<PathBuf> {
-    let path = place(name)?;
+    let path = key_path(name)?;
     key.write(&path, name).with_context(|| format!("failed to write key file `{}`", path.display()))?;
     Ok(path)
 }
 
 /// Creates a process's trust state from this host's key.
-pub fn keeper_of(name: &str, key: Key) -> Result<Keeper> {
+pub fn keeper_of(name: &str, key: Key) -> Result<TrustManager> {
     // The key was just read from the file or written to it, so it counts as saved.
     let saved = Arc::new(AtomicU64::new(key.facts.number));
-    Keeper::new(key, Box::new(File { name: name.to_owned(), saved }))
+    TrustManager::new(key, Box::new(KeyFile { name: name.to_owned(), saved }))
         .map_err(|e| anyhow!("cannot use the key for cluster `{name}`: {e}"))
 }
 /// Creates the trust state from the stored key. Returns `None` if this host has no key.
-pub fn keeper(name: &str) -> Result<Option<Keeper>> {
+pub fn keeper(name: &str) -> Result<Option<TrustManager>> {
     find(name)?.map(|key| keeper_of(name, key)).transpose()
 }
 /// Reads the key that a server of a password-protected cluster needs in order to start.
 pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
-    let Some(key) = find(name)? else { return Err(none(name)) };
+    let Some(key) = find(name)? else { return Err(missing_key_error(name)) };
     if key.facts.cluster != cluster {
         bail!(
             "`{}` is the key of a different cluster that is also named `{name}`; restore the correct key, or \
              run `pstorage -c {name} auth-node`",
-            place(name)?.display()
+            key_path(name)?.display()
         );
     }
     if key.facts.role == Role::Client {
@@ -122,7 +122,7 @@ pub fn for_server(name: &str, cluster: types::ClusterId) -> Result<Key> {
     Ok(key)
 }
 /// Returns the error for a host that has not been authenticated.
-pub fn none(name: &str) -> anyhow::Error {
+pub fn missing_key_error(name: &str) -> anyhow::Error {
     anyhow!(
         "cluster `{name}` requires authentication and this host has no key; run `pstorage -c {name} \
          auth-node` once on this host"

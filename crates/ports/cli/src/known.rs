@@ -1,7 +1,7 @@
 //! This host's cache of a cluster it has connected to, stored in `clusters/NAME/known.json`. It holds the cluster id,
 //! which distinguishes clusters with the same name, and the last known metadata server addresses.
 
-use crate::cluster::{config_folders, lower_address};
+use crate::cluster::{config_dirs, peer_address};
 use crate::repo;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ struct File {
 }
 
 /// The cached identity and addresses of a cluster.
-pub struct Known {
+pub struct KnownCluster {
     pub id: ClusterId,
     /// Peer addresses of the metadata servers.
     pub mds: Vec<SocketAddr>,
@@ -35,7 +35,7 @@ pub struct Known {
 }
 
 fn paths(name: &str) -> Vec<PathBuf> {
-    config_folders().into_iter().map(|d| d.join("clusters").join(name).join(FILE)).collect()
+    config_dirs().into_iter().map(|d| d.join("clusters").join(name).join(FILE)).collect()
 }
 fn read_file(path: &PathBuf) -> Option<File> {
     let text = std::fs::read(path).ok()?;
@@ -52,11 +52,11 @@ fn read_file(path: &PathBuf) -> Option<File> {
 }
 
 /// Reads the cache entry for a cluster name.
-pub fn read(name: &str) -> Option<Known> {
+pub fn read(name: &str) -> Option<KnownCluster> {
     paths(name).into_iter().find_map(|path| {
         let f = read_file(&path)?;
         let id = repo::cluster_id(&path, &f.cluster_id).ok()?;
-        Some(Known { id, mds: f.mds.into_iter().map(|m| m.1).collect(), path })
+        Some(KnownCluster { id, mds: f.mds.into_iter().map(|m| m.1).collect(), path })
     })
 }
 
@@ -75,7 +75,7 @@ pub fn replace(name: &str, id: ClusterId, mds: &[(MdsId, SocketAddr)]) {
         return;
     }
     let Some(path) = paths(name).into_iter().next() else { return };
-    let mut mds: Vec<(u32, SocketAddr)> = mds.iter().map(|(m, a)| (m.0, lower_address(*a))).collect();
+    let mut mds: Vec<(u32, SocketAddr)> = mds.iter().map(|(m, a)| (m.0, peer_address(*a))).collect();
     mds.sort();
     let new = File { version: VERSION, cluster_id: format!("{:032x}", id.0), mds };
     if path.exists() && read_file(&path).as_ref() == Some(&new) {

@@ -1,9 +1,9 @@
 //! A blocking client for commands. The calling thread drives the event loop, so no other thread is involved.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::make::host_name;
 use crate::monitor::Monitor;
-use crate::probe::{Asker, Group};
+use crate::probe::{ClusterInfo, ProbeIdentity};
 use crate::status::NoQuorum;
 use crate::{find, keys, known};
 use anyhow::{Context, Result, bail};
@@ -13,7 +13,7 @@ use net::{Loop, LoopConfig, SignalFlag};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use trust::{Keeper, Key, Role};
+use trust::{Key, Role, TrustManager};
 use types::{ClusterId, Incarnation, MdsId, NodeId};
 use wire::LeaseKind;
 use wire::hello::Hello;
@@ -23,75 +23,75 @@ use wire::status::{ClusterReport, EventReport};
 pub use host::clock::wall_base;
 
 /// The result of a client operation.
-pub type Answer = Result<ClientAnswer, ClientError>;
+pub type OpResult = Result<ClientAnswer, ClientError>;
 
 /// A connection to a cluster.
 pub struct Link {
     /// `None` after [`Self::into_loop`] has taken it.
     inner: Option<Loop<Client>>,
     next: u64,
-    done: BTreeMap<u64, Answer>,
+    done: BTreeMap<u64, OpResult>,
     outstanding: usize,
-    patience: Duration,
+    timeout: Duration,
     stop: Option<SignalFlag>,
     /// Set during cleanup, when operations must run even though a signal has been received.
-    ending: bool,
+    closing: bool,
     /// Whether the session has been closed.
-    left: bool,
+    closed: bool,
     pub cluster: ClusterId,
     /// The metadata servers at the time of connecting.
-    pub group: Group,
+    pub group: ClusterInfo,
     /// This client's id in the cluster.
     pub me: Incarnation,
 }
 
 /// Client options for a mount. The default suits a command that accesses files directly.
 #[derive(Clone, Copy, Default)]
-pub struct Front {
+pub struct MountOptions {
     /// Whether the kernel caches file pages.
-    pub pages: bool,
+    pub page_cache: bool,
     /// Whether to become a shared writer for files that other clients also write. This requires that nothing is cached.
-    pub shares: bool,
+    pub shared_writes: bool,
     /// Whether writes wait for free space instead of failing with ENOSPC.
-    pub waits_for_room: bool,
+    pub wait_for_space: bool,
 }
 
 impl Link {
     /// Connects to the cluster and waits up to `timeout` for a session.
-    pub fn open(at: &At, timeout: Duration) -> Result<Link> {
-        Self::open_as(at, timeout, Front::default(), &host_name())
+    pub fn open(at: &ClusterSpec, timeout: Duration) -> Result<Link> {
+        Self::open_as(at, timeout, MountOptions::default(), &host_name())
     }
     /// Like [`Self::open`], for a mount on `point`.
-    pub fn open_mount(at: &At, timeout: Duration, options: Front, point: &Path) -> Result<Link> {
+    pub fn open_mount(at: &ClusterSpec, timeout: Duration, options: MountOptions, point: &Path) -> Result<Link> {
         Self::open_as(at, timeout, options, &format!("{} {}", host_name(), point.display()))
     }
-    fn open_as(at: &At, timeout: Duration, options: Front, about: &str) -> Result<Link> {
+    fn open_as(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
         let started = Instant::now();
         let mut link = Self::connect(at, timeout, options, about)?;
-        while !link.attached() {
+        while !link.is_attached() {
             if started.elapsed() > timeout {
                 let report = Monitor::of(at, &link.group).poll()?.report;
                 return Err(NoQuorum::from_report(at.name()?, &report).into());
             }
-            link.turn(Duration::from_millis(50))?;
+            link.poll(Duration::from_millis(50))?;
         }
         Ok(link)
     }
     /// Connects for queries that a metadata server can answer even without a leader.
-    pub fn for_questions(at: &At, timeout: Duration) -> Result<Link> {
-        Self::connect(at, timeout, Front::default(), &host_name())
+    pub fn open_for_queries(at: &ClusterSpec, timeout: Duration) -> Result<Link> {
+        Self::connect(at, timeout, MountOptions::default(), &host_name())
     }
     /// Connects without waiting for a session.
-    fn connect(at: &At, timeout: Duration, options: Front, about: &str) -> Result<Link> {
+    fn connect(at: &ClusterSpec, timeout: Duration, options: MountOptions, about: &str) -> Result<Link> {
         let name = at.name()?;
         let me = keys::client_id(name)?;
-        let group = find::find(at, Asker::with_key(me), timeout)?;
-        if group.locked {
-            return Err(keys::none(name));
+        let group = find::find(at, ProbeIdentity::with_key(me), timeout)?;
+        if group.needs_auth {
+            return Err(keys::missing_key_error(name));
         }
         let trust = keys::keeper(name)?;
         let ids: Vec<MdsId> = group.mds.iter().map(|m| m.0).collect();
-        let Front { pages, shares, waits_for_room: wait_for_space } = options;
+        let MountOptions { page_cache: pages, shared_writes: shares, wait_for_space } = options;
         let default = ClientConfig::new(ids, me, wall_base());
         let about = about.to_owned();
         let cfg = ClientConfig {
@@ -116,10 +116,10 @@ impl Link {
             next: 1,
             done: BTreeMap::new(),
             outstanding: 0,
-            patience: timeout,
+            timeout,
             stop: None,
-            ending: false,
-            left: false,
+            closing: false,
+            closed: false,
             cluster,
             group,
             me,
@@ -133,11 +133,11 @@ impl Link {
         Ok(())
     }
     /// Whether a stop signal has been received and cleanup has not started yet.
-    pub fn stopped(&self) -> bool {
-        !self.ending && self.was_stopped()
+    pub fn should_stop(&self) -> bool {
+        !self.closing && self.was_interrupted()
     }
     /// Whether a stop signal has been received.
-    pub fn was_stopped(&self) -> bool {
+    pub fn was_interrupted(&self) -> bool {
         self.stop.as_ref().is_some_and(SignalFlag::is_set)
     }
 
@@ -146,7 +146,7 @@ impl Link {
         let ticket = self.next;
         self.next += 1;
         self.outstanding += 1;
-        let inner = self.driven();
+        let inner = self.event_loop();
         let now = inner.now();
         let mut fx = Effects::default();
         inner.node_mut().submit(now, ticket, op, &mut fx);
@@ -154,11 +154,11 @@ impl Link {
         ticket
     }
     /// Runs one event loop iteration, blocking for at most `limit`.
-    pub fn turn(&mut self, limit: Duration) -> Result<()> {
-        if self.stopped() {
+    pub fn poll(&mut self, limit: Duration) -> Result<()> {
+        if self.should_stop() {
             bail!("interrupted");
         }
-        let inner = self.driven();
+        let inner = self.event_loop();
         inner.turn(Some(limit)).map_err(|e| anyhow::anyhow!("{e}"))?;
         for (t, a) in inner.node_mut().finished() {
             self.outstanding -= 1;
@@ -167,7 +167,7 @@ impl Link {
         Ok(())
     }
     /// Takes the results of completed operations.
-    pub fn take(&mut self) -> Vec<(u64, Answer)> {
+    pub fn take_completed(&mut self) -> Vec<(u64, OpResult)> {
         std::mem::take(&mut self.done).into_iter().collect()
     }
     /// Returns the number of operations in flight.
@@ -175,17 +175,17 @@ impl Link {
         self.outstanding
     }
     /// Polls until at most `leave` operations are in flight. The caller collects the results.
-    pub fn turn_until(&mut self, leave: usize) -> Result<()> {
+    pub fn poll_until(&mut self, leave: usize) -> Result<()> {
         while self.outstanding > leave {
-            self.turn(Duration::from_millis(100))?;
+            self.poll(Duration::from_millis(100))?;
         }
         Ok(())
     }
     /// Polls until at most `leave` operations are in flight, and fails if a completed one failed. `NotFound` is
     /// ignored, because another client may have removed the file.
-    pub fn settle(&mut self, leave: usize) -> Result<()> {
-        self.turn_until(leave)?;
-        for (_, answer) in self.take() {
+    pub fn drain(&mut self, leave: usize) -> Result<()> {
+        self.poll_until(leave)?;
+        for (_, answer) in self.take_completed() {
             match answer {
                 Ok(_) | Err(ClientError::Meta(MetaError::NotFound)) => {}
                 Err(e) => return Err(e.into()),
@@ -195,15 +195,15 @@ impl Link {
     }
     /// Waits for one operation with no time limit, because the cluster may recover. Prints a notice if the wait is
     /// long.
-    pub fn wait(&mut self, ticket: u64) -> Result<Answer> {
+    pub fn wait(&mut self, ticket: u64) -> Result<OpResult> {
         let started = Instant::now();
         let mut notified = false;
         loop {
             if let Some(a) = self.done.remove(&ticket) {
                 return Ok(a);
             }
-            self.turn(Duration::from_millis(200))?;
-            if !notified && started.elapsed() > self.patience {
+            self.poll(Duration::from_millis(200))?;
+            if !notified && started.elapsed() > self.timeout {
                 notified = true;
                 eprintln!(
                     "pstorage: waiting for the cluster (too few servers are responding); the command will \
@@ -213,11 +213,11 @@ impl Link {
         }
     }
     /// Runs one operation with a time limit, even after a stop signal.
-    pub fn within(&mut self, limit: Duration, op: ClientOp) -> Result<Answer> {
-        self.ending = true;
+    pub fn run_with_timeout(&mut self, limit: Duration, op: ClientOp) -> Result<OpResult> {
+        self.closing = true;
         let (t, started) = (self.submit(op), Instant::now());
         while started.elapsed() < limit {
-            self.turn(Duration::from_millis(100))?;
+            self.poll(Duration::from_millis(100))?;
             if let Some(a) = self.done.remove(&t) {
                 return Ok(a);
             }
@@ -225,7 +225,7 @@ impl Link {
         bail!("timed out waiting for the cluster")
     }
     /// Runs one operation to completion.
-    pub fn run(&mut self, op: ClientOp) -> Result<Answer> {
+    pub fn run(&mut self, op: ClientOp) -> Result<OpResult> {
         let t = self.submit(op);
         self.wait(t)
     }
@@ -234,28 +234,28 @@ impl Link {
         self.inner.as_ref().and_then(Loop::key)
     }
     /// Whether a password change is in progress, during which old keys are still valid.
-    pub fn password_is_changing(&self) -> bool {
-        self.inner.as_ref().and_then(Loop::keeper).is_some_and(Keeper::changing)
+    pub fn is_changing_password(&self) -> bool {
+        self.inner.as_ref().and_then(Loop::keeper).is_some_and(TrustManager::changing)
     }
     /// Runs a metadata operation.
     pub fn meta(&mut self, op: MetaOp) -> Result<Result<MetaOutcome, MetaError>> {
-        self.may_order(&op)?;
+        self.check_permission(&op)?;
         outcome(self.run(ClientOp::Meta { op, want: LeaseKind::None })?)
     }
     /// Runs a metadata operation with a time limit. `None` means that it timed out and may or may not have taken
     /// effect.
-    pub fn meta_within(&mut self, limit: Duration, op: MetaOp) -> Result<Option<Result<MetaOutcome, MetaError>>> {
-        self.may_order(&op)?;
+    pub fn meta_with_timeout(&mut self, limit: Duration, op: MetaOp) -> Result<Option<Result<MetaOutcome, MetaError>>> {
+        self.check_permission(&op)?;
         let (ticket, started) = (self.submit(ClientOp::Meta { op, want: LeaseKind::None }), Instant::now());
         while started.elapsed() < limit {
-            self.turn(Duration::from_millis(100))?;
+            self.poll(Duration::from_millis(100))?;
             if let Some(a) = self.done.remove(&ticket) {
                 return outcome(a).map(Some);
             }
         }
         Ok(None)
     }
-    fn may_order(&self, op: &MetaOp) -> Result<()> {
+    fn check_permission(&self, op: &MetaOp) -> Result<()> {
         if op.is_for_operators() && self.key().is_some_and(|k| k.facts.role == Role::Client) {
             bail!(
                 "permission denied: this host has a client-only key; run the command on another host, or get \
@@ -265,10 +265,10 @@ impl Link {
         Ok(())
     }
     /// Keeps the event loop running for `time`.
-    pub fn rest(&mut self, time: Duration) -> Result<()> {
+    pub fn sleep(&mut self, time: Duration) -> Result<()> {
         let started = Instant::now();
         while started.elapsed() < time {
-            self.turn(time.saturating_sub(started.elapsed()))?;
+            self.poll(time.saturating_sub(started.elapsed()))?;
         }
         Ok(())
     }
@@ -276,10 +276,10 @@ impl Link {
     pub fn into_loop(mut self) -> Loop<Client> {
         self.inner.take().expect("only into_loop takes the event loop, and it consumes the link")
     }
-    fn driven(&mut self) -> &mut Loop<Client> {
+    fn event_loop(&mut self) -> &mut Loop<Client> {
         self.inner.as_mut().expect("only into_loop takes the event loop, and it consumes the link")
     }
-    fn attached(&self) -> bool {
+    fn is_attached(&self) -> bool {
         self.inner.as_ref().is_some_and(|l| l.node().attached())
     }
     /// Fetches the cluster's status report.
@@ -298,21 +298,21 @@ impl Link {
     }
     /// Closes the session cleanly.
     pub fn close(mut self) -> Result<()> {
-        self.leave(Duration::from_secs(2))
+        self.detach(Duration::from_secs(2))
     }
-    fn leave(&mut self, most: Duration) -> Result<()> {
-        self.ending = true;
-        self.left = true;
+    fn detach(&mut self, most: Duration) -> Result<()> {
+        self.closing = true;
+        self.closed = true;
         let t = self.submit(ClientOp::Detach);
         let started = Instant::now();
         while !self.done.contains_key(&t) && started.elapsed() < most {
-            self.turn(Duration::from_millis(100))?;
+            self.poll(Duration::from_millis(100))?;
         }
-        self.turn(Duration::ZERO) // Sends the last queued message.
+        self.poll(Duration::ZERO) // Sends the last queued message.
     }
 }
 /// Separates metadata errors from all other failures of an operation.
-fn outcome(answer: Answer) -> Result<Result<MetaOutcome, MetaError>> {
+fn outcome(answer: OpResult) -> Result<Result<MetaOutcome, MetaError>> {
     match answer {
         Ok(ClientAnswer::Meta(m)) => Ok(Ok(m)),
         Err(ClientError::Meta(e)) => Ok(Err(e)),
@@ -324,8 +324,8 @@ impl Drop for Link {
     fn drop(&mut self) {
         // Close the session even if the command failed. Otherwise other clients would wait for it after the next leader
         // change.
-        if !self.left && self.attached() {
-            let _ = self.leave(Duration::from_millis(500));
+        if !self.closed && self.is_attached() {
+            let _ = self.detach(Duration::from_millis(500));
         }
     }
 }

@@ -1,10 +1,10 @@
 //! `locks`: lists the file locks that applications hold or are waiting for.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use anyhow::Result;
 use std::time::Duration;
-use wire::locks::{Family, LockKind, TO_END};
+use wire::locks::{LockFamily, LockKind, TO_END};
 use wire::status::LockReport;
 
 /// List the file locks that applications hold or are waiting for.
@@ -21,7 +21,7 @@ pub struct Locks {
     json: bool,
 }
 
-pub fn locks(at: &At, a: &Locks) -> Result<()> {
+pub fn locks(at: &ClusterSpec, a: &Locks) -> Result<()> {
     let mut link = Link::open(at, Duration::from_secs(5))?;
     let r = link.status()?;
     link.close()?;
@@ -46,8 +46,8 @@ pub fn locks(at: &At, a: &Locks) -> Result<()> {
 
 fn row(l: &LockReport) -> String {
     let family = match l.family {
-        Family::Bytes => "fcntl",
-        Family::Whole => "flock",
+        LockFamily::Bytes => "fcntl",
+        LockFamily::Whole => "flock",
     };
     let kind = match l.lock.kind {
         LockKind::Read => "read",
@@ -74,7 +74,7 @@ mod tests {
     fn rows_show_holder_and_range() {
         let owner = LockOwner { session: SessionId(3), key: 9 };
         let lock = Lock { owner, kind: LockKind::Write, start: 10, end: 20, pid: 77 };
-        let mut l = LockReport { ino: InodeId(5), family: Family::Bytes, lock, waits: true };
+        let mut l = LockReport { ino: InodeId(5), family: LockFamily::Bytes, lock, waits: true };
         let words = |l: &LockReport| row(l).split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(words(&l), ["5", "fcntl", "write", "10", "to", "19", "3", "77", "waiting"]);
         (l.lock.start, l.lock.end, l.waits) = (0, TO_END, false);

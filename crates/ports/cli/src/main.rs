@@ -21,10 +21,8 @@ mod escape;
 mod events;
 mod exit;
 mod find;
-mod founding;
 mod fs;
 mod hwflush;
-mod inspect;
 mod jobs;
 mod keys;
 mod known;
@@ -33,19 +31,20 @@ mod locks;
 mod logging;
 mod maintenance;
 mod make;
+mod man_pages;
 mod monitor;
 mod mount;
 mod notify;
 mod observe;
-mod pages;
 mod probe;
 mod prometheus;
-mod register;
+mod registry;
 mod release;
 mod repo;
 mod report;
 mod revoke;
 mod scrub;
+mod scrub_path;
 mod service;
 mod site;
 mod ssd;
@@ -53,6 +52,7 @@ mod stat;
 mod status;
 mod table;
 mod trash;
+mod trust_setup;
 mod units;
 mod vitals;
 mod web;
@@ -73,7 +73,7 @@ struct Args {
     bootstrap: Vec<String>,
     /// Discovery methods to use, separated by commas. Defaults to all.
     #[arg(long, env = "PSTORAGE_FIND_BY", global = true, value_name = "METHODS", value_delimiter = ',')]
-    find_by: Vec<find::Way>,
+    find_by: Vec<find::DiscoveryMethod>,
     #[command(subcommand)]
     command: Command,
 }
@@ -146,7 +146,7 @@ enum Command {
     /// Benchmark the cluster through the client library and compare it with the raw disk.
     Bench(bench::Bench),
     #[command(hide = true)]
-    Pages(pages::Pages),
+    Pages(man_pages::Pages),
     /// Generate systemd units. Called by systemd with its three generator output directories.
     #[command(hide = true)]
     GenerateUnits {
@@ -157,25 +157,25 @@ enum Command {
 fn main() -> ExitCode {
     host::allocator::keep_freed_memory();
     logging::init();
-    let (args, helper) = by_name();
+    let (args, helper) = expand_args();
     let args = match Args::try_parse_from(&args) {
         Ok(args) => args,
         Err(e) => {
             // The error message quotes arguments, so parse again with escaped arguments to get a safe one.
             let escaped = Args::try_parse_from(args.iter().map(|a| escape::bytes(a.as_encoded_bytes())));
-            return ended(Ok(exit::usage(&escaped.err().unwrap_or(e), helper)), helper);
+            return exit_code(Ok(exit::usage(&escaped.err().unwrap_or(e), helper)), helper);
         }
     };
     if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_))
-        && let Err(e) = host::allocator::give_back_freed_memory()
+        && let Err(e) = host::allocator::spawn_trim_thread()
     {
         eprintln!("pstorage: freed memory will not be returned to the system: {e}");
     }
     if matches!(args.command, Command::Mdsd(_) | Command::Csd(_) | Command::Mount(_) | Command::Web(_)) {
         host::open_files::raise_limit();
     }
-    let methods = if args.find_by.is_empty() { defaults::ways() } else { args.find_by };
-    let at = cluster::At { name: args.cluster, bootstrap: args.bootstrap, ways: methods };
+    let methods = if args.find_by.is_empty() { defaults::discovery_methods() } else { args.find_by };
+    let at = cluster::ClusterSpec { name: args.cluster, bootstrap: args.bootstrap, methods };
     let result = match args.command {
         Command::MakeMds(a) => make::make_mds(&at, a),
         Command::MakeCs(a) => make::make_cs(&at, a),
@@ -191,11 +191,11 @@ fn main() -> ExitCode {
         Command::SetAttr(a) => attributes::set_attr(&at, &a),
         Command::Mdsd(a) => daemon::mdsd(&a),
         Command::Csd(a) => daemon::csd(&at, &a),
-        Command::Service(a) => return ended(service::service(&a), helper),
+        Command::Service(a) => return exit_code(service::service(&a), helper),
         Command::Dev(a) => dev::dev(a),
-        Command::Discover(a) => return ended(discover::discover(&at, &a), helper),
+        Command::Discover(a) => return exit_code(discover::discover(&at, &a), helper),
         Command::Fs(a) => fs::fs(&at, a),
-        Command::Status(a) => return ended(status::status(&at, &a), helper),
+        Command::Status(a) => return exit_code(status::status(&at, &a), helper),
         Command::Stat(a) => stat::stat(&at, &a),
         Command::Top(a) => stat::top::top(&at, &a),
         Command::Web(a) => web::web(&at, &a),
@@ -205,25 +205,25 @@ fn main() -> ExitCode {
         Command::ListServices(a) => service::list_services(&a),
         Command::MakeReport(a) => report::make_report(&at, &a),
         Command::Revoke(a) => revoke::revoke(&at, &a),
-        Command::HwflushCheck(a) => return ended(hwflush::check(&a, &at.bootstrap), helper),
+        Command::HwflushCheck(a) => return exit_code(hwflush::check(&a, &at.bootstrap), helper),
         Command::Locks(a) => locks::locks(&at, &a),
-        Command::Scrub(a) => return ended(scrub::scrub(&at, &a), helper),
+        Command::Scrub(a) => return exit_code(scrub::scrub(&at, &a), helper),
         Command::Mount(a) => mount::mount(at, &a),
         Command::Bench(a) => bench::bench(&at, &a),
-        Command::Pages(a) => pages::pages(Args::command(), &a),
+        Command::Pages(a) => man_pages::pages(Args::command(), &a),
         Command::GenerateUnits { dirs } => dirs.first().map_or(Ok(()), |normal| service::generate(normal)),
     };
-    ended(result.map(|()| ExitCode::SUCCESS), helper)
+    exit_code(result.map(|()| ExitCode::SUCCESS), helper)
 }
 
-fn ended(r: anyhow::Result<ExitCode>, helper: bool) -> ExitCode {
+fn exit_code(r: anyhow::Result<ExitCode>, helper: bool) -> ExitCode {
     r.and_then(|code| output::check().map(|()| code)).unwrap_or_else(|e| {
         eprintln!("pstorage: {e:#}");
         exit::failed(helper)
     })
 }
 
-fn command_of(name: &str) -> Option<&'static str> {
+fn command_for_program_name(name: &str) -> Option<&'static str> {
     match name {
         "mdsd" => Some("mdsd"),
         "csd" => Some("csd"),
@@ -240,11 +240,11 @@ fn command_of(name: &str) -> Option<&'static str> {
 /// A link named after a command runs that command: `mdsd -r DIR` is `pstorage mdsd -r DIR`, and `pstorage-mount DIR` is
 /// `pstorage mount DIR`. mount(8) calls `mount.fuse.pstorage` for fstab entries of that type, and gives some options
 /// and exit codes its own meaning.
-fn by_name() -> (Vec<std::ffi::OsString>, bool) {
+fn expand_args() -> (Vec<std::ffi::OsString>, bool) {
     let mut args: Vec<_> = std::env::args_os().collect();
     let name = args.first().map(PathBuf::from).and_then(|p| p.file_name().map(|n| n.to_string_lossy().into_owned()));
     if let Some(name) = name
-        && let Some(command) = command_of(&name)
+        && let Some(command) = command_for_program_name(&name)
     {
         args.insert(1, command.into());
         if name.starts_with("mount.") {

@@ -1,8 +1,8 @@
 //! `maintenance`: marks chunk servers as temporarily offline, so that their data is not re-replicated.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
-use crate::release::list;
+use crate::release::format_ids;
 use anyhow::{Result, bail, ensure};
 use std::time::Duration;
 use types::CsId;
@@ -27,7 +27,7 @@ pub struct Maintenance {
     which: Vec<String>,
 }
 
-pub fn maintenance(at: &At, a: &Maintenance) -> Result<()> {
+pub fn maintenance(at: &ClusterSpec, a: &Maintenance) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let report = link.status()?;
@@ -56,10 +56,10 @@ pub fn maintenance(at: &At, a: &Maintenance) -> Result<()> {
     }
     link.close()?;
     if a.end {
-        println!("Maintenance ended for chunk servers: {}.", list(&ids));
+        println!("Maintenance ended for chunk servers: {}.", format_ids(&ids));
         return Ok(());
     }
-    println!("Chunk servers in maintenance: {}.", list(&ids));
+    println!("Chunk servers in maintenance: {}.", format_ids(&ids));
     println!("When finished, run: pstorage -c {name} maintenance --end {}", a.which.join(" "));
     if report.single + report.degraded + report.standby + report.blocked > 0 {
         eprintln!(

@@ -1,15 +1,15 @@
 //! `make-mds`, `make-cs` and `rm-mds`: create server repositories and remove metadata servers.
 
-use crate::cluster::{At, MDS_PORT, check_name, client_address, parse_address};
+use crate::cluster::{ClusterSpec, MDS_PORT, check_name, client_address, parse_address};
 use crate::known;
 use crate::link::Link;
-use crate::probe::Group;
-use crate::register::Kind;
+use crate::probe::ClusterInfo;
+use crate::registry::Kind;
 use crate::repo::{self, CsRepo, MdsRepo, REPO_VERSION};
 use crate::ssd::journal;
-use crate::{founding, service, units};
+use crate::{service, trust_setup, units};
 use anyhow::{Context, Result, bail};
-use host::lock::FolderLock;
+use host::lock::DirectoryLock;
 use host::real::{Options, RealDisk};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -134,7 +134,7 @@ pub struct NewMds<'a> {
     /// The id and peer address of every metadata server, including this one.
     pub peers: &'a [(u32, SocketAddr)],
     /// The initial voters of the Raft group. Empty means all of `peers`.
-    pub born: &'a [MdsId],
+    pub initial_voters: &'a [MdsId],
     /// Layout of the root directory.
     pub layout: Layout,
     /// Size of a log segment, in bytes.
@@ -147,18 +147,19 @@ pub struct NewMds<'a> {
 
 /// Creates a metadata server repository in `dir`.
 pub fn new_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
-    repo::create_folder(dir)?;
-    fill_mds(dir, new)
+    repo::create_repository_dir(dir)?;
+    format_mds(dir, new)
 }
 /// Formats a metadata server repository in a directory prepared by [`repo::create_repository_dir`].
-fn fill_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
-    let _lock = FolderLock::take(dir)?;
-    let disk = RealDisk::open(&repo::store_folder(dir), Options::default())?;
+fn format_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
+    let _lock = DirectoryLock::acquire(dir)?;
+    let disk = RealDisk::open(&repo::store_dir(dir), Options::default())?;
     let first: Vec<MdsId> = new.peers.iter().map(|p| MdsId(p.0)).collect();
-    let voters = if new.born.is_empty() { first } else { new.born.to_vec() };
+    let voters = if new.initial_voters.is_empty() { first } else { new.initial_voters.to_vec() };
     let config =
         consensus::Config { cluster: new.cluster, me: MdsId(new.id), voters, segment_bytes: new.segment_bytes };
-    consensus::format(&mut disk.folder(), &config).with_context(|| format!("failed to format `{}`", dir.display()))?;
+    consensus::format(&mut disk.directory(), &config)
+        .with_context(|| format!("failed to format `{}`", dir.display()))?;
     let created = crate::link::wall_base().saturating_add_unsigned(host::clock::now().0);
     let desc = MdsRepo {
         version: REPO_VERSION,
@@ -166,7 +167,7 @@ fn fill_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
         cluster_id: format!("{:032x}", new.cluster.0),
         id: new.id,
         peers: new.peers.iter().map(|(i, a)| (*i, a.to_string())).collect(),
-        born: new.born.iter().map(|m| m.0).collect(),
+        born: new.initial_voters.iter().map(|m| m.0).collect(),
         secured: new.secured,
         layout: new.layout,
         created,
@@ -175,10 +176,10 @@ fn fill_mds(dir: &Path, new: &NewMds<'_>) -> Result<()> {
     repo::write(dir, "mds.json", &desc)
 }
 
-pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
+pub fn make_mds(at: &ClusterSpec, a: MakeMds) -> Result<()> {
     // Require an explicit name, so that a new cluster never takes the default cluster's name by accident.
     if a.init && at.name.is_none() {
-        return Err(crate::defaults::nameless());
+        return Err(crate::defaults::no_cluster_error());
     }
     let name = at.name()?;
     let address = parse_address(&a.address, MDS_PORT)?;
@@ -202,23 +203,23 @@ pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
     let layout = layout(replicas, parse_durability(&a.durability)?);
     let cluster = ClusterId(host::random::nonzero_u128()?);
     let peers = [(1, address)];
-    let founding = if secured { Some(founding::prepare(name, cluster, a.password_stdin)?) } else { None };
+    let founding = if secured { Some(trust_setup::prepare(name, cluster, a.password_stdin)?) } else { None };
     let new = NewMds {
         name,
         cluster,
         id: 1,
         peers: &peers,
-        born: &[],
+        initial_voters: &[],
         layout,
         segment_bytes: LOG_SEGMENT,
         secured,
         announce: !a.no_announce,
     };
-    repo::create_folder(&a.repository)?;
+    repo::create_repository_dir(&a.repository)?;
     if let Some(f) = &founding {
         f.write_secrets(&a.repository)?;
     }
-    fill_mds(&a.repository, &new)?;
+    format_mds(&a.repository, &new)?;
     if let Some(f) = &founding {
         f.write_key(name)?;
     }
@@ -230,7 +231,7 @@ pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
              three chunk servers, run:\n  pstorage -c {name} set-attr -p -R / replicas=3:2"
         );
     }
-    service::made(Kind::Mds, name, 1, &a.repository);
+    service::register_new_server(Kind::Mds, name, 1, &a.repository);
     if secured {
         println!(
             "This host is authenticated. On every other host, run once:\n  pstorage -c {name} -b {} auth-node",
@@ -241,7 +242,13 @@ pub fn make_mds(at: &At, a: MakeMds) -> Result<()> {
 }
 
 /// Requires `--no-password` before a server exposes a cluster that has no password and has so far been loopback-only.
-fn check_open(name: &str, secured: bool, no_password: bool, address: SocketAddr, group: &Group) -> Result<()> {
+fn check_exposure(
+    name: &str,
+    secured: bool,
+    no_password: bool,
+    address: SocketAddr,
+    group: &ClusterInfo,
+) -> Result<()> {
     if !secured && !no_password && !address.ip().is_loopback() && group.mds.iter().all(|m| m.1.ip().is_loopback()) {
         bail!(
             "cluster `{name}` has no password, so any host that can reach {address} would have full access; \
@@ -255,13 +262,13 @@ fn check_open(name: &str, secured: bool, no_password: bool, address: SocketAddr,
 const LOG_SEGMENT: u64 = 64 << 20;
 
 /// Adds a metadata server to a running cluster.
-fn join(at: &At, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
+fn join(at: &ClusterSpec, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
     let dir = a.repository.as_path();
-    repo::create_folder(dir)?;
+    repo::create_repository_dir(dir)?;
     let made = || -> Result<MdsId> {
         let mut link = Link::open(at, Duration::from_secs(10))?;
         let secured = link.key().is_some();
-        check_open(name, secured, a.no_password, address, &link.group)?;
+        check_exposure(name, secured, a.no_password, address, &link.group)?;
         let nonce = host::random::nonzero_u64()?;
         let (id, cluster, born, group) = match link.meta(MetaOp::NewMds { nonce, addr: address.to_string() })? {
             Ok(MetaOutcome::Mds { id, cluster, born, group }) => (id, cluster, born, group),
@@ -283,13 +290,13 @@ fn join(at: &At, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
             cluster,
             id: id.0,
             peers: &peers,
-            born: &born,
+            initial_voters: &born,
             layout: Layout::default(),
             segment_bytes: LOG_SEGMENT,
             announce: !a.no_announce,
             secured,
         };
-        fill_mds(dir, &new).with_context(|| {
+        format_mds(dir, &new).with_context(|| {
             format!(
                 "metadata server {id} was registered, but its repository could not be created; remove it \
                  with `rm-mds {id}`"
@@ -301,14 +308,14 @@ fn join(at: &At, name: &str, address: SocketAddr, a: &MakeMds) -> Result<()> {
         Ok(id) => id,
         Err(e) => {
             // Clean up, so that a retry finds an empty directory.
-            let _ = std::fs::remove_dir_all(repo::store_folder(dir));
+            let _ = std::fs::remove_dir_all(repo::store_dir(dir));
             let _ = std::fs::remove_file(dir.join(host::lock::LOCK_NAME));
             return Err(e);
         }
     };
     println!("Created metadata server {id} of cluster `{name}` at {address} in {}.", dir.display());
     println!("It joins as a non-voting member and becomes a voter once the number of voters would be odd.");
-    service::made(Kind::Mds, name, id.0, dir);
+    service::register_new_server(Kind::Mds, name, id.0, dir);
     Ok(())
 }
 
@@ -325,7 +332,7 @@ pub struct RmMds {
     no_wait: bool,
 }
 
-pub fn rm_mds(at: &At, a: &RmMds) -> Result<()> {
+pub fn rm_mds(at: &ClusterSpec, a: &RmMds) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let mds_id = MdsId(a.id);
@@ -360,7 +367,7 @@ pub fn rm_mds(at: &At, a: &RmMds) -> Result<()> {
                  background, see `pstorage -c {name} status`"
             );
         }
-        link.rest(Duration::from_millis(50))?;
+        link.sleep(Duration::from_millis(50))?;
     }
     link.close()?;
     println!("Metadata server {mds_id} {} removed from cluster `{name}`.", if a.no_wait { "is being" } else { "was" });
@@ -391,8 +398,8 @@ pub struct NewCs<'a> {
 }
 /// Formats a chunk server repository in a directory prepared by [`repo::create_repository_dir`].
 pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
-    let _lock = FolderLock::take(dir)?;
-    let disk = RealDisk::open(&repo::store_folder(dir), Options::default())?;
+    let _lock = DirectoryLock::acquire(dir)?;
+    let disk = RealDisk::open(&repo::store_dir(dir), Options::default())?;
     let config = chunk_store::StoreConfig {
         cluster: new.cluster,
         cs: new.id,
@@ -401,10 +408,10 @@ pub fn new_cs(dir: &Path, new: &NewCs<'_>) -> Result<()> {
         segment_bytes: new.segment,
         max_segments: None,
     };
-    chunk_store::format(&mut disk.folder(), &config)
+    chunk_store::format(&mut disk.directory(), &config)
         .with_context(|| format!("failed to format `{}`", dir.display()))?;
     if let Some(device) = new.journal_on {
-        journal::replace(dir, Some(&journal::home(device, new.cluster, new.id)), new.journal, || Ok(()))?;
+        journal::replace(dir, Some(&journal::server_dir(device, new.cluster, new.id)), new.journal, || Ok(()))?;
     }
     let desc = CsRepo {
         version: REPO_VERSION,
@@ -433,7 +440,7 @@ pub fn new_cs_id(link: &mut Link) -> Result<CsId> {
     }
 }
 
-pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
+pub fn make_cs(at: &ClusterSpec, a: MakeCs) -> Result<()> {
     let name = at.name()?;
     check_name(name)?;
     let journal = journal::size(a.journal)?;
@@ -443,16 +450,16 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
             bail!("invalid --{what} {mib}: the minimum is {least} MiB");
         }
     }
-    repo::create_folder(&a.repository)?;
+    repo::create_repository_dir(&a.repository)?;
     let made = || -> Result<CsId> {
         let mut link = Link::open(at, Duration::from_secs(10))?;
-        let mds: Vec<(u32, SocketAddr)> = link.group.lower().into_iter().map(|(m, a)| (m.0, a)).collect();
+        let mds: Vec<(u32, SocketAddr)> = link.group.peer_addresses().into_iter().map(|(m, a)| (m.0, a)).collect();
         let addr = match &a.address {
             Some(t) => parse_address(t, 0)?,
-            None => SocketAddr::new(own_address(client_address(link.group.asked))?, 0),
+            None => SocketAddr::new(own_address(client_address(link.group.probed_address))?, 0),
         };
         let secured = link.key().is_some();
-        check_open(name, secured, a.no_password, addr, &link.group)?;
+        check_exposure(name, secured, a.no_password, addr, &link.group)?;
         let id = new_cs_id(&mut link)?;
         let (host, tier) = (a.host.clone().unwrap_or_default(), a.tier);
         let (journal_on, segment) = (device.as_deref(), a.segment << 20);
@@ -473,7 +480,7 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
             secured,
         };
         new_cs(&a.repository, &new)?;
-        warn_single(name, &mut link)?;
+        warn_if_single_replica(name, &mut link)?;
         link.close()?;
         Ok(id)
     };
@@ -482,19 +489,19 @@ pub fn make_cs(at: &At, a: MakeCs) -> Result<()> {
         Err(e) => {
             // Clean up, so that a retry finds an empty directory.
             let _ = journal::discard(&a.repository);
-            let _ = std::fs::remove_dir_all(repo::store_folder(&a.repository));
+            let _ = std::fs::remove_dir_all(repo::store_dir(&a.repository));
             let _ = std::fs::remove_file(a.repository.join(host::lock::LOCK_NAME));
             return Err(e);
         }
     };
     let size = units::bytes(journal) + &device.map_or(String::new(), |d| format!(" below {}", d.display()));
     println!("Created chunk server {id} of cluster `{name}` in {} (journal {size}).", a.repository.display());
-    service::made(Kind::Cs, name, id.0, &a.repository);
+    service::register_new_server(Kind::Cs, name, id.0, &a.repository);
     Ok(())
 }
 
 /// Prints a warning if the cluster's default layout has only one replica.
-fn warn_single(name: &str, link: &mut Link) -> Result<()> {
+fn warn_if_single_replica(name: &str, link: &mut Link) -> Result<()> {
     if link.status()?.norm == 1 {
         println!(
             "Warning: cluster `{name}` stores only one replica of each chunk, so a disk failure loses data. \

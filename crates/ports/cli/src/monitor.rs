@@ -1,12 +1,12 @@
 //! Polls the metadata servers for the cluster's state. It uses no session and has bounded timeouts, so it also works
 //! without a quorum or with all servers down.
 
-use crate::cluster::{At, parse_bootstrap};
+use crate::cluster::{ClusterSpec, parse_bootstrap};
 use crate::link::Link;
-use crate::probe::{self, Asker, Group, NoAnswer};
+use crate::probe::{self, ClusterInfo, ProbeIdentity, Unreachable};
 use crate::{find, keys, known};
 use anyhow::{Result, bail, ensure};
-use net::Line;
+use net::BlockingConnection;
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
 use std::time::{Duration, Instant};
@@ -30,14 +30,14 @@ pub struct Snapshot {
 
 /// A connection to one metadata server.
 struct Connection {
-    line: Line,
+    line: BlockingConnection,
     features: Features,
 }
 
 impl Connection {
     fn open(name: &str, lower: SocketAddr, cluster: Option<ClusterId>) -> Result<Connection> {
-        let (line, hello) = probe::greet(name, lower, Asker::with_key(keys::client_id(name)?), TIMEOUT)?;
-        let Some(line) = line else { return Err(keys::none(name)) };
+        let (line, hello) = probe::handshake(name, lower, ProbeIdentity::with_key(keys::client_id(name)?), TIMEOUT)?;
+        let Some(line) = line else { return Err(keys::missing_key_error(name)) };
         ensure!(
             cluster.is_none_or(|id| id == hello.cluster),
             "the server belongs to a different cluster with the same name"
@@ -45,7 +45,7 @@ impl Connection {
         Ok(Connection { line, features: hello.features() })
     }
 
-    fn ask(&mut self) -> Result<Snapshot> {
+    fn query(&mut self) -> Result<Snapshot> {
         let report = self.call(Msg::ToMds(ToMds::Status { id: 1 }), |reply| match reply {
             Msg::FromMds(FromMds::Status { report, .. }) => Some(report),
             _ => None,
@@ -74,28 +74,28 @@ impl Connection {
 
 /// Polls one cluster.
 pub struct Monitor {
-    at: At,
+    at: ClusterSpec,
     cluster: Option<ClusterId>,
     /// Peer addresses of the metadata servers.
     addresses: Vec<SocketAddr>,
     leader: Option<Connection>,
     /// A background search for the cluster by name, which runs while no known address responds.
-    search: Option<Receiver<Result<Group>>>,
+    search: Option<Receiver<Result<ClusterInfo>>>,
 }
 
 impl Monitor {
     /// Finds the cluster, retrying for up to `timeout`.
-    pub fn open(at: &At, timeout: Duration) -> Result<Monitor> {
+    pub fn open(at: &ClusterSpec, timeout: Duration) -> Result<Monitor> {
         Ok(Monitor::of(at, &locate(at, timeout)?))
     }
 
     /// Like [`Self::open`], but succeeds even if all of the cluster's servers are down.
-    pub fn open_even_if_down(at: &At) -> Result<Monitor> {
+    pub fn open_even_if_down(at: &ClusterSpec) -> Result<Monitor> {
         match Monitor::open(at, Duration::ZERO) {
             Err(e) if find::is_down(&e) => {
                 let known = known::read(at.name()?).filter(|_| at.bootstrap.is_empty());
                 let addresses = match at.bootstrap[..] {
-                    [] => find::written_down(at.name()?, &at.ways, known.iter().flat_map(|k| k.mds.clone())),
+                    [] => find::local_addresses(at.name()?, &at.methods, known.iter().flat_map(|k| k.mds.clone())),
                     _ => parse_bootstrap(&at.bootstrap)?,
                 };
                 Ok(Monitor { at: at.clone(), cluster: known.map(|k| k.id), addresses, leader: None, search: None })
@@ -105,24 +105,24 @@ impl Monitor {
     }
 
     /// Creates a monitor for a cluster that has already been found.
-    pub fn of(at: &At, group: &Group) -> Monitor {
-        let addresses = group.lower().into_iter().map(|(_, address)| address).collect();
+    pub fn of(at: &ClusterSpec, group: &ClusterInfo) -> Monitor {
+        let addresses = group.peer_addresses().into_iter().map(|(_, address)| address).collect();
         Monitor { at: at.clone(), cluster: Some(group.cluster), addresses, leader: None, search: None }
     }
 
     /// Returns the current state. Fails with [`Unreachable`] if no metadata server responds.
     pub fn poll(&mut self) -> Result<Snapshot> {
-        let from_leader = self.leader.as_mut().and_then(|c| c.ask().ok()).filter(|s| s.report.current);
+        let from_leader = self.leader.as_mut().and_then(|c| c.query().ok()).filter(|s| s.report.current);
         let snapshot = match from_leader {
             Some(snapshot) => snapshot,
             None => {
                 self.leader = None;
                 self.adopt_search_result();
-                self.ask_all().inspect_err(|_| self.start_search())?
+                self.query_all().inspect_err(|_| self.start_search())?
             }
         };
         let members = snapshot.report.mds.iter().filter_map(|m| m.addr.parse().ok());
-        let members: Vec<SocketAddr> = members.map(crate::cluster::lower_address).collect();
+        let members: Vec<SocketAddr> = members.map(crate::cluster::peer_address).collect();
         if !members.is_empty() {
             self.addresses = members;
         }
@@ -134,8 +134,9 @@ impl Monitor {
     pub fn poll_with_space(&mut self) -> Result<Snapshot> {
         let mut snapshot = self.poll()?;
         if self.leader.as_ref().is_some_and(|c| !c.features.contains(Features::HEALTH))
-            && let Ok(mut link) = Link::for_questions(&self.at, Duration::ZERO)
-            && let Ok(Some(Ok(MetaOutcome::Statfs { total, free, .. }))) = link.meta_within(TIMEOUT, MetaOp::Statfs)
+            && let Ok(mut link) = Link::open_for_queries(&self.at, Duration::ZERO)
+            && let Ok(Some(Ok(MetaOutcome::Statfs { total, free, .. }))) =
+                link.meta_with_timeout(TIMEOUT, MetaOp::Statfs)
         {
             (snapshot.health.allocatable_free, snapshot.health.allocatable_total) = (free, total);
         }
@@ -143,12 +144,12 @@ impl Monitor {
     }
 
     /// Queries all servers concurrently and returns as soon as the leader replies.
-    fn ask_all(&mut self) -> Result<Snapshot> {
+    fn query_all(&mut self) -> Result<Snapshot> {
         let (sender, replies) = channel();
         for address in self.addresses.iter().copied() {
             let (name, cluster, sender) = (self.at.name()?.to_owned(), self.cluster, sender.clone());
             std::thread::Builder::new().name("monitor".into()).spawn(move || {
-                let reply = Connection::open(&name, address, cluster).and_then(|mut c| Ok((c.ask()?, c)));
+                let reply = Connection::open(&name, address, cluster).and_then(|mut c| Ok((c.query()?, c)));
                 // The receiver is dropped once the leader has replied.
                 let _ = sender.send((address, reply));
             })?;
@@ -169,7 +170,7 @@ impl Monitor {
         let answered: Vec<MdsId> = followers.iter().map(|s| MdsId(s.report.answered_by)).collect();
         let Some(mut newest) = followers.into_iter().max_by_key(|s| s.report.applied) else {
             errors.sort();
-            return Err(NoAnswer::new(self.at.name()?, &self.addresses, &errors.join("; ")).into());
+            return Err(Unreachable::new(self.at.name()?, &self.addresses, &errors.join("; ")).into());
         };
         // Followers do not hear from each other, so they cannot tell which servers are up.
         for mds in &mut newest.report.mds {
@@ -195,11 +196,11 @@ impl Monitor {
     }
 }
 
-fn locate(at: &At, timeout: Duration) -> Result<Group> {
+fn locate(at: &ClusterSpec, timeout: Duration) -> Result<ClusterInfo> {
     let name = at.name()?;
-    let group = find::find(at, Asker::with_key(keys::client_id(name)?), timeout)?;
-    if group.locked {
-        return Err(keys::none(name));
+    let group = find::find(at, ProbeIdentity::with_key(keys::client_id(name)?), timeout)?;
+    if group.needs_auth {
+        return Err(keys::missing_key_error(name));
     }
     known::remember(name, group.cluster, &group.mds);
     Ok(group)

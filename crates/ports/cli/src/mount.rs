@@ -3,18 +3,18 @@
 mod cache;
 mod guard;
 
-use crate::cluster::At;
-use crate::link::{Front, Link};
+use crate::cluster::ClusterSpec;
+use crate::link::{Link, MountOptions};
 use crate::observe::{Observer, Ports};
 use crate::{known, logging, notify};
 use anyhow::{Context, Result, anyhow, bail};
 use client::ClientError;
 use fuse::options::{Cache, Options};
-use mount::serve::{Plan, serve};
+use mount::serve::{ServeConfig, serve};
 use mount::{Cache as Caching, Settings};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 use types::{Incarnation, InodeId, Nanos};
@@ -23,7 +23,7 @@ use wire::names::{MetaOp, SetAttr};
 /// Replaces the `-f` (fake mount) passed by mount(8), because `-f` means foreground here.
 pub const PRETEND: &str = "--pretend";
 /// Time limit for finding the cluster.
-const PATIENCE: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The line with which a background process tells its parent that the mount is ready.
 const READY: &str = "mounted";
 
@@ -100,20 +100,20 @@ pub struct MountArgs {
 }
 
 /// The validated command line.
-struct Wanted {
-    at: At,
+struct MountConfig {
+    at: ClusterSpec,
     point: PathBuf,
     options: Options,
     settings: Settings,
     metrics: Option<Ports>,
-    waits_for_room: bool,
+    wait_for_space: bool,
     over_io_uring: bool,
     root: Option<SetAttr>,
     read_cache: cache::CacheArgs,
 }
 
-pub fn mount(at: At, a: &MountArgs) -> Result<()> {
-    let wanted = wanted(at, a)?;
+pub fn mount(at: ClusterSpec, a: &MountArgs) -> Result<()> {
+    let wanted = parse_args(at, a)?;
     if a.pretend {
         return Ok(());
     }
@@ -123,11 +123,11 @@ pub fn mount(at: At, a: &MountArgs) -> Result<()> {
     match std::env::var(BACKGROUND).as_deref() {
         Ok(SERVER) => run(a, wanted, |me| detach(&format!("{READY} {}", me.0))),
         Ok(_) => logging::log_to_file(a.log.as_deref()).and_then(|()| guard::guard(&wanted.at)),
-        Err(_) => background(GUARD).map(drop),
+        Err(_) => spawn_background(GUARD).map(drop),
     }
 }
 
-fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
+fn parse_args(mut at: ClusterSpec, a: &MountArgs) -> Result<MountConfig> {
     let (spec, point) = match a.what.as_slice() {
         [point] => (None, point),
         [spec, point] => (Some(spec), point),
@@ -167,7 +167,7 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
                 None if o == "queue=device" => over_io_uring = false,
                 None if o == "queue=auto" => over_io_uring = true,
                 None if o.starts_with("queue=") => bail!("invalid option -o {o}: expected queue=auto or queue=device"),
-                None if read_cache.take(o)? => {}
+                None if read_cache.parse_option(o)? => {}
                 None => options.parse(o)?,
             }
         }
@@ -179,31 +179,31 @@ fn wanted(mut at: At, a: &MountArgs) -> Result<Wanted> {
     };
     read_cache.check(cache)?;
     let root = SetAttr {
-        mode: a.mode.as_deref().map(mode).transpose()?,
-        uid: a.user.as_deref().map(|u| id("/etc/passwd", "user", u)).transpose()?,
-        gid: a.group.as_deref().map(|g| id("/etc/group", "group", g)).transpose()?,
+        mode: a.mode.as_deref().map(parse_mode).transpose()?,
+        uid: a.user.as_deref().map(|u| resolve_id("/etc/passwd", "user", u)).transpose()?,
+        gid: a.group.as_deref().map(|g| resolve_id("/etc/group", "group", g)).transpose()?,
         ..SetAttr::default()
     };
     let root = (root != SetAttr::default()).then_some(root);
-    let settings = Settings { cache, read_only: options.read_only(), soft };
-    Ok(Wanted {
+    let settings = Settings { cache, read_only: options.is_read_only(), soft };
+    Ok(MountConfig {
         at,
         point: point.clone(),
         options,
         settings,
         metrics,
-        waits_for_room: wait_for_space,
+        wait_for_space,
         over_io_uring,
         root,
         read_cache,
     })
 }
-fn mode(text: &str) -> Result<u16> {
+fn parse_mode(text: &str) -> Result<u16> {
     let mode = u16::from_str_radix(text, 8).ok().filter(|m| *m <= 0o7777);
     mode.with_context(|| format!("invalid mode -m {text}: expected octal permission bits, such as 755"))
 }
 /// Resolves a user or group name to its id, using the file `list`.
-fn id(list: &str, what: &str, name: &str) -> Result<u32> {
+fn resolve_id(list: &str, what: &str, name: &str) -> Result<u32> {
     if let Ok(n) = name.parse() {
         return Ok(n);
     }
@@ -222,7 +222,7 @@ const GUARD: &str = "guard";
 const SERVER: &str = "server";
 
 /// Whether any process on this host is still serving a mount or writing back its buffered data.
-pub fn serves() -> bool {
+pub fn is_any_server_running() -> bool {
     let sign = format!("{BACKGROUND}={SERVER}");
     let all = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     // Processes that this user cannot inspect are skipped.
@@ -232,7 +232,7 @@ pub fn serves() -> bool {
 
 /// Re-runs this command in the background in the role `part` and waits until it reports that the mount is ready.
 /// Returns the child and the rest of its ready line. If the child fails first, this process exits with the same code.
-fn background(part: &str) -> Result<(Child, String)> {
+fn spawn_background(part: &str) -> Result<(Child, String)> {
     let mut c = notify::same_command()?;
     c.env(BACKGROUND, part).stdin(Stdio::null()).stdout(Stdio::piped());
     std::os::unix::process::CommandExt::process_group(&mut c, 0);
@@ -260,8 +260,8 @@ fn detach(ready_line: &str) {
     }
 }
 
-fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> {
-    crate::daemon::follow_parent(a.with_parent)?;
+fn run(a: &MountArgs, w: MountConfig, ready: impl FnOnce(Incarnation)) -> Result<()> {
+    crate::daemon::stop_with_parent(a.with_parent)?;
     logging::log_to_file(a.log.as_deref())?;
     let read_cache = w.read_cache.open(|warning| {
         tracing::warn!("{warning}");
@@ -270,8 +270,8 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
         }
     });
     let pages = w.settings.cache != Caching::None;
-    let link_options = Front { pages, shares: !pages, waits_for_room: w.waits_for_room };
-    let mut link = Link::open_mount(&w.at, PATIENCE, link_options, &std::path::absolute(&w.point)?)?;
+    let link_options = MountOptions { page_cache: pages, shared_writes: !pages, wait_for_space: w.wait_for_space };
+    let mut link = Link::open_mount(&w.at, CONNECT_TIMEOUT, link_options, &std::path::absolute(&w.point)?)?;
     if let Some(set) = w.root {
         let set = MetaOp::Setattr { ino: InodeId(1), set };
         link.meta(set)?
@@ -284,20 +284,20 @@ fn run(a: &MountArgs, w: Wanted, ready: impl FnOnce(Incarnation)) -> Result<()> 
     event_loop.set_log(Box::new(|line| tracing::info!("{line}")));
     let mut observer = Observer::new(&mut event_loop, &name, logging::DEFAULT_LEVEL, w.metrics.as_ref());
     let mut on_iteration = |event_loop: &mut net::Loop<client::Client>| {
-        observer.turned(event_loop);
+        observer.tick(event_loop);
         // Cache the new addresses, so that the next mount can find the metadata servers.
         let Some(all) = event_loop.node_mut().new_metadata_servers() else { return };
         let mds: Vec<_> = all.iter().filter_map(|(m, a)| Some((*m, a.parse().ok()?))).collect();
         known::remember(&name, cluster, &mds);
     };
-    let plan = Plan {
+    let plan = ServeConfig {
         point: &w.point,
         options: &w.options,
         settings: w.settings,
         over_io_uring: w.over_io_uring,
         read_cache,
         stop: &stop,
-        look: &mut on_iteration,
+        on_turn: &mut on_iteration,
     };
     serve(event_loop, plan, || ready(me))?;
     Ok(())

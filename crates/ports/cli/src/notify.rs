@@ -16,13 +16,13 @@ const BACKGROUND: &str = "PSTORAGE_SERVER_BACKGROUND";
 const READY: &str = "ready";
 
 /// Whether this process was started by [`start`].
-pub fn in_background() -> bool {
+pub fn is_in_background() -> bool {
     std::env::var_os(BACKGROUND).is_some()
 }
 /// Reports that the server is ready, with a one-line `status`.
 pub fn ready(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
-    if in_background() {
+    notify_systemd(&[NotifyState::Ready, NotifyState::Status(status)]);
+    if is_in_background() {
         println!("{READY}");
         let _ = std::io::stdout().flush();
         // Detach from the terminal, and close the pipe so that its reader sees the end of the output.
@@ -32,9 +32,9 @@ pub fn ready(status: &str) {
 }
 /// Reports that the server has begun to shut down.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
 }
-fn tell(what: &[NotifyState<'_>]) {
+fn notify_systemd(what: &[NotifyState<'_>]) {
     // This is a no-op without systemd. If a notification is lost, systemd reports that itself.
     if let Err(e) = sd_notify::notify(what) {
         eprintln!("pstorage: failed to notify systemd: {e}");
@@ -48,7 +48,7 @@ pub struct Watchdog {
 }
 impl Watchdog {
     /// If the watchdog is enabled, starts a thread that wakes an idle event loop often enough to ping it.
-    pub fn begin(waker: Stop) -> Result<Watchdog> {
+    pub fn start(waker: Stop) -> Result<Watchdog> {
         let every = sd_notify::watchdog_enabled().map(|d| d / 4);
         if let Some(every) = every {
             let ring = move || {
@@ -65,10 +65,10 @@ impl Watchdog {
         Ok(Watchdog { every, last: Instant::now() })
     }
     /// Must be called after each event loop iteration.
-    pub fn turned(&mut self) {
+    pub fn tick(&mut self) {
         if self.every.is_some_and(|e| self.last.elapsed() >= e / 2) {
             self.last = Instant::now();
-            tell(&[NotifyState::Watchdog]);
+            notify_systemd(&[NotifyState::Watchdog]);
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Probes addresses with a handshake and a status query. This is how a client or chunk server that has only addresses
 //! learns which cluster and metadata server is behind each.
 
-use crate::cluster::{client_address, lower_address};
+use crate::cluster::{client_address, peer_address};
 use crate::keys;
 use anyhow::{Result, bail};
-use net::{Line, LineError};
+use net::{BlockingConnection, ConnectionError};
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
@@ -12,55 +12,55 @@ use types::{ClusterId, Incarnation, MdsId, NodeId};
 use wire::hello::{Hello, Security};
 use wire::{FromMds, Msg, ToMds};
 
-const PATIENCE: Duration = Duration::from_millis(700);
+const STEP_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A metadata cluster, as described by one of its members.
 #[derive(Clone)]
-pub struct Group {
+pub struct ClusterInfo {
     pub cluster: ClusterId,
     /// The id and client address of every member.
     pub mds: Vec<(MdsId, SocketAddr)>,
     /// The leader, if the probed member knows it.
     pub leader: Option<MdsId>,
     /// The peer address of the probed member.
-    pub asked: SocketAddr,
+    pub probed_address: SocketAddr,
     /// Set if the cluster has a password and the probe had no key. The members and the leader are then unknown.
-    pub locked: bool,
+    pub needs_auth: bool,
 }
 
 /// The identity with which a probe connects.
 #[derive(Clone, Copy, Debug)]
-pub struct Asker {
+pub struct ProbeIdentity {
     me: Incarnation,
     /// Whether to use this host's key for the cluster, if it has one.
     key: bool,
 }
-impl Asker {
+impl ProbeIdentity {
     /// Authenticates with this host's key, if it has one.
-    pub fn with_key(me: Incarnation) -> Asker {
-        Asker { me, key: true }
+    pub fn with_key(me: Incarnation) -> ProbeIdentity {
+        ProbeIdentity { me, key: true }
     }
     /// Connects without authenticating.
-    pub fn without_key(me: Incarnation) -> Asker {
-        Asker { me, key: false }
+    pub fn without_key(me: Incarnation) -> ProbeIdentity {
+        ProbeIdentity { me, key: false }
     }
 }
 
-impl Group {
+impl ClusterInfo {
     /// Returns the id and peer address of every member.
-    pub fn lower(&self) -> Vec<(MdsId, SocketAddr)> {
-        self.mds.iter().map(|(m, a)| (*m, lower_address(*a))).collect()
+    pub fn peer_addresses(&self) -> Vec<(MdsId, SocketAddr)> {
+        self.mds.iter().map(|(m, a)| (*m, peer_address(*a))).collect()
     }
     /// Whether this peer address belongs to a member.
-    fn has(&self, lower: SocketAddr) -> bool {
-        self.asked == lower || self.mds.iter().any(|m| m.1 == client_address(lower))
+    fn has_member(&self, lower: SocketAddr) -> bool {
+        self.probed_address == lower || self.mds.iter().any(|m| m.1 == client_address(lower))
     }
 }
 
 /// The server belongs to another cluster, uses an incompatible protocol, or rejects this host. Retrying will not help.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-pub struct Stranger {
+pub struct Rejected {
     why: String,
     /// The name of the server's cluster, if it differs from the expected one.
     pub name: Option<String>,
@@ -69,34 +69,38 @@ pub struct Stranger {
 /// No metadata server responds at the known addresses.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub struct NoAnswer {
+pub struct Unreachable {
     pub message: String,
     /// The peer addresses that were tried.
     pub addresses: Vec<SocketAddr>,
 }
-impl NoAnswer {
-    pub fn new(name: &str, addresses: &[SocketAddr], why: &str) -> NoAnswer {
+impl Unreachable {
+    pub fn new(name: &str, addresses: &[SocketAddr], why: &str) -> Unreachable {
         let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
         let message = format!(
             "no metadata server of cluster `{name}` is responding{why}; check that one is running and \
                  that the address is correct"
         );
-        NoAnswer { message, addresses: addresses.to_vec() }
+        Unreachable { message, addresses: addresses.to_vec() }
     }
 }
 
 /// Several clusters have the requested name, and nothing identifies the intended one.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct Ambiguous(String);
+pub struct AmbiguousName(String);
 
 /// Probes all these peer addresses concurrently for the cluster `name`. Results are delivered as they arrive.
-pub fn ask_all(name: &str, addresses: &[SocketAddr], identity: Asker) -> Receiver<(SocketAddr, Result<Group>)> {
+pub fn probe_all(
+    name: &str,
+    addresses: &[SocketAddr],
+    identity: ProbeIdentity,
+) -> Receiver<(SocketAddr, Result<ClusterInfo>)> {
     let (sender, answers) = channel();
     for a in addresses {
         let (a, name, thread_sender) = (*a, name.to_owned(), sender.clone());
         // The receiver is dropped once the caller has seen enough replies.
-        let ask = move || drop(thread_sender.send((a, ask(&name, a, identity))));
+        let ask = move || drop(thread_sender.send((a, probe_one(&name, a, identity))));
         if let Err(e) = std::thread::Builder::new().name("probe".into()).spawn(ask) {
             let _ = sender.send((a, Err(e.into())));
         }
@@ -107,13 +111,18 @@ pub fn ask_all(name: &str, addresses: &[SocketAddr], identity: Asker) -> Receive
 /// Probes peer addresses for the cluster `name`, which must have the id `want` if that is given. Fails with
 /// [`Rejected`] if all servers belong to other clusters or one rejects this host, and with [`AmbiguousName`] if several
 /// clusters of that name reply.
-pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, identity: Asker) -> Result<Group> {
-    let answers = ask_all(name, addresses, identity);
+pub fn probe(
+    name: &str,
+    addresses: &[SocketAddr],
+    want: Option<ClusterId>,
+    identity: ProbeIdentity,
+) -> Result<ClusterInfo> {
+    let answers = probe_all(name, addresses, identity);
     // Each step of a probe has its own timeout. This deadline bounds a server that sends its reply in many small
     // pieces.
-    let until = Instant::now() + PATIENCE * 4;
+    let until = Instant::now() + STEP_TIMEOUT * 4;
     let mut open = addresses.to_vec();
-    let mut groups: Vec<Group> = vec![];
+    let mut groups: Vec<ClusterInfo> = vec![];
     let mut why = vec![];
     let (mut rejections, mut refused) = (0, 0);
     while !open.is_empty() {
@@ -134,14 +143,14 @@ pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, iden
             Ok(g) if want.is_some() => return Ok(g),
             Ok(g) => {
                 // Other members of the same cluster would give the same reply.
-                open.retain(|o| !g.has(*o));
+                open.retain(|o| !g.has_member(*o));
                 if groups.iter().all(|known| known.cluster != g.cluster) {
                     groups.push(g);
                 }
             }
             Err(e) => {
-                rejections += usize::from(e.is::<Stranger>());
-                refused += usize::from(matches!(e.downcast_ref(), Some(LineError::Refused(_))));
+                rejections += usize::from(e.is::<Rejected>());
+                refused += usize::from(matches!(e.downcast_ref(), Some(ConnectionError::Refused(_))));
                 why.push(format!("{a}: {e:#}"));
             }
         }
@@ -156,20 +165,20 @@ pub fn probe(name: &str, addresses: &[SocketAddr], want: Option<ClusterId>, iden
     let why = why.join("; ").replace("`auth-node`", &format!("`pstorage -c {name} auth-node`"));
     if rejections == addresses.len() {
         let why = format!("{why}; correct the cluster name or the addresses");
-        return Err(Stranger { why, name: None }.into());
+        return Err(Rejected { why, name: None }.into());
     }
     if refused > 0 {
         return Err(
-            Stranger { why: format!("failed to authenticate with cluster `{name}` ({why})"), name: None }.into()
+            Rejected { why: format!("failed to authenticate with cluster `{name}` ({why})"), name: None }.into()
         );
     }
-    Err(NoAnswer::new(name, addresses, &why).into())
+    Err(Unreachable::new(name, addresses, &why).into())
 }
 
 /// Builds the error that lists the clusters sharing a name.
-pub fn ambiguous(name: &str, groups: &[Group]) -> Ambiguous {
-    let each: Vec<String> = groups.iter().map(|g| format!("{:032x} at {}", g.cluster.0, g.asked)).collect();
-    Ambiguous(format!(
+pub fn ambiguous(name: &str, groups: &[ClusterInfo]) -> AmbiguousName {
+    let each: Vec<String> = groups.iter().map(|g| format!("{:032x} at {}", g.cluster.0, g.probed_address)).collect();
+    AmbiguousName(format!(
         "{} clusters are named `{name}`: {}; choose one by passing its address with -b ADDR[:PORT], and this \
          host will remember the choice",
         groups.len(),
@@ -179,9 +188,14 @@ pub fn ambiguous(name: &str, groups: &[Group]) -> Ambiguous {
 
 /// Connects to a metadata server and exchanges `Hello` messages. Returns no connection if the cluster has a password
 /// and the probe has no key.
-pub fn greet(name: &str, lower: SocketAddr, identity: Asker, timeout: Duration) -> Result<(Option<Line>, Box<Hello>)> {
+pub fn handshake(
+    name: &str,
+    lower: SocketAddr,
+    identity: ProbeIdentity,
+    timeout: Duration,
+) -> Result<(Option<BlockingConnection>, Box<Hello>)> {
     let trust = if identity.key { keys::keeper(name)? } else { None };
-    let mut line = Line::open(client_address(lower), timeout, trust.as_ref())?;
+    let mut line = BlockingConnection::open(client_address(lower), timeout, trust.as_ref())?;
     let me = trust.as_ref().map_or(identity.me, |t| trust::admission::client_id(&t.key().facts.host, identity.me));
     let mut hello = Hello::new(ClusterId::NONE, name, NodeId::Client(me), me);
     if trust.is_some() {
@@ -193,9 +207,9 @@ pub fn greet(name: &str, lower: SocketAddr, identity: Asker, timeout: Duration) 
         if trust.is_none() && h.name == name && h.security == Security::Sealed {
             return Ok((None, h));
         }
-        if let Err(why) = h.accept(&hello) {
+        if let Err(why) = h.check_compatible(&hello) {
             let other = (h.name != name).then_some(h.name);
-            return Err(Stranger { why, name: other }.into());
+            return Err(Rejected { why, name: other }.into());
         }
         if !matches!(h.node, NodeId::Mds(_)) {
             bail!("{} is not a metadata server", h.node);
@@ -205,18 +219,18 @@ pub fn greet(name: &str, lower: SocketAddr, identity: Asker, timeout: Duration) 
     bail!("unexpected reply to the handshake")
 }
 
-fn ask(name: &str, lower: SocketAddr, identity: Asker) -> Result<Group> {
-    let (line, hello) = greet(name, lower, identity, PATIENCE)?;
+fn probe_one(name: &str, lower: SocketAddr, identity: ProbeIdentity) -> Result<ClusterInfo> {
+    let (line, hello) = handshake(name, lower, identity, STEP_TIMEOUT)?;
     let cluster = hello.cluster;
     let Some(mut line) = line else {
-        return Ok(Group { cluster, mds: vec![], leader: None, asked: lower, locked: true });
+        return Ok(ClusterInfo { cluster, mds: vec![], leader: None, probed_address: lower, needs_auth: true });
     };
     line.send(&Msg::ToMds(ToMds::Status { id: 1 }))?;
     for _ in 0..8 {
         if let Msg::FromMds(FromMds::Status { report, .. }) = line.receive()? {
             let mds = report.mds.iter().filter_map(|m| Some((m.id, m.addr.parse().ok()?))).collect();
             let leader = report.mds.iter().find(|m| m.leader).map(|m| m.id);
-            return Ok(Group { cluster, mds, leader, asked: lower, locked: false });
+            return Ok(ClusterInfo { cluster, mds, leader, probed_address: lower, needs_auth: false });
         }
     }
     bail!("unexpected reply to the status query")

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 /// The HTTP content type of the format.
-pub const TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// A page of metrics. Label values are validated cluster names, numbers and constants, so none needs escaping.
 pub struct Metrics {
@@ -26,7 +26,7 @@ impl Metrics {
         self.family("gauge", name, help, values);
     }
     /// Adds a gauge with a single sample.
-    pub fn one(&mut self, name: &str, help: &str, value: f64) {
+    pub fn single_gauge(&mut self, name: &str, help: &str, value: f64) {
         self.gauge(name, help, [(String::new(), value)]);
     }
     /// Adds a counter that runs from process start. `_total` is appended to its name.

@@ -1,6 +1,6 @@
 //! `rm-cs`: drains chunk servers and removes them from the cluster, or cancels their removal.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::units;
 use anyhow::{Result, bail};
@@ -35,22 +35,22 @@ pub struct RmCs {
     ids: Vec<u32>,
 }
 
-pub fn rm_cs(at: &At, a: &RmCs) -> Result<()> {
+pub fn rm_cs(at: &ClusterSpec, a: &RmCs) -> Result<()> {
     let name = at.name()?;
     let mut link = Link::open(at, Duration::from_secs(10))?;
     let ids: Vec<CsId> = a.ids.iter().map(|id| CsId(*id)).collect();
     for (i, cs) in ids.iter().enumerate() {
         let op = if a.undo { MetaOp::KeepCs { cs: *cs } } else { MetaOp::ReleaseCs { cs: *cs, force: a.force } };
         if let Err(e) = link.meta(op)? {
-            let error = refused(name, *cs, a.undo, e, &*link.status()?);
+            let error = explain_refusal(name, *cs, a.undo, e, &*link.status()?);
             return match &ids[..i] {
                 [] => Err(error),
                 before if a.undo => {
-                    Err(error.context(format!("removal was cancelled only for chunk servers {}", list(before))))
+                    Err(error.context(format!("removal was cancelled only for chunk servers {}", format_ids(before))))
                 }
                 before => Err(error.context(format!(
                     "only chunk servers {} are being drained (cancel with `pstorage -c {name} rm-cs -U {}`)",
-                    list(before),
+                    format_ids(before),
                     before.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(" ")
                 ))),
             };
@@ -58,27 +58,27 @@ pub fn rm_cs(at: &At, a: &RmCs) -> Result<()> {
     }
     if a.undo {
         link.close()?;
-        println!("Removal cancelled for chunk servers: {}. They accept replicas again.", list(&ids));
+        println!("Removal cancelled for chunk servers: {}. They accept replicas again.", format_ids(&ids));
         return Ok(());
     }
     if a.wait {
-        crate::jobs::follow(name, &mut link, &[Job::Release, Job::Trim], |r| gone(r, &ids))?;
+        crate::jobs::follow(name, &mut link, &[Job::Release, Job::Trim], |r| are_removed(r, &ids))?;
         link.close()?;
-        println!("Removed chunk servers: {}. Their repositories can be deleted.", list(&ids));
+        println!("Removed chunk servers: {}. Their repositories can be deleted.", format_ids(&ids));
         return Ok(());
     }
     link.close()?;
-    println!("Draining chunk servers: {}.", list(&ids));
+    println!("Draining chunk servers: {}.", format_ids(&ids));
     println!("Run `pstorage -c {name} jobs` to see the progress, or use --wait to wait for completion.");
     Ok(())
 }
 
 /// Formats ids as a comma-separated list.
-pub fn list(ids: &[CsId]) -> String {
+pub fn format_ids(ids: &[CsId]) -> String {
     ids.iter().map(|cs| cs.0.to_string()).collect::<Vec<_>>().join(", ")
 }
 
-fn refused(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) -> anyhow::Error {
+fn explain_refusal(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) -> anyhow::Error {
     let stays = |c: &&CsReport| c.id != cs && c.state == CsState::Active;
     let run = r.cs.iter().filter(stays).count();
     match e {
@@ -111,7 +111,7 @@ fn refused(name: &str, cs: CsId, undo: bool, e: MetaError, r: &ClusterReport) ->
 }
 
 /// Whether all of these servers have been removed. Fails if the removal of one was cancelled.
-fn gone(r: &ClusterReport, ids: &[CsId]) -> Result<bool> {
+fn are_removed(r: &ClusterReport, ids: &[CsId]) -> Result<bool> {
     let mut there = r.cs.iter().filter(|c| ids.contains(&c.id));
     if let Some(c) = there.clone().find(|c| c.state != CsState::Releasing) {
         bail!("the removal of chunk server {} was cancelled by another command", c.id);

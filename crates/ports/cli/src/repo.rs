@@ -2,7 +2,7 @@
 //! and a `store` subdirectory.
 
 use anyhow::{Context, Result, bail};
-use host::lock::{FolderLock, LockError};
+use host::lock::{DirectoryLock, LockError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -80,13 +80,13 @@ fn is_false(x: &bool) -> bool {
 }
 
 /// Returns the subdirectory that holds the Raft log or the chunk store.
-pub fn store_folder(repo: &Path) -> PathBuf {
+pub fn store_dir(repo: &Path) -> PathBuf {
     repo.join("store")
 }
 
 /// Locks the repository of a chunk server, failing with a hint if the server is running.
-pub fn lock_stopped(dir: &Path, desc: &CsRepo) -> Result<FolderLock> {
-    match FolderLock::take(dir) {
+pub fn lock_stopped(dir: &Path, desc: &CsRepo) -> Result<DirectoryLock> {
+    match DirectoryLock::acquire(dir) {
         Err(LockError::Held { .. }) => {
             bail!(
                 "chunk server {} in `{}` is in use; stop it with `pstorage service csd stop {1}`",
@@ -99,10 +99,10 @@ pub fn lock_stopped(dir: &Path, desc: &CsRepo) -> Result<FolderLock> {
 }
 
 /// Creates the directory of a new repository. An existing directory must be empty apart from `lost+found`.
-pub fn create_folder(dir: &Path) -> Result<()> {
-    make_folder(dir)?;
+pub fn create_repository_dir(dir: &Path) -> Result<()> {
+    create_dirs(dir)?;
     let mut found = vec![];
-    for e in std::fs::read_dir(dir).with_context(|| format!("failed to read `{}`; {}", dir.display(), NAME_A_FOLDER))? {
+    for e in std::fs::read_dir(dir).with_context(|| format!("failed to read `{}`; {}", dir.display(), DIR_HINT))? {
         let name = e?.file_name().to_string_lossy().into_owned();
         if name != "lost+found" {
             found.push(name);
@@ -118,19 +118,18 @@ pub fn create_folder(dir: &Path) -> Result<()> {
         };
         bail!("directory `{}` is not empty ({} …): {what}", dir.display(), found.join(", "));
     }
-    let store = store_folder(dir);
-    make_folder(&store)?;
+    let store = store_dir(dir);
+    create_dirs(&store)?;
     // The store holds every user's data and, in a cluster with a password, the certificate authority.
     std::fs::set_permissions(&store, std::os::unix::fs::PermissionsExt::from_mode(0o700))
         .with_context(|| format!("failed to restrict the permissions of `{}`", store.display()))
 }
 /// The remedy for a directory that cannot be created or read.
-const NAME_A_FOLDER: &str = "specify a new or empty directory that this user can write to";
+const DIR_HINT: &str = "specify a new or empty directory that this user can write to";
 
 /// Creates a directory and any missing parents.
-pub fn make_folder(dir: &Path) -> Result<()> {
-    std::fs::create_dir_all(dir)
-        .with_context(|| format!("failed to create directory `{}`; {NAME_A_FOLDER}", dir.display()))
+pub fn create_dirs(dir: &Path) -> Result<()> {
+    std::fs::create_dir_all(dir).with_context(|| format!("failed to create directory `{}`; {DIR_HINT}", dir.display()))
 }
 
 /// Writes a JSON file durably, replacing any existing file atomically.
@@ -158,14 +157,14 @@ pub fn read<T: DeserializeOwned>(dir: &Path, name: &str, command: &str) -> Resul
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             bail!("`{}` is not a repository (it has no `{name}`); create one with `pstorage {command}`", dir.display())
         }
-        Err(e) if e.kind() == std::io::ErrorKind::InvalidData => return Err(e).with_context(|| damaged(&path)),
+        Err(e) if e.kind() == std::io::ErrorKind::InvalidData => return Err(e).with_context(|| corrupt_message(&path)),
         Err(e) => {
             return Err(e).with_context(|| {
                 format!("failed to read `{}`; specify a repository directory and run as its owner", path.display())
             });
         }
     };
-    let version: Version = serde_json::from_str(&text).with_context(|| damaged(&path))?;
+    let version: Version = serde_json::from_str(&text).with_context(|| corrupt_message(&path))?;
     if version.version != REPO_VERSION {
         bail!(
             "`{}` has format version {}, but this program supports version {REPO_VERSION}; use the release \
@@ -174,10 +173,10 @@ pub fn read<T: DeserializeOwned>(dir: &Path, name: &str, command: &str) -> Resul
             version.version
         );
     }
-    serde_json::from_str(&text).with_context(|| damaged(&path))
+    serde_json::from_str(&text).with_context(|| corrupt_message(&path))
 }
 /// Returns the error message, with remedies, for a corrupt configuration file.
-pub fn damaged(path: &Path) -> String {
+pub fn corrupt_message(path: &Path) -> String {
     format!(
         "`{}` is corrupt; fix it, restore it from a backup, or create a new repository in another directory \
          and let the cluster rebuild its data",
@@ -192,9 +191,9 @@ struct Version {
 /// Parses the hexadecimal cluster id from the configuration file at `path`.
 pub fn cluster_id(path: &Path, text: &str) -> Result<types::ClusterId> {
     let id = u128::from_str_radix(text, 16).ok().filter(|id| *id != 0);
-    Ok(types::ClusterId(id.with_context(|| format!("{}: invalid cluster id `{text}`", damaged(path)))?))
+    Ok(types::ClusterId(id.with_context(|| format!("{}: invalid cluster id `{text}`", corrupt_message(path)))?))
 }
 /// Parses an address from the configuration file at `path`.
 pub fn address(path: &Path, text: &str) -> Result<std::net::SocketAddr> {
-    text.parse().with_context(|| format!("{}: invalid address `{text}`", damaged(path)))
+    text.parse().with_context(|| format!("{}: invalid address `{text}`", corrupt_message(path)))
 }

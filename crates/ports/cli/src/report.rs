@@ -1,10 +1,10 @@
 //! `make-report`: collects diagnostics for remote support into one archive that contains no secrets.
 
-use crate::cluster::{At, config_folders};
+use crate::cluster::{ClusterSpec, config_dirs};
 use crate::escape;
 use crate::link::Link;
 use crate::monitor::Monitor;
-use crate::register::{self, Kind};
+use crate::registry::{self, Kind};
 use crate::repo;
 use anyhow::{Context, Result, bail};
 use client::{ClientAnswer, ClientOp};
@@ -33,7 +33,7 @@ const LOG_MAX: usize = 4 << 20;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Commands that describe the host. `df` skips pstorage mounts because it would block on them while the cluster is
 /// down.
-const HOST: &[(&str, &[&str])] = &[
+const HOST_COMMANDS: &[(&str, &[&str])] = &[
     ("kernel", &["uname", "-a"]),
     ("disks", &["df", "-h", "--exclude-type=fuse.pstorage"]),
     ("addresses", &["ip", "-brief", "address"]),
@@ -41,46 +41,46 @@ const HOST: &[(&str, &[&str])] = &[
     ("journal", &["journalctl", "--no-pager", "-n", "20000", "-u", "pstorage-mdsd@*", "-u", "pstorage-csd@*"]),
 ];
 
-pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
+pub fn make_report(at: &ClusterSpec, a: &MakeReport) -> Result<()> {
     let name = at.name()?;
     let title = format!("pstorage-{name}-{}", crate::make::host_name());
     let out = a.output.clone().unwrap_or_else(|| format!("{title}.tar.gz").into());
     let out = std::path::absolute(&out)?;
     let near = out.parent().context("the output path has no parent directory")?;
     // Stage the files next to the output, where this user has write access. They are removed on drop.
-    let stage = Stage(near.join(format!(".{title}.{}", std::process::id())));
+    let stage = StagingDir(near.join(format!(".{title}.{}", std::process::id())));
     let dir = stage.0.join(&title);
     std::fs::create_dir_all(&dir)
         .with_context(|| format!("failed to create `{}`; choose another location with -o", dir.display()))?;
 
     let mut missing = vec![];
-    if let Err(e) = cluster(at, &dir) {
+    if let Err(e) = collect_cluster_state(at, &dir) {
         missing.push(format!("cluster status: {e:#}"));
     }
-    for (file, command) in HOST {
+    for (file, command) in HOST_COMMANDS {
         if let Err(e) = capture(command, &dir.join(format!("{file}.txt"))) {
             missing.push(format!("{file}: {}: {e:#}", command[0]));
         }
     }
-    for config_dir in config_folders() {
+    for config_dir in config_dirs() {
         for file in [
             config_dir.join("pstorage.conf"),
             config_dir.join("clusters").join(name).join(crate::cluster::BOOTSTRAP_LIST),
         ] {
-            keep(&file, &dir)?;
+            copy_tail(&file, &dir)?;
         }
         [Kind::Mds, Kind::Cs]
             .into_iter()
-            .try_for_each(|k| keep(&config_dir.join(crate::daemon::options_file(k)), &dir))?;
-        logs(&config_dir.join("log"), name, &dir)?;
+            .try_for_each(|k| copy_tail(&config_dir.join(crate::daemon::options_file(k)), &dir))?;
+        collect_logs(&config_dir.join("log"), name, &dir)?;
     }
-    logs(Path::new("/var/log/pstorage"), name, &dir)?;
-    let servers = register::read()?.into_iter().filter(|e| e.cluster == name);
+    collect_logs(Path::new("/var/log/pstorage"), name, &dir)?;
+    let servers = registry::read()?.into_iter().filter(|e| e.cluster == name);
     for e in servers {
         let to = dir.join(format!("{}-{}", e.kind.daemon(), e.id));
         std::fs::create_dir_all(&to)?;
-        keep(&e.repository.join(e.kind.description()), &to)?;
-        std::fs::write(to.join("store.txt"), sizes(&repo::store_folder(&e.repository)))?;
+        copy_tail(&e.repository.join(e.kind.config_file()), &to)?;
+        std::fs::write(to.join("store.txt"), list_store_files(&repo::store_dir(&e.repository)))?;
     }
     if !missing.is_empty() {
         std::fs::write(dir.join("missing.txt"), escaped_lines(missing.iter().map(String::as_str)))?;
@@ -96,19 +96,21 @@ pub fn make_report(at: &At, a: &MakeReport) -> Result<()> {
 }
 
 /// A temporary directory that is removed on drop.
-struct Stage(PathBuf);
-impl Drop for Stage {
+struct StagingDir(PathBuf);
+impl Drop for StagingDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 /// Writes the cluster's status and events to `dir`.
-fn cluster(at: &At, dir: &Path) -> Result<()> {
+fn collect_cluster_state(at: &ClusterSpec, dir: &Path) -> Result<()> {
     let report = Monitor::open(at, Duration::from_secs(5))?.poll()?.report;
     std::fs::write(dir.join("status.json"), escaped_lines(serde_json::to_string_pretty(&report)?.lines()))?;
-    let mut link = Link::for_questions(at, Duration::from_secs(5))?;
-    let ClientAnswer::Events(events) = link.within(TIMEOUT, ClientOp::Events { after: 0, most: u32::MAX })?? else {
+    let mut link = Link::open_for_queries(at, Duration::from_secs(5))?;
+    let ClientAnswer::Events(events) =
+        link.run_with_timeout(TIMEOUT, ClientOp::Events { after: 0, most: u32::MAX })??
+    else {
         bail!("unexpected reply from the cluster: expected events")
     };
     let lines: Vec<String> = events.iter().map(serde_json::to_string).collect::<Result<_, _>>()?;
@@ -145,21 +147,21 @@ fn tail(bytes: &[u8]) -> &[u8] {
     &bytes[bytes.len().saturating_sub(LOG_MAX)..]
 }
 /// Copies the end of a file into `dir`, if the file exists.
-fn keep(file: &Path, dir: &Path) -> Result<()> {
+fn copy_tail(file: &Path, dir: &Path) -> Result<()> {
     let (Ok(bytes), Some(name)) = (std::fs::read(file), file.file_name()) else { return Ok(()) };
     std::fs::write(dir.join(name), tail(&bytes)).with_context(|| format!("failed to copy `{}`", file.display()))
 }
 /// Copies the logs of the cluster's servers from `log_dir` into `dir`.
-fn logs(log_dir: &Path, cluster: &str, dir: &Path) -> Result<()> {
+fn collect_logs(log_dir: &Path, cluster: &str, dir: &Path) -> Result<()> {
     let files = std::fs::read_dir(log_dir).into_iter().flatten().flatten().map(|e| e.path());
     let of = |p: &PathBuf| {
         let name = p.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
         name.contains(&format!("-{cluster}-")) && name.ends_with(".log")
     };
-    files.filter(of).try_for_each(|f| keep(&f, dir))
+    files.filter(of).try_for_each(|f| copy_tail(&f, dir))
 }
 /// Lists the files of a store with their sizes.
-fn sizes(store: &Path) -> String {
+fn list_store_files(store: &Path) -> String {
     let files = std::fs::read_dir(store).into_iter().flatten().flatten();
     let line = |e: std::fs::DirEntry| {
         let size = e.metadata().map_or(0, |m| m.len());

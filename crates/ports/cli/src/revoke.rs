@@ -1,6 +1,6 @@
 //! `revoke`: revokes the leases and locks on files, so that another host can use them immediately.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use crate::{attributes, fs};
 use anyhow::{Context, Result, bail};
@@ -10,7 +10,7 @@ use types::{InodeId, SessionId};
 use wire::names::{FileKind, MetaOp, MetaOutcome};
 
 /// Number of files recalled at once. An unresponsive lease holder then costs one timeout per batch.
-const ASKED: usize = 256;
+const BATCH_SIZE: usize = 256;
 
 /// Revoke files from the clients that are writing or locking them, so that another host can use them.
 #[derive(clap::Args)]
@@ -44,13 +44,13 @@ pub struct Revoke {
 /// File paths by inode.
 type Files = BTreeMap<InodeId, String>;
 
-pub fn revoke(at: &At, a: &Revoke) -> Result<()> {
+pub fn revoke(at: &ClusterSpec, a: &Revoke) -> Result<()> {
     let (mut link, ino) = attributes::open(at, a.path, &a.target)?;
-    let files = files(&mut link, ino, a)?;
+    let files = collect_files(&mut link, ino, a)?;
     let inos: Vec<InodeId> = files.keys().copied().collect();
     // Recall leases before ending any session, so that responsive clients can write back their data.
     recall(&mut link, &inos)?;
-    let mut holders = lockers(&mut link, &inos, &files)?;
+    let mut holders = lock_holders(&mut link, &inos, &files)?;
     if a.force && !holders.is_empty() {
         for (session, who) in &holders {
             link.meta(MetaOp::EndSession { session: *session })?
@@ -70,7 +70,7 @@ pub fn revoke(at: &At, a: &Revoke) -> Result<()> {
     Ok(())
 }
 
-fn files(link: &mut Link, ino: InodeId, a: &Revoke) -> Result<Files> {
+fn collect_files(link: &mut Link, ino: InodeId, a: &Revoke) -> Result<Files> {
     let target = &a.target;
     match link.meta(MetaOp::Getattr { ino })?.with_context(|| format!("`{target}`"))? {
         MetaOutcome::Attr { attr, .. } if attr.kind == FileKind::File => return Ok([(ino, target.clone())].into()),
@@ -82,7 +82,7 @@ fn files(link: &mut Link, ino: InodeId, a: &Revoke) -> Result<Files> {
     }
     let (mut files, mut dirs) = (Files::new(), vec![(ino, target.trim_end_matches('/').to_owned())]);
     while let Some((dir, above)) = dirs.pop() {
-        let mut pages = fs::Pages::of(dir);
+        let mut pages = fs::DirReader::of(dir);
         while let Some(entries) = pages.next(link)? {
             for e in entries {
                 let path = format!("{above}/{}", String::from_utf8_lossy(&e.name));
@@ -102,21 +102,21 @@ fn files(link: &mut Link, ino: InodeId, a: &Revoke) -> Result<Files> {
 fn recall(link: &mut Link, inos: &[InodeId]) -> Result<()> {
     // Unlike a read, an extents query never goes through the write proxy of a shared file.
     let hold = |ino| ClientOp::Extents { ino, offset: 0, length: 1 };
-    for some in inos.chunks(ASKED) {
+    for some in inos.chunks(BATCH_SIZE) {
         for op in [hold, |ino| ClientOp::Close { ino }] {
             for ino in some {
                 link.submit(op(*ino));
             }
-            link.settle(0)?;
+            link.drain(0)?;
         }
     }
     Ok(())
 }
 
 /// Returns the sessions that hold locks on the files, each with a description for the user.
-fn lockers(link: &mut Link, inos: &[InodeId], files: &Files) -> Result<BTreeMap<SessionId, String>> {
+fn lock_holders(link: &mut Link, inos: &[InodeId], files: &Files) -> Result<BTreeMap<SessionId, String>> {
     let mut all = BTreeMap::new();
-    for some in inos.chunks(ASKED) {
+    for some in inos.chunks(BATCH_SIZE) {
         let MetaOutcome::Lockers(found) = link.meta(MetaOp::Lockers { inos: some.to_vec() })?? else {
             bail!("the cluster cannot list lock holders; upgrade its metadata servers");
         };

@@ -1,6 +1,6 @@
 //! `scrub`: starts a manual scrub of all stored data and reports scrub results.
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::exit::UNHEALTHY;
 use crate::link::Link;
 use anyhow::{Result, bail};
@@ -9,7 +9,7 @@ use serde_json::json;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
-use wire::integrity::Integrity;
+use wire::integrity::ScrubStats;
 use wire::status::ClusterReport;
 
 /// Verify stored data against its checksums now, in addition to the continuous background scrub.
@@ -39,14 +39,14 @@ pub struct Scrub {
 }
 
 /// Interval between progress polls.
-const STEP: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Whether every live chunk server has completed the scrub numbered `run`.
-fn complete(r: &ClusterReport, run: u64) -> bool {
+fn is_complete(r: &ClusterReport, run: u64) -> bool {
     r.current && r.cs.iter().filter(|c| c.alive).all(|c| c.integrity.run >= run)
 }
 /// Returns the average progress of the live chunk servers, in thousandths.
-fn done(r: &ClusterReport, run: u64) -> u64 {
+fn progress_permille(r: &ClusterReport, run: u64) -> u64 {
     let parts = r.cs.iter().filter(|c| c.alive).map(|c| match (c.integrity.run >= run, c.integrity.asked == run) {
         (true, _) => 1000,
         (false, true) => u64::from(c.integrity.done),
@@ -56,8 +56,8 @@ fn done(r: &ClusterReport, run: u64) -> u64 {
     u64::checked_div(sum, n).unwrap_or(0)
 }
 /// Sums the integrity counters of all chunk servers.
-fn sum(r: &ClusterReport) -> Integrity {
-    let mut all = Integrity::default();
+fn sum(r: &ClusterReport) -> ScrubStats {
+    let mut all = ScrubStats::default();
     for i in r.cs.iter().map(|c| &c.integrity) {
         all.checked += i.checked;
         all.found += i.found;
@@ -74,10 +74,10 @@ fn sum(r: &ClusterReport) -> Integrity {
     all
 }
 
-pub fn scrub(at: &At, a: &Scrub) -> Result<ExitCode> {
+pub fn scrub(at: &ClusterSpec, a: &Scrub) -> Result<ExitCode> {
     let mut link = Link::open(at, Duration::from_secs(5))?;
     if !a.paths.is_empty() {
-        let done = paths(&mut link, a);
+        let done = scrub_paths(&mut link, a);
         let closed = link.close();
         return done.and_then(|code| closed.map(|()| code));
     }
@@ -95,7 +95,7 @@ pub fn scrub(at: &At, a: &Scrub) -> Result<ExitCode> {
     link.close()?;
     let all = sum(&report);
     let healthy = all.lost == 0 && all.pending == 0;
-    let finished = complete(&report, run);
+    let finished = is_complete(&report, run);
     if a.json {
         let cs: Vec<_> = report.cs.iter().map(|c| json!({ "id": c.id.0, "integrity": c.integrity })).collect();
         println!("{}", json!({ "run": run, "complete": finished, "well": healthy, "all": all, "cs": cs }));
@@ -104,10 +104,10 @@ pub fn scrub(at: &At, a: &Scrub) -> Result<ExitCode> {
     }
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
-fn paths(link: &mut Link, a: &Scrub) -> Result<ExitCode> {
+fn scrub_paths(link: &mut Link, a: &Scrub) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     for p in &a.paths {
-        let one = crate::inspect::inspect(link, p, a.json)?;
+        let one = crate::scrub_path::inspect(link, p, a.json)?;
         if one != ExitCode::SUCCESS {
             code = one;
         }
@@ -118,9 +118,9 @@ fn paths(link: &mut Link, a: &Scrub) -> Result<ExitCode> {
 fn follow(link: &mut Link, run: u64, bar: bool) -> Result<Box<ClusterReport>> {
     loop {
         let report = link.status()?;
-        let finished = complete(&report, run);
+        let finished = is_complete(&report, run);
         if bar {
-            let share = if finished { 1000 } else { done(&report, run) };
+            let share = if finished { 1000 } else { progress_permille(&report, run) };
             eprint!("\rscrubbing: {:>3}.{} %", share / 10, share % 10);
             if finished {
                 eprintln!();
@@ -129,10 +129,10 @@ fn follow(link: &mut Link, run: u64, bar: bool) -> Result<Box<ClusterReport>> {
         if finished {
             return Ok(report);
         }
-        link.rest(STEP)?;
+        link.sleep(POLL_INTERVAL)?;
     }
 }
-fn print(run: u64, finished: bool, i: &Integrity) {
+fn print(run: u64, finished: bool, i: &ScrubStats) {
     match (run, finished) {
         (0, _) => println!("No manual scrub has been requested. Background scrubbing is running."),
         (n, true) => println!("Scrub {n} is complete."),
@@ -160,22 +160,22 @@ mod tests {
     use types::CsId;
     use wire::status::CsReport;
 
-    fn cs(alive: bool, integrity: Integrity) -> CsReport {
+    fn cs(alive: bool, integrity: ScrubStats) -> CsReport {
         let state = if alive { wire::status::CsState::Active } else { wire::status::CsState::Inactive };
         CsReport { id: CsId(1025), alive, state, integrity, ..CsReport::default() }
     }
 
     #[test]
     fn scrub_is_complete_when_all_live_servers_have_finished() {
-        let at = |run, asked, done| Integrity { run, asked, done, found: 1, ..Integrity::default() };
+        let at = |run, asked, done| ScrubStats { run, asked, done, found: 1, ..ScrubStats::default() };
         let mut r = ClusterReport { current: true, ..ClusterReport::default() };
         r.cs = vec![cs(true, at(3, 0, 0)), cs(true, at(2, 3, 500)), cs(false, at(0, 0, 0))];
-        assert!(!complete(&r, 3) && complete(&r, 2));
-        assert_eq!(done(&r, 3), 750);
+        assert!(!is_complete(&r, 3) && is_complete(&r, 2));
+        assert_eq!(progress_permille(&r, 3), 750);
         r.cs[1].integrity = at(3, 0, 0);
-        assert!(complete(&r, 3));
+        assert!(is_complete(&r, 3));
         r.current = false;
-        assert!(!complete(&r, 3), "a stale report does not prove completion");
+        assert!(!is_complete(&r, 3), "a stale report does not prove completion");
         assert_eq!(sum(&r).found, 3);
     }
 }

@@ -1,7 +1,7 @@
 //! `service`: starts, stops and checks the servers configured on this host, through systemd where it runs and directly
 //! elsewhere.
 
-mod by_hand;
+mod direct;
 mod list;
 mod mounts;
 mod systemd;
@@ -9,8 +9,8 @@ mod systemd;
 pub use list::{ListServices, list_services};
 pub use systemd::generate;
 
-use crate::exit::NOT_SET_UP;
-use crate::register::{self, Entry, Kind};
+use crate::exit::NOT_CONFIGURED;
+use crate::registry::{self, Entry, Kind};
 use crate::repo::{self, CsRepo, MdsRepo};
 use crate::ssd::journal;
 use anyhow::{Context, Result, bail};
@@ -35,7 +35,7 @@ Exit codes: 0 success, or all servers are running; 3 a server is not running; 6 
 pub struct Service {
     /// The kind of server to act on, or this host's mounts.
     #[arg(value_name = "SERVICE")]
-    what: What,
+    what: Target,
     /// Action to take.
     action: Action,
     /// Act only on the servers of this cluster, or on the server in this repository.
@@ -44,7 +44,7 @@ pub struct Service {
 }
 
 #[derive(Clone, Copy, ValueEnum)]
-enum What {
+enum Target {
     /// Metadata servers.
     #[value(alias = "pstorage-mdsd")]
     Mdsd,
@@ -77,9 +77,9 @@ enum Action {
 
 pub fn service(a: &Service) -> Result<ExitCode> {
     let kind = match a.what {
-        What::Mdsd => Kind::Mds,
-        What::Csd => Kind::Cs,
-        What::Mounts => {
+        Target::Mdsd => Kind::Mds,
+        Target::Csd => Kind::Cs,
+        Target::Mounts => {
             return match (a.action, &a.which) {
                 (_, Some(w)) => {
                     bail!(
@@ -100,38 +100,38 @@ pub fn service(a: &Service) -> Result<ExitCode> {
         Action::Forget => return forget(a.which.as_deref()),
         _ => {}
     }
-    let all: Vec<Entry> = register::read()?.into_iter().filter(|e| e.kind == kind).collect();
+    let all: Vec<Entry> = registry::read()?.into_iter().filter(|e| e.kind == kind).collect();
     if all.is_empty() {
         eprintln!(
             "pstorage: no {kind} is configured on this host; create one with `pstorage -c NAME {} -r DIR`",
-            kind.maker()
+            kind.make_command()
         );
-        return Ok(ExitCode::from(NOT_SET_UP));
+        return Ok(ExitCode::from(NOT_CONFIGURED));
     }
     let chosen = choose(kind, &all, a.which.as_deref())?;
     if a.action == Action::Status {
-        return by_hand::status(&chosen);
+        return direct::status(&chosen);
     }
-    may(&chosen)?;
-    if systemd::runs(kind) {
+    check_ownership(&chosen)?;
+    if systemd::is_managed(kind) {
         let whole = a.which.is_none();
         return match a.action {
-            Action::Start => systemd::act("start", kind, &chosen, whole),
-            Action::Stop => systemd::act("stop", kind, &chosen, whole),
-            Action::Restart => systemd::act("restart", kind, &chosen, whole),
-            _ => systemd::act("reload", kind, &chosen, false),
+            Action::Start => systemd::systemctl("start", kind, &chosen, whole),
+            Action::Stop => systemd::systemctl("stop", kind, &chosen, whole),
+            Action::Restart => systemd::systemctl("restart", kind, &chosen, whole),
+            _ => systemd::systemctl("reload", kind, &chosen, false),
         };
     }
-    each(&chosen, |e| match a.action {
-        Action::Start => by_hand::start(e),
-        Action::Stop => by_hand::stop(e),
-        Action::Restart => by_hand::stop(e).and_then(|()| by_hand::start(e)),
-        _ => by_hand::reload(e),
+    for_each_server(&chosen, |e| match a.action {
+        Action::Start => direct::start(e),
+        Action::Stop => direct::stop(e),
+        Action::Restart => direct::stop(e).and_then(|()| direct::start(e)),
+        _ => direct::reload(e),
     })
 }
 
 /// Applies `act` to every server, continuing after failures.
-fn each(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Result<ExitCode> {
+fn for_each_server(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Result<ExitCode> {
     let mut code = ExitCode::SUCCESS;
     for e in chosen {
         if let Err(why) = act(e) {
@@ -146,7 +146,7 @@ fn each(chosen: &[&Entry], act: impl Fn(&Entry) -> Result<()>) -> Result<ExitCod
 fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&'a Entry>> {
     let Some(which) = which else { return Ok(all.iter().collect()) };
     let chosen: Vec<&Entry> = if which.contains('/') {
-        let dir = place(Path::new(which))?;
+        let dir = registry_path(Path::new(which))?;
         all.iter().filter(|e| e.repository == dir).collect()
     } else {
         all.iter().filter(|e| e.cluster == which).collect()
@@ -165,12 +165,12 @@ fn choose<'a>(kind: Kind, all: &'a [Entry], which: Option<&str>) -> Result<Vec<&
 
 /// Returns a path in the form stored in the registry. A missing directory cannot be canonicalized, so it is only made
 /// absolute.
-fn place(dir: &Path) -> Result<PathBuf> {
+fn registry_path(dir: &Path) -> Result<PathBuf> {
     Ok(dir.canonicalize().or_else(|_| std::path::absolute(dir))?)
 }
 
 /// Checks that the user is root or owns the repositories of all these servers.
-fn may(chosen: &[&Entry]) -> Result<()> {
+fn check_ownership(chosen: &[&Entry]) -> Result<()> {
     use std::os::unix::fs::MetadataExt;
     let me = rustix::process::geteuid();
     let other = |e: &&&Entry| std::fs::metadata(&e.repository).is_ok_and(|m| m.uid() != me.as_raw());
@@ -186,54 +186,54 @@ fn add(kind: Kind, which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service {} add DIR`", kind.daemon()) };
     let dir = Path::new(dir);
     let (cluster, id) = match kind {
-        Kind::Mds => repo::read::<MdsRepo>(dir, "mds.json", kind.maker()).map(|d| (d.cluster, d.id))?,
-        Kind::Cs => repo::read::<CsRepo>(dir, "cs.json", kind.maker()).map(|d| (d.cluster, d.id))?,
+        Kind::Mds => repo::read::<MdsRepo>(dir, "mds.json", kind.make_command()).map(|d| (d.cluster, d.id))?,
+        Kind::Cs => repo::read::<CsRepo>(dir, "cs.json", kind.make_command()).map(|d| (d.cluster, d.id))?,
     };
-    let start = set_up(kind, &cluster, id, dir)?;
+    let start = register_server(kind, &cluster, id, dir)?;
     println!("Registered {kind} {id} of cluster `{cluster}`. Start it with\n  {start}");
     Ok(ExitCode::SUCCESS)
 }
 
 fn forget(which: Option<&str>) -> Result<ExitCode> {
     let Some(dir) = which else { bail!("no repository specified; use `pstorage service csd forget DIR`") };
-    let dir = place(Path::new(dir))?;
-    if let Ok(Some(pid)) = by_hand::holder(&dir) {
+    let dir = registry_path(Path::new(dir))?;
+    if let Ok(Some(pid)) = direct::lock_holder(&dir) {
         bail!("process {pid} is using `{}`; stop it first", dir.display());
     }
-    if !register::forget(&dir)? {
+    if !registry::remove(&dir)? {
         bail!(
             "`{}` is not registered on this host; `pstorage service csd status` lists the registered servers",
             dir.display()
         );
     }
-    systemd::look_again();
+    systemd::daemon_reload();
     println!("`{}` will no longer be started. Its data was not deleted.", dir.display());
     Ok(ExitCode::SUCCESS)
 }
 
 /// Registers a server on this host and returns the command that starts it.
-fn set_up(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
+fn register_server(kind: Kind, cluster: &str, id: u32, dir: &Path) -> Result<String> {
     let repository = dir.canonicalize().with_context(|| format!("`{}`", dir.display()))?;
     let direct = format!("pstorage {} -r {}", kind.daemon(), repository.display());
-    register::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::homes(dir) })?;
-    systemd::look_again();
-    let packaged = rustix::process::geteuid().is_root() && by_hand::script(kind).exists();
+    registry::add(Entry { kind, cluster: cluster.into(), id, repository, journals: journal::external_dirs(dir) })?;
+    systemd::daemon_reload();
+    let packaged = rustix::process::geteuid().is_root() && direct::init_script(kind).exists();
     Ok(if packaged { format!("service {} start", kind.service()) } else { direct })
 }
 
 /// Updates the registry with the current journal directories of the repository `dir`, if it is registered.
-pub fn journals_changed(dir: &Path) -> Result<()> {
-    let journals = journal::homes(dir);
-    if let Some(e) = register::read()?.into_iter().find(|e| e.repository == dir && e.journals != journals) {
-        register::add(Entry { journals, ..e })?;
-        systemd::look_again();
+pub fn update_journal_dirs(dir: &Path) -> Result<()> {
+    let journals = journal::external_dirs(dir);
+    if let Some(e) = registry::read()?.into_iter().find(|e| e.repository == dir && e.journals != journals) {
+        registry::add(Entry { journals, ..e })?;
+        systemd::daemon_reload();
     }
     Ok(())
 }
 
 /// Registers a newly created repository and prints how to start its server.
-pub fn made(kind: Kind, cluster: &str, id: u32, dir: &Path) {
-    match set_up(kind, cluster, id, dir) {
+pub fn register_new_server(kind: Kind, cluster: &str, id: u32, dir: &Path) {
+    match register_server(kind, cluster, id, dir) {
         Ok(start) => println!("Start it with\n  {start}"),
         // The repository is complete; only automatic startup is missing.
         Err(e) => {

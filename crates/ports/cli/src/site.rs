@@ -1,7 +1,7 @@
 //! Reads this host's physical location from the configuration files `location` and `host_id`. A chunk server reads them
 //! at every start, so a disk moved to another host takes on that host's location.
 
-use crate::cluster::config_folders;
+use crate::cluster::config_dirs;
 use crate::repo::CsRepo;
 use anyhow::{Context, Result, ensure};
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
     if let Some((path, text)) = first_line("location")? {
         let wrong =
             || format!("invalid location `{text}` in `{}`: expected ROOM.ROW.RACK, for example 0.0.1", path.display());
-        site.location = location(&text).with_context(wrong)?;
+        site.location = parse_location(&text).with_context(wrong)?;
     }
     // An explicitly configured host name applies wherever the server runs.
     let own = crate::make::host_name();
@@ -37,7 +37,7 @@ pub fn of(desc: &CsRepo) -> Result<(String, Site)> {
 
 /// Returns the first line of a configuration file that is neither empty nor a comment.
 fn first_line(name: &str) -> Result<Option<(PathBuf, String)>> {
-    let Some(path) = config_folders().into_iter().map(|d| d.join(name)).find(|p| p.exists()) else { return Ok(None) };
+    let Some(path) = config_dirs().into_iter().map(|d| d.join(name)).find(|p| p.exists()) else { return Ok(None) };
     let text = std::fs::read_to_string(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
     let mut lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     Ok(lines.find(|l| !l.is_empty() && !l.starts_with('#')).map(|l| (path, l.to_owned())))
@@ -47,20 +47,20 @@ fn is_name(text: &str) -> bool {
     (1..=NAME_MAX).contains(&text.len()) && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
-fn location(text: &str) -> Option<[String; 3]> {
+fn parse_location(text: &str) -> Option<[String; 3]> {
     let names: Vec<String> = text.split('.').map(|n| is_name(n).then(|| n.to_owned())).collect::<Option<_>>()?;
     names.try_into().ok()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::location;
+    use super::parse_location;
 
     #[test]
     fn a_location_has_three_names() {
-        assert_eq!(location("cellar.2.r17"), Some(["cellar", "2", "r17"].map(String::from)));
+        assert_eq!(parse_location("cellar.2.r17"), Some(["cellar", "2", "r17"].map(String::from)));
         for bad in ["1", "1.2", "1.2.3.4", "1..3", "1.2.3 4"] {
-            assert_eq!(location(bad), None, "{bad}");
+            assert_eq!(parse_location(bad), None, "{bad}");
         }
     }
 }

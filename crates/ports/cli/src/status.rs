@@ -4,9 +4,9 @@ mod quorum;
 mod verdict;
 
 pub use quorum::NoQuorum;
-pub use verdict::judge;
+pub use verdict::evaluate;
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::exit::UNHEALTHY;
 use crate::find;
 use crate::link::Link;
@@ -53,7 +53,7 @@ fn chunk_states(r: &ClusterReport) -> String {
 }
 
 /// Fetches the leader's report, and whether connections are encrypted.
-fn ask(at: &At) -> Result<(Snapshot, bool)> {
+fn fetch_report(at: &ClusterSpec) -> Result<(Snapshot, bool)> {
     // Opening a session takes a commit, which proves that the leader has a working quorum.
     let link = Link::open(at, Duration::from_secs(5))?;
     let (snapshot, sealed) = (Monitor::of(at, &link.group).poll()?, link.key().is_some());
@@ -64,14 +64,16 @@ fn ask(at: &At) -> Result<(Snapshot, bool)> {
     Ok((snapshot, sealed))
 }
 
-pub fn status(at: &At, a: &Status) -> Result<ExitCode> {
+pub fn status(at: &ClusterSpec, a: &Status) -> Result<ExitCode> {
     let name = at.name()?;
-    let (Snapshot { report: r, health }, sealed) = ask(at).inspect_err(|e| match e.downcast_ref() {
+    let (Snapshot { report: r, health }, sealed) = fetch_report(at).inspect_err(|e| match e.downcast_ref() {
         Some(outage) => print_outage(name, outage, a.json),
-        None if find::is_down(e) => print_outage(name, &NoQuorum::all_down(name, find::silent_addresses(e)), a.json),
+        None if find::is_down(e) => {
+            print_outage(name, &NoQuorum::all_down(name, find::unreachable_addresses(e)), a.json)
+        }
         None => {}
     })?;
-    let v = judge(name, &r, &health);
+    let v = evaluate(name, &r, &health);
     if a.json {
         let out = json!({
             "protection": if sealed { "sealed" } else { "none" },

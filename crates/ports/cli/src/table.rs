@@ -32,25 +32,25 @@ pub type Order = Vec<Key>;
 pub struct Key {
     /// Index of the column.
     pub column: usize,
-    pub falling: bool,
+    pub descending: bool,
 }
 
 /// Converts a column title to the name used in sort options and XML attributes: `%CPU` becomes `cpu`, `IOLAT(ms)`
 /// becomes `iolat`.
-pub fn word(title: &str) -> String {
+pub fn column_name(title: &str) -> String {
     title.trim_start_matches('%').split('(').next().unwrap_or_default().to_lowercase()
 }
 
 /// Parses `COLUMN[=inv],…`. Names are case-insensitive, and `inv` means descending.
-pub fn order(columns: &[&str], text: &str) -> Result<Order, String> {
+pub fn parse_order(columns: &[&str], text: &str) -> Result<Order, String> {
     let key = |part: &str| {
         let (name, how) = part.split_once('=').unwrap_or((part, ""));
-        let column = columns.iter().position(|c| word(c) == word(name.trim()));
+        let column = columns.iter().position(|c| column_name(c) == column_name(name.trim()));
         match (column, how) {
-            (Some(column), "" | "inv") => Ok(Key { column, falling: how == "inv" }),
+            (Some(column), "" | "inv") => Ok(Key { column, descending: how == "inv" }),
             (Some(_), _) => Err(format!("invalid sort key `{part}`: expected `{name}` or `{name}=inv`")),
             (None, _) => {
-                let all: Vec<String> = columns.iter().map(|c| word(c)).collect();
+                let all: Vec<String> = columns.iter().map(|c| column_name(c)).collect();
                 Err(format!("unknown column `{name}`; valid columns are {}", all.join(", ")))
             }
         }
@@ -65,7 +65,7 @@ impl Table {
             let by = |k: &Key| {
                 let (a, b) = (&a[k.column], &b[k.column]);
                 let o = if a.is_text() { a.shown.cmp(&b.shown) } else { a.order.total_cmp(&b.order) };
-                if k.falling { o.reverse() } else { o }
+                if k.descending { o.reverse() } else { o }
             };
             order.iter().map(by).find(|o| o.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
         });
@@ -76,7 +76,7 @@ impl Table {
         self.rows.retain(|r| r.iter().any(|c| c.shown.to_lowercase().contains(&text)));
     }
     /// Whether a column holds numbers, which are right-aligned.
-    pub fn is_right(&self, column: usize) -> bool {
+    pub fn is_right_aligned(&self, column: usize) -> bool {
         self.rows.first().is_none_or(|r| !r[column].is_text())
     }
     /// Renders the header and the rows, with `gap` between columns.
@@ -87,7 +87,7 @@ impl Table {
             .map(|(widest, title)| widest.max(title.len()))
             .collect();
         let line = |cells: Vec<&str>| {
-            let put = |(i, text): (usize, &str)| match self.is_right(i) {
+            let put = |(i, text): (usize, &str)| match self.is_right_aligned(i) {
                 true => format!("{text:>w$}", w = widths[i]),
                 false => format!("{text:<w$}", w = widths[i]),
             };
@@ -110,14 +110,14 @@ mod tests {
         };
         let rows = vec![row(1, 9.0, "b"), row(2, 10.0, "a"), row(3, 9.0, "a")];
         let mut t = Table { columns, rows };
-        t.sort(&order(columns, "cpu=inv, host").unwrap());
+        t.sort(&parse_order(columns, "cpu=inv, host").unwrap());
         let ids = |t: &Table| t.rows.iter().map(|r| r[0].shown.clone()).collect::<String>();
         assert_eq!(ids(&t), "231");
         assert_eq!(t.lines("  ")[..2], ["ID  %CPU  IOLAT(ms)  HOST", " 2  10.0        0/0  a"]);
         t.filter("B");
         assert_eq!(ids(&t), "1");
-        assert_eq!(order(columns, "iolat").unwrap(), [Key { column: 2, falling: false }]);
-        assert!(order(columns, "size").unwrap_err().contains("id, cpu, iolat, host"));
-        assert!(order(columns, "id=up").is_err() && order(columns, "").unwrap().is_empty());
+        assert_eq!(parse_order(columns, "iolat").unwrap(), [Key { column: 2, descending: false }]);
+        assert!(parse_order(columns, "size").unwrap_err().contains("id, cpu, iolat, host"));
+        assert!(parse_order(columns, "id=up").is_err() && parse_order(columns, "").unwrap().is_empty());
     }
 }

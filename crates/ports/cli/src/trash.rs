@@ -5,9 +5,9 @@ use crate::table::{Cell, Table};
 use crate::units;
 use anyhow::{Context, Result, ensure};
 use chunk_store::{ChunkStore, OpenOptions};
-use host::disk::Folder;
-use host::folder::RealFolder;
-use host::unchanged::Unchanged;
+use host::directory::RealDirectory;
+use host::disk::Directory;
+use host::overlay::Overlay;
 use serde_json::json;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use types::{BLOCK, BootVerifier, ChunkId};
 
 /// Size of one read, in bytes.
-const PIECE: u32 = 1 << 20;
+const READ_SIZE: u32 = 1 << 20;
 
 /// List or extract the chunks of deleted files that a stopped chunk server still holds.
 #[derive(clap::Args)]
@@ -46,14 +46,14 @@ pub fn trash(a: &Trash) -> Result<()> {
     let dir = &a.repository;
     let desc: CsRepo = repo::read(dir, "cs.json", "make-cs")?;
     let _lock = repo::lock_stopped(dir, &desc)?;
-    let mut store_dir = Unchanged::new(RealFolder::open(&repo::store_folder(dir), true, 0)?);
+    let mut store_dir = Overlay::new(RealDirectory::open(&repo::store_dir(dir), true, 0)?);
     let opened = chunk_store::open(&mut store_dir, None, OpenOptions::new(BootVerifier(1)));
     let (store, _) = opened.map_err(|e| crate::ssd::journal::explain(dir, &desc, &e))?;
     let mut chunks: Vec<_> = store.trash().filter(|c| a.inode.is_none_or(|ino| c.file.0 == ino)).collect();
     chunks.sort_by_key(|c| (c.file, c.chunk));
     let bytes = |chunk| store.allocated(chunk).iter().map(|r| u64::from(r.1)).sum::<u64>();
     if let Some(to) = &a.to {
-        repo::make_folder(to)?;
+        repo::create_dirs(to)?;
         let bar = crate::fs::progress_bar(a.json, "copied");
         for c in bar.wrap_iter(chunks.iter()) {
             let path = to.join(format!("{}-{:012}", c.file.0, c.chunk.0));
@@ -78,12 +78,12 @@ pub fn trash(a: &Trash) -> Result<()> {
     Ok(())
 }
 
-fn copy_out(store: &ChunkStore, store_dir: &mut dyn Folder, chunk: ChunkId, path: &Path) -> Result<()> {
+fn copy_out(store: &ChunkStore, store_dir: &mut dyn Directory, chunk: ChunkId, path: &Path) -> Result<()> {
     // The original owner is unknown, so only the current user gets access.
     let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     for (offset, length) in store.allocated(chunk) {
-        for at in (offset..offset + length).step_by(PIECE as usize) {
-            let (data, crcs) = store.read_now(store_dir, chunk, at, PIECE.min(offset + length - at))?;
+        for at in (offset..offset + length).step_by(READ_SIZE as usize) {
+            let (data, crcs) = store.read_blocking(store_dir, chunk, at, READ_SIZE.min(offset + length - at))?;
             let whole = data.chunks(BLOCK as usize).map(checksum::crc32c).eq(crcs);
             ensure!(whole, "chunk {chunk} is corrupt after byte {at}; extract it from another chunk server");
             file.write_all_at(&data, at.into())?;

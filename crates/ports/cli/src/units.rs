@@ -43,10 +43,10 @@ pub fn time(ns: i64) -> String {
 
 /// Parses a point in time to nanoseconds since the Unix epoch. It accepts an age (`30m`), a time within the last 24
 /// hours (`08:00`), or a date with an optional time, all in UTC.
-pub fn moment(text: &str) -> Result<i64, String> {
+pub fn parse_time(text: &str) -> Result<i64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs().cast_signed());
-    let seconds = ago(text).map(|s| now - s).or_else(|| date(text)).or_else(|| {
-        let today = now - now % DAY + clock(text)?;
+    let seconds = parse_age(text).map(|s| now - s).or_else(|| parse_date(text)).or_else(|| {
+        let today = now - now % DAY + parse_time_of_day(text)?;
         Some(if today > now { today - DAY } else { today })
     });
     let seconds = seconds.and_then(|s| s.checked_mul(1_000_000_000));
@@ -55,7 +55,7 @@ pub fn moment(text: &str) -> Result<i64, String> {
 }
 const DAY: i64 = 86_400;
 
-fn ago(text: &str) -> Option<i64> {
+fn parse_age(text: &str) -> Option<i64> {
     let unit = match text.bytes().last()? {
         b's' => 1,
         b'm' => 60,
@@ -66,7 +66,7 @@ fn ago(text: &str) -> Option<i64> {
     i64::from(text[..text.len() - 1].parse::<u32>().ok()?).checked_mul(unit)
 }
 /// Parses `HH:MM[:SS]` to seconds since midnight.
-fn clock(text: &str) -> Option<i64> {
+fn parse_time_of_day(text: &str) -> Option<i64> {
     let parts: Vec<i64> = text.split(':').map(|p| p.parse::<u8>().ok().map(i64::from)).collect::<Option<_>>()?;
     let (h, m, s) = match parts[..] {
         [h, m] => (h, m, 0),
@@ -75,8 +75,8 @@ fn clock(text: &str) -> Option<i64> {
     };
     (h < 24 && m < 60 && s < 60).then_some(h * 3600 + m * 60 + s)
 }
-fn date(text: &str) -> Option<i64> {
-    let (date, time) = text.split_once([' ', 'T']).map_or((text, 0), |(d, t)| (d, clock(t).unwrap_or(-1)));
+fn parse_date(text: &str) -> Option<i64> {
+    let (date, time) = text.split_once([' ', 'T']).map_or((text, 0), |(d, t)| (d, parse_time_of_day(t).unwrap_or(-1)));
     let parts: Vec<i64> = date.split('-').map(|p| p.parse::<u16>().ok().map(i64::from)).collect::<Option<_>>()?;
     let [year, month @ 1..=12, day @ 1..=31] = parts[..] else { return None };
     // The inverse of the calendar algorithm in the function `time`.
@@ -101,15 +101,15 @@ mod tests {
     #[test]
     fn times_are_parsed() {
         for t in ["2000-02-29 12:34:56", "1970-01-01 00:00:00", "2026-12-31 23:59:59", "2100-03-01 00:00:01"] {
-            assert_eq!(super::moment(t).map(super::time), Ok(t.into()));
+            assert_eq!(super::parse_time(t).map(super::time), Ok(t.into()));
         }
-        assert_eq!(super::moment("2026-12-01"), super::moment("2026-12-01T00:00"));
-        let (hour, minutes) = (super::moment("1h").unwrap(), super::moment("60m").unwrap());
+        assert_eq!(super::parse_time("2026-12-01"), super::parse_time("2026-12-01T00:00"));
+        let (hour, minutes) = (super::parse_time("1h").unwrap(), super::parse_time("60m").unwrap());
         assert!((minutes - hour).abs() < 10_000_000_000);
-        let clock = super::moment("08:00").unwrap();
-        assert!(super::time(clock).ends_with(" 08:00:00") && clock > super::moment("25h").unwrap());
+        let clock = super::parse_time("08:00").unwrap();
+        assert!(super::time(clock).ends_with(" 08:00:00") && clock > super::parse_time("25h").unwrap());
         for wrong in ["", "h", "-3h", "2026", "2026-13-01", "25:00", "2026-12-01 8", "2400-01-01", "ä"] {
-            assert!(super::moment(wrong).is_err(), "{wrong}");
+            assert!(super::parse_time(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 use types::Nanos;
-use wire::load::{Load, SPAN, Vitals};
+use wire::load::{Load, ResourceUsage, WINDOW_SECS};
 
 /// Interval between samples.
-const LOOK: Nanos = Nanos::from_secs(1);
+const SAMPLE_INTERVAL: Nanos = Nanos::from_secs(1);
 
 struct Sample {
     at: Nanos,
@@ -14,28 +14,30 @@ struct Sample {
 }
 
 /// A sliding window of samples from which rates are computed.
-pub struct Pulse {
+pub struct VitalsSampler {
     begun: Nanos,
     samples: VecDeque<Sample>,
 }
 
-impl Pulse {
-    pub fn new(now: Nanos) -> Pulse {
-        Pulse { begun: now, samples: VecDeque::new() }
+impl VitalsSampler {
+    pub fn new(now: Nanos) -> VitalsSampler {
+        VitalsSampler { begun: now, samples: VecDeque::new() }
     }
     /// Whether the next sample is due.
-    pub fn due(&self, now: Nanos) -> bool {
-        self.samples.back().is_none_or(|s| now.since(s.at) >= LOOK)
+    pub fn is_due(&self, now: Nanos) -> bool {
+        self.samples.back().is_none_or(|s| now.since(s.at) >= SAMPLE_INTERVAL)
     }
     /// Takes a sample and returns the current figures. `applied` is the index of the last applied log entry.
-    pub fn look(&mut self, now: Nanos, applied: u64, disk: Load) -> Vitals {
+    pub fn sample(&mut self, now: Nanos, applied: u64, disk: Load) -> ResourceUsage {
         self.samples.push_back(Sample { at: now, cpu: host::clock::process_cpu(), applied });
-        if self.samples.len() > SPAN as usize {
+        if self.samples.len() > WINDOW_SECS as usize {
             self.samples.pop_front();
         }
-        let (Some(old), Some(new)) = (self.samples.front(), self.samples.back()) else { return Vitals::default() };
+        let (Some(old), Some(new)) = (self.samples.front(), self.samples.back()) else {
+            return ResourceUsage::default();
+        };
         let span = new.at.since(old.at).as_millis().max(1);
-        Vitals {
+        ResourceUsage {
             up: now.since(self.begun).as_millis() / 1000,
             cpu: new.cpu.since(old.cpu).as_millis() * 1000 / span,
             memory: memory(),
@@ -59,13 +61,13 @@ mod tests {
     #[test]
     fn rates_cover_the_most_recent_samples() {
         let at = Nanos::from_secs;
-        let mut p = Pulse::new(at(10));
-        assert!(p.due(at(10)));
-        let mut v = Vitals::default();
+        let mut p = VitalsSampler::new(at(10));
+        assert!(p.is_due(at(10)));
+        let mut v = ResourceUsage::default();
         for s in 10..60 {
-            v = p.look(at(s), s * 7, Load::default());
+            v = p.sample(at(s), s * 7, Load::default());
         }
-        assert!(!p.due(at(59)) && p.due(at(60)));
+        assert!(!p.is_due(at(59)) && p.is_due(at(60)));
         assert_eq!((v.up, v.commits), (49, 7));
         assert!(v.memory > 1 << 20, "{v:?}");
     }

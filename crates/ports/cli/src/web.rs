@@ -3,9 +3,9 @@
 mod metrics;
 mod page;
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::monitor::{Monitor, Snapshot};
-use crate::prometheus::TYPE as METRICS;
+use crate::prometheus::CONTENT_TYPE as METRICS;
 use anyhow::{Context, Result, anyhow};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -29,41 +29,44 @@ pub struct Web {
 }
 
 /// Maximum age of the cached cluster state in a response.
-const FRESH: Duration = Duration::from_secs(1);
+const MAX_CACHE_AGE: Duration = Duration::from_secs(1);
 /// Interval between checks for a stop signal.
-const STEP: Duration = Duration::from_millis(100);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The result of the last poll of the cluster.
-struct Known {
+struct CachedState {
     name: String,
     at: Option<Instant>,
     report: Result<Snapshot>,
 }
 
-pub fn web(at: &At, a: &Web) -> Result<()> {
+pub fn web(at: &ClusterSpec, a: &Web) -> Result<()> {
     let mut monitor = Monitor::open_even_if_down(at)?;
     let stop = net::SignalFlag::install().context("failed to install signal handlers")?;
     let server = Server::http(a.listen).map_err(|e| anyhow!("{e}"));
     let server =
         server.with_context(|| format!("failed to listen on {}; choose a free port with --listen", a.listen))?;
     let mut cached =
-        Known { name: at.name()?.into(), at: None, report: Err(anyhow!("the cluster has not been polled yet")) };
+        CachedState { name: at.name()?.into(), at: None, report: Err(anyhow!("the cluster has not been polled yet")) };
     println!("Serving the status of cluster `{}` at http://{}", cached.name, a.listen);
     while !stop.is_set() {
-        let Some(request) = server.recv_timeout(STEP).context("failed to accept an HTTP request")? else { continue };
-        if cached.at.is_none_or(|t| t.elapsed() >= FRESH) {
+        let Some(request) = server.recv_timeout(SIGNAL_POLL_INTERVAL).context("failed to accept an HTTP request")?
+        else {
+            continue;
+        };
+        if cached.at.is_none_or(|t| t.elapsed() >= MAX_CACHE_AGE) {
             cached.report = monitor.poll_with_space();
             cached.at = Some(Instant::now());
         }
         // A client that has disconnected does not need the reply.
-        let _ = answer(request, &cached);
+        let _ = respond(request, &cached);
     }
     Ok(())
 }
 
-fn answer(request: Request, cached: &Known) -> std::io::Result<()> {
+fn respond(request: Request, cached: &CachedState) -> std::io::Result<()> {
     let (code, kind, body) = match request.method() {
-        Method::Get | Method::Head => told(request.url(), cached),
+        Method::Get | Method::Head => route(request.url(), cached),
         _ => (405, TEXT, "method not allowed; use GET\n".into()),
     };
     let kind =
@@ -75,7 +78,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 
 /// Returns the status code, content type and body for a request path.
-fn told(path: &str, cached: &Known) -> (u16, &'static str, String) {
+fn route(path: &str, cached: &CachedState) -> (u16, &'static str, String) {
     let path = path.split('?').next().unwrap_or_default();
     match (path, &cached.report) {
         ("/metrics", report) => (200, METRICS, metrics::text(&cached.name, report.as_ref().ok())),
@@ -98,24 +101,24 @@ mod tests {
 
     #[test]
     fn each_route_returns_its_content() {
-        let mut cached = Known { name: "mycl".into(), at: None, report: Err(anyhow!("no server is responding")) };
-        assert_eq!(told("/", &cached).0, 503);
-        assert!(told("/metrics", &cached).2.contains("pstorage_answers{cluster=\"mycl\"} 0\n"));
+        let mut cached = CachedState { name: "mycl".into(), at: None, report: Err(anyhow!("no server is responding")) };
+        assert_eq!(route("/", &cached).0, 503);
+        assert!(route("/metrics", &cached).2.contains("pstorage_answers{cluster=\"mycl\"} 0\n"));
         let cs = CsReport { id: CsId(1025), alive: true, capacity: 7, ..CsReport::default() };
         let about = "<script>".into();
         let client = ClientReport { session: SessionId(3), about, leases: 0, load: Default::default() };
         let r = ClusterReport { current: true, cs: vec![cs], clients: vec![client], ..ClusterReport::default() };
         let health = Health { allocatable_free: 5, allocatable_total: 9, ..Health::default() };
         cached.report = Ok(Snapshot { report: Box::new(r), health });
-        let page = told("/?x", &cached).2;
+        let page = route("/?x", &cached).2;
         assert!(page.contains("1025") && page.contains("&lt;script&gt;") && !page.contains("<script>"), "{page}");
-        let metrics = told("/metrics", &cached).2;
+        let metrics = route("/metrics", &cached).2;
         for line in [
             "pstorage_allocatable_free_bytes{cluster=\"mycl\"} 5",
             "pstorage_cs_capacity_bytes{cluster=\"mycl\",cs=\"1025\"} 7",
         ] {
             assert!(metrics.lines().any(|l| l == line), "{line} is missing: {metrics}");
         }
-        assert!(told("/status.json", &cached).2.starts_with('{') && told("/x", &cached).0 == 404);
+        assert!(route("/status.json", &cached).2.starts_with('{') && route("/x", &cached).0 == 404);
     }
 }

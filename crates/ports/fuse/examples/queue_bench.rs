@@ -9,7 +9,7 @@ mod memfs;
 
 use fuse::device::QueueConfig;
 use fuse::flags::open;
-use fuse::init::Wishes;
+use fuse::init::InitOptions;
 use fuse::options::Options;
 use memfs::MemFs;
 use memfs::server::Server;
@@ -51,7 +51,7 @@ fn measure(readers: usize, threads: usize, seconds: f64, kind: &str) -> String {
     fs.open_flags = open::DIRECT_IO | open::PARALLEL_DIRECT_WRITES;
     fs.put(b"file", vec![7; SIZE as usize]);
     let config = QueueConfig { readers, ..QueueConfig::default() };
-    let s = Server::with(fs, &Options::default(), &config, &Wishes::default());
+    let s = Server::with(fs, &Options::default(), &config, &InitOptions::default());
     let before = cpu();
     let mut client = Command::new(std::env::current_exe().unwrap());
     client.arg("client").arg(s.point.join("file")).args([threads.to_string(), seconds.to_string(), kind.into()]);

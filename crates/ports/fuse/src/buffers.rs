@@ -23,15 +23,15 @@ struct Shared {
     locked: bool,
     free: Mutex<Free>,
     /// The waker has been signalled and not yet drained. Changes only while `free` is locked.
-    rung: AtomicBool,
-    bell: Waker,
+    signalled: AtomicBool,
+    waker: Waker,
 }
 
 #[derive(Default)]
 struct Free {
     /// The free buffers. The most recently used one, which is most likely to be cached, is last.
     list: Vec<MmapMut>,
-    made: usize,
+    allocated: usize,
     /// The number of buffers at the start of `list` that have not been used since the last [`Pool::shrink`].
     untouched: usize,
     /// A caller found the pool empty, so the next returned buffer signals the waker.
@@ -51,43 +51,43 @@ impl Pool {
                 memory.lock().map_err(errno)?;
                 free.list.push(memory);
             }
-            free.made = limit;
+            free.allocated = limit;
         }
         let signalled = AtomicBool::new(false);
-        Ok(Pool(Arc::new(Shared { size, limit, locked, free: Mutex::new(free), rung: signalled, bell: waker })))
+        Ok(Pool(Arc::new(Shared { size, limit, locked, free: Mutex::new(free), signalled, waker })))
     }
     /// Returns a buffer, or `None` if all are in use.
     pub fn take(&self) -> Option<Buffer> {
         self.0.take(false)
     }
     /// Like [`Self::take`], but if the pool is empty, the waker is signalled when a buffer is returned.
-    pub fn take_or_ring(&self) -> Option<Buffer> {
+    pub fn take_or_wake(&self) -> Option<Buffer> {
         self.0.take(true)
     }
     /// Drains the waker if it was signalled. It is signalled again only after another failed [`Self::take_or_wake`].
-    pub fn silence(&self) {
-        if self.0.rung.load(Ordering::Acquire) {
+    pub fn clear_wakeup(&self) {
+        if self.0.signalled.load(Ordering::Acquire) {
             let _free = self.0.free();
-            self.0.bell.drain();
-            self.0.rung.store(false, Ordering::Release);
+            self.0.waker.drain();
+            self.0.signalled.store(false, Ordering::Release);
         }
     }
     /// Frees the buffers that have not been used since the last call, such as those left over from a burst. Does
     /// nothing if the buffers are locked.
-    pub fn shed(&self) {
+    pub fn shrink(&self) {
         if self.0.locked {
             return;
         }
         let mut free = self.0.free();
         let untouched = free.untouched;
         free.list.drain(..untouched);
-        free.made -= untouched;
+        free.allocated -= untouched;
         free.untouched = free.list.len();
     }
     /// Returns the number of buffers in use.
     pub fn in_use(&self) -> usize {
         let free = self.0.free();
-        free.made - free.list.len()
+        free.allocated - free.list.len()
     }
     /// Returns true if the buffers are locked in memory.
     pub fn is_locked(&self) -> bool {
@@ -103,8 +103,8 @@ impl Shared {
                 free.untouched = free.untouched.min(free.list.len());
                 memory
             }
-            None if free.made < self.limit => {
-                free.made += 1;
+            None if free.allocated < self.limit => {
+                free.allocated += 1;
                 drop(free);
                 map(self.size).expect("out of memory for a FUSE request buffer")
             }
@@ -140,7 +140,7 @@ impl Buffer {
         self.memory.as_ref().expect("a buffer has its memory until it is dropped")
     }
     /// Returns the space that a request is read into.
-    pub(crate) fn room(&mut self) -> &mut [u8] {
+    pub(crate) fn request_space(&mut self) -> &mut [u8] {
         &mut self.memory.as_mut().expect("a buffer has its memory until it is dropped")[START..]
     }
     /// Returns the first `len` bytes of the request space.
@@ -163,8 +163,8 @@ impl Drop for Buffer {
         let mut free = self.pool.free();
         free.list.extend(self.memory.take());
         if std::mem::take(&mut free.starved) {
-            self.pool.rung.store(true, Ordering::Release);
-            self.pool.bell.wake();
+            self.pool.signalled.store(true, Ordering::Release);
+            self.pool.waker.wake();
         }
     }
 }
@@ -175,7 +175,7 @@ mod tests {
     use rustix::event::{PollFd, PollFlags, poll};
     use rustix::time::Timespec;
 
-    fn rings(waker: &Waker) -> bool {
+    fn is_signalled(waker: &Waker) -> bool {
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         poll(&mut [PollFd::new(waker, PollFlags::IN)], Some(&now)).unwrap() == 1
     }
@@ -187,18 +187,18 @@ mod tests {
         let a = pool.take().unwrap();
         let b = pool.take().unwrap();
         assert!(pool.take().is_none() && pool.in_use() == 2);
-        let refused = pool.take_or_ring();
+        let refused = pool.take_or_wake();
         assert!(refused.is_none());
         let payload = a.share(80..80 + 8192);
         assert_eq!(payload.as_ptr() as usize % ALIGN, 0);
         let half = payload.slice(4096..);
         drop(payload);
-        assert!(!rings(&waker), "a slice is still in use");
+        assert!(!is_signalled(&waker), "a slice is still in use");
         drop(half);
-        assert!(rings(&waker) && pool.in_use() == 1);
-        pool.silence();
+        assert!(is_signalled(&waker) && pool.in_use() == 1);
+        pool.clear_wakeup();
         drop(b);
-        assert!(!rings(&waker), "no caller is waiting");
+        assert!(!is_signalled(&waker), "no caller is waiting");
     }
 
     #[test]
@@ -207,12 +207,12 @@ mod tests {
             let pool = Pool::new(4096, 8, locked, Waker::new().unwrap()).unwrap();
             let burst = |n| (0..n).map(|_| pool.take().unwrap()).collect::<Vec<_>>();
             drop(burst(8));
-            pool.shed();
-            assert_eq!(pool.0.free().made, 8, "the buffers were used since the last shrink");
+            pool.shrink();
+            assert_eq!(pool.0.free().allocated, 8, "the buffers were used since the last shrink");
             let held = pool.take().unwrap();
             drop(burst(1));
-            pool.shed();
-            assert_eq!(pool.0.free().made, left);
+            pool.shrink();
+            assert_eq!(pool.0.free().allocated, left);
             assert_eq!(pool.in_use(), 1);
             drop(held);
             let all = burst(8);
@@ -224,7 +224,7 @@ mod tests {
     fn buffers_meet_the_kernels_minimum_size() {
         for max_write in [4096, 128 << 10, 1 << 20] {
             let pool = Pool::new(max_write, 1, true, Waker::new().unwrap()).unwrap();
-            let len = pool.take().unwrap().room().len();
+            let len = pool.take().unwrap().request_space().len();
             assert!(len >= MIN_READ && len >= 80 + max_write as usize, "{len} for {max_write}");
             assert!(pool.is_locked());
         }

@@ -3,9 +3,9 @@
 use crate::buffers::{Buffer, Pool};
 use crate::init::Features;
 use crate::queue::{Delivery, Incoming, Queue, QueueError, Ticket};
-use crate::readers::{Handed, Readers};
+use crate::readers::{ReaderEvent, Readers};
 use crate::reply::Reply;
-use crate::request::Dialect;
+use crate::request::ParseOptions;
 use host::wake::Waker;
 use rustix::event::{PollFd, PollFlags, epoll, poll};
 use rustix::io::Errno;
@@ -28,7 +28,7 @@ struct Shared {
 }
 
 /// The result of one read of the device.
-pub(crate) enum Got {
+pub(crate) enum ReadResult {
     Request(Incoming),
     /// No request is pending. The buffer is handed back.
     Nothing(Buffer),
@@ -41,8 +41,8 @@ impl Device {
         Device(Arc::new(Shared { fd, setxattr_ext: AtomicBool::new(false) }))
     }
     /// Returns a weak handle that does not keep the descriptor open.
-    pub(crate) fn watch(&self) -> Watch {
-        Watch(Arc::downgrade(&self.0))
+    pub(crate) fn downgrade(&self) -> WeakDevice {
+        WeakDevice(Arc::downgrade(&self.0))
     }
     /// Returns true if the kernel has closed the connection.
     pub fn is_dead(&self) -> bool {
@@ -50,19 +50,19 @@ impl Device {
         let mut fds = [PollFd::new(self, PollFlags::IN)];
         poll(&mut fds, Some(&now)).is_ok() && fds[0].revents().contains(PollFlags::ERR)
     }
-    fn dialect(&self) -> Dialect {
-        Dialect { setxattr_ext: self.0.setxattr_ext.load(Ordering::Acquire) }
+    fn parse_options(&self) -> ParseOptions {
+        ParseOptions { setxattr_ext: self.0.setxattr_ext.load(Ordering::Acquire) }
     }
-    pub(crate) fn read(&self, mut buffer: Buffer) -> Got {
+    pub(crate) fn read(&self, mut buffer: Buffer) -> ReadResult {
         loop {
-            return match rustix::io::read(&self.0.fd, buffer.room()) {
-                Ok(len) => Got::Request(Incoming::new(buffer, len, self.dialect(), 0)),
+            return match rustix::io::read(&self.0.fd, buffer.request_space()) {
+                Ok(len) => ReadResult::Request(Incoming::new(buffer, len, self.parse_options(), 0)),
                 // Retry after a signal (EINTR), or if the request was cancelled between the wakeup and the read
                 // (ENOENT).
                 Err(Errno::INTR | Errno::NOENT) => continue,
-                Err(Errno::AGAIN) => Got::Nothing(buffer),
-                Err(Errno::NODEV | Errno::CONNABORTED) => Got::End(QueueError::Unmounted),
-                Err(errno) => Got::End(QueueError::System { what: "read a FUSE request", errno }),
+                Err(Errno::AGAIN) => ReadResult::Nothing(buffer),
+                Err(Errno::NODEV | Errno::CONNABORTED) => ReadResult::End(QueueError::Unmounted),
+                Err(errno) => ReadResult::End(QueueError::System { what: "read a FUSE request", errno }),
             };
         }
     }
@@ -88,8 +88,8 @@ impl Device {
 }
 /// A weak handle for checking whether a device is still connected.
 #[derive(Debug)]
-pub(crate) struct Watch(Weak<Shared>);
-impl Watch {
+pub(crate) struct WeakDevice(Weak<Shared>);
+impl WeakDevice {
     /// Returns true if the descriptor is still open and the kernel has not closed the connection.
     pub(crate) fn is_alive(&self) -> bool {
         self.0.upgrade().is_some_and(|shared| !Device(shared).is_dead())
@@ -103,7 +103,7 @@ impl AsFd for Device {
 
 fn outcome(result: Result<(), Errno>) -> Result<Delivery, QueueError> {
     match result {
-        Ok(()) => Ok(Delivery::Taken),
+        Ok(()) => Ok(Delivery::Accepted),
         Err(Errno::NOENT) => Ok(Delivery::Gone),
         Err(Errno::NODEV | Errno::CONNABORTED) => Err(QueueError::Unmounted),
         Err(errno) => Err(QueueError::System { what: "send a FUSE reply", errno }),
@@ -134,11 +134,11 @@ impl Default for QueueConfig {
 }
 
 const DEVICE: u64 = 0;
-const BELLS: u64 = 1;
+const WAKERS: u64 = 1;
 /// The number of bytes that count as one additional request in a burst.
-const HEAVY: usize = 16 << 10;
+const BYTES_PER_BURST_UNIT: usize = 16 << 10;
 /// Buffers that stay unused for this long are freed.
-const SHED: Duration = Duration::from_secs(5);
+const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The request queue of one mount. Its descriptor is readable when [`Queue::receive`] may return a request.
 pub struct DeviceQueue {
@@ -152,7 +152,7 @@ pub struct DeviceQueue {
     /// A buffer for the next read.
     spare: Option<Buffer>,
     /// The time when the pool was last shrunk.
-    shed: Instant,
+    last_shrink: Instant,
     burst: u32,
     end: Option<QueueError>,
 }
@@ -172,7 +172,7 @@ impl DeviceQueue {
             .map_err(fail("lock the FUSE buffers in memory (raise ulimit -l, or disable memory locking)"))?;
         let watch = || -> Result<OwnedFd, Errno> {
             let fd = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-            let sources = [(device.as_fd(), DEVICE), (returned.as_fd(), BELLS), (handed.as_fd(), BELLS)];
+            let sources = [(device.as_fd(), DEVICE), (returned.as_fd(), WAKERS), (handed.as_fd(), WAKERS)];
             for (source, tag) in sources {
                 epoll::add(&fd, source, epoll::EventData::new_u64(tag), epoll::EventFlags::IN)?;
             }
@@ -188,7 +188,7 @@ impl DeviceQueue {
             watched: true,
             readers,
             spare: None,
-            shed: Instant::now(),
+            last_shrink: Instant::now(),
             burst: 0,
             end: None,
         })
@@ -202,40 +202,40 @@ impl DeviceQueue {
         self.pool.in_use()
     }
     /// Returns the number of requests read by reader threads and the number of their wakeups.
-    pub fn helped(&self) -> (u64, u64) {
+    pub fn reader_stats(&self) -> (u64, u64) {
         self.readers.stats()
     }
 
     /// Copies a request from another transport into a pooled buffer. Returns `None` while all buffers are in use.
-    pub(crate) fn copied(&mut self, parts: &[&[u8]], entry: u32) -> Option<Incoming> {
+    pub(crate) fn copy_request(&mut self, parts: &[&[u8]], entry: u32) -> Option<Incoming> {
         let mut buffer = self.buffer()?;
         let mut len = 0;
         for part in parts {
             // A part that does not fit exceeds the negotiated size. Parsing then reports the request as truncated.
-            let Some(target) = buffer.room().get_mut(len..len + part.len()) else { break };
+            let Some(target) = buffer.request_space().get_mut(len..len + part.len()) else { break };
             target.copy_from_slice(part);
             len += part.len();
         }
-        Some(Incoming::new(buffer, len, self.device.dialect(), entry))
+        Some(Incoming::new(buffer, len, self.device.parse_options(), entry))
     }
 
     /// Returns the next request that a reader thread has read.
-    fn handed(&mut self) -> Option<Incoming> {
+    fn next_from_readers(&mut self) -> Option<Incoming> {
         match self.readers.next()? {
-            Handed::Request(incoming) => Some(incoming),
-            Handed::End(e) => {
+            ReaderEvent::Request(incoming) => Some(incoming),
+            ReaderEvent::End(e) => {
                 self.end = Some(e);
                 None
             }
         }
     }
-    fn ended(&mut self, e: QueueError) -> QueueError {
+    fn record_end(&mut self, e: QueueError) -> QueueError {
         self.end = Some(e);
         e
     }
     fn buffer(&mut self) -> Option<Buffer> {
-        self.pool.silence();
-        self.spare.take().or_else(|| self.pool.take_or_ring())
+        self.pool.clear_wakeup();
+        self.spare.take().or_else(|| self.pool.take_or_wake())
     }
     /// Enables or disables polling of the device.
     fn watch(&mut self, enabled: bool) -> Result<(), QueueError> {
@@ -248,10 +248,10 @@ impl DeviceQueue {
         self.watched = enabled;
         Ok(())
     }
-    fn count(&mut self, len: usize) {
+    fn count_burst(&mut self, len: usize) {
         // The buffer size bounds `len`, so the cast cannot truncate.
-        self.burst += 1 + (len / HEAVY) as u32;
-        if self.readers.backlog(self.burst) {
+        self.burst += 1 + (len / BYTES_PER_BURST_UNIT) as u32;
+        if self.readers.wake_on_backlog(self.burst) {
             self.burst = 0;
         }
     }
@@ -259,7 +259,7 @@ impl DeviceQueue {
 
 impl Queue for DeviceQueue {
     fn receive(&mut self) -> Result<Option<Incoming>, QueueError> {
-        if let Some(incoming) = self.handed() {
+        if let Some(incoming) = self.next_from_readers() {
             return Ok(Some(incoming));
         }
         if let Some(e) = self.end {
@@ -270,24 +270,24 @@ impl Queue for DeviceQueue {
             self.watch(false)?;
             // epoll reports a closed connection even while the device is disabled, and would do so endlessly, so check
             // for it here.
-            return if self.device.is_dead() { Err(self.ended(QueueError::Unmounted)) } else { Ok(None) };
+            return if self.device.is_dead() { Err(self.record_end(QueueError::Unmounted)) } else { Ok(None) };
         };
         self.watch(true)?;
         match self.device.read(buffer) {
-            Got::Request(incoming) => {
-                self.count(incoming.len());
+            ReadResult::Request(incoming) => {
+                self.count_burst(incoming.len());
                 Ok(Some(incoming))
             }
-            Got::Nothing(buffer) => {
+            ReadResult::Nothing(buffer) => {
                 self.spare = Some(buffer);
                 self.burst = 0;
-                if self.shed.elapsed() >= SHED {
-                    self.pool.shed();
-                    self.shed = Instant::now();
+                if self.last_shrink.elapsed() >= SHRINK_INTERVAL {
+                    self.pool.shrink();
+                    self.last_shrink = Instant::now();
                 }
                 Ok(None)
             }
-            Got::End(e) => Err(self.ended(e)),
+            ReadResult::End(e) => Err(self.record_end(e)),
         }
     }
     fn reply(&mut self, ticket: Ticket, reply: &Reply<'_>) -> Result<Delivery, QueueError> {
@@ -296,8 +296,8 @@ impl Queue for DeviceQueue {
     fn commit(&mut self) -> Result<(), QueueError> {
         Ok(())
     }
-    fn agreed(&mut self, features: &Features) {
-        self.device.0.setxattr_ext.store(features.dialect().setxattr_ext, Ordering::Release);
+    fn set_features(&mut self, features: &Features) {
+        self.device.0.setxattr_ext.store(features.parse_options().setxattr_ext, Ordering::Release);
     }
 }
 impl AsFd for DeviceQueue {

@@ -4,7 +4,7 @@ use crate::abi;
 use crate::flags::init as bit;
 use crate::queue::{Queue, QueueError};
 use crate::reply::Reply;
-use crate::request::{Dialect, Init, Op};
+use crate::request::{Init, Op, ParseOptions};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::Timespec;
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// The maximum number of pages per request if MAX_PAGES is not negotiated.
 const OLD_MAX_PAGES: u32 = 32;
 /// Features that are enabled whenever the kernel offers them, because they cost nothing or this crate relies on them.
-const ALWAYS: u64 = bit::ASYNC_READ
+const BASE_FEATURES: u64 = bit::ASYNC_READ
     | bit::BIG_WRITES
     | bit::MAX_PAGES
     | bit::PARALLEL_DIROPS
@@ -33,7 +33,7 @@ const ALWAYS: u64 = bit::ASYNC_READ
 
 /// The features and limits that a file system requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wishes {
+pub struct InitOptions {
     /// The maximum size of a read or write in bytes, a multiple of the page size. The kernel's own limit is 1 MiB
     /// unless `fs.fuse.max_pages_limit` was changed.
     pub max_write: u32,
@@ -54,9 +54,9 @@ pub struct Wishes {
     /// negotiated, the file system must switch to that transport with [`crate::ring::RingQueue::upgrade`].
     pub over_io_uring: bool,
 }
-impl Default for Wishes {
-    fn default() -> Wishes {
-        Wishes {
+impl Default for InitOptions {
+    fn default() -> InitOptions {
+        InitOptions {
             max_write: 1 << 20,
             max_readahead: 1 << 20,
             max_background: 128,
@@ -87,8 +87,8 @@ impl Features {
         self.flags & bits == bits
     }
     /// Returns the options for parsing subsequent requests.
-    pub fn dialect(&self) -> Dialect {
-        Dialect { setxattr_ext: self.has(bit::SETXATTR_EXT) }
+    pub fn parse_options(&self) -> ParseOptions {
+        ParseOptions { setxattr_ext: self.has(bit::SETXATTR_EXT) }
     }
     /// Returns true if the kernel supports [`crate::notify::Notice::IncEpoch`].
     pub fn has_epochs(&self) -> bool {
@@ -117,7 +117,7 @@ pub enum InitError {
     },
     /// The kernel sent no INIT within this time.
     #[error("timed out after {} s waiting for the kernel's FUSE INIT request; unmount and try again", .0.as_secs())]
-    Silent(Duration),
+    Timeout(Duration),
     /// The first request was not a valid INIT.
     #[error("expected a FUSE INIT request from the kernel, but got: {0}")]
     Unexpected(String),
@@ -136,9 +136,9 @@ impl From<QueueError> for InitError {
 
 /// The outcome of negotiating one INIT request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Answer {
+enum Negotiation {
     /// The kernel's major version is newer, so it will resend INIT with ours.
-    Again,
+    Retry,
     Agreed(Features),
     TooOld,
 }
@@ -148,17 +148,17 @@ fn page_size() -> u32 {
     rustix::param::page_size() as u32
 }
 
-fn negotiate(offer: &Init, options: &Wishes) -> Answer {
+fn negotiate(offer: &Init, options: &InitOptions) -> Negotiation {
     if offer.major > abi::MAJOR {
-        return Answer::Again;
+        return Negotiation::Retry;
     }
     if offer.major < abi::MAJOR || offer.minor < abi::MINOR_MIN {
-        return Answer::TooOld;
+        return Negotiation::TooOld;
     }
-    let flags = offer.flags & wanted(options);
+    let flags = offer.flags & requested_flags(options);
     let page = page_size();
     let limit = page.saturating_mul(if flags & bit::MAX_PAGES == 0 { OLD_MAX_PAGES } else { u32::from(u16::MAX) });
-    Answer::Agreed(Features {
+    Negotiation::Agreed(Features {
         minor: offer.minor.min(abi::MINOR),
         flags,
         max_write: (options.max_write / page * page).clamp(page, limit),
@@ -166,9 +166,9 @@ fn negotiate(offer: &Init, options: &Wishes) -> Answer {
     })
 }
 
-fn wanted(options: &Wishes) -> u64 {
+fn requested_flags(options: &InitOptions) -> u64 {
     let flag_if = |enabled: bool, bits: u64| if enabled { bits } else { 0 };
-    ALWAYS
+    BASE_FEATURES
         | flag_if(options.cache_symlinks, bit::CACHE_SYMLINKS)
         | flag_if(options.posix_locks, bit::POSIX_LOCKS)
         | flag_if(options.flock_locks, bit::FLOCK_LOCKS)
@@ -176,7 +176,7 @@ fn wanted(options: &Wishes) -> u64 {
         | flag_if(options.no_open, bit::NO_OPEN_SUPPORT | bit::NO_OPENDIR_SUPPORT)
 }
 
-fn answer(features: &Features, options: &Wishes) -> abi::InitOut {
+fn init_reply(features: &Features, options: &InitOptions) -> abi::InitOut {
     abi::InitOut {
         major: abi::MAJOR,
         minor: features.minor,
@@ -195,7 +195,7 @@ fn answer(features: &Features, options: &Wishes) -> abi::InitOut {
 
 /// Waits up to `limit` for the kernel's INIT on a newly mounted queue and replies to it. INIT is always the first
 /// request.
-pub fn handshake<Q: Queue>(queue: &mut Q, options: &Wishes, limit: Duration) -> Result<Features, InitError> {
+pub fn handshake<Q: Queue>(queue: &mut Q, options: &InitOptions, limit: Duration) -> Result<Features, InitError> {
     let end = Instant::now() + limit;
     loop {
         let Some(incoming) = queue.receive()? else {
@@ -210,17 +210,17 @@ pub fn handshake<Q: Queue>(queue: &mut Q, options: &Wishes, limit: Duration) -> 
         };
         let (ticket, _) = incoming.split();
         match negotiate(&offer, options) {
-            Answer::Again => {
+            Negotiation::Retry => {
                 let only = abi::InitOut { major: abi::MAJOR, minor: abi::MINOR, ..Default::default() };
                 queue.reply(ticket, &Reply::init(&only))?;
             }
-            Answer::TooOld => {
+            Negotiation::TooOld => {
                 queue.reply(ticket, &Reply::error(Errno::PROTO))?;
                 return Err(InitError::Version { major: offer.major, minor: offer.minor });
             }
-            Answer::Agreed(features) => {
-                queue.agreed(&features);
-                queue.reply(ticket, &Reply::init(&answer(&features, options)))?;
+            Negotiation::Agreed(features) => {
+                queue.set_features(&features);
+                queue.reply(ticket, &Reply::init(&init_reply(&features, options)))?;
                 return Ok(features);
             }
         }
@@ -230,7 +230,7 @@ pub fn handshake<Q: Queue>(queue: &mut Q, options: &Wishes, limit: Duration) -> 
 fn wait<Q: AsFd>(queue: &Q, left: Duration, limit: Duration) -> Result<(), InitError> {
     let time = Timespec::try_from(left).unwrap_or(Timespec { tv_sec: i64::MAX, tv_nsec: 0 });
     match poll(&mut [PollFd::new(queue, PollFlags::IN)], Some(&time)) {
-        Ok(0) => Err(InitError::Silent(limit)),
+        Ok(0) => Err(InitError::Timeout(limit)),
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(e) => Err(InitError::System(e)),
     }
@@ -243,18 +243,18 @@ mod tests {
     fn offer(minor: u32, flags: u64) -> Init {
         Init { major: 7, minor, max_readahead: 128 << 10, flags }
     }
-    fn agreed(offer: &Init, options: &Wishes) -> Features {
+    fn agreed(offer: &Init, options: &InitOptions) -> Features {
         match negotiate(offer, options) {
-            Answer::Agreed(f) => f,
+            Negotiation::Agreed(f) => f,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
     fn enables_features_that_are_offered_and_requested() {
-        let f = agreed(&offer(45, u64::MAX), &Wishes::default());
+        let f = agreed(&offer(45, u64::MAX), &InitOptions::default());
         assert_eq!((f.minor, f.max_write, f.max_readahead), (45, 1 << 20, 128 << 10));
-        assert!(f.has(ALWAYS | bit::CACHE_SYMLINKS) && f.has_epochs() && f.dialect().setxattr_ext);
+        assert!(f.has(BASE_FEATURES | bit::CACHE_SYMLINKS) && f.has_epochs() && f.parse_options().setxattr_ext);
         let never = bit::WRITEBACK_CACHE
             | bit::AUTO_INVAL_DATA
             | bit::DONT_MASK
@@ -268,25 +268,25 @@ mod tests {
             | bit::HAS_RESEND
             | bit::HANDLE_KILLPRIV;
         assert_eq!(f.flags & never, 0);
-        let all = Wishes { posix_locks: true, flock_locks: true, no_open: true, ..Wishes::default() };
+        let all = InitOptions { posix_locks: true, flock_locks: true, no_open: true, ..InitOptions::default() };
         assert!(agreed(&offer(45, u64::MAX), &all).has(bit::POSIX_LOCKS | bit::FLOCK_LOCKS | bit::NO_OPEN_SUPPORT));
     }
 
     #[test]
     fn old_kernels_get_fewer_features() {
-        let f = agreed(&offer(23, bit::ASYNC_READ | bit::BIG_WRITES), &Wishes::default());
+        let f = agreed(&offer(23, bit::ASYNC_READ | bit::BIG_WRITES), &InitOptions::default());
         assert_eq!((f.minor, f.flags, f.max_write), (23, bit::ASYNC_READ | bit::BIG_WRITES, 128 << 10));
-        assert!(!f.has_epochs() && !f.dialect().setxattr_ext);
-        assert_eq!(agreed(&offer(99, 0), &Wishes::default()).minor, abi::MINOR);
-        assert_eq!(negotiate(&offer(22, 0), &Wishes::default()), Answer::TooOld);
-        assert_eq!(negotiate(&Init { major: 6, ..offer(40, 0) }, &Wishes::default()), Answer::TooOld);
-        assert_eq!(negotiate(&Init { major: 8, ..offer(0, 0) }, &Wishes::default()), Answer::Again);
+        assert!(!f.has_epochs() && !f.parse_options().setxattr_ext);
+        assert_eq!(agreed(&offer(99, 0), &InitOptions::default()).minor, abi::MINOR);
+        assert_eq!(negotiate(&offer(22, 0), &InitOptions::default()), Negotiation::TooOld);
+        assert_eq!(negotiate(&Init { major: 6, ..offer(40, 0) }, &InitOptions::default()), Negotiation::TooOld);
+        assert_eq!(negotiate(&Init { major: 8, ..offer(0, 0) }, &InitOptions::default()), Negotiation::Retry);
     }
 
     #[test]
     fn the_reply_splits_the_flags_into_two_fields() {
-        let f = agreed(&offer(45, u64::MAX), &Wishes { max_write: 10_000, ..Wishes::default() });
-        let a = answer(&f, &Wishes::default());
+        let f = agreed(&offer(45, u64::MAX), &InitOptions { max_write: 10_000, ..InitOptions::default() });
+        let a = init_reply(&f, &InitOptions::default());
         assert_eq!(u64::from(a.flags) | u64::from(a.flags2) << 32, f.flags);
         assert_eq!((a.max_write, a.max_pages, a.congestion_threshold), (8192, 2, 96));
     }

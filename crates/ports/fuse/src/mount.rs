@@ -1,6 +1,6 @@
 //! Mounting and unmounting: with mount(2) for root, and through `fusermount3` for other users.
 
-use crate::device::{Device, Watch};
+use crate::device::{Device, WeakDevice};
 pub use crate::mount_error::{MountCause, MountError};
 use crate::mountinfo;
 use crate::options::Options;
@@ -13,7 +13,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 /// The maximum number of stacked dead mounts to detach before giving up.
-const DEAD_MAX: usize = 16;
+const MAX_DEAD_MOUNTS: usize = 16;
 
 /// A mount owned by this process. It is unmounted when dropped.
 #[derive(Debug)]
@@ -21,8 +21,8 @@ pub struct Mount {
     point: PathBuf,
     /// The device number, which distinguishes this mount from others on the same mount point while it exists.
     dev: (u32, u32),
-    connection: Watch,
-    by_helper: bool,
+    connection: WeakDevice,
+    by_fusermount: bool,
     done: bool,
 }
 
@@ -59,8 +59,8 @@ fn mount_by(
     mount_directly: fn(&Path, &Options) -> Result<Option<OwnedFd>, MountError>,
 ) -> Result<(Mount, Device), MountError> {
     let point = &resolve(point)?;
-    clear(point, log)?;
-    if let Some(m) = look(point)?
+    prepare_mount_point(point, log)?;
+    if let Some(m) = find_mount(point)?
         && m.kind == format!("fuse.{}", options.subtype)
     {
         return Err(MountError::new(point, MountCause::Busy(m.source)));
@@ -71,8 +71,8 @@ fn mount_by(
     };
     let device = Device::new(fd);
     let mut mount =
-        Mount { point: point.clone(), dev: (0, 0), connection: device.watch(), by_helper: by_fusermount, done: false };
-    match look(point)? {
+        Mount { point: point.clone(), dev: (0, 0), connection: device.downgrade(), by_fusermount, done: false };
+    match find_mount(point)? {
         Some(m) => mount.dev = m.dev,
         None => {
             // Another process has already unmounted it. The device will report that.
@@ -82,7 +82,7 @@ fn mount_by(
     Ok((mount, device))
 }
 
-fn look(point: &Path) -> Result<Option<mountinfo::Mounted>, MountError> {
+fn find_mount(point: &Path) -> Result<Option<mountinfo::Mounted>, MountError> {
     mountinfo::at(point).map_err(|e| MountError::system(point, "read /proc/self/mountinfo for", e))
 }
 
@@ -97,13 +97,13 @@ fn resolve(point: &Path) -> Result<PathBuf, MountError> {
                 _ => Err(MountError::system(point, "resolve mount point", e)),
             }
         }
-        Err(e) => Err(unusable(point, &e)),
+        Err(e) => Err(mount_point_error(point, &e)),
     }
 }
 
 /// Detaches any dead mounts on `point` and checks that it is a directory.
-fn clear(point: &Path, log: &mut dyn FnMut(&str)) -> Result<(), MountError> {
-    for _ in 0..DEAD_MAX {
+fn prepare_mount_point(point: &Path, log: &mut dyn FnMut(&str)) -> Result<(), MountError> {
+    for _ in 0..MAX_DEAD_MOUNTS {
         match std::fs::symlink_metadata(point) {
             Ok(m) if m.is_dir() => return Ok(()),
             Ok(_) => return Err(MountError::new(point, MountCause::NotDirectory)),
@@ -114,10 +114,10 @@ fn clear(point: &Path, log: &mut dyn FnMut(&str)) -> Result<(), MountError> {
                     point.display()
                 ));
             }
-            Err(e) => return Err(unusable(point, &e)),
+            Err(e) => return Err(mount_point_error(point, &e)),
         }
     }
-    let error = format!("more than {DEAD_MAX} dead mounts are stacked there; remove them with `umount -l`");
+    let error = format!("more than {MAX_DEAD_MOUNTS} dead mounts are stacked there; remove them with `umount -l`");
     Err(MountError::system(point, "mount on", error))
 }
 
@@ -125,7 +125,7 @@ fn is_dead(e: &std::io::Error) -> bool {
     matches!(Errno::from_io_error(e), Some(Errno::NOTCONN | Errno::CONNABORTED))
 }
 
-fn unusable(point: &Path, e: &std::io::Error) -> MountError {
+fn mount_point_error(point: &Path, e: &std::io::Error) -> MountError {
     match Errno::from_io_error(e) {
         Some(Errno::NOENT) => MountError::new(point, MountCause::Missing),
         Some(Errno::NOTDIR) => MountError::new(point, MountCause::NotDirectory),
@@ -174,7 +174,7 @@ impl Mount {
     /// it cannot hang. The queue detects separately when the last user is gone, and returns
     /// [`crate::queue::QueueError::Unmounted`].
     pub fn is_mounted(&self) -> bool {
-        let listed = !self.done && matches!(look(&self.point), Ok(Some(m)) if m.dev == self.dev);
+        let listed = !self.done && matches!(find_mount(&self.point), Ok(Some(m)) if m.dev == self.dev);
         // Device numbers are reused, so if our connection is dead, a live mount there belongs to another process.
         listed && (self.connection.is_alive() || std::fs::symlink_metadata(&self.point).is_err_and(|e| is_dead(&e)))
     }
@@ -185,7 +185,7 @@ impl Mount {
             self.done = true;
             return Ok(Unmounted::Already);
         }
-        let how = if self.by_helper { self.unmount_by_helper() } else { self.unmount_as_root() };
+        let how = if self.by_fusermount { self.unmount_by_fusermount() } else { self.unmount_as_root() };
         if how.is_ok() || !self.is_mounted() {
             self.done = true;
             return Ok(how.unwrap_or(Unmounted::Already));
@@ -203,7 +203,7 @@ impl Mount {
             Err(e) => Err(fail(e)),
         }
     }
-    fn unmount_by_helper(&self) -> Result<Unmounted, MountError> {
+    fn unmount_by_fusermount(&self) -> Result<Unmounted, MountError> {
         match unprivileged::unmount(&self.point, false) {
             Ok(()) => Ok(Unmounted::Clean),
             Err(_) => unprivileged::unmount(&self.point, true).map(|()| Unmounted::Detached),
@@ -215,7 +215,7 @@ impl Mount {
         let path = format!("/sys/fs/fuse/connections/{}/abort", self.dev.1);
         match std::fs::write(&path, "1") {
             Ok(()) => Ok(()),
-            Err(_) if !self.by_helper => self.force(),
+            Err(_) if !self.by_fusermount => self.force(),
             Err(e) => Err(MountError::system(&self.point, "abort the FUSE connection of", format!("{path}: {e}"))),
         }
     }

@@ -26,7 +26,7 @@ pub enum MountCause {
     /// This user may not mount, and `fusermount3` is not installed.
     NotPermitted,
     /// `fusermount3` failed with this message.
-    Helper(String),
+    Fusermount(String),
     /// A system call failed.
     System {
         /// The attempted action, phrased to fit "failed to ACTION `PATH`".
@@ -61,7 +61,7 @@ impl fmt::Display for MountError {
                 f,
                 "permission denied to mount `{p}`; run as root, or install `fusermount3` (package fuse3) to mount as a user"
             ),
-            MountCause::Helper(message) => write!(f, "fusermount3 failed for `{p}`: {message}"),
+            MountCause::Fusermount(message) => write!(f, "fusermount3 failed for `{p}`: {message}"),
             MountCause::System { what, error } => write!(f, "failed to {what} `{p}`: {error}"),
         }
     }

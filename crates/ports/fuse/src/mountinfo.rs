@@ -20,7 +20,7 @@ pub(crate) struct Mounted {
 pub fn source_of(dev: u64) -> io::Result<Option<String>> {
     let dev = (rustix::fs::major(dev), rustix::fs::minor(dev));
     let table = std::fs::read("/proc/self/mountinfo")?;
-    let mounts = table.split(|b| *b == b'\n').filter_map(read);
+    let mounts = table.split(|b| *b == b'\n').filter_map(parse_line);
     Ok(mounts.map(|(_, m)| m).find(|m| m.dev == dev).map(|m| m.source))
 }
 
@@ -29,7 +29,7 @@ pub fn points(kind: &str) -> io::Result<Vec<PathBuf>> {
     Ok(points_in(&std::fs::read("/proc/self/mountinfo")?, kind))
 }
 fn points_in(table: &[u8], kind: &str) -> Vec<PathBuf> {
-    let mounts = table.split(|b| *b == b'\n').filter_map(read).filter(|(_, m)| m.kind == kind);
+    let mounts = table.split(|b| *b == b'\n').filter_map(parse_line).filter(|(_, m)| m.kind == kind);
     mounts.map(|(target, _)| OsString::from_vec(target).into()).collect()
 }
 
@@ -44,11 +44,11 @@ fn find(table: &[u8], point: &Path) -> Option<Mounted> {
 }
 
 fn parse(line: &[u8], point: &Path) -> Option<Mounted> {
-    read(line).filter(|(target, _)| Path::new(OsStr::from_bytes(target)) == point).map(|(_, m)| m)
+    parse_line(line).filter(|(target, _)| Path::new(OsStr::from_bytes(target)) == point).map(|(_, m)| m)
 }
 
 /// Parses a line into its mount point and entry.
-fn read(line: &[u8]) -> Option<(Vec<u8>, Mounted)> {
+fn parse_line(line: &[u8]) -> Option<(Vec<u8>, Mounted)> {
     let mut fields = line.split(|b| *b == b' ');
     let (major, minor) = std::str::from_utf8(fields.nth(2)?).ok()?.split_once(':')?;
     let dev = (major.parse().ok()?, minor.parse().ok()?);

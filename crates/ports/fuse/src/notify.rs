@@ -136,7 +136,7 @@ struct Shared {
     device: Device,
     state: Mutex<State>,
     more: Condvar,
-    bell: Waker,
+    waker: Waker,
 }
 
 #[derive(Default)]
@@ -151,14 +151,14 @@ struct State {
 impl Notifier {
     /// Starts a notifier thread for `device`.
     pub fn new(device: Device) -> io::Result<Notifier> {
-        let shared = Arc::new(Shared { device, state: Mutex::default(), more: Condvar::new(), bell: Waker::new()? });
+        let shared = Arc::new(Shared { device, state: Mutex::default(), more: Condvar::new(), waker: Waker::new()? });
         let thread = shared.clone();
         std::thread::Builder::new().name("fuse-notify".into()).spawn(move || thread.run())?;
         Ok(Notifier { shared })
     }
     /// Returns a waker that is readable while results are available.
-    pub fn bell(&self) -> &Waker {
-        &self.shared.bell
+    pub fn waker(&self) -> &Waker {
+        &self.shared.waker
     }
     /// Queues a notification. Its result is reported with `tag`.
     pub fn send(&self, tag: u64, notice: Notice) {
@@ -169,7 +169,7 @@ impl Notifier {
     pub fn reap(&self, out: &mut Vec<(u64, Notified)>) {
         let mut state = self.shared.state();
         if !state.done.is_empty() {
-            self.shared.bell.drain();
+            self.shared.waker.drain();
             out.append(&mut state.done);
         }
     }
@@ -215,7 +215,7 @@ impl Shared {
             let result = outcome(notice.assemble(|parts| self.device.write_parts(parts)));
             let mut state = self.state();
             if state.done.is_empty() {
-                self.bell.wake();
+                self.waker.wake();
             }
             state.done.push((tag, result));
             state.running = false;

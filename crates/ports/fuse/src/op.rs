@@ -333,7 +333,7 @@ pub enum Op<'a> {
 impl Op<'_> {
     /// Returns true if the operation requires a reply. A missing reply hangs the calling process, and the kernel
     /// rejects an unexpected one.
-    pub fn is_answered(&self) -> bool {
+    pub fn needs_reply(&self) -> bool {
         !matches!(self, Op::Forget { .. } | Op::BatchForget(_) | Op::Interrupt { .. } | Op::NotifyReply { .. })
     }
 }

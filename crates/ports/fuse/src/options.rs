@@ -85,14 +85,14 @@ const IGNORED: [&str; 8] = ["_netdev", "auto", "noauto", "user", "nouser", "user
 
 impl Options {
     /// Returns true if the mount is read-only.
-    pub fn read_only(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         self.flags.contains(MountFlags::RDONLY)
     }
     /// Parses comma-separated options. Later options override earlier ones, and empty ones are skipped.
     pub fn parse(&mut self, text: &str) -> Result<(), OptionError> {
-        text.split(',').filter(|o| !o.is_empty()).try_for_each(|o| self.one(o))
+        text.split(',').filter(|o| !o.is_empty()).try_for_each(|o| self.parse_one(o))
     }
-    fn one(&mut self, option: &str) -> Result<(), OptionError> {
+    fn parse_one(&mut self, option: &str) -> Result<(), OptionError> {
         if let Some((_, flag, on)) = FLAGS.iter().find(|(name, ..)| *name == option) {
             self.flags.set(*flag, *on);
             return Ok(());
@@ -101,46 +101,46 @@ impl Options {
             return Ok(());
         }
         match option.split_once('=') {
-            Some((name, value)) => self.valued(option, name, value),
-            None => self.plain(option),
+            Some((name, value)) => self.parse_value(option, name, value),
+            None => self.parse_flag(option),
         }
     }
-    fn plain(&mut self, option: &str) -> Result<(), OptionError> {
+    fn parse_flag(&mut self, option: &str) -> Result<(), OptionError> {
         match option {
             "allow_other" => self.allow_other = true,
             "noallow_other" => self.allow_other = false,
             "default_permissions" => self.default_permissions = true,
             "nodefault_permissions" => self.default_permissions = false,
             "allow_root" => {
-                return Err(wrong(
+                return Err(invalid(
                     option,
                     "not supported, because it is a libfuse feature and not a kernel one; use allow_other, \
                      which still enforces permissions",
                 ));
             }
-            _ => return Err(wrong(option, "unknown option; remove it")),
+            _ => return Err(invalid(option, "unknown option; remove it")),
         }
         Ok(())
     }
-    fn valued(&mut self, option: &str, name: &str, value: &str) -> Result<(), OptionError> {
+    fn parse_value(&mut self, option: &str, name: &str, value: &str) -> Result<(), OptionError> {
         match name {
             "fsname" if !value.is_empty() => self.fsname = value.into(),
             "subtype" if is_word(value) => self.subtype = value.into(),
-            "subtype" => return Err(wrong(option, "the value may contain only letters, digits, `-` and `_`")),
-            "fsname" => return Err(wrong(option, "the value must not be empty")),
+            "subtype" => return Err(invalid(option, "the value may contain only letters, digits, `-` and `_`")),
+            "fsname" => return Err(invalid(option, "the value must not be empty")),
             "max_read" => match value.parse() {
                 Ok(n) if n >= 4096 => self.max_read = Some(n),
-                _ => return Err(wrong(option, "the value must be a number of bytes, at least 4096")),
+                _ => return Err(invalid(option, "the value must be a number of bytes, at least 4096")),
             },
             "cache" => {
                 self.cache = match value {
                     "none" => Cache::None,
                     "auto" => Cache::Auto,
                     "strict" => Cache::Strict,
-                    _ => return Err(wrong(option, "the value must be none, auto or strict")),
+                    _ => return Err(invalid(option, "the value must be none, auto or strict")),
                 }
             }
-            _ => return Err(wrong(option, "unknown option; remove it")),
+            _ => return Err(invalid(option, "unknown option; remove it")),
         }
         Ok(())
     }
@@ -163,7 +163,7 @@ impl Options {
         }
     }
     /// Returns the argument of `fusermount3 -o`.
-    pub(crate) fn helper_text(&self) -> String {
+    pub(crate) fn fusermount_options(&self) -> String {
         let mut text =
             format!("fsname={},subtype={}", self.fsname.replace('\\', "\\\\").replace(',', "\\,"), self.subtype);
         // State each flag explicitly, because fusermount3 has its own defaults for users. It reports any flag that it
@@ -193,7 +193,7 @@ fn is_word(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
 }
 
-fn wrong(option: &str, cause: &'static str) -> OptionError {
+fn invalid(option: &str, cause: &'static str) -> OptionError {
     OptionError { option: option.into(), cause }
 }
 
@@ -247,8 +247,8 @@ mod tests {
         assert_eq!(o.kernel_data(5, 1, 2), expected);
         let o = parsed("fsname=a,ro,dirsync");
         let expected = "fsname=a,subtype=pstorage,ro,nodev,nosuid,exec,atime,async,dirsync,default_permissions";
-        assert_eq!(o.helper_text(), expected);
+        assert_eq!(o.fusermount_options(), expected);
         let o = Options { fsname: "a,b\\".into(), ..Options::default() };
-        assert!(o.helper_text().starts_with("fsname=a\\,b\\\\,subtype"));
+        assert!(o.fusermount_options().starts_with("fsname=a\\,b\\\\,subtype"));
     }
 }

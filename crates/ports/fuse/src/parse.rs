@@ -3,7 +3,7 @@
 use crate::abi::{self, opcode};
 use crate::flags::{io, setattr};
 use crate::op::{CopyRange, Forgets, Init, Lock, LockKind, Op, Read, SetAttr, SetTime, Time, Write};
-use crate::request::{Dialect, Fault};
+use crate::request::{Fault, ParseOptions};
 use zerocopy::FromBytes;
 
 const NANOS: u32 = 1_000_000_000;
@@ -35,13 +35,13 @@ impl<'a> Body<'a> {
         if name.is_empty() || name.contains(&b'/') { Err(Fault::Name) } else { Ok(name) }
     }
     /// Consumes a non-empty string that may contain slashes, such as an xattr name or a symlink target.
-    fn label(&mut self) -> Result<&'a [u8], Fault> {
+    fn non_empty_text(&mut self) -> Result<&'a [u8], Fault> {
         let name = self.text()?;
         if name.is_empty() { Err(Fault::Name) } else { Ok(name) }
     }
 }
 
-pub(crate) fn op<'a>(code: u32, b: &mut Body<'a>, options: Dialect) -> Result<Op<'a>, Fault> {
+pub(crate) fn op<'a>(code: u32, b: &mut Body<'a>, options: ParseOptions) -> Result<Op<'a>, Fault> {
     Ok(match code {
         opcode::LOOKUP => Op::Lookup { name: b.name()? },
         opcode::FORGET => Op::Forget { nlookup: b.take::<abi::ForgetIn>()?.nlookup },
@@ -69,7 +69,7 @@ pub(crate) fn op<'a>(code: u32, b: &mut Body<'a>, options: Dialect) -> Result<Op
 /// Parses the operations on directory entries.
 fn names<'a>(code: u32, b: &mut Body<'a>) -> Result<Op<'a>, Fault> {
     Ok(match code {
-        opcode::SYMLINK => Op::Symlink { name: b.name()?, target: b.label()? },
+        opcode::SYMLINK => Op::Symlink { name: b.name()?, target: b.non_empty_text()? },
         opcode::MKNOD => {
             let a: abi::MknodIn = b.take()?;
             Op::MkNod { name: b.name()?, mode: a.mode, rdev: a.rdev, umask: a.umask }
@@ -264,19 +264,24 @@ fn copy_range(code: u32, a: abi::CopyFileRangeIn) -> Op<'static> {
     })
 }
 
-fn xattr<'a>(code: u32, b: &mut Body<'a>, options: Dialect) -> Result<Op<'a>, Fault> {
+fn xattr<'a>(code: u32, b: &mut Body<'a>, options: ParseOptions) -> Result<Op<'a>, Fault> {
     Ok(match code {
         opcode::SETXATTR => {
             let a: abi::SetxattrInShort = b.take()?;
             let more = if options.setxattr_ext { b.take::<[u32; 2]>()?[0] } else { 0 };
-            Op::SetXattr { name: b.label()?, value: b.bytes(a.size)?, flags: a.flags, kill_sgid: more & 1 != 0 }
+            Op::SetXattr {
+                name: b.non_empty_text()?,
+                value: b.bytes(a.size)?,
+                flags: a.flags,
+                kill_sgid: more & 1 != 0,
+            }
         }
         opcode::GETXATTR => {
             let a: abi::GetxattrIn = b.take()?;
-            Op::GetXattr { name: b.label()?, size: a.size }
+            Op::GetXattr { name: b.non_empty_text()?, size: a.size }
         }
         opcode::LISTXATTR => Op::ListXattr { size: b.take::<abi::GetxattrIn>()?.size },
-        _ => Op::RemoveXattr { name: b.label()? },
+        _ => Op::RemoveXattr { name: b.non_empty_text()? },
     })
 }
 

@@ -4,7 +4,7 @@ use crate::abi::InHeader;
 use crate::buffers::Buffer;
 use crate::init::Features;
 use crate::reply::Reply;
-use crate::request::{BadRequest, Dialect, Request, write_payload};
+use crate::request::{BadRequest, ParseOptions, Request, write_payload};
 use bytes::Bytes;
 use rustix::io::Errno;
 use std::os::fd::AsFd;
@@ -31,7 +31,7 @@ pub trait Queue: AsFd {
     /// Submits anything that was deferred to save system calls.
     fn commit(&mut self) -> Result<(), QueueError>;
     /// Records the negotiated features. Called once, before the reply to INIT is sent.
-    fn agreed(&mut self, features: &Features);
+    fn set_features(&mut self, features: &Features);
 }
 
 /// A token for replying to one request exactly once. If it is dropped and the request needs a reply, the request hangs
@@ -58,7 +58,7 @@ impl Ticket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivery {
     /// The reply was accepted.
-    Taken,
+    Accepted,
     /// The request no longer exists, because the calling process was killed or the file system was unmounted.
     Gone,
 }
@@ -76,16 +76,16 @@ pub struct Payload {
 pub struct Incoming {
     buffer: Buffer,
     len: usize,
-    dialect: Dialect,
+    parse_options: ParseOptions,
     unique: u64,
     entry: u32,
     sums: Option<Vec<u32>>,
 }
 impl Incoming {
     /// Wraps the request in the first `len` bytes of `buffer`. `entry` is as in [`Ticket::entry`].
-    pub(crate) fn new(buffer: Buffer, len: usize, dialect: Dialect, entry: u32) -> Incoming {
+    pub(crate) fn new(buffer: Buffer, len: usize, dialect: ParseOptions, entry: u32) -> Incoming {
         let unique = InHeader::read_from_prefix(buffer.request(len)).map_or(0, |(head, _)| head.unique);
-        Incoming { buffer, len, dialect, unique, entry, sums: None }
+        Incoming { buffer, len, parse_options: dialect, unique, entry, sums: None }
     }
     /// Computes the payload checksums if the request is a block-aligned write.
     pub(crate) fn compute_sums(&mut self) {
@@ -101,7 +101,7 @@ impl Incoming {
     }
     /// Parses the request, borrowing names and data from the buffer. On an error, reply with [`BadRequest::errno`].
     pub fn request(&self) -> Result<Request<'_>, BadRequest> {
-        Request::parse(self.buffer.request(self.len), self.dialect)
+        Request::parse(self.buffer.request(self.len), self.parse_options)
     }
     /// Returns the ticket while the request stays borrowed. Reply with either this ticket or the one from
     /// [`Self::split`], not both.

@@ -6,7 +6,7 @@
 //! threshold for the next one, because a single client that is served as fast as it sends also looks like a backlog.
 
 use crate::buffers::Pool;
-use crate::device::{Device, Got};
+use crate::device::{Device, ReadResult};
 use crate::queue::{Incoming, QueueError};
 use host::wake::Waker;
 use rustix::io::Errno;
@@ -16,7 +16,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 /// What a reader thread passes to the main thread.
-pub(crate) enum Handed {
+pub(crate) enum ReaderEvent {
     Request(Incoming),
     End(QueueError),
 }
@@ -29,7 +29,7 @@ pub(crate) struct Readers {
 struct Shared {
     device: Device,
     pool: Pool,
-    bell: Waker,
+    waker: Waker,
     state: Mutex<State>,
     work: Condvar,
     /// The length of the queue, readable without taking the lock.
@@ -37,22 +37,22 @@ struct Shared {
     /// The number of sleeping threads that have not been woken, readable without taking the lock.
     idle: AtomicUsize,
     /// The burst size at which a thread is woken. It is at least `min_threshold`.
-    patience: AtomicU32,
-    patience_min: u32,
+    threshold: AtomicU32,
+    min_threshold: u32,
     read: AtomicU64,
     woken: AtomicU64,
 }
 
 /// A wakeup that reads fewer requests than this was not worthwhile.
-const WORTH: u32 = 8;
+const MIN_USEFUL_REQUESTS: u32 = 8;
 /// The threshold can grow to this multiple of its minimum.
-const PATIENCE_MAX: u32 = 256;
+const MAX_THRESHOLD_FACTOR: u32 = 256;
 
 #[derive(Default)]
 struct State {
-    queue: VecDeque<Handed>,
+    queue: VecDeque<ReaderEvent>,
     /// Wakeups that no thread has consumed yet.
-    calls: usize,
+    wakeups: usize,
     stop: bool,
 }
 
@@ -68,13 +68,13 @@ impl Readers {
         let shared = Arc::new(Shared {
             device,
             pool,
-            bell: waker,
+            waker,
             state: Mutex::default(),
             work: Condvar::new(),
             waiting: AtomicUsize::new(0),
             idle: AtomicUsize::new(count),
-            patience: AtomicU32::new(min_threshold),
-            patience_min: min_threshold,
+            threshold: AtomicU32::new(min_threshold),
+            min_threshold,
             read: AtomicU64::new(0),
             woken: AtomicU64::new(0),
         });
@@ -88,27 +88,27 @@ impl Readers {
     }
     /// Reports the size of the current burst. If it reaches the threshold, wakes a sleeping thread, if any, and returns
     /// true; the caller then resets its count.
-    pub(crate) fn backlog(&self, burst: u32) -> bool {
-        if burst < self.shared.patience.load(Ordering::Relaxed) {
+    pub(crate) fn wake_on_backlog(&self, burst: u32) -> bool {
+        if burst < self.shared.threshold.load(Ordering::Relaxed) {
             return false;
         }
         if self.shared.idle.load(Ordering::Relaxed) > 0 {
-            self.call();
+            self.wake_one();
         }
         true
     }
-    fn call(&self) {
+    fn wake_one(&self) {
         let mut state = self.shared.state();
         if self.shared.idle.load(Ordering::Relaxed) > 0 {
             self.shared.idle.fetch_sub(1, Ordering::Relaxed);
-            state.calls += 1;
+            state.wakeups += 1;
             drop(state);
             self.shared.woken.fetch_add(1, Ordering::Relaxed);
             self.shared.work.notify_one();
         }
     }
     /// Returns the oldest event from the reader threads.
-    pub(crate) fn next(&self) -> Option<Handed> {
+    pub(crate) fn next(&self) -> Option<ReaderEvent> {
         if self.shared.waiting.load(Ordering::Acquire) == 0 {
             return None;
         }
@@ -116,7 +116,7 @@ impl Readers {
         let event = state.queue.pop_front();
         self.shared.waiting.store(state.queue.len(), Ordering::Release);
         if state.queue.is_empty() {
-            self.shared.bell.drain();
+            self.shared.waker.drain();
         }
         event
     }
@@ -151,10 +151,10 @@ impl Shared {
     /// Sleeps until woken. Returns false if the thread should exit.
     fn sleep(&self) -> bool {
         let mut state = self.state();
-        while state.calls == 0 && !state.stop {
+        while state.wakeups == 0 && !state.stop {
             state = self.work.wait(state).expect("no thread panics while holding the reader queue lock");
         }
-        state.calls = state.calls.saturating_sub(1);
+        state.wakeups = state.wakeups.saturating_sub(1);
         !state.stop
     }
     /// Reads until no request is pending. Returns false if the thread should exit.
@@ -163,39 +163,39 @@ impl Shared {
         let keep_running = loop {
             let Some(buffer) = self.pool.take() else { break true };
             match self.device.read(buffer) {
-                Got::Request(mut incoming) => {
+                ReadResult::Request(mut incoming) => {
                     incoming.compute_sums();
                     count += 1;
-                    if !self.hand_over(Handed::Request(incoming)) {
+                    if !self.hand_over(ReaderEvent::Request(incoming)) {
                         break false;
                     }
                 }
-                Got::Nothing(_) => break true,
-                Got::End(e) => {
-                    self.hand_over(Handed::End(e));
+                ReadResult::Nothing(_) => break true,
+                ReadResult::End(e) => {
+                    self.hand_over(ReaderEvent::End(e));
                     break false;
                 }
             }
         };
         self.read.fetch_add(count.into(), Ordering::Relaxed);
-        self.learn(count);
+        self.adjust_threshold(count);
         keep_running
     }
-    fn learn(&self, count: u32) {
-        let now = self.patience.load(Ordering::Relaxed);
-        let next = if count < WORTH {
-            now.saturating_mul(2).min(self.patience_min.saturating_mul(PATIENCE_MAX))
+    fn adjust_threshold(&self, count: u32) {
+        let now = self.threshold.load(Ordering::Relaxed);
+        let next = if count < MIN_USEFUL_REQUESTS {
+            now.saturating_mul(2).min(self.min_threshold.saturating_mul(MAX_THRESHOLD_FACTOR))
         } else {
-            (now / 2).max(self.patience_min)
+            (now / 2).max(self.min_threshold)
         };
         // Two threads that finish together may overwrite each other's update, which only loses one adjustment.
-        self.patience.store(next, Ordering::Relaxed);
+        self.threshold.store(next, Ordering::Relaxed);
     }
     /// Queues an event for the main thread. Returns false if the queue is shutting down.
-    fn hand_over(&self, event: Handed) -> bool {
+    fn hand_over(&self, event: ReaderEvent) -> bool {
         let mut state = self.state();
         if state.queue.is_empty() {
-            self.bell.wake();
+            self.waker.wake();
         }
         state.queue.push_back(event);
         self.waiting.store(state.queue.len(), Ordering::Release);

@@ -15,7 +15,7 @@ const RESENT: u64 = 1 << 63;
 
 /// The negotiated features that affect how requests are parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Dialect {
+pub struct ParseOptions {
     /// SETXATTR requests have the extended header.
     pub setxattr_ext: bool,
 }
@@ -97,7 +97,7 @@ impl fmt::Display for BadRequest {
 
 impl<'a> Request<'a> {
     /// Parses one complete request.
-    pub fn parse(bytes: &'a [u8], options: Dialect) -> Result<Request<'a>, BadRequest> {
+    pub fn parse(bytes: &'a [u8], options: ParseOptions) -> Result<Request<'a>, BadRequest> {
         let Ok((head, rest)) = InHeader::read_from_prefix(bytes) else {
             return Err(BadRequest { head: None, fault: Fault::NoHeader });
         };
@@ -126,7 +126,7 @@ pub(crate) fn write_payload(bytes: &[u8]) -> Option<std::ops::Range<usize>> {
     if head.opcode != opcode::WRITE {
         return None;
     }
-    match Request::parse(bytes, Dialect::default()).ok()?.op {
+    match Request::parse(bytes, ParseOptions::default()).ok()?.op {
         Op::Write(_, data) => {
             let start = IN_HEADER + size_of::<crate::abi::WriteIn>();
             Some(start..start + data.len())
@@ -164,13 +164,13 @@ mod tests {
         [head.as_bytes(), &body].concat()
     }
     fn op(bytes: &[u8]) -> Result<Op<'_>, Fault> {
-        Request::parse(bytes, Dialect { setxattr_ext: true }).map(|r| r.op).map_err(|e| e.fault)
+        Request::parse(bytes, ParseOptions { setxattr_ext: true }).map(|r| r.op).map_err(|e| e.fault)
     }
 
     #[test]
     fn names_and_data() {
         let b = request(opcode::LOOKUP, &[b"file\0"]);
-        let r = Request::parse(&b, Dialect::default()).unwrap();
+        let r = Request::parse(&b, ParseOptions::default()).unwrap();
         assert_eq!((r.unique, r.nodeid, r.uid, r.gid, r.pid, r.supp_group), (9, 1, 2, 3, 4, None));
         assert_eq!(r.op, Op::Lookup { name: b"file" });
         assert_eq!(op(&request(opcode::LOOKUP, &[b"file"])), Err(Fault::Unterminated));
@@ -201,7 +201,7 @@ mod tests {
         let short: [u32; 2] = [2, 1];
         let b = request(opcode::SETXATTR, &[short.as_bytes(), b"user.a\0xy"]);
         let expected = Op::SetXattr { name: b"user.a", value: b"xy", flags: 1, kill_sgid: false };
-        assert_eq!(Request::parse(&b, Dialect::default()).unwrap().op, expected);
+        assert_eq!(Request::parse(&b, ParseOptions::default()).unwrap().op, expected);
         let long: [u32; 4] = [2, 1, 1, 0];
         let b = request(opcode::SETXATTR, &[long.as_bytes(), b"user.a\0xy"]);
         assert_eq!(op(&b), Ok(Op::SetXattr { name: b"user.a", value: b"xy", flags: 1, kill_sgid: true }));
@@ -238,7 +238,7 @@ mod tests {
         let ext: [u32; 4] = [16, EXT_GROUPS, 1, 4711];
         let mut b = request(opcode::CREATE, &[a.as_bytes(), b"a\0", ext.as_bytes()]);
         b[36] = 2;
-        let r = Request::parse(&b, Dialect::default()).unwrap();
+        let r = Request::parse(&b, ParseOptions::default()).unwrap();
         assert_eq!(r.supp_group, Some(4711));
         assert_eq!(r.op, Op::Create { name: b"a", flags: 1, mode: 2, umask: 3 });
         b[36] = 200;
@@ -256,18 +256,18 @@ mod tests {
         let b = request(opcode::BATCH_FORGET, &[head.as_bytes(), items.as_bytes()]);
         let Ok(Op::BatchForget(f)) = op(&b) else { panic!("expected a BATCH_FORGET") };
         assert_eq!(f.collect::<Vec<_>>(), [(10, 1), (11, 2)]);
-        assert!(!Op::BatchForget(f).is_answered() && Op::StatFs.is_answered());
+        assert!(!Op::BatchForget(f).needs_reply() && Op::StatFs.needs_reply());
         let many: [u32; 2] = [u32::MAX, 0];
         assert_eq!(op(&request(opcode::BATCH_FORGET, &[many.as_bytes()])), Err(Fault::Short));
     }
 
     #[test]
     fn malformed_requests_yield_errors() {
-        let e = Request::parse(&[0; 39], Dialect::default()).unwrap_err();
+        let e = Request::parse(&[0; 39], ParseOptions::default()).unwrap_err();
         assert_eq!((e.head, e.fault), (None, Fault::NoHeader));
         let mut b = request(opcode::STATFS, &[]);
         b.push(0);
-        let e = Request::parse(&b, Dialect::default()).unwrap_err();
+        let e = Request::parse(&b, ParseOptions::default()).unwrap_err();
         assert_eq!((e.head, e.errno()), (Some((9, opcode::STATFS)), Errno::IO));
         assert!(e.to_string().starts_with("rejected malformed FUSE request 9 (opcode 17): the length"), "{e}");
         assert_eq!(op(&request(4711, &[])), Ok(Op::Unknown { opcode: 4711 }));

@@ -40,16 +40,16 @@ const SQE_LEN: usize = 24;
 /// until the reply, and a lock request may wait for another request. The number must not be too small: a newly
 /// registered entry receives only new requests, so a request that finds no idle entry waits for the next reply in its
 /// queue.
-const SPARE: usize = 32;
+const SPARE_ENTRIES: usize = 32;
 /// The size of the submission queue.
 const SUBMISSIONS: u32 = 256;
 /// The maximum number of entries beyond the spare ones, across all queues. The completion queue is large enough for all
 /// entries.
-const MORE: usize = 4096;
+const MAX_EXTRA_ENTRIES: usize = 4096;
 /// The smallest payload buffer that the kernel accepts (`FUSE_MIN_READ_BUFFER`).
 const PAYLOAD_MIN: usize = 8192;
 /// The device is polled after this many requests from the ring, even if more are waiting.
-const LOOK: u32 = 64;
+const DEVICE_POLL_INTERVAL: u32 = 64;
 
 /// An io_uring instance for FUSE requests. Create it before the handshake, because a negotiated transport cannot be
 /// withdrawn.
@@ -61,7 +61,7 @@ impl Ring {
     /// Returns `None` if the kernel does not support io_uring or does not allow this process to use it.
     pub fn new() -> Option<Ring> {
         let cpus = possible_cpus(&std::fs::read_to_string("/sys/devices/system/cpu/possible").ok()?)?;
-        let completions = u32::try_from(cpus * SPARE + MORE).ok()?;
+        let completions = u32::try_from(cpus * SPARE_ENTRIES + MAX_EXTRA_ENTRIES).ok()?;
         let ring =
             IoUring::builder().dontfork().setup_coop_taskrun().setup_cqsize(completions).build(SUBMISSIONS).ok()?;
         Some(Ring { ring, cpus })
@@ -85,7 +85,7 @@ struct Entry {
     parts: Box<[libc::iovec; 2]>,
     queue: u16,
     /// The kernel has a pending command for this entry and may write to its memory until that completes.
-    lent: bool,
+    in_kernel: bool,
 }
 // SAFETY: the pointers of `parts` point into `memory`, which the entry owns; only the kernel follows them.
 unsafe impl Send for Entry {}
@@ -99,7 +99,7 @@ impl Entry {
             libc::iovec { iov_base: head.cast(), iov_len: HEAD },
             libc::iovec { iov_base: head.wrapping_add(ALIGN).cast(), iov_len: payload },
         ]);
-        Ok(Entry { memory, parts, queue, lent: false })
+        Ok(Entry { memory, parts, queue, in_kernel: false })
     }
     /// Returns the header, first argument and payload of the request. Sizes that do not fit are clamped, so that
     /// parsing reports the request as truncated.
@@ -115,7 +115,7 @@ impl Entry {
         self.memory[COMMIT_ID].try_into().expect("the field has eight bytes")
     }
     /// Copies a reply into the entry. Returns false if it does not fit.
-    fn answer(&mut self, parts: &[IoSlice<'_>]) -> bool {
+    fn write_reply(&mut self, parts: &[IoSlice<'_>]) -> bool {
         let (head, payload) = self.memory.split_at_mut(ALIGN);
         let Some((first, rest)) = parts.split_first() else { return false };
         let (header, begin) = first.split_at(OUT_HEADER);
@@ -140,7 +140,7 @@ impl Entry {
         let mut entry = opcode::UringCmd80::new(Fd(fd), what).cmd(body).addr(Some(parts)).build();
         // SAFETY: the entry begins with a `struct io_uring_sqe`, whose `len` is a u32 at a multiple of four.
         unsafe { (&raw mut entry).cast::<u8>().add(SQE_LEN).cast::<u32>().write(self.parts.len() as u32) };
-        self.lent = true;
+        self.in_kernel = true;
         entry.user_data(index as u64)
     }
 }
@@ -155,7 +155,7 @@ pub struct RingQueue {
     /// The payload capacity of each entry in bytes.
     payload: usize,
     /// For each queue, the number of entries that the kernel holds.
-    lent: Vec<usize>,
+    in_kernel: Vec<usize>,
     /// Entries with a request that has not been received yet.
     ready: VecDeque<usize>,
     /// Combines the device queue and the ring into one descriptor for callers to poll.
@@ -168,7 +168,7 @@ impl RingQueue {
     /// Switches to io_uring if [`OVER_IO_URING`] was negotiated, and otherwise returns the device queue. After the
     /// switch, requests arrive only while the calling thread is alive, and that thread must not access the mount
     /// itself.
-    pub fn over(device: DeviceQueue, ring: Option<Ring>, features: &Features) -> Result<Box<dyn Queue>, QueueError> {
+    pub fn upgrade(device: DeviceQueue, ring: Option<Ring>, features: &Features) -> Result<Box<dyn Queue>, QueueError> {
         let Some(Ring { ring, cpus }) = ring.filter(|_| features.has(OVER_IO_URING)) else {
             return Ok(Box::new(device));
         };
@@ -185,13 +185,13 @@ impl RingQueue {
         let epoll = watch().map_err(|errno| QueueError::System { what: "poll the FUSE io_uring", errno })?;
         let fd = device.device().as_fd().as_raw_fd();
         let (entries, lent, ready) = (Vec::new(), vec![0; cpus], VecDeque::new());
-        let mut queue = RingQueue { device, fd, ring, entries, payload, lent, ready, epoll, taken: 0 };
+        let mut queue = RingQueue { device, fd, ring, entries, payload, in_kernel: lent, ready, epoll, taken: 0 };
         for cpu in 0..cpus as u16 {
-            queue.provide(cpu)?;
+            queue.replenish(cpu)?;
         }
         queue.commit()?;
         // The kernel rejects an invalid registration immediately.
-        while let Some((i, taken)) = queue.ended() {
+        while let Some((i, taken)) = queue.pop_completion() {
             taken.map_err(|errno| QueueError::System { what: "register FUSE request buffers with io_uring", errno })?;
             queue.ready.push_back(i);
         }
@@ -199,8 +199,10 @@ impl RingQueue {
     }
 
     /// Registers new entries until `queue` has its spare ones or the limit is reached.
-    fn provide(&mut self, queue: u16) -> Result<(), QueueError> {
-        while self.lent[usize::from(queue)] < SPARE && self.entries.len() < self.lent.len() * SPARE + MORE {
+    fn replenish(&mut self, queue: u16) -> Result<(), QueueError> {
+        while self.in_kernel[usize::from(queue)] < SPARE_ENTRIES
+            && self.entries.len() < self.in_kernel.len() * SPARE_ENTRIES + MAX_EXTRA_ENTRIES
+        {
             let entry = Entry::new(queue, self.payload)
                 .map_err(|_| QueueError::System { what: "allocate FUSE request buffers", errno: Errno::NOMEM })?;
             self.entries.push(entry);
@@ -209,7 +211,7 @@ impl RingQueue {
         Ok(())
     }
     fn push(&mut self, i: usize, what: u32) -> Result<(), QueueError> {
-        self.lent[usize::from(self.entries[i].queue)] += 1;
+        self.in_kernel[usize::from(self.entries[i].queue)] += 1;
         let command = self.entries[i].command(self.fd, what, i);
         loop {
             // SAFETY: the device is open as long as this queue, the memory that the command names belongs to the entry and does
@@ -222,33 +224,33 @@ impl RingQueue {
     }
     /// Pops one completion and returns its entry, with an error if the entry holds no request. Other completions stay
     /// in the ring and keep its descriptor readable.
-    fn ended(&mut self) -> Option<(usize, Result<(), Errno>)> {
+    fn pop_completion(&mut self) -> Option<(usize, Result<(), Errno>)> {
         let c = self.ring.completion().next()?;
         let i = c.user_data() as usize;
-        self.entries[i].lent = false;
-        self.lent[usize::from(self.entries[i].queue)] -= 1;
+        self.entries[i].in_kernel = false;
+        self.in_kernel[usize::from(self.entries[i].queue)] -= 1;
         Some((i, if c.result() < 0 { Err(Errno::from_raw_os_error(-c.result())) } else { Ok(()) }))
     }
     fn next(&mut self) -> Option<Incoming> {
         while self.ready.is_empty() {
             // A failed command means that the mount is gone, which the device reports too.
-            if let (i, Ok(())) = self.ended()? {
+            if let (i, Ok(())) = self.pop_completion()? {
                 self.ready.push_back(i);
             }
         }
         let i = *self.ready.front()?;
         // If no buffer is free, the request stays queued until one is returned.
-        let incoming = self.device.copied(&self.entries[i].request(), i as u32 + 1)?;
+        let incoming = self.device.copy_request(&self.entries[i].request(), i as u32 + 1)?;
         self.ready.pop_front();
         // If no more entries can be allocated, requests wait in the kernel until a reply frees one.
-        let _ = self.provide(self.entries[i].queue);
+        let _ = self.replenish(self.entries[i].queue);
         Some(incoming)
     }
 }
 
 impl Queue for RingQueue {
     fn receive(&mut self) -> Result<Option<Incoming>, QueueError> {
-        if self.taken < LOOK
+        if self.taken < DEVICE_POLL_INTERVAL
             && let Some(incoming) = self.next()
         {
             self.taken += 1;
@@ -263,12 +265,12 @@ impl Queue for RingQueue {
     fn reply(&mut self, ticket: Ticket, reply: &Reply<'_>) -> Result<Delivery, QueueError> {
         let Some(i) = (ticket.entry as usize).checked_sub(1) else { return self.device.reply(ticket, reply) };
         let entry = &mut self.entries[i];
-        if !reply.assemble(ticket.unique, |parts| entry.answer(parts)) {
+        if !reply.assemble(ticket.unique, |parts| entry.write_reply(parts)) {
             // The reply is longer than the kernel requested.
-            Reply::error(Errno::IO).assemble(ticket.unique, |parts| entry.answer(parts));
+            Reply::error(Errno::IO).assemble(ticket.unique, |parts| entry.write_reply(parts));
         }
         self.push(i, COMMIT_AND_FETCH)?;
-        Ok(Delivery::Taken)
+        Ok(Delivery::Accepted)
     }
     fn commit(&mut self) -> Result<(), QueueError> {
         loop {
@@ -285,8 +287,8 @@ impl Queue for RingQueue {
             }
         }
     }
-    fn agreed(&mut self, features: &Features) {
-        self.device.agreed(features);
+    fn set_features(&mut self, features: &Features) {
+        self.device.set_features(features);
     }
 }
 impl AsFd for RingQueue {
@@ -301,8 +303,8 @@ impl Drop for RingQueue {
         let limit = Timespec::new().sec(1);
         // Ignore the result, because the completions show which entries were released.
         let _ = self.ring.submitter().register_sync_cancel(Some(limit), CancelBuilder::any());
-        while self.ended().is_some() {}
-        for entry in self.entries.drain(..).filter(|e| e.lent) {
+        while self.pop_completion().is_some() {}
+        for entry in self.entries.drain(..).filter(|e| e.in_kernel) {
             std::mem::forget(entry);
         }
     }

@@ -20,7 +20,7 @@ pub(crate) fn mount(point: &Path, options: &Options) -> Result<OwnedFd, MountErr
     let fail = |e: rustix::io::Errno| MountError::system(point, "mount on", e);
     let (ours, theirs) =
         socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None).map_err(fail)?;
-    let text = options.helper_text();
+    let text = options.fusermount_options();
     // Pass the child's end of the socket as its standard input, so that all other descriptors can stay close-on-exec.
     let args = [OsStr::new("-o"), OsStr::new(&text), OsStr::new("--"), point.as_os_str()];
     run(point, &args, Stdio::from(theirs))?;
@@ -54,7 +54,7 @@ fn run(point: &Path, args: &[&OsStr], stdin: Stdio) -> Result<(), MountError> {
     if message.contains("/dev/fuse") && message.contains("No such") {
         return Err(MountError::new(point, MountCause::NoDevice));
     }
-    Err(MountError::new(point, MountCause::Helper(message)))
+    Err(MountError::new(point, MountCause::Fusermount(message)))
 }
 
 /// Receives the single descriptor that `fusermount3` sends.

@@ -4,11 +4,11 @@
 mod memfs;
 
 use fuse::flags::open;
-use fuse::init::Wishes;
+use fuse::init::InitOptions;
 use fuse::mount::Unmounted;
 use fuse::options::Options;
 use memfs::MemFs;
-use memfs::server::{Server, carriers, config, possible};
+use memfs::server::{Server, config, has_fuse, transports};
 use rustix::fs as sys;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RenameFlags, StatxFlags, XattrFlags};
 use rustix::io::Errno;
@@ -19,11 +19,11 @@ use std::time::Duration;
 
 #[test]
 fn names_and_attributes() {
-    if possible() {
-        carriers().iter().for_each(names_and_attributes_over);
+    if has_fuse() {
+        transports().iter().for_each(names_and_attributes_over);
     }
 }
-fn names_and_attributes_over(transport: &Wishes) {
+fn names_and_attributes_over(transport: &InitOptions) {
     let s = Server::over(MemFs::new(), transport);
     let p = &s.point;
     fs::create_dir(p.join("d")).unwrap();
@@ -63,11 +63,11 @@ fn names_and_attributes_over(transport: &Wishes) {
 
 #[test]
 fn statfs_xattrs_seek_and_statx() {
-    if possible() {
-        carriers().iter().for_each(space_attributes_positions_and_birth_over);
+    if has_fuse() {
+        transports().iter().for_each(statfs_xattrs_seek_and_statx_over);
     }
 }
-fn space_attributes_positions_and_birth_over(transport: &Wishes) {
+fn statfs_xattrs_seek_and_statx_over(transport: &InitOptions) {
     let s = Server::over(MemFs::new(), transport);
     let p = &s.point;
     let v = sys::statvfs(p).unwrap();
@@ -110,11 +110,11 @@ fn space_attributes_positions_and_birth_over(transport: &Wishes) {
 
 #[test]
 fn large_reads_and_writes_preserve_data() {
-    if possible() {
-        carriers().iter().for_each(long_reads_and_writes_keep_their_bytes_over);
+    if has_fuse() {
+        transports().iter().for_each(large_reads_and_writes_preserve_data_over);
     }
 }
-fn long_reads_and_writes_keep_their_bytes_over(transport: &Wishes) {
+fn large_reads_and_writes_preserve_data_over(transport: &InitOptions) {
     for flags in [0, open::DIRECT_IO | open::PARALLEL_DIRECT_WRITES] {
         let mut fs = MemFs::new();
         fs.open_flags = flags;
@@ -145,13 +145,13 @@ fn long_reads_and_writes_keep_their_bytes_over(transport: &Wishes) {
 
 #[test]
 fn reader_threads_read_and_checksum_under_load() {
-    if !possible() {
+    if !has_fuse() {
         return;
     }
     let mut fs = MemFs::new();
     fs.open_flags = open::DIRECT_IO | open::PARALLEL_DIRECT_WRITES;
     fs.put(b"f", vec![0; 16 << 20]);
-    let s = Server::with(fs, &Options::default(), &config(), &Wishes::default());
+    let s = Server::with(fs, &Options::default(), &config(), &InitOptions::default());
     let path = s.point.join("f");
     std::thread::scope(|scope| {
         for t in 0..8u64 {
@@ -178,7 +178,7 @@ fn reader_threads_read_and_checksum_under_load() {
 
 #[test]
 fn a_single_client_rarely_wakes_reader_threads() {
-    if !possible() {
+    if !has_fuse() {
         return;
     }
     let mut fs = MemFs::new();
@@ -197,11 +197,11 @@ fn a_single_client_rarely_wakes_reader_threads() {
 
 #[test]
 fn directories_with_many_names() {
-    if possible() {
-        carriers().iter().for_each(directories_with_many_names_over);
+    if has_fuse() {
+        transports().iter().for_each(directories_with_many_names_over);
     }
 }
-fn directories_with_many_names_over(transport: &Wishes) {
+fn directories_with_many_names_over(transport: &InitOptions) {
     let mut fs = MemFs::new();
     for i in 0..1500 {
         fs.put(format!("file-with-a-long-name-{i:05}").as_bytes(), vec![0; i]);
@@ -227,12 +227,12 @@ fn directories_with_many_names_over(transport: &Wishes) {
 
 #[test]
 fn locks_reach_the_file_system_if_requested() {
-    if possible() {
-        carriers().iter().for_each(locks_come_here_if_wished_over);
+    if has_fuse() {
+        transports().iter().for_each(locks_reach_the_file_system_if_requested_over);
     }
 }
-fn locks_come_here_if_wished_over(transport: &Wishes) {
-    let init = Wishes { posix_locks: true, flock_locks: true, ..*transport };
+fn locks_reach_the_file_system_if_requested_over(transport: &InitOptions) {
+    let init = InitOptions { posix_locks: true, flock_locks: true, ..*transport };
     let s = Server::with(MemFs::new(), &Options::default(), &config(), &init);
     let path = s.point.join("f");
     let (a, b) = (fs::File::create(&path).unwrap(), fs::File::open(&path).unwrap());

@@ -2,7 +2,7 @@
 //! errno.
 
 use fuse::abi::{IN_HEADER, InHeader, opcode};
-use fuse::request::{Dialect, Fault, Op, Request};
+use fuse::request::{Fault, Op, ParseOptions, Request};
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 use zerocopy::IntoBytes;
@@ -77,7 +77,7 @@ fn random_bodies_of_every_operation() {
         if rng.below(50) == 0 {
             bytes.truncate(rng.below(bytes.len()));
         }
-        let options = Dialect { setxattr_ext: rng.below(2) == 0 };
+        let options = ParseOptions { setxattr_ext: rng.below(2) == 0 };
         match Request::parse(&bytes, options) {
             Ok(r) => {
                 check(&bytes, &r);
@@ -129,7 +129,7 @@ fn corpus() -> Vec<Vec<u8>> {
 fn mutated_valid_requests() {
     let corpus = corpus();
     for good in &corpus {
-        let r = Request::parse(good, Dialect::default()).unwrap();
+        let r = Request::parse(good, ParseOptions::default()).unwrap();
         check(good, &r);
     }
     let mut rng = Rng(11);
@@ -146,7 +146,7 @@ fn mutated_valid_requests() {
             let len = (bytes.len() as u32).to_ne_bytes();
             bytes[..4].copy_from_slice(&len);
         }
-        match Request::parse(&bytes, Dialect { setxattr_ext: rng.below(2) == 0 }) {
+        match Request::parse(&bytes, ParseOptions { setxattr_ext: rng.below(2) == 0 }) {
             Ok(r) => {
                 good += 1;
                 check(&bytes, &r);
@@ -161,7 +161,7 @@ fn mutated_valid_requests() {
 fn every_truncated_request_is_rejected() {
     for good in corpus() {
         for len in 0..good.len() {
-            let e = Request::parse(&good[..len], Dialect::default()).unwrap_err();
+            let e = Request::parse(&good[..len], ParseOptions::default()).unwrap_err();
             let fault = if len < IN_HEADER { Fault::NoHeader } else { Fault::Length };
             assert_eq!(e.fault, fault);
         }

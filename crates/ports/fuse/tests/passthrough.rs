@@ -2,7 +2,7 @@
 
 mod memfs;
 
-use memfs::server::{folder, possible};
+use memfs::server::{has_fuse, temp_dir};
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, symlink};
 use std::path::Path;
@@ -21,11 +21,11 @@ impl Drop for Running {
 #[test]
 fn the_mount_mirrors_the_source_tree() {
     let program = std::env::current_exe().unwrap().with_file_name("").join("../examples/passthrough");
-    if !possible() {
+    if !has_fuse() {
         return;
     }
     assert!(program.exists(), "cargo builds the examples with the tests");
-    let (source, point) = (folder(), folder());
+    let (source, point) = (temp_dir(), temp_dir());
     fs::create_dir(source.join("sub")).unwrap();
     fs::write(source.join("sub/one"), b"1").unwrap();
     let child = Command::new(program).arg(&source).arg(&point).stdout(Stdio::null()).stderr(Stdio::null()).spawn();

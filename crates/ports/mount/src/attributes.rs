@@ -1,9 +1,9 @@
 //! Requests for attributes, extended attributes and free space.
 
 use crate::offline::ROOT;
+use crate::pending::Continuation;
 use crate::privileges::{CAPABILITY, has_set_id};
 use crate::system::{FileSystem, Shell};
-use crate::waiting::Then;
 use client::{ClientOp, FileView};
 use fuse::Errno;
 use fuse::reply::{Attr, Entry, Reply};
@@ -48,7 +48,7 @@ fn set_time(t: SetTime) -> names::SetTime {
 }
 
 /// Converts attributes to their FUSE form. `view`, if present, is more recent and takes precedence.
-pub(crate) fn kernel(a: &names::Attr, view: Option<FileView>) -> Attr {
+pub(crate) fn to_fuse(a: &names::Attr, view: Option<FileView>) -> Attr {
     let mut a = a.clone();
     view.inspect(|v| v.correct(&mut a));
     Attr {
@@ -76,23 +76,23 @@ impl FileSystem {
         Entry {
             nodeid: attr.ino.0,
             generation: u64::from(attr.generation),
-            attr: kernel(attr, self.shown(attr.ino, sh)),
-            entry_valid: if sh.can_expire_entries() { self.valid(attr.ino, sh) } else { Duration::ZERO },
+            attr: to_fuse(attr, self.visible_view(attr.ino, sh)),
+            entry_valid: if sh.can_expire_entries() { self.cache_timeout(attr.ino, sh) } else { Duration::ZERO },
             attr_valid: self.attr_valid(attr, sh),
         }
     }
     /// Records that the kernel received `entry` under this name.
     pub(crate) fn note_entry(&mut self, parent: InodeId, name: &[u8], entry: &Entry) {
         let ino = InodeId(entry.nodeid);
-        self.recent.learn(parent, name, ino);
+        self.recent.insert(parent, name, ino);
         if !entry.entry_valid.is_zero() && name != b"." && name != b".." {
-            self.dentries.cached(self.now, (parent, name.to_vec()), ino);
+            self.dentries.insert(self.now, (parent, name.to_vec()), ino);
         }
     }
     /// Returns how long the kernel may cache `attr`. Attributes with set-user-ID or set-group-ID are never cached,
     /// because the reply to the write that clears those bits cannot report the change.
     pub(crate) fn attr_valid(&self, attr: &names::Attr, sh: &impl Shell) -> Duration {
-        if has_set_id(attr) { Duration::ZERO } else { self.valid(attr.ino, sh) }
+        if has_set_id(attr) { Duration::ZERO } else { self.cache_timeout(attr.ino, sh) }
     }
     /// Records attributes returned by the cluster, regardless of which request fetched them.
     pub(crate) fn note_attributes(&mut self, attr: &names::Attr) {
@@ -115,15 +115,19 @@ impl FileSystem {
             }
         }
         match r.op {
-            Op::GetAttr { .. } => match self.told_of(ino, sh) {
-                Some(a) => sh.reply(r.unique, Reply::attr(&kernel(&a, self.shown(ino, sh)), self.attr_valid(&a, sh))),
-                None => self.ask_meta(sh, r.unique, MetaOp::Getattr { ino }, Then::Attr),
+            Op::GetAttr { .. } => match self.cached_attributes(ino, sh) {
+                Some(a) => {
+                    sh.reply(r.unique, Reply::attr(&to_fuse(&a, self.visible_view(ino, sh)), self.attr_valid(&a, sh)))
+                }
+                None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Attr),
             },
-            Op::Statx { .. } => match self.told_of(ino, sh) {
-                Some(a) => sh.reply(r.unique, Reply::statx(&kernel(&a, self.shown(ino, sh)), self.attr_valid(&a, sh))),
-                None => self.ask_meta(sh, r.unique, MetaOp::Getattr { ino }, Then::Statx),
+            Op::Statx { .. } => match self.cached_attributes(ino, sh) {
+                Some(a) => {
+                    sh.reply(r.unique, Reply::statx(&to_fuse(&a, self.visible_view(ino, sh)), self.attr_valid(&a, sh)))
+                }
+                None => self.submit_meta(sh, r.unique, MetaOp::Getattr { ino }, Continuation::Statx),
             },
-            Op::StatFs => self.ask_meta(sh, r.unique, MetaOp::Statfs, Then::StatFs),
+            Op::StatFs => self.submit_meta(sh, r.unique, MetaOp::Statfs, Continuation::StatFs),
             Op::SetAttr(s) => {
                 let set = names::SetAttr {
                     mode: s.mode.map(|m| (m & 0o7777) as u16),
@@ -135,14 +139,14 @@ impl FileSystem {
                     size: None,
                 };
                 match s.size {
-                    None => self.change(r.unique, ino, set, sh),
+                    None => self.set_attributes(r.unique, ino, set, sh),
                     Some(size) => {
                         let then = match set == names::SetAttr::default() {
-                            true => Then::Attr,
-                            false => Then::AttrAfter(ino, Box::new(set)),
+                            true => Continuation::Attr,
+                            false => Continuation::AttrAfter(ino, Box::new(set)),
                         };
                         self.stop_idling(ino);
-                        self.ask(sh, r.unique, ClientOp::Truncate { ino, size }, then);
+                        self.submit(sh, r.unique, ClientOp::Truncate { ino, size }, then);
                         self.start_idling(ino);
                     }
                 }
@@ -154,45 +158,52 @@ impl FileSystem {
                     XATTR_REPLACE => XattrMode::Replace,
                     _ => return sh.reply(r.unique, Reply::error(Errno::INVAL)),
                 };
-                if !kept(name) {
+                if !is_supported_xattr(name) {
                     return sh.reply(r.unique, Reply::error(Errno::OPNOTSUPP));
                 }
                 if let Some(f) = self.open.get_mut(&ino).filter(|_| name == CAPABILITY) {
                     f.unprivileged.capabilities = None;
                 }
                 let op = MetaOp::Setxattr { ino, name: name.to_vec(), value: value.to_vec(), mode };
-                self.ask_meta(sh, r.unique, op, Then::Done);
+                self.submit_meta(sh, r.unique, op, Continuation::Done);
             }
-            Op::GetXattr { name, .. } | Op::RemoveXattr { name } if !kept(name) => {
+            Op::GetXattr { name, .. } | Op::RemoveXattr { name } if !is_supported_xattr(name) => {
                 sh.reply(r.unique, Reply::error(Errno::OPNOTSUPP));
             }
-            Op::GetXattr { .. } if self.bare(ino, sh) => sh.reply(r.unique, Reply::error(Errno::NODATA)),
-            Op::ListXattr { size } if self.bare(ino, sh) => sh.reply(r.unique, Reply::xattr(&[], size)),
+            Op::GetXattr { .. } if self.has_no_xattrs(ino, sh) => sh.reply(r.unique, Reply::error(Errno::NODATA)),
+            Op::ListXattr { size } if self.has_no_xattrs(ino, sh) => sh.reply(r.unique, Reply::xattr(&[], size)),
             Op::GetXattr { name, size } => {
-                self.ask_meta(sh, r.unique, MetaOp::Getxattr { ino, name: name.to_vec() }, Then::Xattr { size });
+                self.submit_meta(
+                    sh,
+                    r.unique,
+                    MetaOp::Getxattr { ino, name: name.to_vec() },
+                    Continuation::Xattr { size },
+                );
             }
-            Op::ListXattr { size } => self.ask_meta(sh, r.unique, MetaOp::Listxattr { ino }, Then::Xattrs { size }),
+            Op::ListXattr { size } => {
+                self.submit_meta(sh, r.unique, MetaOp::Listxattr { ino }, Continuation::Xattrs { size })
+            }
             Op::RemoveXattr { name } => {
-                self.ask_meta(sh, r.unique, MetaOp::Removexattr { ino, name: name.to_vec() }, Then::Done);
+                self.submit_meta(sh, r.unique, MetaOp::Removexattr { ino, name: name.to_vec() }, Continuation::Done);
             }
             _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
         }
     }
 
     /// Returns true if the inode is known to have no extended attributes.
-    pub(crate) fn bare(&mut self, ino: InodeId, sh: &impl Shell) -> bool {
-        !self.valid(ino, sh).is_zero() && self.known.of(sh.spell()).bare(ino)
+    pub(crate) fn has_no_xattrs(&mut self, ino: InodeId, sh: &impl Shell) -> bool {
+        !self.cache_timeout(ino, sh).is_zero() && self.metadata.for_generation(sh.cache_generation()).has_no_xattrs(ino)
     }
 
     /// Changes attributes other than the size.
-    pub(crate) fn change(&mut self, unique: u64, ino: InodeId, set: names::SetAttr, sh: &mut impl Shell) {
-        self.ask_meta(sh, unique, MetaOp::Setattr { ino, set }, Then::Attr);
+    pub(crate) fn set_attributes(&mut self, unique: u64, ino: InodeId, set: names::SetAttr, sh: &mut impl Shell) {
+        self.submit_meta(sh, unique, MetaOp::Setattr { ino, set }, Continuation::Attr);
     }
 }
 
 /// Returns true if the extended attribute is in a supported namespace. Access control lists are not supported, because
 /// nothing would enforce them.
-fn kept(name: &[u8]) -> bool {
+fn is_supported_xattr(name: &[u8]) -> bool {
     [&b"user."[..], b"trusted.", b"security."].iter().any(|p| name.starts_with(p) && name.len() > p.len())
 }
 
@@ -211,7 +222,15 @@ mod tests {
 
     #[test]
     fn acl_xattrs_are_rejected() {
-        assert!(kept(b"user.x") && kept(b"security.capability") && kept(b"trusted.overlay.opaque"));
-        assert!(!kept(b"system.posix_acl_access") && !kept(b"user.") && !kept(b"x"));
+        assert!(
+            is_supported_xattr(b"user.x")
+                && is_supported_xattr(b"security.capability")
+                && is_supported_xattr(b"trusted.overlay.opaque")
+        );
+        assert!(
+            !is_supported_xattr(b"system.posix_acl_access")
+                && !is_supported_xattr(b"user.")
+                && !is_supported_xattr(b"x")
+        );
     }
 }

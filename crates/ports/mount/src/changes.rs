@@ -11,12 +11,12 @@ use wire::names::MetaOp;
 pub(crate) type Name = (InodeId, Vec<u8>);
 
 /// Maximum number of tracked inodes and names. Beyond it, everything is treated as changed.
-const MOST: usize = 1 << 14;
+const MAX_TRACKED: usize = 1 << 14;
 
 /// The inodes and names that an operation changes. Open and close count as changes, because they involve leases and
 /// delayed writes.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
-pub(crate) struct Touch {
+pub(crate) struct ChangeSet {
     /// The operation may also change inodes that are not listed.
     pub anything: bool,
     /// The operation changes only the size and times of a file that this mount writes.
@@ -24,27 +24,27 @@ pub(crate) struct Touch {
     pub inodes: Vec<InodeId>,
     pub names: Vec<Name>,
 }
-impl Touch {
-    fn anything(names: Vec<Name>) -> Touch {
-        Touch { anything: true, names, ..Touch::default() }
+impl ChangeSet {
+    fn anything(names: Vec<Name>) -> ChangeSet {
+        ChangeSet { anything: true, names, ..ChangeSet::default() }
     }
-    fn one(ino: InodeId) -> Touch {
-        Touch { inodes: vec![ino], ..Touch::default() }
+    fn one(ino: InodeId) -> ChangeSet {
+        ChangeSet { inodes: vec![ino], ..ChangeSet::default() }
     }
     /// Returns true if the operation creates `ino`.
-    pub fn makes(&self, ino: InodeId) -> bool {
+    pub fn creates(&self, ino: InodeId) -> bool {
         !self.names.is_empty() && !self.inodes.contains(&ino)
     }
     /// A name is added to or removed from `parent`, which also changes the inodes in `others`.
-    fn name(parent: InodeId, name: &[u8], others: &[InodeId]) -> Touch {
+    fn name(parent: InodeId, name: &[u8], others: &[InodeId]) -> ChangeSet {
         let inodes = [&[parent], others].concat();
-        Touch { inodes, names: vec![(parent, name.to_vec())], ..Touch::default() }
+        ChangeSet { inodes, names: vec![(parent, name.to_vec())], ..ChangeSet::default() }
     }
 }
 
 /// Returns what `op` changes, or `None` if it changes nothing. `resolve` returns the inode a name was last seen to
 /// refer to.
-pub(crate) fn touch(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<Touch> {
+pub(crate) fn change_set(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<ChangeSet> {
     match op {
         ClientOp::Read { .. }
         | ClientOp::Extents { .. }
@@ -58,16 +58,20 @@ pub(crate) fn touch(op: &ClientOp, resolve: impl Fn(InodeId, &[u8]) -> Option<In
         | ClientOp::CompareWrite { ino, .. }
         | ClientOp::Zero { ino, .. }
         | ClientOp::WriteOut { ino }
-        | ClientOp::Flush { ino: Some(ino) } => Some(Touch { content: true, ..Touch::one(*ino) }),
+        | ClientOp::Flush { ino: Some(ino) } => Some(ChangeSet { content: true, ..ChangeSet::one(*ino) }),
         ClientOp::Truncate { ino, .. }
         | ClientOp::Close { ino }
         | ClientOp::Drop { ino }
-        | ClientOp::Revoked { ino, .. } => Some(Touch::one(*ino)),
-        ClientOp::Meta { op, want } => meta(op, *want, resolve),
-        _ => Some(Touch::anything(vec![])),
+        | ClientOp::Revoked { ino, .. } => Some(ChangeSet::one(*ino)),
+        ClientOp::Meta { op, want } => meta_change_set(op, *want, resolve),
+        _ => Some(ChangeSet::anything(vec![])),
     }
 }
-fn meta(op: &MetaOp, want: LeaseKind, resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>) -> Option<Touch> {
+fn meta_change_set(
+    op: &MetaOp,
+    want: LeaseKind,
+    resolve: impl Fn(InodeId, &[u8]) -> Option<InodeId>,
+) -> Option<ChangeSet> {
     if !op.is_write() && want == LeaseKind::None {
         return None;
     }
@@ -75,41 +79,41 @@ fn meta(op: &MetaOp, want: LeaseKind, resolve: impl Fn(InodeId, &[u8]) -> Option
         MetaOp::Create { parent, name, .. }
         | MetaOp::Mkdir { parent, name, .. }
         | MetaOp::Mknod { parent, name, .. }
-        | MetaOp::Symlink { parent, name, .. } => Touch::name(*parent, name, &[]),
-        MetaOp::Link { ino, parent, name } => Touch::name(*parent, name, &[*ino]),
+        | MetaOp::Symlink { parent, name, .. } => ChangeSet::name(*parent, name, &[]),
+        MetaOp::Link { ino, parent, name } => ChangeSet::name(*parent, name, &[*ino]),
         MetaOp::Unlink { parent, name, .. } | MetaOp::Rmdir { parent, name } => match resolve(*parent, name) {
-            Some(ino) => Touch::name(*parent, name, &[ino]),
-            None => Touch::anything(vec![(*parent, name.clone())]),
+            Some(ino) => ChangeSet::name(*parent, name, &[ino]),
+            None => ChangeSet::anything(vec![(*parent, name.clone())]),
         },
         MetaOp::Rename { parent, name, to_parent, to_name, .. } => {
-            Touch::anything(vec![(*parent, name.clone()), (*to_parent, to_name.clone())])
+            ChangeSet::anything(vec![(*parent, name.clone()), (*to_parent, to_name.clone())])
         }
         MetaOp::Open { ino }
         | MetaOp::Setattr { ino, .. }
         | MetaOp::Setxattr { ino, .. }
         | MetaOp::Removexattr { ino, .. }
-        | MetaOp::Forget { ino } => Touch::one(*ino),
-        _ => Touch::anything(vec![]),
+        | MetaOp::Forget { ino } => ChangeSet::one(*ino),
+        _ => ChangeSet::anything(vec![]),
     })
 }
 
 /// Change activity on one inode or name.
 #[derive(Clone, Copy, Debug, Default)]
-struct Mark {
+struct Activity {
     /// Number of changes in flight.
-    open: u32,
+    in_flight: u32,
     /// Logical time at which a change last began or ended.
     last: u64,
 }
-impl Mark {
+impl Activity {
     fn begin(&mut self, now: u64) {
-        *self = Mark { open: self.open + 1, last: now };
+        *self = Activity { in_flight: self.in_flight + 1, last: now };
     }
     fn end(&mut self, now: u64) {
-        *self = Mark { open: self.open.saturating_sub(1), last: now };
+        *self = Activity { in_flight: self.in_flight.saturating_sub(1), last: now };
     }
-    fn is_still(&self, since: u64) -> bool {
-        self.open == 0 && self.last <= since
+    fn is_unchanged_since(&self, since: u64) -> bool {
+        self.in_flight == 0 && self.last <= since
     }
 }
 
@@ -117,17 +121,17 @@ impl Mark {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     now: u64,
-    anything: Mark,
-    inodes: BTreeMap<InodeId, Mark>,
-    names: BTreeMap<Name, Mark>,
+    anything: Activity,
+    inodes: BTreeMap<InodeId, Activity>,
+    names: BTreeMap<Name, Activity>,
 }
 impl Changes {
     pub fn now(&self) -> u64 {
         self.now
     }
     /// Records the start of a change and returns its logical time.
-    pub fn begin(&mut self, t: &Touch) -> u64 {
-        self.tidy();
+    pub fn begin(&mut self, t: &ChangeSet) -> u64 {
+        self.prune();
         self.now += 1;
         if t.anything {
             self.anything.begin(self.now);
@@ -138,10 +142,10 @@ impl Changes {
     }
     /// Records the end of the change that started at `begun`. Returns true if no other change has touched its names or
     /// its first inode since then.
-    pub fn end(&mut self, t: &Touch, begun: u64) -> bool {
-        let alone = |m: Option<&Mark>| m.is_some_and(|m| m.open == 1 && m.last == begun);
+    pub fn end(&mut self, t: &ChangeSet, begun: u64) -> bool {
+        let alone = |m: Option<&Activity>| m.is_some_and(|m| m.in_flight == 1 && m.last == begun);
         let alone = !t.anything
-            && self.anything.is_still(begun)
+            && self.anything.is_unchanged_since(begun)
             && t.inodes.first().is_none_or(|i| alone(self.inodes.get(i)))
             && t.names.iter().all(|n| alone(self.names.get(n)));
         self.now += 1;
@@ -154,24 +158,24 @@ impl Changes {
         alone
     }
     /// Returns true if no change has touched the inode since the logical time `since`.
-    pub fn is_still(&self, ino: InodeId, since: u64) -> bool {
-        self.anything.is_still(since) && self.inodes.get(&ino).is_none_or(|m| m.is_still(since))
+    pub fn is_unchanged_since(&self, ino: InodeId, since: u64) -> bool {
+        self.anything.is_unchanged_since(since) && self.inodes.get(&ino).is_none_or(|m| m.is_unchanged_since(since))
     }
     /// Returns the names in `directory` that have changed since the logical time `since`.
     pub fn names(&self, directory: InodeId, since: u64) -> impl Iterator<Item = &[u8]> {
         let all = self.names.range((directory, vec![])..).take_while(move |((d, _), _)| *d == directory);
-        all.filter(move |(_, m)| !m.is_still(since)).map(|((_, name), _)| &name[..])
+        all.filter(move |(_, m)| !m.is_unchanged_since(since)).map(|((_, name), _)| &name[..])
     }
-    fn tidy(&mut self) {
-        if self.inodes.len() + self.names.len() > MOST {
-            self.inodes.retain(|_, m| m.open > 0);
-            self.names.retain(|_, m| m.open > 0);
+    fn prune(&mut self) {
+        if self.inodes.len() + self.names.len() > MAX_TRACKED {
+            self.inodes.retain(|_, m| m.in_flight > 0);
+            self.names.retain(|_, m| m.in_flight > 0);
             self.anything.last = self.now;
         }
     }
     /// Returns true if changes since `since` are not known individually, so that any name may have changed.
-    pub fn forgot(&self, since: u64) -> bool {
-        !self.anything.is_still(since)
+    pub fn has_untracked_changes(&self, since: u64) -> bool {
+        !self.anything.is_unchanged_since(since)
     }
 }
 
@@ -181,9 +185,9 @@ mod tests {
 
     const D: InodeId = InodeId(1);
     const F: InodeId = InodeId(2);
-    fn unlink(name: &str, resolve: Option<InodeId>) -> Touch {
+    fn unlink(name: &str, resolve: Option<InodeId>) -> ChangeSet {
         let op = MetaOp::Unlink { parent: D, name: name.into(), keep: false };
-        touch(&ClientOp::Meta { op, want: LeaseKind::None }, |_, _| resolve).expect("unlink is a change")
+        change_set(&ClientOp::Meta { op, want: LeaseKind::None }, |_, _| resolve).expect("unlink is a change")
     }
 
     #[test]
@@ -193,10 +197,14 @@ mod tests {
         let before = c.now();
         let begun = c.begin(&t);
         let during = c.now();
-        assert!(!c.is_still(F, before) && !c.is_still(D, during) && c.is_still(InodeId(9), before));
+        assert!(
+            !c.is_unchanged_since(F, before)
+                && !c.is_unchanged_since(D, during)
+                && c.is_unchanged_since(InodeId(9), before)
+        );
         assert!(c.end(&t, begun));
-        assert!(!c.is_still(F, during), "the reply may predate the end of the change");
-        assert!(c.is_still(F, c.now()));
+        assert!(!c.is_unchanged_since(F, during), "the reply may predate the end of the change");
+        assert!(c.is_unchanged_since(F, c.now()));
         assert_eq!(c.names(D, during).collect::<Vec<_>>(), [b"x"]);
         assert_eq!(c.names(D, c.now()).count() + c.names(F, before).count(), 0);
     }
@@ -213,19 +221,19 @@ mod tests {
         let since = c.now();
         let all = unlink("a", None);
         let begun = c.begin(&all);
-        assert!(!c.is_still(InodeId(77), since) && !c.end(&all, begun) && c.forgot(since));
+        assert!(!c.is_unchanged_since(InodeId(77), since) && !c.end(&all, begun) && c.has_untracked_changes(since));
     }
 
     #[test]
     fn stays_bounded_by_treating_everything_as_changed() {
         let mut c = Changes::default();
         let since = c.now();
-        for i in 0..MOST as u64 {
-            let t = Touch::name(InodeId(i), b"x", &[]);
+        for i in 0..MAX_TRACKED as u64 {
+            let t = ChangeSet::name(InodeId(i), b"x", &[]);
             let begun = c.begin(&t);
             c.end(&t, begun);
         }
-        assert!(c.inodes.len() + c.names.len() <= MOST + 2 && c.forgot(since));
-        assert!(c.is_still(InodeId(1 << 40), c.now()) && !c.is_still(InodeId(1 << 40), since));
+        assert!(c.inodes.len() + c.names.len() <= MAX_TRACKED + 2 && c.has_untracked_changes(since));
+        assert!(c.is_unchanged_since(InodeId(1 << 40), c.now()) && !c.is_unchanged_since(InodeId(1 << 40), since));
     }
 }

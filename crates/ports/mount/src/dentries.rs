@@ -11,17 +11,17 @@ use client::ClientOp;
 use fuse::notify::Notice;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use types::{InodeId, Nanos};
-use wire::names::KEPT;
+use wire::names::ATTR_CACHE_TTL;
 
 /// After this the kernel has dropped an entry or attributes by itself; it rounds timeouts up to its clock tick.
-const TIMEOUT: Nanos = Nanos(KEPT.0 + 50_000_000);
+const TIMEOUT: Nanos = Nanos(ATTR_CACHE_TTL.0 + 50_000_000);
 /// The thread that revalidates an entry stores the new timeout without a lock when it wakes up, and would overwrite an
 /// expiry that overtook it. Entries are therefore expired no sooner than this after the reply.
 const SETTLE: Nanos = Nanos::from_millis(10);
 
 /// A request from the metadata leader to invalidate cached attributes.
 #[derive(Debug)]
-struct Demand {
+struct Invalidation {
     number: u64,
     /// Entries still to be expired, at `send_at`.
     unsent: Vec<Name>,
@@ -38,12 +38,12 @@ pub(crate) struct Dentries {
     by_name: BTreeMap<Name, (InodeId, Nanos)>,
     by_age: VecDeque<(Nanos, Name)>,
     /// Confirmed in order, because a later invalidation may rely on an earlier one's notifications.
-    demands: BTreeMap<u64, Demand>,
-    next_demand: u64,
+    invalidations: BTreeMap<u64, Invalidation>,
+    next_invalidation: u64,
 }
 
 impl Dentries {
-    pub fn cached(&mut self, now: Nanos, name: Name, ino: InodeId) {
+    pub fn insert(&mut self, now: Nanos, name: Name, ino: InodeId) {
         self.remove(&name);
         self.by_inode.entry(ino).or_default().insert(name.clone());
         self.by_name.insert(name.clone(), (ino, now));
@@ -52,8 +52,8 @@ impl Dentries {
     /// The kernel has moved the entries of a rename, with their timeouts.
     pub fn renamed(&mut self, now: Nanos, from: &Name, to: &Name, exchange: bool) {
         let (moved, replaced) = (self.remove(from), self.remove(to));
-        moved.into_iter().for_each(|(ino, _)| self.cached(now, to.clone(), ino));
-        replaced.into_iter().filter(|_| exchange).for_each(|(ino, _)| self.cached(now, from.clone(), ino));
+        moved.into_iter().for_each(|(ino, _)| self.insert(now, to.clone(), ino));
+        replaced.into_iter().filter(|_| exchange).for_each(|(ino, _)| self.insert(now, from.clone(), ino));
     }
     fn remove(&mut self, name: &Name) -> Option<(InodeId, Nanos)> {
         let (ino, at) = self.by_name.remove(name)?;
@@ -75,8 +75,8 @@ impl Dentries {
         }
     }
     pub fn deadline(&self) -> Nanos {
-        let due = |d: &Demand| if d.unsent.is_empty() { d.timeout } else { d.send_at };
-        self.demands.values().map(due).min().unwrap_or(Nanos::NEVER)
+        let due = |d: &Invalidation| if d.unsent.is_empty() { d.timeout } else { d.send_at };
+        self.invalidations.values().map(due).min().unwrap_or(Nanos::NEVER)
     }
 }
 
@@ -84,11 +84,11 @@ impl FileSystem {
     /// Invalidates the kernel's attributes and entries for inodes that another host is about to change.
     pub(crate) fn invalidate(&mut self, number: u64, inos: &[InodeId], sh: &mut impl Shell) {
         let d = &mut self.dentries;
-        let id = d.next_demand;
-        d.next_demand += 1;
+        let id = d.next_invalidation;
+        d.next_invalidation += 1;
         let (mut unsent, mut send_at) = (Vec::new(), self.now);
         for ino in inos {
-            sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Forgotten(id));
+            sh.notify(Notice::InvalInode { node: ino.0, offset: -1, len: 0 }, After::Invalidated(id));
             // The entries stay recorded, because a rename in progress may still move them.
             for name in d.by_inode.get(ino).into_iter().flatten() {
                 send_at = send_at.max(d.by_name.get(name).map_or(Nanos::ZERO, |(_, at)| *at + SETTLE));
@@ -99,33 +99,34 @@ impl FileSystem {
             }
         }
         // The entry of a rename in progress is under its new name by the time the directory's lock is free.
-        let renamed: Vec<Name> = self.waits.renames().filter_map(|(a, b)| other_name(&unsent, a, b)).collect();
+        let renamed: Vec<Name> = self.pending.renames().filter_map(|(a, b)| other_name(&unsent, a, b)).collect();
         unsent.extend(renamed);
-        d.demands.insert(id, Demand { number, unsent, send_at, pending: inos.len(), timeout: self.now + TIMEOUT });
-        self.advance_demands(sh);
+        d.invalidations
+            .insert(id, Invalidation { number, unsent, send_at, pending: inos.len(), timeout: self.now + TIMEOUT });
+        self.advance_invalidations(sh);
     }
     /// Handles the kernel's completion of one notification of invalidation `id`.
     pub(crate) fn invalidated(&mut self, id: u64, sh: &mut impl Shell) {
-        if let Some(invalidation) = self.dentries.demands.get_mut(&id) {
+        if let Some(invalidation) = self.dentries.invalidations.get_mut(&id) {
             invalidation.pending = invalidation.pending.saturating_sub(1);
         }
-        self.advance_demands(sh);
+        self.advance_invalidations(sh);
     }
     /// Sends the expiries that are due and confirms the invalidations that are complete.
-    pub(crate) fn advance_demands(&mut self, sh: &mut impl Shell) {
+    pub(crate) fn advance_invalidations(&mut self, sh: &mut impl Shell) {
         let now = self.now;
         self.dentries.prune(now);
-        for (id, invalidation) in self.dentries.demands.iter_mut().filter(|(_, d)| d.send_at <= now) {
+        for (id, invalidation) in self.dentries.invalidations.iter_mut().filter(|(_, d)| d.send_at <= now) {
             for (parent, name) in invalidation.unsent.drain(..) {
                 invalidation.pending += 1;
                 sh.notify(
                     Notice::InvalEntry { parent: parent.0, name: name.into(), expire: true },
-                    After::Forgotten(*id),
+                    After::Invalidated(*id),
                 );
             }
         }
-        let is_complete = |d: &Demand| (d.pending == 0 && d.unsent.is_empty()) || d.timeout <= now;
-        while let Some(first) = self.dentries.demands.first_entry().filter(|e| is_complete(e.get())) {
+        let is_complete = |d: &Invalidation| (d.pending == 0 && d.unsent.is_empty()) || d.timeout <= now;
+        while let Some(first) = self.dentries.invalidations.first_entry().filter(|e| is_complete(e.get())) {
             let number = first.remove().number;
             self.background(sh, ClientOp::Forgotten { number });
         }

@@ -1,8 +1,8 @@
 //! Directory listings. Entries are fetched in pages on demand, and each open directory caches one page.
 
 use crate::attributes::{self, kind_bits};
+use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
-use crate::waiting::Then;
 use fuse::Errno;
 use fuse::dirents::{DirBuf, Name};
 use fuse::reply::{Attr, Opened, Reply};
@@ -27,48 +27,56 @@ pub(crate) struct Directory {
     first: u64,
     page: Vec<DirEntry>,
     /// Cache generation in which the page was fetched. In a later generation its attributes may be stale.
-    spell: u64,
+    cache_generation: u64,
     /// This is the last page.
     end: bool,
     /// For each page fetched so far, the index of its first entry and the name that precedes it.
-    marks: Vec<(u64, Vec<u8>)>,
+    page_starts: Vec<(u64, Vec<u8>)>,
 }
 
 /// Where a listing resumes.
-enum Place {
+enum ResumeAt {
     /// At this index of the cached page.
     Here(usize),
     /// The listing has ended.
     End,
     /// After this name, in a page that has to be fetched.
-    Behind(Vec<u8>),
+    After(Vec<u8>),
 }
 
 impl Directory {
     fn new(ino: InodeId) -> Directory {
-        Directory { ino, last: None, first: 0, page: Vec::new(), spell: 0, end: false, marks: Vec::new() }
+        Directory {
+            ino,
+            last: None,
+            first: 0,
+            page: Vec::new(),
+            cache_generation: 0,
+            end: false,
+            page_starts: Vec::new(),
+        }
     }
     pub fn ino(&self) -> InodeId {
         self.ino
     }
-    fn find(&self, index: u64) -> Place {
+    fn find(&self, index: u64) -> ResumeAt {
         let have = self.first + self.page.len() as u64;
-        let fetched = !self.marks.is_empty();
+        let fetched = !self.page_starts.is_empty();
         if fetched && index >= self.first && index < have {
-            return Place::Here((index - self.first) as usize);
+            return ResumeAt::Here((index - self.first) as usize);
         }
         if fetched && index >= have && self.end {
-            return Place::End;
+            return ResumeAt::End;
         }
         if fetched
             && index >= have
             && let Some(last) = self.page.last()
         {
-            return Place::Behind(last.name.clone());
+            return ResumeAt::After(last.name.clone());
         }
         // The application seeked back to a page that is no longer cached, so fetch again from the start of that page.
-        let mark = self.marks.iter().rev().find(|m| m.0 <= index);
-        Place::Behind(mark.map_or(Vec::new(), |m| m.1.clone()))
+        let mark = self.page_starts.iter().rev().find(|m| m.0 <= index);
+        ResumeAt::After(mark.map_or(Vec::new(), |m| m.1.clone()))
     }
 }
 
@@ -104,11 +112,11 @@ impl FileSystem {
     pub(crate) fn list(&mut self, unique: u64, handle: u64, plus: bool, offset: u64, size: u32, sh: &mut impl Shell) {
         let Some(d) = self.directories.get(&handle) else { return sh.reply(unique, Reply::error(Errno::BADF)) };
         let start = match d.find(offset.saturating_sub(DOTS)) {
-            Place::Here(i) => i,
-            Place::End => d.page.len(),
-            Place::Behind(after) => {
+            ResumeAt::Here(i) => i,
+            ResumeAt::End => d.page.len(),
+            ResumeAt::After(after) => {
                 let op = MetaOp::Readdir { ino: d.ino, after: after.clone(), limit: PAGE };
-                return self.ask_meta(sh, unique, op, Then::Names { handle, after, plus, offset, size });
+                return self.submit_meta(sh, unique, op, Continuation::Names { handle, after, plus, offset, size });
             }
         };
         let mut out = DirBuf::new(size);
@@ -125,7 +133,7 @@ impl FileSystem {
             let name = Name { ino: e.attr.ino.0, next, mode: kind_bits(e.attr.kind), name: &e.name };
             // The kernel would cache a possibly stale size for the whole attribute timeout. Omit such attributes so
             // that it looks the file up itself.
-            let known = (e.certain && d.spell == sh.spell()) || sh.view(e.attr.ino).is_some();
+            let known = (e.certain && d.cache_generation == sh.cache_generation()) || sh.view(e.attr.ino).is_some();
             let entry = (plus && known).then(|| self.entry(&e.attr, sh));
             if !(if plus { out.push_plus(entry.as_ref(), name) } else { out.push(name) }) {
                 break;
@@ -138,16 +146,16 @@ impl FileSystem {
     }
 
     /// Returns true if an application has this directory open.
-    pub(crate) fn is_listed(&self, ino: InodeId) -> bool {
+    pub(crate) fn is_directory_open(&self, ino: InodeId) -> bool {
         self.directories.values().any(|d| d.ino == ino)
     }
     /// Saves the attributes of a directory that is being or has been removed, for applications that still have it open.
-    pub(crate) fn directory_goes(&mut self, attr: &names::Attr, sh: &impl Shell) {
-        let last = Attr { nlink: 0, ..attributes::kernel(attr, sh.view(attr.ino)) };
+    pub(crate) fn mark_directory_removed(&mut self, attr: &names::Attr, sh: &impl Shell) {
+        let last = Attr { nlink: 0, ..attributes::to_fuse(attr, sh.view(attr.ino)) };
         self.directories.values_mut().filter(|d| d.ino == attr.ino).for_each(|d| d.last = Some(last));
     }
     /// Reverts [`Self::mark_directory_removed`] after a failed rmdir.
-    pub(crate) fn directory_stays(&mut self, ino: InodeId) {
+    pub(crate) fn unmark_directory_removed(&mut self, ino: InodeId) {
         self.directories.values_mut().filter(|d| d.ino == ino).for_each(|d| d.last = None);
     }
     /// Returns the last attributes of a removed directory that is still open.
@@ -156,7 +164,7 @@ impl FileSystem {
     }
 
     /// Stores a fetched page in the open directory `handle`.
-    pub(crate) fn page_came(
+    pub(crate) fn store_page(
         &mut self,
         handle: u64,
         after: Vec<u8>,
@@ -165,15 +173,15 @@ impl FileSystem {
         cache_generation: u64,
     ) {
         let Some(d) = self.directories.get_mut(&handle) else { return };
-        let first = match d.marks.iter().find(|m| m.1 == after) {
+        let first = match d.page_starts.iter().find(|m| m.1 == after) {
             Some(m) => m.0,
             None => d.first + d.page.len() as u64,
         };
-        if !d.marks.iter().any(|m| m.1 == after) {
-            d.marks.push((first, after));
+        if !d.page_starts.iter().any(|m| m.1 == after) {
+            d.page_starts.push((first, after));
         }
         // Treat an empty page as the end regardless of `end`; otherwise it would be requested forever.
         d.end = end || page.is_empty();
-        (d.first, d.page, d.spell) = (first, page, cache_generation);
+        (d.first, d.page, d.cache_generation) = (first, page, cache_generation);
     }
 }

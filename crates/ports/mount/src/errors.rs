@@ -47,7 +47,7 @@ pub(crate) fn of(e: ClientError) -> Errno {
 }
 
 /// Returns true if retrying the operation may succeed. Only idempotent operations may be retried.
-pub(crate) fn passes(e: ClientError) -> bool {
+pub(crate) fn is_transient(e: ClientError) -> bool {
     matches!(
         e,
         ClientError::LeaseLost

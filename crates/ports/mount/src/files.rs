@@ -1,13 +1,13 @@
 //! Requests on regular files: open, read, write, fsync, fallocate, lseek and release.
 
-use crate::appends::PAST_PAGES;
+use crate::appends::DIRECT_APPEND;
 use crate::changes::Name;
-use crate::names::new_inode;
+use crate::namespace::new_inode;
 use crate::pages::Pages;
+use crate::pending::Continuation;
 use crate::privileges::{Unprivileged, has_set_id};
 use crate::sync::SyncCall;
 use crate::system::{After, Cache, FileSystem, Shell};
-use crate::waiting::Then;
 use bytes::Bytes;
 use client::{ClientOp, Event, Extent};
 use fuse::Errno;
@@ -28,16 +28,16 @@ const SEEK_HOLE: u32 = 4;
 /// Largest file size that system calls can address, in bytes.
 const FILE_MAX: u64 = i64::MAX as u64;
 /// How long the lease of a closed file is retained before it is returned.
-const IDLE: Nanos = Nanos::from_secs(30);
+const IDLE_LEASE_TIMEOUT: Nanos = Nanos::from_secs(30);
 /// Maximum number of closed files whose leases are retained.
-const IDLE_MAX: usize = 50_000;
+const MAX_IDLE_LEASES: usize = 50_000;
 
 /// A file that at least one application has open.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct OpenFile {
     count: u32,
     /// The file's last link has been removed.
-    pub nameless: bool,
+    pub unlinked: bool,
     pub unprivileged: Unprivileged,
 }
 
@@ -54,11 +54,11 @@ impl FileSystem {
             }
             Op::TmpFile { flags, mode, .. } => {
                 let op = MetaOp::Tmpfile { parent: ino, new: new_inode(r, mode), layout: None };
-                self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, Then::Nameless { flags });
+                self.submit(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, Continuation::TmpFile { flags });
             }
             Op::Read(read) => {
                 let op = ClientOp::Read { ino, offset: read.offset, length: read.size };
-                self.ask(sh, unique, op, Then::Data { ino, offset: read.offset, size: read.size });
+                self.submit(sh, unique, op, Continuation::Data { ino, offset: read.offset, size: read.size });
             }
             Op::Write(w, _) => {
                 if w.offset.saturating_add(payload.len() as u64) > FILE_MAX {
@@ -76,18 +76,18 @@ impl FileSystem {
                     false if w.from_cache && buffered => ClientOp::WritePage { ino, offset: w.offset, data: payload },
                     false => ClientOp::Write { ino, offset: w.offset, data: payload, buffered },
                 };
-                let direct_append = w.fh & PAST_PAGES != 0 && !w.from_cache;
+                let direct_append = w.fh & DIRECT_APPEND != 0 && !w.from_cache;
                 let then = if direct_append {
-                    self.append_begins(ino, sh);
-                    Then::Appended { ino, at: w.offset, size: w.size, sync }
+                    self.begin_append(ino, sh);
+                    Continuation::Appended { ino, at: w.offset, size: w.size, sync }
                 } else {
-                    Then::Written { ino, size: w.size, sync, believed: assumed_offset }
+                    Continuation::Written { ino, size: w.size, sync, believed: assumed_offset }
                 };
                 if w.from_cache {
                     // Writes through a memory mapping do not clear privileges, as on local file systems.
-                    self.ask(sh, unique, op, then);
+                    self.submit(sh, unique, op, then);
                 } else {
-                    self.ask_cleared(unique, ino, w.kill_suidgid, op, then, sh);
+                    self.submit_clearing_privileges(unique, ino, w.kill_suidgid, op, then, sh);
                 }
                 if !direct && !direct_append {
                     self.pages_written(ino, w.offset, w.size, sh);
@@ -120,35 +120,40 @@ impl FileSystem {
         // Unlike Create, Mknod allocates neither inline data nor a first chunk, so the first writes decide where the
         // data is stored.
         let op = MetaOp::Mknod { parent, name: name.clone(), new: new.clone(), kind: FileKind::File, rdev: 0 };
-        self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::Write }, Then::Created { parent, name, flags, new });
+        self.submit(
+            sh,
+            unique,
+            ClientOp::Meta { op, want: LeaseKind::Write },
+            Continuation::Created { parent, name, flags, new },
+        );
     }
     fn open(&mut self, unique: u64, ino: InodeId, flags: u32, kill: bool, sh: &mut impl Shell) {
         if flags & TRUNC != 0 {
             let op = ClientOp::Truncate { ino, size: 0 };
-            return self.ask_cleared(unique, ino, kill, op, Then::Cut { ino, flags }, sh);
+            return self.submit_clearing_privileges(unique, ino, kill, op, Continuation::Truncated { ino, flags }, sh);
         }
         let writes = flags & ACCESS != 0;
         if sh.view(ino).is_some_and(|v| v.kind == LeaseKind::Write || !writes) {
-            return self.opened(unique, ino, flags, sh);
+            return self.reply_opened(unique, ino, flags, sh);
         }
         let want = if writes { LeaseKind::Write } else { LeaseKind::Read };
         let op = ClientOp::Meta { op: MetaOp::Open { ino }, want };
-        self.ask(sh, unique, op, Then::Opened { ino, flags });
+        self.submit(sh, unique, op, Continuation::Opened { ino, flags });
     }
-    pub(crate) fn open_answered(&mut self, unique: u64, ino: InodeId, flags: u32, attr: &Attr, sh: &mut impl Shell) {
-        self.opened(unique, ino, flags, sh);
+    pub(crate) fn complete_open(&mut self, unique: u64, ino: InodeId, flags: u32, attr: &Attr, sh: &mut impl Shell) {
+        self.reply_opened(unique, ino, flags, sh);
         if let Some(f) = self.open.get_mut(&ino) {
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
     }
     /// Registers a new handle and replies to OPEN.
-    pub(crate) fn opened(&mut self, unique: u64, ino: InodeId, flags: u32, sh: &mut impl Shell) {
-        let opened = self.hold(ino, flags, sh);
+    pub(crate) fn reply_opened(&mut self, unique: u64, ino: InodeId, flags: u32, sh: &mut impl Shell) {
+        let opened = self.new_handle(ino, flags, sh);
         sh.reply(unique, Reply::opened(opened));
     }
     /// Replies to CREATE or TMPFILE and returns the entry sent to the kernel.
-    pub(crate) fn created(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) -> Entry {
-        let opened = self.hold(attr.ino, flags, sh);
+    pub(crate) fn reply_created(&mut self, unique: u64, attr: &Attr, flags: u32, sh: &mut impl Shell) -> Entry {
+        let opened = self.new_handle(attr.ino, flags, sh);
         if let Some(f) = self.open.get_mut(&attr.ino) {
             f.unprivileged.mode = (!has_set_id(attr)).then_some(self.now);
         }
@@ -160,7 +165,7 @@ impl FileSystem {
     /// to be new, so ESTALE is returned to make it look the name up and open it normally. The kernel retries only once,
     /// though, so the simple case of the user's own file is opened here. Hosts that take turns creating and removing
     /// one name then never see ESTALE.
-    pub(crate) fn found_instead(
+    pub(crate) fn open_existing(
         &mut self,
         unique: u64,
         name: Name,
@@ -177,14 +182,19 @@ impl FileSystem {
         }
         if flags & TRUNC != 0 && attr.size > 0 {
             let ino = attr.ino;
-            return self.ask(sh, unique, ClientOp::Truncate { ino, size: 0 }, Then::FoundCut { name, flags });
+            return self.submit(
+                sh,
+                unique,
+                ClientOp::Truncate { ino, size: 0 },
+                Continuation::FoundTruncated { name, flags },
+            );
         }
-        let entry = self.created(unique, attr, flags, sh);
+        let entry = self.reply_created(unique, attr, flags, sh);
         self.note_entry(name.0, &name.1, &entry);
     }
     /// Allocates a file handle and chooses its open flags. FLUSH requests stay enabled, because closing a file releases
     /// locks.
-    fn hold(&mut self, ino: InodeId, flags: u32, sh: &mut impl Shell) -> Opened {
+    fn new_handle(&mut self, ino: InodeId, flags: u32, sh: &mut impl Shell) -> Opened {
         self.stop_idling(ino);
         let fh = self.next_handle;
         self.next_handle += 1;
@@ -206,14 +216,14 @@ impl FileSystem {
         }
         let keep = if known { open::KEEP_CACHE } else { 0 };
         if flags & APPEND != 0 && flags & ACCESS != 0 {
-            return Opened { fh: fh | PAST_PAGES, flags: keep | open::DIRECT_IO };
+            return Opened { fh: fh | DIRECT_APPEND, flags: keep | open::DIRECT_IO };
         }
         Opened { fh, flags: keep | open::PARALLEL_DIRECT_WRITES }
     }
 
     /// Returns the file's cached page ranges. The kernel also caches pages under leases acquired after the open, so the
     /// client is told again that the file is cached after each revocation.
-    fn kept_pages(&mut self, ino: InodeId, sh: &mut impl Shell) -> Option<&mut Pages> {
+    fn cached_pages(&mut self, ino: InodeId, sh: &mut impl Shell) -> Option<&mut Pages> {
         if self.settings.cache == Cache::None {
             return None;
         }
@@ -225,12 +235,12 @@ impl FileSystem {
     /// Records the pages populated by a read reply. Until that reply the kernel keeps them locked, possibly for a long
     /// time.
     pub(crate) fn pages_read(&mut self, ino: InodeId, offset: u64, size: u32, sh: &mut impl Shell) {
-        if let Some(pages) = self.kept_pages(ino, sh) {
+        if let Some(pages) = self.cached_pages(ino, sh) {
             pages.read(offset, u64::from(size));
         }
     }
     fn pages_written(&mut self, ino: InodeId, offset: u64, size: u32, sh: &mut impl Shell) {
-        if let Some(pages) = self.kept_pages(ino, sh) {
+        if let Some(pages) = self.cached_pages(ino, sh) {
             pages.written(offset, u64::from(size));
         }
     }
@@ -250,18 +260,18 @@ impl FileSystem {
         if f.count > 0 {
             return;
         }
-        let nameless = f.nameless;
+        let nameless = f.unlinked;
         self.open.remove(&ino);
         self.locks.closed(ino);
         if nameless {
-            return self.let_go(ino, true, sh);
+            return self.release_unlinked(ino, true, sh);
         }
         if sh.view(ino).is_some_and(|v| v.dirty) {
             // The file was written through a mapping that outlived the last close.
             self.sync(0, SyncCall::Background { ino }, sh);
         }
         self.start_idling(ino);
-        while self.idle.len() > IDLE_MAX
+        while self.idle.len() > MAX_IDLE_LEASES
             && let Some((_, oldest)) = self.idle.first().copied()
         {
             self.stop_idling(oldest);
@@ -270,7 +280,7 @@ impl FileSystem {
     }
     /// Releases an unlinked file that is no longer open. `orphaned` is true if the metadata cluster may be retaining it
     /// as an orphan for this session.
-    pub(crate) fn let_go(&mut self, ino: InodeId, orphaned: bool, sh: &mut impl Shell) {
+    pub(crate) fn release_unlinked(&mut self, ino: InodeId, orphaned: bool, sh: &mut impl Shell) {
         self.cached.remove(&ino);
         self.pages.remove(&ino);
         self.stop_idling(ino);
@@ -287,7 +297,7 @@ impl FileSystem {
             return;
         }
         self.stop_idling(ino);
-        let at = self.now + IDLE;
+        let at = self.now + IDLE_LEASE_TIMEOUT;
         self.idle.insert((at, ino));
         self.idle_since.insert(ino, at);
     }
@@ -309,32 +319,32 @@ impl FileSystem {
                 let cached: Vec<InodeId> = self.cached.iter().copied().collect();
                 return cached.into_iter().for_each(|ino| self.drop_pages(ino, After::Nothing, sh));
             }
-            Event::Nameless { ino } => return self.kept_without_name(ino, sh),
+            Event::Nameless { ino } => return self.on_orphan(ino, sh),
             Event::Forget { number, inos } => return self.invalidate(number, &inos, sh),
         };
         self.drop_pages(ino, after, sh);
     }
 
     /// Handles the kernel's completion of a notification.
-    pub fn dropped(&mut self, now: Nanos, after: After, sh: &mut impl Shell) {
+    pub fn on_notified(&mut self, now: Nanos, after: After, sh: &mut impl Shell) {
         self.now = self.now.max(now);
         match after {
             After::Nothing => {}
             // An application has read or written in the meantime, so pages may be cached again.
             After::Revoked(ino, _) if self.cached.contains(&ino) => self.drop_pages(ino, after, sh),
             After::Revoked(ino, epoch) => self.background(sh, ClientOp::Revoked { ino, epoch }),
-            After::Appended { unique, ino, outcome } => self.append_ends(unique, ino, outcome, sh),
-            After::Forgotten(id) => self.invalidated(id, sh),
+            After::Appended { unique, ino, outcome } => self.end_append(unique, ino, outcome, sh),
+            After::Invalidated(id) => self.invalidated(id, sh),
         }
     }
 
     /// Handles a report that the metadata cluster retains an orphan for this session, which may not have it open. The
     /// report is repeated, so a file that a pending request may still open is left for the next one.
-    fn kept_without_name(&mut self, ino: InodeId, sh: &mut impl Shell) {
+    fn on_orphan(&mut self, ino: InodeId, sh: &mut impl Shell) {
         match self.open.get_mut(&ino) {
-            Some(f) => f.nameless = true,
-            None if self.waits.may_open(ino) => {}
-            None => self.let_go(ino, true, sh),
+            Some(f) => f.unlinked = true,
+            None if self.pending.may_open(ino) => {}
+            None => self.release_unlinked(ino, true, sh),
         }
     }
 
@@ -349,13 +359,20 @@ impl FileSystem {
             0 if keep_size => return sh.reply(unique, Reply::empty()),
             0 => {
                 let op = ClientOp::Meta { op: MetaOp::Open { ino }, want: LeaseKind::Write };
-                return self.ask_cleared(unique, ino, unprivileged(r), op, Then::Grow { ino, end }, sh);
+                return self.submit_clearing_privileges(
+                    unique,
+                    ino,
+                    is_unprivileged(r),
+                    op,
+                    Continuation::Grow { ino, end },
+                    sh,
+                );
             }
             PUNCH_HOLE if keep_size => ClientOp::Zero { ino, offset, length, discard: true, keep_size },
             ZERO_RANGE => ClientOp::Zero { ino, offset, length, discard: false, keep_size },
             _ => return sh.reply(unique, Reply::error(Errno::OPNOTSUPP)),
         };
-        self.ask_cleared(unique, ino, unprivileged(r), op, Then::Done, sh);
+        self.submit_clearing_privileges(unique, ino, is_unprivileged(r), op, Continuation::Done, sh);
     }
 
     /// Extends a file of `size` bytes to at least `end`.
@@ -363,7 +380,7 @@ impl FileSystem {
         if end <= size {
             return sh.reply(unique, Reply::empty());
         }
-        self.ask(sh, unique, ClientOp::Truncate { ino, size: end }, Then::Done);
+        self.submit(sh, unique, ClientOp::Truncate { ino, size: end }, Continuation::Done);
     }
 
     fn seek(&mut self, unique: u64, ino: InodeId, offset: u64, whence: u32, sh: &mut impl Shell) {
@@ -371,18 +388,18 @@ impl FileSystem {
             return sh.reply(unique, Reply::error(Errno::INVAL));
         }
         let op = ClientOp::Extents { ino, offset, length: FILE_MAX - offset.min(FILE_MAX) };
-        self.ask(sh, unique, op, Then::Seek { offset, data: whence == SEEK_DATA });
+        self.submit(sh, unique, op, Continuation::Seek { offset, data: whence == SEEK_DATA });
     }
 }
 
 /// Returns true if the caller is not root. The kernel reports missing privileges with writes, but not with other data
 /// changes.
-pub(crate) fn unprivileged(r: &Request<'_>) -> bool {
+pub(crate) fn is_unprivileged(r: &Request<'_>) -> bool {
     r.uid != 0
 }
 
 /// Builds the reply to SEEK_DATA or SEEK_HOLE. `runs` cover the file from `offset` to its end.
-pub(crate) fn found(runs: &[Extent], offset: u64, data: bool) -> Reply<'static> {
+pub(crate) fn seek_reply(runs: &[Extent], offset: u64, data: bool) -> Reply<'static> {
     let Some(last) = runs.last().filter(|l| l.offset + l.length > offset) else { return Reply::error(Errno::NXIO) };
     match runs.iter().find(|r| r.data == data && r.offset + r.length > offset) {
         Some(r) => Reply::position(r.offset.max(offset)),

@@ -7,28 +7,28 @@
 //! both sides.
 #![forbid(unsafe_code)]
 
-mod answers;
 mod appends;
 mod attributes;
 mod caller;
 mod changes;
-mod copying;
+mod completion;
+mod copy_range;
 mod dentries;
 mod directories;
 mod errors;
 mod files;
-mod folders;
-mod known;
 mod locks;
-mod names;
+mod metadata_cache;
+mod name_cache;
+mod namespace;
 mod offline;
 mod pages;
+mod pending;
 mod privileges;
 pub mod read_cache;
-mod recent;
+mod recent_lookups;
 pub mod serve;
 mod sync;
 mod system;
-mod waiting;
 
 pub use system::{After, Cache, FileSystem, Settings, Shell};

@@ -3,22 +3,22 @@
 //! The kernel reports when a process closes a file (FLUSH, with the lock owner) and when an open file description is
 //! released (RELEASE), but not which locks to release. This module therefore tracks the owners that may hold locks.
 
+use crate::pending::Continuation;
 use crate::sync::SyncCall;
 use crate::system::{FileSystem, Shell};
-use crate::waiting::Then;
-use client::{ClientOp, LockCall, LockWish};
+use client::{ClientOp, LockAction, LockCall};
 use fuse::Errno;
 use fuse::reply::Reply;
 use fuse::request::{Lock, LockKind};
 use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
-use wire::locks::{Family, LockAnswer, TO_END};
+use wire::locks::{LockFamily, LockResult, TO_END};
 
 /// The offset the kernel uses for a lock that extends to the end of the file.
 const LAST: u64 = i64::MAX as u64;
 
 /// A file, a lock family, and the kernel's id of a process or an open file description.
-type Owner = (InodeId, Family, u64);
+type Owner = (InodeId, LockFamily, u64);
 
 /// A request to set or clear a lock.
 #[derive(Clone, Copy, Debug)]
@@ -30,8 +30,8 @@ pub(crate) struct LockRequest {
 }
 
 impl LockRequest {
-    pub fn waits(&self) -> bool {
-        matches!(self.call.wish, LockWish::Set { wait: true, .. })
+    pub fn is_blocking(&self) -> bool {
+        matches!(self.call.wish, LockAction::Set { wait: true, .. })
     }
     fn owner(&self) -> Owner {
         (self.call.ino, self.call.family, self.call.key)
@@ -44,22 +44,22 @@ pub(crate) struct Locks {
     /// The handles through which each owner has locked since it last closed the file.
     owners: BTreeMap<Owner, BTreeSet<u64>>,
     /// The owners by handle. Locks of an open file description end with it, and RELEASE is the only notice of that.
-    through: BTreeMap<u64, BTreeSet<Owner>>,
+    by_handle: BTreeMap<u64, BTreeSet<Owner>>,
     /// Files whose locks were lost with the session. Their applications still assume that they hold the locks.
     lost: BTreeSet<InodeId>,
 }
 
 impl Locks {
-    fn note(&mut self, fh: u64, owner: Owner) {
+    fn record(&mut self, fh: u64, owner: Owner) {
         self.owners.entry(owner).or_default().insert(fh);
-        self.through.entry(fh).or_default().insert(owner);
+        self.by_handle.entry(fh).or_default().insert(owner);
     }
     /// Removes an owner that no longer holds locks on this file, and returns true if it may have held any. Its handles
     /// can live on in other processes, and their release must not affect the locks it takes later.
-    fn forget(&mut self, owner: Owner) -> bool {
+    fn remove_owner(&mut self, owner: Owner) -> bool {
         let Some(handles) = self.owners.remove(&owner) else { return false };
         for fh in handles {
-            self.through.get_mut(&fh).map(|owners| owners.remove(&owner));
+            self.by_handle.get_mut(&fh).map(|owners| owners.remove(&owner));
         }
         true
     }
@@ -67,7 +67,7 @@ impl Locks {
     /// file without waiting for RELEASE, so the same id may already hold locks through a newer handle.
     fn released(&mut self, fh: u64) -> Vec<Owner> {
         let mut ended = Vec::new();
-        for owner in self.through.remove(&fh).unwrap_or_default() {
+        for owner in self.by_handle.remove(&fh).unwrap_or_default() {
             if self.owners.get_mut(&owner).is_some_and(|handles| handles.remove(&fh) && handles.is_empty()) {
                 self.owners.remove(&owner);
                 ended.push(owner);
@@ -87,20 +87,20 @@ impl Locks {
     /// Marks all locks as lost.
     pub fn session_lost(&mut self) {
         self.lost.extend(std::mem::take(&mut self.owners).into_keys().map(|(ino, ..)| ino));
-        self.through.clear();
+        self.by_handle.clear();
     }
 }
 
-fn family(l: &Lock) -> Family {
-    if l.flock { Family::Whole } else { Family::Bytes }
+fn family(l: &Lock) -> LockFamily {
+    if l.flock { LockFamily::Whole } else { LockFamily::Bytes }
 }
 fn call(ino: InodeId, l: &Lock, wait: bool, test: bool) -> LockCall {
     let kind = |k| match (test, k) {
-        (true, kind) => LockWish::Test { kind },
-        (false, kind) => LockWish::Set { kind, wait },
+        (true, kind) => LockAction::Test { kind },
+        (false, kind) => LockAction::Set { kind, wait },
     };
     let action = match l.kind {
-        LockKind::Unlock => LockWish::Clear,
+        LockKind::Unlock => LockAction::Clear,
         LockKind::Read => kind(wire::locks::LockKind::Read),
         LockKind::Write => kind(wire::locks::LockKind::Write),
     };
@@ -110,8 +110,8 @@ fn call(ino: InodeId, l: &Lock, wait: bool, test: bool) -> LockCall {
     };
     LockCall { ino, family: family(l), key: l.owner, pid: l.pid, start, end, wish: action }
 }
-fn clear(ino: InodeId, family: Family, key: u64) -> LockCall {
-    LockCall { ino, family, key, pid: 0, start: 0, end: TO_END, wish: LockWish::Clear }
+fn clear(ino: InodeId, family: LockFamily, key: u64) -> LockCall {
+    LockCall { ino, family, key, pid: 0, start: 0, end: TO_END, wish: LockAction::Clear }
 }
 
 impl FileSystem {
@@ -122,38 +122,38 @@ impl FileSystem {
         let (call, owner) = (call(ino, l, wait, false), (ino, family(l), l.owner));
         let request = LockRequest { call, fh: l.fh, held_before: self.locks.owners.contains_key(&owner) };
         if l.kind != LockKind::Unlock {
-            self.locks.note(l.fh, owner);
+            self.locks.record(l.fh, owner);
         }
-        self.ask(sh, unique, ClientOp::Lock(call), Then::Locked(Box::new(request)));
+        self.submit(sh, unique, ClientOp::Lock(call), Continuation::Locked(Box::new(request)));
     }
     pub(crate) fn test_lock(&mut self, unique: u64, ino: InodeId, l: &Lock, sh: &mut impl Shell) {
         let call = call(ino, l, false, true);
-        if call.wish == LockWish::Clear {
+        if call.wish == LockAction::Clear {
             return sh.reply(unique, Reply::error(Errno::INVAL));
         }
-        self.ask(sh, unique, ClientOp::Lock(call), Then::LockTested(Box::new(call)));
+        self.submit(sh, unique, ClientOp::Lock(call), Continuation::LockTested(Box::new(call)));
     }
-    pub(crate) fn lock_answered(
+    pub(crate) fn complete_lock(
         &mut self,
         unique: u64,
         request: &LockRequest,
-        answer: LockAnswer,
+        answer: LockResult,
         sh: &mut impl Shell,
     ) {
         match answer {
-            LockAnswer::Held => {
+            LockResult::Held => {
                 // Another thread of the owner may have closed a descriptor during the wait.
-                self.locks.note(request.fh, request.owner());
+                self.locks.record(request.fh, request.owner());
                 sh.reply(unique, Reply::empty());
             }
-            LockAnswer::Busy(_) => sh.reply(unique, Reply::error(Errno::AGAIN)),
-            LockAnswer::Circle => sh.reply(unique, Reply::error(Errno::DEADLK)),
-            LockAnswer::Waits => sh.reply(unique, Reply::error(Errno::INTR)),
+            LockResult::Busy(_) => sh.reply(unique, Reply::error(Errno::AGAIN)),
+            LockResult::Circle => sh.reply(unique, Reply::error(Errno::DEADLK)),
+            LockResult::Waits => sh.reply(unique, Reply::error(Errno::INTR)),
         }
     }
-    pub(crate) fn lock_tested(&mut self, unique: u64, call: &LockCall, answer: LockAnswer, sh: &mut impl Shell) {
+    pub(crate) fn complete_lock_test(&mut self, unique: u64, call: &LockCall, answer: LockResult, sh: &mut impl Shell) {
         let conflict = match answer {
-            LockAnswer::Busy(l) => {
+            LockResult::Busy(l) => {
                 let kind = match l.kind {
                     wire::locks::LockKind::Read => LockKind::Read,
                     wire::locks::LockKind::Write => LockKind::Write,
@@ -169,17 +169,22 @@ impl FileSystem {
     }
     /// A lock was granted after its request was abandoned. If it may overlap one that the owner still relies on, it stays until
     /// the owner unlocks or closes the file.
-    pub(crate) fn give_back(&mut self, request: &LockRequest, sh: &mut impl Shell) {
+    pub(crate) fn release_abandoned_lock(&mut self, request: &LockRequest, sh: &mut impl Shell) {
         if !(request.held_before && self.locks.owners.contains_key(&request.owner())) {
-            self.background(sh, ClientOp::Lock(LockCall { wish: LockWish::Clear, ..request.call }));
+            self.background(sh, ClientOp::Lock(LockCall { wish: LockAction::Clear, ..request.call }));
         }
     }
     /// Handles close(2), which releases all byte-range locks of the process on the file, whichever handle set them.
     pub(crate) fn close(&mut self, unique: u64, ino: InodeId, fh: u64, owner: u64, sh: &mut impl Shell) {
-        if !self.locks.forget((ino, Family::Bytes, owner)) {
+        if !self.locks.remove_owner((ino, LockFamily::Bytes, owner)) {
             return self.sync(unique, SyncCall::Close { ino, fh }, sh);
         }
-        self.ask(sh, unique, ClientOp::Lock(clear(ino, Family::Bytes, owner)), Then::Unlocked { ino, fh });
+        self.submit(
+            sh,
+            unique,
+            ClientOp::Lock(clear(ino, LockFamily::Bytes, owner)),
+            Continuation::Unlocked { ino, fh },
+        );
     }
     /// Releases all locks that were set through a released handle.
     pub(crate) fn unlock_all(&mut self, fh: u64, sh: &mut impl Shell) {

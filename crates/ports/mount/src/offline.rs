@@ -3,8 +3,8 @@
 //! umount(8) calls stat and statfs on the mount point before it unmounts, so these two must not wait for ever.
 
 use crate::attributes;
+use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
-use crate::waiting::Then;
 use fuse::reply::{Reply, StatFs};
 use std::time::Duration;
 use types::{InodeId, Nanos};
@@ -23,10 +23,10 @@ pub(crate) enum RootQuery {
 }
 
 impl RootQuery {
-    pub fn of(op: &MetaOp, then: &Then) -> Option<RootQuery> {
+    pub fn of(op: &MetaOp, then: &Continuation) -> Option<RootQuery> {
         match (op, then) {
-            (MetaOp::Getattr { ino: ROOT }, Then::Attr) => Some(RootQuery::Attr),
-            (MetaOp::Getattr { ino: ROOT }, Then::Statx) => Some(RootQuery::Statx),
+            (MetaOp::Getattr { ino: ROOT }, Continuation::Attr) => Some(RootQuery::Attr),
+            (MetaOp::Getattr { ino: ROOT }, Continuation::Statx) => Some(RootQuery::Statx),
             (MetaOp::Statfs, _) => Some(RootQuery::StatFs),
             _ => None,
         }
@@ -42,7 +42,7 @@ pub(crate) struct LastKnown {
 
 impl LastKnown {
     pub fn reply(&self, query: RootQuery) -> Option<Reply<'static>> {
-        let root = || self.root.as_ref().map(|a| attributes::kernel(a, None));
+        let root = || self.root.as_ref().map(|a| attributes::to_fuse(a, None));
         match query {
             RootQuery::Attr => root().map(|a| Reply::attr(&a, Duration::ZERO)),
             RootQuery::Statx => root().map(|a| Reply::statx(&a, Duration::ZERO)),
@@ -55,7 +55,7 @@ impl FileSystem {
     /// Prefetches what an unmount needs, in case the cluster goes down before any application has requested it.
     pub fn start(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
-        self.ask_meta(sh, 0, MetaOp::Getattr { ino: ROOT }, Then::Nothing);
-        self.ask_meta(sh, 0, MetaOp::Statfs, Then::StatFs);
+        self.submit_meta(sh, 0, MetaOp::Getattr { ino: ROOT }, Continuation::Nothing);
+        self.submit_meta(sh, 0, MetaOp::Statfs, Continuation::StatFs);
     }
 }

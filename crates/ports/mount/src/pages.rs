@@ -48,7 +48,7 @@ impl Pages {
         }
     }
     /// Returns true if any page overlapping these bytes may be populated.
-    pub fn holds(&self, offset: u64, bytes: u64) -> bool {
+    pub fn overlaps(&self, offset: u64, bytes: u64) -> bool {
         let end = offset.saturating_add(bytes).div_ceil(page());
         self.runs.range(..end).next_back().is_some_and(|(_, e)| *e > offset / page())
     }
@@ -88,8 +88,8 @@ mod tests {
         assert_eq!(runs(&p), [(1, 1)]);
         p.read(20_000, 1);
         assert_eq!(runs(&p), [(1, 1), (4, 1)]);
-        assert!(p.holds(8191, 1) && p.holds(0, 4097) && p.holds(8192, 9000));
-        assert!(!p.holds(0, 4096) && !p.holds(8192, 8192) && !p.holds(20_480, 1));
+        assert!(p.overlaps(8191, 1) && p.overlaps(0, 4097) && p.overlaps(8192, 9000));
+        assert!(!p.overlaps(0, 4096) && !p.overlaps(8192, 8192) && !p.overlaps(20_480, 1));
         p.read(8192, 8192);
         assert_eq!(runs(&p), [(1, 4)], "adjacent ranges are merged");
         p.read(0, 100_000);

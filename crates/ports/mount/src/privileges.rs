@@ -3,11 +3,11 @@
 //! The kernel leaves the mode bits to us (HANDLE_KILLPRIV_V2), and does not remove capabilities on writes that bypass its page
 //! cache. Another host can add either to a file that is open here, so the knowledge that a file has none expires.
 
+use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
-use crate::waiting::Then;
 use client::{ClientAnswer, ClientError, ClientOp};
 use types::{InodeId, Nanos};
-use wire::names::{Attr, FileKind, KEPT, MetaError, MetaOp, MetaOutcome, SetAttr};
+use wire::names::{ATTR_CACHE_TTL, Attr, FileKind, MetaError, MetaOp, MetaOutcome, SetAttr};
 
 pub(crate) const CAPABILITY: &[u8] = b"security.capability";
 
@@ -39,24 +39,24 @@ pub(crate) struct Deferred {
     /// The caller lacks CAP_FSETID. Capabilities are removed for every caller.
     pub clears_mode: bool,
     pub op: ClientOp,
-    pub then: Then,
+    pub then: Continuation,
 }
 
 impl FileSystem {
     /// Submits a data change after clearing the file's privileges.
-    pub(crate) fn ask_cleared(
+    pub(crate) fn submit_clearing_privileges(
         &mut self,
         unique: u64,
         ino: InodeId,
         clears_mode: bool,
         op: ClientOp,
-        then: Then,
+        then: Continuation,
         sh: &mut impl Shell,
     ) {
         let change = Deferred { ino, clears_mode, op, then };
         // A file that is not open yet is being truncated by open(2), for which the kernel removes capabilities.
         let unknown = self.open.get(&ino).is_some_and(|f| !self.is_current(f.unprivileged.capabilities, sh));
-        if unknown && !self.bare(ino, sh) {
+        if unknown && !self.has_no_xattrs(ino, sh) {
             return self.step(unique, Step::GetCapabilities, change, sh);
         }
         self.clear_mode(unique, change, sh);
@@ -64,12 +64,12 @@ impl FileSystem {
     /// Returns true if an observation made at `known` is still valid. Writes need no metadata leader, so the last
     /// observation stays in use during an election.
     fn is_current(&self, known: Option<Nanos>, sh: &impl Shell) -> bool {
-        known.is_some_and(|at| self.now.since(at) < KEPT || !sh.is_connected())
+        known.is_some_and(|at| self.now.since(at) < ATTR_CACHE_TTL || !sh.is_connected())
     }
     fn clear_mode(&mut self, unique: u64, change: Deferred, sh: &mut impl Shell) {
         let known = self.open.get(&change.ino).and_then(|f| f.unprivileged.mode);
         if !change.clears_mode || self.is_current(known, sh) {
-            return self.ask(sh, unique, change.op, change.then);
+            return self.submit(sh, unique, change.op, change.then);
         }
         self.step(unique, Step::GetMode, change, sh);
     }
@@ -81,9 +81,9 @@ impl FileSystem {
             Step::GetMode => MetaOp::Getattr { ino },
             Step::ClearMode => MetaOp::Setattr { ino, set: SetAttr { clear_privileges: true, ..SetAttr::default() } },
         };
-        self.ask_meta(sh, unique, op, Then::Clearing(step, Box::new(change)));
+        self.submit_meta(sh, unique, op, Continuation::Clearing(step, Box::new(change)));
     }
-    pub(crate) fn step_answered(
+    pub(crate) fn complete_step(
         &mut self,
         unique: u64,
         step: Step,
@@ -104,9 +104,9 @@ impl FileSystem {
             }
             (Step::GetMode | Step::ClearMode, Ok(_)) => {
                 known.into_iter().for_each(|k| k.mode = now);
-                self.ask(sh, unique, change.op, change.then);
+                self.submit(sh, unique, change.op, change.then);
             }
-            (_, Err(e)) => self.answered(unique, change.then, Err(e), sh),
+            (_, Err(e)) => self.complete(unique, change.then, Err(e), sh),
         }
     }
 }

@@ -24,11 +24,11 @@ use types::{InodeId, LeaseEpoch, Nanos};
 
 const BLOCK: u64 = types::BLOCK as u64;
 /// How long a read waits for the cache device.
-const PATIENCE: Nanos = Nanos::from_secs(2);
+const LOAD_TIMEOUT: Nanos = Nanos::from_secs(2);
 /// How long the cache is bypassed after its device failed or timed out.
-const REST: Nanos = Nanos::from_secs(30);
+const BYPASS_DURATION: Nanos = Nanos::from_secs(30);
 /// Maximum bytes queued for writing to the device. Beyond it, no blocks are admitted.
-const BACKLOG: usize = 32 << 20;
+const MAX_BACKLOG: usize = 32 << 20;
 
 /// The result of a read that the cache intercepted.
 #[derive(Debug)]
@@ -48,24 +48,24 @@ impl Span {
     fn around(ino: InodeId, offset: u64, length: u64) -> Span {
         Span { ino, blocks: offset / BLOCK..offset.saturating_add(length).div_ceil(BLOCK) }
     }
-    fn meets(&self, other: &Span) -> bool {
+    fn overlaps(&self, other: &Span) -> bool {
         self.ino == other.ino && self.blocks.start < other.blocks.end && other.blocks.start < self.blocks.end
     }
 }
 
 /// A read in flight, in the cache or in the client.
-struct Reading {
+struct PendingRead {
     span: Span,
     offset: u64,
     length: u32,
     /// The lease epoch when the read began, or `None` if it has been invalidated since.
-    under: Option<LeaseEpoch>,
+    epoch: Option<LeaseEpoch>,
     /// The read may see buffered writes, which can still be lost.
     dirty: bool,
 }
-impl Reading {
-    fn stands(&self, view: Option<FileView>) -> bool {
-        view.is_some_and(|v| Some(v.epoch) == self.under)
+impl PendingRead {
+    fn is_valid(&self, view: Option<FileView>) -> bool {
+        view.is_some_and(|v| Some(v.epoch) == self.epoch)
     }
     fn miss(&self, ticket: u64) -> Outcome {
         Outcome::Miss(ticket, ClientOp::Read { ino: self.span.ino, offset: self.offset, length: self.length })
@@ -73,7 +73,7 @@ impl Reading {
 }
 
 /// The parts of a read that are being loaded from the cache file.
-struct Loading {
+struct PendingLoad {
     due: Nanos,
     parts: Vec<Option<Bytes>>,
 }
@@ -82,18 +82,18 @@ struct Loading {
 /// the client is out of contact with the cluster.
 pub(crate) struct ReadCache {
     index: Index,
-    reads: BTreeMap<u64, Reading>,
-    loads: BTreeMap<u64, Loading>,
+    reads: BTreeMap<u64, PendingRead>,
+    loads: BTreeMap<u64, PendingLoad>,
     changes: BTreeMap<u64, Span>,
     backlog: usize,
-    rests_until: Nanos,
-    asked: u64,
+    bypass_until: Nanos,
+    lookups: u64,
     hits: u64,
-    damaged: u64,
+    corrupt: u64,
     /// I/O to perform on the cache file, in order.
     pub jobs: Vec<Job>,
     /// Messages for the caller to log.
-    pub notes: Vec<String>,
+    pub log_lines: Vec<String>,
 }
 
 impl ReadCache {
@@ -105,22 +105,22 @@ impl ReadCache {
             loads: BTreeMap::new(),
             changes: BTreeMap::new(),
             backlog: 0,
-            rests_until: Nanos::ZERO,
-            asked: 0,
+            bypass_until: Nanos::ZERO,
+            lookups: 0,
             hits: 0,
-            damaged: 0,
+            corrupt: 0,
             jobs: Vec::new(),
-            notes: Vec::new(),
+            log_lines: Vec::new(),
         }
     }
     /// Returns hit and corruption statistics for the log.
     pub fn summary(&self) -> String {
-        format!("{} of {} reads served from the cache, {} found damaged blocks", self.hits, self.asked, self.damaged)
+        format!("{} of {} reads served from the cache, {} found damaged blocks", self.hits, self.lookups, self.corrupt)
     }
 
     /// Inspects an operation before it is submitted to the client. Returns true if the cache serves it; an [`Outcome`]
     /// follows.
-    pub fn takes(
+    pub fn intercept(
         &mut self,
         now: Nanos,
         ticket: u64,
@@ -139,7 +139,7 @@ impl ReadCache {
             ClientOp::Append { ino, .. } => Span::around(ino, lease(ino).map_or(0, |v| v.size), u64::MAX),
             _ => return false,
         };
-        self.forget(&changed);
+        self.invalidate(&changed);
         self.changes.insert(ticket, changed);
         false
     }
@@ -152,29 +152,29 @@ impl ReadCache {
         length: u32,
         view: Option<FileView>,
     ) -> bool {
-        self.asked += 1;
+        self.lookups += 1;
         let Some(view) = view else {
             self.index.remove(ino, 0..u64::MAX);
             return false;
         };
         let span = Span::around(ino, offset, length.into());
-        if length == 0 || now < self.rests_until || self.changes.values().any(|c| c.meets(&span)) {
+        if length == 0 || now < self.bypass_until || self.changes.values().any(|c| c.overlaps(&span)) {
             return false;
         }
         let found = self.index.find(ino, view.epoch, span.blocks.clone());
-        self.reads.insert(ticket, Reading { span, offset, length, under: Some(view.epoch), dirty: view.dirty });
+        self.reads.insert(ticket, PendingRead { span, offset, length, epoch: Some(view.epoch), dirty: view.dirty });
         let Some(runs) = found else { return false };
-        self.loads.insert(ticket, Loading { due: now + PATIENCE, parts: vec![None; runs.len()] });
+        self.loads.insert(ticket, PendingLoad { due: now + LOAD_TIMEOUT, parts: vec![None; runs.len()] });
         self.jobs.extend(runs.into_iter().enumerate().map(|(part, run)| Job::Load { ticket, part, run }));
         true
     }
-    fn forget(&mut self, span: &Span) {
+    fn invalidate(&mut self, span: &Span) {
         self.index.remove(span.ino, span.blocks.clone());
-        self.reads.values_mut().filter(|r| r.span.meets(span)).for_each(|r| r.under = None);
+        self.reads.values_mut().filter(|r| r.span.overlaps(span)).for_each(|r| r.epoch = None);
     }
 
     /// Handles the client's result for an operation, and admits the data of a read that is still valid.
-    pub fn answered(
+    pub fn on_result(
         &mut self,
         ticket: u64,
         answer: &Result<ClientAnswer, ClientError>,
@@ -183,10 +183,10 @@ impl ReadCache {
         self.changes.remove(&ticket);
         let (Some(read), Ok(ClientAnswer::Data(data))) = (self.reads.remove(&ticket), answer) else { return };
         let ino = read.span.ino;
-        let Some(epoch) = read.under.filter(|_| read.stands(lease(ino).filter(|v| !v.dirty)) && !read.dirty) else {
+        let Some(epoch) = read.epoch.filter(|_| read.is_valid(lease(ino).filter(|v| !v.dirty)) && !read.dirty) else {
             return;
         };
-        if self.backlog < BACKLOG {
+        if self.backlog < MAX_BACKLOG {
             for (at, data) in self.index.offer(ino, epoch, read.offset, data) {
                 self.backlog += data.len();
                 self.jobs.push(Job::Store { at, data });
@@ -197,10 +197,10 @@ impl ReadCache {
     /// Invalidates whatever the client event invalidates in the kernel's page cache.
     pub fn event(&mut self, event: &Event) {
         match *event {
-            Event::Revoke { ino, .. } | Event::Lost { ino } => self.forget(&Span::around(ino, 0, u64::MAX)),
+            Event::Revoke { ino, .. } | Event::Lost { ino } => self.invalidate(&Span::around(ino, 0, u64::MAX)),
             Event::OutOfContact | Event::SessionLost => {
                 self.index.clear();
-                self.reads.values_mut().for_each(|r| r.under = None);
+                self.reads.values_mut().for_each(|r| r.epoch = None);
             }
             Event::Forget { .. } | Event::Nameless { .. } => {}
         }
@@ -208,12 +208,17 @@ impl ReadCache {
 
     /// Handles a completed job. A hit is valid only at this moment, so the caller must deliver it before doing anything
     /// else.
-    pub fn done(&mut self, now: Nanos, done: Done, lease: impl Fn(InodeId) -> Option<FileView>) -> Option<Outcome> {
+    pub fn on_job_done(
+        &mut self,
+        now: Nanos,
+        done: Done,
+        lease: impl Fn(InodeId) -> Option<FileView>,
+    ) -> Option<Outcome> {
         let (ticket, part, loaded) = match done {
             Done::Loaded { ticket, part, data } => (ticket, part, data),
             Done::Stored { bytes, result } => {
                 self.backlog -= bytes;
-                result.unwrap_or_else(|e| self.rest(now, &format!("failed to write to the cache file: {e}")));
+                result.unwrap_or_else(|e| self.bypass(now, &format!("failed to write to the cache file: {e}")));
                 return None;
             }
         };
@@ -226,7 +231,7 @@ impl ReadCache {
             return None;
         }
         let mut parts: Vec<Bytes> = self.loads.remove(&ticket)?.parts.into_iter().flatten().collect();
-        if !read.stands(lease(read.span.ino)) {
+        if !read.is_valid(lease(read.span.ino)) {
             return Some(read.miss(ticket));
         }
         let read = self.reads.remove(&ticket)?;
@@ -237,13 +242,13 @@ impl ReadCache {
     }
     fn failed(&mut self, now: Nanos, ticket: u64, fault: Fault) -> Option<Outcome> {
         match fault {
-            Fault::Device(e) => self.rest(now, &format!("failed to read from the cache file: {e}")),
-            Fault::Damaged => {
-                self.damaged += 1;
+            Fault::Device(e) => self.bypass(now, &format!("failed to read from the cache file: {e}")),
+            Fault::Corrupt => {
+                self.corrupt += 1;
                 // Log at powers of two, which shows that corruption continues without flooding the log.
-                if self.damaged.is_power_of_two() {
-                    let n = self.damaged;
-                    self.notes.push(format!(
+                if self.corrupt.is_power_of_two() {
+                    let n = self.corrupt;
+                    self.log_lines.push(format!(
                         "checksum mismatch in {n} reads so far, which were served from the cluster instead; \
                          check the cache device"
                     ));
@@ -256,14 +261,14 @@ impl ReadCache {
         Some(read.miss(ticket))
     }
     /// Fails a read that has timed out on the cache device, if there is one.
-    pub fn overdue(&mut self, now: Nanos) -> Option<Outcome> {
+    pub fn take_timed_out(&mut self, now: Nanos) -> Option<Outcome> {
         let (&ticket, _) = self.loads.first_key_value().filter(|(_, load)| load.due <= now)?;
         self.failed(now, ticket, Fault::Device(std::io::ErrorKind::TimedOut.into()))
     }
-    fn rest(&mut self, now: Nanos, why: &str) {
-        if now >= self.rests_until {
-            self.notes.push(format!("{why}; bypassing the cache temporarily; check the cache device"));
-            self.rests_until = now + REST;
+    fn bypass(&mut self, now: Nanos, why: &str) {
+        if now >= self.bypass_until {
+            self.log_lines.push(format!("{why}; bypassing the cache temporarily; check the cache device"));
+            self.bypass_until = now + BYPASS_DURATION;
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use client::{Client, ClientOp, FileView};
 use fuse::device::{Device, DeviceQueue, QueueConfig};
 use fuse::flags::init::HAS_EXPIRE_ONLY;
-use fuse::init::{Features, InitError, Wishes, handshake};
+use fuse::init::{Features, InitError, InitOptions, handshake};
 use fuse::mount::{Mount, mount};
 use fuse::notify::{Notice, Notifier};
 use fuse::options::Options;
@@ -26,15 +26,15 @@ use std::time::{Duration, Instant};
 use types::{InodeId, Nanos, SessionId};
 
 /// Maximum kernel requests handled per loop iteration, so that replies from the cluster are not delayed.
-const TURN: usize = 64;
+const REQUESTS_PER_TURN: usize = 64;
 /// Maximum sleep, which bounds how often the stop flag is checked.
-const NAP: Duration = Duration::from_millis(200);
+const MAX_SLEEP: Duration = Duration::from_millis(200);
 /// Writes up to this length are copied out of the FUSE receive buffer, because those buffers are scarce.
-const COPIED: usize = 64 << 10;
+const MAX_COPIED_WRITE: usize = 64 << 10;
 /// How long to wait for the kernel's INIT request.
-const GREETING: Duration = Duration::from_secs(10);
+const INIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between log messages while the final flush after an unmount is waiting for the servers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const FLUSH_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Acknowledged writes are flushed to the servers' disks this often, like the commit interval of ext4.
 const FLUSH_INTERVAL: Nanos = Nanos::from_secs(5);
@@ -63,7 +63,7 @@ pub enum ServeError {
 }
 
 /// The mount point, options and callbacks of a mount.
-pub struct Plan<'a> {
+pub struct ServeConfig<'a> {
     /// Mount point.
     pub point: &'a Path,
     /// Mount options.
@@ -78,30 +78,30 @@ pub struct Plan<'a> {
     pub stop: &'a dyn Fn() -> bool,
     /// Called after each loop iteration, to read what the client has learned about the cluster and to serve status
     /// queries.
-    pub look: &'a mut dyn FnMut(&mut Loop<Client>),
+    pub on_turn: &'a mut dyn FnMut(&mut Loop<Client>),
 }
 
 /// Mounts the file system and serves it until it is unmounted or `stop` returns true, then flushes buffered writes and
 /// ends the session. `ready` is called once the mount is usable.
-pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce()) -> Result<(), ServeError> {
-    let begun = match begin(&mut plan) {
+pub fn serve(mut client: Loop<Client>, mut plan: ServeConfig<'_>, ready: impl FnOnce()) -> Result<(), ServeError> {
+    let begun = match mount_and_init(&mut plan) {
         Err(ServeError::Queue(QueueError::System { what, errno })) if plan.over_io_uring => {
             tracing::warn!("{what}: {errno}; retrying without io_uring");
             plan.over_io_uring = false;
-            begin(&mut plan)
+            mount_and_init(&mut plan)
         }
         begun => begun,
     };
-    let Begun { mounted, device, queue, features } = begun?;
+    let Mounted { mounted, device, queue, features } = begun?;
     protect_memory();
     let (notifier, entry_notifier) = (Notifier::new(device.clone())?, Notifier::new(device)?);
     client.node_mut().flush_every(FLUSH_INTERVAL);
-    client.watch(entry_notifier.bell().as_fd())?;
+    client.watch(entry_notifier.waker().as_fd())?;
     client.watch(queue.as_fd())?;
-    client.watch(notifier.bell().as_fd())?;
+    client.watch(notifier.waker().as_fd())?;
     let cache = plan.read_cache.take().map(CacheFile::start).transpose()?;
     if let Some((_, workers)) = &cache {
-        client.watch(workers.bell.as_fd())?;
+        client.watch(workers.waker.as_fd())?;
     }
     let mut server = Server {
         files: FileSystem::new(plan.settings),
@@ -119,34 +119,34 @@ pub fn serve(mut client: Loop<Client>, mut plan: Plan<'_>, ready: impl FnOnce())
     };
     server.files.start(server.kernel.client.now(), &mut server.kernel);
     ready();
-    let ended = server.run(plan.stop, plan.look, mounted);
+    let ended = server.run(plan.stop, plan.on_turn, mounted);
     let finished = server.finish();
     ended.and(finished)
 }
 
 /// A mounted file system and its request queue.
-struct Begun {
+struct Mounted {
     mounted: Mount,
     device: Device,
     queue: Box<dyn Queue>,
     features: Features,
 }
 
-fn begin(plan: &mut Plan<'_>) -> Result<Begun, ServeError> {
+fn mount_and_init(plan: &mut ServeConfig<'_>) -> Result<Mounted, ServeError> {
     let (mounted, device) =
         mount(plan.point, plan.options, &mut |line| tracing::warn!("{line}")).map_err(ServeError::Mount)?;
     let mut queue = DeviceQueue::new(device.clone(), &QueueConfig::default())?;
     let ring = if plan.over_io_uring { Ring::new() } else { None };
-    let requested = Wishes {
+    let requested = InitOptions {
         max_readahead: 4 << 20,
         posix_locks: true,
         flock_locks: true,
         over_io_uring: ring.is_some(),
-        ..Wishes::default()
+        ..InitOptions::default()
     };
-    let features = handshake(&mut queue, &requested, GREETING).map_err(ServeError::Init)?;
-    let queue = RingQueue::over(queue, ring, &features)?;
-    Ok(Begun { mounted, device, queue, features })
+    let features = handshake(&mut queue, &requested, INIT_TIMEOUT).map_err(ServeError::Init)?;
+    let queue = RingQueue::upgrade(queue, ring, &features)?;
+    Ok(Mounted { mounted, device, queue, features })
 }
 
 /// Locks this process's memory and marks it as an I/O flusher. Under memory pressure, other processes' dirty pages are
@@ -185,7 +185,7 @@ struct Kernel {
 }
 
 impl Kernel {
-    fn ask_client(&mut self, ticket: u64, op: ClientOp) {
+    fn submit_to_client(&mut self, ticket: u64, op: ClientOp) {
         let now = self.client.now();
         let mut fx = Effects::default();
         self.client.node_mut().submit(now, ticket, op, &mut fx);
@@ -207,17 +207,17 @@ impl Shell for Kernel {
     }
     fn submit(&mut self, ticket: u64, op: ClientOp) {
         if let Some((cache, workers)) = &mut self.cache
-            && cache.takes(self.client.now(), ticket, &op, lease(&self.client))
+            && cache.intercept(self.client.now(), ticket, &op, lease(&self.client))
         {
-            return workers.begin(&mut cache.jobs);
+            return workers.dispatch(&mut cache.jobs);
         }
-        self.ask_client(ticket, op);
+        self.submit_to_client(ticket, op);
     }
     fn view(&self, ino: InodeId) -> Option<FileView> {
         self.client.node().view_of(ino)
     }
-    fn kept(&self, ino: InodeId, now: Nanos) -> Duration {
-        Duration::from_nanos(self.client.node().kept(ino, now).0)
+    fn attr_ttl(&self, ino: InodeId, now: Nanos) -> Duration {
+        Duration::from_nanos(self.client.node().attr_cache_ttl(ino, now).0)
     }
     fn can_expire_entries(&self) -> bool {
         self.expires_entries
@@ -238,8 +238,8 @@ impl Shell for Kernel {
     fn seek_contact(&mut self) {
         self.client.node_mut().seek_contact();
     }
-    fn spell(&self) -> u64 {
-        self.client.node().spell()
+    fn cache_generation(&self) -> u64 {
+        self.client.node().cache_generation()
     }
     fn notify(&mut self, notice: Notice, after: After) {
         let tag = self.next;
@@ -261,8 +261,8 @@ impl Server {
     ) -> Result<(), ServeError> {
         let mut mounted = Some(mounted);
         loop {
-            self.turn(NAP)?;
-            self.loaded();
+            self.turn(MAX_SLEEP)?;
+            self.drain_read_cache();
             on_turn(&mut self.kernel.client);
             if stop()
                 && let Some(mut m) = mounted.take()
@@ -274,8 +274,8 @@ impl Server {
             }
             // Handle completed notifications first, so that requests arriving after an invalidation wait for the next
             // lease.
-            self.notified();
-            if self.requests()? || self.files.ended() {
+            self.drain_notifications();
+            if self.handle_requests()? || self.files.is_destroyed() {
                 return Ok(());
             }
         }
@@ -285,25 +285,25 @@ impl Server {
         let now = self.kernel.client.now();
         let wait = Duration::from_nanos(self.files.deadline().since(now).0).min(limit);
         self.kernel.client.turn(Some(wait))?;
-        self.answers();
-        self.events();
+        self.drain_results();
+        self.drain_events();
         let now = self.kernel.client.now();
         self.files.tick(now, &mut self.kernel);
         Ok(())
     }
     /// Passes client events to the read cache and the file system.
-    fn events(&mut self) {
+    fn drain_events(&mut self) {
         for event in self.kernel.client.node_mut().events() {
             let now = self.kernel.client.now();
             if let Some((cache, _)) = &mut self.kernel.cache {
                 cache.event(&event);
             }
             self.files.event(now, event, &mut self.kernel);
-            self.answers();
+            self.drain_results();
         }
     }
     /// Passes completed client operations to the file system until none are left.
-    fn answers(&mut self) {
+    fn drain_results(&mut self) {
         loop {
             let answers = self.kernel.client.node_mut().finished();
             if answers.is_empty() {
@@ -312,45 +312,45 @@ impl Server {
             let now = self.kernel.client.now();
             for (ticket, answer) in answers {
                 if let Some((cache, workers)) = &mut self.kernel.cache {
-                    cache.answered(ticket, &answer, lease(&self.kernel.client));
-                    workers.begin(&mut cache.jobs);
+                    cache.on_result(ticket, &answer, lease(&self.kernel.client));
+                    workers.dispatch(&mut cache.jobs);
                 }
                 self.files.finished(now, ticket, answer, &mut self.kernel);
             }
         }
     }
     /// Passes on the outcomes of reads that the read cache intercepted.
-    fn loaded(&mut self) {
+    fn drain_read_cache(&mut self) {
         let Some((_, workers)) = &self.kernel.cache else { return };
         let (now, mut ended) = (self.kernel.client.now(), workers.reap().into_iter());
         while let Some((cache, _)) = &mut self.kernel.cache {
-            let next = ended.find_map(|done| cache.done(now, done, lease(&self.kernel.client)));
-            match next.or_else(|| cache.overdue(now)) {
+            let next = ended.find_map(|done| cache.on_job_done(now, done, lease(&self.kernel.client)));
+            match next.or_else(|| cache.take_timed_out(now)) {
                 Some(Outcome::Hit(ticket, data)) => {
                     self.files.finished(now, ticket, Ok(client::ClientAnswer::Data(data)), &mut self.kernel)
                 }
-                Some(Outcome::Miss(ticket, op)) => self.kernel.ask_client(ticket, op),
-                None => return cache.notes.drain(..).for_each(|note| tracing::warn!("read cache: {note}")),
+                Some(Outcome::Miss(ticket, op)) => self.kernel.submit_to_client(ticket, op),
+                None => return cache.log_lines.drain(..).for_each(|note| tracing::warn!("read cache: {note}")),
             }
-            self.answers();
+            self.drain_results();
         }
     }
     /// Handles a batch of kernel requests. Returns true if the file system has been unmounted.
-    fn requests(&mut self) -> Result<bool, ServeError> {
-        for _ in 0..TURN {
+    fn handle_requests(&mut self) -> Result<bool, ServeError> {
+        for _ in 0..REQUESTS_PER_TURN {
             match self.kernel.queue.receive() {
                 Ok(Some(incoming)) => self.request(incoming),
                 Ok(None) => break,
                 Err(QueueError::Unmounted) => return Ok(true),
                 Err(e) => return Err(e.into()),
             }
-            self.answers();
+            self.drain_results();
         }
         // Send to the servers first, so that they work while the kernel copies replies.
         self.kernel.client.settle()?;
-        self.answers();
+        self.drain_results();
         // Requests can also produce events, and nothing else would wake this thread to handle them.
-        self.events();
+        self.drain_events();
         self.kernel.queue.commit()?;
         Ok(false)
     }
@@ -370,13 +370,13 @@ impl Server {
         if let Op::Write(w, _) = request.op {
             let head = without_data(&request, w);
             let (ticket, payload) = incoming.split();
-            let short = payload.data.len() <= COPIED;
+            let short = payload.data.len() <= MAX_COPIED_WRITE;
             let data = if short { Bytes::copy_from_slice(&payload.data) } else { payload.data };
             self.kernel.tickets.insert(ticket.unique(), (ticket, caller));
             return self.files.request(now, &head, data, &mut self.kernel);
         }
         let interrupt = matches!(request.op, Op::Interrupt { .. });
-        if interrupt || request.op.is_answered() {
+        if interrupt || request.op.needs_reply() {
             let ticket = incoming.ticket();
             self.kernel.tickets.insert(ticket.unique(), (ticket, caller));
         }
@@ -387,14 +387,14 @@ impl Server {
         }
     }
     /// Handles the notifications that the kernel has completed.
-    fn notified(&mut self) {
+    fn drain_notifications(&mut self) {
         let mut done = Vec::new();
         self.kernel.notifier.reap(&mut done);
         self.kernel.entry_notifier.reap(&mut done);
         for (tag, _) in done {
             let Some(after) = self.kernel.after.remove(&tag) else { continue };
             let now = self.kernel.client.now();
-            self.files.dropped(now, after, &mut self.kernel);
+            self.files.on_notified(now, after, &mut self.kernel);
         }
     }
 
@@ -402,13 +402,13 @@ impl Server {
     fn finish(&mut self) -> Result<(), ServeError> {
         // After an unmount the queue stays readable forever.
         self.kernel.client.unwatch(self.kernel.queue.as_fd())?;
-        self.kernel.client.unwatch(self.kernel.notifier.bell().as_fd())?;
-        self.kernel.client.unwatch(self.kernel.entry_notifier.bell().as_fd())?;
+        self.kernel.client.unwatch(self.kernel.notifier.waker().as_fd())?;
+        self.kernel.client.unwatch(self.kernel.entry_notifier.waker().as_fd())?;
         if let Some((cache, workers)) = self.kernel.cache.take() {
-            self.kernel.client.unwatch(workers.bell.as_fd())?;
+            self.kernel.client.unwatch(workers.waker.as_fd())?;
             tracing::warn!("read cache: {}", cache.summary());
         }
-        let flushed = self.wait(ClientOp::Flush { ino: None }, PATIENCE)?;
+        let flushed = self.wait(ClientOp::Flush { ino: None }, FLUSH_WARNING_INTERVAL)?;
         self.wait(ClientOp::Detach, Duration::from_secs(3))?;
         self.kernel.client.turn(Some(Duration::ZERO))?;
         let loss = flushed.and_then(Result::err).or(self.files.unreported_loss());

@@ -5,8 +5,8 @@
 //! of the file.
 
 use crate::errors;
+use crate::pending::Continuation;
 use crate::system::{FileSystem, Shell};
-use crate::waiting::Then;
 use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::reply::Reply;
 use std::collections::BTreeMap;
@@ -80,7 +80,7 @@ pub(crate) enum SyncCall {
     Write {
         ino: InodeId,
         fh: u64,
-        then: Box<Then>,
+        then: Box<Continuation>,
     },
     SyncFs,
     /// A write-out that no application waits for.
@@ -115,9 +115,9 @@ impl FileSystem {
             SyncCall::Fsync { ino, .. } | SyncCall::Write { ino, .. } => ClientOp::Flush { ino: Some(ino) },
             SyncCall::SyncFs => ClientOp::SyncAll,
         };
-        self.ask(sh, unique, op, Then::Synced(call));
+        self.submit(sh, unique, op, Continuation::Synced(call));
     }
-    pub(crate) fn synced(
+    pub(crate) fn complete_sync(
         &mut self,
         unique: u64,
         call: SyncCall,
@@ -143,7 +143,7 @@ impl FileSystem {
             SyncCall::Write { ino, then, .. } => {
                 // Go through `finished`, which defers the reply to a write while the cluster is unreachable.
                 let flush = ClientOp::Flush { ino: Some(ino) };
-                let ticket = self.waits.begin(self.now, unique, &flush, *then, sh.spell(), None);
+                let ticket = self.pending.begin(self.now, unique, &flush, *then, sh.cache_generation(), None);
                 self.finished(self.now, ticket, loss.map_or(Ok(ClientAnswer::Done), Err), sh);
             }
             _ if unique == 0 => {}

@@ -4,14 +4,14 @@ use crate::changes;
 use crate::dentries::Dentries;
 use crate::directories::Directory;
 use crate::files::OpenFile;
-use crate::folders::Led;
-use crate::known::Known;
 use crate::locks::Locks;
+use crate::metadata_cache::MetadataCache;
+use crate::name_cache::CachedLookup;
 use crate::offline::LastKnown;
 use crate::pages::Pages;
-use crate::recent::Recent;
+use crate::pending::{Continuation, DeferredReply, PendingOps};
+use crate::recent_lookups::RecentLookups;
 use crate::sync::WriteErrors;
-use crate::waiting::{Held, Then, Waits};
 use bytes::Bytes;
 use client::{ClientOp, FileView};
 use fuse::Errno;
@@ -57,7 +57,7 @@ pub enum After {
     /// Return the lease on this file.
     Revoked(InodeId, LeaseEpoch),
     /// One notification of the invalidation with this id is complete.
-    Forgotten(u64),
+    Invalidated(u64),
     /// Reply to a direct append.
     Appended {
         /// The request's unique id.
@@ -80,13 +80,13 @@ pub trait Shell {
     /// Returns this mount's session, or `NONE` if it currently has none.
     fn session(&self) -> SessionId;
     /// Returns how long from `now` the inode's attributes may be cached.
-    fn kept(&self, ino: InodeId, now: Nanos) -> Duration;
+    fn attr_ttl(&self, ino: InodeId, now: Nanos) -> Duration;
     /// Returns true if the cluster has replied recently enough for the kernel to cache and serve file data.
     fn in_contact(&self) -> bool;
     /// Asks the client to re-establish contact, because a reply is waiting for it.
     fn seek_contact(&mut self);
     /// Returns a number that changes whenever previously cacheable metadata may have become invalid.
-    fn spell(&self) -> u64;
+    fn cache_generation(&self) -> u64;
     /// Sends an invalidation to the kernel. Unless `after` is [`After::Nothing`], it is passed to
     /// [`FileSystem::on_notified`] on completion. Inode notifications run in call order and never wait for entry
     /// notifications.
@@ -109,9 +109,9 @@ pub trait Shell {
 pub struct FileSystem {
     pub(crate) settings: Settings,
     pub(crate) now: Nanos,
-    pub(crate) waits: Waits,
+    pub(crate) pending: PendingOps,
     /// Replies deferred while the cluster is unreachable.
-    pub(crate) held: Vec<Held>,
+    pub(crate) deferred: Vec<DeferredReply>,
     /// Files that applications have open.
     pub(crate) open: BTreeMap<InodeId, OpenFile>,
     /// Closed files whose leases are still held, ordered by the time at which the lease is returned.
@@ -126,8 +126,8 @@ pub struct FileSystem {
     pub(crate) locks: Locks,
     pub(crate) directories: BTreeMap<u64, Directory>,
     pub(crate) next_handle: u64,
-    pub(crate) recent: Recent,
-    pub(crate) known: Known,
+    pub(crate) recent: RecentLookups,
+    pub(crate) metadata: MetadataCache,
     pub(crate) dentries: Dentries,
     pub(crate) write_errors: WriteErrors,
     pub(crate) last_known: LastKnown,
@@ -140,8 +140,8 @@ impl FileSystem {
         FileSystem {
             settings,
             now: Nanos::ZERO,
-            waits: Waits::default(),
-            held: Vec::new(),
+            pending: PendingOps::default(),
+            deferred: Vec::new(),
             open: BTreeMap::new(),
             idle: BTreeSet::new(),
             idle_since: BTreeMap::new(),
@@ -151,8 +151,8 @@ impl FileSystem {
             locks: Locks::default(),
             directories: BTreeMap::new(),
             next_handle: 1,
-            recent: Recent::default(),
-            known: Known::default(),
+            recent: RecentLookups::default(),
+            metadata: MetadataCache::default(),
             dentries: Dentries::default(),
             write_errors: WriteErrors::default(),
             last_known: LastKnown::default(),
@@ -160,7 +160,7 @@ impl FileSystem {
         }
     }
     /// Returns true once the kernel has sent DESTROY.
-    pub fn ended(&self) -> bool {
+    pub fn is_destroyed(&self) -> bool {
         self.ended
     }
     /// Returns the number of open files.
@@ -168,45 +168,45 @@ impl FileSystem {
         self.open.len()
     }
     /// Returns the number of kernel requests that await a reply.
-    pub fn unanswered(&self) -> usize {
-        self.waits.len()
+    pub fn pending_requests(&self) -> usize {
+        self.pending.len()
     }
 
     /// Returns how long the kernel may cache this inode's attributes and the entry that led to it. One timeout covers
     /// both, because changing what a name refers to also changes the inode.
-    pub(crate) fn valid(&self, ino: InodeId, sh: &impl Shell) -> Duration {
-        if self.settings.cache == Cache::Auto { sh.kept(ino, self.now) } else { Duration::ZERO }
+    pub(crate) fn cache_timeout(&self, ino: InodeId, sh: &impl Shell) -> Duration {
+        if self.settings.cache == Cache::Auto { sh.attr_ttl(ino, self.now) } else { Duration::ZERO }
     }
     /// Submits a client operation on behalf of kernel request `unique`.
-    pub(crate) fn ask(&mut self, sh: &mut impl Shell, unique: u64, op: ClientOp, then: Then) {
+    pub(crate) fn submit(&mut self, sh: &mut impl Shell, unique: u64, op: ClientOp, then: Continuation) {
         let ticket = self.begin(sh, unique, &op, then);
         sh.submit(ticket, op);
     }
-    pub(crate) fn ask_meta(&mut self, sh: &mut impl Shell, unique: u64, op: MetaOp, then: Then) {
-        self.ask(sh, unique, ClientOp::Meta { op, want: LeaseKind::None }, then);
+    pub(crate) fn submit_meta(&mut self, sh: &mut impl Shell, unique: u64, op: MetaOp, then: Continuation) {
+        self.submit(sh, unique, ClientOp::Meta { op, want: LeaseKind::None }, then);
     }
     /// Submits a client operation that no kernel request waits for.
     pub(crate) fn background(&mut self, sh: &mut impl Shell, op: ClientOp) {
-        let ticket = self.begin(sh, 0, &op, Then::Nothing);
+        let ticket = self.begin(sh, 0, &op, Continuation::Nothing);
         sh.submit(ticket, op);
     }
-    fn begin(&mut self, sh: &impl Shell, unique: u64, op: &ClientOp, then: Then) -> u64 {
-        let known = self.known.of(sh.spell());
-        let touch = changes::touch(op, |directory, name| match known.find(directory, name) {
-            Led::To(ino) => Some(ino),
+    fn begin(&mut self, sh: &impl Shell, unique: u64, op: &ClientOp, then: Continuation) -> u64 {
+        let known = self.metadata.for_generation(sh.cache_generation());
+        let touch = changes::change_set(op, |directory, name| match known.find(directory, name) {
+            CachedLookup::Found(ino) => Some(ino),
             _ => self.recent.get(directory, name),
         });
         let change = touch.map(|t| {
-            let before = known.begin(&t);
+            let before = known.begin_change(&t);
             (t, before)
         });
-        self.waits.begin(self.now, unique, op, then, sh.spell(), change)
+        self.pending.begin(self.now, unique, op, then, sh.cache_generation(), change)
     }
     /// Returns the inode's cached attributes if they are still valid.
-    pub(crate) fn told_of(&mut self, ino: InodeId, sh: &impl Shell) -> Option<Attr> {
+    pub(crate) fn cached_attributes(&mut self, ino: InodeId, sh: &impl Shell) -> Option<Attr> {
         let view = sh.view(ino);
-        let valid = !self.valid(ino, sh).is_zero();
-        self.known.of(sh.spell()).attributes(ino, view.is_some()).filter(|_| valid).cloned()
+        let valid = !self.cache_timeout(ino, sh).is_zero();
+        self.metadata.for_generation(sh.cache_generation()).attributes(ino, view.is_some()).filter(|_| valid).cloned()
     }
 
     /// Handles a kernel request. `payload` holds the data of a write.
@@ -270,10 +270,10 @@ impl FileSystem {
     /// Runs timers. Call it at [`Self::deadline`], and at least once a second while requests are pending.
     pub fn tick(&mut self, now: Nanos, sh: &mut impl Shell) {
         self.now = self.now.max(now);
-        self.give_up(sh);
-        self.give_up_slow(sh);
-        self.let_out(sh);
-        self.advance_demands(sh);
+        self.fail_timed_out(sh);
+        self.abandon_stuck(sh);
+        self.resume_deferred(sh);
+        self.advance_invalidations(sh);
         while let Some(&(at, ino)) = self.idle.first()
             && at <= self.now
         {
@@ -284,7 +284,7 @@ impl FileSystem {
     /// Returns when [`Self::tick`] must next be called.
     pub fn deadline(&self) -> Nanos {
         let idle = self.idle.first().map_or(Nanos::NEVER, |i| i.0);
-        idle.min(self.waits.deadline(self.settings.soft)).min(self.dentries.deadline())
+        idle.min(self.pending.deadline(self.settings.soft)).min(self.dentries.deadline())
     }
 }
 

@@ -7,16 +7,16 @@ use fuse::Errno;
 use fuse::notify::Notice;
 use fuse::request::{Lock, LockKind, Op, SetAttr, Write};
 use mount::Settings;
-use recorder::{Bench, file};
+use recorder::{Harness, file};
 use std::time::Duration;
 use types::{InodeId, Nanos};
-use wire::locks::LockAnswer;
+use wire::locks::LockResult;
 use wire::names::{Attr, MetaError, MetaOp, MetaOutcome};
 
 const FILE: InodeId = InodeId(9);
 
-fn bench() -> Bench {
-    Bench::new(Settings::default())
+fn bench() -> Harness {
+    Harness::new(Settings::default())
 }
 fn error(e: Errno) -> Result<Vec<u8>, i32> {
     Err(e.raw_os_error())
@@ -25,8 +25,8 @@ fn write(flags: u32) -> Op<'static> {
     Op::Write(Write { fh: 1, offset: 0, size: 3, flags, lock_owner: None, from_cache: false, kill_suidgid: true }, &[])
 }
 /// Sends a request whose operation succeeds.
-fn call(b: &mut Bench, op: Op<'_>) -> Result<Vec<u8>, i32> {
-    let unique = b.ask(FILE.0, op);
+fn call(b: &mut Harness, op: Op<'_>) -> Result<Vec<u8>, i32> {
+    let unique = b.request(FILE.0, op);
     b.settle();
     b.reply(unique)
 }
@@ -36,8 +36,8 @@ fn a_loss_that_sync_or_a_child_sees_first_still_reaches_the_writer() {
     let mut b = bench();
     b.open(9);
     b.open(9);
-    let sync = b.ask(1, Op::SyncFs);
-    b.answer(Ok(ClientAnswer::Synced(vec![(FILE, ClientError::SessionLost)])));
+    let sync = b.request(1, Op::SyncFs);
+    b.complete(Ok(ClientAnswer::Synced(vec![(FILE, ClientError::SessionLost)])));
     assert_eq!(b.reply(sync), error(Errno::IO));
     for lock_owner in [7, 8] {
         assert_eq!(call(&mut b, Op::Flush { fh: 1, lock_owner }), error(Errno::IO));
@@ -54,11 +54,11 @@ fn a_loss_that_sync_or_a_child_sees_first_still_reaches_the_writer() {
 fn a_loss_outlives_the_interrupted_fsync_that_found_it() {
     let mut b = bench();
     b.open(9);
-    let unique = b.ask(9, Op::FSync { fh: 1, datasync: false });
-    b.ask(0, Op::Interrupt { unique });
-    b.pass(6);
+    let unique = b.request(9, Op::FSync { fh: 1, datasync: false });
+    b.request(0, Op::Interrupt { unique });
+    b.advance(6);
     assert_eq!(b.reply(unique), error(Errno::INTR));
-    b.refuse(MetaError::NoSpace);
+    b.fail(MetaError::NoSpace);
     assert_eq!(call(&mut b, Op::FSync { fh: 1, datasync: false }), error(Errno::NOSPC));
 }
 
@@ -84,9 +84,9 @@ fn no_change_is_interrupted() {
     for op in changes {
         let mut b = bench();
         b.open(9);
-        let unique = b.ask(9, op);
-        b.ask(0, Op::Interrupt { unique });
-        b.pass(60);
+        let unique = b.request(9, op);
+        b.request(0, Op::Interrupt { unique });
+        b.advance(60);
         assert!(!b.replied(unique), "{op:?}");
     }
 }
@@ -96,12 +96,12 @@ fn a_lock_granted_after_another_thread_closed_the_file_ends_at_the_next_close() 
     let mut b = bench();
     b.open(9);
     let lock = Lock { fh: 1, owner: 7, start: 0, end: 9, kind: LockKind::Write, pid: 1, flock: false };
-    b.ask(9, Op::SetLk { lock, wait: true });
-    let waiting = b.record.asked.remove(0);
+    b.request(9, Op::SetLk { lock, wait: true });
+    let waiting = b.record.submitted.remove(0);
     assert_eq!(call(&mut b, Op::Flush { fh: 1, lock_owner: 7 }), Ok(vec![]));
-    b.record.asked.push(waiting);
-    b.answer(Ok(ClientAnswer::Meta(MetaOutcome::Lock(LockAnswer::Held))));
-    b.ask(9, Op::Flush { fh: 1, lock_owner: 7 });
+    b.record.submitted.push(waiting);
+    b.complete(Ok(ClientAnswer::Meta(MetaOutcome::Lock(LockResult::Held))));
+    b.request(9, Op::Flush { fh: 1, lock_owner: 7 });
     assert!(matches!(b.op(), ClientOp::Lock(_)));
 }
 
@@ -110,15 +110,15 @@ fn the_loser_of_a_create_race_neither_opens_nor_truncates_without_a_permission_c
     let create = Op::Create { name: b"n", flags: 2 | fuse::flags::file::TRUNC, mode: 0o644, umask: 0 };
     for (uid, mode) in [(0, 0o600), (0, 0o666), (1000, 0o400), (1000, 0o4700)] {
         let mut b = bench();
-        let unique = b.ask_as(1000, 1, create, &[]);
-        b.refuse(MetaError::Exists);
-        b.answer_attr(Attr { uid, mode, size: 5, ..file(9) });
-        assert_eq!((b.reply(unique), b.record.asked.len()), (error(Errno::STALE), 0), "{uid} {mode:o}");
+        let unique = b.request_as(1000, 1, create, &[]);
+        b.fail(MetaError::Exists);
+        b.complete_with_attr(Attr { uid, mode, size: 5, ..file(9) });
+        assert_eq!((b.reply(unique), b.record.submitted.len()), (error(Errno::STALE), 0), "{uid} {mode:o}");
     }
     let mut b = bench();
-    b.ask(1, create);
-    b.refuse(MetaError::Exists);
-    b.refuse(MetaError::NotFound);
+    b.request(1, create);
+    b.fail(MetaError::Exists);
+    b.fail(MetaError::NotFound);
     assert!(matches!(b.meta(), MetaOp::Mknod { .. }), "the winner has removed its file again");
 }
 
@@ -127,40 +127,40 @@ fn privileges_that_another_host_adds_to_an_open_file_are_removed() {
     let mut b = bench();
     b.open(9);
     b.fs.event(b.now, Event::Forget { number: 1, inos: vec![FILE] }, &mut b.record);
-    b.ask(9, write(0));
-    b.answer(Ok(ClientAnswer::Meta(MetaOutcome::Body(vec![1]))));
+    b.request(9, write(0));
+    b.complete(Ok(ClientAnswer::Meta(MetaOutcome::Body(vec![1]))));
     assert!(matches!(b.meta(), MetaOp::Removexattr { .. }));
     b.done();
-    b.answer_attr(Attr { mode: 0o4755, ..file(9) });
+    b.complete_with_attr(Attr { mode: 0o4755, ..file(9) });
     assert!(matches!(b.meta(), MetaOp::Setattr { set, .. } if set.clear_privileges));
 }
 
 #[test]
 fn a_renamed_entry_is_expired_and_a_blocked_expiry_is_waited_for_only_until_it_times_out() {
     let mut b = bench();
-    b.record.kept = Duration::from_secs(1);
-    b.ask(1, Op::Lookup { name: b"n" });
-    b.answer_attr(file(9));
-    b.ask(1, Op::Rename { name: b"n", new_parent: 2, new_name: b"m", flags: 0 });
-    b.record.asked.retain(|(_, op)| matches!(op, ClientOp::Meta { op: MetaOp::Rename { .. }, .. }));
-    b.answer(Ok(ClientAnswer::Meta(MetaOutcome::Removed { gone: None })));
+    b.record.attr_ttl = Duration::from_secs(1);
+    b.request(1, Op::Lookup { name: b"n" });
+    b.complete_with_attr(file(9));
+    b.request(1, Op::Rename { name: b"n", new_parent: 2, new_name: b"m", flags: 0 });
+    b.record.submitted.retain(|(_, op)| matches!(op, ClientOp::Meta { op: MetaOp::Rename { .. }, .. }));
+    b.complete(Ok(ClientAnswer::Meta(MetaOutcome::Removed { gone: None })));
     b.now = b.now + Nanos::from_millis(100);
     b.fs.event(b.now, Event::Forget { number: 5, inos: vec![FILE] }, &mut b.record);
     let [(_, attributes), (entry, _)] = &b.record.notices.clone()[..] else { panic!("{:?}", b.record.notices) };
     assert_eq!(*entry, Notice::InvalEntry { parent: 2, name: "m".into(), expire: true });
-    b.fs.dropped(b.now, *attributes, &mut b.record);
-    b.pass(1);
-    assert!(b.record.asked.is_empty());
-    b.pass(1);
+    b.fs.on_notified(b.now, *attributes, &mut b.record);
+    b.advance(1);
+    assert!(b.record.submitted.is_empty());
+    b.advance(1);
     assert!(matches!(b.op(), ClientOp::Forgotten { number: 5 }));
 }
 
 #[test]
 fn a_kernel_that_cannot_expire_entries_caches_attributes_only() {
     let mut b = bench();
-    (b.record.kept, b.record.old_kernel) = (Duration::from_secs(1), true);
-    let unique = b.ask(1, Op::Lookup { name: b"n" });
-    b.answer_attr(file(9));
+    (b.record.attr_ttl, b.record.old_kernel) = (Duration::from_secs(1), true);
+    let unique = b.request(1, Op::Lookup { name: b"n" });
+    b.complete_with_attr(file(9));
     let entry = b.reply(unique).unwrap();
     let seconds = |at: usize| u64::from_ne_bytes(entry[at..at + 8].try_into().unwrap());
     assert_eq!((seconds(16), seconds(24)), (0, 1));

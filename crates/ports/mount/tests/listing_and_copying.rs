@@ -7,14 +7,14 @@ use client::{ClientAnswer, ClientError, ClientOp};
 use fuse::Errno;
 use fuse::request::{CopyRange, Op, Read};
 use mount::Settings;
-use recorder::{Bench, file, removed};
+use recorder::{Harness, file, removed};
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
 /// A model of a directory as the metadata cluster would list it.
 struct Names(Vec<Vec<u8>>);
 impl Names {
-    fn answer(&self, b: &mut Bench) {
+    fn answer(&self, b: &mut Harness) {
         let MetaOp::Readdir { after, .. } = b.meta() else { panic!("expected a Readdir") };
         let rest = self.0.iter().filter(|n| **n > after);
         // Use small pages so that a listing spans several.
@@ -24,20 +24,20 @@ impl Names {
             .map(|n| DirEntry { name: n.clone(), attr: file(77), certain: true, bare: true })
             .collect();
         let end = rest.count() <= 5;
-        b.answer(Ok(ClientAnswer::Meta(MetaOutcome::Names { entries, end })));
+        b.complete(Ok(ClientAnswer::Meta(MetaOutcome::Names { entries, end })));
     }
 }
 
-fn opened(b: &mut Bench) -> u64 {
-    let u = b.ask(5, Op::OpenDir { flags: 0 });
+fn opened(b: &mut Harness) -> u64 {
+    let u = b.request(5, Op::OpenDir { flags: 0 });
     u64::from_le_bytes(b.reply(u).expect("opendir succeeds")[..8].try_into().expect("eight bytes"))
 }
 fn read_at(offset: u64, fh: u64) -> Read {
     Read { fh, offset, size: 120, flags: 0, lock_owner: None }
 }
 /// Performs one readdir and returns each name with the offset that follows it.
-fn read(b: &mut Bench, names: &Names, fh: u64, offset: u64) -> Vec<(Vec<u8>, u64)> {
-    let u = b.ask(5, Op::ReadDir(read_at(offset, fh)));
+fn read(b: &mut Harness, names: &Names, fh: u64, offset: u64) -> Vec<(Vec<u8>, u64)> {
+    let u = b.request(5, Op::ReadDir(read_at(offset, fh)));
     while !b.replied(u) {
         names.answer(b);
     }
@@ -55,7 +55,7 @@ fn read(b: &mut Bench, names: &Names, fh: u64, offset: u64) -> Vec<(Vec<u8>, u64
 
 #[test]
 fn stable_entries_are_listed_once_despite_concurrent_changes() {
-    let mut b = Bench::new(Settings::default());
+    let mut b = Harness::new(Settings::default());
     let mut names = Names((0..40).map(|i| format!("n{i:02}").into_bytes()).collect());
     let stays: Vec<Vec<u8>> = names.0.iter().filter(|n| n[2] % 2 == 0).cloned().collect();
     let fh = opened(&mut b);
@@ -78,7 +78,7 @@ fn stable_entries_are_listed_once_despite_concurrent_changes() {
 
 #[test]
 fn seeking_to_a_returned_offset_resumes_there() {
-    let mut b = Bench::new(Settings::default());
+    let mut b = Harness::new(Settings::default());
     let names = Names((0..33).map(|i| format!("n{i:02}").into_bytes()).collect());
     let fh = opened(&mut b);
     let (mut all, mut offset) = (Vec::new(), 0);
@@ -100,46 +100,46 @@ fn seeking_to_a_returned_offset_resumes_there() {
 
 #[test]
 fn a_removed_directory_keeps_its_attributes_while_open() {
-    let mut b = Bench::new(Settings::default());
+    let mut b = Harness::new(Settings::default());
     let dir = Attr { kind: FileKind::Dir, mode: 0o750, nlink: 2, ..file(5) };
-    b.ask(1, Op::Lookup { name: b"d" });
-    b.answer_attr(dir.clone());
+    b.request(1, Op::Lookup { name: b"d" });
+    b.complete_with_attr(dir.clone());
     let fh = opened(&mut b);
-    let u = b.ask(1, Op::RmDir { name: b"d" });
+    let u = b.request(1, Op::RmDir { name: b"d" });
     assert!(matches!(b.meta(), MetaOp::Getattr { ino: InodeId(5) }));
-    b.answer_attr(dir.clone());
+    b.complete_with_attr(dir.clone());
     assert!(matches!(b.meta(), MetaOp::Rmdir { .. }));
     b.done();
     assert_eq!(b.reply(u), Ok(vec![]));
-    let u = b.ask(5, Op::GetAttr { fh: Some(fh) });
-    assert!(b.reply(u).is_ok() && b.record.asked.is_empty());
-    b.ask(5, Op::ReleaseDir { fh, flags: 0 });
-    b.ask(5, Op::GetAttr { fh: None });
-    assert_eq!(b.record.asked.len(), 1, "the saved attributes are dropped at close");
+    let u = b.request(5, Op::GetAttr { fh: Some(fh) });
+    assert!(b.reply(u).is_ok() && b.record.submitted.is_empty());
+    b.request(5, Op::ReleaseDir { fh, flags: 0 });
+    b.request(5, Op::GetAttr { fh: None });
+    assert_eq!(b.record.submitted.len(), 1, "the saved attributes are dropped at close");
 
     // The same applies to a directory replaced by a rename.
-    let mut b = Bench::new(Settings::default());
+    let mut b = Harness::new(Settings::default());
     let fh = opened(&mut b);
-    b.ask(1, Op::Rename { name: b"a", new_parent: 1, new_name: b"d", flags: 0 });
-    b.answer(removed(Attr { nlink: 0, ..dir }));
-    let u = b.ask(5, Op::GetAttr { fh: Some(fh) });
+    b.request(1, Op::Rename { name: b"a", new_parent: 1, new_name: b"d", flags: 0 });
+    b.complete(removed(Attr { nlink: 0, ..dir }));
+    let u = b.request(5, Op::GetAttr { fh: Some(fh) });
     assert!(b.reply(u).is_ok());
     assert_eq!(b.forgets(), 0, "directories are not retained as orphans");
 }
 
 #[test]
 fn a_failed_rmdir_discards_the_saved_attributes() {
-    let mut b = Bench::new(Settings::default());
+    let mut b = Harness::new(Settings::default());
     let dir = Attr { kind: FileKind::Dir, nlink: 2, ..file(5) };
-    b.ask(1, Op::Lookup { name: b"d" });
-    b.answer_attr(dir.clone());
+    b.request(1, Op::Lookup { name: b"d" });
+    b.complete_with_attr(dir.clone());
     opened(&mut b);
-    let u = b.ask(1, Op::RmDir { name: b"d" });
-    b.answer_attr(dir.clone());
-    b.refuse(wire::names::MetaError::NotEmpty);
+    let u = b.request(1, Op::RmDir { name: b"d" });
+    b.complete_with_attr(dir.clone());
+    b.fail(wire::names::MetaError::NotEmpty);
     assert_eq!(b.reply(u), Err(Errno::NOTEMPTY.raw_os_error()));
-    b.ask(5, Op::GetAttr { fh: None });
-    assert_eq!(b.record.asked.len(), 1);
+    b.request(5, Op::GetAttr { fh: None });
+    assert_eq!(b.record.submitted.len(), 1);
 }
 
 fn copy(len: u64) -> Op<'static> {
@@ -154,37 +154,37 @@ fn copy(len: u64) -> Op<'static> {
         wide: true,
     })
 }
-fn copied(b: &Bench, unique: u64) -> u64 {
+fn copied(b: &Harness, unique: u64) -> u64 {
     u64::from_le_bytes(b.reply(unique).expect("the copy succeeds")[..8].try_into().expect("eight bytes"))
 }
 
 #[test]
 fn a_copy_proceeds_in_pieces_to_the_end_of_the_source() {
-    let mut b = Bench::new(Settings::default());
-    let u = b.ask(9, copy(3 << 20));
+    let mut b = Harness::new(Settings::default());
+    let u = b.request(9, copy(3 << 20));
     let mut at = 0;
     for n in [1usize << 20, 1 << 20, 1000] {
         assert!(matches!(b.op(), ClientOp::Read { ino: InodeId(9), offset, .. } if offset == 100 + at));
-        b.answer(Ok(ClientAnswer::Data(Bytes::from(vec![1; n]))));
+        b.complete(Ok(ClientAnswer::Data(Bytes::from(vec![1; n]))));
         assert!(matches!(b.op(), ClientOp::Write { ino: InodeId(8), offset, .. } if offset == 7 + at));
         b.done();
         at += n as u64;
     }
-    b.answer(Ok(ClientAnswer::Data(Bytes::new())));
+    b.complete(Ok(ClientAnswer::Data(Bytes::new())));
     assert_eq!(copied(&b, u), at);
 }
 
 #[test]
 fn a_partial_copy_is_reported_before_the_error() {
-    let mut b = Bench::new(Settings::default());
-    let u = b.ask(9, copy(3 << 20));
-    b.answer(Ok(ClientAnswer::Data(Bytes::from(vec![1; 1 << 20]))));
+    let mut b = Harness::new(Settings::default());
+    let u = b.request(9, copy(3 << 20));
+    b.complete(Ok(ClientAnswer::Data(Bytes::from(vec![1; 1 << 20]))));
     b.done();
-    b.answer(Err(ClientError::WritesLost));
+    b.complete(Err(ClientError::WritesLost));
     assert_eq!(copied(&b, u), 1 << 20);
-    let u = b.ask(9, copy(3 << 20));
-    b.answer(Err(ClientError::WritesLost));
+    let u = b.request(9, copy(3 << 20));
+    b.complete(Err(ClientError::WritesLost));
     assert_eq!(b.reply(u), Err(Errno::IO.raw_os_error()));
-    let u = b.ask(9, copy(0));
+    let u = b.request(9, copy(0));
     assert_eq!(copied(&b, u), 0);
 }

@@ -5,7 +5,7 @@ use crate::block::Seen;
 
 /// Returns true if some order of the operations respects real time and makes every read see the latest write. At most
 /// 20 operations are supported. Writes that never completed may be omitted from the order.
-pub fn linearizable(ops: &[RegisterOp]) -> bool {
+pub fn is_linearizable(ops: &[RegisterOp]) -> bool {
     assert!(ops.len() <= 20, "too many operations for a brute-force search");
     let mut dead = std::collections::BTreeSet::new();
     search(ops, 0, 0, &mut dead)
@@ -62,7 +62,7 @@ mod tests {
                 let end = if write && rng.percent(20) { NEVER } else { a.max(b) };
                 ops.push(op(write, value, a.min(b), end));
             }
-            let (exact, tried) = (check(&ops, &[]).is_ok(), linearizable(&ops));
+            let (exact, tried) = (check(&ops, &[]).is_ok(), is_linearizable(&ops));
             assert_eq!(exact, tried, "{ops:?}");
             if tried { yes += 1 } else { no += 1 }
         }

@@ -4,7 +4,7 @@
 //! records which value each write was based on, so every read must derive from every update that was acknowledged
 //! before the read began. This catches a host that keeps writing after it has unknowingly lost its lock.
 
-use crate::actor::{AppAnswer, AppOp};
+use crate::actor::{AppOp, AppResult};
 use crate::block::Seen;
 use crate::history::{History, Section};
 use std::collections::BTreeMap;
@@ -25,57 +25,57 @@ struct Step {
 #[derive(Default)]
 struct Counter {
     /// Maps each value to the value it was based on.
-    rests: BTreeMap<u64, u64>,
+    based_on: BTreeMap<u64, u64>,
     /// Sorted by `done`.
     steps: Vec<Step>,
     /// The ancestry of the most recently read value, oldest first. `positions` indexes it by value.
     chain: Vec<u64>,
-    places: BTreeMap<u64, usize>,
+    positions: BTreeMap<u64, usize>,
 }
 
 impl Counter {
     /// Checks a read of `value` that began at `start`. Returns an earlier update for which `must` holds and from which
     /// the value does not derive.
-    fn look(&mut self, value: u64, start: u64, must: impl Fn(&Step) -> bool) -> Option<Step> {
+    fn find_missing_step(&mut self, value: u64, start: u64, must: impl Fn(&Step) -> bool) -> Option<Step> {
         let mut path = Vec::new();
         let mut at = value;
         let fork = loop {
-            if let Some(place) = self.places.get(&at) {
+            if let Some(place) = self.positions.get(&at) {
                 break place + 1;
             }
             path.push(at);
-            match self.rests.get(&at) {
+            match self.based_on.get(&at) {
                 Some(base) => at = *base,
                 None => break 0,
             }
         };
         for left in self.chain.drain(fork..) {
-            self.places.remove(&left);
+            self.positions.remove(&left);
         }
         for value in path.into_iter().rev() {
-            self.places.insert(value, self.chain.len());
+            self.positions.insert(value, self.chain.len());
             self.chain.push(value);
         }
         let before = self.steps.partition_point(|x| x.done < start);
-        self.steps[..before].iter().find(|x| !self.places.contains_key(&x.value) && must(x)).copied()
+        self.steps[..before].iter().find(|x| !self.positions.contains_key(&x.value) && must(x)).copied()
     }
 }
 
-fn well(history: &History, index: usize) -> Option<u64> {
-    history.records[index].end.as_ref().filter(|e| e.1 == AppAnswer::Done).map(|e| e.0)
+fn succeeded_at(history: &History, index: usize) -> Option<u64> {
+    history.records[index].end.as_ref().filter(|e| e.1 == AppResult::Done).map(|e| e.0)
 }
 /// Returns the value that a read saw, and its start and end times.
 fn seen(history: &History, read: usize) -> Option<(u64, u64, u64)> {
     let r = &history.records[read];
     match &r.end {
-        Some((end, AppAnswer::Blocks(b))) => match b[..] {
+        Some((end, AppResult::Blocks(b))) => match b[..] {
             [Seen::Value(v)] => Some((v, r.start, *end)),
             _ => None,
         },
         _ => None,
     }
 }
-fn place(history: &History, s: &Section) -> Option<(u32, u32)> {
+fn counter_location(history: &History, s: &Section) -> Option<(u32, u32)> {
     match history.records[s.read].op {
         AppOp::Read { file, block, .. } => Some((file, block)),
         _ => None,
@@ -85,7 +85,8 @@ fn place(history: &History, s: &Section) -> Option<(u32, u32)> {
 fn counters(history: &History) -> BTreeMap<(u32, u32), Counter> {
     let mut all: BTreeMap<(u32, u32), Counter> = BTreeMap::new();
     for s in &history.sections {
-        let (Some(at), Some((base, ..)), Some(write)) = (place(history, s), seen(history, s.read), s.write) else {
+        let (Some(at), Some((base, ..)), Some(write)) = (counter_location(history, s), seen(history, s.read), s.write)
+        else {
             continue;
         };
         let r = &history.records[write];
@@ -95,9 +96,9 @@ fn counters(history: &History) -> BTreeMap<(u32, u32), Counter> {
             _ => continue,
         };
         let (Some(value), counter) = (values.first().copied(), all.entry(at).or_default()) else { continue };
-        counter.rests.insert(value, base);
-        let durable = s.flush.and_then(|f| well(history, f));
-        let acknowledged = well(history, write);
+        counter.based_on.insert(value, base);
+        let durable = s.flush.and_then(|f| succeeded_at(history, f));
+        let acknowledged = succeeded_at(history, write);
         // A buffered write may be lost with its client, so it counts only once it is flushed.
         let done = if buffered { acknowledged.and(durable) } else { acknowledged };
         if let Some(done) = done {
@@ -113,8 +114,10 @@ fn counters(history: &History) -> BTreeMap<(u32, u32), Counter> {
 pub fn check(history: &History, strict: bool) -> Result<(), (Vec<usize>, String)> {
     let mut all = counters(history);
     for s in &history.sections {
-        let (Some(at), Some((value, start, end))) = (place(history, s), seen(history, s.read)) else { continue };
-        if !strict && s.write.and_then(|w| well(history, w)).is_none() {
+        let (Some(at), Some((value, start, end))) = (counter_location(history, s), seen(history, s.read)) else {
+            continue;
+        };
+        if !strict && s.write.and_then(|w| succeeded_at(history, w)).is_none() {
             continue;
         }
         let losses = history.losses_of(at.0, at.1);
@@ -123,7 +126,7 @@ pub fn check(history: &History, strict: bool) -> Result<(), (Vec<usize>, String)
             let safe = x.durable.is_some_and(|d| d <= start && !lost(x.began, d));
             safe || !lost(x.began, end)
         };
-        if let Some(missing) = all.entry(at).or_default().look(value, start, must) {
+        if let Some(missing) = all.entry(at).or_default().find_missing_step(value, start, must) {
             let text = format!(
                 "file {} block {}: lost update: the value read, {value}, does not derive from the \
                  acknowledged value {}",
@@ -142,101 +145,101 @@ mod tests {
     use crate::history::{Loss, Record};
 
     #[derive(Default)]
-    struct Story(History);
-    impl Story {
-        fn add(&mut self, op: AppOp, time: (u64, u64), answer: Option<AppAnswer>) -> usize {
+    struct HistoryBuilder(History);
+    impl HistoryBuilder {
+        fn add(&mut self, op: AppOp, time: (u64, u64), answer: Option<AppResult>) -> usize {
             let end = answer.map(|a| (time.1, a));
-            self.0.records.push(Record { slot: SlotId(0), life: 1, op, start: time.0, end });
+            self.0.records.push(Record { slot: SlotId(0), generation: 1, op, start: time.0, end });
             self.0.records.len() - 1
         }
-        fn look(&mut self, time: u64, value: u64) -> usize {
+        fn read(&mut self, time: u64, value: u64) -> usize {
             let op = AppOp::Read { file: 3, block: 0, count: 1 };
-            let read = self.add(op, (time, time + 1), Some(AppAnswer::Blocks(vec![Seen::Value(value)])));
+            let read = self.add(op, (time, time + 1), Some(AppResult::Blocks(vec![Seen::Value(value)])));
             self.0.sections.push(Section { read, write: None, flush: None });
             self.0.sections.len() - 1
         }
         /// Reads `base` and writes `value`. `acked` says whether the write was acknowledged.
         fn step(&mut self, time: u64, base: u64, value: u64, acked: bool) -> usize {
-            let s = self.look(time, base);
+            let s = self.read(time, base);
             let op = AppOp::Write { file: 3, block: 0, values: vec![value], buffered: false };
-            let answer = if acked { AppAnswer::Done } else { AppAnswer::Failed("gone".into()) };
+            let answer = if acked { AppResult::Done } else { AppResult::Failed("gone".into()) };
             self.0.sections[s].write = Some(self.add(op, (time + 2, time + 3), Some(answer)));
             s
         }
         fn flush(&mut self, section: usize, time: u64) {
-            let f = self.add(AppOp::Flush { file: 3 }, (time, time + 1), Some(AppAnswer::Done));
+            let f = self.add(AppOp::Flush { file: 3 }, (time, time + 1), Some(AppResult::Done));
             self.0.sections[section].flush = Some(f);
         }
-        fn wrong(&self) -> bool {
+        fn is_invalid(&self) -> bool {
             check(&self.0, true).is_err()
         }
     }
 
     #[test]
     fn a_chain_of_updates_is_valid() {
-        let mut s = Story::default();
+        let mut s = HistoryBuilder::default();
         s.step(10, 0, 1, true);
         s.step(20, 1, 2, true);
-        s.look(30, 2);
-        assert!(!s.wrong());
-        s.look(40, 1);
-        assert!(s.wrong(), "a stale value is read");
+        s.read(30, 2);
+        assert!(!s.is_invalid());
+        s.read(40, 1);
+        assert!(s.is_invalid(), "a stale value is read");
     }
     #[test]
     fn two_updates_of_the_same_value_lose_one() {
-        let mut s = Story::default();
+        let mut s = HistoryBuilder::default();
         s.step(10, 0, 1, true);
         s.step(11, 0, 2, true);
-        assert!(!s.wrong(), "no read has observed the conflict yet");
-        s.look(20, 2);
-        assert!(s.wrong());
-        let mut s = Story::default();
+        assert!(!s.is_invalid(), "no read has observed the conflict yet");
+        s.read(20, 2);
+        assert!(s.is_invalid());
+        let mut s = HistoryBuilder::default();
         s.step(10, 0, 1, true);
         s.step(20, 0, 2, true);
-        assert!(s.wrong(), "the second update must see the first");
+        assert!(s.is_invalid(), "the second update must see the first");
     }
     #[test]
     fn an_unacknowledged_update_may_take_effect_only_in_order() {
-        let mut s = Story::default();
+        let mut s = HistoryBuilder::default();
         s.step(10, 0, 1, false);
         s.step(20, 0, 2, true);
-        s.look(30, 2);
-        assert!(!s.wrong());
-        s.look(40, 1);
-        assert!(s.wrong(), "it overwrote an acknowledged update");
-        let mut s = Story::default();
+        s.read(30, 2);
+        assert!(!s.is_invalid());
+        s.read(40, 1);
+        assert!(s.is_invalid(), "it overwrote an acknowledged update");
+        let mut s = HistoryBuilder::default();
         s.step(10, 0, 1, false);
         s.step(20, 1, 2, true);
-        s.look(30, 2);
-        assert!(!s.wrong());
+        s.read(30, 2);
+        assert!(!s.is_invalid());
     }
     #[test]
     fn a_total_power_loss_may_lose_unflushed_updates() {
         let history = |flushed: bool, seen: u64| {
-            let mut s = Story::default();
+            let mut s = HistoryBuilder::default();
             s.step(10, 0, 1, true);
             let second = s.step(20, 1, 2, true);
             if flushed {
                 s.flush(second, 24);
             }
             s.0.losses.push(Loss { at: 30, regions: vec![(3, 0, 4)] });
-            s.look(40, seen);
+            s.read(40, seen);
             s
         };
-        assert!(!history(false, 1).wrong());
-        assert!(!history(true, 2).wrong());
-        assert!(history(true, 1).wrong());
+        assert!(!history(false, 1).is_invalid());
+        assert!(!history(true, 2).is_invalid());
+        assert!(history(true, 1).is_invalid());
         let mut late = history(false, 1);
         late.step(50, 1, 3, true);
-        late.look(60, 1);
-        assert!(late.wrong(), "updates after the loss must persist");
+        late.read(60, 1);
+        assert!(late.is_invalid(), "updates after the loss must persist");
     }
     #[test]
     fn plain_reads_may_be_stale_under_clock_drift() {
-        let mut s = Story::default();
+        let mut s = HistoryBuilder::default();
         s.step(10, 0, 1, true);
-        s.look(20, 0);
-        assert!(s.wrong() && check(&s.0, false).is_ok());
+        s.read(20, 0);
+        assert!(s.is_invalid() && check(&s.0, false).is_ok());
         s.step(30, 0, 2, true);
         assert!(check(&s.0, false).is_err());
     }

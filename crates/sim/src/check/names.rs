@@ -4,7 +4,7 @@
 //! operation interrupted by a client crash, which may take effect at any later time or never; the model tracks all
 //! possibilities.
 
-use crate::actor::{AppAnswer, AppOp, NameAnswer, NameOp};
+use crate::actor::{AppOp, AppResult, NameOp, NameResult};
 use crate::history::History;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,54 +21,54 @@ struct State {
 
 impl State {
     /// Applies `op`. A created file gets identity 0.
-    fn apply(&mut self, op: NameOp) -> NameAnswer {
+    fn apply(&mut self, op: NameOp) -> NameResult {
         match op {
             NameOp::Create { name, .. } => match self.names.contains_key(&name) {
-                true => NameAnswer::Exists,
+                true => NameResult::Exists,
                 false => {
                     self.names.insert(name, 0);
-                    NameAnswer::Done(0)
+                    NameResult::Done(0)
                 }
             },
             NameOp::Remove { name, .. } => match self.names.remove(&name) {
-                Some(_) => NameAnswer::Done(0),
-                None => NameAnswer::Missing,
+                Some(_) => NameResult::Done(0),
+                None => NameResult::Missing,
             },
             NameOp::Rename { name, to, .. } => match (self.names.get(&name).copied(), self.names.contains_key(&to)) {
-                (None, _) => NameAnswer::Missing,
-                (Some(_), true) => NameAnswer::Exists,
+                (None, _) => NameResult::Missing,
+                (Some(_), true) => NameResult::Exists,
                 (Some(id), false) => {
                     self.names.remove(&name);
                     self.names.insert(to, id);
-                    NameAnswer::Done(0)
+                    NameResult::Done(0)
                 }
             },
-            NameOp::Find { name, .. } => match self.names.get(&name) {
-                Some(id) => NameAnswer::Done(*id),
-                None => NameAnswer::Missing,
+            NameOp::Lookup { name, .. } => match self.names.get(&name) {
+                Some(id) => NameResult::Done(*id),
+                None => NameResult::Missing,
             },
             NameOp::Replace { name, to, .. } => match self.names.remove(&name) {
                 Some(id) => {
                     self.names.insert(to, id);
-                    NameAnswer::Done(0)
+                    NameResult::Done(0)
                 }
-                None => NameAnswer::Missing,
+                None => NameResult::Missing,
             },
             NameOp::Exchange { name, to, .. } => match (self.names.get(&name).copied(), self.names.get(&to).copied()) {
                 (Some(a), Some(b)) => {
                     self.names.extend([(name, b), (to, a)]);
-                    NameAnswer::Done(0)
+                    NameResult::Done(0)
                 }
-                _ => NameAnswer::Missing,
+                _ => NameResult::Missing,
             },
-            NameOp::Tmp { .. } | NameOp::Lose { .. } => NameAnswer::Done(0),
+            NameOp::Tmp { .. } | NameOp::UnlinkFile { .. } => NameResult::Done(0),
         }
     }
     /// Applies `op` and returns true if `answer` is a possible result in this state.
-    fn agrees(&mut self, op: NameOp, answer: NameAnswer) -> bool {
+    fn agrees(&mut self, op: NameOp, answer: NameResult) -> bool {
         match (self.apply(op), answer) {
-            (NameAnswer::Done(known), NameAnswer::Done(reported)) => {
-                let (NameOp::Create { name, .. } | NameOp::Find { name, .. }) = op else { return true };
+            (NameResult::Done(known), NameResult::Done(reported)) => {
+                let (NameOp::Create { name, .. } | NameOp::Lookup { name, .. }) = op else { return true };
                 if reported != 0 && known == 0 {
                     self.names.insert(name, reported);
                 }
@@ -105,7 +105,7 @@ pub fn check(history: &History) -> Result<(), (usize, String)> {
         let entry = dirs.entry(dir).or_insert_with(|| Some(BTreeSet::from([State::default()])));
         let Some(states) = entry.take() else { continue };
         let states = match &r.end {
-            Some((_, AppAnswer::Name(answer))) => {
+            Some((_, AppResult::Name(answer))) => {
                 let now: BTreeSet<State> =
                     with_late(states).into_iter().filter_map(|mut s| s.agrees(op, *answer).then_some(s)).collect();
                 if now.is_empty() {
@@ -117,7 +117,7 @@ pub fn check(history: &History) -> Result<(), (usize, String)> {
                 now
             }
             // Lookups and temporary files change no names.
-            _ if matches!(op, NameOp::Find { .. } | NameOp::Tmp { .. }) => states,
+            _ if matches!(op, NameOp::Lookup { .. } | NameOp::Tmp { .. }) => states,
             _ => states
                 .into_iter()
                 .map(|mut s| {
@@ -137,22 +137,22 @@ mod tests {
     use crate::actor::SlotId;
     use crate::history::Record;
 
-    fn history(ops: &[(NameOp, Option<NameAnswer>)]) -> History {
-        let record = |(i, (op, a)): (usize, &(NameOp, Option<NameAnswer>))| Record {
+    fn history(ops: &[(NameOp, Option<NameResult>)]) -> History {
+        let record = |(i, (op, a)): (usize, &(NameOp, Option<NameResult>))| Record {
             slot: SlotId(0),
-            life: 1,
+            generation: 1,
             op: AppOp::Name(*op),
             start: i as u64,
-            end: a.map(|a| (i as u64, AppAnswer::Name(a))),
+            end: a.map(|a| (i as u64, AppResult::Name(a))),
         };
         History { records: ops.iter().enumerate().map(record).collect(), ..History::default() }
     }
 
     #[test]
     fn duplicated_and_lost_creates_are_detected() {
-        use NameAnswer::{Done, Exists, Missing};
+        use NameResult::{Done, Exists, Missing};
         let create = NameOp::Create { dir: 1, name: 5 };
-        let find = NameOp::Find { dir: 1, name: 5 };
+        let find = NameOp::Lookup { dir: 1, name: 5 };
         let remove = NameOp::Remove { dir: 1, name: 5 };
         let ok = |ops: &[_]| check(&history(ops)).is_ok();
         assert!(ok(&[(create, Some(Done(7))), (find, Some(Done(7))), (remove, Some(Done(0))), (find, Some(Missing))]));

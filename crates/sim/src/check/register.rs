@@ -58,7 +58,7 @@ pub fn check(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
         return check_named(ops, losses);
     }
     for o in ops.iter().filter(|o| !o.write && zero(o)) {
-        zero_possible(o, ops, losses)?;
+        check_zero_read(o, ops, losses)?;
     }
     let name = |(i, o): (usize, &RegisterOp)| match o.write && zero(o) {
         true => RegisterOp { value: Seen::Value(ZERO | i as u64), ..*o },
@@ -72,7 +72,7 @@ pub fn check(ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
 const ZERO: u64 = 1 << 62;
 
 /// Checks that the initial state or a zero write can explain this read, with no other value known to lie in between.
-fn zero_possible(read: &RegisterOp, ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
+fn check_zero_read(read: &RegisterOp, ops: &[RegisterOp], losses: &[u64]) -> Result<(), Anomaly> {
     let shows = |o: &&RegisterOp| {
         let lost = losses.iter().any(|l| *l >= o.start && *l <= read.end);
         o.value != Seen::Value(0) && o.end < read.start && !lost

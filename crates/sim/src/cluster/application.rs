@@ -1,11 +1,11 @@
 //! Wraps the client as an actor. Numbered files and directories map to names under the root, and blocks to byte ranges.
 
-use super::locking::{Asks, Locking};
-use super::pages::Pages;
+use super::locking::{LockStep, Locking};
+use super::pages::PageCache;
 use super::sizes::Sizes;
-use crate::actor::{Actor, App, AppAnswer, AppOp, Birth, ByteOp, NameAnswer, NameOp, Operate};
+use crate::actor::{Actor, AdminOp, App, AppOp, AppResult, ByteOp, NameOp, NameResult, StartContext};
 use crate::block;
-use crate::lock_op::{LockOp, LockSaid};
+use crate::lock_op::{LockOp, LockResult};
 use bytes::Bytes;
 use client::{Client, ClientAnswer, ClientConfig, ClientError, ClientOp, Event};
 use host::node::{Effects, Input, Node};
@@ -15,24 +15,23 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use types::{BLOCK, CsId, InodeId, LayoutChange, MdsId, Nanos, NodeId};
 use wire::LeaseKind;
-use wire::locks::LockAnswer;
 use wire::names::{MetaError, MetaOp, MetaOutcome, NewInode, RenameMode};
 
 /// First ticket for this module's internal operations. Application tickets are lower.
-const OWN: u64 = 1 << 48;
+const FIRST_INTERNAL_TICKET: u64 = 1 << 48;
 
 /// The error for reading, writing or locking a file whose locks were lost with their session.
-const LOST: &str = "the locks on this file were lost";
+const LOCKS_LOST: &str = "the locks on this file were lost";
 
 /// An entry under the root, which must be resolved to an inode before operations on it can run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Place {
+enum RootEntry {
     File(u32),
     Dir(u32),
 }
 
 #[derive(Default)]
-struct Known {
+struct Resolution {
     ino: Option<InodeId>,
     waiting: Vec<(u64, AppOp)>,
 }
@@ -41,31 +40,31 @@ struct Known {
 pub struct Application {
     /// The production client.
     pub client: Client,
-    known: BTreeMap<Place, Known>,
+    known: BTreeMap<RootEntry, Resolution>,
     /// Internal operations that resolve a root entry, by ticket. A Mkdir that finds the name taken is followed by a
     /// Lookup.
-    calls: BTreeMap<u64, Place>,
+    calls: BTreeMap<u64, RootEntry>,
     /// Pending application operations, by ticket.
-    asked: BTreeMap<u64, AppOp>,
+    pending: BTreeMap<u64, AppOp>,
     next: u64,
-    finished: Vec<(u64, AppAnswer)>,
+    finished: Vec<(u64, AppResult)>,
     /// Cached lookup results with their cache generation, as a mount caches them.
-    found: BTreeMap<(u32, u32), (InodeId, u64)>,
+    lookup_cache: BTreeMap<(u32, u32), (InodeId, u64)>,
     /// Client events that were not handled here, for scenarios to inspect.
-    heard: Vec<Event>,
+    events: Vec<Event>,
     /// The simulated kernel page cache, if this client has one.
-    pages: Option<Pages>,
+    pages: Option<PageCache>,
     /// Pending reads and writes by ticket. A read carries the page cache version at its submission.
     reads: BTreeMap<u64, (InodeId, Option<u64>)>,
     /// Reads that completed while the client was out of contact with the leader. They are resubmitted.
-    held: Vec<(u64, InodeId, AppOp)>,
+    deferred: Vec<(u64, InodeId, AppOp)>,
     locking: Locking,
 }
 
 /// Starts a client. `caches_attrs` enables attribute caching, `pages` adds a simulated kernel page cache, and `relays`
 /// relays records longer than one block.
 pub fn open(
-    ctx: Birth,
+    ctx: StartContext,
     mds: Vec<MdsId>,
     rules: Rules,
     (caches_attrs, pages): (bool, bool),
@@ -91,14 +90,14 @@ pub fn open(
         client,
         known: BTreeMap::new(),
         calls: BTreeMap::new(),
-        asked: BTreeMap::new(),
-        next: OWN,
+        pending: BTreeMap::new(),
+        next: FIRST_INTERNAL_TICKET,
         finished: Vec::new(),
-        found: BTreeMap::new(),
-        heard: Vec::new(),
-        pages: pages.then(Pages::default),
+        lookup_cache: BTreeMap::new(),
+        events: Vec::new(),
+        pages: pages.then(PageCache::default),
         reads: BTreeMap::new(),
-        held: Vec::new(),
+        deferred: Vec::new(),
         locking: Locking::default(),
     }))
 }
@@ -117,11 +116,11 @@ fn new_inode() -> NewInode {
     NewInode { mode: 0o755, uid: 0, gid: 0, mtime: None, exact: true }
 }
 
-fn place(op: &AppOp) -> Place {
+fn root_entry(op: &AppOp) -> RootEntry {
     match op {
-        AppOp::Name(NameOp::Lose { file }) => Place::File(*file),
-        AppOp::Name(op) => Place::Dir(op.dir().unwrap_or_default()),
-        _ => Place::File(op.file().unwrap_or_default()),
+        AppOp::Name(NameOp::UnlinkFile { file }) => RootEntry::File(*file),
+        AppOp::Name(op) => RootEntry::Dir(op.dir().unwrap_or_default()),
+        _ => RootEntry::File(op.file().unwrap_or_default()),
     }
 }
 
@@ -157,13 +156,13 @@ fn translate(op: &AppOp, ino: InodeId) -> ClientOp {
         }
         AppOp::Flush { .. } => ClientOp::Flush { ino: Some(ino) },
         AppOp::Close { .. } => ClientOp::Close { ino },
-        AppOp::Name(op) => meta(on_names(op, ino)),
-        AppOp::Operate(_) => unreachable!("administrative commands are submitted without a file"),
+        AppOp::Name(op) => meta(translate_name_op(op, ino)),
+        AppOp::Admin(_) => unreachable!("administrative commands are submitted without a file"),
         AppOp::Lock { owner, op, .. } => ClientOp::Lock(super::locking::call(ino, *owner, *op)),
     }
 }
 
-fn on_names(op: &NameOp, dir: InodeId) -> MetaOp {
+fn translate_name_op(op: &NameOp, dir: InodeId) -> MetaOp {
     let rename = |name, to, mode| MetaOp::Rename {
         parent: dir,
         name: entry_name(name),
@@ -185,9 +184,9 @@ fn on_names(op: &NameOp, dir: InodeId) -> MetaOp {
         NameOp::Rename { name, to, .. } => rename(name, to, RenameMode::NoReplace),
         NameOp::Replace { name, to, .. } => rename(name, to, RenameMode::Replace),
         NameOp::Exchange { name, to, .. } => rename(name, to, RenameMode::Exchange),
-        NameOp::Find { name, .. } => MetaOp::Lookup { parent: dir, name: entry_name(name) },
+        NameOp::Lookup { name, .. } => MetaOp::Lookup { parent: dir, name: entry_name(name) },
         NameOp::Tmp { .. } => MetaOp::Tmpfile { parent: dir, new: new_inode(), layout: None },
-        NameOp::Lose { file } => MetaOp::Unlink { parent: ROOT, name: file_name(file), keep: false },
+        NameOp::UnlinkFile { file } => MetaOp::Unlink { parent: ROOT, name: file_name(file), keep: false },
     }
 }
 
@@ -216,41 +215,41 @@ fn is_open(name: u32) -> bool {
     name.is_multiple_of(2)
 }
 
-fn said(answer: LockAnswer, session: u64) -> LockSaid {
+fn lock_result(answer: wire::locks::LockResult, session: u64) -> LockResult {
     match answer {
-        LockAnswer::Held => LockSaid::Held { session },
-        LockAnswer::Busy(_) => LockSaid::Busy,
-        LockAnswer::Waits => LockSaid::GivenUp,
-        LockAnswer::Circle => LockSaid::Circle,
+        wire::locks::LockResult::Held => LockResult::Held { session },
+        wire::locks::LockResult::Busy(_) => LockResult::Busy,
+        wire::locks::LockResult::Waits => LockResult::Cancelled,
+        wire::locks::LockResult::Circle => LockResult::Deadlock,
     }
 }
 
 /// Translates a client result. `session` is the client's current session.
-fn answer(op: &AppOp, result: Result<ClientAnswer, ClientError>, session: u64) -> AppAnswer {
+fn translate_result(op: &AppOp, result: Result<ClientAnswer, ClientError>, session: u64) -> AppResult {
     match (op, result) {
-        (AppOp::Lock { .. }, Ok(ClientAnswer::Meta(MetaOutcome::Lock(a)))) => AppAnswer::Lock(said(a, session)),
+        (AppOp::Lock { .. }, Ok(ClientAnswer::Meta(MetaOutcome::Lock(a)))) => AppResult::Lock(lock_result(a, session)),
         (AppOp::Name(_), Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => {
-            AppAnswer::Name(NameAnswer::Done(attr.ino.0))
+            AppResult::Name(NameResult::Done(attr.ino.0))
         }
-        (AppOp::Name(_), Ok(_)) => AppAnswer::Name(NameAnswer::Done(0)),
-        (AppOp::Name(_), Err(ClientError::Meta(MetaError::Exists))) => AppAnswer::Name(NameAnswer::Exists),
-        (AppOp::Name(_), Err(ClientError::Meta(MetaError::NotFound))) => AppAnswer::Name(NameAnswer::Missing),
-        (AppOp::Read { count, .. }, Ok(ClientAnswer::Data(data))) => AppAnswer::Blocks(block::read_all(&data, *count)),
-        (AppOp::Bytes { .. }, Ok(ClientAnswer::Data(data))) => AppAnswer::Bytes(data.to_vec()),
-        (AppOp::Bytes { .. }, Ok(ClientAnswer::Placed(at))) => AppAnswer::Placed(at),
-        (AppOp::Bytes { .. }, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => AppAnswer::Length(attr.size),
+        (AppOp::Name(_), Ok(_)) => AppResult::Name(NameResult::Done(0)),
+        (AppOp::Name(_), Err(ClientError::Meta(MetaError::Exists))) => AppResult::Name(NameResult::Exists),
+        (AppOp::Name(_), Err(ClientError::Meta(MetaError::NotFound))) => AppResult::Name(NameResult::Missing),
+        (AppOp::Read { count, .. }, Ok(ClientAnswer::Data(data))) => AppResult::Blocks(block::read_all(&data, *count)),
+        (AppOp::Bytes { .. }, Ok(ClientAnswer::Data(data))) => AppResult::Bytes(data.to_vec()),
+        (AppOp::Bytes { .. }, Ok(ClientAnswer::Placed(at))) => AppResult::Placed(at),
+        (AppOp::Bytes { .. }, Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. }))) => AppResult::Length(attr.size),
         (AppOp::Bytes { .. }, Ok(ClientAnswer::Extents(e))) => {
-            AppAnswer::Extents(e.iter().map(|e| (e.offset, e.length, e.data)).collect())
+            AppResult::Extents(e.iter().map(|e| (e.offset, e.length, e.data)).collect())
         }
-        (_, Ok(ClientAnswer::Differs(at))) => AppAnswer::Differs(at),
-        (_, Ok(_)) => AppAnswer::Done,
-        (_, Err(e)) => AppAnswer::Failed(e.to_string()),
+        (_, Ok(ClientAnswer::Differs(at))) => AppResult::Differs(at),
+        (_, Ok(_)) => AppResult::Done,
+        (_, Err(e)) => AppResult::Failed(e.to_string()),
     }
 }
 
 impl Application {
     /// Releases every second orphan. The others stay open until this process exits.
-    fn let_go(&mut self, now: Nanos, result: &Result<ClientAnswer, ClientError>, fx: &mut Effects) {
+    fn release_orphan(&mut self, now: Nanos, result: &Result<ClientAnswer, ClientError>, fx: &mut Effects) {
         let Ok(ClientAnswer::Meta(MetaOutcome::Removed { gone: Some(attr) })) = result else { return };
         if attr.nlink == 0 && attr.ino.0.is_multiple_of(2) {
             self.next += 1;
@@ -258,11 +257,11 @@ impl Application {
             self.client.submit(now, self.next, op, fx);
         }
     }
-    fn find(&mut self, now: Nanos, place: Place, lookup: bool, fx: &mut Effects) {
+    fn resolve(&mut self, now: Nanos, place: RootEntry, lookup: bool, fx: &mut Effects) {
         self.next += 1;
         self.calls.insert(self.next, place);
         let op = match place {
-            Place::File(f) => MetaOp::Create {
+            RootEntry::File(f) => MetaOp::Create {
                 parent: ROOT,
                 name: file_name(f),
                 new: new_inode(),
@@ -271,32 +270,32 @@ impl Application {
                 layout: None,
                 exclusive: false,
             },
-            Place::Dir(d) if lookup => MetaOp::Lookup { parent: ROOT, name: dir_name(d) },
-            Place::Dir(d) => MetaOp::Mkdir { parent: ROOT, name: dir_name(d), new: new_inode() },
+            RootEntry::Dir(d) if lookup => MetaOp::Lookup { parent: ROOT, name: dir_name(d) },
+            RootEntry::Dir(d) => MetaOp::Mkdir { parent: ROOT, name: dir_name(d), new: new_inode() },
         };
         self.client.submit(now, self.next, ClientOp::Meta { op, want: LeaseKind::None }, fx);
     }
-    fn pass_on(&mut self, now: Nanos, ticket: u64, op: AppOp, ino: InodeId, fx: &mut Effects) {
+    fn submit_resolved(&mut self, now: Nanos, ticket: u64, op: AppOp, ino: InodeId, fx: &mut Effects) {
         if let AppOp::Name(op) = op {
-            if let Some(found) = self.kept(op, now) {
-                return self.finished.push((ticket, AppAnswer::Name(NameAnswer::Done(found.0))));
+            if let Some(found) = self.cached_lookup(op, now) {
+                return self.finished.push((ticket, AppResult::Name(NameResult::Done(found.0))));
             }
-            if let Some(dir) = op.dir().filter(|_| !matches!(op, NameOp::Find { .. })) {
-                self.found.retain(|(d, _), _| *d != dir);
+            if let Some(dir) = op.dir().filter(|_| !matches!(op, NameOp::Lookup { .. })) {
+                self.lookup_cache.retain(|(d, _), _| *d != dir);
             }
         }
         if let AppOp::Lock { owner, op: lock_op, .. } = op {
             return self.lock(now, ticket, ino, owner, lock_op, op, fx);
         }
         if matches!(op, AppOp::Read { .. } | AppOp::Write { .. }) && self.locking.are_lost(ino) {
-            return self.finished.push((ticket, AppAnswer::Failed(LOST.into())));
+            return self.finished.push((ticket, AppResult::Failed(LOCKS_LOST.into())));
         }
-        if let Some(answer) = self.shown(now, ino, &op) {
+        if let Some(answer) = self.read_cached(now, ino, &op) {
             return self.finished.push((ticket, answer));
         }
-        self.declare(ticket, ino, &op);
+        self.track_in_page_cache(ticket, ino, &op);
         self.client.submit(now, ticket, translate(&op, ino), fx);
-        self.asked.insert(ticket, op);
+        self.pending.insert(ticket, op);
     }
     fn lock(
         &mut self,
@@ -308,37 +307,37 @@ impl Application {
         op: AppOp,
         fx: &mut Effects,
     ) {
-        match self.locking.ask(ticket, ino, owner, lock_op) {
-            Asks::Nothing => self.finished.push((ticket, AppAnswer::Done)),
-            Asks::Lost => self.finished.push((ticket, AppAnswer::Failed(LOST.into()))),
-            Asks::Unwait(waits) => {
+        match self.locking.begin(ticket, ino, owner, lock_op) {
+            LockStep::Nothing => self.finished.push((ticket, AppResult::Done)),
+            LockStep::Lost => self.finished.push((ticket, AppResult::Failed(LOCKS_LOST.into()))),
+            LockStep::Unwait(waits) => {
                 self.next += 1;
                 self.client.submit(now, self.next, ClientOp::Unwait { ticket: waits }, fx);
-                self.finished.push((ticket, AppAnswer::Done));
+                self.finished.push((ticket, AppResult::Done));
             }
-            Asks::Group(calls) => {
+            LockStep::Submit(calls) => {
                 // The application waits only for the first call. The others complete in the background.
                 for (i, call) in calls.into_iter().enumerate() {
                     self.next += 1;
                     let number = if i == 0 { ticket } else { self.next };
                     self.client.submit(now, number, ClientOp::Lock(call), fx);
                 }
-                self.asked.insert(ticket, op);
+                self.pending.insert(ticket, op);
             }
         }
     }
     /// Serves a read from the simulated page cache, if possible.
-    fn shown(&self, now: Nanos, ino: InodeId, op: &AppOp) -> Option<AppAnswer> {
+    fn read_cached(&self, now: Nanos, ino: InodeId, op: &AppOp) -> Option<AppResult> {
         let AppOp::Read { block, count, .. } = op else { return None };
         let pages = self.pages.as_ref().filter(|_| self.client.in_contact(now))?;
-        pages.show(ino, *block, *count).map(AppAnswer::Blocks)
+        pages.get(ino, *block, *count).map(AppResult::Blocks)
     }
     /// Registers an operation with the page cache. Reads will populate it, and changes invalidate it.
-    fn declare(&mut self, ticket: u64, ino: InodeId, op: &AppOp) {
+    fn track_in_page_cache(&mut self, ticket: u64, ino: InodeId, op: &AppOp) {
         let Some(pages) = &mut self.pages else { return };
         match op {
             AppOp::Read { .. } => {
-                self.reads.insert(ticket, (ino, pages.calm(ino)));
+                self.reads.insert(ticket, (ino, pages.version(ino)));
             }
             AppOp::Name(_) | AppOp::Flush { .. } | AppOp::Close { .. } | AppOp::Lock { .. } => {}
             _ => {
@@ -348,7 +347,13 @@ impl Application {
         }
     }
     /// Updates the page cache with a result. Returns false if the result must be deferred.
-    fn fill(&mut self, now: Nanos, ticket: u64, op: &AppOp, result: &Result<ClientAnswer, ClientError>) -> bool {
+    fn update_page_cache(
+        &mut self,
+        now: Nanos,
+        ticket: u64,
+        op: &AppOp,
+        result: &Result<ClientAnswer, ClientError>,
+    ) -> bool {
         let Some((ino, version)) = self.reads.remove(&ticket) else { return true };
         let Some(pages) = &mut self.pages else { return true };
         let AppOp::Read { block, count, .. } = op else {
@@ -357,51 +362,52 @@ impl Application {
         };
         let Ok(ClientAnswer::Data(data)) = result else { return true };
         if !self.client.in_contact(now) {
-            self.held.push((ticket, ino, op.clone()));
+            self.deferred.push((ticket, ino, op.clone()));
             self.client.seek_contact();
             return false;
         }
-        pages.keep(ino, version, *block, &block::read_all(data, *count));
+        pages.insert(ino, version, *block, &block::read_all(data, *count));
         true
     }
     /// Completes the page invalidations that are due, and resubmits deferred reads.
-    fn tend(&mut self, now: Nanos, fx: &mut Effects) {
+    fn tick_page_cache(&mut self, now: Nanos, fx: &mut Effects) {
         let Some(pages) = &mut self.pages else { return };
-        for (ino, epoch) in pages.dropped(now) {
+        for (ino, epoch) in pages.complete_invalidations(now) {
             self.next += 1;
             self.client.submit(now, self.next, ClientOp::Revoked { ino, epoch }, fx);
         }
         if self.client.in_contact(now) {
-            for (ticket, ino, op) in std::mem::take(&mut self.held) {
-                self.pass_on(now, ticket, op, ino, fx);
+            for (ticket, ino, op) in std::mem::take(&mut self.deferred) {
+                self.submit_resolved(now, ticket, op, ino, fx);
             }
         }
     }
     /// Returns the simulated page cache, for scenarios.
-    pub fn pages(&mut self) -> Option<&mut Pages> {
+    pub fn pages(&mut self) -> Option<&mut PageCache> {
         self.pages.as_mut()
     }
     /// Returns the cached result of a lookup, if it is still valid.
-    fn kept(&self, op: NameOp, now: Nanos) -> Option<InodeId> {
-        let NameOp::Find { dir, name } = op else { return None };
-        let (ino, generation) = self.found.get(&(dir, name))?;
-        (*generation == self.client.spell() && self.client.kept(*ino, now) > Nanos::ZERO).then_some(*ino)
+    fn cached_lookup(&self, op: NameOp, now: Nanos) -> Option<InodeId> {
+        let NameOp::Lookup { dir, name } = op else { return None };
+        let (ino, generation) = self.lookup_cache.get(&(dir, name))?;
+        (*generation == self.client.cache_generation() && self.client.attr_cache_ttl(*ino, now) > Nanos::ZERO)
+            .then_some(*ino)
     }
-    fn learn(&mut self, now: Nanos, op: &AppOp, result: &Result<ClientAnswer, ClientError>) {
-        if let AppOp::Name(NameOp::Find { dir, name }) = op
+    fn cache_lookup(&mut self, now: Nanos, op: &AppOp, result: &Result<ClientAnswer, ClientError>) {
+        if let AppOp::Name(NameOp::Lookup { dir, name }) = op
             && let Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr, .. })) = result
         {
             // A result that is not cacheable now must not become valid later, when another reply makes the inode
             // cacheable.
-            self.found.remove(&(*dir, *name));
-            if self.client.kept(attr.ino, now) > Nanos::ZERO {
-                self.found.insert((*dir, *name), (attr.ino, self.client.spell()));
+            self.lookup_cache.remove(&(*dir, *name));
+            if self.client.attr_cache_ttl(attr.ino, now) > Nanos::ZERO {
+                self.lookup_cache.insert((*dir, *name), (attr.ino, self.client.cache_generation()));
             }
         }
     }
     /// Handles client events. Attribute invalidations are confirmed at once, because cached lookups expire with the
     /// cache generation.
-    fn forget(&mut self, now: Nanos, fx: &mut Effects) {
+    fn handle_events(&mut self, now: Nanos, fx: &mut Effects) {
         for event in self.client.events() {
             match (event, &mut self.pages) {
                 (Event::Forget { number, .. }, _) => {
@@ -412,16 +418,16 @@ impl Application {
                 (Event::Lost { ino }, Some(pages)) => pages.drop_file(now, ino, None),
                 (Event::SessionLost, _) => {
                     self.locking.session_lost();
-                    self.heard.push(Event::SessionLost);
+                    self.events.push(Event::SessionLost);
                 }
                 (Event::OutOfContact, Some(pages)) => pages.drop_all(now),
-                (event, _) => self.heard.push(event),
+                (event, _) => self.events.push(event),
             }
         }
     }
     /// Returns the unhandled client events since the last call.
     pub fn events(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.heard)
+        std::mem::take(&mut self.events)
     }
     /// Collects completed client operations, and submits those that were waiting for a name to be resolved.
     fn collect(&mut self, now: Nanos, fx: &mut Effects) {
@@ -437,22 +443,22 @@ impl Application {
                             let known = self.known.entry(place).or_default();
                             known.ino = Some(attr.ino);
                             for (ticket, op) in std::mem::take(&mut known.waiting) {
-                                self.pass_on(now, ticket, op, attr.ino, fx);
+                                self.submit_resolved(now, ticket, op, attr.ino, fx);
                             }
                         }
-                        result => self.find(now, place, result == Err(ClientError::Meta(MetaError::Exists)), fx),
+                        result => self.resolve(now, place, result == Err(ClientError::Meta(MetaError::Exists)), fx),
                     }
-                } else if let Some(op) = self.asked.remove(&ticket) {
-                    if !self.fill(now, ticket, &op, &result) {
+                } else if let Some(op) = self.pending.remove(&ticket) {
+                    if !self.update_page_cache(now, ticket, &op, &result) {
                         continue;
                     }
-                    self.let_go(now, &result, fx);
-                    self.learn(now, &op, &result);
+                    self.release_orphan(now, &result, fx);
+                    self.cache_lookup(now, &op, &result);
                     if let AppOp::Lock { owner, .. } = op {
                         self.locking.ended(owner, ticket);
                     }
                     let session = self.client.session().0;
-                    self.finished.push((ticket, answer(&op, result, session)));
+                    self.finished.push((ticket, translate_result(&op, result, session)));
                 }
             }
         }
@@ -461,32 +467,32 @@ impl Application {
 
 impl App for Application {
     fn submit(&mut self, now: Nanos, ticket: u64, op: AppOp, fx: &mut Effects) {
-        if let AppOp::Operate(what) = op {
+        if let AppOp::Admin(what) = op {
             let op = match what {
-                Operate::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
-                Operate::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
-                Operate::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
-                Operate::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
-                Operate::Tier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
-                Operate::Copies(ino, replicas) => {
+                AdminOp::Release(cs) => MetaOp::ReleaseCs { cs: CsId(cs), force: false },
+                AdminOp::Keep(cs) => MetaOp::KeepCs { cs: CsId(cs) },
+                AdminOp::Maintain(cs) => MetaOp::MaintainCs { cs: CsId(cs) },
+                AdminOp::Retire(mds) => MetaOp::RmMds { mds: MdsId(mds) },
+                AdminOp::SetTier(ino, tier) => MetaOp::SetTier { ino: InodeId(ino), tier },
+                AdminOp::SetReplicas(ino, replicas) => {
                     let change = LayoutChange { replicas: Some(replicas), ..LayoutChange::default() };
                     MetaOp::SetLayout { ino: InodeId(ino), change }
                 }
             };
             return self.client.submit(now, ticket, ClientOp::Meta { op, want: LeaseKind::None }, fx);
         }
-        let place = place(&op);
+        let place = root_entry(&op);
         let new = !self.known.contains_key(&place);
         let known = self.known.entry(place).or_default();
         if let Some(ino) = known.ino {
-            return self.pass_on(now, ticket, op, ino, fx);
+            return self.submit_resolved(now, ticket, op, ino, fx);
         }
         known.waiting.push((ticket, op));
         if new {
-            self.find(now, place, false, fx);
+            self.resolve(now, place, false, fx);
         }
     }
-    fn finished(&mut self) -> Vec<(u64, AppAnswer)> {
+    fn finished(&mut self) -> Vec<(u64, AppResult)> {
         std::mem::take(&mut self.finished)
     }
 }
@@ -504,12 +510,12 @@ impl Node for Application {
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.client.settle(now, fx);
         self.collect(now, fx);
-        self.forget(now, fx);
-        self.tend(now, fx);
+        self.handle_events(now, fx);
+        self.tick_page_cache(now, fx);
         self.collect(now, fx);
     }
     fn deadline(&self) -> Nanos {
-        let kernel = self.pages.as_ref().map_or(Nanos::NEVER, Pages::deadline);
+        let kernel = self.pages.as_ref().map_or(Nanos::NEVER, PageCache::deadline);
         self.client.deadline().min(kernel)
     }
 }

@@ -2,13 +2,13 @@
 //! fails further I/O on a file whose locks were lost with the session.
 
 use crate::lock_op::LockOp;
-use client::{LockCall, LockWish};
+use client::{LockAction, LockCall};
 use std::collections::{BTreeMap, BTreeSet};
 use types::InodeId;
-use wire::locks::{Family, TO_END};
+use wire::locks::{LockFamily, TO_END};
 
 /// The action to take for a lock operation.
-pub enum Asks {
+pub enum LockStep {
     /// Complete the operation immediately.
     Nothing,
     /// Fail the operation, because the file's locks were lost.
@@ -16,7 +16,7 @@ pub enum Asks {
     /// Cancel the wait with this ticket.
     Unwait(u64),
     /// Submit these calls to the metadata cluster. The application waits for the first.
-    Group(Vec<LockCall>),
+    Submit(Vec<LockCall>),
 }
 
 /// The lock state of one client's applications.
@@ -25,7 +25,7 @@ pub struct Locking {
     /// The owners that have each file open.
     open: BTreeMap<InodeId, BTreeSet<u64>>,
     /// The owners that may hold locks.
-    holders: BTreeSet<(InodeId, Family, u64)>,
+    holders: BTreeSet<(InodeId, LockFamily, u64)>,
     /// The ticket of each waiting owner's request.
     waits: BTreeMap<u64, u64>,
     /// Files on which locks were held when a session ended.
@@ -34,10 +34,10 @@ pub struct Locking {
 
 impl Locking {
     /// Records a lock operation and returns the action to take.
-    pub fn ask(&mut self, ticket: u64, ino: InodeId, owner: u64, op: LockOp) -> Asks {
+    pub fn begin(&mut self, ticket: u64, ino: InodeId, owner: u64, op: LockOp) -> LockStep {
         self.open.entry(ino).or_default().insert(owner);
         match op {
-            LockOp::Set { .. } if self.are_lost(ino) => return Asks::Lost,
+            LockOp::Set { .. } if self.are_lost(ino) => return LockStep::Lost,
             LockOp::Set { family, wait, .. } => {
                 self.holders.insert((ino, family, owner));
                 if wait {
@@ -45,22 +45,23 @@ impl Locking {
                 }
             }
             LockOp::Test { .. } | LockOp::Clear { .. } => {}
-            LockOp::GiveUp => return self.waits.get(&owner).map_or(Asks::Nothing, |t| Asks::Unwait(*t)),
+            LockOp::Cancel => return self.waits.get(&owner).map_or(LockStep::Nothing, |t| LockStep::Unwait(*t)),
             LockOp::Close => return self.close(ino, owner),
         }
-        Asks::Group(vec![call(ino, owner, op)])
+        LockStep::Submit(vec![call(ino, owner, op)])
     }
-    fn close(&mut self, ino: InodeId, owner: u64) -> Asks {
+    fn close(&mut self, ino: InodeId, owner: u64) -> LockStep {
         if let Some(open) = self.open.get_mut(&ino) {
             open.remove(&owner);
             if open.is_empty() {
                 self.lost.remove(&ino);
             }
         }
-        let families = [Family::Bytes, Family::Whole].into_iter().filter(|f| self.holders.remove(&(ino, *f, owner)));
+        let families =
+            [LockFamily::Bytes, LockFamily::Whole].into_iter().filter(|f| self.holders.remove(&(ino, *f, owner)));
         let clear = |family| call(ino, owner, LockOp::Clear { family, start: 0, end: TO_END });
         let calls: Vec<LockCall> = families.map(clear).collect();
-        if calls.is_empty() { Asks::Nothing } else { Asks::Group(calls) }
+        if calls.is_empty() { LockStep::Nothing } else { LockStep::Submit(calls) }
     }
     /// Records that a lock operation has completed.
     pub fn ended(&mut self, owner: u64, ticket: u64) {
@@ -80,12 +81,12 @@ impl Locking {
 
 /// Translates an application's lock operation into a client call.
 pub fn call(ino: InodeId, owner: u64, op: LockOp) -> LockCall {
-    let whole = (Family::Bytes, 0, TO_END, LockWish::Clear);
+    let whole = (LockFamily::Bytes, 0, TO_END, LockAction::Clear);
     let (family, start, end, action) = match op {
-        LockOp::Set { family, kind, start, end, wait } => (family, start, end, LockWish::Set { kind, wait }),
-        LockOp::Test { family, kind, start, end } => (family, start, end, LockWish::Test { kind }),
-        LockOp::Clear { family, start, end } => (family, start, end, LockWish::Clear),
-        LockOp::GiveUp | LockOp::Close => whole,
+        LockOp::Set { family, kind, start, end, wait } => (family, start, end, LockAction::Set { kind, wait }),
+        LockOp::Test { family, kind, start, end } => (family, start, end, LockAction::Test { kind }),
+        LockOp::Clear { family, start, end } => (family, start, end, LockAction::Clear),
+        LockOp::Cancel | LockOp::Close => whole,
     };
     LockCall { ino, family, key: owner, pid: owner as u32, start, end, wish: action }
 }

@@ -2,16 +2,16 @@
 //! client on its own host.
 
 mod application;
+mod corruption;
 mod locking;
 mod pages;
-mod rot;
 pub mod scenarios;
 mod servers;
 mod sizes;
 mod survey;
 mod switches;
 
-use crate::actor::{HostId, Operate, Role, SlotId};
+use crate::actor::{AdminOp, HostId, Role, SlotId};
 use crate::rng::Rng;
 use crate::system::{Load, System};
 use crate::world::World;
@@ -22,14 +22,14 @@ use survey::Survey;
 use types::{CsId, Durability, Incarnation, Layout, MdsId};
 
 pub use application::Application;
-use pages::Pages;
-pub use servers::{Chunks, Metadata};
+use pages::PageCache;
+pub use servers::{ChunkActor, MetaActor};
 pub use sizes::Sizes;
 pub use switches::Switches;
 
 /// Blocks of a chunk in the default sizes.
 const CHUNK_BLOCKS: u32 = Sizes::SMALL.chunk_blocks();
-const METADATA: u32 = 3;
+const METADATA_SERVERS: u32 = 3;
 /// Number of extra metadata servers registered for runs with membership changes. The first runs as a follower from the
 /// start; each of the others starts when a server has left.
 const SUCCESSORS: u32 = 3;
@@ -37,7 +37,7 @@ const CHUNK_SERVERS: u32 = 4;
 
 /// The configuration of a simulated cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Shape {
+pub struct ClusterConfig {
     /// Target number of replicas.
     pub norm: u8,
     /// Minimum number of replicas needed to acknowledge a write.
@@ -51,15 +51,15 @@ pub struct Shape {
     /// The protocol rules that are enabled.
     pub switches: Switches,
     /// Disks may be corrupted, and are scrubbed continuously.
-    pub damage: bool,
+    pub corruption: bool,
     /// Clients cache attributes.
-    pub keeps: bool,
+    pub caches_attrs: bool,
     /// Every second client has a simulated kernel page cache.
     pub pages: bool,
     /// Wait for an offline server to restart before re-replicating its chunks elsewhere.
-    pub patient: bool,
+    pub waits_for_restarts: bool,
     /// Metadata servers are replaced, the last chunk server is in tier 1, and files move between tiers.
-    pub changing: bool,
+    pub membership_changes: bool,
     /// Records of more than one block are relayed.
     pub relays: bool,
     /// Chunk servers have a read cache.
@@ -68,20 +68,20 @@ pub struct Shape {
     pub sizes: Sizes,
 }
 
-impl Default for Shape {
+impl Default for ClusterConfig {
     fn default() -> Self {
-        Shape {
+        ClusterConfig {
             norm: 3,
             min: 2,
             durability: Durability::Flush,
             files: 3,
             clients: 2,
             switches: Switches::ALL,
-            damage: false,
-            keeps: true,
+            corruption: false,
+            caches_attrs: true,
             pages: false,
-            patient: false,
-            changing: false,
+            waits_for_restarts: false,
+            membership_changes: false,
             relays: false,
             caches: false,
             sizes: Sizes::SMALL,
@@ -91,7 +91,7 @@ impl Default for Shape {
 
 /// The current server ids by slot, and spare ids for replacement chunk servers.
 #[derive(Default)]
-pub struct Crew {
+pub struct Roster {
     ids: Vec<CsId>,
     spare: Vec<CsId>,
     /// Slots whose chunk server has been replaced since the last survey.
@@ -99,50 +99,50 @@ pub struct Crew {
     /// Metadata servers, by slot.
     mds: Vec<MdsId>,
 }
-type Staff = Rc<RefCell<Crew>>;
+type SharedRoster = Rc<RefCell<Roster>>;
 
 /// Number of ids reserved for replacement chunk servers.
-const SPARE: u32 = 12;
+const SPARE_CHUNK_SERVERS: u32 = 12;
 
 /// A simulated pstorage cluster.
 pub struct Cluster {
-    shape: Shape,
+    config: ClusterConfig,
     survey: Survey,
     /// Sessions whose end a metadata server has applied since the last call of `take_ended_sessions`.
-    over: Over,
+    ended_sessions: EndedSessions,
     /// An administrative command has removed a server or changed its state.
-    operated: bool,
+    admin_used: bool,
     /// A disk has been so slow that it gets no new replicas for the rest of the run.
-    sick: bool,
+    has_degraded_disk: bool,
     /// Number of requests to remove a metadata server so far.
     retired: u32,
 }
 /// The set to which metadata servers add ended sessions.
-type Over = Rc<RefCell<BTreeSet<u64>>>;
+type EndedSessions = Rc<RefCell<BTreeSet<u64>>>;
 
 impl Cluster {
     /// Creates a cluster with this configuration.
-    pub fn new(config: Shape) -> Cluster {
+    pub fn new(config: ClusterConfig) -> Cluster {
         Cluster {
-            shape: config,
+            config,
             survey: Survey::default(),
-            over: Over::default(),
-            operated: false,
-            sick: false,
+            ended_sessions: EndedSessions::default(),
+            admin_used: false,
+            has_degraded_disk: false,
             retired: 0,
         }
     }
     /// Returns the number of workload files: the shared data files plus the counter file.
     fn files(&self) -> u32 {
-        self.shape.files + 1
+        self.config.files + 1
     }
     fn layout(&self) -> Layout {
         Layout {
-            chunk_log2: self.shape.sizes.chunk_log2,
-            stripe_log2: self.shape.sizes.chunk_log2,
-            norm: self.shape.norm,
-            min: self.shape.min,
-            durability: self.shape.durability,
+            chunk_log2: self.config.sizes.chunk_log2,
+            stripe_log2: self.config.sizes.chunk_log2,
+            norm: self.config.norm,
+            min: self.config.min,
+            durability: self.config.durability,
             ..Layout::default()
         }
     }
@@ -150,22 +150,22 @@ impl Cluster {
 
 impl System for Cluster {
     fn build(&mut self, world: &mut World) {
-        let mds: Vec<MdsId> = (1..=METADATA + u32::from(self.shape.changing)).map(MdsId).collect();
-        let state = servers::founded(self.layout(), CHUNK_SERVERS + SPARE, &self.shape);
+        let mds: Vec<MdsId> = (1..=METADATA_SERVERS + u32::from(self.config.membership_changes)).map(MdsId).collect();
+        let state = servers::initial_state(self.layout(), CHUNK_SERVERS + SPARE_CHUNK_SERVERS, &self.config);
         let id = |i: u32| CsId(servers::FIRST_CS + i);
-        let shared_roster = self.survey.staff.clone();
-        let spare = (CHUNK_SERVERS..CHUNK_SERVERS + SPARE).rev().map(id).collect();
+        let shared_roster = self.survey.roster.clone();
+        let spare = (CHUNK_SERVERS..CHUNK_SERVERS + SPARE_CHUNK_SERVERS).rev().map(id).collect();
         *shared_roster.borrow_mut() =
-            Crew { ids: (0..CHUNK_SERVERS).map(id).collect(), spare, renewed: vec![], mds: mds.clone() };
-        let rules = self.shape.switches.rules;
+            Roster { ids: (0..CHUNK_SERVERS).map(id).collect(), spare, renewed: vec![], mds: mds.clone() };
+        let rules = self.config.switches.rules;
         for i in 0..CHUNK_SERVERS {
             let host = world.add_host();
             if let Some(id) = mds.get(i as usize).copied() {
-                let (roster, state, over) = (shared_roster.clone(), state.clone(), self.over.clone());
-                let switches = self.shape.switches;
+                let (roster, state, over) = (shared_roster.clone(), state.clone(), self.ended_sessions.clone());
+                let switches = self.config.switches;
                 let maker = move |ctx| {
                     let all = &roster.borrow().mds;
-                    servers::metadata(ctx, all[i as usize], all, &state, switches, over.clone())
+                    servers::start_metadata_server(ctx, all[i as usize], all, &state, switches, over.clone())
                 };
                 let slot = world.add_slot(&format!("mds {}", id.0), Role::Mds, host, 4096, Box::new(maker));
                 let roster = shared_roster.clone();
@@ -174,20 +174,28 @@ impl System for Cluster {
                     all[i as usize] = MdsId(all.iter().map(|m| m.0).max().unwrap_or(0) + 1);
                     why.contains("has left the group")
                 };
-                world.may_leave(slot, Box::new(leaves));
+                world.allow_exit(slot, Box::new(leaves));
             }
-            let (cs, site) = (id(i), (i, u8::from(self.shape.changing && i + 1 == CHUNK_SERVERS)));
-            let shape = self.shape;
+            let (cs, site) = (id(i), (i, u8::from(self.config.membership_changes && i + 1 == CHUNK_SERVERS)));
+            let shape = self.config;
             let proxy_incarnation = Rc::new(Cell::new(Incarnation::NONE));
             let (proxy_id, peers) = (proxy_incarnation.clone(), shared_roster.clone());
             let roster = shared_roster.clone();
             let maker = move |ctx| {
                 let roster = roster.borrow();
-                servers::chunks(ctx, roster.ids[i as usize], site, &roster.mds, rules, &shape, proxy_incarnation.get())
+                servers::start_chunk_server(
+                    ctx,
+                    roster.ids[i as usize],
+                    site,
+                    &roster.mds,
+                    rules,
+                    &shape,
+                    proxy_incarnation.get(),
+                )
             };
             let slot = world.add_slot(&format!("cs {}", cs.0), Role::Cs, host, shape.sizes.ring, Box::new(maker));
-            let maker = move |ctx| servers::steward(ctx, &peers.borrow().mds, rules, shape.sizes, &proxy_id);
-            let part = world.add_slot(&format!("write proxy {}", cs.0), Role::Steward, host, 4096, Box::new(maker));
+            let maker = move |ctx| servers::start_write_proxy(ctx, &peers.borrow().mds, rules, shape.sizes, &proxy_id);
+            let part = world.add_slot(&format!("write proxy {}", cs.0), Role::WriteProxy, host, 4096, Box::new(maker));
             world.join(slot, part);
             let roster = shared_roster.clone();
             let leaves = move |why: &str| {
@@ -199,81 +207,91 @@ impl System for Cluster {
                 });
                 next.is_some()
             };
-            world.may_leave(slot, Box::new(leaves));
+            world.allow_exit(slot, Box::new(leaves));
         }
-        for i in 0..self.shape.clients {
+        for i in 0..self.config.clients {
             let (host, roster) = (world.add_host(), shared_roster.clone());
-            let (relays, sizes) = (self.shape.relays, self.shape.sizes);
-            let caching = (self.shape.keeps, self.shape.pages && i % 2 == 1);
+            let (relays, sizes) = (self.config.relays, self.config.sizes);
+            let caching = (self.config.caches_attrs, self.config.pages && i % 2 == 1);
             let maker = move |ctx| application::open(ctx, roster.borrow().mds.clone(), rules, caching, relays, sizes);
             world.add_slot(&format!("client {i}"), Role::Client, host, 4096, Box::new(maker));
         }
     }
 
     fn load(&self) -> Load {
-        let Shape { files, clients, sizes, .. } = self.shape;
+        let ClusterConfig { files, clients, sizes, .. } = self.config;
         // The ranges span two chunks: single blocks, a unit boundary, a whole unit, and the chunk boundary.
         let ranges = vec![(0, 3), (14, 4), (32, 16), (sizes.chunk_blocks() - 2, 4)];
-        Load { files, ranges, bulk: sizes.bulk_ranges(), names: true, cuts: true, clients, guarded: Some(files) }
+        Load {
+            files,
+            ranges,
+            bulk: sizes.bulk_ranges(),
+            names: true,
+            truncations: true,
+            clients,
+            counter_file: Some(files),
+        }
     }
 
-    fn may_cut(&mut self, world: &mut World, hosts: &[HostId]) -> bool {
+    fn may_power_off(&mut self, world: &mut World, hosts: &[HostId]) -> bool {
         self.survey.refresh(world, self.files());
         // When all replicas are unclean, the best one is chosen only after all have responded. A permanently failed
         // disk therefore leaves the choice to an operator.
         self.survey.chunks().iter().all(|c| {
-            c.members.iter().any(|m| self.survey.level(world, c, *m, hosts))
+            c.members.iter().any(|m| self.survey.is_up_to_date(world, c, *m, hosts))
                 || c.members.iter().all(|m| {
                     let slot = self.survey.slot(*m);
-                    !slot.is_some_and(|s| world.slot(s).gone || self.survey.hit.contains_key(&s))
+                    !slot.is_some_and(|s| world.slot(s).disk_failed || self.survey.corrupted.contains_key(&s))
                 })
         })
     }
 
-    fn operate(&mut self, world: &mut World, rng: &mut Rng) -> Option<Operate> {
+    fn pick_admin_op(&mut self, world: &mut World, rng: &mut Rng) -> Option<AdminOp> {
         self.survey.refresh(world, self.files());
         // After losing one disk, the remaining servers are only just enough for the replica count.
-        if self.sick || world.all_slots().iter().any(|s| world.slot(*s).gone) {
+        if self.has_degraded_disk || world.all_slots().iter().any(|s| world.slot(*s).disk_failed) {
             return None;
         }
-        if self.shape.changing && self.retired + 1 < SUCCESSORS && rng.percent(60) {
-            (self.operated, self.retired) = (true, self.retired + 1);
-            return rng.pick(&self.survey.staff.borrow().mds).map(|m| Operate::Retire(m.0));
+        if self.config.membership_changes && self.retired + 1 < SUCCESSORS && rng.percent(60) {
+            (self.admin_used, self.retired) = (true, self.retired + 1);
+            return rng.pick(&self.survey.roster.borrow().mds).map(|m| AdminOp::Retire(m.0));
         }
-        if self.shape.changing && rng.percent(40) {
+        if self.config.membership_changes && rng.percent(40) {
             let tier = rng.below(2) as u8;
-            return rng.pick(self.survey.chunks()).map(|c| Operate::Tier(c.ino.0, tier));
+            return rng.pick(self.survey.chunks()).map(|c| AdminOp::SetTier(c.ino.0, tier));
         }
         if rng.percent(50) {
             // One server may be draining while another is offline.
             let norm = rng.range(1, 4) as u8;
             let min = rng.range(1, u64::from(norm.min(2)) + 1) as u8;
             // A sole replica cannot be repaired, and only repairable corruption is injected.
-            let least = if self.shape.damage { 2 } else { 1 };
+            let least = if self.config.corruption { 2 } else { 1 };
             let replicas = (norm.max(least), min.max(least));
-            return rng.pick(self.survey.chunks()).map(|c| Operate::Copies(c.ino.0, replicas));
+            return rng.pick(self.survey.chunks()).map(|c| AdminOp::SetReplicas(c.ino.0, replicas));
         }
-        let roster = self.survey.staff.borrow();
+        let roster = self.survey.roster.borrow();
         if roster.spare.len() < 2 {
             return None;
         }
-        self.operated = true;
+        self.admin_used = true;
         if rng.percent(15) {
-            return rng.pick(&roster.ids).map(|cs| Operate::Maintain(cs.0));
+            return rng.pick(&roster.ids).map(|cs| AdminOp::Maintain(cs.0));
         }
         let leaving = self.survey.leaving.first().filter(|_| rng.percent(60));
-        leaving.map(|cs| Operate::Keep(cs.0)).or_else(|| rng.pick(&roster.ids).map(|cs| Operate::Release(cs.0)))
+        leaving.map(|cs| AdminOp::Keep(cs.0)).or_else(|| rng.pick(&roster.ids).map(|cs| AdminOp::Release(cs.0)))
     }
 
-    fn may_sicken(&mut self, world: &mut World) -> bool {
+    fn may_degrade_disk(&mut self, world: &mut World) -> bool {
         // The cluster can do without one of its four disks.
-        let may = !self.operated && !self.sick && !world.all_slots().iter().any(|s| world.slot(*s).gone);
-        self.sick |= may;
+        let may = !self.admin_used
+            && !self.has_degraded_disk
+            && !world.all_slots().iter().any(|s| world.slot(*s).disk_failed);
+        self.has_degraded_disk |= may;
         may
     }
 
     fn may_lose_disk(&mut self, world: &mut World, slot: SlotId) -> bool {
-        if self.operated || self.sick {
+        if self.admin_used || self.has_degraded_disk {
             return false;
         }
         self.survey.refresh(world, self.files());
@@ -281,73 +299,72 @@ impl System for Cluster {
             return true;
         }
         let here = |m: &types::Member| self.survey.slot(*m) == Some(slot);
-        self.survey
-            .chunks()
-            .iter()
-            .filter(|c| c.members.iter().any(here))
-            .all(|c| c.members.len() > 1 && c.members.iter().all(|m| here(m) || self.survey.level(world, c, *m, &[])))
+        self.survey.chunks().iter().filter(|c| c.members.iter().any(here)).all(|c| {
+            c.members.len() > 1 && c.members.iter().all(|m| here(m) || self.survey.is_up_to_date(world, c, *m, &[]))
+        })
     }
 
-    fn damage(&mut self, world: &mut World, rng: &mut Rng) -> bool {
+    fn corrupt_disk(&mut self, world: &mut World, rng: &mut Rng) -> bool {
         self.survey.refresh(world, self.files());
-        self.survey.damage(world, rng)
+        self.survey.corrupt(world, rng)
     }
 
-    fn look(&mut self, world: &mut World) {
+    fn observe(&mut self, world: &mut World) {
         self.survey.refresh(world, self.files());
     }
 
     fn losses(&mut self, world: &mut World, hosts: &[HostId]) -> Vec<(u32, u32, u32)> {
         self.survey.refresh(world, self.files());
         let mut lost = Vec::new();
-        if self.shape.durability == Durability::Flush {
+        if self.config.durability == Durability::Flush {
             for c in self.survey.chunks() {
                 if let Some(file) = c.file
-                    && !c.members.iter().any(|m| self.survey.level(world, c, *m, hosts))
+                    && !c.members.iter().any(|m| self.survey.is_up_to_date(world, c, *m, hosts))
                 {
-                    let blocks = self.shape.sizes.chunk_blocks();
+                    let blocks = self.config.sizes.chunk_blocks();
                     lost.push((file, c.index * blocks, blocks));
                 }
             }
         }
-        self.survey.lost_power(world, hosts);
+        self.survey.record_power_loss(world, hosts);
         if !lost.is_empty() {
             // Page caches may keep serving data that was lost, and a reader cannot tell that from a read before the
             // loss. Clear them.
             for slot in world.slots_of(Role::Client) {
-                world.node::<Application>(slot).and_then(Application::pages).into_iter().for_each(Pages::forget);
+                world.node::<Application>(slot).and_then(Application::pages).into_iter().for_each(PageCache::clear);
             }
         }
         lost
     }
 
-    fn whole(&mut self, world: &mut World) -> bool {
+    fn is_available(&mut self, world: &mut World) -> bool {
         self.survey.refresh(world, self.files());
         self.survey.chunks().iter().all(|c| {
-            let sound = |m: &&types::Member| self.survey.running(world, **m) && self.survey.sound(world, c, **m, &[]);
+            let sound =
+                |m: &&types::Member| self.survey.is_running(world, **m) && self.survey.is_healthy(world, c, **m, &[]);
             c.members.iter().filter(sound).count() >= usize::from(c.min)
         })
     }
 
-    fn forsaken(&mut self, world: &mut World) -> bool {
+    fn needs_operator(&mut self, world: &mut World) -> bool {
         self.survey.refresh(world, self.files());
         self.survey.chunks().iter().any(|c| {
-            let gone = |m: &types::Member| self.survey.slot(*m).is_some_and(|s| world.slot(s).gone);
-            c.members.iter().any(gone) && !c.members.iter().any(|m| self.survey.sound(world, c, *m, &[]))
+            let gone = |m: &types::Member| self.survey.slot(*m).is_some_and(|s| world.slot(s).disk_failed);
+            c.members.iter().any(gone) && !c.members.iter().any(|m| self.survey.is_healthy(world, c, *m, &[]))
         })
     }
 
-    fn sessions_over(&mut self) -> Vec<u64> {
-        std::mem::take(&mut *self.over.borrow_mut()).into_iter().collect()
+    fn take_ended_sessions(&mut self) -> Vec<u64> {
+        std::mem::take(&mut *self.ended_sessions.borrow_mut()).into_iter().collect()
     }
-    fn locks_alive(&mut self, world: &mut World) -> bool {
+    fn are_lock_owners_alive(&mut self, world: &mut World) -> bool {
         let mut alive = BTreeSet::new();
         for slot in world.slots_of(Role::Client) {
             alive.extend(world.node::<Application>(slot).map(|a| a.client.session()));
         }
         let mut newest = (0, true);
         for slot in world.slots_of(Role::Mds) {
-            let Some(m) = world.node::<Metadata>(slot) else { continue };
+            let Some(m) = world.node::<MetaActor>(slot) else { continue };
             let locks = m.0.state().locks();
             let owners = locks.held().map(|h| h.2.owner).chain(locks.waits().map(|w| w.2.lock.owner));
             let all = owners.map(|o| o.session).all(|s| alive.contains(&s));
@@ -357,16 +374,16 @@ impl System for Cluster {
     }
 
     fn settled(&mut self, world: &mut World) -> Result<(), String> {
-        if let Some(s) = world.all_slots().into_iter().find(|s| !world.is_up(*s) && !world.slot(*s).gone) {
+        if let Some(s) = world.all_slots().into_iter().find(|s| !world.is_up(*s) && !world.slot(*s).disk_failed) {
             return Err(format!("{} is down", world.slot(s).name));
         }
         self.survey.refresh(world, self.files());
-        self.survey.settled(world, u64::from(self.shape.clients + CHUNK_SERVERS))
+        self.survey.settled(world, u64::from(self.config.clients + CHUNK_SERVERS))
     }
 
     fn inspect(&mut self, world: &mut World) -> Result<(), String> {
         self.survey.refresh(world, self.files());
         let Load { ranges, bulk, .. } = self.load();
-        self.survey.inspect(world, &[ranges, bulk].concat(), self.shape.sizes.chunk_blocks())
+        self.survey.inspect(world, &[ranges, bulk].concat(), self.config.sizes.chunk_blocks())
     }
 }

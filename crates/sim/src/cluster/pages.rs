@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, LeaseEpoch, Nanos};
 
 /// Default time the kernel takes to complete an invalidation.
-const SLOW: Nanos = Nanos::from_millis(2);
+const INVALIDATION_DELAY: Nanos = Nanos::from_millis(2);
 
 /// The page cache of one client.
 #[derive(Default)]
-pub struct Pages {
+pub struct PageCache {
     blocks: BTreeMap<InodeId, BTreeMap<u32, Seen>>,
     /// Files that have had pages cached since their last invalidation.
     declared: BTreeSet<InodeId>,
@@ -21,25 +21,25 @@ pub struct Pages {
     slow: Option<Nanos>,
 }
 
-impl Pages {
+impl PageCache {
     /// Sets how long future invalidations take.
-    pub fn slow(&mut self, time: Nanos) {
+    pub fn set_invalidation_delay(&mut self, time: Nanos) {
         self.slow = Some(time);
     }
     /// Returns the blocks if all of them are cached.
-    pub fn show(&self, ino: InodeId, block: u32, count: u32) -> Option<Vec<Seen>> {
+    pub fn get(&self, ino: InodeId, block: u32, count: u32) -> Option<Vec<Seen>> {
         let cached = self.blocks.get(&ino)?;
         (block..block + count).map(|b| cached.get(&b).copied()).collect()
     }
     /// Returns a version that changes with every local change to the file, or `None` while a change is in flight.
-    pub fn calm(&self, ino: InodeId) -> Option<u64> {
+    pub fn version(&self, ino: InodeId) -> Option<u64> {
         let busy = self.changing.get(&ino).is_some_and(|n| *n > 0);
         (!busy).then(|| self.changes.get(&ino).copied().unwrap_or(0))
     }
     /// Caches blocks read at `version`, unless the file has changed since.
-    pub fn keep(&mut self, ino: InodeId, version: Option<u64>, block: u32, seen: &[Seen]) {
+    pub fn insert(&mut self, ino: InodeId, version: Option<u64>, block: u32, seen: &[Seen]) {
         self.declared.insert(ino);
-        if version.is_some() && self.calm(ino) == version {
+        if version.is_some() && self.version(ino) == version {
             self.blocks.entry(ino).or_default().extend((block..).zip(seen.iter().copied()));
         }
     }
@@ -53,7 +53,7 @@ impl Pages {
     /// Starts invalidating a file's pages.
     pub fn drop_file(&mut self, now: Nanos, ino: InodeId, waits: Option<LeaseEpoch>) {
         self.declared.remove(&ino);
-        self.dropping.push((now + self.slow.unwrap_or(SLOW), ino, waits));
+        self.dropping.push((now + self.slow.unwrap_or(INVALIDATION_DELAY), ino, waits));
     }
     /// Starts invalidating all pages.
     pub fn drop_all(&mut self, now: Nanos) {
@@ -61,11 +61,11 @@ impl Pages {
         all.into_iter().for_each(|ino| self.drop_file(now, ino, None));
     }
     /// Drops all pages immediately.
-    pub fn forget(&mut self) {
+    pub fn clear(&mut self) {
         self.blocks.clear();
     }
     /// Completes the invalidations that are due and returns the leases that can now be returned.
-    pub fn dropped(&mut self, now: Nanos) -> Vec<(InodeId, LeaseEpoch)> {
+    pub fn complete_invalidations(&mut self, now: Nanos) -> Vec<(InodeId, LeaseEpoch)> {
         let (done, rest) = std::mem::take(&mut self.dropping).into_iter().partition(|d| d.0 <= now);
         self.dropping = rest;
         let mut returnable = Vec::new();

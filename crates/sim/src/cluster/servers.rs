@@ -1,10 +1,10 @@
 //! Metadata servers and chunk servers as actors, and the initial state of the metadata cluster.
 
-use super::{METADATA, Over, SUCCESSORS, Shape, Sizes, Switches};
-use crate::actor::{Actor, Birth};
+use super::{ClusterConfig, EndedSessions, METADATA_SERVERS, SUCCESSORS, Sizes, Switches};
+use crate::actor::{Actor, StartContext};
 use chunk::{ChunkConfig, ChunkServer, Pace};
 use client::{Client, ClientConfig};
-use host::disk::Folder;
+use host::disk::Directory;
 use host::disk_load::DiskLoad;
 use host::memory::MemoryDisk;
 use host::node::{Effects, Input, Node};
@@ -23,10 +23,10 @@ const LOG_SEGMENT: u64 = 1 << 20;
 
 /// Returns the encoded initial state of every metadata server: an initialized cluster with ids for `servers` chunk
 /// servers.
-pub fn founded(layout: Layout, servers: u32, cluster_config: &Shape) -> Vec<u8> {
+pub fn initial_state(layout: Layout, servers: u32, cluster_config: &ClusterConfig) -> Vec<u8> {
     let time = 1_800_000_000_000_000_000;
     let open = || State::open(MemoryKv::default()).expect("an empty table can be read");
-    let mds = (1..=METADATA).map(|m| (MdsId(m), format!("mds{m}"))).collect();
+    let mds = (1..=METADATA_SERVERS).map(|m| (MdsId(m), format!("mds{m}"))).collect();
     let found = Command::Init { cluster: CLUSTER, name: "sim".into(), layout, mds, time };
     let session = Command::OpenSession { incarnation: Incarnation(1), may_cache: false, time };
     let Outcome::Batch(outcomes) = open().apply(1, &Command::Batch(vec![found.clone(), session.clone()])) else {
@@ -37,16 +37,17 @@ pub fn founded(layout: Layout, servers: u32, cluster_config: &Shape) -> Vec<u8> 
     };
     let id: SessionId = *id;
     let mut all = vec![found, session];
-    let successors = (METADATA + 1..=METADATA + SUCCESSORS).filter(|_| cluster_config.changing);
+    let successors =
+        (METADATA_SERVERS + 1..=METADATA_SERVERS + SUCCESSORS).filter(|_| cluster_config.membership_changes);
     let successors = successors.map(|m| MetaOp::NewMds { nonce: m.into(), addr: format!("mds{m}") });
     for (op, i) in (1..=servers).map(|i| MetaOp::NewCs { nonce: i.into() }).chain(successors).zip(1..) {
         let op_id = OpId { session: id, slot: 0, seq: i };
-        all.push(Command::Op { id: op_id, time, op, place: None, keepers: vec![] });
+        all.push(Command::Op { id: op_id, time, op, place: None, openers: vec![] });
     }
     all.push(Command::CloseSession { session: id, time });
     // Use a timeout short enough that some servers exceed it within a run.
     all.push(Command::SetSetting { key: "mds.wd.offline_tout".into(), value: "8000".into() });
-    let restart = if cluster_config.patient { "5000" } else { "0" };
+    let restart = if cluster_config.waits_for_restarts { "5000" } else { "0" };
     all.push(Command::SetSetting { key: "mds.wd.restart_tout".into(), value: restart.into() });
     let mut state = open();
     // Apply everything as one command, because the Raft logs start delivering entries at index 2.
@@ -55,20 +56,20 @@ pub fn founded(layout: Layout, servers: u32, cluster_config: &Shape) -> Vec<u8> 
 }
 
 /// A metadata server, the set to which it reports ended sessions, and the number of ended sessions at its last report.
-pub struct Metadata(pub MetaServer, Over, usize);
+pub struct MetaActor(pub MetaServer, EndedSessions, usize);
 
 /// Starts a metadata server, formatting its disk if it is empty.
-pub fn metadata(
-    ctx: Birth,
+pub fn start_metadata_server(
+    ctx: StartContext,
     id: MdsId,
     all: &[MdsId],
     initial: &[u8],
     switches: Switches,
-    over: Over,
+    over: EndedSessions,
 ) -> Result<Box<dyn Actor>, String> {
     let mut disk = ctx.disk;
-    if empty(&mut disk)? {
-        let voters = (1..=METADATA).map(MdsId).collect();
+    if is_empty(&mut disk)? {
+        let voters = (1..=METADATA_SERVERS).map(MdsId).collect();
         let config = consensus::Config { cluster: CLUSTER, me: id, voters, segment_bytes: LOG_SEGMENT };
         consensus::format(&mut disk, &config).map_err(|e| e.to_string())?;
     }
@@ -84,37 +85,37 @@ pub fn metadata(
         wall_base: ctx.wall.saturating_sub_unsigned(ctx.now.0),
         nonce: ctx.incarnation.0,
         rules: switches.rules,
-        found: None,
+        init: None,
     };
-    Ok(Box::new(Metadata(MetaServer::new(cfg, log, state, ctx.now), over, 0)))
+    Ok(Box::new(MetaActor(MetaServer::new(cfg, log, state, ctx.now), over, 0)))
 }
 
 /// A pace that runs a deep scrub and a light scrub every few seconds.
-const RESTLESS: Pace = Pace {
+const FAST_SCRUB: Pace = Pace {
     period: Nanos::from_secs(10),
-    compare: Nanos::from_secs(10),
-    least: 16 << 20,
-    most: 64 << 20,
-    asked_busy: 16 << 20,
-    asked_idle: 64 << 20,
-    rest: Nanos::from_secs(1),
+    compare_period: Nanos::from_secs(10),
+    min_rate: 16 << 20,
+    max_rate: 64 << 20,
+    manual_busy_rate: 16 << 20,
+    manual_idle_rate: 64 << 20,
+    pass_interval: Nanos::from_secs(1),
 };
 
 /// A chunk server, its disk load meter, and the time at which the load was last passed to it.
-pub struct Chunks(pub ChunkServer, DiskLoad, Nanos);
+pub struct ChunkActor(pub ChunkServer, DiskLoad, Nanos);
 
 /// Starts a chunk server, formatting its disk if it is empty.
-pub fn chunks(
-    ctx: Birth,
+pub fn start_chunk_server(
+    ctx: StartContext,
     cs: CsId,
     (host, tier): (u32, u8),
     mds: &[MdsId],
     rules: Rules,
-    cluster_config: &Shape,
+    cluster_config: &ClusterConfig,
     proxy: Incarnation,
 ) -> Result<Box<dyn Actor>, String> {
     let mut disk = ctx.disk;
-    if empty(&mut disk)? {
+    if is_empty(&mut disk)? {
         let config = chunk_store::StoreConfig {
             cluster: CLUSTER,
             cs,
@@ -133,17 +134,17 @@ pub fn chunks(
         rules,
         overlay_bytes: 1 << 20,
         cache_bytes: if cluster_config.caches { 256 << 10 } else { 0 },
-        pace: if cluster_config.damage { RESTLESS } else { Pace::default() },
-        steward: (proxy, String::new()),
+        pace: if cluster_config.corruption { FAST_SCRUB } else { Pace::default() },
+        write_proxy: (proxy, String::new()),
         ..ChunkConfig::new(cs, CLUSTER, replica::lineage::tracked(ctx.incarnation), ctx.boot, ctx.now)
     };
     let server = ChunkServer::open(&mut disk, Some(Box::new(ctx.ring)), cfg).map_err(|e| e.to_string())?;
-    Ok(Box::new(Chunks(server, DiskLoad::new(ctx.now), ctx.now)))
+    Ok(Box::new(ChunkActor(server, DiskLoad::new(ctx.now), ctx.now)))
 }
 
 /// Starts the write proxy of a chunk server and stores its incarnation in `proxy_id`.
-pub fn steward(
-    ctx: Birth,
+pub fn start_write_proxy(
+    ctx: StartContext,
     mds: &[MdsId],
     rules: Rules,
     sizes: Sizes,
@@ -156,11 +157,11 @@ pub fn steward(
     Ok(Box::new(Client::new(cfg, ctx.now)))
 }
 
-fn empty(disk: &mut MemoryDisk) -> Result<bool, String> {
+fn is_empty(disk: &mut MemoryDisk) -> Result<bool, String> {
     Ok(disk.list().map_err(|e| e.to_string())?.is_empty())
 }
 
-impl Node for Metadata {
+impl Node for MetaActor {
     fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
         self.0.connected(peer, features);
     }
@@ -182,13 +183,13 @@ impl Node for Metadata {
         self.0.deadline()
     }
 }
-impl Actor for Metadata {
+impl Actor for MetaActor {
     fn as_any(&mut self) -> &mut dyn Any {
         self
     }
 }
 
-impl Node for Chunks {
+impl Node for ChunkActor {
     fn connected(&mut self, peer: NodeId, features: wire::hello::Features) {
         self.0.connected(peer, features);
     }
@@ -197,13 +198,13 @@ impl Node for Chunks {
     }
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         if let Input::Disk(tag, _) = &input {
-            self.1.ends(now, *tag);
+            self.1.record_completion(now, *tag);
         }
         self.0.input(now, input, fx);
     }
     fn settle(&mut self, now: Nanos, fx: &mut Effects) {
         self.0.settle(now, fx);
-        fx.disk.iter().for_each(|(tag, op)| self.1.begins(now, *tag, op));
+        fx.disk.iter().for_each(|(tag, op)| self.1.record_start(now, *tag, op));
         if now.since(self.2) >= Nanos::from_secs(1) {
             self.2 = now;
             self.0.set_load(self.1.load(now));
@@ -213,8 +214,8 @@ impl Node for Chunks {
         self.0.deadline()
     }
 }
-impl Actor for Chunks {
-    fn disk_is_full(&mut self, full: bool) {
+impl Actor for ChunkActor {
+    fn set_disk_full(&mut self, full: bool) {
         self.0.withhold_space(full);
     }
     fn stop(&mut self, now: Nanos, fx: &mut Effects) -> bool {
@@ -222,7 +223,7 @@ impl Actor for Chunks {
         true
     }
     fn stopped(&self) -> bool {
-        self.0.stopped()
+        self.0.is_stopped()
     }
     fn as_any(&mut self) -> &mut dyn Any {
         self

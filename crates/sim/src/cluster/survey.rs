@@ -2,13 +2,13 @@
 //! of each replica.
 
 use super::application::file_name;
-use super::rot::Hit;
-use super::servers::{Chunks, Metadata};
-use super::{METADATA, Staff};
+use super::corruption::Corruption;
+use super::servers::{ChunkActor, MetaActor};
+use super::{METADATA_SERVERS, SharedRoster};
 use crate::actor::{HostId, Role, SlotId};
 use crate::block;
 use crate::world::World;
-use meta_state::{Duty, ROOT};
+use meta_state::{AdminState, ROOT};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, ChunkId, CsId, InodeId, Member, Seq};
 use wire::names::{MetaOp, MetaOutcome};
@@ -37,7 +37,7 @@ pub struct Survey {
     /// Slots of chunk servers.
     servers: Vec<SlotId>,
     /// The server id in each slot.
-    pub(super) staff: Staff,
+    pub(super) roster: SharedRoster,
     /// Chunk servers that are being drained.
     pub(super) leaving: Vec<CsId>,
     /// Whether each member was clean when its server was last observed.
@@ -45,9 +45,9 @@ pub struct Survey {
     /// Each member's last record when its server was last observed.
     last: BTreeMap<(u32, ChunkId), Seq>,
     /// Slots whose host lost power since their server was last seen.
-    dark: BTreeSet<SlotId>,
+    lost_power: BTreeSet<SlotId>,
     /// Slots whose disk has unrepaired corruption.
-    pub(super) hit: BTreeMap<SlotId, Hit>,
+    pub(super) corrupted: BTreeMap<SlotId, Corruption>,
 }
 
 impl Survey {
@@ -57,20 +57,20 @@ impl Survey {
     }
     /// Returns the slot of a member's server.
     pub fn slot(&self, m: Member) -> Option<SlotId> {
-        let at = self.staff.borrow().ids.iter().position(|cs| *cs == m.cs)?;
+        let at = self.roster.borrow().ids.iter().position(|cs| *cs == m.cs)?;
         self.servers.get(at).copied()
     }
 
     /// Updates the survey. Servers that are down keep their last observed state.
     pub fn refresh(&mut self, world: &mut World, files: u32) {
         self.servers = world.slots_of(Role::Cs);
-        for at in std::mem::take(&mut self.staff.borrow_mut().renewed) {
-            self.dark.remove(&self.servers[at]);
-            self.hit.remove(&self.servers[at]);
+        for at in std::mem::take(&mut self.roster.borrow_mut().renewed) {
+            self.lost_power.remove(&self.servers[at]);
+            self.corrupted.remove(&self.servers[at]);
         }
-        let ids = self.staff.borrow().ids.clone();
+        let ids = self.roster.borrow().ids.clone();
         for slot in world.slots_of(Role::Mds) {
-            let Some(m) = world.node::<Metadata>(slot) else { continue };
+            let Some(m) = world.node::<MetaActor>(slot) else { continue };
             let state = m.0.state();
             let applied = state.position().index;
             if applied < self.applied {
@@ -78,7 +78,7 @@ impl Survey {
             }
             self.applied = applied;
             self.chunks.clear();
-            self.leaving = ids.iter().copied().filter(|cs| state.duty(*cs) == Duty::Releasing).collect();
+            self.leaving = ids.iter().copied().filter(|cs| state.admin_state(*cs) == AdminState::Releasing).collect();
             for file in 0..files {
                 let op = MetaOp::Lookup { parent: ROOT, name: file_name(file) };
                 let ino: InodeId = match state.query(&op) {
@@ -92,78 +92,78 @@ impl Survey {
             }
         }
         for (i, slot) in self.servers.clone().into_iter().enumerate() {
-            let Some(s) = world.node::<Chunks>(slot) else { continue };
+            let Some(s) = world.node::<ChunkActor>(slot) else { continue };
             for c in &self.chunks {
                 for m in c.members.iter().filter(|m| ids.get(i) == Some(&m.cs)) {
-                    let clean = match s.0.copy(c.id) {
+                    let clean = match s.0.replica(c.id) {
                         // A fully resynced member of a committed view learns of its membership only from the next
                         // request that names it as a member.
                         Some(copy) => copy.copy == m.copy && !copy.unclean && copy.joining.is_none_or(|j| j.copied),
                         // A missing replica has simply not been written yet, unless the host lost power. In that case
                         // it may have been lost entirely, and the server reports it so until it is recreated.
-                        None => !self.dark.contains(&slot) && c.id > s.0.store().server().absent_mark,
+                        None => !self.lost_power.contains(&slot) && c.id > s.0.store().server().absent_mark,
                     };
                     self.clean.insert((m.cs.0, c.id), clean);
-                    self.last.insert((m.cs.0, c.id), s.0.copy(c.id).map_or(Seq(0), |copy| copy.last));
+                    self.last.insert((m.cs.0, c.id), s.0.replica(c.id).map_or(Seq(0), |copy| copy.last));
                 }
             }
-            if s.0.ready() {
-                self.dark.remove(&slot);
+            if s.0.is_ready() {
+                self.lost_power.remove(&slot);
             }
         }
-        self.forget_healed(world);
+        self.prune_repaired(world);
     }
     /// Returns true if the server held a clean replica of the chunk when last observed.
-    pub(super) fn holds(&self, chunk: ChunkId, m: Member) -> bool {
+    pub(super) fn has_clean_replica(&self, chunk: ChunkId, m: Member) -> bool {
         self.clean.get(&(m.cs.0, chunk)) == Some(&true)
     }
 
     /// Records that these hosts lose power. Their replicas count as unhealthy until they are observed again.
-    pub fn lost_power(&mut self, world: &World, hosts: &[HostId]) {
+    pub fn record_power_loss(&mut self, world: &World, hosts: &[HostId]) {
         let dark = self.servers.iter().filter(|s| hosts.contains(&world.slot(**s).host));
-        self.dark.extend(dark.copied().collect::<Vec<_>>());
+        self.lost_power.extend(dark.copied().collect::<Vec<_>>());
     }
 
     /// Returns true if the member's server is running.
-    pub fn running(&self, world: &World, m: Member) -> bool {
+    pub fn is_running(&self, world: &World, m: Member) -> bool {
         self.slot(m).is_some_and(|s| world.is_up(s))
     }
     /// Returns true if this member would still hold all acknowledged writes after `hosts` lost power.
-    pub fn sound(&self, world: &World, chunk: &Chunk, m: Member, hosts: &[HostId]) -> bool {
+    pub fn is_healthy(&self, world: &World, chunk: &Chunk, m: Member, hosts: &[HostId]) -> bool {
         let Some(slot) = self.slot(m) else { return false };
         let s = world.slot(slot);
         let known = self.clean.get(&(m.cs.0, chunk.id)).copied().unwrap_or(false);
         known
-            && !self.hit.contains_key(&slot)
-            && !s.gone
+            && !self.corrupted.contains_key(&slot)
+            && !s.disk_failed
             && !hosts.contains(&s.host)
-            && (world.is_up(slot) || !self.dark.contains(&slot))
+            && (world.is_up(slot) || !self.lost_power.contains(&slot))
     }
     /// Returns true if the member is healthy and has every record that any other member has. A lagging member is not
     /// enough, because the writer may drop it as unresponsive and acknowledge writes without it.
-    pub fn level(&self, world: &World, chunk: &Chunk, m: Member, hosts: &[HostId]) -> bool {
+    pub fn is_up_to_date(&self, world: &World, chunk: &Chunk, m: Member, hosts: &[HostId]) -> bool {
         let last = |m: &Member| self.last.get(&(m.cs.0, chunk.id)).copied();
-        self.sound(world, chunk, m, hosts) && chunk.members.iter().all(|o| last(o) <= last(&m))
+        self.is_healthy(world, chunk, m, hosts) && chunk.members.iter().all(|o| last(o) <= last(&m))
     }
 
     /// Checks that no repair or cleanup is outstanding.
     pub fn settled(&self, world: &mut World, clients: u64) -> Result<(), String> {
         let mut leader = None;
         for slot in world.slots_of(Role::Mds) {
-            if let Some(m) = world.node::<Metadata>(slot)
-                && m.0.leads()
+            if let Some(m) = world.node::<MetaActor>(slot)
+                && m.0.is_leader()
             {
                 leader = Some(slot);
             }
         }
-        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("there is no metadata leader")?;
-        if m.0.busy() > 0 {
-            return Err(format!("{} takeovers and joins are in progress", m.0.busy()));
+        let m = leader.and_then(|l| world.node::<MetaActor>(l)).ok_or("there is no metadata leader")?;
+        if m.0.tasks_in_progress() > 0 {
+            return Err(format!("{} takeovers and joins are in progress", m.0.tasks_in_progress()));
         }
-        if let Some(slot) = self.hit.keys().next() {
+        if let Some(slot) = self.corrupted.keys().next() {
             return Err(format!("the corruption on the disk of {} is not repaired", world.slot(*slot).name));
         }
-        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("there is no metadata leader")?;
+        let m = leader.and_then(|l| world.node::<MetaActor>(l)).ok_or("there is no metadata leader")?;
         let counts = m.0.state().counts();
         if counts.degraded > 0 || counts.joining > 0 {
             return Err(format!(
@@ -177,16 +177,16 @@ impl Survey {
         if let Some(c) = m.0.state().surplus().next() {
             return Err(format!("chunk {c} is over-replicated"));
         }
-        let gone = |slot: &SlotId| world.slot(*slot).gone;
+        let gone = |slot: &SlotId| world.slot(*slot).disk_failed;
         let away: Vec<CsId> =
-            self.servers.iter().zip(&self.staff.borrow().ids).filter(|(s, _)| gone(s)).map(|x| *x.1).collect();
-        let m = leader.and_then(|l| world.node::<Metadata>(l)).ok_or("there is no metadata leader")?;
+            self.servers.iter().zip(&self.roster.borrow().ids).filter(|(s, _)| gone(s)).map(|x| *x.1).collect();
+        let m = leader.and_then(|l| world.node::<MetaActor>(l)).ok_or("there is no metadata leader")?;
         for (cs, why) in away
             .iter()
             .map(|cs| (cs, "has failed permanently"))
             .chain(self.leaving.iter().map(|cs| (cs, "is being drained")))
         {
-            let copies = m.0.state().copies_on(*cs);
+            let copies = m.0.state().replicas_on(*cs);
             if copies > 0 {
                 return Err(format!("{copies} replicas remain on chunk server {cs}, which {why}"));
             }
@@ -197,7 +197,7 @@ impl Survey {
         if m.0.state().locks().waits().next().is_some() {
             return Err("a lock request is still waiting".into());
         }
-        if m.0.state().reap_due() {
+        if m.0.state().is_reap_due() {
             return Err("the state of ended sessions has not been cleaned up".into());
         }
         if counts.sessions > clients {
@@ -205,8 +205,8 @@ impl Survey {
         }
         for slot in self.servers.clone() {
             let name = world.slot(slot).name.clone();
-            if let Some(s) = world.node::<Chunks>(slot)
-                && !(s.0.ready() && s.0.quiet())
+            if let Some(s) = world.node::<ChunkActor>(slot)
+                && !(s.0.is_ready() && s.0.is_idle())
             {
                 return Err(format!("{name} is not ready or not idle"));
             }
@@ -214,15 +214,15 @@ impl Survey {
         for c in &self.chunks {
             let mut records = BTreeSet::new();
             for m in &c.members {
-                let server = self.slot(*m).and_then(|s| world.node::<Chunks>(s));
-                records.extend(server.and_then(|s| s.0.copy(c.id)).map(|copy| copy.last));
+                let server = self.slot(*m).and_then(|s| world.node::<ChunkActor>(s));
+                records.extend(server.and_then(|s| s.0.replica(c.id)).map(|copy| copy.last));
             }
             if records.len() > 1 {
                 return Err(format!("members of {:?} {:?} differ: {records:?}", c.id, c.members));
             }
         }
         // A server whose disk failed permanently may never have been observed with a chunk created shortly before.
-        let gone = |m: &Member| self.slot(*m).is_some_and(|s| world.slot(s).gone);
+        let gone = |m: &Member| self.slot(*m).is_some_and(|s| world.slot(s).disk_failed);
         let clean = |m: &Member, c: &Chunk| self.clean.get(&(m.cs.0, c.id)).copied().unwrap_or_else(|| gone(m));
         let unclean = |c: &&Chunk| !c.members.iter().all(|m| clean(m, c));
         match self.chunks.iter().find(unclean) {
@@ -239,7 +239,7 @@ impl Survey {
             let mut gone = 0;
             for m in &c.members {
                 // A server whose disk failed permanently stays a member of chunks that have not been written since.
-                if self.slot(*m).is_some_and(|s| world.node::<Chunks>(s).is_none()) && gone == 0 {
+                if self.slot(*m).is_some_and(|s| world.node::<ChunkActor>(s).is_none()) && gone == 0 {
                     gone = 1;
                     continue;
                 }
@@ -259,7 +259,7 @@ impl Survey {
         }
         let mut hashes: BTreeMap<u64, u64> = BTreeMap::new();
         for slot in world.slots_of(Role::Mds) {
-            let Some(m) = world.node::<Metadata>(slot) else { continue };
+            let Some(m) = world.node::<MetaActor>(slot) else { continue };
             let state = m.0.state();
             state.check().map_err(|e| format!("metadata state: {e}"))?;
             let (at, hash) = (state.position().index, state.hash());
@@ -268,7 +268,7 @@ impl Survey {
             }
         }
         if hashes.is_empty() {
-            return Err(format!("none of the {METADATA} metadata servers is running"));
+            return Err(format!("none of the {METADATA_SERVERS} metadata servers is running"));
         }
         Ok(())
     }
@@ -284,8 +284,8 @@ impl Survey {
     ) -> Result<Vec<u8>, String> {
         let Some(slot) = self.slot(m) else { return Err(format!("{m:?} is on an unknown server")) };
         let mut disk = world.slot(slot).disk.memory.clone();
-        let Some(s) = world.node::<Chunks>(slot) else { return Err(format!("the server of {m:?} is down")) };
-        let written = s.0.copy(c.id).is_some();
+        let Some(s) = world.node::<ChunkActor>(slot) else { return Err(format!("the server of {m:?} is down")) };
+        let written = s.0.replica(c.id).is_some();
         let mut all = Vec::new();
         for (first, count) in ranges {
             for b in *first..first + count {
@@ -297,7 +297,7 @@ impl Survey {
                     continue;
                 }
                 let at = b % chunk_blocks * BLOCK;
-                let (data, crcs) = s.0.store().read_now(&mut disk, c.id, at, BLOCK).map_err(|e| e.to_string())?;
+                let (data, crcs) = s.0.store().read_blocking(&mut disk, c.id, at, BLOCK).map_err(|e| e.to_string())?;
                 if crcs != [checksum::crc32c(&data)] {
                     return Err(format!("{:?} {m:?}: block {b} does not match its checksum", c.id));
                 }

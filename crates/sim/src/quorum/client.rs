@@ -2,14 +2,14 @@
 //! newer version or the value it read.
 
 use super::Bug;
-use crate::actor::{Actor, App, AppAnswer, AppOp, Birth};
+use crate::actor::{Actor, App, AppOp, AppResult, StartContext};
 use crate::block;
 use bytes::Bytes;
 use host::node::{Effects, Input, Node};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{BLOCK, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, Seq, SessionId, ViewVer};
-use wire::data::CopyReq;
+use types::{BLOCK, ChunkId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, ViewVer};
+use wire::data::ReplicaRequest;
 use wire::{DataCtl, Msg, WriteHeader, WriteKind, WriteMsg};
 
 const REPEAT: Nanos = Nanos::from_millis(100);
@@ -28,7 +28,7 @@ struct Task {
     /// The latest version seen in the query phase, then the version that the store phase writes.
     version: Version,
     data: Bytes,
-    spreading: bool,
+    storing: bool,
     answered: BTreeSet<CsId>,
     sent: Nanos,
 }
@@ -45,14 +45,14 @@ pub struct Client {
     servers: Vec<CsId>,
     tasks: BTreeMap<u64, Task>,
     operations: BTreeMap<u64, Operation>,
-    finished: Vec<(u64, AppAnswer)>,
+    finished: Vec<(u64, AppResult)>,
     next: u64,
     bug: Option<Bug>,
 }
 
 impl Client {
     /// Starts a client.
-    pub fn open(ctx: Birth, servers: Vec<CsId>, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
+    pub fn open(ctx: StartContext, servers: Vec<CsId>, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
         Ok(Box::new(Client {
             me: ctx.incarnation,
             servers,
@@ -81,19 +81,19 @@ impl Client {
                 value,
                 version: (0, 0),
                 data: Bytes::from(vec![0; BLOCK as usize]),
-                spreading: false,
+                storing: false,
                 answered: BTreeSet::new(),
                 sent: now,
             };
             self.tasks.insert(self.next, task);
-            self.ask(self.next, fx);
+            self.send_requests(self.next, fx);
         }
     }
     /// Sends the current phase's request to every server that has not replied.
-    fn ask(&self, id: u64, fx: &mut Effects) {
+    fn send_requests(&self, id: u64, fx: &mut Effects) {
         let Some(t) = self.tasks.get(&id) else { return };
         for cs in self.servers.iter().filter(|cs| !t.answered.contains(cs)) {
-            let msg = if t.spreading {
+            let msg = if t.storing {
                 let header = WriteHeader {
                     kind: WriteKind::Data,
                     chunk: t.chunk,
@@ -106,14 +106,14 @@ impl Client {
                 };
                 Msg::Write(WriteMsg { header, crcs: vec![checksum::crc32c(&t.data)], payload: t.data.clone() })
             } else {
-                let req = CopyReq {
+                let req = ReplicaRequest {
                     chunk: t.chunk,
-                    copy: CopyId(1),
+                    replica: ReplicaId(1),
                     member: true,
                     session: SessionId(1),
                     epoch: LeaseEpoch::NONE,
                     ver: ViewVer(1),
-                    short: false,
+                    degraded: false,
                     stable: Seq(0),
                     flushed: Seq(0),
                     stamp: id,
@@ -123,10 +123,10 @@ impl Client {
             fx.send.push((NodeId::Cs(*cs), msg));
         }
     }
-    fn found(&mut self, now: Nanos, cs: CsId, id: u64, version: Version, data: Bytes, fx: &mut Effects) {
+    fn on_query_reply(&mut self, now: Nanos, cs: CsId, id: u64, version: Version, data: Bytes, fx: &mut Effects) {
         let majority = self.majority();
         let write_back = self.bug != Some(Bug::NoWriteBack);
-        let Some(t) = self.tasks.get_mut(&id).filter(|t| !t.spreading) else { return };
+        let Some(t) = self.tasks.get_mut(&id).filter(|t| !t.storing) else { return };
         if version > t.version {
             (t.version, t.data) = (version, data);
         }
@@ -134,7 +134,7 @@ impl Client {
         if t.answered.len() < majority {
             return;
         }
-        t.spreading = true;
+        t.storing = true;
         t.answered.clear();
         t.sent = now;
         match &t.value {
@@ -146,11 +146,11 @@ impl Client {
             None if t.version.0 == 0 || !write_back => return self.end(id),
             None => {}
         }
-        self.ask(id, fx);
+        self.send_requests(id, fx);
     }
-    fn spread(&mut self, cs: CsId, id: u64) {
+    fn on_store_reply(&mut self, cs: CsId, id: u64) {
         let enough = if self.bug == Some(Bug::OneAnswer) { 1 } else { self.majority() };
-        let Some(t) = self.tasks.get_mut(&id).filter(|t| t.spreading) else { return };
+        let Some(t) = self.tasks.get_mut(&id).filter(|t| t.storing) else { return };
         t.answered.insert(cs);
         if t.answered.len() >= enough {
             self.end(id);
@@ -162,7 +162,7 @@ impl Client {
         o.seen[t.part] = block::read(&t.data);
         o.left -= 1;
         if o.left == 0 {
-            let answer = if o.read { AppAnswer::Blocks(std::mem::take(&mut o.seen)) } else { AppAnswer::Done };
+            let answer = if o.read { AppResult::Blocks(std::mem::take(&mut o.seen)) } else { AppResult::Done };
             self.operations.remove(&t.ticket);
             self.finished.push((t.ticket, answer));
         }
@@ -183,23 +183,23 @@ impl App for Client {
             AppOp::Read { file, block, count } => {
                 self.begin(now, ticket, file, block, vec![None; count as usize], fx);
             }
-            AppOp::Flush { .. } | AppOp::Close { .. } => self.finished.push((ticket, AppAnswer::Done)),
+            AppOp::Flush { .. } | AppOp::Close { .. } => self.finished.push((ticket, AppResult::Done)),
             AppOp::CompareWrite { .. } => {
-                self.finished.push((ticket, AppAnswer::Failed("compare-and-write is not supported".into())))
+                self.finished.push((ticket, AppResult::Failed("compare-and-write is not supported".into())))
             }
             AppOp::Truncate { .. } | AppOp::Zero { .. } | AppOp::Bytes { .. } => self
                 .finished
-                .push((ticket, AppAnswer::Failed("truncate, zero and byte operations are not supported".into()))),
-            AppOp::Operate(_) => {
-                self.finished.push((ticket, AppAnswer::Failed("administrative commands are not supported".into())))
+                .push((ticket, AppResult::Failed("truncate, zero and byte operations are not supported".into()))),
+            AppOp::Admin(_) => {
+                self.finished.push((ticket, AppResult::Failed("administrative commands are not supported".into())))
             }
             AppOp::Name(_) => {
-                self.finished.push((ticket, AppAnswer::Failed("namespace operations are not supported".into())))
+                self.finished.push((ticket, AppResult::Failed("namespace operations are not supported".into())))
             }
-            AppOp::Lock { .. } => self.finished.push((ticket, AppAnswer::Failed("locks are not supported".into()))),
+            AppOp::Lock { .. } => self.finished.push((ticket, AppResult::Failed("locks are not supported".into()))),
         }
     }
-    fn finished(&mut self) -> Vec<(u64, AppAnswer)> {
+    fn finished(&mut self) -> Vec<(u64, AppResult)> {
         std::mem::take(&mut self.finished)
     }
 }
@@ -211,9 +211,9 @@ impl Node for Client {
     fn input(&mut self, now: Nanos, input: Input, fx: &mut Effects) {
         match input {
             Input::Message(NodeId::Cs(cs), Msg::Read(m)) if m.crcs == [checksum::crc32c(&m.payload)] => {
-                self.found(now, cs, m.id, (m.ans.last.0, m.ans.epoch.0), m.payload, fx);
+                self.on_query_reply(now, cs, m.id, (m.ans.last.0, m.ans.epoch.0), m.payload, fx);
             }
-            Input::Message(NodeId::Cs(cs), Msg::Data(DataCtl::Ack(ans))) => self.spread(cs, ans.stamp),
+            Input::Message(NodeId::Cs(cs), Msg::Data(DataCtl::Ack(ans))) => self.on_store_reply(cs, ans.stamp),
             _ => {}
         }
     }
@@ -227,7 +227,7 @@ impl Node for Client {
                 t.sent = now;
             }
             fx.log.push("cover quorum.repeat".into());
-            self.ask(id, fx);
+            self.send_requests(id, fx);
         }
     }
     fn deadline(&self) -> Nanos {

@@ -60,7 +60,7 @@ impl System for Quorum {
         let bug = self.bug;
         for i in 1..=SERVERS {
             let host = world.add_host();
-            let maker = move |ctx: crate::actor::Birth| server::Server::open(CsId(i), ctx, bug);
+            let maker = move |ctx: crate::actor::StartContext| server::Server::open(CsId(i), ctx, bug);
             world.add_slot(&format!("server {i}"), Role::Cs, host, 4096, Box::new(maker));
         }
         for i in 0..2 {
@@ -75,12 +75,12 @@ impl System for Quorum {
             ranges: vec![(0, 3), (16, 16)],
             bulk: vec![],
             names: false,
-            cuts: false,
+            truncations: false,
             clients: 2,
-            guarded: None,
+            counter_file: None,
         }
     }
-    fn may_cut(&mut self, _: &mut World, _: &[HostId]) -> bool {
+    fn may_power_off(&mut self, _: &mut World, _: &[HostId]) -> bool {
         true
     }
     fn may_lose_disk(&mut self, _: &mut World, _: SlotId) -> bool {
@@ -90,11 +90,11 @@ impl System for Quorum {
         // Every acknowledged write is durable.
         Vec::new()
     }
-    fn whole(&mut self, _world: &mut World) -> bool {
+    fn is_available(&mut self, _world: &mut World) -> bool {
         true
     }
     fn settled(&mut self, world: &mut World) -> Result<(), String> {
-        match world.all_slots().into_iter().find(|s| !world.is_up(*s) && !world.slot(*s).gone) {
+        match world.all_slots().into_iter().find(|s| !world.is_up(*s) && !world.slot(*s).disk_failed) {
             Some(s) => Err(format!("{} is down", world.slot(s).name)),
             None => Ok(()),
         }

@@ -2,19 +2,19 @@
 //! before acknowledging it.
 
 use super::{BLOCKS, Bug, FILES};
-use crate::actor::{Actor, Birth};
+use crate::actor::{Actor, StartContext};
 use crate::block::{self, Seen};
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
-use host::disk::{DiskDone, DiskOp, FileId, Folder, Tag};
+use host::disk::{Directory, DiskDone, DiskOp, FileId, Tag};
 use host::node::{Effects, Input, Node};
 use std::any::Any;
 use std::collections::{BTreeMap, VecDeque};
-use types::{BLOCK, BootVerifier, ChunkId, CopyId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, Seq};
-use wire::{CopyAns, DataCtl, DataMsg, Msg, WriteMsg};
+use types::{BLOCK, BootVerifier, ChunkId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq};
+use wire::{DataCtl, DataMsg, Msg, ReplicaReply, WriteMsg};
 
 /// Size of each of a register's two on-disk locations: a header block and a data block.
-const PLACE: u64 = 2 * BLOCK as u64;
+const LOCATION_BYTES: u64 = 2 * BLOCK as u64;
 
 type Version = (u64, u64);
 
@@ -44,7 +44,7 @@ pub struct Server {
     bug: Option<Bug>,
 }
 
-fn describe(version: Version, data: &[u8]) -> AlignedBuf {
+fn encode_header(version: Version, data: &[u8]) -> AlignedBuf {
     let mut b = AlignedBuf::zeroed(BLOCK as usize);
     b[..8].copy_from_slice(&version.0.to_le_bytes());
     b[8..16].copy_from_slice(&version.1.to_le_bytes());
@@ -64,18 +64,18 @@ fn number(b: &[u8], at: usize) -> u64 {
 fn parse(place: &Bytes, skip_checksum: bool) -> Option<(Version, Bytes)> {
     let version = (number(place, 0), number(place, 8));
     let data = place.slice(BLOCK as usize..);
-    let whole = describe(version, &data)[..24] == place[..24];
+    let whole = encode_header(version, &data)[..24] == place[..24];
     ((whole || skip_checksum) && version.0 > 0).then_some((version, data))
 }
 
 impl Server {
     /// Starts a server on the slot's disk, formatting it on the first start.
-    pub fn open(me: CsId, ctx: Birth, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
+    pub fn open(me: CsId, ctx: StartContext, bug: Option<Bug>) -> Result<Box<dyn Actor>, String> {
         let mut disk = ctx.disk;
         let count = u64::from(FILES * BLOCKS);
         let file = match disk.open("registers") {
             Ok(f) => f,
-            Err(_) => disk.create("registers", count * 2 * PLACE).map_err(|e| e.to_string())?,
+            Err(_) => disk.create("registers", count * 2 * LOCATION_BYTES).map_err(|e| e.to_string())?,
         };
         let mut registers = Vec::new();
         for i in 0..count {
@@ -87,8 +87,8 @@ impl Server {
                 waiting: VecDeque::new(),
             };
             for place in 0..2 {
-                let at = (2 * i + place) * PLACE;
-                let bytes = disk.read(file, at, PLACE as usize).map_err(|e| e.to_string())?;
+                let at = (2 * i + place) * LOCATION_BYTES;
+                let bytes = disk.read(file, at, LOCATION_BYTES as usize).map_err(|e| e.to_string())?;
                 if let Some((version, data)) = parse(&bytes, bug == Some(Bug::InPlace))
                     && version > best.version
                 {
@@ -116,16 +116,16 @@ impl Server {
         let fits = file < u64::from(FILES) && block < u64::from(BLOCKS);
         fits.then_some((file * u64::from(BLOCKS) + block) as usize)
     }
-    fn answer(&self, chunk: ChunkId, version: Version, stamp: u64) -> CopyAns {
-        CopyAns {
+    fn answer(&self, chunk: ChunkId, version: Version, stamp: u64) -> ReplicaReply {
+        ReplicaReply {
             chunk,
-            copy: CopyId(1),
+            replica: ReplicaId(1),
             epoch: LeaseEpoch(version.1),
             incarnation: self.incarnation,
             boot: self.boot,
             last: Seq(version.0),
             flushed: Seq(version.0),
-            promise: None,
+            read_lease: None,
             refusal: None,
             credit: 0,
             stamp,
@@ -143,8 +143,8 @@ impl Server {
         let r = &mut self.registers[i];
         r.busy = true;
         let place = if self.bug == Some(Bug::InPlace) { 0 } else { 1 - r.place };
-        let data = vec![describe(version, &m.payload).freeze(), m.payload.clone()];
-        let offset = (2 * i as u64 + place) * PLACE;
+        let data = vec![encode_header(version, &m.payload).freeze(), m.payload.clone()];
+        let offset = (2 * i as u64 + place) * LOCATION_BYTES;
         self.next += 1;
         self.steps.insert(self.next, Step::Write(i, from, m));
         fx.disk.push((Tag(self.next), DiskOp::Write { file: self.file, offset, data }));

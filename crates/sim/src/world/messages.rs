@@ -67,7 +67,7 @@ impl World {
         if self.rate.1 == RUNAWAY {
             return self.violation(format!("livelock: {RUNAWAY} frames within one second, the last from {me} to {to}"));
         }
-        self.slots[from.0].talked.insert(to, now);
+        self.slots[from.0].peers.insert(to, now);
         let kind = kind(&msg);
         self.coverage.message(kind, Fate::Sent);
         self.coverage.refusals(&msg);
@@ -105,7 +105,7 @@ impl World {
                 let times = self.network.route(now, from, to_slot, local, &mut self.rng);
                 self.fate(kind, times);
                 for at in times.into_iter().flatten() {
-                    let corrupt = !local && self.rng.ppm(self.network.config.damage);
+                    let corrupt = !local && self.rng.ppm(self.network.config.corrupt);
                     let frame = if corrupt { flip(&frame, &mut self.rng) } else { frame.clone() };
                     self.push(at, Event::Deliver { from: me, to, frame });
                 }
@@ -152,10 +152,10 @@ impl World {
                 self.coverage.message(kind(&msg), Fate::Received);
                 self.trace.frame(self.now, b.0 as u64, &frame);
                 self.note(|| format!("{to} <- {from} {}", brief(&msg)));
-                self.slots[b.0].talked.insert(from, self.now);
-                self.work(b, Work::Input(Box::new(Input::Message(from, msg))));
+                self.slots[b.0].peers.insert(from, self.now);
+                self.enqueue(b, Work::Input(Box::new(Input::Message(from, msg))));
             }
-            Err(e) if self.network.config.damage == 0 => {
+            Err(e) if self.network.config.corrupt == 0 => {
                 self.violation(format!("failed to decode a message from {from} to {to}: {e}"));
             }
             Err(_) => {

@@ -7,9 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 const PORT: u16 = 53;
 /// The maximum number of name servers, the same as in the system resolver.
-const SERVERS: usize = 3;
+const MAX_SERVERS: usize = 3;
 /// The maximum number of search domains.
-const DOMAINS: usize = 6;
+const MAX_DOMAINS: usize = 6;
 
 /// The resolver configuration.
 #[derive(Clone, Debug, Default)]
@@ -30,13 +30,13 @@ impl Conf {
         for line in text.lines() {
             let mut words = line.split_whitespace();
             match words.next() {
-                Some("nameserver") if c.servers.len() < SERVERS => {
-                    c.servers.extend(words.next().and_then(server));
+                Some("nameserver") if c.servers.len() < MAX_SERVERS => {
+                    c.servers.extend(words.next().and_then(parse_server));
                 }
                 // The last `search` or `domain` line wins.
                 Some("search" | "domain") => {
                     let plain = words.map(|w| w.trim_matches('.').to_owned()).filter(|w| !w.is_empty());
-                    c.domains = plain.take(DOMAINS).collect();
+                    c.domains = plain.take(MAX_DOMAINS).collect();
                 }
                 _ => {}
             }
@@ -52,7 +52,7 @@ impl Conf {
 }
 
 /// Parses a name server address, with a zone suffix if it is link-local.
-fn server(word: &str) -> Option<SocketAddr> {
+fn parse_server(word: &str) -> Option<SocketAddr> {
     if let Some((ip, zone)) = word.split_once('%') {
         let scope = zone.parse().ok().or_else(|| rustix::net::netdevice::name_to_index(socket().ok()?, zone).ok())?;
         return Some(std::net::SocketAddrV6::new(ip.parse().ok()?, PORT, 0, scope).into());

@@ -1,7 +1,7 @@
 //! Encodes DNS queries and parses responses. A response is used only if its id and question match the query, and
 //! records for other names are ignored.
 
-use super::Fault;
+use super::DnsError;
 use domain::base::iana::{Class, Rcode, Rtype};
 use domain::base::name::{Name, ParsedName, ToName};
 use domain::base::{Message, MessageBuilder, ParsedRecord};
@@ -17,7 +17,7 @@ const RECORDS_MAX: usize = 4096;
 
 /// The record type of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RecordType {
     /// The servers of a service.
     Srv,
     /// Text records.
@@ -31,19 +31,19 @@ pub enum Kind {
     /// A full zone transfer.
     Axfr,
 }
-impl Kind {
+impl RecordType {
     fn rtype(self) -> Rtype {
         match self {
-            Kind::Srv => Rtype::SRV,
-            Kind::Txt => Rtype::TXT,
-            Kind::A => Rtype::A,
-            Kind::Aaaa => Rtype::AAAA,
-            Kind::Ns => Rtype::NS,
-            Kind::Axfr => Rtype::AXFR,
+            RecordType::Srv => Rtype::SRV,
+            RecordType::Txt => Rtype::TXT,
+            RecordType::A => Rtype::A,
+            RecordType::Aaaa => Rtype::AAAA,
+            RecordType::Ns => Rtype::NS,
+            RecordType::Axfr => Rtype::AXFR,
         }
     }
 }
-impl fmt::Display for Kind {
+impl fmt::Display for RecordType {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.rtype().fmt(f)
     }
@@ -82,7 +82,7 @@ pub enum Answer {
     /// At least one record.
     Records(Vec<Data>),
     /// The response did not fit into a packet, so the query must be repeated over TCP.
-    Cut,
+    Truncated,
 }
 
 /// A DNS query.
@@ -90,21 +90,21 @@ pub enum Answer {
 pub struct Question {
     id: u16,
     name: DnsName,
-    kind: Kind,
+    kind: RecordType,
 }
 
 /// Parses a domain name, relative to the root.
-pub fn dns_name(text: &str) -> Result<DnsName, Fault> {
-    Name::vec_from_str(text).map_err(|_| Fault::BadName(text.chars().take(300).collect()))
+pub fn dns_name(text: &str) -> Result<DnsName, DnsError> {
+    Name::vec_from_str(text).map_err(|_| DnsError::BadName(text.chars().take(300).collect()))
 }
 
 impl Question {
     /// Creates a query. `id` should be unpredictable, to hinder spoofing.
-    pub fn new(id: u16, name: &str, kind: Kind) -> Result<Question, Fault> {
+    pub fn new(id: u16, name: &str, kind: RecordType) -> Result<Question, DnsError> {
         Ok(Question { id, name: dns_name(name)?, kind })
     }
     /// Returns the query in wire format.
-    pub fn bytes(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut m = MessageBuilder::new_vec();
         m.header_mut().set_id(self.id);
         m.header_mut().set_rd(true);
@@ -113,7 +113,7 @@ impl Question {
         q.finish()
     }
     /// Parses a response. Returns `None` if it is not a response to this query.
-    pub fn answer(&self, bytes: &[u8]) -> Option<Result<Answer, Fault>> {
+    pub fn parse_response(&self, bytes: &[u8]) -> Option<Result<Answer, DnsError>> {
         let m = Message::from_slice(bytes).ok()?;
         let h = m.header();
         if !h.qr() || h.id() != self.id {
@@ -128,61 +128,61 @@ impl Question {
         {
             return None;
         }
-        Some(self.read(m))
+        Some(self.parse_records(m))
     }
-    fn read(&self, m: &Message<[u8]>) -> Result<Answer, Fault> {
+    fn parse_records(&self, m: &Message<[u8]>) -> Result<Answer, DnsError> {
         let h = m.header();
-        refusal(h.rcode())?;
+        check_rcode(h.rcode())?;
         if h.tc() {
-            return Ok(Answer::Cut);
+            return Ok(Answer::Truncated);
         }
         let mut found = Vec::new();
         let mut alias = None;
-        for record in m.answer().map_err(|_| Fault::Garbled)?.take(RECORDS_MAX) {
-            let record = record.map_err(|_| Fault::Garbled)?;
+        for record in m.answer().map_err(|_| DnsError::Malformed)?.take(RECORDS_MAX) {
+            let record = record.map_err(|_| DnsError::Malformed)?;
             if record.class() != Class::IN || !record.owner().name_eq(&self.name) {
                 continue;
             }
             if let Ok(Some(c)) = record.to_record::<Cname<ParsedName<_>>>() {
-                alias = Some(plain(c.data().cname()));
+                alias = Some(name_to_string(c.data().cname()));
             }
             if record.rtype() == self.kind.rtype() {
-                found.extend(data(&record)?);
+                found.extend(record_data(&record)?);
             }
         }
         match (found.is_empty(), alias) {
             (false, _) => Ok(Answer::Records(found)),
-            (true, Some(to)) => Err(Fault::Alias(to)),
-            (true, None) if !h.aa() && !h.ra() => Err(Fault::Lame),
-            (true, None) => Err(Fault::NoRecords),
+            (true, Some(to)) => Err(DnsError::Alias(to)),
+            (true, None) if !h.aa() && !h.ra() => Err(DnsError::NotAuthoritative),
+            (true, None) => Err(DnsError::NoRecords),
         }
     }
 }
 
 /// Converts a response code into an error, unless it is NOERROR.
-pub(super) fn refusal(code: Rcode) -> Result<(), Fault> {
+pub(super) fn check_rcode(code: Rcode) -> Result<(), DnsError> {
     match code {
         Rcode::NOERROR => Ok(()),
-        Rcode::NXDOMAIN => Err(Fault::NoName),
-        Rcode::REFUSED => Err(Fault::Refused),
-        Rcode::SERVFAIL => Err(Fault::Failed),
-        Rcode::NOTAUTH => Err(Fault::Lame),
-        other => Err(Fault::Code(other.to_int())),
+        Rcode::NXDOMAIN => Err(DnsError::NoName),
+        Rcode::REFUSED => Err(DnsError::Refused),
+        Rcode::SERVFAIL => Err(DnsError::ServerFailure),
+        Rcode::NOTAUTH => Err(DnsError::NotAuthoritative),
+        other => Err(DnsError::Code(other.to_int())),
     }
 }
 
 /// Formats a name without the trailing dot.
-pub(super) fn plain(name: &impl ToName) -> String {
+pub(super) fn name_to_string(name: &impl ToName) -> String {
     name.to_vec().to_string().trim_end_matches('.').to_owned()
 }
 
 /// Returns the data of a record, or `None` for a record type that discovery does not use.
-pub(super) fn data(record: &ParsedRecord<'_, [u8]>) -> Result<Option<Data>, Fault> {
-    let bad = |_| Fault::Garbled;
+pub(super) fn record_data(record: &ParsedRecord<'_, [u8]>) -> Result<Option<Data>, DnsError> {
+    let bad = |_| DnsError::Malformed;
     Ok(match record.rtype() {
         Rtype::SRV => record.to_record::<Srv<ParsedName<_>>>().map_err(bad)?.map(|r| {
             let s = r.data();
-            let target = plain(s.target());
+            let target = name_to_string(s.target());
             Data::Server(Server { priority: s.priority(), weight: s.weight(), port: s.port(), target })
         }),
         Rtype::TXT => {
@@ -191,9 +191,10 @@ pub(super) fn data(record: &ParsedRecord<'_, [u8]>) -> Result<Option<Data>, Faul
         }
         Rtype::A => record.to_record::<A>().map_err(bad)?.map(|r| Data::Address(r.data().addr().into())),
         Rtype::AAAA => record.to_record::<Aaaa>().map_err(bad)?.map(|r| Data::Address(r.data().addr().into())),
-        Rtype::NS => {
-            record.to_record::<Ns<ParsedName<_>>>().map_err(bad)?.map(|r| Data::Name(plain(r.data().nsdname())))
-        }
+        Rtype::NS => record
+            .to_record::<Ns<ParsedName<_>>>()
+            .map_err(bad)?
+            .map(|r| Data::Name(name_to_string(r.data().nsdname()))),
         _ => None,
     })
 }
@@ -201,7 +202,7 @@ pub(super) fn data(record: &ParsedRecord<'_, [u8]>) -> Result<Option<Data>, Faul
 /// Extracts the distinct cluster names from comma-separated TXT strings. Invalid names are skipped.
 pub fn cluster_names<'a>(strings: impl IntoIterator<Item = &'a [u8]>) -> std::collections::BTreeSet<String> {
     let texts = strings.into_iter().filter_map(|s| std::str::from_utf8(s).ok());
-    let names = texts.flat_map(|t| t.split(',')).map(str::trim).filter(|n| crate::is_name(n));
+    let names = texts.flat_map(|t| t.split(',')).map(str::trim).filter(|n| crate::is_valid_cluster_name(n));
     names.take(RECORDS_MAX).map(str::to_owned).collect()
 }
 
@@ -213,10 +214,10 @@ mod tests {
     const NAME: &str = "_pstorage._tcp.my-cluster.pstorage.test";
 
     fn question() -> Question {
-        Question::new(7, NAME, Kind::Srv).unwrap()
+        Question::new(7, NAME, RecordType::Srv).unwrap()
     }
     fn reply(q: &Question, code: Rcode, fill: impl FnOnce(&mut AnswerBuilder<Vec<u8>>)) -> Vec<u8> {
-        let asked = q.bytes();
+        let asked = q.encode();
         let mut b = MessageBuilder::new_vec().start_answer(Message::from_slice(&asked).unwrap(), code).unwrap();
         b.header_mut().set_ra(true);
         fill(&mut b);
@@ -236,7 +237,7 @@ mod tests {
             }
             srv(b, "_pstorage._tcp.other.pstorage.test", "evil.test");
         });
-        let Some(Ok(Answer::Records(found))) = q.answer(&all) else { panic!("{:?}", q.answer(&all)) };
+        let Some(Ok(Answer::Records(found))) = q.parse_response(&all) else { panic!("{:?}", q.parse_response(&all)) };
         let targets: Vec<&str> =
             found.iter().map(|d| if let Data::Server(s) = d { s.target.as_str() } else { "?" }).collect();
         assert_eq!(targets, ["s3.pstorage.test", "s4.pstorage.test", "s1.pstorage.test"]);
@@ -246,33 +247,33 @@ mod tests {
     fn responses_to_other_queries_are_ignored() {
         let q = question();
         let good = reply(&q, Rcode::NOERROR, |b| srv(b, NAME, "s1.test"));
-        assert!(q.answer(&good).is_some());
+        assert!(q.parse_response(&good).is_some());
         let mut number = good.clone();
         number[1] ^= 1;
-        assert_eq!(q.answer(&number), None);
-        assert_eq!(q.answer(&q.bytes()), None, "a query must not be taken for a response");
-        let other = Question::new(7, "_pstorage._tcp.other.test", Kind::Srv).unwrap();
-        assert_eq!(q.answer(&reply(&other, Rcode::NOERROR, |b| srv(b, NAME, "s1.test"))), None);
+        assert_eq!(q.parse_response(&number), None);
+        assert_eq!(q.parse_response(&q.encode()), None, "a query must not be taken for a response");
+        let other = Question::new(7, "_pstorage._tcp.other.test", RecordType::Srv).unwrap();
+        assert_eq!(q.parse_response(&reply(&other, Rcode::NOERROR, |b| srv(b, NAME, "s1.test"))), None);
     }
 
     #[test]
     fn each_failure_maps_to_its_own_error() {
         let q = question();
-        let said = |bytes: &[u8]| q.answer(bytes).unwrap().unwrap_err();
-        assert_eq!(said(&reply(&q, Rcode::NXDOMAIN, |_| {})), Fault::NoName);
-        assert_eq!(said(&reply(&q, Rcode::SERVFAIL, |_| {})), Fault::Failed);
-        assert_eq!(said(&reply(&q, Rcode::REFUSED, |_| {})), Fault::Refused);
-        assert_eq!(said(&reply(&q, Rcode::NOERROR, |_| {})), Fault::NoRecords);
-        assert_eq!(said(&reply(&q, Rcode::NOERROR, |b| b.header_mut().set_ra(false))), Fault::Lame);
+        let said = |bytes: &[u8]| q.parse_response(bytes).unwrap().unwrap_err();
+        assert_eq!(said(&reply(&q, Rcode::NXDOMAIN, |_| {})), DnsError::NoName);
+        assert_eq!(said(&reply(&q, Rcode::SERVFAIL, |_| {})), DnsError::ServerFailure);
+        assert_eq!(said(&reply(&q, Rcode::REFUSED, |_| {})), DnsError::Refused);
+        assert_eq!(said(&reply(&q, Rcode::NOERROR, |_| {})), DnsError::NoRecords);
+        assert_eq!(said(&reply(&q, Rcode::NOERROR, |b| b.header_mut().set_ra(false))), DnsError::NotAuthoritative);
         let alias = reply(&q, Rcode::NOERROR, |b| {
             b.push((dns_name(NAME).unwrap(), 300, Cname::new(dns_name("there.test").unwrap()))).unwrap();
         });
-        assert_eq!(said(&alias), Fault::Alias("there.test".into()));
+        assert_eq!(said(&alias), DnsError::Alias("there.test".into()));
         let cut = reply(&q, Rcode::NOERROR, |b| b.header_mut().set_tc(true));
-        assert_eq!(q.answer(&cut), Some(Ok(Answer::Cut)));
+        assert_eq!(q.parse_response(&cut), Some(Ok(Answer::Truncated)));
         let whole = reply(&q, Rcode::NOERROR, |b| srv(b, NAME, "s1.test"));
-        assert_eq!(said(&whole[..whole.len() - 3]), Fault::Garbled);
-        assert_eq!(q.answer(&[]), None);
+        assert_eq!(said(&whole[..whole.len() - 3]), DnsError::Malformed);
+        assert_eq!(q.parse_response(&[]), None);
     }
 
     #[test]

@@ -5,11 +5,11 @@
 //! [`resolver`] does the socket I/O, and [`search`] decides which queries to send.
 
 pub mod conf;
-mod fault;
+mod error;
 pub mod message;
 pub mod resolver;
 pub mod search;
 pub mod transfer;
 
 pub use conf::Conf;
-pub use fault::{Fault, Trouble};
+pub use error::{DnsError, QueryError};

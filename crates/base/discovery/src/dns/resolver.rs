@@ -1,9 +1,9 @@
 //! Queries DNS servers over UDP. It falls back to TCP for truncated responses and to the next server on failure. Every
 //! call returns by the deadline.
 
-use super::message::{Answer, Data, Kind, Question};
+use super::message::{Answer, Data, Question, RecordType};
 use super::transfer::{Transfer, Zone};
-use super::{Conf, Fault, Trouble};
+use super::{Conf, DnsError, QueryError};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,111 +11,112 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The timeout for one query to one server.
-const PATIENCE: Duration = Duration::from_millis(1000);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The interval at which a UDP query is retransmitted.
-const AGAIN: Duration = Duration::from_millis(400);
+const RETRY_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Sends queries to the servers of a [`Conf`], with an overall deadline.
 pub struct Resolver<'a> {
     pub(super) conf: &'a Conf,
-    until: Instant,
+    deadline: Instant,
     /// Servers that did not respond. They are tried last from then on, because each attempt costs [`QUERY_TIMEOUT`].
-    silent: RefCell<BTreeSet<SocketAddr>>,
+    unresponsive: RefCell<BTreeSet<SocketAddr>>,
 }
 
 impl<'a> Resolver<'a> {
     /// Creates a resolver whose queries all end by `until`.
     pub fn new(conf: &'a Conf, until: Instant) -> Resolver<'a> {
-        Resolver { conf, until, silent: RefCell::default() }
+        Resolver { conf, deadline: until, unresponsive: RefCell::default() }
     }
 
     /// Tries the servers in turn until one gives a definitive response.
-    pub fn ask(&self, name: &str, kind: Kind) -> Result<Vec<Data>, Trouble> {
-        let query_error = |server, fault| Trouble { server, name: name.into(), kind, fault };
+    pub fn query(&self, name: &str, kind: RecordType) -> Result<Vec<Data>, QueryError> {
+        let query_error = |server, fault| QueryError { server, name: name.into(), kind, error: fault };
         let mut first = None;
         let mut servers = self.conf.servers.clone();
-        servers.sort_by_key(|s| self.silent.borrow().contains(s));
+        servers.sort_by_key(|s| self.unresponsive.borrow().contains(s));
         for server in &servers {
-            let fault = match self.one(*server, name, kind) {
+            let fault = match self.query_server(*server, name, kind) {
                 Ok(found) => return Ok(found),
                 Err(f) => f,
             };
             if fault.is_final() {
                 return Err(query_error(Some(*server), fault));
             }
-            if matches!(fault, Fault::Silent | Fault::System(_)) {
-                self.silent.borrow_mut().insert(*server);
+            if matches!(fault, DnsError::Timeout | DnsError::System(_)) {
+                self.unresponsive.borrow_mut().insert(*server);
             }
             first = first.or(Some(query_error(Some(*server), fault)));
         }
-        Err(first.unwrap_or_else(|| query_error(None, Fault::Silent)))
+        Err(first.unwrap_or_else(|| query_error(None, DnsError::Timeout)))
     }
 
-    fn one(&self, server: SocketAddr, name: &str, kind: Kind) -> Result<Vec<Data>, Fault> {
-        let question = Question::new(number()?, name, kind)?;
-        let until = self.until.min(Instant::now() + PATIENCE);
-        match udp(server, &question, until)? {
+    fn query_server(&self, server: SocketAddr, name: &str, kind: RecordType) -> Result<Vec<Data>, DnsError> {
+        let question = Question::new(random_id()?, name, kind)?;
+        let until = self.deadline.min(Instant::now() + QUERY_TIMEOUT);
+        match query_udp(server, &question, until)? {
             Answer::Records(found) => return Ok(found),
-            Answer::Cut => {}
+            Answer::Truncated => {}
         }
         let mut stream = Stream::open(server, until)?;
-        stream.send(&question.bytes())?;
+        stream.send(&question.encode())?;
         let bytes = stream.receive()?;
-        match question.answer(&bytes).unwrap_or(Err(Fault::Garbled))? {
+        match question.parse_response(&bytes).unwrap_or(Err(DnsError::Malformed))? {
             Answer::Records(found) => Ok(found),
-            Answer::Cut => Err(Fault::Truncated),
+            Answer::Truncated => Err(DnsError::Truncated),
         }
     }
 
     /// Transfers a zone from one server. An unsigned transfer that fails midway still returns the records received so
     /// far.
-    pub fn transfer(&self, server: SocketAddr, zone: &str) -> (Zone, Option<Trouble>) {
-        let query_error = |fault| Trouble { server: Some(server), name: zone.into(), kind: Kind::Axfr, fault };
+    pub fn transfer(&self, server: SocketAddr, zone: &str) -> (Zone, Option<QueryError>) {
+        let query_error =
+            |fault| QueryError { server: Some(server), name: zone.into(), kind: RecordType::Axfr, error: fault };
         let key = self.conf.key.as_ref();
-        let (mut t, first) = match number().and_then(|id| Transfer::begin(id, zone, key, now())) {
+        let (mut t, first) = match random_id().and_then(|id| Transfer::begin(id, zone, key, unix_seconds())) {
             Ok(begun) => begun,
             Err(f) => return (Zone::default(), Some(query_error(f))),
         };
-        let mut all = || -> Result<(), Fault> {
-            let mut stream = Stream::open(server, self.until)?;
+        let mut all = || -> Result<(), DnsError> {
+            let mut stream = Stream::open(server, self.deadline)?;
             stream.send(&first)?;
-            while !t.message(stream.receive()?, now())? {}
+            while !t.on_message(stream.receive()?, unix_seconds())? {}
             Ok(())
         };
         let ended = all().err();
         // With a TSIG key, discard everything unless the transfer was verified to its end.
-        let untrusted = matches!(ended, Some(Fault::Signature(_))) || (key.is_some() && ended.is_some());
-        (if untrusted { Zone::default() } else { t.zone() }, ended.map(query_error))
+        let untrusted = matches!(ended, Some(DnsError::Signature(_))) || (key.is_some() && ended.is_some());
+        (if untrusted { Zone::default() } else { t.into_zone() }, ended.map(query_error))
     }
 }
 
-fn udp(server: SocketAddr, question: &Question, until: Instant) -> Result<Answer, Fault> {
+fn query_udp(server: SocketAddr, question: &Question, until: Instant) -> Result<Answer, DnsError> {
     let any: SocketAddr = if server.is_ipv4() { ([0; 4], 0).into() } else { ([0u16; 8], 0).into() };
-    let socket = UdpSocket::bind(any).map_err(system)?;
+    let socket = UdpSocket::bind(any).map_err(io_error)?;
     // A connected socket does not receive packets from other addresses.
-    socket.connect(server).map_err(system)?;
-    let bytes = question.bytes();
+    socket.connect(server).map_err(io_error)?;
+    let bytes = question.encode();
     let mut buffer = [0; 4096];
     let mut retry_at = Instant::now();
     loop {
         let now = Instant::now();
         if now >= until {
-            return Err(Fault::Silent);
+            return Err(DnsError::Timeout);
         }
         if now >= retry_at {
-            socket.send(&bytes).map_err(system)?;
-            retry_at = now + AGAIN;
+            socket.send(&bytes).map_err(io_error)?;
+            retry_at = now + RETRY_INTERVAL;
         }
         let wait = until.min(retry_at).saturating_duration_since(now).max(Duration::from_millis(1));
-        socket.set_read_timeout(Some(wait)).map_err(system)?;
+        socket.set_read_timeout(Some(wait)).map_err(io_error)?;
         match socket.recv(&mut buffer) {
             Ok(n) => {
-                if let Some(answer) = question.answer(&buffer[..n]) {
+                if let Some(answer) = question.parse_response(&buffer[..n]) {
                     return answer;
                 }
             }
-            Err(e) if late(&e) || e.kind() == ErrorKind::Interrupted => {}
-            Err(e) => return Err(system(e)),
+            Err(e) if is_timeout(&e) || e.kind() == ErrorKind::Interrupted => {}
+            Err(e) => return Err(io_error(e)),
         }
     }
 }
@@ -126,18 +127,18 @@ struct Stream {
     until: Instant,
 }
 impl Stream {
-    fn open(server: SocketAddr, until: Instant) -> Result<Stream, Fault> {
-        let tcp = TcpStream::connect_timeout(&server, left(until)?).map_err(system)?;
+    fn open(server: SocketAddr, until: Instant) -> Result<Stream, DnsError> {
+        let tcp = TcpStream::connect_timeout(&server, time_left(until)?).map_err(io_error)?;
         Ok(Stream { tcp, until })
     }
-    fn send(&mut self, message: &[u8]) -> Result<(), Fault> {
-        let len = u16::try_from(message.len()).map_err(|_| Fault::BadName("(name too long)".into()))?;
+    fn send(&mut self, message: &[u8]) -> Result<(), DnsError> {
+        let len = u16::try_from(message.len()).map_err(|_| DnsError::BadName("(name too long)".into()))?;
         let mut all = len.to_be_bytes().to_vec();
         all.extend_from_slice(message);
-        self.tcp.set_write_timeout(Some(left(self.until)?)).map_err(system)?;
-        self.tcp.write_all(&all).map_err(system)
+        self.tcp.set_write_timeout(Some(time_left(self.until)?)).map_err(io_error)?;
+        self.tcp.write_all(&all).map_err(io_error)
     }
-    fn receive(&mut self) -> Result<Vec<u8>, Fault> {
+    fn receive(&mut self) -> Result<Vec<u8>, DnsError> {
         let mut len = [0; 2];
         self.fill(&mut len)?;
         let mut message = vec![0; usize::from(u16::from_be_bytes(len))];
@@ -146,34 +147,34 @@ impl Stream {
     }
     /// Like `read_exact`, but with one deadline for the whole read, so that a server cannot stall it by trickling
     /// bytes.
-    fn fill(&mut self, mut to: &mut [u8]) -> Result<(), Fault> {
+    fn fill(&mut self, mut to: &mut [u8]) -> Result<(), DnsError> {
         while !to.is_empty() {
-            self.tcp.set_read_timeout(Some(left(self.until)?)).map_err(system)?;
+            self.tcp.set_read_timeout(Some(time_left(self.until)?)).map_err(io_error)?;
             match self.tcp.read(to) {
-                Ok(0) => return Err(Fault::Garbled),
+                Ok(0) => return Err(DnsError::Malformed),
                 Ok(n) => to = &mut to[n..],
                 Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) => return Err(system(e)),
+                Err(e) => return Err(io_error(e)),
             }
         }
         Ok(())
     }
 }
 
-fn left(until: Instant) -> Result<Duration, Fault> {
+fn time_left(until: Instant) -> Result<Duration, DnsError> {
     let left = until.saturating_duration_since(Instant::now());
-    if left.is_zero() { Err(Fault::Silent) } else { Ok(left.max(Duration::from_millis(1))) }
+    if left.is_zero() { Err(DnsError::Timeout) } else { Ok(left.max(Duration::from_millis(1))) }
 }
-fn late(e: &io::Error) -> bool {
+fn is_timeout(e: &io::Error) -> bool {
     matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut)
 }
-fn system(e: io::Error) -> Fault {
-    if late(&e) { Fault::Silent } else { Fault::System(e.to_string()) }
+fn io_error(e: io::Error) -> DnsError {
+    if is_timeout(&e) { DnsError::Timeout } else { DnsError::System(e.to_string()) }
 }
-fn number() -> Result<u16, Fault> {
-    let r = host::random::nonzero_u64().map_err(|e| Fault::System(e.to_string()))?;
+fn random_id() -> Result<u16, DnsError> {
+    let r = host::random::nonzero_u64().map_err(|e| DnsError::System(e.to_string()))?;
     Ok((r >> 48) as u16)
 }
-fn now() -> u64 {
+fn unix_seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }

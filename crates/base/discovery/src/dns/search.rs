@@ -1,9 +1,9 @@
 //! The DNS queries that find one cluster or list all clusters.
 
-use super::message::{Data, Kind, Server, cluster_names};
+use super::message::{Data, RecordType, Server, cluster_names};
 use super::resolver::Resolver;
-use super::{Fault, Trouble};
-use crate::{CLUSTERS_MAX, Clue, SERVERS_MAX, distinct};
+use super::{DnsError, QueryError};
+use crate::{CLUSTERS_MAX, Candidate, SERVERS_MAX, distinct};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,9 +12,9 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     /// One entry per cluster and zone. The same name can occur in two zones.
-    pub clues: Vec<Clue>,
+    pub candidates: Vec<Candidate>,
     /// In the order in which they occurred.
-    pub troubles: Vec<Trouble>,
+    pub errors: Vec<QueryError>,
 }
 
 /// A cache of resolved host names.
@@ -26,9 +26,9 @@ pub fn find(r: &Resolver<'_>, cluster: &str) -> Found {
     let mut found = Found::default();
     let mut hosts = Hosts::default();
     for domain in &r.conf.domains {
-        let addresses = servers(r, cluster, domain, &mut hosts, &mut found.troubles);
+        let addresses = resolve_cluster(r, cluster, domain, &mut hosts, &mut found.errors);
         if !addresses.is_empty() {
-            found.clues.push(Clue { name: cluster.into(), addresses });
+            found.candidates.push(Candidate { name: cluster.into(), addresses });
             break;
         }
     }
@@ -40,26 +40,26 @@ pub fn list(r: &Resolver<'_>) -> Found {
     let mut found = Found::default();
     let mut hosts = Hosts::default();
     for domain in &r.conf.domains {
-        let names = listed(r, domain, &mut found.troubles);
+        let names = listed_clusters(r, domain, &mut found.errors);
         for name in &names {
-            let addresses = servers(r, name, domain, &mut hosts, &mut found.troubles);
-            found.clues.push(Clue { name: name.clone(), addresses });
+            let addresses = resolve_cluster(r, name, domain, &mut hosts, &mut found.errors);
+            found.candidates.push(Candidate { name: name.clone(), addresses });
         }
         // The transfer comes last, because it may use all the remaining time.
-        let zone = transfer(r, domain, &mut found.troubles);
+        let zone = transfer(r, domain, &mut found.errors);
         for (name, set) in zone {
-            if names.contains(&name) || found.clues.len() >= CLUSTERS_MAX {
+            if names.contains(&name) || found.candidates.len() >= CLUSTERS_MAX {
                 continue;
             }
-            let addresses = hosts.resolve(r, set.into_iter().collect(), &mut found.troubles);
-            found.clues.push(Clue { name, addresses });
+            let addresses = hosts.resolve(r, set.into_iter().collect(), &mut found.errors);
+            found.candidates.push(Candidate { name, addresses });
         }
     }
     found
 }
 
-fn listed(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeSet<String> {
-    match r.ask(&format!("pstorage_clusters.{domain}"), Kind::Txt) {
+fn listed_clusters(r: &Resolver<'_>, domain: &str, errors: &mut Vec<QueryError>) -> BTreeSet<String> {
+    match r.query(&format!("pstorage_clusters.{domain}"), RecordType::Txt) {
         Ok(found) => {
             let strings = found.iter().flat_map(|d| if let Data::Text(t) = d { t.as_slice() } else { &[] });
             cluster_names(strings.map(Vec::as_slice)).into_iter().take(CLUSTERS_MAX).collect()
@@ -71,14 +71,14 @@ fn listed(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeSet
     }
 }
 
-fn servers(
+fn resolve_cluster(
     r: &Resolver<'_>,
     cluster: &str,
     domain: &str,
     hosts: &mut Hosts,
-    errors: &mut Vec<Trouble>,
+    errors: &mut Vec<QueryError>,
 ) -> Vec<SocketAddr> {
-    match r.ask(&format!("_pstorage._tcp.{cluster}.{domain}"), Kind::Srv) {
+    match r.query(&format!("_pstorage._tcp.{cluster}.{domain}"), RecordType::Srv) {
         Ok(found) => {
             let server = |d| if let Data::Server(s) = d { Some(s) } else { None };
             hosts.resolve(r, found.into_iter().filter_map(server).collect(), errors)
@@ -91,7 +91,7 @@ fn servers(
 }
 
 /// Requests a zone transfer from the configured servers, and then from the zone's authoritative servers.
-fn transfer(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeMap<String, BTreeSet<Server>> {
+fn transfer(r: &Resolver<'_>, domain: &str, errors: &mut Vec<QueryError>) -> BTreeMap<String, BTreeSet<Server>> {
     let mut first = None;
     let mut try_all = |servers: &[SocketAddr]| {
         for s in servers {
@@ -104,11 +104,11 @@ fn transfer(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeM
         None
     };
     let all = try_all(&r.conf.servers).or_else(|| {
-        let names = r.ask(domain, Kind::Ns).ok()?;
+        let names = r.query(domain, RecordType::Ns).ok()?;
         let names = names.into_iter().filter_map(|d| if let Data::Name(n) = d { Some(n) } else { None }).take(3);
         let mut holders = Vec::new();
         for n in names {
-            holders.extend(addresses(r, &n, &mut Vec::new()).into_iter().map(|ip| SocketAddr::new(ip, 53)));
+            holders.extend(resolve_host(r, &n, &mut Vec::new()).into_iter().map(|ip| SocketAddr::new(ip, 53)));
         }
         holders.retain(|h| !r.conf.servers.contains(h));
         try_all(&holders)
@@ -119,7 +119,7 @@ fn transfer(r: &Resolver<'_>, domain: &str, errors: &mut Vec<Trouble>) -> BTreeM
 
 impl Hosts {
     /// Resolves a set of SRV records, ordered by lowest priority and then highest weight.
-    fn resolve(&mut self, r: &Resolver<'_>, mut set: Vec<Server>, errors: &mut Vec<Trouble>) -> Vec<SocketAddr> {
+    fn resolve(&mut self, r: &Resolver<'_>, mut set: Vec<Server>, errors: &mut Vec<QueryError>) -> Vec<SocketAddr> {
         set.sort_by(|a, b| (a.priority, Reverse(a.weight), a).cmp(&(b.priority, Reverse(b.weight), b)));
         let mut out = Vec::new();
         for s in set.into_iter().take(SERVERS_MAX) {
@@ -127,24 +127,24 @@ impl Hosts {
             if s.target.is_empty() || s.port == 0 {
                 continue;
             }
-            let ips = self.0.entry(s.target.clone()).or_insert_with(|| addresses(r, &s.target, errors));
+            let ips = self.0.entry(s.target.clone()).or_insert_with(|| resolve_host(r, &s.target, errors));
             out.extend(ips.iter().map(|ip| SocketAddr::new(*ip, s.port)));
         }
         distinct(out, SERVERS_MAX)
     }
 }
 
-fn addresses(r: &Resolver<'_>, host: &str, errors: &mut Vec<Trouble>) -> Vec<IpAddr> {
+fn resolve_host(r: &Resolver<'_>, host: &str, errors: &mut Vec<QueryError>) -> Vec<IpAddr> {
     let mut out = Vec::new();
     let mut wrong = Vec::new();
-    for kind in [Kind::A, Kind::Aaaa] {
-        match r.ask(host, kind) {
+    for kind in [RecordType::A, RecordType::Aaaa] {
+        match r.query(host, kind) {
             Ok(found) => {
                 out.extend(found.into_iter().filter_map(|d| if let Data::Address(a) = d { Some(a) } else { None }))
             }
             Err(t) => wrong.push(t),
         }
-        if matches!(wrong.last(), Some(Trouble { fault: Fault::NoName | Fault::Alias(_), .. })) {
+        if matches!(wrong.last(), Some(QueryError { error: DnsError::NoName | DnsError::Alias(_), .. })) {
             break;
         }
     }

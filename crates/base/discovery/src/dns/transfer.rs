@@ -1,8 +1,8 @@
 //! The receiving side of a zone transfer (AXFR, RFC 5936), which is a sequence of messages that starts and ends with
 //! the zone's SOA record. Only records about clusters are stored, so memory use does not grow with the zone.
 
-use super::Fault;
-use super::message::{Data, DnsName, Server, cluster_names, data, dns_name, refusal};
+use super::DnsError;
+use super::message::{Data, DnsName, Server, check_rcode, cluster_names, dns_name, record_data};
 use crate::{CLUSTERS_MAX, SERVERS_MAX};
 use domain::base::iana::{Class, Rtype};
 use domain::base::name::{Label, ToName};
@@ -39,7 +39,7 @@ pub struct Zone {
 impl Transfer {
     /// Starts a transfer of `zone` and returns the request to send. With a key, `now` (seconds since the Unix epoch)
     /// must agree with the server's clock.
-    pub fn begin(id: u16, zone: &str, key: Option<&Key>, now: u64) -> Result<(Transfer, Vec<u8>), Fault> {
+    pub fn begin(id: u16, zone: &str, key: Option<&Key>, now: u64) -> Result<(Transfer, Vec<u8>), DnsError> {
         let zone = dns_name(zone)?;
         let mut m = MessageBuilder::new_vec();
         m.header_mut().set_id(id);
@@ -47,44 +47,46 @@ impl Transfer {
         q.push((&zone, Rtype::AXFR)).expect("one question always fits in a vector");
         let mut end = q.additional();
         let sign = |k: &Key| ClientSequence::request(k.clone(), &mut end, Time48::from_u64(now));
-        let signed = key.map(sign).transpose().map_err(|e| Fault::Signature(e.to_string()))?;
+        let signed = key.map(sign).transpose().map_err(|e| DnsError::Signature(e.to_string()))?;
         let bytes = end.finish();
         let found = Zone::default();
         Ok((Transfer { id, zone, begun: false, bytes: 0, messages: 0, signed, found }, bytes))
     }
 
     /// Processes the next message, without its length prefix. Returns true when the transfer is complete.
-    pub fn message(&mut self, bytes: Vec<u8>, now: u64) -> Result<bool, Fault> {
+    pub fn on_message(&mut self, bytes: Vec<u8>, now: u64) -> Result<bool, DnsError> {
         self.messages += 1;
         self.bytes += bytes.len();
         if self.bytes > BYTES_MAX {
-            return Err(Fault::Endless("32 MiB"));
+            return Err(DnsError::TransferTooLarge("32 MiB"));
         }
         if self.messages > MESSAGES_MAX {
-            return Err(Fault::Endless("100,000 messages"));
+            return Err(DnsError::TransferTooLarge("100,000 messages"));
         }
-        let mut m = Message::from_octets(bytes).map_err(|_| Fault::Garbled)?;
+        let mut m = Message::from_octets(bytes).map_err(|_| DnsError::Malformed)?;
         if !m.header().qr() || m.header().id() != self.id {
-            return Err(Fault::Garbled);
+            return Err(DnsError::Malformed);
         }
         // Check the response code first, because a server that does not know the key cannot sign its refusal.
-        refusal(m.header().rcode()).map_err(|f| match f {
-            Fault::Lame if self.signed.is_some() => Fault::Signature("the server rejected the key with NOTAUTH".into()),
+        check_rcode(m.header().rcode()).map_err(|f| match f {
+            DnsError::NotAuthoritative if self.signed.is_some() => {
+                DnsError::Signature("the server rejected the key with NOTAUTH".into())
+            }
             other => other,
         })?;
         if let Some(s) = &mut self.signed {
-            s.answer(&mut m, Time48::from_u64(now)).map_err(|e| Fault::Signature(e.to_string()))?;
+            s.answer(&mut m, Time48::from_u64(now)).map_err(|e| DnsError::Signature(e.to_string()))?;
         }
-        let done = self.records(m.for_slice())?;
+        let done = self.on_records(m.for_slice())?;
         if let Some(s) = self.signed.take_if(|_| done) {
-            s.done().map_err(|e| Fault::Signature(e.to_string()))?;
+            s.done().map_err(|e| DnsError::Signature(e.to_string()))?;
         }
         Ok(done)
     }
 
-    fn records(&mut self, m: &Message<[u8]>) -> Result<bool, Fault> {
-        for record in m.answer().map_err(|_| Fault::Garbled)? {
-            let record = record.map_err(|_| Fault::Garbled)?;
+    fn on_records(&mut self, m: &Message<[u8]>) -> Result<bool, DnsError> {
+        for record in m.answer().map_err(|_| DnsError::Malformed)? {
+            let record = record.map_err(|_| DnsError::Malformed)?;
             let owner = record.owner();
             if record.rtype() == Rtype::SOA && owner.name_eq(&self.zone) {
                 if std::mem::replace(&mut self.begun, true) {
@@ -93,7 +95,7 @@ impl Transfer {
                 continue;
             }
             if !self.begun {
-                return Err(Fault::Garbled);
+                return Err(DnsError::Malformed);
             }
             if record.class() != Class::IN || !owner.ends_with(&self.zone) {
                 continue;
@@ -106,14 +108,14 @@ impl Transfer {
                         && rest.len() == self.zone.label_count() =>
                 {
                     let name = String::from_utf8_lossy(name);
-                    if let Some(Data::Server(s)) = data(&record)? {
+                    if let Some(Data::Server(s)) = record_data(&record)? {
                         self.found.add(&name, s);
                     }
                 }
                 (Rtype::TXT, [list, rest @ ..])
                     if list.eq_ignore_ascii_case(b"pstorage_clusters") && rest.len() == self.zone.label_count() =>
                 {
-                    if let Some(Data::Text(strings)) = data(&record)? {
+                    if let Some(Data::Text(strings)) = record_data(&record)? {
                         self.found.list(&strings);
                     }
                 }
@@ -124,14 +126,16 @@ impl Transfer {
     }
 
     /// Returns the records received so far, even if the transfer is incomplete.
-    pub fn zone(self) -> Zone {
+    pub fn into_zone(self) -> Zone {
         self.found
     }
 }
 
 impl Zone {
     fn add(&mut self, name: &str, server: Server) {
-        if !crate::is_name(name) || (self.clusters.len() >= CLUSTERS_MAX && !self.clusters.contains_key(name)) {
+        if !crate::is_valid_cluster_name(name)
+            || (self.clusters.len() >= CLUSTERS_MAX && !self.clusters.contains_key(name))
+        {
             return;
         }
         let servers = self.clusters.entry(name.to_owned()).or_default();
@@ -181,7 +185,7 @@ mod tests {
     fn several_messages_make_a_zone() {
         let (mut t, asked) = Transfer::begin(9, ZONE, None, 0).unwrap();
         assert_eq!(asked[..2], [0, 9]);
-        assert_eq!(t.message(message(9, Rcode::NOERROR, soa), 0), Ok(false));
+        assert_eq!(t.on_message(message(9, Rcode::NOERROR, soa), 0), Ok(false));
         let all = message(9, Rcode::NOERROR, |a| {
             ["s3", "s4", "s1"].into_iter().for_each(|s| srv(a, "my-cluster", &format!("{s}.{ZONE}")));
             srv(a, "my-second-cluster", "s2.pstorage.test");
@@ -189,9 +193,9 @@ mod tests {
             let list = dns_name("pstorage_clusters.pstorage.test").unwrap();
             a.push((list, 300, Txt::<Vec<u8>>::build_from_slice(b"a,b").unwrap())).unwrap();
         });
-        assert_eq!(t.message(all, 0), Ok(false));
-        assert_eq!(t.message(message(9, Rcode::NOERROR, soa), 0), Ok(true));
-        let zone = t.zone();
+        assert_eq!(t.on_message(all, 0), Ok(false));
+        assert_eq!(t.on_message(message(9, Rcode::NOERROR, soa), 0), Ok(true));
+        let zone = t.into_zone();
         let found: Vec<(&str, usize)> = zone.clusters.iter().map(|(n, s)| (n.as_str(), s.len())).collect();
         assert_eq!(found, [("my-cluster", 3), ("my-second-cluster", 1)]);
         assert_eq!(zone.listed.into_iter().collect::<Vec<_>>(), ["a", "b"]);
@@ -200,26 +204,26 @@ mod tests {
     #[test]
     fn refusals_and_malformed_messages_abort_the_transfer() {
         let begin = || Transfer::begin(9, ZONE, None, 0).unwrap().0;
-        assert_eq!(begin().message(message(9, Rcode::REFUSED, |_| {}), 0), Err(Fault::Refused));
-        assert_eq!(begin().message(message(9, Rcode::NOTAUTH, |_| {}), 0), Err(Fault::Lame));
-        assert_eq!(begin().message(message(8, Rcode::NOERROR, soa), 0), Err(Fault::Garbled));
-        assert_eq!(begin().message(message(9, Rcode::NOERROR, |a| srv(a, "x", "y")), 0), Err(Fault::Garbled));
-        assert_eq!(begin().message(vec![], 0), Err(Fault::Garbled));
+        assert_eq!(begin().on_message(message(9, Rcode::REFUSED, |_| {}), 0), Err(DnsError::Refused));
+        assert_eq!(begin().on_message(message(9, Rcode::NOTAUTH, |_| {}), 0), Err(DnsError::NotAuthoritative));
+        assert_eq!(begin().on_message(message(8, Rcode::NOERROR, soa), 0), Err(DnsError::Malformed));
+        assert_eq!(begin().on_message(message(9, Rcode::NOERROR, |a| srv(a, "x", "y")), 0), Err(DnsError::Malformed));
+        assert_eq!(begin().on_message(vec![], 0), Err(DnsError::Malformed));
     }
 
     #[test]
     fn endless_transfer_is_aborted() {
         let (mut t, _) = Transfer::begin(9, ZONE, None, 0).unwrap();
-        t.message(message(9, Rcode::NOERROR, soa), 0).unwrap();
+        t.on_message(message(9, Rcode::NOERROR, soa), 0).unwrap();
         let many = message(9, Rcode::NOERROR, |a| (0..1000).for_each(|i| srv(a, &format!("c{i}"), "s1.test")));
-        assert_eq!(t.message(many, 0), Ok(false));
+        assert_eq!(t.on_message(many, 0), Ok(false));
         let long = message(9, Rcode::NOERROR, |a| {
             let list = dns_name("pstorage_clusters.pstorage.test").unwrap();
             a.push((list, 300, Txt::<Vec<u8>>::build_from_slice(&vec![b','; 65_000]).unwrap())).unwrap();
         });
-        let ended = (0..10_000).find_map(|_| t.message(long.clone(), 0).err());
-        assert_eq!(ended, Some(Fault::Endless("32 MiB")));
-        assert_eq!(t.zone().clusters.len(), CLUSTERS_MAX);
+        let ended = (0..10_000).find_map(|_| t.on_message(long.clone(), 0).err());
+        assert_eq!(ended, Some(DnsError::TransferTooLarge("32 MiB")));
+        assert_eq!(t.into_zone().clusters.len(), CLUSTERS_MAX);
     }
 
     #[test]
@@ -227,6 +231,6 @@ mod tests {
         let key =
             super::super::conf::parse_key("key k { algorithm hmac-sha256; secret \"c2VjcmV0c2VjcmV0\"; };").unwrap();
         let (mut t, _) = Transfer::begin(9, ZONE, Some(&key), 1).unwrap();
-        assert!(matches!(t.message(message(9, Rcode::NOERROR, soa), 1), Err(Fault::Signature(_))));
+        assert!(matches!(t.on_message(message(9, Rcode::NOERROR, soa), 1), Err(DnsError::Signature(_))));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::service;
 use crate::dns::message::DnsName;
-use crate::{CLUSTERS_MAX, Clue, SERVERS_MAX, distinct};
+use crate::{CLUSTERS_MAX, Candidate, SERVERS_MAX, distinct};
 use domain::base::iana::{Class, Rtype};
 use domain::base::name::{Label, ParsedName, ToName};
 use domain::base::{Message, MessageBuilder, ParsedRecord};
@@ -20,7 +20,7 @@ const QUESTIONS_MAX: usize = 32;
 /// One announced metadata server.
 #[derive(Clone, Debug, Default)]
 struct Instance {
-    place: Option<(DnsName, u16)>,
+    endpoint: Option<(DnsName, u16)>,
     /// The value of `cluster=` in the TXT record or, without one, the first label of the instance name.
     cluster: Option<String>,
 }
@@ -35,18 +35,18 @@ pub struct Browser {
 impl Browser {
     /// Processes a packet, ignoring it if it is malformed. `scope` is the index of the receiving interface, if known;
     /// link-local addresses are unusable without it.
-    pub fn packet(&mut self, bytes: &[u8], scope: Option<u32>) {
+    pub fn on_packet(&mut self, bytes: &[u8], scope: Option<u32>) {
         let Ok(m) = Message::from_slice(bytes) else { return };
         if !m.header().qr() {
             return;
         }
         let records = || m.iter().take(RECORDS_MAX).map_while(Result::ok).map(|(r, _)| r);
         // Records can be in any order, so collect the services first and their details afterwards.
-        records().for_each(|r| self.service(&r));
-        records().for_each(|r| self.detail(&r, scope));
+        records().for_each(|r| self.on_ptr_record(&r));
+        records().for_each(|r| self.on_detail_record(&r, scope));
     }
 
-    fn service(&mut self, r: &ParsedRecord<'_, [u8]>) {
+    fn on_ptr_record(&mut self, r: &ParsedRecord<'_, [u8]>) {
         let Ok(Some(p)) = r.to_record::<Ptr<ParsedName<_>>>() else { return };
         let name = p.data().ptrdname();
         if !p.owner().name_eq(&service()) || !name.ends_with(&service()) || name.label_count() != 5 {
@@ -60,17 +60,18 @@ impl Browser {
         }
     }
 
-    fn detail(&mut self, r: &ParsedRecord<'_, [u8]>, scope: Option<u32>) {
+    fn on_detail_record(&mut self, r: &ParsedRecord<'_, [u8]>, scope: Option<u32>) {
         let owner = r.owner().to_vec();
         let gone = r.ttl().as_secs() == 0;
         if let Some(i) = self.instances.get_mut(&owner) {
             if let Ok(Some(s)) = r.to_record::<Srv<ParsedName<_>>>() {
-                i.place = (!gone).then(|| (s.data().target().to_vec(), s.data().port()));
+                i.endpoint = (!gone).then(|| (s.data().target().to_vec(), s.data().port()));
             }
             if let Ok(Some(t)) = r.to_record::<Txt<_>>() {
                 let told = t.data().iter().find_map(|s| s.strip_prefix(b"cluster=").map(<[u8]>::to_vec));
                 let label = || owner.iter().next().map(Label::as_slice).unwrap_or_default().to_vec();
-                i.cluster = String::from_utf8(told.unwrap_or_else(label)).ok().filter(|n| crate::is_name(n));
+                i.cluster =
+                    String::from_utf8(told.unwrap_or_else(label)).ok().filter(|n| crate::is_valid_cluster_name(n));
             }
         }
         let ip: Option<IpAddr> = match r.rtype() {
@@ -78,7 +79,7 @@ impl Browser {
             Rtype::AAAA => r.to_record::<Aaaa>().ok().flatten().map(|a| a.data().addr().into()),
             _ => None,
         };
-        let Some(place) = ip.and_then(|ip| place(ip, scope)) else { return };
+        let Some(place) = ip.and_then(|ip| scoped_address(ip, scope)) else { return };
         if gone {
             if let Some(all) = self.hosts.get_mut(&owner) {
                 all.retain(|a| *a != place);
@@ -92,11 +93,11 @@ impl Browser {
     }
 
     /// Builds a multicast query for all services, and for the missing details of those already known.
-    pub fn questions(&self) -> Vec<u8> {
+    pub fn build_query(&self) -> Vec<u8> {
         let mut q = MessageBuilder::new_vec().question();
         let mut all = vec![(service(), Rtype::PTR)];
         for (name, i) in &self.instances {
-            match &i.place {
+            match &i.endpoint {
                 None => all.push((name.clone(), Rtype::SRV)),
                 Some((host, _)) if !self.hosts.contains_key(host) => {
                     all.extend([Rtype::A, Rtype::AAAA].map(|t| (host.clone(), t)));
@@ -115,16 +116,16 @@ impl Browser {
     /// Whether a known service still lacks details that a query could supply.
     pub fn is_incomplete(&self) -> bool {
         let whole = |i: &Instance| {
-            i.cluster.is_some() && i.place.as_ref().is_some_and(|(host, _)| self.hosts.contains_key(host))
+            i.cluster.is_some() && i.endpoint.as_ref().is_some_and(|(host, _)| self.hosts.contains_key(host))
         };
         !self.instances.values().all(whole)
     }
 
     /// Returns the clusters with their announced addresses. Cluster names are case-sensitive.
-    pub fn clusters(&self) -> Vec<Clue> {
+    pub fn clusters(&self) -> Vec<Candidate> {
         let mut out: BTreeMap<&str, Vec<SocketAddr>> = BTreeMap::new();
         for i in self.instances.values() {
-            let (Some(name), Some((host, port))) = (&i.cluster, &i.place) else { continue };
+            let (Some(name), Some((host, port))) = (&i.cluster, &i.endpoint) else { continue };
             if out.len() >= CLUSTERS_MAX && !out.contains_key(name.as_str()) {
                 continue;
             }
@@ -135,13 +136,13 @@ impl Browser {
                 a
             }));
         }
-        let clue = |(name, all): (&str, Vec<_>)| Clue { name: name.into(), addresses: distinct(all, SERVERS_MAX) };
+        let clue = |(name, all): (&str, Vec<_>)| Candidate { name: name.into(), addresses: distinct(all, SERVERS_MAX) };
         out.into_iter().map(clue).collect()
     }
 }
 
 /// Adds the interface scope to a link-local address. Returns `None` if the scope is needed but unknown.
-fn place(ip: IpAddr, scope: Option<u32>) -> Option<SocketAddr> {
+fn scoped_address(ip: IpAddr, scope: Option<u32>) -> Option<SocketAddr> {
     match ip {
         IpAddr::V6(v6) if is_link_local(v6) => Some(SocketAddrV6::new(v6, 0, 0, scope?).into()),
         ip => Some(SocketAddr::new(ip, 0)),
@@ -170,28 +171,32 @@ mod tests {
         let host = labels(&[b"host2", b"local"]);
         let mut b = Browser::default();
         assert!(!b.is_incomplete());
-        b.packet(&packet(|a| a.push((service(), 4500, Ptr::new(instance.clone()))).unwrap()), None);
+        b.on_packet(&packet(|a| a.push((service(), 4500, Ptr::new(instance.clone()))).unwrap()), None);
         assert!(b.is_incomplete() && b.clusters().is_empty());
-        let asked = b.questions();
+        let asked = b.build_query();
         assert_eq!(Message::from_slice(&asked).unwrap().header_counts().qdcount(), 3);
-        b.packet(
+        b.on_packet(
             &packet(|a| {
                 a.push((instance.clone(), 120, Srv::new(0, 0, 2510, host.clone()))).unwrap();
                 a.push((instance.clone(), 4500, Txt::from_octets(vec![0u8]).unwrap())).unwrap();
             }),
             None,
         );
-        assert_eq!(Message::from_slice(&b.questions()).unwrap().header_counts().qdcount(), 3, "A and AAAA of its host");
+        assert_eq!(
+            Message::from_slice(&b.build_query()).unwrap().header_counts().qdcount(),
+            3,
+            "A and AAAA of its host"
+        );
         let local: Ipv6Addr = "fe80::2".parse().unwrap();
         let addresses = packet(|a| {
             a.push((host.clone(), 120, A::new([10, 0, 0, 2].into()))).unwrap();
             a.push((host.clone(), 120, Aaaa::new(local))).unwrap();
         });
-        b.packet(&addresses, None);
+        b.on_packet(&addresses, None);
         let said = |b: &Browser| b.clusters()[0].addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>();
         assert_eq!((b.clusters()[0].name.as_str(), said(&b)), ("by-hand", vec!["10.0.0.2:2510".to_string()]));
         assert!(!b.is_incomplete());
-        b.packet(&addresses, Some(3));
+        b.on_packet(&addresses, Some(3));
         assert_eq!(said(&b)[1], "[fe80::2%3]:2510");
     }
 
@@ -200,11 +205,11 @@ mod tests {
         let mut b = Browser::default();
         for i in 0..5000u32 {
             let name = labels(&[format!("x{i}").as_bytes(), b"_pstorage", b"_tcp", b"local"]);
-            b.packet(&packet(|a| a.push((service(), 4500, Ptr::new(name))).unwrap()), None);
+            b.on_packet(&packet(|a| a.push((service(), 4500, Ptr::new(name))).unwrap()), None);
             let host = labels(&[format!("h{i}").as_bytes(), b"local"]);
-            b.packet(&packet(|a| a.push((host, 120, A::new([10, 0, 0, 2].into()))).unwrap()), None);
+            b.on_packet(&packet(|a| a.push((host, 120, A::new([10, 0, 0, 2].into()))).unwrap()), None);
         }
         assert_eq!((b.instances.len(), b.hosts.len()), (ENTRIES_MAX, ENTRIES_MAX));
-        assert!(b.questions().len() < 9000);
+        assert!(b.build_query().len() < 9000);
     }
 }

@@ -5,11 +5,11 @@
 //! timers.
 
 pub mod browser;
+pub mod driver;
 pub mod multicast;
 pub mod responder;
-pub mod shell;
 
-pub use shell::{Announcement, browse};
+pub use driver::{Announcement, browse};
 
 use crate::dns::message::DnsName;
 use domain::base::name::NameBuilder;
@@ -17,7 +17,7 @@ use domain::base::name::NameBuilder;
 /// The port of mDNS.
 pub const PORT: u16 = 5353;
 /// The top bit of the class field. In a question it requests a unicast response; in a record it is the cache-flush bit.
-const TOP: u16 = 0x8000;
+const CLASS_TOP_BIT: u16 = 0x8000;
 
 /// Builds a name from labels. Each must be at most 63 bytes long, and the name at most 255.
 fn labels(all: &[&[u8]]) -> DnsName {

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 const GROUP_V4: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 251);
 const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0xfb);
 /// The maximum packet size (RFC 6762, section 17).
-const PACKET: usize = 9000;
+const MAX_PACKET_LEN: usize = 9000;
 
 /// A multicast-capable network interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Link {
+pub struct Interface {
     pub index: u32,
     pub name: String,
     v4: bool,
@@ -26,8 +26,8 @@ pub struct Link {
 }
 
 /// Lists the multicast-capable interfaces other than loopback. If `only` is set, lists only those with that address.
-pub fn links(only: Option<IpAddr>) -> io::Result<Vec<Link>> {
-    let mut all: BTreeMap<String, (Link, bool)> = BTreeMap::new();
+pub fn interfaces(only: Option<IpAddr>) -> io::Result<Vec<Interface>> {
+    let mut all: BTreeMap<String, (Interface, bool)> = BTreeMap::new();
     for a in getifaddrs()? {
         let can = a.flags.contains(InterfaceFlags::IFF_UP | InterfaceFlags::IFF_MULTICAST);
         if !can || a.flags.contains(InterfaceFlags::IFF_LOOPBACK) {
@@ -41,7 +41,7 @@ pub fn links(only: Option<IpAddr>) -> io::Result<Vec<Link>> {
         let Some((ip, index)) = ip.and_then(|ip| Some((ip, if_nametoindex(a.interface_name.as_str()).ok()?))) else {
             continue;
         };
-        let new = Link { index, name: a.interface_name.clone(), v4: false, v6: false };
+        let new = Interface { index, name: a.interface_name.clone(), v4: false, v6: false };
         let (link, meant) = all.entry(a.interface_name).or_insert((new, only.is_none()));
         link.v4 |= ip.is_ipv4();
         link.v6 |= ip.is_ipv6();
@@ -51,7 +51,7 @@ pub fn links(only: Option<IpAddr>) -> io::Result<Vec<Link>> {
 }
 
 /// A received packet.
-pub struct Heard {
+pub struct Packet {
     pub bytes: Vec<u8>,
     pub from: SocketAddr,
     /// The index of the receiving interface, if it is known.
@@ -63,17 +63,18 @@ pub struct Multicast {
     v4: Option<UdpSocket>,
     /// One socket per interface index, because the IPv6 group address is link-local.
     v6: Vec<(u32, UdpSocket)>,
-    links: Vec<Link>,
+    links: Vec<Interface>,
 }
 
 impl Multicast {
     /// Joins the multicast groups on these interfaces. Fails only if none can be joined.
-    pub fn open(links: Vec<Link>) -> io::Result<Multicast> {
+    pub fn open(links: Vec<Interface>) -> io::Result<Multicast> {
         let mut wrong = None;
         let v4 = socket(SocketAddr::new(GROUP_V4.into(), PORT), |s| {
             sockopt::set_ip_multicast_ttl(s, 255)?;
-            let join =
-                |l: &&Link| sockopt::set_ip_add_membership_with_ifindex(s, &GROUP_V4, &Ipv4Addr::UNSPECIFIED, l.index);
+            let join = |l: &&Interface| {
+                sockopt::set_ip_add_membership_with_ifindex(s, &GROUP_V4, &Ipv4Addr::UNSPECIFIED, l.index)
+            };
             let joined = links.iter().filter(|l| l.v4).filter(|l| join(l).is_ok()).count();
             if joined == 0 { Err(rustix::io::Errno::ADDRNOTAVAIL) } else { Ok(()) }
         });
@@ -113,14 +114,14 @@ impl Multicast {
         all.into_iter().next().unwrap_or(Err(ErrorKind::AddrNotAvailable.into())).map(drop)
     }
     /// Sends a unicast reply to the sender of a packet.
-    pub fn reply(&self, bytes: &[u8], to: &Heard) -> io::Result<()> {
+    pub fn reply(&self, bytes: &[u8], to: &Packet) -> io::Result<()> {
         let v6 = self.v6.iter().find(|(index, _)| Some(*index) == to.scope).map(|v| &v.1);
         let s = if to.from.is_ipv4() { self.v4.as_ref() } else { v6 };
         s.map_or(Ok(()), |s| s.send_to(bytes, to.from).map(drop))
     }
 
     /// Waits until packets arrive, `until` is reached or `waker` is readable. Returns at most one packet per socket.
-    pub fn receive(&self, until: Instant, waker: Option<BorrowedFd<'_>>) -> io::Result<Vec<Heard>> {
+    pub fn receive(&self, until: Instant, waker: Option<BorrowedFd<'_>>) -> io::Result<Vec<Packet>> {
         // For IPv4, the receiving interface is known only if there is just one.
         let only = if let [one] = &self.links[..] { Some(one.index) } else { None };
         let sockets: Vec<(Option<u32>, &UdpSocket)> =
@@ -137,11 +138,11 @@ impl Multicast {
         }
         let mut out = Vec::new();
         for (scope, s) in sockets {
-            let mut bytes = vec![0; PACKET];
+            let mut bytes = vec![0; MAX_PACKET_LEN];
             // Ignore errors: either no packet is pending, or an earlier send caused an ICMP error.
             let Ok((n, from)) = s.recv_from(&mut bytes) else { continue };
             bytes.truncate(n);
-            out.push(Heard { bytes, from, scope });
+            out.push(Packet { bytes, from, scope });
         }
         Ok(out)
     }

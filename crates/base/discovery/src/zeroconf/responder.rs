@@ -1,7 +1,7 @@
 //! The mDNS responder of a metadata server. Its names include the cluster id and the server id, so they are unique and
 //! need no probing (RFC 6762, section 8.1).
 
-use super::{PORT, TOP, labels, service};
+use super::{CLASS_TOP_BIT, PORT, labels, service};
 use crate::dns::message::DnsName;
 use domain::base::iana::{Class, Opcode, Rtype};
 use domain::base::message_builder::QuestionBuilder;
@@ -20,7 +20,7 @@ const SERVICE_TTL: u32 = 4500;
 /// The TTL in seconds for legacy resolvers, which do not receive mDNS updates and so must not cache for long.
 const LEGACY_TTL: u32 = 10;
 /// The minimum interval between two multicasts of the same record (RFC 6762, section 6).
-const PAUSE: Duration = Duration::from_secs(1);
+const MIN_MULTICAST_INTERVAL: Duration = Duration::from_secs(1);
 
 type RecordText = AllRecordData<Vec<u8>, DnsName>;
 
@@ -37,14 +37,14 @@ pub struct Service {
     pub address: SocketAddr,
 }
 
-struct Own {
+struct OwnRecord {
     name: DnsName,
     data: RecordText,
     /// No other responder has records with this name and type.
     unique: bool,
     ttl: u32,
     /// When the record was last multicast.
-    told: Option<Duration>,
+    last_multicast: Option<Duration>,
 }
 
 /// A packet to send.
@@ -52,12 +52,12 @@ struct Own {
 pub struct Reply {
     pub bytes: Vec<u8>,
     /// Send the packet only to the querier instead of multicasting it.
-    pub alone: bool,
+    pub unicast: bool,
 }
 
 /// Responds to queries on behalf of one metadata server.
 pub struct Responder {
-    records: Vec<Own>,
+    records: Vec<OwnRecord>,
 }
 
 impl Responder {
@@ -74,7 +74,13 @@ impl Responder {
             IpAddr::V4(ip) => AllRecordData::A(A::new(ip)),
             IpAddr::V6(ip) => AllRecordData::Aaaa(Aaaa::new(ip)),
         };
-        let own = |name: &DnsName, data, unique, ttl| Own { name: name.clone(), data, unique, ttl, told: None };
+        let own = |name: &DnsName, data, unique, ttl| OwnRecord {
+            name: name.clone(),
+            data,
+            unique,
+            ttl,
+            last_multicast: None,
+        };
         let srv = Srv::new(0, 0, s.address.port(), host.clone());
         let txt = Txt::from_octets(text).expect("each TXT string has a length prefix");
         let kinds = labels(&[b"_services", b"_dns-sd", b"_udp", b"local"]);
@@ -93,8 +99,8 @@ impl Responder {
         // Omit the service type enumeration record. It is shared with other servers and is sent only in response to a
         // query.
         let all: Vec<usize> = (0..self.records.len() - 1).collect();
-        all.iter().for_each(|i| self.records[*i].told = Some(now));
-        self.packet(MessageBuilder::new_vec().question(), &all, &[], bye.then_some(0), true)
+        all.iter().for_each(|i| self.records[*i].last_multicast = Some(now));
+        self.build_packet(MessageBuilder::new_vec().question(), &all, &[], bye.then_some(0), true)
     }
 
     /// Builds the response to a packet from source port `port`. `now` can come from any monotonic clock. Returns `None`
@@ -109,12 +115,13 @@ impl Responder {
         for q in m.question().take(QUESTIONS_MAX) {
             let q = q.ok()?;
             let class = q.qclass().to_int();
-            if ![Class::IN, Class::ANY].map(|c| c.to_int()).contains(&(class & !TOP)) {
+            if ![Class::IN, Class::ANY].map(|c| c.to_int()).contains(&(class & !CLASS_TOP_BIT)) {
                 continue;
             }
-            let fits = |r: &Own| (q.qtype() == Rtype::ANY || q.qtype() == r.data.rtype()) && q.qname().name_eq(&r.name);
+            let fits =
+                |r: &OwnRecord| (q.qtype() == Rtype::ANY || q.qtype() == r.data.rtype()) && q.qname().name_eq(&r.name);
             for i in (0..self.records.len()).filter(|i| fits(&self.records[*i])) {
-                all_unicast &= class & TOP != 0;
+                all_unicast &= class & CLASS_TOP_BIT != 0;
                 if !wanted.contains(&i) {
                     wanted.push(i);
                 }
@@ -123,7 +130,7 @@ impl Responder {
         // Known-answer suppression: omit records that the querier says it already has.
         for known in m.answer().ok()?.take(QUESTIONS_MAX).flatten() {
             if let Ok(Some(p)) = known.to_record::<Ptr<ParsedName<_>>>() {
-                let same = |r: &Own| {
+                let same = |r: &OwnRecord| {
                     matches!(&r.data, AllRecordData::Ptr(x) if x.ptrdname().name_eq(p.data().ptrdname()))
                         && p.owner().name_eq(&r.name)
                         && p.ttl().as_secs() >= r.ttl / 2
@@ -134,7 +141,9 @@ impl Responder {
         let legacy = port != PORT;
         let unicast = legacy || all_unicast;
         if !unicast {
-            wanted.retain(|i| self.records[*i].told.is_none_or(|t| now.saturating_sub(t) >= PAUSE));
+            wanted.retain(|i| {
+                self.records[*i].last_multicast.is_none_or(|t| now.saturating_sub(t) >= MIN_MULTICAST_INTERVAL)
+            });
         }
         if wanted.is_empty() {
             return None;
@@ -143,7 +152,7 @@ impl Responder {
         let more: Vec<usize> =
             if wanted.contains(&0) { (1..4).filter(|i| !wanted.contains(i)).collect() } else { vec![] };
         if !unicast {
-            wanted.iter().for_each(|i| self.records[*i].told = Some(now));
+            wanted.iter().for_each(|i| self.records[*i].last_multicast = Some(now));
         }
         let mut b = MessageBuilder::new_vec().question();
         if legacy {
@@ -152,11 +161,11 @@ impl Responder {
                 b.push(q).ok()?;
             }
         }
-        let bytes = self.packet(b, &wanted, &more, legacy.then_some(LEGACY_TTL), !legacy);
-        Some(Reply { bytes, alone: unicast })
+        let bytes = self.build_packet(b, &wanted, &more, legacy.then_some(LEGACY_TTL), !legacy);
+        Some(Reply { bytes, unicast })
     }
 
-    fn packet(
+    fn build_packet(
         &self,
         mut b: QuestionBuilder<Vec<u8>>,
         answers: &[usize],
@@ -168,7 +177,7 @@ impl Responder {
         b.header_mut().set_aa(true);
         let record = |i: &usize| {
             let r = &self.records[*i];
-            let class = if r.unique && flush { Class::from_int(Class::IN.to_int() | TOP) } else { Class::IN };
+            let class = if r.unique && flush { Class::from_int(Class::IN.to_int() | CLASS_TOP_BIT) } else { Class::IN };
             (&r.name, class, Ttl::from_secs(max_ttl.map_or(r.ttl, |m| m.min(r.ttl))), &r.data)
         };
         let fits = "five short records fit into a message";
@@ -190,7 +199,7 @@ mod tests {
         let address = SocketAddr::from(([192, 168, 0, mds as u8], 2510));
         Responder::new(&Service { cluster: name.into(), id: 0xabcd << 112, mds, address })
     }
-    fn asks(class: u16, kind: Rtype) -> Vec<u8> {
+    fn query(class: u16, kind: Rtype) -> Vec<u8> {
         let mut q = MessageBuilder::new_vec().question();
         q.header_mut().set_id(77);
         q.push(Question::new(service(), kind, Class::from_int(class))).unwrap();
@@ -201,27 +210,27 @@ mod tests {
     #[test]
     fn one_response_carries_all_records() {
         let mut r = responder(&"x".repeat(63), 3);
-        let reply = r.answer(&asks(1, Rtype::PTR), PORT, LATER).unwrap();
-        assert!(!reply.alone);
+        let reply = r.answer(&query(1, Rtype::PTR), PORT, LATER).unwrap();
+        assert!(!reply.unicast);
         let mut b = Browser::default();
-        b.packet(&reply.bytes, None);
+        b.on_packet(&reply.bytes, None);
         let found = b.clusters();
         assert_eq!((found[0].name.len(), found[0].addresses[0].to_string().as_str()), (63, "192.168.0.3:2510"));
         assert_eq!(
-            r.answer(&asks(1, Rtype::PTR), PORT, LATER + PAUSE / 2),
+            r.answer(&query(1, Rtype::PTR), PORT, LATER + MIN_MULTICAST_INTERVAL / 2),
             None,
             "a record must not be multicast again within a second"
         );
-        assert!(r.answer(&asks(1, Rtype::PTR), PORT, LATER + PAUSE).is_some());
+        assert!(r.answer(&query(1, Rtype::PTR), PORT, LATER + MIN_MULTICAST_INTERVAL).is_some());
     }
 
     #[test]
     fn unicast_and_legacy_queries_get_unicast_responses() {
         let mut r = responder("x", 3);
-        assert!(r.answer(&asks(0x8001, Rtype::ANY), PORT, LATER).unwrap().alone);
-        let old = r.answer(&asks(1, Rtype::PTR), 4000, LATER).unwrap();
+        assert!(r.answer(&query(0x8001, Rtype::ANY), PORT, LATER).unwrap().unicast);
+        let old = r.answer(&query(1, Rtype::PTR), 4000, LATER).unwrap();
         let m = Message::from_slice(&old.bytes).unwrap();
-        assert!(old.alone && m.header().id() == 77 && m.sole_question().is_ok());
+        assert!(old.unicast && m.header().id() == 77 && m.sole_question().is_ok());
         let plain = |r: domain::base::ParsedRecord<'_, [u8]>| r.class() == Class::IN && r.ttl().as_secs() <= LEGACY_TTL;
         assert!(m.answer().unwrap().flatten().all(plain) && m.additional().unwrap().flatten().all(plain));
     }
@@ -229,9 +238,9 @@ mod tests {
     #[test]
     fn known_answers_and_unrelated_queries_get_no_response() {
         let mut r = responder("x", 3);
-        assert_eq!(r.answer(&asks(1, Rtype::A), PORT, LATER), None);
-        assert_eq!(r.answer(&asks(3, Rtype::PTR), PORT, LATER), None);
-        let reply = r.answer(&asks(1, Rtype::PTR), PORT, LATER).unwrap();
+        assert_eq!(r.answer(&query(1, Rtype::A), PORT, LATER), None);
+        assert_eq!(r.answer(&query(3, Rtype::PTR), PORT, LATER), None);
+        let reply = r.answer(&query(1, Rtype::PTR), PORT, LATER).unwrap();
         assert_eq!(r.answer(&reply.bytes, PORT, LATER * 2), None, "a response must not be taken for a query");
         let mut q = MessageBuilder::new_vec().question();
         q.push((service(), Rtype::PTR)).unwrap();
@@ -245,9 +254,9 @@ mod tests {
     fn goodbye_removes_the_service() {
         let mut r = responder("x", 3);
         let mut b = Browser::default();
-        b.packet(&r.announcement(false, LATER), None);
+        b.on_packet(&r.announcement(false, LATER), None);
         assert_eq!(b.clusters().len(), 1);
-        b.packet(&r.announcement(true, LATER), None);
+        b.on_packet(&r.announcement(true, LATER), None);
         assert_eq!(b.clusters(), []);
     }
 }

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use types::{
-    BootVerifier, ChunkId, ClusterId, CopyId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, Seq, SessionId, ViewVer,
+    BootVerifier, ChunkId, ClusterId, CsId, Incarnation, LeaseEpoch, Nanos, NodeId, ReplicaId, Seq, SessionId, ViewVer,
 };
 use wire::hello::Hello;
-use wire::{CopyAns, CopyReq, DataCtl, DataMsg, Msg};
+use wire::{DataCtl, DataMsg, Msg, ReplicaReply, ReplicaRequest};
 
 pub const CLUSTER: ClusterId = ClusterId(0x1111);
 pub const NAME: &str = "test";
@@ -28,30 +28,30 @@ pub fn hello(node: NodeId, incarnation: u64) -> Hello {
     Hello::new(CLUSTER, NAME, node, Incarnation(incarnation))
 }
 
-pub fn req(stamp: u64) -> CopyReq {
-    CopyReq {
+pub fn req(stamp: u64) -> ReplicaRequest {
+    ReplicaRequest {
         chunk: ChunkId(1),
-        copy: CopyId(1),
+        replica: ReplicaId(1),
         member: true,
         session: SessionId(1),
         epoch: LeaseEpoch(1),
         ver: ViewVer(1),
-        short: false,
+        degraded: false,
         stable: Seq(0),
         flushed: Seq(0),
         stamp,
     }
 }
-fn ans(stamp: u64) -> CopyAns {
-    CopyAns {
+fn ans(stamp: u64) -> ReplicaReply {
+    ReplicaReply {
         chunk: ChunkId(1),
-        copy: CopyId(1),
+        replica: ReplicaId(1),
         epoch: LeaseEpoch(1),
         incarnation: Incarnation(1),
         boot: BootVerifier(1),
         last: Seq(0),
         flushed: Seq(0),
-        promise: None,
+        read_lease: None,
         refusal: None,
         credit: 0,
         stamp,
@@ -67,7 +67,7 @@ pub fn big(n: u64, blocks: usize) -> Msg {
     for (i, block) in payload.chunks_mut(4096).enumerate() {
         block.fill((n as usize * 31 + i) as u8);
     }
-    Msg::Copy(DataMsg { ans: ans(n), id: n, offset: 0, crcs: vec![n as u32; blocks], payload: payload.freeze() })
+    Msg::ReplicaData(DataMsg { ans: ans(n), id: n, offset: 0, crcs: vec![n as u32; blocks], payload: payload.freeze() })
 }
 /// A request for `blocks` blocks.
 pub fn read(n: u64, blocks: u32) -> Msg {
@@ -86,7 +86,7 @@ impl Node for Echo {
     }
     fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
         let Input::Message(from, msg) = input else { return };
-        if let Msg::Copy(m) = &msg
+        if let Msg::ReplicaData(m) = &msg
             && self.aligned
         {
             assert_eq!(m.payload.as_ptr().addr() % 4096, 0, "payload of {} bytes", m.payload.len());
@@ -149,7 +149,7 @@ impl Node for Store {
     }
     fn input(&mut self, _: Nanos, input: Input, fx: &mut Effects) {
         match input {
-            Input::Message(from, Msg::Copy(m)) => {
+            Input::Message(from, Msg::ReplicaData(m)) => {
                 self.waiting.push((Tag(m.id), from, m.id));
                 let data = vec![m.payload];
                 fx.disk.push((Tag(m.id), DiskOp::Write { file: self.file, offset: m.id * 4096, data }));
@@ -160,7 +160,10 @@ impl Node for Store {
             Input::Disk(tag, DiskDone::Data(payload)) => {
                 let i = self.waiting.iter().position(|w| w.0 == tag).unwrap();
                 let (_, to, id) = self.waiting.swap_remove(i);
-                fx.send.push((to, Msg::Copy(DataMsg { ans: ans(id), id, offset: 0, crcs: vec![id as u32], payload })));
+                fx.send.push((
+                    to,
+                    Msg::ReplicaData(DataMsg { ans: ans(id), id, offset: 0, crcs: vec![id as u32], payload }),
+                ));
             }
             Input::Disk(_, other) => fx.fatal = Some(format!("{other:?}")),
             _ => {}

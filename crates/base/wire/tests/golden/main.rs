@@ -65,15 +65,15 @@ fn check_postcard<T: DeserializeOwned>(opcode: u16, wrap: fn(T) -> Msg) {
 fn postcard_bodies_are_unchanged() {
     check_postcard(1, Msg::Hello);
     check_postcard(3, Msg::Read);
-    check_postcard(4, Msg::Copy);
+    check_postcard(4, Msg::ReplicaData);
     check_postcard(5, Msg::Data);
     check_postcard(6, Msg::ToMds);
     check_postcard(7, Msg::FromMds);
     check_postcard(8, Msg::CsToMds);
     check_postcard(9, Msg::MdsToCs);
     check_postcard(10, Msg::Raft);
-    check_postcard(11, Msg::Care);
-    check_postcard(12, Msg::Mend);
+    check_postcard(11, Msg::Integrity);
+    check_postcard(12, Msg::Repair);
     check_postcard(13, Msg::Share);
     check_postcard(14, Msg::Trust);
     check_postcard(16, Msg::Health);
@@ -84,7 +84,7 @@ fn writes_are_unchanged() {
     let header = WriteHeader {
         kind: WriteKind::Zero,
         chunk: types::ChunkId(7),
-        copy: types::CopyId(2),
+        replica: types::ReplicaId(2),
         seq: types::Seq(9),
         offset: 8192,
         length: 4096,

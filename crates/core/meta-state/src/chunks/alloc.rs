@@ -1,18 +1,18 @@
 //! Allocation of chunks and replica ids.
 
 use super::index::Chunks;
-use super::record::{ChunkRecord, MapRow, get, map_of, mapped};
+use super::record::{ChunkRecord, MapRow, get, map_prefix, mapped};
 use super::servers::is_known;
 use crate::kv::Kv;
 use crate::outcome::AllocError;
 use crate::table::{self, COUNTER_END, system};
-use types::{ChunkId, CopyId, CsId, InodeId, Layout, LayoutKind, Member, View, ViewVer};
+use types::{ChunkId, CsId, InodeId, Layout, LayoutKind, Member, ReplicaId, View, ViewVer};
 
 /// Maximum number of replica ids that one command mints, and of unused minted ids per chunk.
 pub const MINT_MAX: u32 = 64;
 
 /// Checks that a new chunk with this layout may be placed on these servers.
-pub fn place_fits<K: Kv>(kv: &K, layout: &Layout, place: &[CsId]) -> Result<(), AllocError> {
+pub fn check_placement<K: Kv>(kv: &K, layout: &Layout, place: &[CsId]) -> Result<(), AllocError> {
     let have = u32::try_from(place.len()).unwrap_or(u32::MAX);
     if have > layout.norm.into() {
         return Err(AllocError::TooMany { have, norm: layout.norm });
@@ -22,7 +22,7 @@ pub fn place_fits<K: Kv>(kv: &K, layout: &Layout, place: &[CsId]) -> Result<(), 
     }
     for (i, cs) in place.iter().enumerate() {
         if place[..i].contains(cs) {
-            return Err(AllocError::Twice(*cs));
+            return Err(AllocError::DuplicateServer(*cs));
         }
         if !is_known(kv, *cs) {
             return Err(AllocError::UnknownServer(*cs));
@@ -51,7 +51,7 @@ impl Chunks {
                 return Err(AllocError::Index { index: *index, limit });
             }
             if mapped(kv, ino, *index).is_none() {
-                place_fits(kv, layout, place)?;
+                check_placement(kv, layout, place)?;
             }
         }
         let mut next = table::counter(kv, system::NEXT_CHUNK, 1);
@@ -69,7 +69,7 @@ impl Chunks {
             let chunk = ChunkId(next);
             next += 1;
             let members: Vec<Member> =
-                place.iter().zip(1..).map(|(cs, copy)| Member { cs: *cs, copy: CopyId(copy) }).collect();
+                place.iter().zip(1..).map(|(cs, copy)| Member { cs: *cs, copy: ReplicaId(copy) }).collect();
             let initial = members.len() as u32;
             let view = View { ver: ViewVer(1), members, joiner: None };
             let record = ChunkRecord {
@@ -78,11 +78,11 @@ impl Chunks {
                 norm: layout.norm,
                 min: layout.min,
                 initial,
-                next_copy: initial + 1,
+                next_replica_id: initial + 1,
                 minted: Vec::new(),
                 view: view.clone(),
             };
-            table::put(kv, &map_of(ino).u32(*index), &MapRow { chunk });
+            table::put(kv, &map_prefix(ino).u32(*index), &MapRow { chunk });
             self.write(kv, chunk, None, &record);
             list.push((*index, chunk, view));
         }
@@ -91,7 +91,7 @@ impl Chunks {
     }
 
     /// Mints new replica ids for a chunk. Returns `None` if the chunk does not exist or its ids are exhausted.
-    pub fn mint_copies<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, count: u32) -> Option<Vec<CopyId>> {
+    pub fn mint_replica_ids<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, count: u32) -> Option<Vec<ReplicaId>> {
         let before = get(kv, chunk)?;
         let mut after = before.clone();
         let ids = (0..count).map(|_| mint(&mut after)).collect::<Option<Vec<_>>>()?;
@@ -106,8 +106,8 @@ impl Chunks {
 }
 
 /// Takes the next replica id of a chunk. Returns `None` if the ids are exhausted.
-pub fn mint(c: &mut ChunkRecord) -> Option<CopyId> {
-    let id = c.next_copy;
-    c.next_copy = id.checked_add(1)?;
-    Some(CopyId(id))
+pub fn mint(c: &mut ChunkRecord) -> Option<ReplicaId> {
+    let id = c.next_replica_id;
+    c.next_replica_id = id.checked_add(1)?;
+    Some(ReplicaId(id))
 }

@@ -1,13 +1,13 @@
 //! Invariants of chunks, views, servers and tombstones.
 
-use super::duty::check_duties;
+use super::admin_state::check_admin_states;
 use super::index::Chunks;
 use super::record::{ChunkRecord, MapRow, Tombstone, get, losses, mapped};
 use super::servers::{check_servers, is_known};
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, KeyReader, LOSS, MAP, TOMBSTONE, prefix_end, system};
 use std::collections::BTreeSet;
-use types::{ChunkId, CopyId, CsId, InodeId};
+use types::{ChunkId, CsId, InodeId, ReplicaId};
 
 impl Chunks {
     /// Checks that the chunk map and the chunk records refer to each other, views are valid, replica ids are unique,
@@ -17,7 +17,7 @@ impl Chunks {
             return Err("chunk index differs from the table".into());
         }
         check_servers(kv)?;
-        check_duties(kv)?;
+        check_admin_states(kv)?;
         let next = table::counter(kv, system::NEXT_CHUNK, 1);
         let mut count = 0u64;
         for (k, c) in table::scan::<ChunkRecord, K>(kv, &[CHUNK]) {
@@ -33,20 +33,20 @@ impl Chunks {
             if v.members.len() < usize::from(c.min.max(1)) || c.min > c.norm || v.ver.0 == 0 {
                 return Err(format!("chunk {chunk}: view {v:?} is below min {} (norm {})", c.min, c.norm));
             }
-            let copies: BTreeSet<CopyId> = c.copies().map(|m| m.copy).collect();
-            let servers: BTreeSet<CsId> = c.copies().map(|m| m.cs).collect();
-            let all = c.copies().count();
+            let copies: BTreeSet<ReplicaId> = c.replicas().map(|m| m.copy).collect();
+            let servers: BTreeSet<CsId> = c.replicas().map(|m| m.cs).collect();
+            let all = c.replicas().count();
             if copies.len() != all || servers.len() != all {
                 return Err(format!("chunk {chunk}: a replica id or a server appears twice in {v:?}"));
             }
-            if copies.contains(&CopyId::NONE) || copies.last().is_some_and(|x| x.0 >= c.next_copy) {
+            if copies.contains(&ReplicaId::NONE) || copies.last().is_some_and(|x| x.0 >= c.next_replica_id) {
                 return Err(format!(
                     "chunk {chunk}: a replica id in {v:?} was never allocated (next id {})",
-                    c.next_copy
+                    c.next_replica_id
                 ));
             }
             let unused = &c.minted;
-            if unused.iter().any(|x| copies.contains(x) || x.0 <= c.initial || x.0 >= c.next_copy)
+            if unused.iter().any(|x| copies.contains(x) || x.0 <= c.initial || x.0 >= c.next_replica_id)
                 || !unused.is_sorted()
             {
                 return Err(format!("chunk {chunk}: minted ids {unused:?} are inconsistent with {v:?}"));
@@ -63,10 +63,10 @@ impl Chunks {
         for (k, _) in table::scan::<Tombstone, K>(kv, &[TOMBSTONE]) {
             let mut r = KeyReader::new(&k);
             let cs = CsId(r.u32().unwrap_or_default());
-            let (chunk, copy) = (ChunkId(r.u64().unwrap_or_default()), CopyId(r.u32().unwrap_or_default()));
+            let (chunk, copy) = (ChunkId(r.u64().unwrap_or_default()), ReplicaId(r.u32().unwrap_or_default()));
             if let Some(c) = get(kv, chunk) {
                 let newer = c.view.on(cs).is_some();
-                if copy.0 >= c.next_copy || newer || c.copies().any(|m| m.copy == copy) {
+                if copy.0 >= c.next_replica_id || newer || c.replicas().any(|m| m.copy == copy) {
                     return Err(format!(
                         "tombstone for replica {copy} of chunk {chunk} on {cs} conflicts with {:?}",
                         c.view

@@ -1,8 +1,9 @@
 //! In-memory indexes over the chunk tables, so that queries do not scan all chunks.
 
-use super::duty::{Duty, open_duties, put_duty};
+use super::admin_state::{AdminState, open_admin_states, put_admin_state};
 use super::record::{
-    ChunkRecord, MapRow, Tombstone, chunk_key, file_chunks, forget_losses, get, map_of, open_losses, tombstones_of,
+    ChunkRecord, MapRow, Tombstone, chunk_key, file_chunks, get, map_prefix, open_losses, remove_losses,
+    tombstone_prefix,
 };
 use super::servers::open_servers;
 use crate::kv::Kv;
@@ -15,14 +16,14 @@ use wire::names::MetaError;
 /// Indexes over chunks, built from the tables when the state is opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Chunks {
-    on: BTreeSet<(CsId, ChunkId)>,
-    copies: BTreeMap<CsId, u64>,
+    by_server: BTreeSet<(CsId, ChunkId)>,
+    replica_counts: BTreeMap<CsId, u64>,
     /// Degraded chunks, keyed by the number of members above `min`.
     degraded: BTreeSet<(usize, ChunkId)>,
     joining: BTreeSet<ChunkId>,
     surplus: BTreeSet<ChunkId>,
     /// Servers whose state is not `Serving`.
-    duties: BTreeMap<CsId, Duty>,
+    admin_states: BTreeMap<CsId, AdminState>,
     total: u64,
     single: u64,
 }
@@ -33,7 +34,7 @@ impl Chunks {
         let mut x = Chunks::default();
         table::read_all::<ChunkRecord, K>(kv, CHUNK, |mut k, row| {
             let chunk = ChunkId(k.u64()?);
-            x.note(chunk, None, Some(&row));
+            x.update_indexes(chunk, None, Some(&row));
             k.end(())
         })?;
         table::read_all::<MapRow, K>(kv, MAP, |mut k, _| {
@@ -49,19 +50,19 @@ impl Chunks {
         })?;
         open_losses(kv)?;
         open_servers(kv)?;
-        x.duties = open_duties(kv)?;
+        x.admin_states = open_admin_states(kv)?;
         Ok(x)
     }
 
-    fn note(&mut self, chunk: ChunkId, before: Option<&ChunkRecord>, after: Option<&ChunkRecord>) {
+    fn update_indexes(&mut self, chunk: ChunkId, before: Option<&ChunkRecord>, after: Option<&ChunkRecord>) {
         if let Some(c) = before {
-            for m in c.copies() {
-                if self.on.remove(&(m.cs, chunk))
-                    && let Some(n) = self.copies.get_mut(&m.cs)
+            for m in c.replicas() {
+                if self.by_server.remove(&(m.cs, chunk))
+                    && let Some(n) = self.replica_counts.get_mut(&m.cs)
                 {
                     *n -= 1;
                     if *n == 0 {
-                        self.copies.remove(&m.cs);
+                        self.replica_counts.remove(&m.cs);
                     }
                 }
             }
@@ -72,12 +73,12 @@ impl Chunks {
             self.single -= u64::from(c.view.members.len() == 1);
         }
         if let Some(c) = after {
-            for m in c.copies() {
-                if self.on.insert((m.cs, chunk)) {
-                    *self.copies.entry(m.cs).or_default() += 1;
+            for m in c.replicas() {
+                if self.by_server.insert((m.cs, chunk)) {
+                    *self.replica_counts.entry(m.cs).or_default() += 1;
                 }
             }
-            if c.short() {
+            if c.is_degraded() {
                 self.degraded.insert((c.spare(), chunk));
             }
             if c.view.joiner.is_some() {
@@ -99,18 +100,18 @@ impl Chunks {
         before: Option<&ChunkRecord>,
         after: &ChunkRecord,
     ) {
-        self.note(chunk, before, Some(after));
+        self.update_indexes(chunk, before, Some(after));
         table::put(kv, &chunk_key(chunk), after);
     }
 
     /// Records that a replica became obsolete at log index `index` and must be deleted.
-    pub(super) fn bury<K: Kv>(&self, kv: &mut K, chunk: ChunkId, m: Member, index: u64) {
-        table::put(kv, &tombstones_of(m.cs, chunk).u32(m.copy.0), &Tombstone { index });
+    pub(super) fn add_tombstone<K: Kv>(&self, kv: &mut K, chunk: ChunkId, m: Member, index: u64) {
+        table::put(kv, &tombstone_prefix(m.cs, chunk).u32(m.copy.0), &Tombstone { index });
     }
 
     /// Removes a file's chunks from chunk index `first` on, and adds tombstones for their replicas at log index
     /// `index`.
-    pub fn cut<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, index: u64) {
+    pub fn truncate<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, index: u64) {
         self.free_some(kv, ino, first, usize::MAX, index);
     }
 
@@ -119,8 +120,8 @@ impl Chunks {
     pub fn free_some<K: Kv>(&mut self, kv: &mut K, ino: InodeId, first: u32, count: usize, index: u64) -> usize {
         let chunks: Vec<(u32, ChunkId)> = file_chunks(kv, ino, first).take(count).collect();
         for (place, chunk) in &chunks {
-            kv.delete(&map_of(ino).u32(*place));
-            forget_losses(kv, ino, *chunk);
+            kv.delete(&map_prefix(ino).u32(*place));
+            remove_losses(kv, ino, *chunk);
             self.free(kv, *chunk, index);
         }
         chunks.len()
@@ -128,38 +129,44 @@ impl Chunks {
 
     fn free<K: Kv>(&mut self, kv: &mut K, chunk: ChunkId, index: u64) {
         let Some(c) = get(kv, chunk) else { return };
-        self.note(chunk, Some(&c), None);
+        self.update_indexes(chunk, Some(&c), None);
         kv.delete(&chunk_key(chunk));
-        for m in c.copies() {
-            self.bury(kv, chunk, m, index);
+        for m in c.replicas() {
+            self.add_tombstone(kv, chunk, m, index);
         }
     }
 
     /// Sets the administrative state of a server and returns true if it changed. `Dropped` is final.
-    pub fn set_duty<K: Kv>(&mut self, kv: &mut K, cs: CsId, to: Duty, time: i64) -> Result<bool, MetaError> {
-        let changed = put_duty(kv, cs, to, time)?;
+    pub fn set_admin_state<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        cs: CsId,
+        to: AdminState,
+        time: i64,
+    ) -> Result<bool, MetaError> {
+        let changed = put_admin_state(kv, cs, to, time)?;
         match to {
-            Duty::Serves => self.duties.remove(&cs),
-            _ => self.duties.insert(cs, to),
+            AdminState::Serving => self.admin_states.remove(&cs),
+            _ => self.admin_states.insert(cs, to),
         };
         Ok(changed)
     }
     /// Returns the administrative state of a server.
-    pub fn duty(&self, cs: CsId) -> Duty {
-        self.duties.get(&cs).copied().unwrap_or_default()
+    pub fn admin_state(&self, cs: CsId) -> AdminState {
+        self.admin_states.get(&cs).copied().unwrap_or_default()
     }
     /// Returns the servers that are being released.
     pub fn releasing(&self) -> impl Iterator<Item = CsId> + '_ {
-        self.duties.iter().filter(|(_, d)| **d == Duty::Releasing).map(|(cs, _)| *cs)
+        self.admin_states.iter().filter(|(_, d)| **d == AdminState::Releasing).map(|(cs, _)| *cs)
     }
 
     /// Returns the chunks with a member or a joining replica on this server, in id order starting at `from`.
     pub fn on_server(&self, cs: CsId, from: ChunkId) -> impl Iterator<Item = ChunkId> + '_ {
-        self.on.range((cs, from)..=(cs, ChunkId(u64::MAX))).map(|(_, c)| *c)
+        self.by_server.range((cs, from)..=(cs, ChunkId(u64::MAX))).map(|(_, c)| *c)
     }
     /// Returns the number of members and joining replicas on this server.
-    pub fn copies_on(&self, cs: CsId) -> u64 {
-        self.copies.get(&cs).copied().unwrap_or(0)
+    pub fn replicas_on(&self, cs: CsId) -> u64 {
+        self.replica_counts.get(&cs).copied().unwrap_or(0)
     }
     /// Returns the chunks with fewer than `norm` members, ordered by spare members (fewest first), then by id.
     pub fn degraded(&self) -> impl ExactSizeIterator<Item = ChunkId> + '_ {

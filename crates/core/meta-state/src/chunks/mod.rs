@@ -1,8 +1,8 @@
 //! File chunks, their views, the chunk servers that store their replicas, and tombstones of obsolete replicas.
 
+mod admin_state;
 mod alloc;
 mod check;
-mod duty;
 mod index;
 mod record;
 mod servers;
@@ -10,11 +10,11 @@ mod servers;
 mod tests;
 mod views;
 
-pub use alloc::{MINT_MAX, place_fits};
-pub use duty::{Duty, serving, since};
+pub use admin_state::{AdminState, admin_state_since, serving};
+pub use alloc::{MINT_MAX, check_placement};
 pub use index::Chunks;
 pub use record::{
-    ChunkRecord, Loss, all_after, file_chunks, forget_tombstones, get, handed_out, last_index, losses, mapped,
-    record_loss, remnant, tombstone_gone, tombstones,
+    ChunkRecord, Loss, all_after, file_chunks, get, has_resync_base, last_index, losses, mapped, may_have_allocated,
+    record_loss, remove_all_tombstones, remove_tombstone, tombstones,
 };
 pub use servers::{Registration, Server, new_server, register, server, servers};

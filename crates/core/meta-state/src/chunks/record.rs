@@ -3,7 +3,7 @@
 use crate::kv::Kv;
 use crate::table::{self, CHUNK, KeyBuf, KeyReader, LOSS, MAP, Row, TOMBSTONE, prefix_end};
 use serde::{Deserialize, Serialize};
-use types::{ChunkId, CopyId, CsId, InodeId, LeaseEpoch, Member, Seq, View};
+use types::{ChunkId, CsId, InodeId, LeaseEpoch, Member, ReplicaId, Seq, View};
 
 /// The stored record of a chunk.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -20,9 +20,9 @@ pub struct ChunkRecord {
     /// Number of replicas created with the chunk. They have the ids 1 to `initial`.
     pub initial: u32,
     /// The next replica id to allocate.
-    pub next_copy: u32,
+    pub next_replica_id: u32,
     /// Ids minted for replacements but not yet used, in ascending order. At most [`super::MINT_MAX`].
-    pub minted: Vec<CopyId>,
+    pub minted: Vec<ReplicaId>,
     /// The current view.
     pub view: View,
 }
@@ -31,15 +31,15 @@ impl Row for ChunkRecord {}
 impl ChunkRecord {
     /// Returns true if the replica was created with the chunk, and so may be absent from its server until the first
     /// write.
-    pub fn is_initial(&self, copy: CopyId) -> bool {
+    pub fn is_initial(&self, copy: ReplicaId) -> bool {
         copy.is_some() && copy.0 <= self.initial
     }
     /// Returns true if the chunk has fewer than `norm` members.
-    pub fn short(&self) -> bool {
+    pub fn is_degraded(&self) -> bool {
         self.view.members.len() < usize::from(self.norm)
     }
     /// Returns `min`, capped at the current number of members.
-    pub(crate) fn reachable(&self, min: u8) -> u8 {
+    pub(crate) fn effective_min(&self, min: u8) -> u8 {
         min.min(u8::try_from(self.view.members.len()).unwrap_or(u8::MAX))
     }
     /// Returns the number of members above `min`.
@@ -47,7 +47,7 @@ impl ChunkRecord {
         self.view.members.len().saturating_sub(self.min.into())
     }
     /// Returns the members and the joining replica.
-    pub fn copies(&self) -> impl Iterator<Item = Member> + '_ {
+    pub fn replicas(&self) -> impl Iterator<Item = Member> + '_ {
         self.view.members.iter().copied().chain(self.view.joiner)
     }
 }
@@ -91,13 +91,13 @@ pub struct Loss {
 pub(super) fn chunk_key(chunk: ChunkId) -> KeyBuf {
     KeyBuf::table(CHUNK).u64(chunk.0)
 }
-pub(super) fn map_of(ino: InodeId) -> KeyBuf {
+pub(super) fn map_prefix(ino: InodeId) -> KeyBuf {
     KeyBuf::table(MAP).u64(ino.0)
 }
-pub(super) fn tombstones_of(cs: CsId, chunk: ChunkId) -> KeyBuf {
+pub(super) fn tombstone_prefix(cs: CsId, chunk: ChunkId) -> KeyBuf {
     KeyBuf::table(TOMBSTONE).u32(cs.0).u64(chunk.0)
 }
-fn losses_of(ino: InodeId) -> KeyBuf {
+fn loss_prefix(ino: InodeId) -> KeyBuf {
     KeyBuf::table(LOSS).u64(ino.0)
 }
 
@@ -107,8 +107,9 @@ pub fn get<K: Kv>(kv: &K, chunk: ChunkId) -> Option<ChunkRecord> {
 }
 
 /// Returns true if this state may have allocated the replica. If not, the replica comes from a newer state.
-pub fn handed_out<K: Kv>(kv: &K, chunk: ChunkId, copy: CopyId) -> bool {
-    chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1) && get(kv, chunk).is_none_or(|c| copy.0 < c.next_copy)
+pub fn may_have_allocated<K: Kv>(kv: &K, chunk: ChunkId, copy: ReplicaId) -> bool {
+    chunk.0 < table::counter(kv, table::system::NEXT_CHUNK, 1)
+        && get(kv, chunk).is_none_or(|c| copy.0 < c.next_replica_id)
 }
 
 /// Returns all chunks with an id above `after`, in id order.
@@ -119,13 +120,13 @@ pub fn all_after<K: Kv>(kv: &K, after: ChunkId) -> impl Iterator<Item = ChunkId>
 
 /// Returns the chunk at `index` in a file.
 pub fn mapped<K: Kv>(kv: &K, ino: InodeId, index: u32) -> Option<ChunkId> {
-    table::get::<MapRow, K>(kv, &map_of(ino).u32(index)).map(|r| r.chunk)
+    table::get::<MapRow, K>(kv, &map_prefix(ino).u32(index)).map(|r| r.chunk)
 }
 
 /// Returns `(index, chunk)` for a file's chunks from index `first` on, in order.
 pub fn file_chunks<K: Kv>(kv: &K, ino: InodeId, first: u32) -> impl Iterator<Item = (u32, ChunkId)> {
-    let prefix = map_of(ino);
-    kv.range(&map_of(ino).u32(first), prefix_end(&prefix).as_deref()).filter_map(|(k, v)| {
+    let prefix = map_prefix(ino);
+    kv.range(&map_prefix(ino).u32(first), prefix_end(&prefix).as_deref()).filter_map(|(k, v)| {
         let mut r = KeyReader::new(&k);
         r.u64()?;
         Some((r.u32()?, table::decode::<MapRow>(&k, &v).ok()?.chunk))
@@ -134,7 +135,7 @@ pub fn file_chunks<K: Kv>(kv: &K, ino: InodeId, first: u32) -> impl Iterator<Ite
 
 /// Returns the index of a file's last chunk.
 pub fn last_index<K: Kv>(kv: &K, ino: InodeId) -> Option<u32> {
-    let (key, _) = kv.range(&map_of(ino), prefix_end(&map_of(ino)).as_deref()).next_back()?;
+    let (key, _) = kv.range(&map_prefix(ino), prefix_end(&map_prefix(ino)).as_deref()).next_back()?;
     let mut r = KeyReader::new(&key);
     r.u64()?;
     r.u32()
@@ -142,51 +143,51 @@ pub fn last_index<K: Kv>(kv: &K, ino: InodeId) -> Option<u32> {
 
 /// Maximum number of tombstones per chunk and server for which a former replica is kept as a resync base. One belongs
 /// to the former member and the rest to failed joins.
-const REMNANT_TRIES: usize = 4;
+const RESYNC_BASE_TRIES: usize = 4;
 
 /// Returns the replicas that a server should delete, each with the log index at which it became obsolete.
 ///
 /// A replica is left out if the server has a newer replica of the same chunk, which may use it as a resync base and
 /// will overwrite it. It is also left out while the chunk is degraded (see [`has_resync_base`]), because the server may
 /// return and need only a small resync.
-pub fn tombstones<K: Kv>(kv: &K, cs: CsId) -> impl Iterator<Item = (ChunkId, CopyId, u64)> {
+pub fn tombstones<K: Kv>(kv: &K, cs: CsId) -> impl Iterator<Item = (ChunkId, ReplicaId, u64)> {
     table::scan::<Tombstone, K>(kv, &KeyBuf::table(TOMBSTONE).u32(cs.0)).filter_map(move |(k, row)| {
         let mut r = KeyReader::new(&k);
         r.u32()?;
-        let (chunk, copy) = (ChunkId(r.u64()?), CopyId(r.u32()?));
-        let newer = get(kv, chunk).is_some_and(|c| c.copies().any(|m| m.cs == cs));
-        (!newer && !remnant(kv, cs, chunk)).then_some((chunk, copy, row.index))
+        let (chunk, copy) = (ChunkId(r.u64()?), ReplicaId(r.u32()?));
+        let newer = get(kv, chunk).is_some_and(|c| c.replicas().any(|m| m.cs == cs));
+        (!newer && !has_resync_base(kv, cs, chunk)).then_some((chunk, copy, row.index))
     })
 }
 
 /// Returns true if the server has a former replica from which a new one could resync. This holds only while the chunk
 /// is degraded, and not after several failed joins, since the old replica may be what makes them fail.
-pub fn remnant<K: Kv>(kv: &K, cs: CsId, chunk: ChunkId) -> bool {
-    let left = table::scan::<Tombstone, K>(kv, &tombstones_of(cs, chunk)).take(REMNANT_TRIES + 1).count();
-    (1..=REMNANT_TRIES).contains(&left) && get(kv, chunk).is_some_and(|c| c.short())
+pub fn has_resync_base<K: Kv>(kv: &K, cs: CsId, chunk: ChunkId) -> bool {
+    let left = table::scan::<Tombstone, K>(kv, &tombstone_prefix(cs, chunk)).take(RESYNC_BASE_TRIES + 1).count();
+    (1..=RESYNC_BASE_TRIES).contains(&left) && get(kv, chunk).is_some_and(|c| c.is_degraded())
 }
 
 /// Removes all tombstones of a server that has been dropped.
-pub fn forget_tombstones<K: Kv>(kv: &mut K, cs: CsId) {
+pub fn remove_all_tombstones<K: Kv>(kv: &mut K, cs: CsId) {
     table::delete_prefix(kv, &KeyBuf::table(TOMBSTONE).u32(cs.0));
 }
 
 /// Removes a tombstone. Returns false if it did not exist.
-pub fn tombstone_gone<K: Kv>(kv: &mut K, cs: CsId, chunk: ChunkId, copy: CopyId) -> bool {
-    kv.delete(&tombstones_of(cs, chunk).u32(copy.0))
+pub fn remove_tombstone<K: Kv>(kv: &mut K, cs: CsId, chunk: ChunkId, copy: ReplicaId) -> bool {
+    kv.delete(&tombstone_prefix(cs, chunk).u32(copy.0))
 }
 
 /// Records a loss. Returns false if the chunk does not exist.
 pub fn record_loss<K: Kv>(kv: &mut K, loss: Loss) -> bool {
     let Some(c) = get(kv, loss.chunk) else { return false };
-    let key = losses_of(c.ino).u64(loss.chunk.0).u64(loss.epoch.0);
+    let key = loss_prefix(c.ino).u64(loss.chunk.0).u64(loss.epoch.0);
     table::put(kv, &key, &LossRow { written: loss.written, last: loss.last, time: loss.time });
     true
 }
 
 /// Returns the losses of a file, ordered by chunk and then by epoch.
 pub fn losses<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = Loss> {
-    table::scan::<LossRow, K>(kv, &losses_of(ino)).filter_map(|(k, row)| {
+    table::scan::<LossRow, K>(kv, &loss_prefix(ino)).filter_map(|(k, row)| {
         let mut r = KeyReader::new(&k);
         r.u64()?;
         let (chunk, epoch) = (ChunkId(r.u64()?), LeaseEpoch(r.u64()?));
@@ -194,8 +195,8 @@ pub fn losses<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = Loss> {
     })
 }
 
-pub(super) fn forget_losses<K: Kv>(kv: &mut K, ino: InodeId, chunk: ChunkId) {
-    table::delete_prefix(kv, &losses_of(ino).u64(chunk.0));
+pub(super) fn remove_losses<K: Kv>(kv: &mut K, ino: InodeId, chunk: ChunkId) {
+    table::delete_prefix(kv, &loss_prefix(ino).u64(chunk.0));
 }
 
 /// Validates every loss row when the state is opened.

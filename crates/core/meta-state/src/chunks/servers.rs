@@ -1,6 +1,6 @@
 //! The registry of chunk servers.
 
-use super::duty::{Duty, duty};
+use super::admin_state::{AdminState, admin_state};
 use crate::kv::Kv;
 use crate::table::{self, CS, KeyBuf, KeyReader, NONCE, Row, RowError, system};
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,7 @@ pub struct Registration<'a> {
 
 impl Registration<'_> {
     /// Returns true if the incarnation is set and the address and host name are within the length limit.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.incarnation.is_some() && self.addr.len() <= TEXT_MAX && self.host.len() <= TEXT_MAX
     }
 }
@@ -80,7 +80,7 @@ pub fn servers<K: Kv>(kv: &K) -> impl Iterator<Item = (CsId, Server)> {
 
 /// Returns true if the server has registered and was not dropped, so that a chunk may be placed on it.
 pub(super) fn is_known<K: Kv>(kv: &K, cs: CsId) -> bool {
-    server(kv, cs).is_some_and(|s| s.incarnation.is_some()) && duty(kv, cs) != Duty::Dropped
+    server(kv, cs).is_some_and(|s| s.incarnation.is_some()) && admin_state(kv, cs) != AdminState::Dropped
 }
 
 /// Returns the server id for `nonce`, allocating one if the nonce is new. Returns `None` if the ids are exhausted.
@@ -100,7 +100,7 @@ pub fn new_server<K: Kv>(kv: &mut K, nonce: u64) -> Option<CsId> {
 /// Registers an incarnation of a server and returns its absent mark. Returns `None` if the server is unknown or
 /// dropped.
 pub fn register<K: Kv>(kv: &mut K, cs: CsId, r: &Registration<'_>) -> Option<ChunkId> {
-    let mut s = server(kv, cs).filter(|_| duty(kv, cs) != Duty::Dropped)?;
+    let mut s = server(kv, cs).filter(|_| admin_state(kv, cs) != AdminState::Dropped)?;
     // A repeated registration keeps the mark: chunks created since the first attempt may legitimately be absent.
     if s.incarnation != r.incarnation {
         if !s.incarnation.is_some() || s.boot != r.boot || r.lost_memory {

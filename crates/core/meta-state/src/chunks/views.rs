@@ -2,7 +2,7 @@
 
 use super::alloc::mint;
 use super::index::Chunks;
-use super::record::{ChunkRecord, file_chunks, get, tombstones_of};
+use super::record::{ChunkRecord, file_chunks, get, tombstone_prefix};
 use super::servers::is_known;
 use crate::command::ViewChange;
 use crate::kv::Kv;
@@ -10,16 +10,16 @@ use crate::outcome::{ViewRefusal, ViewResult};
 use crate::table;
 use types::{ChunkId, CsId, InodeId, Layout, Member, View, ViewVer};
 
-enum No {
+enum Rejection {
     BelowMin,
-    Because(ViewRefusal),
+    Refused(ViewRefusal),
 }
 
 /// Side effects of a view change.
 #[derive(Default)]
 struct Effects {
     /// Replicas that became obsolete.
-    bury: Vec<Member>,
+    obsolete: Vec<Member>,
     /// Servers on which older replicas of the chunk were overwritten.
     overwritten: Vec<CsId>,
 }
@@ -41,29 +41,29 @@ impl Chunks {
             return ViewResult::Stale(before.view);
         }
         let mut after = before.clone();
-        let effects = match changed(kv, &mut after, change) {
+        let effects = match apply_change(kv, &mut after, change) {
             Ok(e) => e,
-            Err(No::BelowMin) => return ViewResult::BelowMin(before.view),
-            Err(No::Because(why)) => return ViewResult::Refused(before.view, why),
+            Err(Rejection::BelowMin) => return ViewResult::BelowMin(before.view),
+            Err(Rejection::Refused(why)) => return ViewResult::Refused(before.view, why),
         };
-        after.min = after.min.max(after.reachable(min));
+        after.min = after.min.max(after.effective_min(min));
         self.write(kv, chunk, Some(&before), &after);
-        for m in effects.bury {
-            self.bury(kv, chunk, m, index);
+        for m in effects.obsolete {
+            self.add_tombstone(kv, chunk, m, index);
         }
         for cs in effects.overwritten {
-            table::delete_prefix(kv, &tombstones_of(cs, chunk));
+            table::delete_prefix(kv, &tombstone_prefix(cs, chunk));
         }
         ViewResult::Ok(after.view)
     }
 
     /// Applies the replica counts of `layout` to all chunks of a file. No client may hold a lease on the file, because
     /// reads and fences rely on the `min` that they started with.
-    pub fn lay_out<K: Kv>(&mut self, kv: &mut K, ino: InodeId, layout: &Layout) {
+    pub fn apply_layout<K: Kv>(&mut self, kv: &mut K, ino: InodeId, layout: &Layout) {
         let chunks: Vec<ChunkId> = file_chunks(kv, ino, 0).map(|(_, c)| c).collect();
         for chunk in chunks {
             let Some(before) = get(kv, chunk) else { continue };
-            let after = ChunkRecord { norm: layout.norm, min: before.reachable(layout.min), ..before.clone() };
+            let after = ChunkRecord { norm: layout.norm, min: before.effective_min(layout.min), ..before.clone() };
             if after != before {
                 self.write(kv, chunk, Some(&before), &after);
             }
@@ -71,8 +71,8 @@ impl Chunks {
     }
 }
 
-fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Effects, No> {
-    let why = |x| Err(No::Because(x));
+fn apply_change<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Effects, Rejection> {
+    let why = |x| Err(Rejection::Refused(x));
     let Some(ver) = c.view.ver.0.checked_add(1) else { return why(ViewRefusal::Exhausted) };
     let mut effects = Effects::default();
     match change {
@@ -81,10 +81,10 @@ fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Ef
                 return why(ViewRefusal::NotMember(*m));
             }
             if c.view.members.len() <= usize::from(c.min) {
-                return Err(No::BelowMin);
+                return Err(Rejection::BelowMin);
             }
             c.view.members.retain(|x| x != m);
-            effects.bury.push(*m);
+            effects.obsolete.push(*m);
         }
         ViewChange::JoinBegin(cs) => {
             if let Some(j) = c.view.joiner {
@@ -112,7 +112,7 @@ fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Ef
                 return why(ViewRefusal::NotJoiner(*m));
             }
             c.view.joiner = None;
-            effects.bury.push(*m);
+            effects.obsolete.push(*m);
         }
         ViewChange::Replace { drop, add } => {
             for (i, m) in drop.iter().enumerate() {
@@ -126,9 +126,9 @@ fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Ef
             }
             swap(kv, c, drop, add, &mut effects)?;
         }
-        ViewChange::Crown { survivors } => {
+        ViewChange::Reset { survivors } => {
             if !survivors.iter().any(|m| c.view.on(m.cs).is_some()) {
-                return why(ViewRefusal::NoHeir);
+                return why(ViewRefusal::NoSurvivorInView);
             }
             let old = c.view.members.clone();
             let joiner = c.view.joiner;
@@ -136,7 +136,7 @@ fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Ef
             if let Some(j) = joiner {
                 c.view.joiner = None;
                 if c.view.on(j.cs).is_none() {
-                    effects.bury.push(j);
+                    effects.obsolete.push(j);
                 }
             }
         }
@@ -146,8 +146,14 @@ fn changed<K: Kv>(kv: &K, c: &mut ChunkRecord, change: &ViewChange) -> Result<Ef
 }
 
 /// Replaces `drop` with `add`. The caller has checked that `drop` lists distinct members.
-fn swap<K: Kv>(kv: &K, c: &mut ChunkRecord, drop: &[Member], add: &[Member], effects: &mut Effects) -> Result<(), No> {
-    let why = |x| Err(No::Because(x));
+fn swap<K: Kv>(
+    kv: &K,
+    c: &mut ChunkRecord,
+    drop: &[Member],
+    add: &[Member],
+    effects: &mut Effects,
+) -> Result<(), Rejection> {
+    let why = |x| Err(Rejection::Refused(x));
     let old: View = c.view.clone();
     c.view.members.retain(|m| !drop.contains(m));
     for m in add {
@@ -167,9 +173,9 @@ fn swap<K: Kv>(kv: &K, c: &mut ChunkRecord, drop: &[Member], add: &[Member], eff
         effects.overwritten.push(m.cs);
     }
     if c.view.members.len() < usize::from(c.min) {
-        return Err(No::BelowMin);
+        return Err(Rejection::BelowMin);
     }
     // A replica needs no tombstone if its server received a newer one, which overwrites it.
-    effects.bury.extend(drop.iter().filter(|m| c.view.on(m.cs).is_none()));
+    effects.obsolete.extend(drop.iter().filter(|m| c.view.on(m.cs).is_none()));
     Ok(())
 }

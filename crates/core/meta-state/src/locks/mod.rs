@@ -12,7 +12,7 @@ use crate::kv::Kv;
 use crate::table::{self as rows, KeyBuf, LOCK, Row, RowError};
 use serde::{Deserialize, Serialize};
 use types::{InodeId, SessionId};
-use wire::locks::{Family, Lock, LockAnswer};
+use wire::locks::{Lock, LockFamily, LockResult};
 use wire::names::{MetaError, MetaOp, MetaOutcome};
 
 /// The held locks and the waiters of one lock family on one file.
@@ -32,7 +32,7 @@ pub struct Locks {
     granted: Vec<Ticket>,
 }
 
-fn key(ino: InodeId, family: Family) -> KeyBuf {
+fn key(ino: InodeId, family: LockFamily) -> KeyBuf {
     KeyBuf::table(LOCK).u64(ino.0).u8(family as u8)
 }
 
@@ -43,8 +43,8 @@ impl Locks {
         rows::read_all::<FileRow, K>(kv, LOCK, |mut k, row| {
             let ino = InodeId(k.u64()?);
             let family = match k.u8()? {
-                0 => Family::Bytes,
-                1 => Family::Whole,
+                0 => LockFamily::Bytes,
+                1 => LockFamily::Whole,
                 _ => return None,
             };
             x.table.load(ino, family, row.held, row.waits);
@@ -52,7 +52,7 @@ impl Locks {
         })?;
         Ok(x)
     }
-    fn write<K: Kv>(&self, kv: &mut K, ino: InodeId, family: Family) {
+    fn write<K: Kv>(&self, kv: &mut K, ino: InodeId, family: LockFamily) {
         match self.table.file(ino, family) {
             Some((held, waits)) => {
                 rows::put(kv, &key(ino, family), &FileRow { held: held.to_vec(), waits: waits.to_vec() });
@@ -74,13 +74,13 @@ impl Locks {
     pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, session: SessionId) -> Result<MetaOutcome, MetaError> {
         let (ino, family, answer) = match op {
             MetaOp::Lock { ino, family, lock, wait } => {
-                if !sound(lock, *family, session) {
+                if !is_valid(lock, *family, session) {
                     return Err(MetaError::Invalid);
                 }
                 if self.table.is_full(*ino, *family) {
                     return Err(MetaError::LocksFull);
                 }
-                (*ino, *family, Some(self.table.ask(*ino, *family, lock, *wait, &mut self.granted)))
+                (*ino, *family, Some(self.table.request(*ino, *family, lock, *wait, &mut self.granted)))
             }
             MetaOp::Unlock { ino, family, owner, start, end } => {
                 if owner.session != session || start >= end {
@@ -91,7 +91,7 @@ impl Locks {
             }
             MetaOp::Unwait { ino, family, number } => {
                 let waited = self.table.cancel(*ino, *family, Ticket { session, number: *number });
-                (*ino, *family, Some(if waited { LockAnswer::Waits } else { LockAnswer::Held }))
+                (*ino, *family, Some(if waited { LockResult::Waits } else { LockResult::Held }))
             }
             _ => return Err(MetaError::Invalid),
         };
@@ -102,33 +102,33 @@ impl Locks {
     pub fn query(&self, op: &MetaOp) -> Option<Result<MetaOutcome, MetaError>> {
         match op {
             MetaOp::TestLock { ino, family, lock } => {
-                let busy = self.table.test(*ino, *family, lock).map_or(LockAnswer::Held, LockAnswer::Busy);
+                let busy = self.table.test(*ino, *family, lock).map_or(LockResult::Held, LockResult::Busy);
                 Some(Ok(MetaOutcome::Lock(busy)))
             }
             MetaOp::Waiting { ino, family, session, number } => {
                 let ticket = Ticket { session: *session, number: *number };
                 let waits = self.table.is_waiting(*ino, *family, ticket);
-                Some(Ok(MetaOutcome::Lock(if waits { LockAnswer::Waits } else { LockAnswer::Held })))
+                Some(Ok(MetaOutcome::Lock(if waits { LockResult::Waits } else { LockResult::Held })))
             }
             _ => None,
         }
     }
     /// Releases all locks of a session and cancels its waits.
-    pub fn session_over<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
-        for (ino, family) in self.table.end(session, &mut self.granted) {
+    pub fn end_session<K: Kv>(&mut self, kv: &mut K, session: SessionId) {
+        for (ino, family) in self.table.end_session(session, &mut self.granted) {
             self.write(kv, ino, family);
         }
     }
     /// Removes all locks and waits on a deleted inode.
-    pub fn file_gone<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
-        for family in [Family::Bytes, Family::Whole] {
-            if self.table.forget(ino, family) {
+    pub fn remove_file<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
+        for family in [LockFamily::Bytes, LockFamily::Whole] {
+            if self.table.remove_file(ino, family) {
                 kv.delete(&key(ino, family));
             }
         }
     }
     /// Returns the waiters that were granted their lock since the last call.
-    pub fn granted(&mut self) -> Vec<Ticket> {
+    pub fn take_granted(&mut self) -> Vec<Ticket> {
         std::mem::take(&mut self.granted)
     }
     /// Returns the lock table.
@@ -147,7 +147,7 @@ impl Locks {
 }
 
 /// Returns true if the lock has a valid range for its family and belongs to `session`.
-fn sound(lock: &Lock, family: Family, session: SessionId) -> bool {
+fn is_valid(lock: &Lock, family: LockFamily, session: SessionId) -> bool {
     let whole = lock.start == 0 && lock.end == wire::locks::TO_END;
-    lock.owner.session == session && lock.start < lock.end && (family == Family::Bytes || whole)
+    lock.owner.session == session && lock.start < lock.end && (family == LockFamily::Bytes || whole)
 }

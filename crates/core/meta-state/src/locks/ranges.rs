@@ -67,7 +67,7 @@ impl Ranges {
         changed
     }
     /// Removes the locks of all owners that match `predicate`. Returns true if there were any.
-    pub fn drop_of(&mut self, predicate: impl Fn(&LockOwner) -> bool) -> bool {
+    pub fn remove_owners(&mut self, predicate: impl Fn(&LockOwner) -> bool) -> bool {
         let before = self.held.len();
         self.held.retain(|h| !predicate(&h.owner));
         self.held.len() != before

@@ -11,11 +11,11 @@ marks::switches! {
     /// Unlocking part of a range keeps the remainder locked (P3).
     rest_is_kept,
     /// A whole-file lock is released first if its conversion to the other kind has to wait (P3).
-    changes_let_go,
+    conversions_release,
     /// Releasing a lock grants it to the waiters (P4).
     waiters_served,
     /// A wait that would deadlock is rejected (P5).
-    circles_refused,
+    deadlocks_refused,
     /// Locks are released when their session ends (P7).
     locks_end_with_session,
     /// Waits are cancelled when their session ends (P7).

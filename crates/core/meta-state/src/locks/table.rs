@@ -6,7 +6,7 @@ use marks::mark;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{InodeId, SessionId};
-use wire::locks::{Family, Lock, LockAnswer, LockOwner, TO_END};
+use wire::locks::{Lock, LockFamily, LockOwner, LockResult, TO_END};
 
 /// Maximum number of locks and waiters of one family on one file, since they are all stored in one row.
 pub const LOCKS_MAX: usize = 4096;
@@ -45,7 +45,7 @@ struct File {
 /// The held locks and waiters of all files.
 #[derive(Clone, Debug, Default)]
 pub struct Table {
-    files: BTreeMap<(InodeId, Family), File>,
+    files: BTreeMap<(InodeId, LockFamily), File>,
     pub(super) rules: LockRules,
 }
 
@@ -57,7 +57,7 @@ impl PartialEq for Table {
 }
 
 /// Returns the locks of other owners that block `lock`.
-fn before<'a>(ranges: &'a Ranges, lock: &Lock, rules: LockRules) -> impl Iterator<Item = &'a Lock> {
+fn blockers<'a>(ranges: &'a Ranges, lock: &Lock, rules: LockRules) -> impl Iterator<Item = &'a Lock> {
     let session = lock.owner.session;
     let counts = move |h: &&Lock| rules.locks_conflict && (rules.owners_apart || h.owner.session != session);
     ranges.conflicts(lock).filter(counts)
@@ -69,46 +69,46 @@ impl Table {
     ///
     /// As on Linux, a flock(2) lock is released if its conversion fails, and a request that conflicts with no held lock
     /// is granted ahead of existing waiters.
-    pub fn ask(
+    pub fn request(
         &mut self,
         ino: InodeId,
-        family: Family,
+        family: LockFamily,
         lock: &Lock,
         wait: Option<u64>,
         granted: &mut Vec<Ticket>,
-    ) -> LockAnswer {
+    ) -> LockResult {
         let rules = self.rules;
         let f = self.files.entry((ino, family)).or_default();
-        let busy = before(&f.ranges, lock, rules).next().copied();
+        let busy = blockers(&f.ranges, lock, rules).next().copied();
         let Some(busy) = busy else {
             f.ranges.set(lock);
-            self.serve(ino, family, granted);
-            return LockAnswer::Held;
+            self.grant_waiters(ino, family, granted);
+            return LockResult::Held;
         };
-        if family == Family::Whole && rules.changes_let_go && f.ranges.clear(lock.owner, 0, TO_END) {
-            mark!("locks.change-let-go");
-            self.serve(ino, family, granted);
+        if family == LockFamily::Whole && rules.conversions_release && f.ranges.clear(lock.owner, 0, TO_END) {
+            mark!("locks.change-released");
+            self.grant_waiters(ino, family, granted);
         }
         let answer = match wait {
-            None => LockAnswer::Busy(busy),
-            Some(_) if family == Family::Bytes && rules.circles_refused && self.circle(ino, lock) => {
-                mark!("locks.circle");
-                LockAnswer::Circle
+            None => LockResult::Busy(busy),
+            Some(_) if family == LockFamily::Bytes && rules.deadlocks_refused && self.would_deadlock(ino, lock) => {
+                mark!("locks.deadlock");
+                LockResult::Circle
             }
             Some(number) => {
                 let f = self.files.entry((ino, family)).or_default();
                 f.waits.push(Wait { number, lock: *lock });
-                LockAnswer::Waits
+                LockResult::Waits
             }
         };
-        self.tidy(ino, family);
+        self.remove_if_empty(ino, family);
         answer
     }
     /// Releases the owner's locks in the byte range.
     pub fn unlock(
         &mut self,
         ino: InodeId,
-        family: Family,
+        family: LockFamily,
         owner: LockOwner,
         bytes: (u64, u64),
         granted: &mut Vec<Ticket>,
@@ -116,37 +116,37 @@ impl Table {
         let bytes = if self.rules.rest_is_kept { bytes } else { (0, TO_END) };
         let Some(f) = self.files.get_mut(&(ino, family)) else { return };
         if f.ranges.clear(owner, bytes.0, bytes.1) {
-            self.serve(ino, family, granted);
+            self.grant_waiters(ino, family, granted);
         }
-        self.tidy(ino, family);
+        self.remove_if_empty(ino, family);
     }
     /// Returns a lock that conflicts with `lock`, as `F_GETLK` does.
-    pub fn test(&self, ino: InodeId, family: Family, lock: &Lock) -> Option<Lock> {
+    pub fn test(&self, ino: InodeId, family: LockFamily, lock: &Lock) -> Option<Lock> {
         let f = self.files.get(&(ino, family))?;
-        before(&f.ranges, lock, self.rules).min_by_key(|h| (h.start, h.owner)).copied()
+        blockers(&f.ranges, lock, self.rules).min_by_key(|h| (h.start, h.owner)).copied()
     }
     /// Cancels a waiting request. Returns true if it was waiting.
-    pub fn cancel(&mut self, ino: InodeId, family: Family, ticket: Ticket) -> bool {
+    pub fn cancel(&mut self, ino: InodeId, family: LockFamily, ticket: Ticket) -> bool {
         let Some(f) = self.files.get_mut(&(ino, family)) else { return false };
         let before = f.waits.len();
         f.waits.retain(|w| w.ticket() != ticket);
         let found = f.waits.len() != before;
-        self.tidy(ino, family);
+        self.remove_if_empty(ino, family);
         found
     }
     /// Returns true if the request with this ticket is waiting.
-    pub fn is_waiting(&self, ino: InodeId, family: Family, ticket: Ticket) -> bool {
+    pub fn is_waiting(&self, ino: InodeId, family: LockFamily, ticket: Ticket) -> bool {
         self.files.get(&(ino, family)).is_some_and(|f| f.waits.iter().any(|w| w.ticket() == ticket))
     }
     /// Returns true if the file has reached [`LOCKS_MAX`] for this family.
-    pub fn is_full(&self, ino: InodeId, family: Family) -> bool {
+    pub fn is_full(&self, ino: InodeId, family: LockFamily) -> bool {
         self.files.get(&(ino, family)).is_some_and(|f| f.ranges.held().len() + f.waits.len() >= LOCKS_MAX)
     }
     /// Releases all locks of a session and cancels its waits. Returns the affected files and families.
-    pub fn end(&mut self, over: SessionId, granted: &mut Vec<Ticket>) -> Vec<(InodeId, Family)> {
+    pub fn end_session(&mut self, over: SessionId, granted: &mut Vec<Ticket>) -> Vec<(InodeId, LockFamily)> {
         let is = |o: &LockOwner| o.session == over;
         let of = |f: &File| f.waits.iter().any(|w| is(&w.lock.owner)) || f.ranges.held().iter().any(|h| is(&h.owner));
-        let all: Vec<(InodeId, Family)> = self.files.iter().filter(|(_, f)| of(f)).map(|(at, _)| *at).collect();
+        let all: Vec<(InodeId, LockFamily)> = self.files.iter().filter(|(_, f)| of(f)).map(|(at, _)| *at).collect();
         let rules = self.rules;
         for at in &all {
             let Some(f) = self.files.get_mut(at) else { continue };
@@ -157,24 +157,24 @@ impl Table {
                     mark!("locks.wait-ended-with-session");
                 }
             }
-            if rules.locks_end_with_session && f.ranges.drop_of(is) {
+            if rules.locks_end_with_session && f.ranges.remove_owners(is) {
                 mark!("locks.ended-with-session");
-                self.serve(at.0, at.1, granted);
+                self.grant_waiters(at.0, at.1, granted);
             }
-            self.tidy(at.0, at.1);
+            self.remove_if_empty(at.0, at.1);
         }
         all
     }
     /// Removes all locks and waiters of one family on a file. Returns true if there were any.
-    pub fn forget(&mut self, ino: InodeId, family: Family) -> bool {
+    pub fn remove_file(&mut self, ino: InodeId, family: LockFamily) -> bool {
         self.files.remove(&(ino, family)).is_some()
     }
     /// Restores the locks and waiters of a file from its row.
-    pub fn load(&mut self, ino: InodeId, family: Family, held: Vec<Lock>, waits: Vec<Wait>) {
+    pub fn load(&mut self, ino: InodeId, family: LockFamily, held: Vec<Lock>, waits: Vec<Wait>) {
         self.files.insert((ino, family), File { ranges: Ranges::load(held), waits });
     }
     /// Returns the locks and waiters of a file, or `None` if it has neither.
-    pub fn file(&self, ino: InodeId, family: Family) -> Option<(&[Lock], &[Wait])> {
+    pub fn file(&self, ino: InodeId, family: LockFamily) -> Option<(&[Lock], &[Wait])> {
         self.files.get(&(ino, family)).map(|f| (f.ranges.held(), &f.waits[..]))
     }
     /// Checks that no held locks conflict and that every waiter is blocked by a held lock.
@@ -193,16 +193,16 @@ impl Table {
         Ok(())
     }
     /// Returns every held lock with its inode and family.
-    pub fn held(&self) -> impl Iterator<Item = (InodeId, Family, &Lock)> {
+    pub fn held(&self) -> impl Iterator<Item = (InodeId, LockFamily, &Lock)> {
         self.files.iter().flat_map(|((i, y), f)| f.ranges.held().iter().map(|h| (*i, *y, h)))
     }
     /// Returns every waiter with its inode and family.
-    pub fn waits(&self) -> impl Iterator<Item = (InodeId, Family, &Wait)> {
+    pub fn waits(&self) -> impl Iterator<Item = (InodeId, LockFamily, &Wait)> {
         self.files.iter().flat_map(|((i, y), f)| f.waits.iter().map(|w| (*i, *y, w)))
     }
     /// Returns the sessions that hold a lock that blocks a waiter, each with the file.
-    pub fn in_the_way(&self) -> BTreeSet<(SessionId, InodeId)> {
-        let of = |(at, f): (&(InodeId, Family), &File)| -> Vec<(SessionId, InodeId)> {
+    pub fn blocking_sessions(&self) -> BTreeSet<(SessionId, InodeId)> {
+        let of = |(at, f): (&(InodeId, LockFamily), &File)| -> Vec<(SessionId, InodeId)> {
             let held = f.waits.iter().flat_map(|w| f.ranges.conflicts(&w.lock));
             held.map(|h| (h.owner.session, at.0)).collect()
         };
@@ -210,12 +210,12 @@ impl Table {
     }
 
     /// Grants the lock to every waiter that is no longer blocked, oldest first.
-    fn serve(&mut self, ino: InodeId, family: Family, granted: &mut Vec<Ticket>) {
+    fn grant_waiters(&mut self, ino: InodeId, family: LockFamily, granted: &mut Vec<Ticket>) {
         let rules = self.rules;
         let Some(f) = self.files.get_mut(&(ino, family)).filter(|_| rules.waiters_served) else { return };
         let mut i = 0;
         while let Some(w) = f.waits.get(i).copied() {
-            if before(&f.ranges, &w.lock, rules).next().is_some() {
+            if blockers(&f.ranges, &w.lock, rules).next().is_some() {
                 i += 1;
                 continue;
             }
@@ -227,16 +227,16 @@ impl Table {
             i = 0;
         }
     }
-    fn tidy(&mut self, ino: InodeId, family: Family) {
+    fn remove_if_empty(&mut self, ino: InodeId, family: LockFamily) {
         if self.files.get(&(ino, family)).is_some_and(|f| f.ranges.is_empty() && f.waits.is_empty()) {
             self.files.remove(&(ino, family));
         }
     }
     /// Returns true if waiting for `lock` would close a cycle of owners waiting for byte-range locks.
-    fn circle(&self, ino: InodeId, lock: &Lock) -> bool {
+    fn would_deadlock(&self, ino: InodeId, lock: &Lock) -> bool {
         let owners = |ino: InodeId, lock: &Lock| -> Vec<LockOwner> {
-            let f = self.files.get(&(ino, Family::Bytes));
-            f.into_iter().flat_map(|f| before(&f.ranges, lock, self.rules)).map(|h| h.owner).collect()
+            let f = self.files.get(&(ino, LockFamily::Bytes));
+            f.into_iter().flat_map(|f| blockers(&f.ranges, lock, self.rules)).map(|h| h.owner).collect()
         };
         let mut open = owners(ino, lock);
         let mut seen = BTreeSet::new();
@@ -247,7 +247,7 @@ impl Table {
             if !seen.insert(o) {
                 continue;
             }
-            let waits = self.waits().filter(|(_, y, w)| *y == Family::Bytes && w.lock.owner == o);
+            let waits = self.waits().filter(|(_, y, w)| *y == LockFamily::Bytes && w.lock.owner == o);
             waits.for_each(|(i, _, w)| open.extend(owners(i, &w.lock)));
         }
         false

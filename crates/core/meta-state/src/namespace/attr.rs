@@ -12,7 +12,7 @@ const GROUP_EXECUTE: u16 = 0o010;
 
 /// Returns true if the change clears the set-id bits. An ownership change keeps them if it also sets the mode, because
 /// the caller chose that mode for the new owner.
-fn loses_privileges(set: &SetAttr) -> bool {
+fn clears_privileges(set: &SetAttr) -> bool {
     set.clear_privileges || (set.mode.is_none() && (set.uid.is_some() || set.gid.is_some()))
 }
 
@@ -55,7 +55,7 @@ impl Namespace {
         inode.mode = set.mode.map_or(inode.mode, |m| m & 0o7777);
         inode.uid = set.uid.unwrap_or(inode.uid);
         inode.gid = set.gid.unwrap_or(inode.gid);
-        if inode.kind == FileKind::File && loses_privileges(set) && self.rules.privileges {
+        if inode.kind == FileKind::File && clears_privileges(set) && self.rules.privileges {
             inode.mode &= if inode.mode & GROUP_EXECUTE == 0 { !SET_UID } else { !(SET_UID | SET_GID) };
         }
         let stamp = |t: Option<SetTime>, old| match t {

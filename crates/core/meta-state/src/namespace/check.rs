@@ -94,7 +94,7 @@ impl Namespace {
             if i.rdev != 0 && !matches!(i.kind, FileKind::CharDev | FileKind::BlockDev) {
                 return Err(format!("inode {ino} ({:?}) is not a device but has a device number", i.kind));
             }
-            let body = i.body.as_ref().map(|b| b.0.len());
+            let body = i.inline_data.as_ref().map(|b| b.0.len());
             let valid = match i.kind {
                 FileKind::File => i.size <= FILE_MAX && body.is_none_or(|b| b <= INLINE_MAX && b as u64 <= i.size),
                 FileKind::Symlink => body.is_some_and(|b| (1..=TARGET_MAX).contains(&b) && b as u64 == i.size),

@@ -12,18 +12,18 @@ use wire::names::{FileKind, MetaError};
 
 /// Facts from the chunk module about the file that an operation targets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Stored {
+pub struct ChunkInfo {
     /// End offset of the last chunk, or 0 if the file has no chunks.
     pub end: u64,
     /// True if chunk 0 exists.
-    pub first: bool,
+    pub has_first: bool,
     /// True if the chunk that contains the truncation offset exists.
-    pub cut: bool,
+    pub has_boundary_chunk: bool,
 }
 
 /// The arguments of a truncation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Cut {
+pub(super) struct Truncation {
     pub size: u64,
     pub end: u64,
     pub zeroed: bool,
@@ -31,7 +31,7 @@ pub(super) struct Cut {
 
 /// The result of applying a size report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct EndTaken {
+pub struct EndResult {
     /// The resulting file size.
     pub size: u64,
     /// True if the report was ignored because it extends into a pending zero range without confirming that the range
@@ -56,8 +56,8 @@ impl Namespace {
         &mut self,
         kv: &mut K,
         ino: InodeId,
-        cut: Cut,
-        stored: Stored,
+        cut: Truncation,
+        stored: ChunkInfo,
         time: i64,
     ) -> Result<Applied, MetaError> {
         let mut inode = file(kv, ino)?;
@@ -74,7 +74,9 @@ impl Namespace {
         // The lease holder may have written beyond the size it has reported so far.
         let end = before.max(cut.end);
         inode.zero = match cut.size < end {
-            true if stored.cut && self.rules.zero_ranges => inode.left_behind(cut.size, end, pending),
+            true if stored.has_boundary_chunk && self.rules.zero_ranges => {
+                inode.zero_range_after(cut.size, end, pending)
+            }
             true => None,
             false => pending,
         };
@@ -84,17 +86,17 @@ impl Namespace {
         self.rewrite(kv, ino, before, &inode);
         let first = cut.size.div_ceil(1 << inode.layout.chunk_log2);
         let first = (cut.size < end).then_some(u32::try_from(first).unwrap_or(u32::MAX));
-        Ok(Applied { cut: first.map(|f| (ino, f)), ..Applied::of(inode.outcome(ino)) })
+        Ok(Applied { truncated: first.map(|f| (ino, f)), ..Applied::of(inode.outcome(ino)) })
     }
 
     /// Replaces the inline data of a file that has no chunks.
-    pub(super) fn set_body<K: Kv>(
+    pub(super) fn set_inline_data<K: Kv>(
         &mut self,
         kv: &mut K,
         ino: InodeId,
         body: &[u8],
         mtime: Option<i64>,
-        stored: Stored,
+        stored: ChunkInfo,
         time: i64,
     ) -> Result<Applied, MetaError> {
         let mut inode = file(kv, ino)?;
@@ -106,7 +108,7 @@ impl Namespace {
         }
         let before = inode.size;
         inode.size = body.len() as u64;
-        inode.body = Some(Blob(body.to_vec()));
+        inode.inline_data = Some(Blob(body.to_vec()));
         inode.mtime = mtime.map_or(time, |m| m.max(inode.mtime));
         inode.ctime = time;
         self.rewrite(kv, ino, before, &inode);
@@ -114,44 +116,54 @@ impl Namespace {
     }
 
     /// Drops the inline data of a file whose content has moved to chunks.
-    pub(super) fn unbody<K: Kv>(&mut self, kv: &mut K, ino: InodeId, stored: Stored) -> Result<Applied, MetaError> {
+    pub(super) fn convert_to_chunks<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        ino: InodeId,
+        stored: ChunkInfo,
+    ) -> Result<Applied, MetaError> {
         let inode = file(kv, ino)?;
-        if inode.body.as_ref().is_some_and(|b| !b.0.is_empty()) && !stored.first {
+        if inode.inline_data.as_ref().is_some_and(|b| !b.0.is_empty()) && !stored.has_first {
             return Err(MetaError::Invalid);
         }
-        self.drop_body(kv, ino)?;
-        Ok(Applied::of(Inode { body: None, ..inode }.outcome(ino)))
+        self.drop_inline_data(kv, ino)?;
+        Ok(Applied::of(Inode { inline_data: None, ..inode }.outcome(ino)))
     }
 
     /// Applies a size report. Within a truncation generation the size only grows. Reports from other generations are
     /// ignored.
-    pub fn set_end<K: Kv>(&mut self, kv: &mut K, end: &FileEnd, source: EndSource) -> Result<EndTaken, MetaError> {
+    pub fn set_end<K: Kv>(&mut self, kv: &mut K, end: &FileEnd, source: EndSource) -> Result<EndResult, MetaError> {
         let before = file(kv, end.ino)?;
         if end.size > FILE_MAX {
             return Err(MetaError::TooLarge);
         }
         let mut inode = before.clone();
-        let unzeroed = inode.take_end(end, source);
+        let unzeroed = inode.apply_end(end, source);
         if inode != before {
             self.rewrite(kv, end.ino, before.size, &inode);
         }
-        Ok(EndTaken { size: inode.size, unzeroed })
+        Ok(EndResult { size: inode.size, unzeroed })
     }
 
     /// Invalidates all leases on the file below `epoch`, even if a client declares one later.
-    pub fn raise_lease_floor<K: Kv>(&mut self, kv: &mut K, ino: InodeId, epoch: LeaseEpoch) -> Result<(), MetaError> {
+    pub fn raise_min_lease_epoch<K: Kv>(
+        &mut self,
+        kv: &mut K,
+        ino: InodeId,
+        epoch: LeaseEpoch,
+    ) -> Result<(), MetaError> {
         let mut inode = file(kv, ino)?;
-        if epoch > inode.lease_floor {
-            inode.lease_floor = epoch;
+        if epoch > inode.min_lease_epoch {
+            inode.min_lease_epoch = epoch;
             self.rewrite(kv, ino, inode.size, &inode);
         }
         Ok(())
     }
 
     /// Removes the inline data of a regular file. Fails if there is no such file.
-    pub fn drop_body<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Result<(), MetaError> {
+    pub fn drop_inline_data<K: Kv>(&mut self, kv: &mut K, ino: InodeId) -> Result<(), MetaError> {
         let mut inode = file(kv, ino)?;
-        if inode.body.take().is_some() {
+        if inode.inline_data.take().is_some() {
             self.rewrite(kv, ino, inode.size, &inode);
         }
         Ok(())
@@ -161,10 +173,10 @@ impl Namespace {
 impl Inode {
     /// Applies a size report as described for [`Namespace::set_end`]. Returns true if the report was ignored because it
     /// extends into a pending zero range without confirming that the range was zeroed.
-    pub(crate) fn take_end(&mut self, end: &FileEnd, source: EndSource) -> bool {
+    pub(crate) fn apply_end(&mut self, end: &FileEnd, source: EndSource) -> bool {
         // Inline data is the whole content. Unless the current holder reports it, data in chunks is an unacknowledged
         // attempt to replace the inline data.
-        let inline_wins = source != EndSource::Holder && self.body.as_ref().is_some_and(|b| !b.0.is_empty());
+        let inline_wins = source != EndSource::Holder && self.inline_data.as_ref().is_some_and(|b| !b.0.is_empty());
         if end.truncate_gen != self.truncate_gen || inline_wins {
             return false;
         }
@@ -191,7 +203,7 @@ impl Inode {
     /// Sets the size. Inline data is truncated, or padded with zeros up to `INLINE_MAX`.
     pub(super) fn resize(&mut self, size: u64) {
         self.size = size;
-        if let Some(Blob(body)) = &mut self.body {
+        if let Some(Blob(body)) = &mut self.inline_data {
             let kept = usize::try_from(size).unwrap_or(usize::MAX).min(INLINE_MAX);
             body.resize(kept, 0);
         }
@@ -199,7 +211,7 @@ impl Inode {
 
     /// Returns the stale range after the new end `size` in the chunk that contains it. `end` is the previous size, and
     /// `pending` is the existing pending zero range.
-    fn left_behind(&self, size: u64, end: u64, pending: Option<(u64, u64)>) -> Option<(u64, u64)> {
+    fn zero_range_after(&self, size: u64, end: u64, pending: Option<(u64, u64)>) -> Option<(u64, u64)> {
         let log2 = self.layout.chunk_log2;
         let border = (size >> log2).saturating_add(1) << log2;
         let older = pending.filter(|(_, e)| *e <= border).map_or(0, |(_, e)| e);

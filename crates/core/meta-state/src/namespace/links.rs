@@ -1,8 +1,8 @@
 //! Adding and removing directory entries: `link`, `unlink` and `rmdir`.
 
 use super::LINK_MAX;
-use super::ops::{Applied, Asked, check_name, dir, find};
-use super::orphan::orphan_of;
+use super::ops::{Applied, OpContext, check_name, dir, find};
+use super::orphan::is_orphan_of;
 use super::record::{Dirent, Inode, Namespace, delete_entry, entry, live, set_entry};
 use crate::kv::Kv;
 use types::InodeId;
@@ -14,12 +14,12 @@ impl Namespace {
         kv: &mut K,
         ino: InodeId,
         (parent, name): (InodeId, &[u8]),
-        ctx: &Asked,
+        ctx: &OpContext,
     ) -> Result<Applied, MetaError> {
         check_name(name)?;
-        let Asked { session, time, .. } = *ctx;
+        let OpContext { session, time, .. } = *ctx;
         let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
-        if inode.nlink == 0 && !orphan_of(kv, session, ino) {
+        if inode.nlink == 0 && !is_orphan_of(kv, session, ino) {
             return Err(MetaError::NotFound);
         }
         if inode.kind == FileKind::Dir {
@@ -37,7 +37,7 @@ impl Namespace {
             inode.ctime = time;
         }
         inode.parent = parent;
-        self.unkeep(kv, ino);
+        self.clear_orphan(kv, ino);
         self.rewrite(kv, ino, inode.size, &inode);
         set_entry(kv, parent, name, Dirent { ino, kind: inode.kind });
         self.touch(kv, parent, 1, 0, time);
@@ -57,7 +57,7 @@ impl Namespace {
         }
         delete_entry(kv, parent, name);
         self.touch(kv, parent, -1, 0, time);
-        Ok(self.lose_name(kv, ino, inode, time))
+        Ok(self.drop_link(kv, ino, inode, time))
     }
 
     pub(super) fn rmdir<K: Kv>(
@@ -82,12 +82,12 @@ impl Namespace {
 
     /// Decrements the link count of a non-directory. The inode remains even at zero links; the caller decides whether
     /// it becomes an orphan or is removed.
-    pub(super) fn lose_name<K: Kv>(&mut self, kv: &mut K, ino: InodeId, mut inode: Inode, time: i64) -> Applied {
+    pub(super) fn drop_link<K: Kv>(&mut self, kv: &mut K, ino: InodeId, mut inode: Inode, time: i64) -> Applied {
         inode.nlink = inode.nlink.saturating_sub(1);
         inode.ctime = time;
         self.rewrite(kv, ino, inode.size, &inode);
         let nameless = (inode.nlink == 0).then_some(ino);
-        Applied { nameless, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
+        Applied { unlinked: nameless, ..Applied::of(MetaOutcome::Removed { gone: Some(inode.attr(ino)) }) }
     }
 
     /// Adjusts a directory's entry and link counts and updates its times.

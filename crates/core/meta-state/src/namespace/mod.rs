@@ -14,9 +14,9 @@ mod rules;
 mod tests;
 mod xattr;
 
-pub use content::Stored;
-pub use ops::{Asked, layout_error};
-pub use orphan::{keepers, orphans};
+pub use content::ChunkInfo;
+pub use ops::{OpContext, layout_error};
+pub use orphan::{orphans, sessions_with_orphans};
 pub use query::{query, view};
 pub use record::{Inode, Namespace, get, live};
 pub use rules::NAME_RULES;
@@ -28,9 +28,9 @@ pub const TARGET_MAX: usize = 4095;
 /// Maximum file size, in bytes.
 pub const FILE_MAX: u64 = 1 << 60;
 /// Maximum number of entries in one readdir reply.
-pub const NAMES_MAX: u32 = 8192;
+pub const READDIR_ENTRIES_MAX: u32 = 8192;
 /// Size in bytes at which a readdir reply stops adding entries.
-pub const NAMES_BYTES: usize = 256 << 10;
+pub const READDIR_BYTES_MAX: usize = 256 << 10;
 /// Maximum replica count of a layout.
 pub const NORM_MAX: u8 = 16;
 /// The root directory.

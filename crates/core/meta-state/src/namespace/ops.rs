@@ -1,6 +1,6 @@
 //! Operations that modify directory entries and inodes.
 
-use super::content::{Cut, Stored};
+use super::content::{ChunkInfo, Truncation};
 use super::record::{Dirent, Inode, Namespace, entry, live, set_entry};
 use super::{LINK_MAX, NORM_MAX, ROOT, TARGET_MAX};
 use crate::kv::Kv;
@@ -22,20 +22,20 @@ pub struct Applied {
     pub removed: Option<InodeId>,
     /// An inode that lost its last link or its last orphan reference. Its record still exists, and the caller must keep
     /// it as an orphan or remove it.
-    pub nameless: Option<InodeId>,
+    pub unlinked: Option<InodeId>,
     /// A file whose chunks must be removed from this chunk index on.
-    pub cut: Option<(InodeId, u32)>,
+    pub truncated: Option<(InodeId, u32)>,
 }
 
 /// The context of an operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Asked {
+pub struct OpContext {
     /// The requesting session.
     pub session: SessionId,
     /// Time of the command, in nanoseconds since 1970.
     pub time: i64,
     /// The chunks of the target file.
-    pub stored: Stored,
+    pub chunks: ChunkInfo,
 }
 
 /// The set-group-ID bit. New inodes inherit the group of a directory that has it, and subdirectories also inherit the
@@ -44,7 +44,7 @@ pub(super) const SET_GID: u16 = 0o2000;
 
 impl Applied {
     pub(super) fn of(outcome: MetaOutcome) -> Applied {
-        Applied { outcome, created: None, removed: None, nameless: None, cut: None }
+        Applied { outcome, created: None, removed: None, unlinked: None, truncated: None }
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) fn find<K: Kv>(kv: &K, parent: InodeId, name: &[u8]) -> Result<(Inode
     Ok((e.ino, live(kv, e.ino).ok_or(MetaError::NotFound)?))
 }
 
-struct Born<'a> {
+struct InodeSpec<'a> {
     kind: FileKind,
     new: &'a NewInode,
     body: Option<Vec<u8>>,
@@ -94,15 +94,15 @@ struct Born<'a> {
     rdev: u64,
 }
 
-impl<'a> Born<'a> {
-    fn of(kind: FileKind, new: &'a NewInode) -> Born<'a> {
-        Born { kind, new, body: None, layout: None, rdev: 0 }
+impl<'a> InodeSpec<'a> {
+    fn of(kind: FileKind, new: &'a NewInode) -> InodeSpec<'a> {
+        InodeSpec { kind, new, body: None, layout: None, rdev: 0 }
     }
 }
 
 impl Namespace {
     /// Creates the root directory.
-    pub fn found<K: Kv>(&mut self, kv: &mut K, layout: Layout, time: i64) {
+    pub fn create_root<K: Kv>(&mut self, kv: &mut K, layout: Layout, time: i64) {
         let root = Inode {
             kind: FileKind::Dir,
             mode: 0o755,
@@ -120,23 +120,23 @@ impl Namespace {
             truncate_gen: 0,
             parent: ROOT,
             layout,
-            body: None,
+            inline_data: None,
             zero: None,
-            lease_floor: LeaseEpoch::NONE,
+            min_lease_epoch: LeaseEpoch::NONE,
         };
         self.insert(kv, ROOT, &root);
     }
 
     /// Applies a modifying operation atomically.
-    pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, ctx: &Asked) -> Result<Applied, MetaError> {
-        let Asked { session, time, stored } = *ctx;
+    pub fn apply<K: Kv>(&mut self, kv: &mut K, op: &MetaOp, ctx: &OpContext) -> Result<Applied, MetaError> {
+        let OpContext { session, time, chunks: stored } = *ctx;
         let done = |()| Applied::of(MetaOutcome::Done);
         match op {
             MetaOp::Create { parent, name, new, body, layout, exclusive } => {
                 self.create(kv, *parent, name, new, body.as_deref(), *layout, *exclusive, time)
             }
             MetaOp::Mkdir { parent, name, new } => {
-                self.make(kv, *parent, name, Born::of(FileKind::Dir, new), time).map(|(_, o)| Applied::of(o))
+                self.make(kv, *parent, name, InodeSpec::of(FileKind::Dir, new), time).map(|(_, o)| Applied::of(o))
             }
             MetaOp::Mknod { parent, name, new, kind, rdev } => self.mknod(kv, (*parent, name), new, *kind, *rdev, time),
             MetaOp::Symlink { parent, name, new, target } => self.symlink(kv, (*parent, name), new, target, time),
@@ -144,8 +144,8 @@ impl Namespace {
             MetaOp::Link { ino, parent, name } => self.link(kv, *ino, (*parent, name), ctx),
             MetaOp::Unlink { parent, name, keep: _ } => self.unlink(kv, *parent, name, time),
             MetaOp::Forget { ino } => {
-                let nameless = self.forget_orphan(kv, session, *ino).then_some(*ino);
-                Ok(Applied { nameless, ..done(()) })
+                let nameless = self.release_orphan(kv, session, *ino).then_some(*ino);
+                Ok(Applied { unlinked: nameless, ..done(()) })
             }
             MetaOp::Rmdir { parent, name } => self.rmdir(kv, *parent, name, time),
             MetaOp::Rename { parent, name, to_parent, to_name, mode, keep: _ } => {
@@ -153,10 +153,12 @@ impl Namespace {
             }
             MetaOp::Setattr { ino, set } => self.setattr(kv, *ino, set, time, stored.end),
             MetaOp::Truncate { ino, size, epoch: _, end, zeroed } => {
-                self.truncate(kv, *ino, Cut { size: *size, end: *end, zeroed: *zeroed }, stored, time)
+                self.truncate(kv, *ino, Truncation { size: *size, end: *end, zeroed: *zeroed }, stored, time)
             }
-            MetaOp::SetBody { ino, body, mtime, epoch: _ } => self.set_body(kv, *ino, body, *mtime, stored, time),
-            MetaOp::Unbody { ino, epoch: _ } => self.unbody(kv, *ino, stored),
+            MetaOp::SetBody { ino, body, mtime, epoch: _ } => {
+                self.set_inline_data(kv, *ino, body, *mtime, stored, time)
+            }
+            MetaOp::Unbody { ino, epoch: _ } => self.convert_to_chunks(kv, *ino, stored),
             MetaOp::Setxattr { ino, name, value, mode } => self.set_xattr(kv, *ino, name, value, *mode, time).map(done),
             MetaOp::Removexattr { ino, name } => self.remove_xattr(kv, *ino, name, time).map(done),
             MetaOp::SetLayout { ino, change } => self.set_layout(kv, *ino, *change, stored, time).map(done),
@@ -196,7 +198,7 @@ impl Namespace {
         kv: &mut K,
         ino: InodeId,
         change: LayoutChange,
-        stored: Stored,
+        stored: ChunkInfo,
         time: i64,
     ) -> Result<(), MetaError> {
         let mut inode = live(kv, ino).ok_or(MetaError::NotFound)?;
@@ -241,7 +243,7 @@ impl Namespace {
             FileKind::File | FileKind::Fifo | FileKind::Socket => 0,
             FileKind::Dir | FileKind::Symlink => return Err(MetaError::Invalid),
         };
-        self.make(kv, parent, name, Born { rdev, ..Born::of(kind, new) }, time).map(|(_, o)| Applied::of(o))
+        self.make(kv, parent, name, InodeSpec { rdev, ..InodeSpec::of(kind, new) }, time).map(|(_, o)| Applied::of(o))
     }
 
     fn symlink<K: Kv>(
@@ -258,7 +260,7 @@ impl Namespace {
         if target.is_empty() || target.contains(&0) {
             return Err(MetaError::Invalid);
         }
-        let spec = Born { body: Some(target.to_vec()), ..Born::of(FileKind::Symlink, new) };
+        let spec = InodeSpec { body: Some(target.to_vec()), ..InodeSpec::of(FileKind::Symlink, new) };
         self.make(kv, parent, name, spec, time).map(|(_, o)| Applied::of(o))
     }
 
@@ -268,16 +270,16 @@ impl Namespace {
         parent: InodeId,
         new: &NewInode,
         layout: Option<Layout>,
-        ctx: &Asked,
+        ctx: &OpContext,
     ) -> Result<Applied, MetaError> {
         if let Some(e) = layout.as_ref().and_then(layout_error) {
             return Err(e);
         }
         let parent_dir = dir(kv, parent)?;
-        let spec = Born { layout, ..Born::of(FileKind::File, new) };
-        let inode = Inode { nlink: 0, ..bear(spec, parent, &self.giver(&parent_dir), ctx.time) };
-        let ino = self.enter(kv, &inode)?;
-        self.keep_orphan(kv, ctx.session, ino);
+        let spec = InodeSpec { layout, ..InodeSpec::of(FileKind::File, new) };
+        let inode = Inode { nlink: 0, ..build_inode(spec, parent, &self.inheritance_source(&parent_dir), ctx.time) };
+        let ino = self.insert_new(kv, &inode)?;
+        self.add_orphan(kv, ctx.session, ino);
         Ok(Applied::of(inode.outcome(ino)))
     }
 
@@ -308,7 +310,7 @@ impl Namespace {
         if body.is_some_and(|b| b.len() > INLINE_MAX) {
             return Err(MetaError::TooLarge);
         }
-        let spec = Born { body: body.map(<[u8]>::to_vec), layout, ..Born::of(FileKind::File, new) };
+        let spec = InodeSpec { body: body.map(<[u8]>::to_vec), layout, ..InodeSpec::of(FileKind::File, new) };
         let (ino, outcome) = self.make(kv, parent, name, spec, time)?;
         Ok(Applied { created: body.is_none().then_some(ino), ..Applied::of(outcome) })
     }
@@ -318,7 +320,7 @@ impl Namespace {
         kv: &mut K,
         parent: InodeId,
         name: &[u8],
-        spec: Born<'_>,
+        spec: InodeSpec<'_>,
         time: i64,
     ) -> Result<(InodeId, MetaOutcome), MetaError> {
         check_name(name)?;
@@ -331,8 +333,8 @@ impl Namespace {
             return Err(MetaError::TooManyLinks);
         }
         let kind = spec.kind;
-        let inode = bear(spec, parent, &self.giver(&parent_dir), time);
-        let ino = self.enter(kv, &inode)?;
+        let inode = build_inode(spec, parent, &self.inheritance_source(&parent_dir), time);
+        let ino = self.insert_new(kv, &inode)?;
         set_entry(kv, parent, name, Dirent { ino, kind });
         parent_dir.size = parent_dir.size.saturating_add(1);
         parent_dir.nlink += u32::from(is_dir);
@@ -342,13 +344,13 @@ impl Namespace {
         Ok((ino, inode.outcome(ino)))
     }
     /// Returns the parent directory as new inodes see it when they inherit its group and layout.
-    fn giver(&self, parent_dir: &Inode) -> Inode {
+    fn inheritance_source(&self, parent_dir: &Inode) -> Inode {
         let mode = if self.rules.groups { parent_dir.mode } else { parent_dir.mode & !SET_GID };
         Inode { mode, ..parent_dir.clone() }
     }
 
     /// Allocates an inode number and stores the inode under it.
-    fn enter<K: Kv>(&mut self, kv: &mut K, inode: &Inode) -> Result<InodeId, MetaError> {
+    fn insert_new<K: Kv>(&mut self, kv: &mut K, inode: &Inode) -> Result<InodeId, MetaError> {
         let ino = table::counter(kv, system::NEXT_INODE, ROOT.0 + 1);
         if ino >= COUNTER_END {
             return Err(MetaError::NoSpace);
@@ -361,7 +363,7 @@ impl Namespace {
 }
 
 /// Builds a new inode in the directory `parent_dir`.
-fn bear(spec: Born<'_>, parent: InodeId, parent_dir: &Inode, time: i64) -> Inode {
+fn build_inode(spec: InodeSpec<'_>, parent: InodeId, parent_dir: &Inode, time: i64) -> Inode {
     let is_dir = spec.kind == FileKind::Dir;
     let inherits = parent_dir.mode & SET_GID != 0 && !spec.new.exact;
     let bit = if inherits && is_dir { SET_GID } else { 0 };
@@ -382,8 +384,8 @@ fn bear(spec: Born<'_>, parent: InodeId, parent_dir: &Inode, time: i64) -> Inode
         truncate_gen: 0,
         parent,
         layout: spec.layout.unwrap_or(parent_dir.layout),
-        body: spec.body.map(Blob),
+        inline_data: spec.body.map(Blob),
         zero: None,
-        lease_floor: LeaseEpoch::NONE,
+        min_lease_epoch: LeaseEpoch::NONE,
     }
 }

@@ -11,30 +11,30 @@ use types::{InodeId, SessionId};
 pub(super) struct Orphan {}
 impl Row for Orphan {}
 
-fn orphans_of(session: SessionId) -> KeyBuf {
+fn orphan_prefix(session: SessionId) -> KeyBuf {
     KeyBuf::table(ORPHAN).u64(session.0)
 }
 
 /// Returns the orphans of `session`. For `SessionId::NONE`, returns the inodes that are being removed.
 pub fn orphans<K: Kv>(kv: &K, session: SessionId) -> impl Iterator<Item = InodeId> {
-    orphan_rows(kv, &orphans_of(session)).map(|(_, i)| i)
+    orphan_rows(kv, &orphan_prefix(session)).map(|(_, i)| i)
 }
 
 /// Returns true if the inode is an orphan of this session.
-pub fn orphan_of<K: Kv>(kv: &K, session: SessionId, ino: InodeId) -> bool {
-    session.is_some() && kv.get(&orphans_of(session).u64(ino.0)).is_some()
+pub fn is_orphan_of<K: Kv>(kv: &K, session: SessionId, ino: InodeId) -> bool {
+    session.is_some() && kv.get(&orphan_prefix(session).u64(ino.0)).is_some()
 }
 
 /// Returns the sessions that have orphans, in id order, with one lookup per session.
-pub fn keepers<K: Kv>(kv: &K) -> impl Iterator<Item = SessionId> {
-    let mut from = Some(orphans_of(SessionId(1)).to_vec());
+pub fn sessions_with_orphans<K: Kv>(kv: &K) -> impl Iterator<Item = SessionId> {
+    let mut from = Some(orphan_prefix(SessionId(1)).to_vec());
     std::iter::from_fn(move || {
         let at = from.take()?;
         let session = kv
             .range(&at, prefix_end(&[ORPHAN]).as_deref())
             .next()
             .and_then(|(k, _)| KeyReader::new(&k).u64().map(SessionId))?;
-        from = prefix_end(&orphans_of(session));
+        from = prefix_end(&orphan_prefix(session));
         Some(session)
     })
 }
@@ -51,48 +51,48 @@ pub(super) fn orphan_rows<'a, K: Kv>(
 
 impl Namespace {
     /// Keeps an unlinked inode as an orphan of a session.
-    pub fn keep_orphan<K: Kv>(&mut self, kv: &mut K, session: SessionId, ino: InodeId) {
+    pub fn add_orphan<K: Kv>(&mut self, kv: &mut K, session: SessionId, ino: InodeId) {
         if !self.rules.orphans {
             return;
         }
-        self.kept.insert((ino, session));
-        table::put(kv, &orphans_of(session).u64(ino.0), &Orphan {});
+        self.orphan_refs.insert((ino, session));
+        table::put(kv, &orphan_prefix(session).u64(ino.0), &Orphan {});
     }
 
     /// Drops a session's reference to an orphan. Returns true if that was the last reference.
-    pub fn forget_orphan<K: Kv>(&mut self, kv: &mut K, session: SessionId, ino: InodeId) -> bool {
-        let was = self.kept.remove(&(ino, session));
-        kv.delete(&orphans_of(session).u64(ino.0));
-        was && !self.is_kept(ino)
+    pub fn release_orphan<K: Kv>(&mut self, kv: &mut K, session: SessionId, ino: InodeId) -> bool {
+        let was = self.orphan_refs.remove(&(ino, session));
+        kv.delete(&orphan_prefix(session).u64(ino.0));
+        was && !self.is_orphan(ino)
     }
 
     /// Returns true if any session references the inode as an orphan.
-    pub fn is_kept(&self, ino: InodeId) -> bool {
+    pub fn is_orphan(&self, ino: InodeId) -> bool {
         self.sessions_of(ino).next().is_some()
     }
 
     /// Drops all orphan references to an inode that has been linked again.
-    pub(super) fn unkeep<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
+    pub(super) fn clear_orphan<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         let sessions: Vec<SessionId> = self.sessions_of(ino).collect();
         for s in sessions {
-            self.forget_orphan(kv, s, ino);
+            self.release_orphan(kv, s, ino);
         }
     }
 
     fn sessions_of(&self, ino: InodeId) -> impl Iterator<Item = SessionId> {
-        self.kept.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|(_, s)| *s)
+        self.orphan_refs.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|(_, s)| *s)
     }
 
     /// Makes the inode unreachable. Its chunks are then removed incrementally.
     pub fn begin_removal<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
         let Some(inode) = get(kv, ino) else { return };
         self.rewrite(kv, ino, inode.size, &Inode { flags: inode.flags | DYING, ..inode });
-        table::put(kv, &orphans_of(SessionId::NONE).u64(ino.0), &Orphan {});
+        table::put(kv, &orphan_prefix(SessionId::NONE).u64(ino.0), &Orphan {});
     }
 
     /// Deletes the inode once its chunks have been removed.
     pub fn end_removal<K: Kv>(&mut self, kv: &mut K, ino: InodeId) {
-        kv.delete(&orphans_of(SessionId::NONE).u64(ino.0));
+        kv.delete(&orphan_prefix(SessionId::NONE).u64(ino.0));
         self.remove(kv, ino);
     }
 }

@@ -1,8 +1,8 @@
 //! Read-only queries on directory entries and inodes.
 
 use super::ops::{dir, find};
-use super::record::{Dirent, Inode, live, names_of};
-use super::{NAMES_BYTES, NAMES_MAX, xattr};
+use super::record::{Dirent, Inode, dirent_prefix, live};
+use super::{READDIR_BYTES_MAX, READDIR_ENTRIES_MAX, xattr};
 use crate::kv::Kv;
 use crate::table::{self, prefix_end};
 use types::{InodeId, NAME_MAX};
@@ -18,7 +18,7 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         MetaOp::Readdir { ino, after, limit } => readdir(kv, *ino, after, *limit),
         MetaOp::ReadBody { ino } => {
             let inode = live(kv, *ino).ok_or(MetaError::NotFound)?;
-            match inode.body {
+            match inode.inline_data {
                 Some(body) => Ok(MetaOutcome::Body(body.0)),
                 None if inode.kind == FileKind::Dir => Err(MetaError::IsDir),
                 None => Err(MetaError::Invalid),
@@ -26,7 +26,12 @@ pub fn query<K: Kv>(kv: &K, op: &MetaOp) -> Result<MetaOutcome, MetaError> {
         }
         MetaOp::Info { ino } => {
             let i = live(kv, *ino).ok_or(MetaError::NotFound)?;
-            Ok(MetaOutcome::Info { attr: i.attr(*ino), layout: i.layout, inline: i.body.is_some(), chunks: Vec::new() })
+            Ok(MetaOutcome::Info {
+                attr: i.attr(*ino),
+                layout: i.layout,
+                inline: i.inline_data.is_some(),
+                chunks: Vec::new(),
+            })
         }
         MetaOp::Parent { ino } => {
             let above = dir(kv, *ino)?.parent;
@@ -82,18 +87,18 @@ fn readdir<K: Kv>(kv: &K, ino: InodeId, after: &[u8], limit: u32) -> Result<Meta
     if after.len() > NAME_MAX {
         return Err(MetaError::BadName);
     }
-    let names = names_of(ino);
+    let names = dirent_prefix(ino);
     let mut from = names.to_vec();
     from.extend_from_slice(after);
     if !after.is_empty() {
         // The smallest key greater than `after`.
         from.push(0);
     }
-    let limit = limit.min(NAMES_MAX) as usize;
+    let limit = limit.min(READDIR_ENTRIES_MAX) as usize;
     let mut rows = kv.range(&from, prefix_end(&names).as_deref());
     let mut entries = Vec::new();
     let mut bytes = 0;
-    while entries.len() < limit && bytes < NAMES_BYTES {
+    while entries.len() < limit && bytes < READDIR_BYTES_MAX {
         let Some((k, v)) = rows.next() else { return Ok(MetaOutcome::Names { entries, end: true }) };
         // An entry without an inode occurs only in a corrupt state. Skip it and list the others.
         if let Ok(Dirent { ino, .. }) = table::decode::<Dirent>(&k, &v)

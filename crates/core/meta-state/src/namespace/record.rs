@@ -46,12 +46,12 @@ pub struct Inode {
     /// The file's layout, or for a directory the layout that new entries inherit.
     pub layout: Layout,
     /// Inline data of a small file, or the target of a symlink. Bytes between its end and `size` read as zeros.
-    pub body: Option<Blob>,
+    pub inline_data: Option<Blob>,
     /// Pending zero range `(start, end)`: stale bytes that a truncation left in the last chunk. `start` equals the file
     /// size.
     pub zero: Option<(u64, u64)>,
     /// Leases below this epoch were revoked from unresponsive holders and are invalid even if a client declares them.
-    pub lease_floor: LeaseEpoch,
+    pub min_lease_epoch: LeaseEpoch,
 }
 impl Row for Inode {}
 
@@ -80,7 +80,12 @@ impl Inode {
     }
     /// Returns the inode as a reply to a client.
     pub fn outcome(&self, ino: InodeId) -> MetaOutcome {
-        MetaOutcome::Attr { attr: self.attr(ino), layout: self.layout, inline: self.body.is_some(), zero: self.zero }
+        MetaOutcome::Attr {
+            attr: self.attr(ino),
+            layout: self.layout,
+            inline: self.inline_data.is_some(),
+            zero: self.zero,
+        }
     }
     fn bytes(&self) -> u128 {
         if self.kind == FileKind::File { self.size.into() } else { 0 }
@@ -128,14 +133,14 @@ impl Totals {
 pub struct Namespace {
     totals: Totals,
     // Reverse index of the orphan table.
-    pub(super) kept: BTreeSet<(InodeId, SessionId)>,
+    pub(super) orphan_refs: BTreeSet<(InodeId, SessionId)>,
     pub(super) rules: Rules,
 }
 
 pub(super) fn inode_key(ino: InodeId) -> KeyBuf {
     KeyBuf::table(INODE).u64(ino.0)
 }
-pub(super) fn names_of(dir: InodeId) -> KeyBuf {
+pub(super) fn dirent_prefix(dir: InodeId) -> KeyBuf {
     KeyBuf::table(DIRENT).u64(dir.0)
 }
 
@@ -151,15 +156,15 @@ pub fn get<K: Kv>(kv: &K, ino: InodeId) -> Option<Inode> {
 
 /// Looks up `name` (at most 255 bytes) in `dir`.
 pub(super) fn entry<K: Kv>(kv: &K, dir: InodeId, name: &[u8]) -> Option<Dirent> {
-    table::get(kv, &names_of(dir).raw(name))
+    table::get(kv, &dirent_prefix(dir).raw(name))
 }
 
 pub(super) fn set_entry<K: Kv>(kv: &mut K, dir: InodeId, name: &[u8], to: Dirent) {
-    table::put(kv, &names_of(dir).raw(name), &to);
+    table::put(kv, &dirent_prefix(dir).raw(name), &to);
 }
 
 pub(super) fn delete_entry<K: Kv>(kv: &mut K, dir: InodeId, name: &[u8]) {
-    kv.delete(&names_of(dir).raw(name));
+    kv.delete(&dirent_prefix(dir).raw(name));
 }
 
 impl Namespace {
@@ -180,7 +185,7 @@ impl Namespace {
         table::read_all::<Orphan, K>(kv, ORPHAN, |mut k, _| {
             let (session, ino) = (SessionId(k.u64()?), InodeId(k.u64()?));
             if session.is_some() {
-                x.kept.insert((ino, session));
+                x.orphan_refs.insert((ino, session));
             }
             k.end(())
         })?;
@@ -216,7 +221,7 @@ impl Namespace {
         self.totals.sub(&inode);
         kv.delete(&inode_key(ino));
         if self.rules.attributes {
-            xattr::forget(kv, ino);
+            xattr::remove_all(kv, ino);
         }
         Some(inode)
     }

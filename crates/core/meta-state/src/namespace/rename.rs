@@ -7,9 +7,9 @@ use crate::kv::Kv;
 use types::InodeId;
 use wire::names::{FileKind, MetaError, MetaOutcome, RenameMode};
 
-type Place<'a> = (InodeId, &'a [u8]);
+type EntryPath<'a> = (InodeId, &'a [u8]);
 
-fn nothing() -> Applied {
+fn nothing_removed() -> Applied {
     Applied::of(MetaOutcome::Removed { gone: None })
 }
 
@@ -19,8 +19,8 @@ impl Namespace {
     pub(super) fn rename<K: Kv>(
         &mut self,
         kv: &mut K,
-        from: Place<'_>,
-        to: Place<'_>,
+        from: EntryPath<'_>,
+        to: EntryPath<'_>,
         mode: RenameMode,
         time: i64,
     ) -> Result<Applied, MetaError> {
@@ -41,7 +41,7 @@ impl Namespace {
             self.check_tree(kv, (from.0, ino, &inode), (to.0, old.as_ref()), mode)?;
         }
         match (old, mode) {
-            (Some((same, _)), _) if same == ino && self.rules.two_names => Ok(nothing()),
+            (Some((same, _)), _) if same == ino && self.rules.two_names => Ok(nothing_removed()),
             (Some(other), RenameMode::Exchange) => self.exchange(kv, (from, ino, inode), (to, other.0, other.1), time),
             (old, _) => self.replace(kv, (from, ino, inode), (to, old), time),
         }
@@ -70,8 +70,8 @@ impl Namespace {
     fn replace<K: Kv>(
         &mut self,
         kv: &mut K,
-        (from, ino, inode): (Place<'_>, InodeId, Inode),
-        (to, old): (Place<'_>, Option<(InodeId, Inode)>),
+        (from, ino, inode): (EntryPath<'_>, InodeId, Inode),
+        (to, old): (EntryPath<'_>, Option<(InodeId, Inode)>),
         time: i64,
     ) -> Result<Applied, MetaError> {
         let is_dir = inode.kind == FileKind::Dir;
@@ -90,24 +90,24 @@ impl Namespace {
         self.touch(kv, from.0, -1, -i32::from(is_dir), time);
         let more = i32::from(old.is_none());
         self.touch(kv, to.0, more.into(), i32::from(is_dir) * more, time);
-        self.settle(kv, to, ino, inode, time);
+        self.relink(kv, to, ino, inode, time);
         Ok(match old {
-            None => nothing(),
+            None => nothing_removed(),
             Some((old, mut record)) if record.kind == FileKind::Dir => {
                 self.remove(kv, old);
                 (record.nlink, record.ctime) = (0, time);
                 let outcome = MetaOutcome::Removed { gone: Some(record.attr(old)) };
                 Applied { removed: Some(old), ..Applied::of(outcome) }
             }
-            Some((old, record)) => self.lose_name(kv, old, record, time),
+            Some((old, record)) => self.drop_link(kv, old, record, time),
         })
     }
 
     fn exchange<K: Kv>(
         &mut self,
         kv: &mut K,
-        (from, ino, inode): (Place<'_>, InodeId, Inode),
-        (to, other, record): (Place<'_>, InodeId, Inode),
+        (from, ino, inode): (EntryPath<'_>, InodeId, Inode),
+        (to, other, record): (EntryPath<'_>, InodeId, Inode),
         time: i64,
     ) -> Result<Applied, MetaError> {
         let links = |i: &Inode| i32::from(i.kind == FileKind::Dir);
@@ -118,19 +118,19 @@ impl Namespace {
         }
         self.touch(kv, from.0, 0, -link_delta, time);
         self.touch(kv, to.0, 0, link_delta, time);
-        self.settle(kv, to, ino, inode, time);
+        self.relink(kv, to, ino, inode, time);
         let above = record.parent;
-        self.settle(kv, from, other, record, time);
+        self.relink(kv, from, other, record, time);
         if !self.rules.exchange
             && let Some(left) = live(kv, other)
         {
             self.rewrite(kv, other, left.size, &Inode { parent: above, ..left });
         }
-        Ok(nothing())
+        Ok(nothing_removed())
     }
 
     /// Links an inode under its new name.
-    fn settle<K: Kv>(&mut self, kv: &mut K, to: Place<'_>, ino: InodeId, mut inode: Inode, time: i64) {
+    fn relink<K: Kv>(&mut self, kv: &mut K, to: EntryPath<'_>, ino: InodeId, mut inode: Inode, time: i64) {
         set_entry(kv, to.0, to.1, Dirent { ino, kind: inode.kind });
         inode.parent = to.0;
         inode.ctime = time;

@@ -1,6 +1,6 @@
 //! Tests of the namespace in isolation from chunks and locks.
 
-use super::content::EndTaken;
+use super::content::EndResult;
 use super::ops::Applied;
 use super::record::{get, inode_key};
 use super::*;
@@ -21,20 +21,20 @@ fn new() -> NewInode {
     NewInode { mode: 0o644, uid: 1, gid: 2, mtime: None, exact: false }
 }
 
-fn asked(time: i64, end: u64) -> Asked {
-    Asked { session: SessionId(1), time, stored: Stored { end, first: false, cut: false } }
+fn context(time: i64, end: u64) -> OpContext {
+    OpContext { session: SessionId(1), time, chunks: ChunkInfo { end, has_first: false, has_boundary_chunk: false } }
 }
 
 impl Tree {
     fn new() -> Tree {
         let (mut kv, mut ns) = (MemoryKv::default(), Namespace::default());
-        ns.found(&mut kv, Layout { norm: 3, min: 2, ..Layout::default() }, 1000);
+        ns.create_root(&mut kv, Layout { norm: 3, min: 2, ..Layout::default() }, 1000);
         Tree { kv, ns, time: 1000 }
     }
     fn apply(&mut self, op: MetaOp) -> Result<Applied, MetaError> {
         self.time += 1;
-        let r = self.ns.apply(&mut self.kv, &op, &asked(self.time, 0));
-        if let Ok(Applied { nameless: Some(ino), .. }) = r {
+        let r = self.ns.apply(&mut self.kv, &op, &context(self.time, 0));
+        if let Ok(Applied { unlinked: Some(ino), .. }) = r {
             self.ns.remove(&mut self.kv, ino);
         }
         self.ns.check(&self.kv).unwrap();
@@ -60,7 +60,7 @@ impl Tree {
     }
     fn setattr(&mut self, ino: InodeId, set: SetAttr, mapped_end: u64) -> Result<Attr, MetaError> {
         self.time += 1;
-        let r = self.ns.apply(&mut self.kv, &MetaOp::Setattr { ino, set }, &asked(self.time, mapped_end));
+        let r = self.ns.apply(&mut self.kv, &MetaOp::Setattr { ino, set }, &context(self.time, mapped_end));
         self.ns.check(&self.kv).unwrap();
         r.map(|a| match a.outcome {
             MetaOutcome::Attr { attr, .. } => attr,
@@ -143,9 +143,9 @@ fn links_are_counted() {
     assert_eq!(link(&mut t, InodeId(77), ROOT, "x"), Err(MetaError::NotFound));
     let before = t.time;
     let gone = t.apply(MetaOp::Unlink { parent: ROOT, name: b"f".to_vec(), keep: false }).unwrap();
-    assert_eq!((gone.nameless, t.attr(f).nlink, t.attr(f).ctime), (None, 1, before + 1));
+    assert_eq!((gone.unlinked, t.attr(f).nlink, t.attr(f).ctime), (None, 1, before + 1));
     let gone = t.apply(MetaOp::Unlink { parent: d, name: b"g".to_vec(), keep: false }).unwrap();
-    assert_eq!(gone.nameless, Some(f));
+    assert_eq!(gone.unlinked, Some(f));
     assert_eq!(t.apply(MetaOp::Unlink { parent: d, name: b"g".to_vec(), keep: false }), Err(MetaError::NotFound));
     assert_eq!(t.apply(MetaOp::Unlink { parent: ROOT, name: b"d".to_vec(), keep: false }), Err(MetaError::IsDir));
 }
@@ -161,14 +161,14 @@ fn too_many_links() {
     };
     full(&mut t, f);
     let op = MetaOp::Link { ino: f, parent: ROOT, name: b"g".to_vec() };
-    assert_eq!(t.ns.apply(&mut t.kv, &op, &asked(0, 0)), Err(MetaError::TooManyLinks));
+    assert_eq!(t.ns.apply(&mut t.kv, &op, &context(0, 0)), Err(MetaError::TooManyLinks));
     let mut t = Tree::new();
     let (a, b) = (t.mkdir(ROOT, "a").unwrap(), t.mkdir(ROOT, "b").unwrap());
     t.mkdir(a, "sub").unwrap();
     t.mkdir(b, "sub").unwrap();
     full(&mut t, b);
     let op = MetaOp::Mkdir { parent: b, name: b"x".to_vec(), new: new() };
-    assert_eq!(t.ns.apply(&mut t.kv, &op, &asked(0, 0)), Err(MetaError::TooManyLinks));
+    assert_eq!(t.ns.apply(&mut t.kv, &op, &context(0, 0)), Err(MetaError::TooManyLinks));
     let move_to = |name: &[u8]| MetaOp::Rename {
         parent: a,
         name: b"sub".to_vec(),
@@ -177,8 +177,11 @@ fn too_many_links() {
         mode: RenameMode::Replace,
         keep: false,
     };
-    assert_eq!(t.ns.apply(&mut t.kv, &move_to(b"y"), &asked(0, 0)), Err(MetaError::TooManyLinks));
-    assert!(t.ns.apply(&mut t.kv, &move_to(b"sub"), &asked(0, 0)).is_ok(), "replacing a directory does not add a link");
+    assert_eq!(t.ns.apply(&mut t.kv, &move_to(b"y"), &context(0, 0)), Err(MetaError::TooManyLinks));
+    assert!(
+        t.ns.apply(&mut t.kv, &move_to(b"sub"), &context(0, 0)).is_ok(),
+        "replacing a directory does not add a link"
+    );
 }
 
 #[test]
@@ -217,7 +220,7 @@ fn rename_replaces_as_posix_says() {
     let full = t.mkdir(ROOT, "full").unwrap();
     t.create(full, "x", None).unwrap();
     assert_eq!(t.rename((a, "b"), (ROOT, "full")), Err(MetaError::NotEmpty));
-    assert_eq!(t.rename((a, "f"), (b, "g")).unwrap().nameless, Some(g), "file over file");
+    assert_eq!(t.rename((a, "f"), (b, "g")).unwrap().unlinked, Some(g), "file over file");
     assert_eq!((t.lookup(b, "g"), t.lookup(a, "f")), (Ok(f), Err(MetaError::NotFound)));
     let empty = t.mkdir(ROOT, "empty").unwrap();
     assert_eq!(t.rename((a, "b"), (ROOT, "empty")).unwrap().removed, Some(empty), "directory over an empty one");
@@ -228,7 +231,7 @@ fn rename_replaces_as_posix_says() {
     t.apply(MetaOp::Link { ino: f, parent: ROOT, name: b"h".to_vec() }).unwrap();
     let before = t.kv.range(&[], None).count();
     assert_eq!(
-        t.rename((ROOT, "h"), (b, "g")).unwrap().nameless,
+        t.rename((ROOT, "h"), (b, "g")).unwrap().unlinked,
         None,
         "renaming between two links of one inode does nothing"
     );
@@ -262,7 +265,7 @@ fn attributes_and_sizes() {
     assert_eq!((a.size, a.truncate_gen, a.mtime), (4, 1, t.time));
     let a = t.setattr(f, size(8), 0).unwrap();
     assert_eq!((a.size, a.truncate_gen), (8, 1));
-    let body = |t: &Tree| get(&t.kv, f).unwrap().body.unwrap().0;
+    let body = |t: &Tree| get(&t.kv, f).unwrap().inline_data.unwrap().0;
     assert_eq!(body(&t), b"0123\0\0\0\0", "truncated data must not reappear");
     t.setattr(f, size(1 << 30), 0).unwrap();
     assert_eq!(body(&t).len(), INLINE_MAX);
@@ -280,7 +283,7 @@ fn attributes_and_sizes() {
         zeroed: false,
     };
     let generation = t.attr(f).truncate_gen;
-    let taken = |size| Ok(EndTaken { size, unzeroed: false });
+    let taken = |size| Ok(EndResult { size, unzeroed: false });
     let mut report = |e: FileEnd| t.ns.set_end(&mut t.kv, &e, EndSource::Holder);
     assert_eq!(report(end(1 << 28, generation, 5)), taken(1 << 28));
     assert_eq!(report(end(7, generation, 0)), taken(1 << 28), "the size only grows");
@@ -359,7 +362,7 @@ fn symlinks_keep_their_target() {
     assert_eq!(make(&mut t, "m", vec![]), Err(MetaError::Invalid));
     assert_eq!(make(&mut t, "m", vec![b'a', 0]), Err(MetaError::Invalid));
     assert_eq!(t.setattr(l, SetAttr { size: Some(0), ..SetAttr::default() }, 0), Err(MetaError::Invalid));
-    assert_eq!(t.apply(MetaOp::Unlink { parent: ROOT, name: b"l".to_vec(), keep: false }).unwrap().nameless, Some(l));
+    assert_eq!(t.apply(MetaOp::Unlink { parent: ROOT, name: b"l".to_vec(), keep: false }).unwrap().unlinked, Some(l));
 }
 
 #[test]
@@ -381,7 +384,7 @@ fn check_detects_corruption() {
     assert!(broken(&|t, d, _| edit(t, d, &|x| x.size = 5)).contains("entries"));
     assert!(broken(&|t, d, e| edit(t, d, &|x| x.parent = e)).contains("records parent"));
     assert!(broken(&|t, _, e| assert!(t.kv.delete(&inode_key(e)))).contains("missing inode"));
-    assert!(broken(&|t, d, _| t.ns.keep_orphan(&mut t.kv, SessionId(1), d)).contains("orphan"));
+    assert!(broken(&|t, d, _| t.ns.add_orphan(&mut t.kv, SessionId(1), d)).contains("orphan"));
     assert!(
         broken(&|t, d, e| {
             super::record::delete_entry(&mut t.kv, ROOT, b"d");

@@ -11,23 +11,23 @@ use wire::names::{MetaError, XATTR_ALL_MAX, XATTR_LIST_MAX, XATTR_NAME_MAX, XATT
 struct Value(Blob);
 impl Row for Value {}
 
-fn attributes_of(ino: InodeId) -> KeyBuf {
+fn xattr_prefix(ino: InodeId) -> KeyBuf {
     KeyBuf::table(XATTR).u64(ino.0)
 }
 
-fn sound(name: &[u8]) -> bool {
+fn is_valid_name(name: &[u8]) -> bool {
     (1..=XATTR_NAME_MAX).contains(&name.len()) && !name.contains(&0)
 }
 
 /// Returns the key of an attribute, after checking that the inode exists and the name is valid.
-fn place<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<KeyBuf, MetaError> {
+fn checked_key<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<KeyBuf, MetaError> {
     live(kv, ino).ok_or(MetaError::NotFound)?;
-    if sound(name) { Ok(attributes_of(ino).raw(name)) } else { Err(MetaError::Range) }
+    if is_valid_name(name) { Ok(xattr_prefix(ino).raw(name)) } else { Err(MetaError::Range) }
 }
 
 /// Returns the name and value length of each attribute of an inode.
 pub(super) fn attributes<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = (Vec<u8>, usize)> {
-    table::scan::<Value, K>(kv, &attributes_of(ino)).map(|(k, v)| {
+    table::scan::<Value, K>(kv, &xattr_prefix(ino)).map(|(k, v)| {
         let mut r = KeyReader::new(&k);
         // Skip the inode number that precedes the name.
         let _ = r.u64();
@@ -37,7 +37,7 @@ pub(super) fn attributes<K: Kv>(kv: &K, ino: InodeId) -> impl Iterator<Item = (V
 
 /// Returns the value of an attribute.
 pub(super) fn value<K: Kv>(kv: &K, ino: InodeId, name: &[u8]) -> Result<Vec<u8>, MetaError> {
-    let key = place(kv, ino, name)?;
+    let key = checked_key(kv, ino, name)?;
     table::get::<Value, K>(kv, &key).map(|v| v.0.0).ok_or(MetaError::NoAttr)
 }
 
@@ -52,15 +52,15 @@ pub(super) fn owners<K: Kv>(kv: &K) -> impl Iterator<Item = InodeId> {
     table::scan::<Value, K>(kv, &[XATTR]).map(|(k, _)| InodeId(KeyReader::new(&k).u64().unwrap_or_default()))
 }
 
-pub(super) fn forget<K: Kv>(kv: &mut K, ino: InodeId) {
-    table::delete_prefix(kv, &attributes_of(ino));
+pub(super) fn remove_all<K: Kv>(kv: &mut K, ino: InodeId) {
+    table::delete_prefix(kv, &xattr_prefix(ino));
 }
 
 /// Validates every row when the state is opened.
 pub(super) fn open<K: Kv>(kv: &K) -> Result<(), RowError> {
     table::read_all::<Value, K>(kv, XATTR, |mut k, v| {
         k.u64()?;
-        (sound(k.rest()) && v.0.0.len() <= XATTR_VALUE_MAX).then_some(())
+        (is_valid_name(k.rest()) && v.0.0.len() <= XATTR_VALUE_MAX).then_some(())
     })
 }
 
@@ -79,7 +79,7 @@ impl Namespace {
         mode: XattrMode,
         time: i64,
     ) -> Result<(), MetaError> {
-        let key = place(kv, ino, name)?;
+        let key = checked_key(kv, ino, name)?;
         if value.len() > XATTR_VALUE_MAX {
             return Err(MetaError::TooLong);
         }
@@ -98,7 +98,7 @@ impl Namespace {
             return Err(MetaError::AttrsFull);
         }
         table::put(kv, &key, &Value(Blob(value.to_vec())));
-        self.changed(kv, ino, time);
+        self.update_ctime(kv, ino, time);
         Ok(())
     }
 
@@ -109,16 +109,16 @@ impl Namespace {
         name: &[u8],
         time: i64,
     ) -> Result<(), MetaError> {
-        let key = place(kv, ino, name)?;
+        let key = checked_key(kv, ino, name)?;
         if !kv.delete(&key) {
             return Err(MetaError::NoAttr);
         }
-        self.changed(kv, ino, time);
+        self.update_ctime(kv, ino, time);
         Ok(())
     }
 
     /// Updates the inode's ctime.
-    fn changed<K: Kv>(&mut self, kv: &mut K, ino: InodeId, time: i64) {
+    fn update_ctime<K: Kv>(&mut self, kv: &mut K, ino: InodeId, time: i64) {
         let Some(mut inode) = live(kv, ino) else { return };
         inode.ctime = time;
         self.rewrite(kv, ino, inode.size, &inode);

@@ -1,6 +1,6 @@
 //! Applies random operations from several sessions to both the state and the model, and reports the first difference.
 
-use crate::model::{Answer, BODY, CHUNK, Errno, Model};
+use crate::model::{Answer, CHUNK, Errno, INLINE_MAX, Model};
 use crate::world::{Rng, World};
 use meta_state::{Command, EndSource, Outcome, State};
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ pub struct Driver {
     m: Model,
     r: Rng,
     sessions: Vec<u64>,
-    lives: u64,
+    last_incarnation: u64,
     seq: u32,
     pub tally: Tally,
 }
@@ -34,8 +34,15 @@ impl Driver {
         if let Some(rule) = without {
             w.state.switch_off(rule);
         }
-        let mut d =
-            Driver { w, m: Model::new(1), r: Rng(seed), sessions: vec![], lives: 100, seq: 0, tally: Tally::new() };
+        let mut d = Driver {
+            w,
+            m: Model::new(1),
+            r: Rng(seed),
+            sessions: vec![],
+            last_incarnation: 100,
+            seq: 0,
+            tally: Tally::new(),
+        };
         (0..3).for_each(|_| d.open());
         d
     }
@@ -51,8 +58,8 @@ impl Driver {
     }
 
     fn open(&mut self) {
-        self.lives += 1;
-        let incarnation = types::Incarnation(self.lives);
+        self.last_incarnation += 1;
+        let incarnation = types::Incarnation(self.last_incarnation);
         let c = Command::OpenSession { incarnation, may_cache: false, time: self.m.time };
         let Outcome::Session(Ok(s)) = self.apply(&c) else { panic!("failed to open a session") };
         self.sessions.push(s.0);
@@ -70,7 +77,7 @@ impl Driver {
         self.m.end_session(s);
         let steps = 1 + self.r.below(3) as u32;
         for _ in 0..1000 {
-            if !self.state().reap_due() {
+            if !self.state().is_reap_due() {
                 self.count("session ended");
                 self.open();
                 return self.compare_all();
@@ -131,12 +138,12 @@ impl Driver {
         let border = self.r.below(5) * CHUNK;
         match self.r.below(4) {
             0 => border,
-            1 => self.r.below(3 * BODY),
+            1 => self.r.below(3 * INLINE_MAX),
             _ => border + self.r.below(CHUNK),
         }
     }
     fn body(&mut self) -> Vec<u8> {
-        let len = if self.r.one_in(30) { BODY + 1 } else { self.r.below(40) };
+        let len = if self.r.one_in(30) { INLINE_MAX + 1 } else { self.r.below(40) };
         vec![self.r.next() as u8; len as usize]
     }
 
@@ -218,7 +225,7 @@ impl Driver {
     }
 
     /// Performs a random action other than a client operation: allocates a chunk, reports a size or ends a session.
-    fn beside(&mut self) -> Verdict {
+    fn background_step(&mut self) -> Verdict {
         if self.r.one_in(20) {
             return self.end_session();
         }
@@ -248,7 +255,7 @@ impl Driver {
     pub fn step(&mut self) -> Verdict {
         self.m.time += 1 + self.r.below(20) as i64;
         if self.r.one_in(8) {
-            self.beside()?;
+            self.background_step()?;
         }
         let op = self.op();
         let session = *self.r.pick(&self.sessions.clone());
@@ -260,7 +267,7 @@ impl Driver {
         self.seq += 1;
         let id = OpId { session: SessionId(session), slot: (self.seq % 64) as u16, seq: self.seq };
         let keepers = others.iter().map(|(i, s)| (*i, SessionId(*s))).collect();
-        let c = Command::Op { id, time: self.m.time, op: op.clone(), place: None, keepers };
+        let c = Command::Op { id, time: self.m.time, op: op.clone(), place: None, openers: keepers };
         let Outcome::Op { result, replayed: false, .. } = self.apply(&c) else { return Err("not applied".into()) };
         // The fixture's own session is live too, so it can also hold orphans.
         let want = self.m.apply(session, &op, &others);
@@ -338,7 +345,7 @@ impl Driver {
         let Ok(MetaOutcome::Attr { attr, .. }) = self.state().query(&MetaOp::Parent { ino: InodeId(ino) }) else {
             return Err(format!("directory {ino} has no parent"));
         };
-        same("parent directory", &attr, &self.m.attr(self.m.above(ino)))
+        same("parent directory", &attr, &self.m.attr(self.m.parent_of(ino)))
     }
     fn compare_some(&mut self) -> Verdict {
         let all: Vec<u64> = self.m.nodes.keys().copied().collect();

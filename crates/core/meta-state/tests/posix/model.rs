@@ -64,7 +64,7 @@ type Result<T> = std::result::Result<T, Errno>;
 /// Chunk size in bytes.
 pub const CHUNK: u64 = 1 << 20;
 /// Maximum size of inline data in bytes.
-pub const BODY: u64 = 2048;
+pub const INLINE_MAX: u64 = 2048;
 
 #[derive(Clone, Debug)]
 pub struct Node {
@@ -167,7 +167,7 @@ impl Model {
         }
     }
     /// Returns the parent of a directory.
-    pub fn above(&self, ino: u64) -> u64 {
+    pub fn parent_of(&self, ino: u64) -> u64 {
         self.nodes.iter().find(|(_, n)| n.entries.values().any(|i| *i == ino)).map_or(1, |(p, _)| *p)
     }
 
@@ -199,11 +199,11 @@ impl Model {
     fn within(&self, top: u64, ino: u64) -> bool {
         top == ino || self.nodes[&top].entries.values().any(|i| self.is_dir(*i) && self.within(*i, ino))
     }
-    fn enter(&mut self, parent: InodeId, name: &[u8], ino: u64) {
+    fn add_entry(&mut self, parent: InodeId, name: &[u8], ino: u64) {
         self.nodes.get_mut(&parent.0).unwrap().entries.insert(name.to_vec(), ino);
         self.touch(parent.0, &[MTIME, CTIME]);
     }
-    fn leave(&mut self, parent: InodeId, name: &[u8]) {
+    fn remove_entry(&mut self, parent: InodeId, name: &[u8]) {
         self.nodes.get_mut(&parent.0).unwrap().entries.remove(name);
         self.touch(parent.0, &[MTIME, CTIME]);
     }
@@ -222,7 +222,7 @@ impl Model {
         }
     }
 
-    fn born(&mut self, parent: InodeId, new: &NewInode, kind: FileKind) -> u64 {
+    fn new_inode(&mut self, parent: InodeId, new: &NewInode, kind: FileKind) -> u64 {
         let (above_mode, above_gid) = (self.nodes[&parent.0].mode, self.nodes[&parent.0].gid);
         let follows = above_mode & 0o2000 == 0o2000 && !new.exact;
         let mut mode = if kind == FileKind::Symlink { 0o777 } else { new.mode & 0o7777 };
@@ -240,13 +240,13 @@ impl Model {
         if self.dir(parent)?.entries.contains_key(name) {
             return Err(Errno::Exist);
         }
-        let ino = self.born(parent, new, kind);
-        self.enter(parent, name, ino);
+        let ino = self.new_inode(parent, new, kind);
+        self.add_entry(parent, name, ino);
         Ok(ino)
     }
 
     /// Handles the removal of a link to `ino`, which the sessions in `holders` have open.
-    fn lost(&mut self, ino: u64, holders: &[u64]) -> Answer {
+    fn drop_link(&mut self, ino: u64, holders: &[u64]) -> Answer {
         let was_dir = self.is_dir(ino);
         self.touch(ino, &[CTIME]);
         let mut attr = self.attr(ino);
@@ -296,7 +296,7 @@ impl Model {
             }
             MetaOp::Tmpfile { parent, new, .. } => {
                 self.dir(*parent)?;
-                let ino = self.born(*parent, new, FileKind::File);
+                let ino = self.new_inode(*parent, new, FileKind::File);
                 self.nodes.get_mut(&ino).unwrap().open.insert(session);
                 Ok(Answer::Inode(ino))
             }
@@ -306,8 +306,8 @@ impl Model {
                 if self.is_dir(ino) {
                     return Err(Errno::Isdir);
                 }
-                self.leave(*parent, name);
-                Ok(self.lost(ino, &holders(ino, session, *keep, others)))
+                self.remove_entry(*parent, name);
+                Ok(self.drop_link(ino, &holders(ino, session, *keep, others)))
             }
             MetaOp::Rmdir { parent, name } => {
                 let ino = self.find(*parent, name)?;
@@ -317,13 +317,13 @@ impl Model {
                 if !self.nodes[&ino].entries.is_empty() {
                     return Err(Errno::Notempty);
                 }
-                self.leave(*parent, name);
+                self.remove_entry(*parent, name);
                 self.nodes.remove(&ino);
                 Ok(Answer::Done)
             }
             MetaOp::Rename { parent, name, to_parent, to_name, mode, keep } => {
                 let gone = self.rename((*parent, name), (*to_parent, to_name), *mode)?;
-                Ok(gone.map_or(Answer::Gone(None), |i| self.lost(i, &holders(i, session, *keep, others))))
+                Ok(gone.map_or(Answer::Gone(None), |i| self.drop_link(i, &holders(i, session, *keep, others))))
             }
             MetaOp::Forget { ino } => {
                 if let Some(n) = self.nodes.get_mut(&ino.0)
@@ -338,7 +338,7 @@ impl Model {
             MetaOp::SetBody { ino, body, mtime, .. } => {
                 let time = self.time;
                 let n = self.file(*ino)?;
-                if body.len() as u64 > BODY {
+                if body.len() as u64 > INLINE_MAX {
                     return Err(Errno::Fbig);
                 }
                 if !n.chunks.is_empty() {
@@ -383,7 +383,7 @@ impl Model {
             return Err(Errno::Exist);
         }
         self.node(ino)?.open.clear();
-        self.enter(parent, name, ino.0);
+        self.add_entry(parent, name, ino.0);
         self.touch(ino.0, &[CTIME]);
         Ok(Answer::Inode(ino.0))
     }
@@ -411,8 +411,8 @@ impl Model {
             return Ok(None);
         }
         if let (Some(old), RenameMode::Exchange) = (old, mode) {
-            self.enter(from.0, from.1, old);
-            self.enter(to.0, to.1, ino);
+            self.add_entry(from.0, from.1, old);
+            self.add_entry(to.0, to.1, ino);
             self.touch(ino, &[CTIME]);
             self.touch(old, &[CTIME]);
             return Ok(None);
@@ -425,8 +425,8 @@ impl Model {
         if old.is_some_and(|o| !self.nodes[&o].entries.is_empty()) {
             return Err(Errno::Notempty);
         }
-        self.leave(from.0, from.1);
-        self.enter(to.0, to.1, ino);
+        self.remove_entry(from.0, from.1);
+        self.add_entry(to.0, to.1, ino);
         self.touch(ino, &[CTIME]);
         Ok(old)
     }
@@ -542,7 +542,7 @@ impl Node {
     fn resize(&mut self, size: u64) {
         self.size = size;
         if let Some(b) = &mut self.body {
-            b.resize(size.min(BODY) as usize, 0);
+            b.resize(size.min(INLINE_MAX) as usize, 0);
         }
     }
 }

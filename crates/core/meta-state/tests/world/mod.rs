@@ -82,7 +82,7 @@ impl World {
     }
     pub fn command(&mut self, op: MetaOp) -> Command {
         let id = self.id();
-        Command::Op { id, time: i64::from(self.seq) * 10, op, place: None, keepers: vec![] }
+        Command::Op { id, time: i64::from(self.seq) * 10, op, place: None, openers: vec![] }
     }
     pub fn op(&mut self, op: MetaOp) -> Result<MetaOutcome, MetaError> {
         let c = self.command(op);

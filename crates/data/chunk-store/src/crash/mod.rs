@@ -12,7 +12,7 @@ mod sim;
 pub mod workloads;
 
 use crate::rules::StoreRules;
-use host::disk::{DiskError, DiskErrorKind, FileId, Folder};
+use host::disk::{Directory, DiskError, DiskErrorKind, FileId};
 use host::memory::MemoryDisk;
 
 /// A small deterministic random number generator (xorshift).
@@ -104,11 +104,11 @@ pub fn explore_one(name: &str, seed: u64, images: u64) -> Report {
 }
 
 /// A directory that simulates a process crash by failing every modification after the first `left`.
-struct DyingFolder {
+struct CrashingDirectory {
     disk: MemoryDisk,
     left: u64,
 }
-impl DyingFolder {
+impl CrashingDirectory {
     fn step(&mut self) -> Result<(), DiskError> {
         if self.left == 0 {
             return Err(DiskError { kind: DiskErrorKind::Io, detail: "simulated process crash".into() });
@@ -117,7 +117,7 @@ impl DyingFolder {
         Ok(())
     }
 }
-impl Folder for DyingFolder {
+impl Directory for CrashingDirectory {
     fn list(&mut self) -> Result<Vec<(String, u64)>, DiskError> {
         self.disk.list()
     }

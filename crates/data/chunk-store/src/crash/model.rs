@@ -1,6 +1,6 @@
 //! The reference model: every version of each chunk, and which versions were acknowledged.
 
-use replica::copy::CopyState;
+use replica::state::ReplicaState;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use types::ChunkId;
@@ -30,7 +30,7 @@ pub(super) struct History {
     /// All versions, oldest first.
     pub versions: Vec<Version>,
     /// Index of the oldest version that may be recovered after a process kill.
-    pub answered: usize,
+    pub acknowledged: usize,
     /// Index of the oldest version that may be recovered after a power cut.
     pub durable: usize,
 }
@@ -43,7 +43,7 @@ impl Model {
     pub fn history(&mut self, chunk: ChunkId) -> &mut History {
         self.chunks.entry(chunk).or_insert_with(|| History {
             versions: vec![Version::absent()],
-            answered: 0,
+            acknowledged: 0,
             durable: 0,
         })
     }
@@ -58,7 +58,7 @@ impl Model {
     }
 }
 
-pub(super) fn key_of(s: &CopyState) -> StateKey {
+pub(super) fn key_of(s: &ReplicaState) -> StateKey {
     (s.copy.0, s.last.0, s.promised.0)
 }
 

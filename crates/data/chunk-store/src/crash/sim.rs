@@ -2,19 +2,19 @@
 
 use super::model::{BLOCKS, Model, Version, fill, key_of};
 use super::workloads::Workload;
-use super::{DyingFolder, Report, Rng};
+use super::{CrashingDirectory, Report, Rng};
 use crate::rules::StoreRules;
 use crate::{
     ChunkStore, Done, Effects, Extent, OpenOptions, OpenReport, StoreConfig, StoreError, Ticket, format, open,
 };
 use bytes::Bytes;
 use host::buffer::AlignedBuf;
-use host::disk::{DiskDone, DiskOp, Folder, Ring, Tag};
+use host::disk::{Directory, DiskDone, DiskOp, Ring, Tag};
 use host::memory::{MemoryDisk, MemoryRing};
-use replica::copy::CopyState;
+use replica::state::ReplicaState;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use types::{BLOCK, BLOCKS_PER_UNIT, BootVerifier, ChunkId, ClusterId, CopyId, CsId, LeaseEpoch, Seq};
+use types::{BLOCK, BLOCKS_PER_UNIT, BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId, Seq};
 use wire::{WriteHeader, WriteKind, flags};
 
 type Res<T> = Result<T, String>;
@@ -26,7 +26,7 @@ enum Waiting {
     Other,
 }
 
-struct Flight {
+struct InFlightOp {
     tag: Tag,
     op: DiskOp,
     /// The result of a flush that was executed at submission.
@@ -40,7 +40,7 @@ struct Sim<'a> {
     ring: Option<MemoryRing>,
     boot: u64,
     store: ChunkStore,
-    flight: Vec<Flight>,
+    flight: Vec<InFlightOp>,
     fx: Effects,
     model: Model,
     waiting: BTreeMap<Ticket, Waiting>,
@@ -105,7 +105,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
         let mut boundary = false;
         if !s.flight.is_empty() && s.rng.percent(if s.flight.len() > 12 { 90 } else { 50 }) {
             boundary = s.complete_one()?;
-        } else if s.store.busy() && !s.flight.is_empty() {
+        } else if s.store.is_busy() && !s.flight.is_empty() {
             s.complete_one()?;
         } else {
             s.request(report)?;
@@ -113,7 +113,7 @@ pub(super) fn run(w: &Workload, rules: StoreRules, seed: u64, images: u64, repor
         s.take_effects()?;
         if (boundary && s.rng.percent(30)) || s.rng.percent(4) {
             left -= 1;
-            s.image(report)?;
+            s.check_crash_image(report)?;
         }
     }
     report.checkpoints += s.store.superblock.generation;
@@ -126,7 +126,7 @@ impl Sim<'_> {
         for (tag, op) in fx.ops.drain(..) {
             let at_once = matches!(op, DiskOp::Flush { .. }) && self.rng.percent(50);
             let done = at_once.then(|| self.disk.run(op.clone()));
-            self.flight.push(Flight { tag, op, done });
+            self.flight.push(InFlightOp { tag, op, done });
         }
         for (t, d) in fx.done.drain(..) {
             let Some(w) = self.waiting.remove(&t) else { return Err(format!("ticket {t:?} completed twice")) };
@@ -136,7 +136,7 @@ impl Sim<'_> {
             match (w, d) {
                 (Waiting::Change { chunk, version, durable }, _) => {
                     let h = self.model.history(chunk);
-                    h.answered = h.answered.max(version);
+                    h.acknowledged = h.acknowledged.max(version);
                     if durable {
                         h.durable = h.durable.max(version);
                     }
@@ -144,7 +144,7 @@ impl Sim<'_> {
                 (Waiting::Flush(all), _) => {
                     for (chunk, version) in all {
                         let h = self.model.history(chunk);
-                        h.answered = h.answered.max(version);
+                        h.acknowledged = h.acknowledged.max(version);
                         h.durable = h.durable.max(version);
                     }
                 }
@@ -230,7 +230,7 @@ impl Sim<'_> {
             })
             .unwrap_or(0);
         let chunk = ChunkId(1 + self.rng.below(w.chunks));
-        let exists = self.store.copy(chunk).is_some();
+        let exists = self.store.replica(chunk).is_some();
         let t = self.ticket();
         let durable = self.rng.percent(w.durable);
         let r = match what {
@@ -239,7 +239,7 @@ impl Sim<'_> {
             6 if exists => self.patch(t, chunk, false, durable),
             7 if exists => {
                 let r = self.store.remove(t, chunk, durable, &mut self.fx);
-                self.note(r, t, chunk, Version::absent(), durable)
+                self.record_change(r, t, chunk, Version::absent(), durable)
             }
             8 => {
                 let mut s = self.store.server().clone();
@@ -252,7 +252,7 @@ impl Sim<'_> {
                 }
                 let v = Version { key: Some((0, s.absent_mark.0, s.blocked.len() as u64)), ..Version::absent() };
                 let r = self.store.set_server(t, s, durable, &mut self.fx);
-                self.note(r, t, ChunkId::NONE, v, durable)
+                self.record_change(r, t, ChunkId::NONE, v, durable)
             }
             9 => {
                 let r = self.store.flush(t, &mut self.fx);
@@ -272,9 +272,9 @@ impl Sim<'_> {
                 self.store.checkpoint(t, &mut self.fx)
             }
             _ => {
-                let stable = self.store.copy(chunk).map_or(Seq(0), |c| c.last);
+                let stable = self.store.replica(chunk).map_or(Seq(0), |c| c.last);
                 let header = WriteHeader { chunk, stable, ..WriteHeader::default() };
-                self.store.learn(&replica::member::write_request(&header));
+                self.store.observe_request(&replica::member::write_request(&header));
                 Ok(())
             }
         };
@@ -287,7 +287,7 @@ impl Sim<'_> {
         Ok(())
     }
 
-    fn note(
+    fn record_change(
         &mut self,
         r: Result<(), StoreError>,
         t: Ticket,
@@ -311,12 +311,12 @@ impl Sim<'_> {
             WriteKind::Data => self.data(count),
             _ => (vec![0; count as usize], Vec::new(), Bytes::new()),
         };
-        let c = self.store.copy(chunk).expect("the caller checked that the replica exists").clone();
+        let c = self.store.replica(chunk).expect("the caller checked that the replica exists").clone();
         let h = WriteHeader {
             kind,
             flags: if durable { flags::DURABLE } else { 0 },
             chunk,
-            copy: c.copy,
+            replica: c.copy,
             epoch: c.promised,
             seq: c.last.next(),
             stable: Seq(c.last.0.saturating_sub(3)),
@@ -328,7 +328,7 @@ impl Sim<'_> {
         Rc::make_mut(&mut v.blocks)[first as usize..(first + count) as usize].copy_from_slice(&stamps);
         v.key = Some((c.copy.0, h.seq.0, c.promised.0));
         let r = self.store.write(t, &h, crcs, payload, &mut self.fx);
-        self.note(r, t, chunk, v, durable)
+        self.record_change(r, t, chunk, v, durable)
     }
 
     fn patch(&mut self, t: Ticket, chunk: ChunkId, with_state: bool, durable: bool) -> Result<(), StoreError> {
@@ -336,8 +336,11 @@ impl Sim<'_> {
         let mut state = None;
         if with_state {
             self.epoch += 1;
-            let mut s =
-                self.store.copy(chunk).cloned().unwrap_or_else(|| CopyState::new(chunk, CopyId(self.epoch as u32)));
+            let mut s = self
+                .store
+                .replica(chunk)
+                .cloned()
+                .unwrap_or_else(|| ReplicaState::new(chunk, ReplicaId(self.epoch as u32)));
             s.promised = LeaseEpoch(self.epoch);
             s.unclean = false;
             v.key = Some(key_of(&s));
@@ -365,11 +368,11 @@ impl Sim<'_> {
             extents.push(Extent { offset: first * BLOCK, length: count * BLOCK, crcs, payload });
         }
         let r = self.store.patch(t, chunk, state, extents, durable, &mut self.fx);
-        self.note(r, t, chunk, v, durable)
+        self.record_change(r, t, chunk, v, durable)
     }
 
     /// Takes a crash image, opens it and compares it with the model.
-    fn image(&mut self, report: &mut Report) -> Res<()> {
+    fn check_crash_image(&mut self, report: &mut Report) -> Res<()> {
         report.images += 1;
         let kill = self.rng.percent(50);
         report.kills += u64::from(kill);
@@ -406,7 +409,7 @@ impl Sim<'_> {
             }
             report.recovery_crashes += 1;
             let o = options(boot, &mut self.rng, self.store.options.rules);
-            let mut crashing = DyingFolder { disk: disk.clone(), left: self.rng.below(60) };
+            let mut crashing = CrashingDirectory { disk: disk.clone(), left: self.rng.below(60) };
             let opened = open(&mut crashing, boxed(&ring), o);
             // If the open succeeded, dropping the store simulates a kill right after startup.
             drop(opened);
@@ -421,7 +424,7 @@ impl Sim<'_> {
         let (store, found) =
             open(&mut disk.clone(), boxed(&ring), o).map_err(|e| format!("{what}: failed to open: {e}"))?;
         report.replayed += found.replayed;
-        report.cuts += u64::from(!found.cut.is_empty());
+        report.cuts += u64::from(!found.truncated.is_empty());
         let picked = self
             .check(&store, &disk, &found, lost)
             .map_err(|e| format!("{what} (memory lost: {lost}): {e}; events: {}", found.events.join("; ")))?;
@@ -438,7 +441,7 @@ impl Sim<'_> {
             store = second;
         }
         if self.rng.percent(15) {
-            self.go_on(store, disk, ring, boot, picked);
+            self.continue_on_image(store, disk, ring, boot, picked);
         }
         Ok(())
     }
@@ -453,7 +456,7 @@ impl Sim<'_> {
     }
 
     /// Continues the workload on the recovered image.
-    fn go_on(
+    fn continue_on_image(
         &mut self,
         store: ChunkStore,
         disk: MemoryDisk,
@@ -466,10 +469,10 @@ impl Sim<'_> {
         self.waiting.clear();
         self.fx = Effects::default();
         for (chunk, i) in picked {
-            let unclean = self.store.copy(chunk).is_some_and(|c| c.unclean);
+            let unclean = self.store.replica(chunk).is_some_and(|c| c.unclean);
             let h = self.model.history(chunk);
             let v = Version { unclean, ..h.versions[i].clone() };
-            (h.versions, h.answered, h.durable) = (vec![v], 0, 0);
+            (h.versions, h.acknowledged, h.durable) = (vec![v], 0, 0);
         }
     }
 
@@ -481,22 +484,22 @@ impl Sim<'_> {
         found: &OpenReport,
         lost: bool,
     ) -> Res<Vec<(ChunkId, usize)>> {
-        if !found.damaged.is_empty() || found.copies_lost {
-            return Err(format!("recovery reported corruption: {:?}", found.damaged));
+        if !found.corrupt.is_empty() || found.replicas_lost {
+            return Err(format!("recovery reported corruption: {:?}", found.corrupt));
         }
         let mut picked = Vec::new();
         for (chunk, h) in &self.model.chunks {
-            let oldest = if lost { h.durable } else { h.answered };
+            let oldest = if lost { h.durable } else { h.acknowledged };
             let (key, unclean) = match chunk.is_some() {
                 false => {
                     let s = store.server();
                     (s.absent_mark.is_some().then_some((0, s.absent_mark.0, s.blocked.len() as u64)), false)
                 }
-                true => (store.copy(*chunk).map(key_of), store.copy(*chunk).is_some_and(|c| c.unclean)),
+                true => (store.replica(*chunk).map(key_of), store.replica(*chunk).is_some_and(|c| c.unclean)),
             };
             let content = match (chunk.is_some(), key) {
                 (true, Some(_)) => {
-                    Some(store.read_now(&mut disk.clone(), *chunk, 0, BLOCKS * BLOCK).map_err(|e| e.to_string())?)
+                    Some(store.read_blocking(&mut disk.clone(), *chunk, 0, BLOCKS * BLOCK).map_err(|e| e.to_string())?)
                 }
                 _ => None,
             };

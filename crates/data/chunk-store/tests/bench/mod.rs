@@ -2,8 +2,8 @@
 
 use chunk_store::{ChunkStore, Done, Effects, Extent, OpenOptions, StoreConfig, Ticket, format, open};
 use host::memory::MemoryDisk;
-use replica::copy::CopyState;
-use types::{BootVerifier, ChunkId, ClusterId, CopyId, CsId, LeaseEpoch};
+use replica::state::ReplicaState;
+use types::{BootVerifier, ChunkId, ClusterId, CsId, LeaseEpoch, ReplicaId};
 use wire::{WriteHeader, flags};
 
 pub const CHUNK: ChunkId = ChunkId(7);
@@ -25,7 +25,7 @@ impl Bench {
         format(&mut disk.clone(), &config).unwrap();
         let store = Self::open(&disk, overlay_bytes);
         let mut b = Bench { disk, store };
-        let fresh = Some(CopyState::new(CHUNK, CopyId(1)));
+        let fresh = Some(ReplicaState::new(CHUNK, ReplicaId(1)));
         b.run(|s, fx| s.patch(Ticket(1), CHUNK, fresh, Vec::<Extent>::new(), true, fx).unwrap());
         b
     }
@@ -55,7 +55,7 @@ impl Bench {
         let h = WriteHeader {
             flags: flags::DURABLE,
             chunk: CHUNK,
-            seq: self.store.copy(CHUNK).unwrap().last.next(),
+            seq: self.store.replica(CHUNK).unwrap().last.next(),
             epoch: LeaseEpoch(1),
             offset: first * 4096,
             length: blocks * 4096,

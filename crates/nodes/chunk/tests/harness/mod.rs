@@ -32,7 +32,7 @@ pub struct Proc {
     pub disk: MemoryDisk,
     pub ring: MemoryRing,
     pub boot: u64,
-    pub life: u64,
+    pub starts: u64,
     pub node: Option<ChunkServer>,
     pub ops: VecDeque<(Tag, DiskOp)>,
     pub log: Vec<String>,
@@ -48,15 +48,15 @@ pub struct World {
     /// Disk operations wait until this is false.
     pub hold_disks: bool,
     /// Servers that are partitioned from the other chunk servers.
-    pub cut: Vec<CsId>,
+    pub partitioned: Vec<CsId>,
     pub rules: Rules,
     pub absent_mark: ChunkId,
     pub blocked: Vec<(SessionId, LeaseEpoch)>,
     /// Whether the simulated leader replies to registrations and inventories.
-    pub group_up: bool,
+    pub leader_up: bool,
     /// The latest integrity report of each server.
-    pub reports: BTreeMap<CsId, integrity::Integrity>,
-    pub news: Vec<String>,
+    pub reports: BTreeMap<CsId, integrity::ScrubStats>,
+    pub events: Vec<String>,
     /// The members of [`CHUNK`] according to the leader.
     pub members: Vec<Member>,
     pub scrub_run: u64,
@@ -74,13 +74,13 @@ impl World {
             inbox: vec![],
             net: VecDeque::new(),
             hold_disks: false,
-            cut: vec![],
+            partitioned: vec![],
             rules,
             absent_mark: ChunkId::NONE,
             blocked: vec![],
-            group_up: true,
+            leader_up: true,
             reports: BTreeMap::new(),
-            news: vec![],
+            events: vec![],
             members: vec![],
             scrub_run: 0,
         };
@@ -101,7 +101,7 @@ impl World {
                     disk,
                     ring: MemoryRing::new(2 << 20),
                     boot: 1,
-                    life: 0,
+                    starts: 0,
                     node: None,
                     ops: VecDeque::new(),
                     log: vec![],
@@ -111,18 +111,18 @@ impl World {
             w.start(*id);
         }
         w.run(ms(700));
-        assert!(w.procs.values().all(|p| p.node.as_ref().unwrap().ready()));
+        assert!(w.procs.values().all(|p| p.node.as_ref().unwrap().is_ready()));
         w.inbox.clear();
         w
     }
     /// Starts a new incarnation of server `id`.
     pub fn start(&mut self, id: u32) {
         let p = self.procs.get_mut(&CsId(id)).unwrap();
-        p.life += 1;
+        p.starts += 1;
         let mut cfg = ChunkConfig::new(
             CsId(id),
             CLUSTER,
-            Incarnation(u64::from(id) * 100 + p.life),
+            Incarnation(u64::from(id) * 100 + p.starts),
             BootVerifier(p.boot),
             self.now,
         );
@@ -133,12 +133,12 @@ impl World {
         p.node = Some(ChunkServer::open(&mut p.disk, Some(Box::new(p.ring.clone())), cfg).unwrap());
     }
     /// Shuts the server down cleanly, which moves everything into the data area, and starts it again.
-    pub fn restart_in_order(&mut self, id: u32) {
+    pub fn restart_cleanly(&mut self, id: u32) {
         let (now, mut fx) = (self.now, Effects::default());
         self.node(id).stop(now, &mut fx);
         self.apply(CsId(id), fx);
         self.pump();
-        assert!(self.node(id).stopped());
+        assert!(self.node(id).is_stopped());
         self.kill(id);
         self.start(id);
         self.run(ms(700));
@@ -150,7 +150,7 @@ impl World {
         p.ops.clear();
     }
     /// Cuts the host's power: the ring and all unflushed writes are lost, and the boot verifier changes.
-    pub fn power(&mut self, id: u32) {
+    pub fn cut_power(&mut self, id: u32) {
         self.kill(id);
         let p = self.procs.get_mut(&CsId(id)).unwrap();
         p.disk.power_cut(|| false);
@@ -160,23 +160,23 @@ impl World {
     pub fn node(&mut self, id: u32) -> &mut ChunkServer {
         self.procs.get_mut(&CsId(id)).unwrap().node.as_mut().unwrap()
     }
-    pub fn copy(&mut self, id: u32) -> replica::copy::CopyState {
-        self.node(id).copy(CHUNK).expect("the replica exists").clone()
+    pub fn replica(&mut self, id: u32) -> replica::state::ReplicaState {
+        self.node(id).replica(CHUNK).expect("the replica exists").clone()
     }
 
     pub fn send(&mut self, from: NodeId, to: u32, m: Msg) {
         self.net.push_back((from, CsId(to), m));
     }
     /// Sends a message and runs until nothing more happens without advancing the clock.
-    pub fn tell(&mut self, from: NodeId, to: u32, m: Msg) {
+    pub fn deliver(&mut self, from: NodeId, to: u32, m: Msg) {
         self.send(from, to, m);
         self.pump();
     }
     pub fn ctl(&mut self, to: u32, c: DataCtl) {
-        self.tell(HOLDER, to, Msg::Data(c));
+        self.deliver(HOLDER, to, Msg::Data(c));
     }
-    pub fn group(&mut self, to: u32, m: MdsToCs) {
-        self.tell(LEADER, to, Msg::MdsToCs(m));
+    pub fn deliver_from_leader(&mut self, to: u32, m: MdsToCs) {
+        self.deliver(LEADER, to, Msg::MdsToCs(m));
     }
 
     fn apply(&mut self, cs: CsId, fx: Effects) {
@@ -187,19 +187,19 @@ impl World {
         for (to, m) in fx.send {
             match to {
                 NodeId::Cs(t) => {
-                    if !self.cut.contains(&cs) && !self.cut.contains(&t) {
+                    if !self.partitioned.contains(&cs) && !self.partitioned.contains(&t) {
                         // Round-trip through the codec, as on a real connection.
                         let m = Msg::decode_frame(&m.encode()).unwrap();
                         self.net.push_back((NodeId::Cs(cs), t, m));
                     }
                 }
-                NodeId::Mds(_) if self.auto(cs, &m) => {}
+                NodeId::Mds(_) if self.auto_reply(cs, &m) => {}
                 _ => self.inbox.push((cs, to, Msg::decode_frame(&m.encode()).unwrap())),
             }
         }
     }
     /// Sends the simulated leader's automatic reply. Returns false if there is none for this message.
-    fn auto(&mut self, cs: CsId, m: &Msg) -> bool {
+    fn auto_reply(&mut self, cs: CsId, m: &Msg) -> bool {
         let answer = match m {
             Msg::CsToMds(CsToMds::Register { incarnation, .. }) => MdsToCs::RegisterOk {
                 incarnation: *incarnation,
@@ -214,39 +214,43 @@ impl World {
                 MdsToCs::InventoryOk { incarnation: *incarnation, part: *part }
             }
             Msg::CsToMds(CsToMds::Heartbeat { incarnation, .. }) => MdsToCs::HeartbeatOk {
-                allowance: None,
+                rate_limit: None,
                 incarnation: *incarnation,
                 term: Term(1),
                 low_water: SessionId::NONE,
                 servers: vec![],
                 settings: vec![],
             },
-            Msg::Care(integrity::Care::Report { integrity, news, incarnation, .. }) => {
+            Msg::Integrity(integrity::IntegrityMsg::Report { integrity, events: news, incarnation, .. }) => {
                 self.reports.insert(cs, *integrity);
                 let newest = news.last().map_or(0, |n| n.0);
-                self.news.extend(news.iter().map(|n| events::read(&n.1).text.to_owned()));
-                let heard = integrity::Care::Heard { incarnation: *incarnation, news: newest, run: self.scrub_run };
-                if self.group_up {
-                    self.net.push_back((LEADER, cs, Msg::Care(heard)));
+                self.events.extend(news.iter().map(|n| events::parse_line(&n.1).text.to_owned()));
+                let heard = integrity::IntegrityMsg::ReportAck {
+                    incarnation: *incarnation,
+                    last_event: newest,
+                    run: self.scrub_run,
+                };
+                if self.leader_up {
+                    self.net.push_back((LEADER, cs, Msg::Integrity(heard)));
                 }
                 return true;
             }
-            Msg::Care(integrity::Care::Whereabouts { incarnation, chunks, .. }) => {
+            Msg::Integrity(integrity::IntegrityMsg::GetMembers { incarnation, chunks, .. }) => {
                 let known = chunks.iter().filter(|c| **c == CHUNK).map(|c| (*c, self.members.clone()));
-                let members = integrity::Care::Members { incarnation: *incarnation, chunks: known.collect() };
-                if self.group_up {
-                    self.net.push_back((LEADER, cs, Msg::Care(members)));
+                let members = integrity::IntegrityMsg::Members { incarnation: *incarnation, chunks: known.collect() };
+                if self.leader_up {
+                    self.net.push_back((LEADER, cs, Msg::Integrity(members)));
                 }
                 return true;
             }
             _ => return false,
         };
-        if self.group_up {
+        if self.leader_up {
             self.net.push_back((LEADER, cs, Msg::MdsToCs(answer)));
         }
         true
     }
-    pub fn give(&mut self, cs: CsId, input: Input) {
+    pub fn feed_input(&mut self, cs: CsId, input: Input) {
         let now = self.now;
         let Some(node) = self.procs.get_mut(&cs).and_then(|p| p.node.as_mut()) else { return };
         let mut fx = Effects::default();
@@ -258,7 +262,7 @@ impl World {
     pub fn pump(&mut self) {
         loop {
             if let Some((from, to, m)) = self.net.pop_front() {
-                self.give(to, Input::Message(from, m));
+                self.feed_input(to, Input::Message(from, m));
                 continue;
             }
             if !self.hold_disks && self.disk_step() {
@@ -274,7 +278,7 @@ impl World {
             let p = self.procs.get_mut(&cs).unwrap();
             if let Some((tag, op)) = p.ops.pop_front() {
                 let done = p.disk.run(op);
-                self.give(cs, Input::Disk(tag, done));
+                self.feed_input(cs, Input::Disk(tag, done));
                 return true;
             }
         }
@@ -293,7 +297,7 @@ impl World {
             self.now = next;
             let ids: Vec<CsId> = self.procs.keys().copied().collect();
             for cs in ids {
-                self.give(cs, Input::Time);
+                self.feed_input(cs, Input::Time);
             }
             self.pump();
         }
@@ -304,7 +308,7 @@ impl World {
     pub fn take(&mut self) -> Vec<(CsId, NodeId, Msg)> {
         std::mem::take(&mut self.inbox)
     }
-    pub fn acks(&mut self) -> Vec<CopyAns> {
+    pub fn acks(&mut self) -> Vec<ReplicaReply> {
         let acks = |m: &Msg| match m {
             Msg::Data(DataCtl::Ack(a)) => Some(*a),
             _ => None,
@@ -312,12 +316,12 @@ impl World {
         self.take().iter().filter_map(|x| acks(&x.2)).collect()
     }
     /// Returns the single acknowledgement in the inbox.
-    pub fn ack(&mut self) -> CopyAns {
+    pub fn ack(&mut self) -> ReplicaReply {
         let a = self.acks();
         assert_eq!(a.len(), 1, "{a:?}");
         a[0]
     }
-    pub fn fenced(&mut self) -> Option<CopyReport> {
+    pub fn fenced(&mut self) -> Option<ReplicaReport> {
         self.take().into_iter().rev().find_map(|x| match x.2 {
             Msg::CsToMds(CsToMds::Fenced { report, .. }) => Some(report),
             _ => None,
@@ -329,20 +333,20 @@ impl World {
             _ => None,
         })
     }
-    pub fn replaced(&mut self) -> Option<(bool, CopyReport)> {
+    pub fn replaced(&mut self) -> Option<(bool, ReplicaReport)> {
         self.take().into_iter().rev().find_map(|x| match x.2 {
             Msg::CsToMds(CsToMds::Replaced { ok, report, .. }) => Some((ok, report)),
             _ => None,
         })
     }
-    pub fn join_state(&mut self) -> Option<(CopyAns, bool)> {
+    pub fn join_state(&mut self) -> Option<(ReplicaReply, bool)> {
         self.take().into_iter().rev().find_map(|x| match x.2 {
             Msg::Data(DataCtl::JoinState { ans, copied, .. }) => Some((ans, copied)),
             _ => None,
         })
     }
     /// Reads blocks as the lease holder.
-    pub fn read(&mut self, to: u32, req: CopyReq, block: u32, blocks: u32) -> Result<Vec<u8>, Refusal> {
+    pub fn read(&mut self, to: u32, req: ReplicaRequest, block: u32, blocks: u32) -> Result<Vec<u8>, Refusal> {
         self.take();
         self.ctl(to, DataCtl::Read { req, id: 9, offset: block * BLOCK, length: blocks * BLOCK });
         let x = self.take();
@@ -360,36 +364,36 @@ impl World {
         }
     }
     /// Reads blocks as the lease holder and returns the first byte of each.
-    pub fn bytes(&mut self, to: u32, req: CopyReq, block: u32, blocks: u32) -> Vec<u8> {
+    pub fn bytes(&mut self, to: u32, req: ReplicaRequest, block: u32, blocks: u32) -> Vec<u8> {
         self.read(to, req, block, blocks).unwrap().chunks(4096).map(|b| b[0]).collect()
     }
 }
 
 /// Builds a holder's request for the member replica `copy` of [`CHUNK`].
-pub fn req(copy: u32, epoch: u64, stable: u64) -> CopyReq {
-    CopyReq {
+pub fn req(copy: u32, epoch: u64, stable: u64) -> ReplicaRequest {
+    ReplicaRequest {
         chunk: CHUNK,
-        copy: CopyId(copy),
+        replica: ReplicaId(copy),
         member: true,
         session: S1,
         epoch: ep(epoch),
         ver: ViewVer(1),
-        short: false,
+        degraded: false,
         stable: Seq(stable),
         flushed: Seq(0),
         stamp: 5,
     }
 }
 /// A write of `blocks` blocks filled with `byte`.
-pub fn write(r: CopyReq, seq: u64, block: u32, blocks: u32, byte: u8) -> WriteMsg {
+pub fn write(r: ReplicaRequest, seq: u64, block: u32, blocks: u32, byte: u8) -> WriteMsg {
     let payload = Bytes::from(vec![byte; (blocks * BLOCK) as usize]);
     let crcs = payload.chunks(4096).map(checksum::crc32c).collect();
     let header = WriteHeader {
         kind: WriteKind::Data,
-        flags: if r.member { flags::MEMBER } else { 0 } | if r.short { flags::SHORT } else { 0 },
+        flags: if r.member { flags::MEMBER } else { 0 } | if r.degraded { flags::DEGRADED } else { 0 },
         chunk: r.chunk,
         file: InodeId(7),
-        copy: r.copy,
+        replica: r.replica,
         ver: r.ver,
         session: r.session,
         epoch: r.epoch,

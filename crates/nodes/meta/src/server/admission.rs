@@ -16,17 +16,17 @@ pub(crate) fn screen(m: &mut MetaServer, from: CsId, msg: &CsToMds, fx: &mut Eff
     match *msg {
         CsToMds::Lineage { incarnation, ref lineage, position, round, distrusted } => {
             let claim = Claim { incarnation, lineage: lineage.clone(), position, round, distrusted };
-            m.reports.entry(from).or_default().identity.claims(claim);
+            m.reports.entry(from).or_default().identity.record_claim(claim);
             false
         }
         CsToMds::Progress { incarnation, position } => {
-            if m.current(from, incarnation) {
-                m.reports.entry(from).or_default().identity.progressed(incarnation, position);
+            if m.is_current(from, incarnation) {
+                m.reports.entry(from).or_default().identity.record_progress(incarnation, position);
             }
             false
         }
         CsToMds::Heartbeat { incarnation, .. } => {
-            m.reports.entry(from).or_default().identity.heard(m.now, incarnation);
+            m.reports.entry(from).or_default().identity.record_contact(m.now, incarnation);
             true
         }
         CsToMds::Register { incarnation, ref addr, ref host, .. } => admit(m, from, incarnation, (addr, host), fx),
@@ -35,12 +35,12 @@ pub(crate) fn screen(m: &mut MetaServer, from: CsId, msg: &CsToMds, fx: &mut Eff
 }
 
 fn admit(m: &mut MetaServer, cs: CsId, incarnation: Incarnation, (addr, host): (&str, &str), fx: &mut Effects) -> bool {
-    let Some(record) = m.state.server(cs).filter(|_| m.state.duty(cs) != meta_state::Duty::Dropped) else {
+    let Some(record) = m.state.server(cs).filter(|_| m.state.admin_state(cs) != meta_state::AdminState::Dropped) else {
         return true;
     };
-    let incumbent = m.servers.get(&cs).filter(|s| s.known);
+    let incumbent = m.servers.get(&cs).filter(|s| s.registered);
     let incumbent =
-        incumbent.map(|s| Incumbent { incarnation: s.incarnation, may_run: !s.dead(m.now) && s.addr != addr });
+        incumbent.map(|s| Incumbent { incarnation: s.incarnation, may_run: !s.is_dead(m.now) && s.addr != addr });
     let reply = match m.reports.entry(cs).or_default().identity.admit(m.now, incarnation, record.incarnation, incumbent)
     {
         Admission::Admit => return true,

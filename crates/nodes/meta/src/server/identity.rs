@@ -7,7 +7,7 @@ use types::{Incarnation, Nanos};
 
 /// How long a newcomer waits for the registered process to show that it still runs. The newcomer's connection has
 /// replaced that of the registered process, which needs up to a heartbeat interval and a redial to come back.
-const CONTEST: Nanos = Nanos::from_secs(3);
+const CONTEST_TIMEOUT: Nanos = Nanos::from_secs(3);
 /// Messages that arrive this soon after the newcomer's may have been sent by a process that has died since.
 const IN_FLIGHT: Nanos = Nanos::from_millis(200);
 
@@ -69,16 +69,16 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Stores the claim for the registration that follows it.
-    pub fn claims(&mut self, claim: Claim) {
+    pub fn record_claim(&mut self, claim: Claim) {
         self.claim = Some(claim);
     }
     /// Records that the registered incarnation has reached `position`.
-    pub fn progressed(&mut self, incarnation: Incarnation, position: u64) {
+    pub fn record_progress(&mut self, incarnation: Incarnation, position: u64) {
         let before = if self.progress.0 == incarnation { self.progress.1 } else { 0 };
         self.progress = (incarnation, position.max(before));
     }
     /// Records a heartbeat or registration from `incarnation`.
-    pub fn heard(&mut self, now: Nanos, incarnation: Incarnation) {
+    pub fn record_contact(&mut self, now: Nanos, incarnation: Incarnation) {
         if let Some(c) = self.contest.as_mut().filter(|c| c.incumbent == incarnation && now >= c.since + IN_FLIGHT) {
             c.defended = Some(now);
         }
@@ -91,7 +91,7 @@ impl Identity {
         recorded: Incarnation,
         incumbent: Option<Incumbent>,
     ) -> Admission {
-        self.heard(now, newcomer);
+        self.record_contact(now, newcomer);
         let other = incumbent.filter(|i| i.incarnation != newcomer);
         other.and_then(|i| self.contest(now, newcomer, i)).unwrap_or_else(|| self.check_store(newcomer, recorded))
     }
@@ -102,10 +102,10 @@ impl Identity {
         let fresh = Contest { incumbent: incumbent.incarnation, newcomer, since: now, defended: None, refused: false };
         let c = self.contest.insert(open.or(incumbent.may_run.then_some(fresh))?);
         match c.defended {
-            Some(at) if now.since(at) < CONTEST => {
+            Some(at) if now.since(at) < CONTEST_TIMEOUT => {
                 Some(Admission::Duplicate { first: !std::mem::replace(&mut c.refused, true) })
             }
-            _ => (now.since(c.since) < CONTEST).then_some(Admission::Wait),
+            _ => (now.since(c.since) < CONTEST_TIMEOUT).then_some(Admission::Wait),
         }
     }
 
@@ -136,7 +136,7 @@ mod tests {
     fn register(id: &mut Identity, lineage: &[u64], position: u64, distrusted: bool, recorded: u64) -> Admission {
         let lineage: Vec<_> = lineage.iter().map(|i| tracked(Incarnation(*i))).collect();
         let incarnation = lineage[lineage.len() - 1];
-        id.claims(Claim { incarnation, lineage, position, round: 0, distrusted });
+        id.record_claim(Claim { incarnation, lineage, position, round: 0, distrusted });
         id.admit(Nanos::ZERO, incarnation, tracked(Incarnation(recorded)), None)
     }
 
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(register(id, &[1, 2], 5, false, 1), Admission::Admit);
         assert_eq!(register(id, &[1, 3], 5, false, 2), Admission::RolledBack { round: 0, position: None });
         assert_eq!(register(id, &[1, 3], 5, true, 2), Admission::Admit);
-        id.progressed(tracked(Incarnation(3)), 9);
+        id.record_progress(tracked(Incarnation(3)), 9);
         assert_eq!(register(id, &[1, 3], 9, false, 3), Admission::Admit);
         assert_eq!(register(id, &[1, 3], 7, false, 3), Admission::RolledBack { round: 0, position: Some(9) });
         let new = tracked(Incarnation(4));
@@ -168,7 +168,7 @@ mod tests {
             let id = &mut Identity::default();
             assert_eq!(admit(id, 0, true), Admission::Wait);
             assert_eq!(admit(id, 5, false), Admission::Wait, "the newcomer itself broke the other's connection");
-            id.heard(ms(heard), old);
+            id.record_contact(ms(heard), old);
             assert_eq!(admit(id, 3000, false), verdict);
         }
     }

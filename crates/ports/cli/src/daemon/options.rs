@@ -2,18 +2,18 @@
 //! the host.
 
 use super::Daemon;
-use crate::cluster::config_folders;
+use crate::cluster::config_dirs;
 use crate::defaults::assignments;
 use crate::logging::{DEFAULT_LEVEL, MAX_LEVEL};
 use crate::observe::Ports;
-use crate::register::Kind;
+use crate::registry::Kind;
 use std::path::PathBuf;
 
 /// The socket on which journald and syslog daemons listen.
 const SYSLOG: &str = "/dev/log";
 
 /// Returns the name of the options file for a kind of server.
-pub fn file(kind: Kind) -> &'static str {
+pub fn file_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Mds => "mds.config",
         Kind::Cs => "cs.config",
@@ -37,7 +37,7 @@ impl HostOptions {
         // Servers started by `dev` are not host services, so they ignore the host's files.
         let service = !a.with_parent;
         let mut o = HostOptions { level: DEFAULT_LEVEL, metrics: None, syslog: service.then(|| SYSLOG.into()) };
-        for path in config_folders().iter().rev().filter(|_| service).map(|d| d.join(file(kind))) {
+        for path in config_dirs().iter().rev().filter(|_| service).map(|d| d.join(file_name(kind))) {
             let text = std::fs::read_to_string(&path).unwrap_or_else(|e| {
                 if path.exists() {
                     eprintln!(

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// the same disk.
 const RESERVE: u64 = 256 << 20;
 /// Upper bound on the free space threshold below which writes are refused on a copy-on-write file system.
-const FLOOR: u64 = 4 << 30;
+const COW_MIN_FREE_MAX: u64 = 4 << 30;
 /// A ballast file in the repository, which is deleted when the server needs free space in order to start.
 const BALLAST: &str = "ballast";
 const BALLAST_MAX: u64 = 64 << 20;
@@ -26,7 +26,7 @@ pub struct Space {
 impl Space {
     /// Examines the repository `dir`, which the caller has locked, and creates or releases its ballast.
     pub fn prepare(dir: &Path) -> Space {
-        let store = repo::store_folder(dir);
+        let store = repo::store_dir(dir);
         // A store without a superblock is rejected with a better message when it is opened.
         let overwrite = overwrite_of(&store.join("super")).unwrap_or(Overwrite::InPlace);
         let total = rustix::fs::statvfs(&store).map_or(0, |s| s.f_blocks * s.f_frsize);
@@ -61,7 +61,7 @@ impl Space {
     }
     /// Whether overwrites of the store's files need free space.
     pub fn is_copy_on_write(&self) -> bool {
-        self.overwrite == Overwrite::Copies
+        self.overwrite == Overwrite::CopyOnWrite
     }
     /// Bytes that a chunk server leaves free when it grows.
     pub fn reserve(&self) -> u64 {
@@ -73,6 +73,6 @@ impl Space {
     }
     /// Whether further overwrites could fail for lack of space.
     pub fn is_exhausted(&self) -> bool {
-        self.is_copy_on_write() && self.available().is_some_and(|free| free < (self.total / 8).min(FLOOR))
+        self.is_copy_on_write() && self.available().is_some_and(|free| free < (self.total / 8).min(COW_MIN_FREE_MAX))
     }
 }

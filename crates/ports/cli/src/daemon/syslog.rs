@@ -12,12 +12,12 @@ use std::time::Duration;
 use wire::events::{self, Severity};
 
 /// File that holds the sequence number of the last forwarded event. It is not synced: losing it only causes duplicates.
-const MARK: &str = "forwarded";
+const POSITION_FILE: &str = "forwarded";
 /// Maximum number of events queued for the thread. Later events are picked up from the state, provided it still retains
 /// them.
-const WAITING: usize = 256;
+const QUEUE_CAPACITY: usize = 256;
 /// Delay between attempts while no syslog daemon is listening.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The facility `daemon` (RFC 5424, 6.2.1).
 const FACILITY: u8 = 3 << 3;
 /// Maximum length of an event in characters. A line too long for a datagram would block all later ones.
@@ -32,15 +32,15 @@ pub struct Forwarder {
 
 impl Forwarder {
     /// Starts the thread, resuming from the position stored in `repository`.
-    pub fn begin(cluster: &str, repository: &Path, to: PathBuf) -> Result<Forwarder> {
-        let mark = repository.join(MARK);
+    pub fn start(cluster: &str, repository: &Path, to: PathBuf) -> Result<Forwarder> {
+        let mark = repository.join(POSITION_FILE);
         let newest = std::fs::read_to_string(&mark).ok().and_then(|t| t.trim().parse().ok()).unwrap_or(0);
         let socket = UnixDatagram::unbound().context("failed to create the syslog socket")?;
-        let (lines, waiting) = sync_channel::<(u64, String)>(WAITING);
+        let (lines, waiting) = sync_channel::<(u64, String)>(QUEUE_CAPACITY);
         std::thread::Builder::new().name("syslog".into()).spawn(move || {
             for (seq, line) in waiting {
                 while socket.send_to(line.as_bytes(), &to).is_err() {
-                    std::thread::sleep(AGAIN);
+                    std::thread::sleep(RETRY_INTERVAL);
                 }
                 // Errors are ignored: the server detects a failed disk through its Raft log.
                 let _ = std::fs::write(&mark, format!("{seq}\n"));
@@ -49,10 +49,10 @@ impl Forwarder {
         Ok(Forwarder { cluster: cluster.into(), newest, lines })
     }
     /// Queues the events that were added to `state` since the last call.
-    pub fn look(&mut self, state: &State) {
+    pub fn forward_new_events(&mut self, state: &State) {
         let new = state.events(1).first().map_or(0, |e| e.seq.saturating_sub(self.newest));
         for e in state.events(new as usize) {
-            if self.lines.try_send((e.seq, line(&self.cluster, e.seq, e.time, &e.text))).is_err() {
+            if self.lines.try_send((e.seq, format_line(&self.cluster, e.seq, e.time, &e.text))).is_err() {
                 return;
             }
             self.newest = e.seq;
@@ -60,8 +60,8 @@ impl Forwarder {
     }
 }
 
-fn line(cluster: &str, seq: u64, time: i64, event: &str) -> String {
-    let e = events::read(event);
+fn format_line(cluster: &str, seq: u64, time: i64, event: &str) -> String {
+    let e = events::parse_line(event);
     let severity = match e.kind.severity() {
         Severity::Err => 3,
         Severity::Warn => 4,

@@ -1,11 +1,11 @@
 //! `fs cp`: copies files within the cluster. Data passes through this host, many files at a time, in bounded memory.
 
-use super::incoming::{Incoming, Wanted, What};
-use super::partial::{ATTRIBUTE, PREFIX};
+use super::partial_upload::{ATTRIBUTE, PREFIX};
 use super::path;
 use super::progress::bar;
 use super::source::Source;
-use super::target::{Origin, Place, is_within, origin, place};
+use super::target::{Destination, SourceEntry, is_within, resolve_destination, resolve_source};
+use super::uploader::{Content, NewFile, Uploader};
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, bail};
@@ -47,7 +47,7 @@ pub struct Cp {
 }
 
 struct Copy<'a> {
-    to: Incoming<'a>,
+    to: Uploader<'a>,
     archive: bool,
     /// For files with several hard links: the location of the first copy. The remaining links are queued in `links`.
     first: BTreeMap<InodeId, (InodeId, Vec<u8>)>,
@@ -61,19 +61,19 @@ pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
     let started = Instant::now();
     let bar = bar(a.quiet || a.json, 0, "cp");
     let mut c =
-        Copy { to: Incoming::new(link, bar), archive: a.archive, first: BTreeMap::new(), links: vec![], dirs: vec![] };
+        Copy { to: Uploader::new(link, bar), archive: a.archive, first: BTreeMap::new(), links: vec![], dirs: vec![] };
     for source in sources {
-        let from = match path::names(source)?.is_empty() {
+        let from = match path::components(source)?.is_empty() {
             true => bail!("cannot copy the root directory `{source}`; copy its entries instead"),
-            false => origin(c.to.link, source)?,
+            false => resolve_source(c.to.link, source)?,
         };
-        let to = place(c.to.link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
+        let to = resolve_destination(c.to.link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
         if from.attr.kind == FileKind::Dir && !(a.recursive || a.archive) {
             bail!("`{source}` is a directory; use -r");
         }
-        c.one(&from, &to)?;
+        c.copy_source(&from, &to)?;
     }
-    c.end()?;
+    c.finish()?;
     c.to.bar.finish_and_clear();
     let (secs, bytes) = (started.elapsed().as_secs_f64(), c.to.bytes);
     if a.json {
@@ -87,53 +87,55 @@ pub fn cp(link: &mut Link, a: &Cp) -> Result<()> {
 }
 
 impl Copy<'_> {
-    fn one(&mut self, from: &Origin, to: &Place) -> Result<()> {
+    fn copy_source(&mut self, from: &SourceEntry, to: &Destination) -> Result<()> {
         let dir = from.attr.kind == FileKind::Dir;
         match &to.old {
-            Some(old) if old.ino == from.attr.ino => bail!("`{}` and `{}` are the same file", from.show, to.show),
+            Some(old) if old.ino == from.attr.ino => {
+                bail!("`{}` and `{}` are the same file", from.display_path, to.display_path)
+            }
             Some(old) if dir && old.kind != FileKind::Dir => {
-                bail!("cannot overwrite non-directory `{}` with directory `{}`", to.show, from.show)
+                bail!("cannot overwrite non-directory `{}` with directory `{}`", to.display_path, from.display_path)
             }
             Some(old) if !dir && old.kind == FileKind::Dir => {
-                bail!("cannot overwrite directory `{}` with non-directory `{}`", to.show, from.show)
+                bail!("cannot overwrite directory `{}` with non-directory `{}`", to.display_path, from.display_path)
             }
             _ => {}
         }
         if !dir {
-            let body = self.small([&from.attr].into_iter())?.remove(&from.attr.ino);
-            return self.file(from.attr.clone(), body, to.parent, to.name.clone(), from.show.clone());
+            let body = self.read_small_files([&from.attr].into_iter())?.remove(&from.attr.ino);
+            return self.copy_file(from.attr.clone(), body, to.parent, to.name.clone(), from.display_path.clone());
         }
         if is_within(self.to.link, to.parent, from.attr.ino)? {
-            bail!("cannot copy `{}` into itself, `{}`", from.show, to.show);
+            bail!("cannot copy `{}` into itself, `{}`", from.display_path, to.display_path);
         }
-        let made = self.folder(&from.attr, to.parent, &to.name, &to.show)?;
-        self.tree(from.attr.clone(), made)
+        let made = self.make_dir(&from.attr, to.parent, &to.name, &to.display_path)?;
+        self.copy_tree(from.attr.clone(), made)
     }
 
-    fn tree(&mut self, from: Attr, to: InodeId) -> Result<()> {
+    fn copy_tree(&mut self, from: Attr, to: InodeId) -> Result<()> {
         let mut todo = VecDeque::from([(from.ino, to)]);
         self.dirs.push((from, to));
         while let Some((from, to)) = todo.pop_front() {
-            let mut pages = path::Pages::of(from);
+            let mut pages = path::DirReader::of(from);
             while let Some(entries) = pages.next(self.to.link)? {
                 let (dirs, files): (Vec<_>, Vec<_>) = entries.into_iter().partition(|e| e.attr.kind == FileKind::Dir);
-                self.folders(dirs, to, &mut todo)?;
+                self.make_dirs(dirs, to, &mut todo)?;
                 let mut files: Vec<_> = files.into_iter().filter(|e| !e.name.starts_with(PREFIX)).collect();
                 for e in &mut files {
-                    e.attr = path::certain(self.to.link, e)?;
+                    e.attr = path::current_attr(self.to.link, e)?;
                 }
-                let mut small = self.small(files.iter().map(|e| &e.attr))?;
+                let mut small = self.read_small_files(files.iter().map(|e| &e.attr))?;
                 for e in files {
                     let show = String::from_utf8_lossy(&e.name).into_owned();
                     let body = small.remove(&e.attr.ino);
-                    self.file(e.attr, body, to, e.name, show)?;
+                    self.copy_file(e.attr, body, to, e.name, show)?;
                 }
             }
         }
         Ok(())
     }
     /// Reads, concurrently, those of `files` that are small enough to be stored inline.
-    fn small<'a>(&mut self, files: impl Iterator<Item = &'a Attr>) -> Result<BTreeMap<InodeId, Vec<u8>>> {
+    fn read_small_files<'a>(&mut self, files: impl Iterator<Item = &'a Attr>) -> Result<BTreeMap<InodeId, Vec<u8>>> {
         let small = |a: &&Attr| a.kind == FileKind::File && a.size > 0 && a.size <= types::INLINE_MAX as u64;
         let mut requests = BTreeMap::new();
         for a in files.filter(small).filter(|a| !self.first.contains_key(&a.ino)) {
@@ -153,7 +155,7 @@ impl Copy<'_> {
         Ok(out)
     }
     /// Creates the directories `dirs` in `to`, concurrently.
-    fn folders(&mut self, dirs: Vec<DirEntry>, to: InodeId, todo: &mut VecDeque<(InodeId, InodeId)>) -> Result<()> {
+    fn make_dirs(&mut self, dirs: Vec<DirEntry>, to: InodeId, todo: &mut VecDeque<(InodeId, InodeId)>) -> Result<()> {
         let mut requests = vec![];
         for e in dirs {
             let op = MetaOp::Mkdir { parent: to, name: e.name.clone(), new: new_inode(&e.attr) };
@@ -163,42 +165,42 @@ impl Copy<'_> {
             let show = String::from_utf8_lossy(&e.name).into_owned();
             let made = match self.to.link.wait(t)? {
                 Ok(ClientAnswer::Meta(o)) => path::attr(o)?.0.ino,
-                Err(ClientError::Meta(MetaError::Exists)) => self.found(to, &e.name, &show)?,
+                Err(ClientError::Meta(MetaError::Exists)) => self.existing_dir(to, &e.name, &show)?,
                 Ok(o) => bail!("failed to create directory `{show}`: unexpected reply {o:?}"),
                 Err(err) => bail!("failed to create directory `{show}`: {err}"),
             };
-            self.xattrs_of(e.attr.ino, made)?;
+            self.copy_xattrs(e.attr.ino, made)?;
             todo.push_back((e.attr.ino, made));
             self.dirs.push((e.attr, made));
         }
         Ok(())
     }
-    fn folder(&mut self, from: &Attr, parent: InodeId, name: &[u8], show: &str) -> Result<InodeId> {
+    fn make_dir(&mut self, from: &Attr, parent: InodeId, name: &[u8], show: &str) -> Result<InodeId> {
         let op = MetaOp::Mkdir { parent, name: name.to_vec(), new: new_inode(from) };
         let made = match self.to.link.meta(op)? {
             Ok(o) => path::attr(o)?.0.ino,
-            Err(MetaError::Exists) => self.found(parent, name, show)?,
+            Err(MetaError::Exists) => self.existing_dir(parent, name, show)?,
             Err(e) => bail!("failed to create directory `{show}`: {e}"),
         };
-        self.xattrs_of(from.ino, made)?;
+        self.copy_xattrs(from.ino, made)?;
         Ok(made)
     }
     /// Looks up a target directory that already exists.
-    fn found(&mut self, parent: InodeId, name: &[u8], show: &str) -> Result<InodeId> {
+    fn existing_dir(&mut self, parent: InodeId, name: &[u8], show: &str) -> Result<InodeId> {
         let (a, _) = path::attr(self.to.link.meta(MetaOp::Lookup { parent, name: name.to_vec() })??)?;
         if a.kind != FileKind::Dir {
             bail!("`{show}` exists and is not a directory");
         }
         Ok(a.ino)
     }
-    fn xattrs_of(&mut self, from: InodeId, to: InodeId) -> Result<()> {
-        for (name, value) in self.xattrs(from)? {
+    fn copy_xattrs(&mut self, from: InodeId, to: InodeId) -> Result<()> {
+        for (name, value) in self.read_xattrs(from)? {
             let op = MetaOp::Setxattr { ino: to, name, value, mode: wire::names::XattrMode::Either };
             self.to.link.meta(op)??;
         }
         Ok(())
     }
-    fn xattrs(&mut self, ino: InodeId) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    fn read_xattrs(&mut self, ino: InodeId) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let mut out = vec![];
         if !self.archive {
             return Ok(out);
@@ -217,7 +219,14 @@ impl Copy<'_> {
         Ok(out)
     }
 
-    fn file(&mut self, attr: Attr, body: Option<Vec<u8>>, parent: InodeId, name: Vec<u8>, show: String) -> Result<()> {
+    fn copy_file(
+        &mut self,
+        attr: Attr,
+        body: Option<Vec<u8>>,
+        parent: InodeId,
+        name: Vec<u8>,
+        show: String,
+    ) -> Result<()> {
         if attr.nlink > 1 {
             if self.first.contains_key(&attr.ino) {
                 self.links.push((attr.ino, parent, name));
@@ -225,29 +234,29 @@ impl Copy<'_> {
             }
             self.first.insert(attr.ino, (parent, name.clone()));
         }
-        let what = self.what(&attr, body).with_context(|| format!("`{show}`"))?;
-        let xattrs = self.xattrs(attr.ino).with_context(|| format!("`{show}`"))?;
+        let what = self.content_of(&attr, body).with_context(|| format!("`{show}`"))?;
+        let xattrs = self.read_xattrs(attr.ino).with_context(|| format!("`{show}`"))?;
         self.to.bar.inc_length(attr.size);
         let (new, atime) = (new_inode(&attr), self.archive.then_some(attr.atime));
-        self.to.begin(Wanted { show, parent, name, new, atime, xattrs, layout: None, what })
+        self.to.begin(NewFile { display_path: show, parent, name, new, atime, xattrs, layout: None, content: what })
     }
-    fn what(&mut self, attr: &Attr, body: Option<Vec<u8>>) -> Result<What> {
+    fn content_of(&mut self, attr: &Attr, body: Option<Vec<u8>>) -> Result<Content> {
         let ino = attr.ino;
         Ok(match (attr.kind, body) {
             (FileKind::Symlink, _) => match self.to.link.meta(MetaOp::ReadBody { ino })?? {
-                MetaOutcome::Body(b) => What::Symlink(b),
+                MetaOutcome::Body(b) => Content::Symlink(b),
                 other => bail!("unexpected reply from the cluster: expected a symlink target, got {other:?}"),
             },
-            (FileKind::File, Some(body)) => What::Body(body),
-            (FileKind::File, None) if attr.size == 0 => What::Body(vec![]),
-            (FileKind::File, None) => What::Data { source: Source::Cluster(ino), size: attr.size, record: None },
-            (kind, _) => What::Special(kind, attr.rdev),
+            (FileKind::File, Some(body)) => Content::Inline(body),
+            (FileKind::File, None) if attr.size == 0 => Content::Inline(vec![]),
+            (FileKind::File, None) => Content::Data { source: Source::Cluster(ino), size: attr.size, record: None },
+            (kind, _) => Content::Special(kind, attr.rdev),
         })
     }
 
     /// Flushes and names the copied files, creates hard links, and then sets directory times, which creating entries
     /// has changed.
-    fn end(&mut self) -> Result<()> {
+    fn finish(&mut self) -> Result<()> {
         self.to.flush()?;
         for (ino, parent, name) in std::mem::take(&mut self.links) {
             let first = self.first.get(&ino).cloned().context("internal error: a hard link has no first copy")?;

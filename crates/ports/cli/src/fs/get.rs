@@ -1,7 +1,7 @@
 //! `fs get` and `fs cat`: download files from the cluster. Blocks of zeros become holes.
 
-use super::part::{Part, Tree, Version};
-use super::partial::{PREFIX, RECORDED, mtime};
+use super::partial_download::{PartialFile, PartialTree, Version};
+use super::partial_upload::{MIN_RESUMABLE_SIZE, PREFIX, mtime};
 use super::path;
 use super::progress::bar;
 use crate::link::Link;
@@ -21,12 +21,12 @@ use std::time::{Duration, Instant};
 use types::InodeId;
 use wire::names::{Attr, DirEntry, FileKind, MetaOp, MetaOutcome};
 
-const FILES: usize = 48;
-const PIECE: u32 = 1 << 20;
-const PIECES: usize = 8;
+const MAX_FILES_IN_FLIGHT: usize = 48;
+const READ_SIZE: u32 = 1 << 20;
+const MAX_READS_PER_FILE: usize = 8;
 
 /// Options of `fs get`.
-pub struct How {
+pub struct Options {
     pub recursive: bool,
     /// Treat the target as the new name, even if it is an existing directory.
     pub exact: bool,
@@ -39,16 +39,16 @@ pub struct How {
 struct Job {
     attr: Attr,
     path: PathBuf,
-    part: Part,
+    part: PartialFile,
     /// The offset at which this process started. `next` is the next offset to request.
     from: u64,
     next: u64,
-    under_way: BTreeMap<u64, u64>,
+    in_flight: BTreeMap<u64, u64>,
 }
 impl Job {
     /// Returns the offset below which all data has been written.
-    fn low(&self) -> u64 {
-        self.under_way.values().copied().min().unwrap_or(self.next)
+    fn completed_offset(&self) -> u64 {
+        self.in_flight.values().copied().min().unwrap_or(self.next)
     }
 }
 
@@ -66,21 +66,21 @@ struct Get<'a> {
     files: u64,
     bytes: u64,
     skipped: u64,
-    went_on: u64,
+    resumed_bytes: u64,
 }
 
-pub fn get(link: &mut Link, source: &str, target: &Path, how: &How) -> Result<()> {
+pub fn get(link: &mut Link, source: &str, target: &Path, how: &Options) -> Result<()> {
     let started = Instant::now();
-    let (attr, _) = path::must(link, source)?;
+    let (attr, _) = path::resolve(link, source)?;
     if attr.kind == FileKind::Dir && !how.recursive {
         bail!("`{source}` is a directory; use -r");
     }
-    let own = path::names(source)?.last().map(|n| n.to_vec());
+    let own = path::components(source)?.last().map(|n| n.to_vec());
     let version = Version::of(link.cluster, &attr);
     // If the target directory was created by an interrupted run of this command, resume in it instead of nesting the
     // source below it.
     let mut tree = match how.resume && attr.kind == FileKind::Dir && target.is_dir() && target.file_name().is_some() {
-        true => Tree::find(target, &version)?,
+        true => PartialTree::find(target, &version)?,
         false => None,
     };
     let target = match own {
@@ -100,41 +100,41 @@ pub fn get(link: &mut Link, source: &str, target: &Path, how: &How) -> Result<()
         files: 0,
         bytes: 0,
         skipped: 0,
-        went_on: 0,
+        resumed_bytes: 0,
     };
     if attr.kind == FileKind::Dir {
         if std::fs::symlink_metadata(&target).is_err() {
-            tree = Some(Tree::begin(&target, version)?);
+            tree = Some(PartialTree::begin(&target, version)?);
         }
-        g.tree(attr, target)?;
-        tree.map_or(Ok(()), Tree::end)?;
+        g.get_tree(attr, target)?;
+        tree.map_or(Ok(()), PartialTree::end)?;
     } else {
-        g.entry(attr, target)?;
+        g.get_entry(attr, target)?;
         g.drain(0)?;
     }
     g.bar.finish_and_clear();
     let secs = started.elapsed().as_secs_f64();
     if how.json {
         let (files, bytes) = (g.files, g.bytes);
-        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": g.skipped, "kept_bytes": g.went_on });
+        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": g.skipped, "kept_bytes": g.resumed_bytes });
         println!("{v}");
     } else if !how.quiet {
-        g.tell(secs);
+        g.print_summary(secs);
     }
     Ok(())
 }
 
 impl Get<'_> {
-    fn tell(&self, secs: f64) {
+    fn print_summary(&self, secs: f64) {
         let rate = units::bytes((self.bytes as f64 / secs.max(0.001)) as u64);
         let mut line =
             format!("downloaded {} files, {} in {secs:.1} s ({rate}/s)", self.files, units::bytes(self.bytes));
         if self.resume {
-            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.went_on));
+            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.resumed_bytes));
         }
         println!("{line}");
     }
-    fn tree(&mut self, attr: Attr, target: PathBuf) -> Result<()> {
+    fn get_tree(&mut self, attr: Attr, target: PathBuf) -> Result<()> {
         let mut dirs = vec![];
         let mut todo = VecDeque::from([(attr, target)]);
         while let Some((attr, target)) = todo.pop_front() {
@@ -149,10 +149,10 @@ impl Get<'_> {
                 if e.attr.kind == FileKind::Dir {
                     todo.push_back((e.attr, to));
                 } else if !e.name.starts_with(PREFIX) {
-                    let attr = self.certain(e)?;
+                    let attr = self.current_attr(e)?;
                     self.bar.inc_length(attr.size);
-                    self.drain(FILES)?;
-                    self.entry(attr, to)?;
+                    self.drain(MAX_FILES_IN_FLIGHT)?;
+                    self.get_entry(attr, to)?;
                 }
             }
             dirs.push((attr, target));
@@ -164,16 +164,16 @@ impl Get<'_> {
             self.files += 1;
         }
         for (attr, target) in dirs.iter().rev() {
-            self.finish_attr(attr, target)?;
+            self.apply_attr(attr, target)?;
         }
         Ok(())
     }
     /// Returns up-to-date attributes for an entry, but pays for the extra query only where resuming depends on them.
-    fn certain(&mut self, e: DirEntry) -> Result<Attr> {
-        if self.resume || e.attr.size >= RECORDED { path::certain(self.link, &e) } else { Ok(e.attr) }
+    fn current_attr(&mut self, e: DirEntry) -> Result<Attr> {
+        if self.resume || e.attr.size >= MIN_RESUMABLE_SIZE { path::current_attr(self.link, &e) } else { Ok(e.attr) }
     }
 
-    fn entry(&mut self, attr: Attr, to: PathBuf) -> Result<()> {
+    fn get_entry(&mut self, attr: Attr, to: PathBuf) -> Result<()> {
         if attr.nlink > 1 {
             if self.linked.contains_key(&attr.ino) {
                 self.links.push((attr.ino, to));
@@ -182,8 +182,8 @@ impl Get<'_> {
             self.linked.insert(attr.ino, to.clone());
         }
         match attr.kind {
-            FileKind::Symlink => self.symlink(&attr, &to),
-            FileKind::File => self.file(attr, to),
+            FileKind::Symlink => self.get_symlink(&attr, &to),
+            FileKind::File => self.get_file(attr, to),
             other => {
                 eprintln!("pstorage: skipping `{}`: unsupported file type {other:?}", to.display());
                 self.linked.remove(&attr.ino);
@@ -191,7 +191,7 @@ impl Get<'_> {
             }
         }
     }
-    fn symlink(&mut self, attr: &Attr, to: &Path) -> Result<()> {
+    fn get_symlink(&mut self, attr: &Attr, to: &Path) -> Result<()> {
         let body = match self.link.meta(MetaOp::ReadBody { ino: attr.ino })?? {
             MetaOutcome::Body(b) => b,
             other => bail!("`{}`: unexpected reply from the cluster: {other:?}", to.display()),
@@ -199,44 +199,44 @@ impl Get<'_> {
         let _ = std::fs::remove_file(to);
         std::os::unix::fs::symlink(OsStr::from_bytes(&body), to)
             .with_context(|| format!("failed to create symlink `{}`", to.display()))?;
-        self.finish_attr(attr, to)?;
+        self.apply_attr(attr, to)?;
         self.files += 1;
         Ok(())
     }
-    fn file(&mut self, attr: Attr, to: PathBuf) -> Result<()> {
-        if self.resume && is_there(&to, &attr) {
+    fn get_file(&mut self, attr: Attr, to: PathBuf) -> Result<()> {
+        if self.resume && is_downloaded(&to, &attr) {
             self.skipped += 1;
-            self.went_on += attr.size;
+            self.resumed_bytes += attr.size;
             self.bar.inc(attr.size);
-            return self.finish_attr(&attr, &to);
+            return self.apply_attr(&attr, &to);
         }
         if to.is_dir() {
             bail!("cannot overwrite local directory `{}` with a file", to.display());
         }
-        let recorded = (attr.size >= RECORDED).then(|| Version::of(self.link.cluster, &attr));
-        let (part, from) = Part::open(&to, attr.size, recorded, self.resume)?;
-        self.went_on += from;
+        let recorded = (attr.size >= MIN_RESUMABLE_SIZE).then(|| Version::of(self.link.cluster, &attr));
+        let (part, from) = PartialFile::open(&to, attr.size, recorded, self.resume)?;
+        self.resumed_bytes += from;
         self.bar.inc(from);
         let id = self.next_job;
         self.next_job += 1;
-        let mut job = Job { attr, path: to, part, from, next: from, under_way: BTreeMap::new() };
-        if self.more(id, &mut job) {
+        let mut job = Job { attr, path: to, part, from, next: from, in_flight: BTreeMap::new() };
+        if self.submit_reads(id, &mut job) {
             self.jobs.insert(id, job);
             return Ok(());
         }
         self.finish(job)
     }
     /// Submits the next reads. Returns false if the file is complete.
-    fn more(&mut self, id: u64, job: &mut Job) -> bool {
-        while job.under_way.len() < PIECES && job.next < job.attr.size {
-            let length = (job.attr.size - job.next).min(u64::from(PIECE)) as u32;
+    fn submit_reads(&mut self, id: u64, job: &mut Job) -> bool {
+        while job.in_flight.len() < MAX_READS_PER_FILE && job.next < job.attr.size {
+            let length = (job.attr.size - job.next).min(u64::from(READ_SIZE)) as u32;
             let op = ClientOp::Read { ino: job.attr.ino, offset: job.next, length };
             let t = self.link.submit(op);
             self.tickets.insert(t, id);
-            job.under_way.insert(t, job.next);
+            job.in_flight.insert(t, job.next);
             job.next += u64::from(length);
         }
-        !job.under_way.is_empty()
+        !job.in_flight.is_empty()
     }
     fn finish(&mut self, job: Job) -> Result<()> {
         let show = job.path.display().to_string();
@@ -250,29 +250,29 @@ impl Get<'_> {
                 );
             }
         }
-        self.finish_attr(&job.attr, job.part.path())?;
+        self.apply_attr(&job.attr, job.part.path())?;
         self.link.submit(ClientOp::Close { ino: job.attr.ino });
         self.files += 1;
         job.part.finish()
     }
     fn drain(&mut self, leave: usize) -> Result<()> {
         while self.jobs.len() > leave {
-            self.link.turn(Duration::from_millis(100))?;
-            for (t, a) in self.link.take() {
+            self.link.poll(Duration::from_millis(100))?;
+            for (t, a) in self.link.take_completed() {
                 let Some(id) = self.tickets.remove(&t) else { continue };
                 let Some(mut job) = self.jobs.remove(&id) else { continue };
-                let at = job.under_way.remove(&t).unwrap_or(0);
+                let at = job.in_flight.remove(&t).unwrap_or(0);
                 let show = job.path.display().to_string();
                 match a.with_context(|| format!("failed to read `{show}`"))? {
                     ClientAnswer::Data(data) => {
-                        sparse(&job.part.file, at, &data).with_context(|| format!("failed to write `{show}`"))?;
+                        write_sparse(&job.part.file, at, &data).with_context(|| format!("failed to write `{show}`"))?;
                         self.bytes += data.len() as u64;
                         self.bar.inc(data.len() as u64);
                     }
                     other => bail!("failed to read `{show}`: unexpected reply {other:?}"),
                 }
-                job.part.reached(job.low())?;
-                if self.more(id, &mut job) {
+                job.part.record_progress(job.completed_offset())?;
+                if self.submit_reads(id, &mut job) {
                     self.jobs.insert(id, job);
                 } else {
                     self.finish(job)?;
@@ -281,7 +281,7 @@ impl Get<'_> {
         }
         Ok(())
     }
-    fn finish_attr(&self, attr: &Attr, path: &Path) -> Result<()> {
+    fn apply_attr(&self, attr: &Attr, path: &Path) -> Result<()> {
         let show = || format!("failed to set the attributes of `{}`", path.display());
         if self.root {
             std::os::unix::fs::lchown(path, Some(attr.uid), Some(attr.gid)).with_context(show)?;
@@ -299,7 +299,7 @@ impl Get<'_> {
 
 /// Whether the file has already been downloaded. A file gets its final name only once it is complete and has its
 /// modification time.
-fn is_there(to: &Path, attr: &Attr) -> bool {
+fn is_downloaded(to: &Path, attr: &Attr) -> bool {
     let same = |m: std::fs::Metadata| m.is_file() && m.len() == attr.size && mtime(&m) == attr.mtime;
     std::fs::symlink_metadata(to).is_ok_and(same)
 }
@@ -314,7 +314,7 @@ fn hard_link(first: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// Writes only the non-zero blocks of `data`. The file must already have its final length.
-fn sparse(f: &File, at: u64, data: &[u8]) -> std::io::Result<()> {
+fn write_sparse(f: &File, at: u64, data: &[u8]) -> std::io::Result<()> {
     const BLOCK: usize = 4096;
     let mut from = 0;
     while from < data.len() {
@@ -335,15 +335,15 @@ fn sparse(f: &File, at: u64, data: &[u8]) -> std::io::Result<()> {
 }
 
 pub fn cat(link: &mut Link, source: &str) -> Result<()> {
-    let (attr, _) = path::must(link, source)?;
+    let (attr, _) = path::resolve(link, source)?;
     if attr.kind != FileKind::File {
         bail!("`{source}` is not a regular file");
     }
     let mut in_flight = VecDeque::new();
     let mut next = 0;
     while !crate::output::is_closed() {
-        while in_flight.len() < PIECES && next < attr.size {
-            let length = (attr.size - next).min(u64::from(PIECE)) as u32;
+        while in_flight.len() < MAX_READS_PER_FILE && next < attr.size {
+            let length = (attr.size - next).min(u64::from(READ_SIZE)) as u32;
             in_flight.push_back(link.submit(ClientOp::Read { ino: attr.ino, offset: next, length }));
             next += u64::from(length);
         }

@@ -1,6 +1,6 @@
 //! `fs leftovers`: lists or removes the partial files that interrupted uploads and copies left in the cluster.
 
-use super::partial::{PREFIX, Record};
+use super::partial_upload::{PREFIX, Record};
 use super::path;
 use crate::link::Link;
 use crate::units;
@@ -32,28 +32,28 @@ pub struct Leftovers {
 }
 
 pub fn leftovers(link: &mut Link, a: &Leftovers) -> Result<()> {
-    let (top, _) = path::must(link, &a.path)?;
+    let (top, _) = path::resolve(link, &a.path)?;
     let mut found = vec![];
     let mut todo = VecDeque::from([(top.ino, a.path.trim_end_matches('/').to_owned())]);
     while let Some((dir, at)) = todo.pop_front() {
-        if let Some(r) = path::record(link, dir)? {
+        if let Some(r) = path::read_record(link, dir)? {
             let path = if at.is_empty() { "/" } else { &at };
             if !a.json {
                 println!("{path}: the upload of {} is incomplete", r.of.source);
             }
             found.push(json!({ "path": path, "source": r.of.source, "folder": true }));
             if a.remove {
-                path::unmark(link, dir)?;
+                path::remove_record(link, dir)?;
             }
         }
-        let mut pages = path::Pages::of(dir);
+        let mut pages = path::DirReader::of(dir);
         while let Some(entries) = pages.next(link)? {
             for e in entries {
                 let path = format!("{at}/{}", String::from_utf8_lossy(&e.name));
                 if e.attr.kind == FileKind::Dir {
                     todo.push_back((e.attr.ino, path));
                 } else if e.name.starts_with(PREFIX) {
-                    let record = path::record(link, e.attr.ino)?;
+                    let record = path::read_record(link, e.attr.ino)?;
                     if a.remove {
                         path::unlink(link, dir, e.name.clone())?;
                     }

@@ -2,10 +2,9 @@
 
 mod copy;
 mod get;
-mod incoming;
 mod leftovers;
-mod part;
-mod partial;
+mod partial_download;
+mod partial_upload;
 mod path;
 mod progress;
 mod put;
@@ -13,9 +12,10 @@ mod rename;
 mod show;
 mod source;
 mod target;
+mod uploader;
 mod usage;
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::link::Link;
 use anyhow::{Result, anyhow};
 use clap::Subcommand;
@@ -144,10 +144,10 @@ enum FsCommand {
     },
 }
 
-pub use path::Pages;
+pub use path::DirReader;
 /// Returns the attributes of the file at `path`, which must exist.
 pub fn attributes(link: &mut Link, path: &str) -> Result<Attr> {
-    Ok(path::must(link, path)?.0)
+    Ok(path::resolve(link, path)?.0)
 }
 /// Creates a progress bar whose length grows as work is discovered.
 pub fn progress_bar(quiet: bool, what: &'static str) -> indicatif::ProgressBar {
@@ -155,10 +155,10 @@ pub fn progress_bar(quiet: bool, what: &'static str) -> indicatif::ProgressBar {
 }
 
 /// Time after which an unresponsive cluster is reported.
-const PATIENCE: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub fn fs(at: &At, a: Fs) -> Result<()> {
-    let mut link = Link::open(at, PATIENCE)?;
+pub fn fs(at: &ClusterSpec, a: Fs) -> Result<()> {
+    let mut link = Link::open(at, CONNECT_TIMEOUT)?;
     if matches!(a.command, FsCommand::Put { .. } | FsCommand::Get { .. } | FsCommand::Cp(_)) {
         link.stop_on_signals()?;
     }
@@ -166,10 +166,10 @@ pub fn fs(at: &At, a: Fs) -> Result<()> {
         FsCommand::Put { .. } | FsCommand::Get { .. } => "; run the same command with --resume to continue",
         _ => "",
     };
-    let done = command(&mut link, a.command);
+    let done = run_command(&mut link, a.command);
     let done = match done {
-        Err(_) if link.was_stopped() => Err(anyhow!("interrupted{hint}")),
-        Err(e) if broken_off(&e) => Err(anyhow!("{e:#}{hint}")),
+        Err(_) if link.was_interrupted() => Err(anyhow!("interrupted{hint}")),
+        Err(e) if is_resumable(&e) => Err(anyhow!("{e:#}{hint}")),
         done => done,
     };
     // Close the session even if the command failed, but report the command's error first.
@@ -177,18 +177,18 @@ pub fn fs(at: &At, a: Fs) -> Result<()> {
     done.and(closed)
 }
 /// Whether the error is a lost lease, session or write, after which the same command can succeed.
-fn broken_off(e: &anyhow::Error) -> bool {
+fn is_resumable(e: &anyhow::Error) -> bool {
     use client::ClientError::{LeaseLost, SessionLost, WritesLost};
     e.chain().any(|c| matches!(c.downcast_ref(), Some(LeaseLost | SessionLost | WritesLost)))
 }
-fn command(link: &mut Link, c: FsCommand) -> Result<()> {
+fn run_command(link: &mut Link, c: FsCommand) -> Result<()> {
     match c {
         FsCommand::Put { recursive, durability, no_target_directory: exact, resume, source, target, quiet, json } => {
             let durability = durability.as_deref().map(crate::make::parse_durability).transpose()?;
-            put::put(link, &source, &target, &put::How { recursive, durability, exact, resume, quiet, json })
+            put::put(link, &source, &target, &put::Options { recursive, durability, exact, resume, quiet, json })
         }
         FsCommand::Get { recursive, no_target_directory: exact, resume, source, target, quiet, json } => {
-            get::get(link, &source, &target, &get::How { recursive, exact, resume, quiet, json })
+            get::get(link, &source, &target, &get::Options { recursive, exact, resume, quiet, json })
         }
         FsCommand::Cp(a) => copy::cp(link, &a),
         FsCommand::Mv(a) => rename::mv(link, &a),

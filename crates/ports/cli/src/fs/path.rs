@@ -1,6 +1,6 @@
 //! Path resolution and directory helpers. Cluster paths are absolute, separated by `/`, and their components are bytes.
 
-use super::partial::{self, Record};
+use super::partial_upload::{self, Record};
 use crate::link::Link;
 use anyhow::{Context, Result, bail};
 use client::ClientOp;
@@ -11,7 +11,7 @@ use wire::names::{Attr, DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, SetA
 const ROOT: InodeId = InodeId(1);
 
 /// Splits a path into its components.
-pub fn names(path: &str) -> Result<Vec<&[u8]>> {
+pub fn components(path: &str) -> Result<Vec<&[u8]>> {
     if !path.starts_with('/') {
         bail!("invalid path `{path}`: paths in the cluster must start with `/`");
     }
@@ -34,7 +34,7 @@ pub fn attr(o: MetaOutcome) -> Result<(Attr, bool)> {
 }
 
 /// Returns an entry's up-to-date attributes, querying them if a writer may have changed them.
-pub fn certain(link: &mut Link, e: &DirEntry) -> Result<Attr> {
+pub fn current_attr(link: &mut Link, e: &DirEntry) -> Result<Attr> {
     match e.certain {
         true => Ok(e.attr.clone()),
         false => Ok(attr(link.meta(MetaOp::Getattr { ino: e.attr.ino })??)?.0),
@@ -43,7 +43,7 @@ pub fn certain(link: &mut Link, e: &DirEntry) -> Result<Attr> {
 
 /// Resolves a path. Returns `None` if its last component does not exist.
 pub fn find(link: &mut Link, path: &str) -> Result<Option<(Attr, bool)>> {
-    let names = names(path)?;
+    let names = components(path)?;
     let root = link.meta(MetaOp::Getattr { ino: ROOT })?;
     let mut at = attr(root.with_context(|| format!("`{path}`"))?)?;
     for (i, n) in names.iter().enumerate() {
@@ -56,12 +56,12 @@ pub fn find(link: &mut Link, path: &str) -> Result<Option<(Attr, bool)>> {
     Ok(Some(at))
 }
 /// Resolves a path that must exist.
-pub fn must(link: &mut Link, path: &str) -> Result<(Attr, bool)> {
+pub fn resolve(link: &mut Link, path: &str) -> Result<(Attr, bool)> {
     find(link, path)?.with_context(|| format!("`{path}`: no such file or directory"))
 }
 /// Returns the parent directory of a path and its last component.
 pub fn parent<'a>(link: &mut Link, path: &'a str) -> Result<(InodeId, &'a [u8])> {
-    let names = names(path)?;
+    let names = components(path)?;
     let Some((last, above)) = names.split_last() else {
         bail!("`{path}` is the root directory, which cannot be created, moved or removed")
     };
@@ -77,19 +77,19 @@ pub fn parent<'a>(link: &mut Link, path: &'a str) -> Result<(InodeId, &'a [u8])>
     Ok((at, last))
 }
 /// Reads a directory one page of entries at a time.
-pub struct Pages {
+pub struct DirReader {
     dir: InodeId,
     /// The name after which the next page starts, or `None` after the last page.
     after: Option<Vec<u8>>,
 }
-impl Pages {
+impl DirReader {
     /// Starts at the first entry.
-    pub fn of(dir: InodeId) -> Pages {
-        Pages::behind(dir, b"")
+    pub fn of(dir: InodeId) -> DirReader {
+        DirReader::starting_after(dir, b"")
     }
     /// Starts after the name `after`.
-    pub fn behind(dir: InodeId, after: &[u8]) -> Pages {
-        Pages { dir, after: Some(after.to_vec()) }
+    pub fn starting_after(dir: InodeId, after: &[u8]) -> DirReader {
+        DirReader { dir, after: Some(after.to_vec()) }
     }
     /// Returns the next page, or `None` after the last one.
     pub fn next(&mut self, link: &mut Link) -> Result<Option<Vec<DirEntry>>> {
@@ -106,11 +106,11 @@ impl Pages {
 }
 /// Returns all entries of a directory.
 pub fn list(link: &mut Link, dir: InodeId) -> Result<Vec<DirEntry>> {
-    after(link, dir, b"")
+    list_with_prefix(link, dir, b"")
 }
 /// Returns the entries whose names start with `prefix` and are longer than it.
-pub fn after(link: &mut Link, dir: InodeId, prefix: &[u8]) -> Result<Vec<DirEntry>> {
-    let (mut out, mut pages) = (vec![], Pages::behind(dir, prefix));
+pub fn list_with_prefix(link: &mut Link, dir: InodeId, prefix: &[u8]) -> Result<Vec<DirEntry>> {
+    let (mut out, mut pages) = (vec![], DirReader::starting_after(dir, prefix));
     while let Some(entries) = pages.next(link)? {
         let all = out.len() + entries.len();
         out.extend(entries.into_iter().take_while(|e| e.name.starts_with(prefix)));
@@ -121,8 +121,8 @@ pub fn after(link: &mut Link, dir: InodeId, prefix: &[u8]) -> Result<Vec<DirEntr
     Ok(out)
 }
 /// Reads the progress record of an incomplete file. Returns `None` if it has no valid record.
-pub fn record(link: &mut Link, ino: InodeId) -> Result<Option<Record>> {
-    match link.meta(MetaOp::Getxattr { ino, name: partial::ATTRIBUTE.to_vec() })? {
+pub fn read_record(link: &mut Link, ino: InodeId) -> Result<Option<Record>> {
+    match link.meta(MetaOp::Getxattr { ino, name: partial_upload::ATTRIBUTE.to_vec() })? {
         Ok(MetaOutcome::Body(b)) => Ok(Record::decode(&b)),
         Ok(other) => bail!("unexpected reply from the cluster: expected an extended attribute, got {other:?}"),
         Err(MetaError::NoAttr | MetaError::NotFound) => Ok(None),
@@ -130,12 +130,12 @@ pub fn record(link: &mut Link, ino: InodeId) -> Result<Option<Record>> {
     }
 }
 /// Returns the operation that stores a progress record.
-pub fn mark(ino: InodeId, r: &Record) -> MetaOp {
-    MetaOp::Setxattr { ino, name: partial::ATTRIBUTE.to_vec(), value: r.encode(), mode: XattrMode::Either }
+pub fn set_record_op(ino: InodeId, r: &Record) -> MetaOp {
+    MetaOp::Setxattr { ino, name: partial_upload::ATTRIBUTE.to_vec(), value: r.encode(), mode: XattrMode::Either }
 }
 /// Removes the progress record of a complete file, if it has one.
-pub fn unmark(link: &mut Link, ino: InodeId) -> Result<()> {
-    match link.meta(MetaOp::Removexattr { ino, name: partial::ATTRIBUTE.to_vec() })? {
+pub fn remove_record(link: &mut Link, ino: InodeId) -> Result<()> {
+    match link.meta(MetaOp::Removexattr { ino, name: partial_upload::ATTRIBUTE.to_vec() })? {
         Ok(_) | Err(MetaError::NoAttr) => Ok(()),
         Err(e) => Err(e.into()),
     }
@@ -170,10 +170,10 @@ pub fn set_all(link: &mut Link, sets: impl Iterator<Item = Result<(InodeId, SetA
     for set in sets {
         let (ino, set) = set?;
         link.submit(ClientOp::Meta { op: MetaOp::Setattr { ino, set }, want: LeaseKind::None });
-        link.turn_until(255)?;
+        link.poll_until(255)?;
     }
-    link.turn_until(0)?;
-    for (_, a) in link.take() {
+    link.poll_until(0)?;
+    for (_, a) in link.take_completed() {
         a?;
     }
     Ok(())

@@ -1,10 +1,10 @@
 //! `fs put`: uploads local files to the cluster.
 
-use super::incoming::{Incoming, Leftover, Wanted, What};
-use super::partial::{self, Identity, Record, Use, mtime};
+use super::partial_upload::{self, Identity, Record, Resumability, mtime};
 use super::path;
 use super::progress::bar;
 use super::source::Source;
+use super::uploader::{Content, Leftover, NewFile, Uploader};
 use crate::link::Link;
 use crate::units;
 use anyhow::{Context, Result, anyhow, bail};
@@ -21,7 +21,7 @@ use wire::LeaseKind;
 use wire::names::{DirEntry, FileKind, MetaError, MetaOp, MetaOutcome, NewInode, RenameMode, SetAttr, SetTime};
 
 /// Options of `fs put`.
-pub struct How {
+pub struct Options {
     pub recursive: bool,
     pub durability: Option<Durability>,
     /// Treat the target as the new name, even if it is an existing directory.
@@ -40,7 +40,7 @@ struct Plan {
 }
 
 struct Put<'a> {
-    to: Incoming<'a>,
+    to: Uploader<'a>,
     layout: Option<Layout>,
     resume: bool,
     inos: BTreeMap<PathBuf, InodeId>,
@@ -50,12 +50,12 @@ struct Put<'a> {
     /// Directories that already exist in the cluster and still have to be looked up.
     existing: Vec<(InodeId, PathBuf)>,
     /// Cached listing of the files that already exist in the current target directory.
-    there: Option<(InodeId, BTreeMap<Vec<u8>, DirEntry>)>,
+    existing_files: Option<(InodeId, BTreeMap<Vec<u8>, DirEntry>)>,
     skipped: u64,
-    went_on: u64,
+    resumed_bytes: u64,
 }
 
-pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()> {
+pub fn put(link: &mut Link, source: &Path, target: &str, how: &Options) -> Result<()> {
     let meta = std::fs::symlink_metadata(source).with_context(|| format!("failed to stat `{}`", source.display()))?;
     if meta.is_dir() && !how.recursive {
         bail!("`{}` is a directory; use -r", source.display());
@@ -65,7 +65,11 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()
     let absolute = absolute(source)?;
     let own = absolute.file_name().map(|n| n.to_string_lossy().into_owned());
     let target = match path::find(link, target)? {
-        Some((a, _)) if a.kind == FileKind::Dir && !how.exact && !(how.resume && begun_by(link, a.ino, &absolute)?) => {
+        Some((a, _))
+            if a.kind == FileKind::Dir
+                && !how.exact
+                && !(how.resume && is_partial_upload_of(link, a.ino, &absolute)?) =>
+        {
             let own = own.with_context(|| {
                 format!("`{}` has no file name; specify the full target path with -T", source.display())
             })?;
@@ -88,21 +92,21 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()
         None => None,
     };
     let mut p = Put {
-        to: Incoming::new(link, bar(how.quiet || how.json, meta.len(), "put")),
+        to: Uploader::new(link, bar(how.quiet || how.json, meta.len(), "put")),
         layout,
         resume: how.resume,
         inos: BTreeMap::new(),
         root: source.to_path_buf(),
         absolute,
         existing: vec![],
-        there: None,
+        existing_files: None,
         skipped: 0,
-        went_on: 0,
+        resumed_bytes: 0,
     };
     if meta.is_dir() {
         let plan = plan(source)?;
         p.to.bar.set_length(plan.bytes);
-        p.tree(parent, &name, &meta, plan)?;
+        p.put_tree(parent, &name, &meta, plan)?;
     } else {
         p.begin(source.to_path_buf(), p.absolute.clone(), parent, name, meta)?;
         p.to.flush()?;
@@ -111,16 +115,16 @@ pub fn put(link: &mut Link, source: &Path, target: &str, how: &How) -> Result<()
     let secs = started.elapsed().as_secs_f64();
     if how.json {
         let (files, bytes) = (p.to.files, p.to.bytes);
-        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": p.skipped, "kept_bytes": p.went_on });
+        let v = json!({ "files": files, "bytes": bytes, "seconds": secs, "kept_files": p.skipped, "kept_bytes": p.resumed_bytes });
         println!("{v}");
     } else if !how.quiet {
-        p.tell(secs);
+        p.print_summary(secs);
     }
     Ok(())
 }
 /// Whether `dir` was created by an incomplete upload of the directory `source`.
-fn begun_by(link: &mut Link, dir: InodeId, source: &Path) -> Result<bool> {
-    let mark = path::record(link, dir)?;
+fn is_partial_upload_of(link: &mut Link, dir: InodeId, source: &Path) -> Result<bool> {
+    let mark = path::read_record(link, dir)?;
     Ok(mark.is_some_and(|r| r.of.source == Identity::source(source)))
 }
 /// Returns the absolute path of `source`. A symlink in the last component is not resolved.
@@ -168,18 +172,18 @@ fn plan(root: &Path) -> Result<Plan> {
 }
 
 impl Put<'_> {
-    fn tell(&self, secs: f64) {
+    fn print_summary(&self, secs: f64) {
         let bytes = self.to.bytes;
         let rate = units::bytes((bytes as f64 / secs.max(0.001)) as u64);
         let mut line =
             format!("uploaded {} files, {} in {secs:.1} s ({rate}/s), flushed", self.to.files, units::bytes(bytes));
         if self.resume {
-            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.went_on));
+            line += &format!("; {} files and {} were already present", self.skipped, units::bytes(self.resumed_bytes));
         }
         println!("{line}");
     }
 
-    fn tree(&mut self, parent: InodeId, name: &[u8], meta: &Metadata, plan: Plan) -> Result<()> {
+    fn put_tree(&mut self, parent: InodeId, name: &[u8], meta: &Metadata, plan: Plan) -> Result<()> {
         let root = self.make_root(parent, name, meta)?;
         self.inos.insert(PathBuf::new(), root);
         let base = self.root.clone();
@@ -191,13 +195,13 @@ impl Put<'_> {
             let source = base.join(&path);
             let m = std::fs::symlink_metadata(&source).with_context(|| format!("`{}`", source.display()))?;
             let (parent, absolute) = (self.inos[&above], self.absolute.join(&path));
-            self.begin(source, absolute, parent, last(&path), m)?;
+            self.begin(source, absolute, parent, file_name_bytes(&path), m)?;
         }
         self.to.flush()?;
         for (path, first) in &plan.links {
             self.hard_link(path, first)?;
         }
-        path::unmark(self.to.link, root)?;
+        path::remove_record(self.to.link, root)?;
         dirs.push((PathBuf::new(), PathBuf::new()));
         // Set directory times last, because creating entries changes them.
         let times = dirs.iter().rev().map(|(path, _)| {
@@ -215,20 +219,20 @@ impl Put<'_> {
                 let (path, above) = &dirs[i];
                 let m = std::fs::symlink_metadata(base.join(path))
                     .with_context(|| format!("`{}`", base.join(path).display()))?;
-                let op = MetaOp::Mkdir { parent: self.inos[above], name: last(path), new: new_inode(&m) };
+                let op = MetaOp::Mkdir { parent: self.inos[above], name: file_name_bytes(path), new: new_inode(&m) };
                 let t = self.to.link.submit(ClientOp::Meta { op, want: LeaseKind::None });
                 in_flight.insert(t, path.clone());
                 i += 1;
                 if self.to.link.outstanding() >= 512 {
-                    self.dirs_made(&mut in_flight, 256, base)?;
+                    self.wait_for_dirs(&mut in_flight, 256, base)?;
                 }
             }
-            self.dirs_made(&mut in_flight, 0, base)?;
+            self.wait_for_dirs(&mut in_flight, 0, base)?;
         }
         Ok(())
     }
     fn hard_link(&mut self, path: &Path, first: &Path) -> Result<()> {
-        let place = |p: &Path| (self.inos[p.parent().unwrap_or(Path::new(""))], last(p));
+        let place = |p: &Path| (self.inos[p.parent().unwrap_or(Path::new(""))], file_name_bytes(p));
         let made = path::hard_link(self.to.link, place(first), place(path), &path.display().to_string())?;
         self.to.files += u64::from(made);
         Ok(())
@@ -249,21 +253,22 @@ impl Put<'_> {
             Err(MetaError::NotFound) => {}
             Err(e) => bail!("failed to create directory `{show}`: {e}"),
         }
-        let temp_name = partial::temporary(name, host::random::nonzero_u64().context("failed to get random bytes")?);
+        let temp_name =
+            partial_upload::temporary(name, host::random::nonzero_u64().context("failed to get random bytes")?);
         let op = MetaOp::Mkdir { parent, name: temp_name.clone(), new: new_inode(meta) };
         let made = path::attr(link.meta(op)?.with_context(|| format!("failed to create directory `{show}`"))?)?.0.ino;
         let mark = Record::new(Identity { size: 0, ..Identity::of(&self.absolute, meta) });
-        link.meta(path::mark(made, &mark))?
+        link.meta(path::set_record_op(made, &mark))?
             .with_context(|| format!("failed to store the progress record on directory `{show}`"))?;
         let (to_name, mode) = (name.to_vec(), RenameMode::NoReplace);
         link.meta(MetaOp::Rename { parent, name: temp_name, to_parent: parent, to_name, mode, keep: false })?
             .with_context(|| format!("failed to create directory `{show}`"))?;
         Ok(made)
     }
-    fn dirs_made(&mut self, in_flight: &mut BTreeMap<u64, PathBuf>, leave: usize, base: &Path) -> Result<()> {
+    fn wait_for_dirs(&mut self, in_flight: &mut BTreeMap<u64, PathBuf>, leave: usize, base: &Path) -> Result<()> {
         while in_flight.len() > leave {
-            self.to.link.turn(Duration::from_millis(100))?;
-            for (t, a) in self.to.link.take() {
+            self.to.link.poll(Duration::from_millis(100))?;
+            for (t, a) in self.to.link.take_completed() {
                 let Some(path) = in_flight.remove(&t) else { continue };
                 let show = base.join(&path);
                 match a {
@@ -282,7 +287,7 @@ impl Put<'_> {
         // Look up existing directories only when nothing else is in flight, so that no other reply is lost.
         if leave == 0 {
             for (parent, path) in std::mem::take(&mut self.existing) {
-                let (a, _) = path::attr(self.to.link.meta(MetaOp::Lookup { parent, name: last(&path) })??)?;
+                let (a, _) = path::attr(self.to.link.meta(MetaOp::Lookup { parent, name: file_name_bytes(&path) })??)?;
                 if a.kind != FileKind::Dir {
                     bail!("`{}` exists in the cluster and is not a directory", path.display());
                 }
@@ -306,11 +311,11 @@ impl Put<'_> {
         let mut left = None;
         let what = if kind.is_symlink() {
             let to = std::fs::read_link(&source).with_context(|| format!("`{show}`"))?;
-            What::Symlink(to.as_os_str().as_bytes().to_vec())
+            Content::Symlink(to.as_os_str().as_bytes().to_vec())
         } else if kind.is_file() {
-            if self.resume && self.is_there(parent, &name, &meta)? {
+            if self.resume && self.is_uploaded(parent, &name, &meta)? {
                 self.skipped += 1;
-                self.went_on += meta.len();
+                self.resumed_bytes += meta.len();
                 self.to.bar.inc(meta.len());
                 return Ok(());
             }
@@ -319,13 +324,14 @@ impl Put<'_> {
             if size <= INLINE_MAX as u64 {
                 let mut b = vec![0; size as usize];
                 f.read_exact_at(&mut b, 0).with_context(|| format!("failed to read `{show}`"))?;
-                What::Body(b)
+                Content::Inline(b)
             } else {
-                let record = (size >= partial::RECORDED).then(|| Record::new(Identity::of(&absolute, &meta)));
+                let record =
+                    (size >= partial_upload::MIN_RESUMABLE_SIZE).then(|| Record::new(Identity::of(&absolute, &meta)));
                 if let (true, Some(r)) = (self.resume, &record) {
-                    left = self.leftover(parent, &name, &r.of).with_context(|| format!("`{show}`"))?;
+                    left = self.claim_partial_upload(parent, &name, &r.of).with_context(|| format!("`{show}`"))?;
                 }
-                What::Data { source: Source::Local(f), size, record }
+                Content::Data { source: Source::Local(f), size, record }
             }
         } else if kind.is_fifo() || kind.is_socket() || kind.is_block_device() || kind.is_char_device() {
             eprintln!("pstorage: skipping special file `{show}`");
@@ -334,25 +340,34 @@ impl Put<'_> {
             bail!("cannot copy `{show}`: unsupported file type");
         };
         let new = new_inode(&meta);
-        let w = Wanted { show, parent, name, new, atime: None, xattrs: vec![], layout: self.layout, what };
+        let w = NewFile {
+            display_path: show,
+            parent,
+            name,
+            new,
+            atime: None,
+            xattrs: vec![],
+            layout: self.layout,
+            content: what,
+        };
         match left {
             Some(left) => {
-                self.went_on += left.record.upto;
-                self.to.go_on(w, left)
+                self.resumed_bytes += left.record.upto;
+                self.to.resume(w, left)
             }
             None => self.to.begin(w),
         }
     }
     /// Whether the file has already been uploaded. A file gets its final name only once it is complete and has its
     /// modification time.
-    fn is_there(&mut self, parent: InodeId, name: &[u8], m: &Metadata) -> Result<bool> {
-        if self.there.as_ref().is_none_or(|t| t.0 != parent) {
+    fn is_uploaded(&mut self, parent: InodeId, name: &[u8], m: &Metadata) -> Result<bool> {
+        if self.existing_files.as_ref().is_none_or(|t| t.0 != parent) {
             let all = path::list(self.to.link, parent)?;
             let files = all.into_iter().filter(|e| e.attr.kind == FileKind::File);
-            self.there = Some((parent, files.map(|e| (e.name.clone(), e)).collect()));
+            self.existing_files = Some((parent, files.map(|e| (e.name.clone(), e)).collect()));
         }
-        let Some(e) = self.there.as_ref().and_then(|t| t.1.get(name)) else { return Ok(false) };
-        let a = path::certain(self.to.link, e)?;
+        let Some(e) = self.existing_files.as_ref().and_then(|t| t.1.get(name)) else { return Ok(false) };
+        let a = path::current_attr(self.to.link, e)?;
         if (a.size, a.mtime) != (m.len(), mtime(m)) {
             return Ok(false);
         }
@@ -361,38 +376,39 @@ impl Put<'_> {
             let set = SetAttr { mode: Some(new.mode), uid: Some(new.uid), gid: Some(new.gid), ..SetAttr::default() };
             self.to.link.meta(MetaOp::Setattr { ino: a.ino, set })??;
         }
-        if a.size >= partial::RECORDED {
+        if a.size >= partial_upload::MIN_RESUMABLE_SIZE {
             // An earlier upload may have stopped between the rename and the removal of the record.
-            path::unmark(self.to.link, a.ino)?;
+            path::remove_record(self.to.link, a.ino)?;
         }
         Ok(true)
     }
 
     /// Claims a partial upload of the same file by renaming it, so that a process still using the old name cannot
     /// complete it. Partial uploads of older versions of the file are removed.
-    fn leftover(&mut self, parent: InodeId, name: &[u8], of: &Identity) -> Result<Option<Leftover>> {
+    fn claim_partial_upload(&mut self, parent: InodeId, name: &[u8], of: &Identity) -> Result<Option<Leftover>> {
         let mut best: Option<Leftover> = None;
-        let prefix = partial::prefix(name);
+        let prefix = partial_upload::prefix(name);
         let link = &mut *self.to.link;
-        for e in path::after(link, parent, &prefix)? {
-            let Some(r) = path::record(link, e.attr.ino)? else { continue };
-            match r.worth(of) {
-                Use::Foreign => {}
-                Use::Changed => {
+        for e in path::list_with_prefix(link, parent, &prefix)? {
+            let Some(r) = path::read_record(link, e.attr.ino)? else { continue };
+            match r.resumability(of) {
+                Resumability::Foreign => {}
+                Resumability::Changed => {
                     eprintln!(
                         "pstorage: `{}` has changed since the partial upload; restarting from the beginning",
                         of.source
                     );
                     path::unlink(link, parent, e.name)?;
                 }
-                Use::From(upto) if best.as_ref().is_none_or(|b| b.record.upto < upto) => {
+                Resumability::From(upto) if best.as_ref().is_none_or(|b| b.record.upto < upto) => {
                     best = Some(Leftover { name: e.name, ino: e.attr.ino, record: r });
                 }
-                Use::From(_) => {}
+                Resumability::From(_) => {}
             }
         }
         let Some(mut left) = best else { return Ok(None) };
-        let to_name = partial::temporary(name, host::random::nonzero_u64().context("failed to get random bytes")?);
+        let to_name =
+            partial_upload::temporary(name, host::random::nonzero_u64().context("failed to get random bytes")?);
         let from = std::mem::replace(&mut left.name, to_name.clone());
         let mode = RenameMode::NoReplace;
         match link.meta(MetaOp::Rename { parent, name: from, to_parent: parent, to_name, mode, keep: false })? {
@@ -404,7 +420,7 @@ impl Put<'_> {
     }
 }
 
-fn last(p: &Path) -> Vec<u8> {
+fn file_name_bytes(p: &Path) -> Vec<u8> {
     p.file_name().map(|n| n.as_bytes().to_vec()).unwrap_or_default()
 }
 fn new_inode(m: &Metadata) -> NewInode {

@@ -1,7 +1,7 @@
 //! `fs mv`: renames files and directories in the cluster without copying data.
 
 use super::path;
-use super::target::{Origin, Place, origin, place};
+use super::target::{Destination, SourceEntry, resolve_destination, resolve_source};
 use crate::link::Link;
 use anyhow::{Result, bail};
 use serde_json::json;
@@ -32,10 +32,10 @@ pub fn mv(link: &mut Link, a: &Mv) -> Result<()> {
     let Some((target, sources)) = a.paths.split_last() else { bail!("specify a source and a target") };
     let mut moved = vec![];
     for source in sources {
-        let from = origin(link, source)?;
-        let to = place(link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
-        one(link, &from, &to, a.no_replace)?;
-        moved.push(json!({ "from": from.show, "to": to.show }));
+        let from = resolve_source(link, source)?;
+        let to = resolve_destination(link, target, &from.name, a.no_target_directory, sources.len() > 1)?;
+        move_source(link, &from, &to, a.no_replace)?;
+        moved.push(json!({ "from": from.display_path, "to": to.display_path }));
     }
     if a.json {
         println!("{}", json!({ "moved": moved }));
@@ -43,20 +43,20 @@ pub fn mv(link: &mut Link, a: &Mv) -> Result<()> {
     Ok(())
 }
 
-fn one(link: &mut Link, from: &Origin, to: &Place, no_replace: bool) -> Result<()> {
+fn move_source(link: &mut Link, from: &SourceEntry, to: &Destination, no_replace: bool) -> Result<()> {
     if (from.parent, &from.name) == (to.parent, &to.name) {
-        bail!("`{}` and `{}` are the same file", from.show, to.show);
+        bail!("`{}` and `{}` are the same file", from.display_path, to.display_path);
     }
     let dir = from.attr.kind == FileKind::Dir;
     match &to.old {
-        Some(_) if no_replace => bail!("`{}` already exists; `{}` was not moved", to.show, from.show),
+        Some(_) if no_replace => bail!("`{}` already exists; `{}` was not moved", to.display_path, from.display_path),
         // A rename between two links to the same file does nothing, but a move must remove the source name.
         Some(old) if old.ino == from.attr.ino => return path::unlink(link, from.parent, from.name.clone()),
         Some(old) if dir && old.kind != FileKind::Dir => {
-            bail!("cannot overwrite non-directory `{}` with directory `{}`", to.show, from.show)
+            bail!("cannot overwrite non-directory `{}` with directory `{}`", to.display_path, from.display_path)
         }
         Some(old) if !dir && old.kind == FileKind::Dir => {
-            bail!("cannot overwrite directory `{}` with non-directory `{}`", to.show, from.show)
+            bail!("cannot overwrite directory `{}` with non-directory `{}`", to.display_path, from.display_path)
         }
         _ => {}
     }
@@ -70,9 +70,11 @@ fn one(link: &mut Link, from: &Origin, to: &Place, no_replace: bool) -> Result<(
     };
     match link.meta(op)? {
         Ok(_) => Ok(()),
-        Err(MetaError::Invalid) if dir => bail!("cannot move `{}` into itself, `{}`", from.show, to.show),
-        Err(MetaError::NotEmpty) => bail!("cannot overwrite `{}`: directory not empty", to.show),
-        Err(MetaError::Exists) => bail!("`{}` already exists; `{}` was not moved", to.show, from.show),
-        Err(e) => bail!("failed to move `{}` to `{}`: {e}", from.show, to.show),
+        Err(MetaError::Invalid) if dir => {
+            bail!("cannot move `{}` into itself, `{}`", from.display_path, to.display_path)
+        }
+        Err(MetaError::NotEmpty) => bail!("cannot overwrite `{}`: directory not empty", to.display_path),
+        Err(MetaError::Exists) => bail!("`{}` already exists; `{}` was not moved", to.display_path, from.display_path),
+        Err(e) => bail!("failed to move `{}` to `{}`: {e}", from.display_path, to.display_path),
     }
 }

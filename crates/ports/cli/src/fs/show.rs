@@ -43,11 +43,11 @@ fn attr_json(name: &[u8], a: &Attr) -> serde_json::Value {
 }
 
 pub fn ls(link: &mut Link, at: &str, long: bool, as_json: bool) -> Result<()> {
-    let (attr, _) = path::must(link, at)?;
+    let (attr, _) = path::resolve(link, at)?;
     let entries = if attr.kind == FileKind::Dir {
         path::list(link, attr.ino)?
     } else {
-        let name = path::names(at)?.last().map(|n| n.to_vec()).unwrap_or_default();
+        let name = path::components(at)?.last().map(|n| n.to_vec()).unwrap_or_default();
         vec![DirEntry { name, attr, certain: true, bare: false }]
     };
     if as_json {
@@ -80,13 +80,13 @@ pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
             Some(e) => bail!("failed to create directory `{at}`: {e}"),
         };
     }
-    let names = path::names(at)?;
+    let names = path::components(at)?;
     let mut so_far = String::new();
     for n in names {
         so_far = format!("{so_far}/{}", String::from_utf8_lossy(n));
         match make(link, &so_far)? {
             None => {}
-            Some(MetaError::Exists) if path::must(link, &so_far)?.0.kind == FileKind::Dir => {}
+            Some(MetaError::Exists) if path::resolve(link, &so_far)?.0.kind == FileKind::Dir => {}
             Some(e) => bail!("failed to create directory `{so_far}`: {e}"),
         }
     }
@@ -95,14 +95,14 @@ pub fn mkdir(link: &mut Link, at: &str, parents: bool) -> Result<()> {
 
 pub fn rm(link: &mut Link, paths: &[String], recursive: bool) -> Result<()> {
     for p in paths {
-        let (attr, _) = path::must(link, p)?;
+        let (attr, _) = path::resolve(link, p)?;
         if attr.kind == FileKind::Dir && !recursive {
             bail!("`{p}` is a directory; use -r");
         }
         let (parent, name) = path::parent(link, p)?;
         let name = name.to_vec();
         if attr.kind == FileKind::Dir {
-            empty(link, attr)?;
+            remove_contents(link, attr)?;
             link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove `{p}`"))?;
         } else {
             link.meta(MetaOp::Unlink { parent, name, keep: false })?
@@ -112,7 +112,7 @@ pub fn rm(link: &mut Link, paths: &[String], recursive: bool) -> Result<()> {
     Ok(())
 }
 /// Removes everything below a directory, with many requests in flight.
-fn empty(link: &mut Link, dir: Attr) -> Result<()> {
+fn remove_contents(link: &mut Link, dir: Attr) -> Result<()> {
     let mut order = vec![];
     let mut todo = vec![dir];
     while let Some(d) = todo.pop() {
@@ -125,11 +125,11 @@ fn empty(link: &mut Link, dir: Attr) -> Result<()> {
                     op: MetaOp::Unlink { parent: d.ino, name: e.name, keep: false },
                     want: LeaseKind::None,
                 });
-                link.settle(256)?;
+                link.drain(256)?;
             }
         }
     }
-    link.settle(0)?;
+    link.drain(0)?;
     for (parent, name) in order.into_iter().rev() {
         let show = String::from_utf8_lossy(&name).into_owned();
         link.meta(MetaOp::Rmdir { parent, name })?.with_context(|| format!("failed to remove directory `{show}`"))?;
@@ -137,7 +137,7 @@ fn empty(link: &mut Link, dir: Attr) -> Result<()> {
     Ok(())
 }
 pub fn info(link: &mut Link, at: &str, as_json: bool) -> Result<()> {
-    let (found, _) = path::must(link, at)?;
+    let (found, _) = path::resolve(link, at)?;
     let MetaOutcome::Info { attr, layout, inline, chunks } = link.meta(MetaOp::Info { ino: found.ino })?? else {
         bail!("unexpected reply from the cluster: expected information about `{at}`")
     };

@@ -7,38 +7,38 @@ use types::InodeId;
 use wire::names::{Attr, FileKind, MetaOp};
 
 /// The destination of one source.
-pub struct Place {
+pub struct Destination {
     /// The directory that will contain `name`.
     pub parent: InodeId,
     pub name: Vec<u8>,
     /// The existing entry with that name, if any.
     pub old: Option<Attr>,
     /// The path to show in messages.
-    pub show: String,
+    pub display_path: String,
 }
 
 /// A file or directory to copy or move.
-pub struct Origin {
+pub struct SourceEntry {
     pub attr: Attr,
     pub parent: InodeId,
     pub name: Vec<u8>,
-    pub show: String,
+    pub display_path: String,
 }
 
 /// Resolves a source path, which must not be the root.
-pub fn origin(link: &mut Link, source: &str) -> Result<Origin> {
+pub fn resolve_source(link: &mut Link, source: &str) -> Result<SourceEntry> {
     let (parent, name) = path::parent(link, source)?;
     let name = name.to_vec();
-    let (attr, _) = path::must(link, source)?;
+    let (attr, _) = path::resolve(link, source)?;
     if source.ends_with('/') && attr.kind != FileKind::Dir {
         bail!("`{source}` is not a directory; remove the trailing `/`");
     }
-    Ok(Origin { attr, parent, name, show: source.to_owned() })
+    Ok(SourceEntry { attr, parent, name, display_path: source.to_owned() })
 }
 
 /// Resolves the destination of a source named `own`. With `exact`, the target is the new name even if it is an existing
 /// directory. With `many`, the target must be a directory.
-pub fn place(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Place> {
+pub fn resolve_destination(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool) -> Result<Destination> {
     let found = path::find(link, target)?;
     let dir = found.as_ref().filter(|f| f.0.kind == FileKind::Dir).map(|f| f.0.ino);
     if let (Some(parent), false) = (dir, exact) {
@@ -48,7 +48,7 @@ pub fn place(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool)
             Err(wire::names::MetaError::NotFound) => None,
             Err(e) => bail!("`{show}`: {e}"),
         };
-        return Ok(Place { parent, name: own.to_vec(), old, show });
+        return Ok(Destination { parent, name: own.to_vec(), old, display_path: show });
     }
     if many {
         bail!("`{target}` is not a directory; with several sources the target must be one");
@@ -57,7 +57,7 @@ pub fn place(link: &mut Link, target: &str, own: &[u8], exact: bool, many: bool)
         bail!("`{target}` is not a directory; create it first, or remove the trailing `/`");
     }
     let (parent, name) = path::parent(link, target)?;
-    Ok(Place { parent, name: name.to_vec(), old: found.map(|f| f.0), show: target.to_owned() })
+    Ok(Destination { parent, name: name.to_vec(), old: found.map(|f| f.0), display_path: target.to_owned() })
 }
 
 /// Whether the directory `dir` is `top` or one of its descendants.

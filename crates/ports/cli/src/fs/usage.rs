@@ -13,7 +13,7 @@ use wire::LeaseKind;
 use wire::names::{Attr, FileKind, MetaOp, MetaOutcome};
 
 /// Maximum number of files queried concurrently.
-const ASKED: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
 /// Show the space used below paths in the cluster. Hard-linked files are counted once.
 #[derive(clap::Args)]
@@ -59,54 +59,54 @@ struct Sum {
     bytes: u64,
     allocated: u64,
     files: u64,
-    folders: u64,
+    dirs: u64,
 }
 impl Sum {
     fn add(&mut self, o: Sum) {
         self.bytes += o.bytes;
         self.allocated += o.allocated;
         self.files += o.files;
-        self.folders += o.folders;
+        self.dirs += o.dirs;
     }
 }
 
 /// A directory that is being counted.
-struct Open {
+struct OpenDir {
     path: Vec<u8>,
     /// Subdirectories that have yet to be counted.
     todo: Vec<(InodeId, Vec<u8>)>,
     sum: Sum,
 }
 
-struct Counting<'a> {
+struct Counter<'a> {
     link: &'a mut Link,
     /// Hard-linked files that have already been counted.
     seen: BTreeSet<InodeId>,
     allocated: bool,
     lines: usize,
-    out: Out,
+    out: Printer,
 }
 
 pub fn du(link: &mut Link, a: &Du) -> Result<()> {
     let lines = if a.summarise { 0 } else { a.depth.unwrap_or(usize::MAX) };
-    let out = Out { human: a.human, allocated: a.allocated, json: a.json, all: vec![] };
-    let mut c = Counting { link, seen: BTreeSet::new(), allocated: a.allocated, lines, out };
+    let out = Printer { human: a.human, allocated: a.allocated, json: a.json, all: vec![] };
+    let mut c = Counter { link, seen: BTreeSet::new(), allocated: a.allocated, lines, out };
     for p in &a.paths {
-        let (attr, _) = path::must(c.link, p)?;
+        let (attr, _) = path::resolve(c.link, p)?;
         let name = if p.len() > 1 { p.trim_end_matches('/') } else { p };
         if attr.kind == FileKind::Dir {
-            c.tree(attr.ino, name.as_bytes().to_vec())?;
+            c.count_tree(attr.ino, name.as_bytes().to_vec())?;
         } else {
-            let sum = c.files(vec![attr])?;
+            let sum = c.count_files(vec![attr])?;
             c.out.line(name.as_bytes(), &sum);
         }
     }
     c.out.end()
 }
 
-impl Counting<'_> {
+impl Counter<'_> {
     /// Counts a directory tree depth first, without recursion.
-    fn tree(&mut self, ino: InodeId, path: Vec<u8>) -> Result<()> {
+    fn count_tree(&mut self, ino: InodeId, path: Vec<u8>) -> Result<()> {
         let mut open = vec![self.open(ino, path)?];
         while let Some(top) = open.last_mut() {
             if crate::output::is_closed() {
@@ -129,9 +129,9 @@ impl Counting<'_> {
         Ok(())
     }
     /// Counts the files directly inside a directory and collects its subdirectories.
-    fn open(&mut self, ino: InodeId, path: Vec<u8>) -> Result<Open> {
-        let mut o = Open { path, todo: vec![], sum: Sum { folders: 1, ..Sum::default() } };
-        let mut pages = path::Pages::of(ino);
+    fn open(&mut self, ino: InodeId, path: Vec<u8>) -> Result<OpenDir> {
+        let mut o = OpenDir { path, todo: vec![], sum: Sum { dirs: 1, ..Sum::default() } };
+        let mut pages = path::DirReader::of(ino);
         while let Some(entries) = pages.next(self.link)? {
             let mut files = vec![];
             for e in entries {
@@ -145,12 +145,12 @@ impl Counting<'_> {
                     },
                 }
             }
-            o.sum.add(self.files(files)?);
+            o.sum.add(self.count_files(files)?);
         }
         o.todo.reverse();
         Ok(o)
     }
-    fn files(&mut self, files: Vec<Attr>) -> Result<Sum> {
+    fn count_files(&mut self, files: Vec<Attr>) -> Result<Sum> {
         let mut sum = Sum::default();
         let mut ask = VecDeque::new();
         for a in files {
@@ -163,15 +163,15 @@ impl Counting<'_> {
                 ask.push_back(a);
             }
         }
-        sum.allocated = self.ask(ask)?;
+        sum.allocated = self.query_allocated(ask)?;
         Ok(sum)
     }
     /// Returns the bytes allocated on chunk servers for these files.
-    fn ask(&mut self, mut files: VecDeque<Attr>) -> Result<u64> {
+    fn query_allocated(&mut self, mut files: VecDeque<Attr>) -> Result<u64> {
         let mut requests = VecDeque::new();
         let mut sum = 0;
         loop {
-            while let (true, Some(a)) = (requests.len() < ASKED, files.front()) {
+            while let (true, Some(a)) = (requests.len() < MAX_IN_FLIGHT, files.front()) {
                 let ino = a.ino;
                 let info = ClientOp::Meta { op: MetaOp::Info { ino }, want: LeaseKind::None };
                 let info = self.link.submit(info);
@@ -187,23 +187,23 @@ impl Counting<'_> {
                     Ok(ClientAnswer::Meta(MetaOutcome::Info { layout, inline: false, chunks, .. })),
                     Ok(ClientAnswer::Extents(r)),
                 ) => {
-                    sum += copies(layout.chunk_bytes(), &chunks, &r);
+                    sum += replicated_bytes(layout.chunk_bytes(), &chunks, &r);
                 }
                 (Ok(_), Ok(_)) => {}
                 (Err(client::ClientError::Meta(wire::names::MetaError::NotFound)), _) => {} // Removed since it was listed.
                 (Err(e), _) | (_, Err(e)) => return Err(e).context(format!("failed to query inode {ino}")),
             }
         }
-        while self.link.outstanding() > ASKED {
-            self.link.turn(Duration::from_millis(10))?;
+        while self.link.outstanding() > MAX_IN_FLIGHT {
+            self.link.poll(Duration::from_millis(10))?;
         }
-        self.link.take();
+        self.link.take_completed();
         Ok(sum)
     }
 }
 
 /// Returns the bytes used by all replicas: each data extent counts once per member of its chunk.
-fn copies(chunk: u64, chunks: &[(u32, ChunkId, View)], runs: &[Extent]) -> u64 {
+fn replicated_bytes(chunk: u64, chunks: &[(u32, ChunkId, View)], runs: &[Extent]) -> u64 {
     let many: BTreeMap<u64, u64> = chunks.iter().map(|c| (u64::from(c.0), c.2.members.len() as u64)).collect();
     let members = |index: u64| many.get(&index).copied().unwrap_or(0);
     let mut sum = 0;
@@ -219,21 +219,20 @@ fn copies(chunk: u64, chunks: &[(u32, ChunkId, View)], runs: &[Extent]) -> u64 {
     sum
 }
 
-struct Out {
+struct Printer {
     human: bool,
     allocated: bool,
     json: bool,
     all: Vec<serde_json::Value>,
 }
-impl Out {
+impl Printer {
     fn size(&self, n: u64) -> String {
         if self.human { units::bytes(n) } else { n.to_string() }
     }
     fn line(&mut self, path: &[u8], s: &Sum) {
         if self.json {
             let allocated = self.allocated.then_some(s.allocated);
-            let mut object =
-                json!({ "bytes": s.bytes, "allocated": allocated, "files": s.files, "folders": s.folders });
+            let mut object = json!({ "bytes": s.bytes, "allocated": allocated, "files": s.files, "folders": s.dirs });
             crate::escape::set_json_name(&mut object, "path", path);
             self.all.push(object);
             return;
@@ -252,20 +251,23 @@ impl Out {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use types::{CopyId, CsId, Member};
+    use types::{CsId, Member, ReplicaId};
 
     #[test]
     fn each_replica_counts_and_holes_do_not() {
         let view = |n: u32| View {
-            members: (1..=n).map(|i| Member { cs: CsId(i), copy: CopyId(i) }).collect(),
+            members: (1..=n).map(|i| Member { cs: CsId(i), copy: ReplicaId(i) }).collect(),
             ..View::default()
         };
         let chunks = [(0, ChunkId(7), view(3)), (2, ChunkId(9), view(2))];
         let run = |offset, length, data| Extent { offset, length, data };
         let chunk = 1 << 20;
-        assert_eq!(copies(chunk, &chunks, &[run(0, 100, true)]), 3 * 4096);
-        assert_eq!(copies(chunk, &chunks, &[run(0, chunk, false)]), 0);
-        assert_eq!(copies(chunk, &chunks, &[run(0, 8192, true), run(8192, chunk, false)]), 3 * 8192);
-        assert_eq!(copies(chunk, &chunks, &[run(chunk - 4096, 2 * chunk, true)]), 3 * 4096 + 2 * (chunk - 4096));
+        assert_eq!(replicated_bytes(chunk, &chunks, &[run(0, 100, true)]), 3 * 4096);
+        assert_eq!(replicated_bytes(chunk, &chunks, &[run(0, chunk, false)]), 0);
+        assert_eq!(replicated_bytes(chunk, &chunks, &[run(0, 8192, true), run(8192, chunk, false)]), 3 * 8192);
+        assert_eq!(
+            replicated_bytes(chunk, &chunks, &[run(chunk - 4096, 2 * chunk, true)]),
+            3 * 4096 + 2 * (chunk - 4096)
+        );
     }
 }

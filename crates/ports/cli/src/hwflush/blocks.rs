@@ -32,7 +32,7 @@ pub fn path(dir: &Path, thread: u16) -> PathBuf {
 
 impl Run {
     /// Returns the run if its parameters are valid.
-    pub fn checked(self) -> Result<Run> {
+    pub fn validated(self) -> Result<Run> {
         let fits = (SECTOR..=BLOCK_MAX).contains(&self.block_size) && self.block_size.is_multiple_of(SECTOR);
         ensure!(fits, "invalid block size: expected a multiple of {SECTOR} bytes, up to {BLOCK_MAX}");
         ensure!(self.blocks >= 2, "invalid -n {}: the minimum is 2 blocks", self.blocks);
@@ -64,11 +64,11 @@ impl Run {
     /// Returns the blocks that must be intact if the witness has recorded block `flushed`. The following block may have
     /// overwritten the oldest one, wholly or in part. No later block can have been written, because the writer waits
     /// for the witness.
-    pub fn owed(&self, flushed: u64) -> RangeInclusive<u64> {
+    pub fn required_blocks(&self, flushed: u64) -> RangeInclusive<u64> {
         flushed.saturating_sub(u64::from(self.blocks) - 2).max(1)..=flushed
     }
     /// Whether this block is intact. An unreadable block counts as lost.
-    pub fn has(&self, file: &File, thread: u16, number: u64) -> bool {
+    pub fn has_block(&self, file: &File, thread: u16, number: u64) -> bool {
         let mut found = vec![0; self.block_size as usize];
         file.read_exact_at(&mut found, self.offset(number)).is_ok() && found == self.content(thread, number)
     }
@@ -82,7 +82,9 @@ mod tests {
     fn only_the_block_in_flight_may_be_torn() {
         let file = File::from(rustix::fs::memfd_create("check", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
         let run = Run { id: 7, block_size: 8192, blocks: 4, threads: 1 };
-        let lost = |run: Run, flushed| run.owed(flushed).filter(|n| !run.has(&file, 0, *n)).collect::<Vec<_>>();
+        let lost = |run: Run, flushed| {
+            run.required_blocks(flushed).filter(|n| !run.has_block(&file, 0, *n)).collect::<Vec<_>>()
+        };
         assert!(lost(run, 0).is_empty());
         assert_eq!(lost(run, 2), [1, 2]);
         (1..=10).for_each(|n| run.write(&file, 0, n).unwrap());

@@ -4,7 +4,7 @@
 //! After a power cut, the disk must hold every block that the witness has recorded.
 
 mod blocks;
-mod talk;
+mod protocol;
 mod witness;
 mod writer;
 
@@ -64,5 +64,5 @@ pub fn check(a: &HwflushCheck, short_b: &[String]) -> Result<ExitCode> {
     // A value that is not a number becomes 0 and is rejected as an invalid size.
     let block_size = short_b.last().map_or(a.block_size, |b| b.parse().unwrap_or(0));
     let run = blocks::Run { id: host::random::nonzero_u64()?, block_size, blocks: a.blocks, threads: a.threads };
-    writer::run((server, a.port), dir, run.checked()?)
+    writer::run((server, a.port), dir, run.validated()?)
 }

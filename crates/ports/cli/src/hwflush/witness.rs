@@ -1,7 +1,7 @@
 //! The server side of a flush check. It runs on a host that keeps its power and records the blocks that disks have
 //! reported as flushed.
 
-use super::talk::{Question, Record, Talk};
+use super::protocol::{Connection, Record, Request};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Maximum number of concurrent connections, and of checks.
-const MOST: usize = 900;
+const MAX_CONNECTIONS: usize = 900;
 /// A host that loses power does not close its connections, so they are dropped after this idle time.
-const SILENT: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// A connection that closes within this time of its last message was closed by a running kernel, because no host
 /// reboots that fast.
-const CLOSED: Duration = Duration::from_secs(2);
+const CLEAN_CLOSE_WINDOW: Duration = Duration::from_secs(2);
 
 /// Checks by run id.
 type Records = BTreeMap<u64, Record>;
@@ -25,48 +25,48 @@ pub fn listen(at: SocketAddr) -> Result<()> {
         TcpListener::bind(at).with_context(|| format!("failed to listen on {at}; choose a free port with -p"))?;
     println!("Listening on {}. Leave this server running until the check reports its result.", listener.local_addr()?);
     let records = Arc::new(Mutex::new(Records::new()));
-    for stream in listener.incoming().flatten().filter(|_| Arc::strong_count(&records) <= MOST) {
+    for stream in listener.incoming().flatten().filter(|_| Arc::strong_count(&records) <= MAX_CONNECTIONS) {
         let records = records.clone();
         // If the thread cannot be started, the connection closes and the writer reports the error.
-        let _ = std::thread::Builder::new().spawn(move || attend(stream, &records));
+        let _ = std::thread::Builder::new().spawn(move || serve_connection(stream, &records));
     }
     Ok(())
 }
 
-fn attend(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
+fn serve_connection(stream: TcpStream, records: &Mutex<Records>) -> Result<()> {
     let records = || records.lock().unwrap_or_else(PoisonError::into_inner);
-    stream.set_read_timeout(Some(SILENT))?;
-    stream.set_write_timeout(Some(SILENT))?;
-    let (mut connection, mut last) = (Talk::new(stream)?, None);
-    while let Ok(request) = connection.hear() {
-        if let Question::Flushed { run, .. } = request {
+    stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
+    stream.set_write_timeout(Some(IDLE_TIMEOUT))?;
+    let (mut connection, mut last) = (Connection::new(stream)?, None);
+    while let Ok(request) = connection.receive() {
+        if let Request::Flushed { run, .. } = request {
             last = Some((run, Instant::now()));
         }
-        let answer = answer(&mut records(), request)?;
-        if connection.say(&answer).is_err() {
+        let answer = handle_request(&mut records(), request)?;
+        if connection.send(&answer).is_err() {
             break;
         }
     }
-    if let Some((run, _)) = last.filter(|(_, heard)| heard.elapsed() < CLOSED) {
+    if let Some((run, _)) = last.filter(|(_, heard)| heard.elapsed() < CLEAN_CLOSE_WINDOW) {
         records().entry(run).and_modify(|r| r.left = true);
     }
     Ok(())
 }
 
-fn answer(records: &mut Records, request: Question) -> Result<Option<Record>> {
+fn handle_request(records: &mut Records, request: Request) -> Result<Option<Record>> {
     match request {
-        Question::Recall { disk } => return Ok(records.values().find(|r| r.disk == disk).cloned()),
-        Question::Begin { disk, run, boot } => {
-            ensure!(records.len() < MOST, "too many checks");
-            let flushed = vec![0; run.checked()?.threads.into()];
+        Request::Recall { disk } => return Ok(records.values().find(|r| r.disk == disk).cloned()),
+        Request::Begin { disk, run, boot } => {
+            ensure!(records.len() < MAX_CONNECTIONS, "too many checks");
+            let flushed = vec![0; run.validated()?.threads.into()];
             println!("{}: writing blocks", disk.escape_debug());
             records.insert(run.id, Record { disk, run, boot, flushed, left: false });
         }
-        Question::Flushed { run, thread, number } => {
+        Request::Flushed { run, thread, number } => {
             let newest = records.get_mut(&run).and_then(|r| r.flushed.get_mut(usize::from(thread)));
             *newest.context("no such check")? = number;
         }
-        Question::Verdict { run, text } => {
+        Request::Verdict { run, text } => {
             let record = records.remove(&run).context("no such check")?;
             println!("{}: {}", record.disk.escape_debug(), text.escape_debug());
         }

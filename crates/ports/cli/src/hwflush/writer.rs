@@ -1,8 +1,8 @@
 //! The disk side of a flush check. It writes until the power is cut, and verifies the disk when it is run again.
 
 use super::blocks::{Run, path};
-use super::talk::{Question, Record, Talk};
-use crate::exit::DISK_LOSES;
+use super::protocol::{Connection, Record, Request};
+use crate::exit::DISK_LOST_DATA;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use host::boot::BootId;
 use std::fs::File;
@@ -12,21 +12,21 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of blocks that each thread must flush before the power may be cut.
-const ENOUGH: u64 = 32;
+const MIN_FLUSHED_BLOCKS: u64 = 32;
 
-struct Witness(Talk);
+struct Witness(Connection);
 impl Witness {
-    fn call((host, port): (&str, u16)) -> Result<Witness> {
+    fn connect((host, port): (&str, u16)) -> Result<Witness> {
         let stream = TcpStream::connect((host, port)).map_err(|e| {
             anyhow!("failed to connect to {host} port {port}: {e}; run `pstorage-hwflush-check -l` on that host first")
         })?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        Talk::new(stream).map(Witness)
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        Connection::new(stream).map(Witness)
     }
-    fn ask(&mut self, question: &Question) -> Result<Option<Record>> {
-        let answer = self.0.say(question).and_then(|()| self.0.hear());
+    fn request(&mut self, question: &Request) -> Result<Option<Record>> {
+        let answer = self.0.send(question).and_then(|()| self.0.receive());
         answer.map_err(|e| anyhow!("no reply from the server: {e}; restart the server, then restart this check"))
     }
 }
@@ -40,9 +40,9 @@ pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
         .map_err(|e| anyhow!("failed to lock `{}`: {e}; stop the check that is running there", dir.display()))?;
     let disk = format!("{}:{}", crate::make::host_name(), dir.display());
     let boot = BootId::read()?.as_str().to_owned();
-    let mut witness = Witness::call(server)?;
-    if let Some(record) = witness.ask(&Question::Recall { disk: disk.clone() })? {
-        return judge(server, &dir, &record, &boot);
+    let mut witness = Witness::connect(server)?;
+    if let Some(record) = witness.request(&Request::Recall { disk: disk.clone() })? {
+        return verify(server, &dir, &record, &boot);
     }
     ensure!(
         !path(&dir, 0).exists(),
@@ -55,11 +55,11 @@ pub fn run(server: (&str, u16), dir: &Path, new: Run) -> Result<ExitCode> {
     let files = files.map_err(|e| {
         anyhow!("failed to create files in `{}`: {e}; specify an empty, writable directory", dir.display())
     })?;
-    witness.ask(&Question::Begin { disk, run: new, boot })?;
+    witness.request(&Request::Begin { disk, run: new, boot })?;
 
     let (sender, receiver) = channel();
     for (thread, file) in (0..).zip(files) {
-        let (witness, sender) = (Witness::call(server)?, sender.clone());
+        let (witness, sender) = (Witness::connect(server)?, sender.clone());
         std::thread::Builder::new().spawn(move || sender.send(write(new, thread, &file, witness, &sender)))?;
     }
     drop(sender);
@@ -77,16 +77,16 @@ fn write(run: Run, thread: u16, file: &File, mut witness: Witness, sender: &Send
     for number in 1..u64::MAX {
         run.write(file, thread, number)
             .map_err(|e| anyhow!("write failed: {e}; check the disk, or use fewer blocks with -n"))?;
-        witness.ask(&Question::Flushed { run: run.id, thread, number })?;
-        if number == ENOUGH {
+        witness.request(&Request::Flushed { run: run.id, thread, number })?;
+        if number == MIN_FLUSHED_BLOCKS {
             sender.send(Ok(()))?;
         }
     }
     Ok(())
 }
 
-fn judge(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result<ExitCode> {
-    let run = record.run.checked()?;
+fn verify(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result<ExitCode> {
+    let run = record.run.validated()?;
     let (mut required, mut lost) = (0u64, 0u64);
     for (thread, flushed) in (0..run.threads).zip(&record.flushed) {
         let path = path(dir, thread);
@@ -97,21 +97,24 @@ fn judge(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result
                 path.display()
             )
         })?;
-        for number in run.owed(*flushed) {
+        for number in run.required_blocks(*flushed) {
             required += 1;
-            lost += u64::from(!run.has(&file, thread, number));
+            lost += u64::from(!run.has_block(&file, thread, number));
         }
     }
     let inconclusive =
         |why| (ExitCode::FAILURE, format!("inconclusive: {why}. Start again and cut the power when prompted"));
     let (code, text) = if lost > 0 {
         let next = "Disable the volatile write cache of this disk, or do not store data on it";
-        (ExitCode::from(DISK_LOSES), format!("FAILED: {lost} of the last {required} flushed blocks were lost. {next}"))
+        (
+            ExitCode::from(DISK_LOST_DATA),
+            format!("FAILED: {lost} of the last {required} flushed blocks were lost. {next}"),
+        )
     } else if record.boot == boot {
         inconclusive("the host was not powered off")
     } else if record.left {
         inconclusive("the writer was stopped before the power was cut")
-    } else if record.flushed.iter().any(|n| *n < ENOUGH) {
+    } else if record.flushed.iter().any(|n| *n < MIN_FLUSHED_BLOCKS) {
         inconclusive("the power was cut too early")
     } else {
         (ExitCode::SUCCESS, format!("passed: the last {required} flushed blocks are all intact"))
@@ -121,7 +124,7 @@ fn judge(server: (&str, u16), dir: &Path, record: &Record, boot: &str) -> Result
         false => println!("{}: {text}.", dir.display()),
     }
     // Reconnect, because verification may have taken longer than the server's idle timeout.
-    Witness::call(server)?.ask(&Question::Verdict { run: run.id, text })?;
+    Witness::connect(server)?.request(&Request::Verdict { run: run.id, text })?;
     for path in (0..run.threads).map(|thread| path(dir, thread)) {
         std::fs::remove_file(&path).with_context(|| format!("failed to remove `{}`", path.display()))?;
     }

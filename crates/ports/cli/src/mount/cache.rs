@@ -6,7 +6,7 @@ use mount::read_cache::CacheFile;
 use std::path::PathBuf;
 
 /// Maximum cache size, in MiB.
-const MOST_MIB: u64 = 4 << 20;
+const MAX_MIB: u64 = 4 << 20;
 
 // Not a doc comment: clap would make it the description of the whole command.
 #[derive(clap::Args, Clone)]
@@ -21,7 +21,7 @@ pub struct CacheArgs {
 
 impl CacheArgs {
     /// Applies a mount option. Returns false if it is not a read cache option.
-    pub fn take(&mut self, option: &str) -> Result<bool> {
+    pub fn parse_option(&mut self, option: &str) -> Result<bool> {
         match option.split_once('=') {
             Some(("cache", path)) if path.contains('/') => self.cache_file = Some(path.into()),
             Some(("cachesize", mib)) => {
@@ -39,8 +39,8 @@ impl CacheArgs {
             (Some(_), Some(_)) if kernel == Cache::None => {
                 bail!("a read cache file cannot be combined with cache=none; remove one of the two options")
             }
-            (Some(_), Some(1..=MOST_MIB)) => Ok(()),
-            (Some(_), Some(mib)) => bail!("invalid read cache size {mib} MiB: expected 1 to {MOST_MIB}"),
+            (Some(_), Some(1..=MAX_MIB)) => Ok(()),
+            (Some(_), Some(mib)) => bail!("invalid read cache size {mib} MiB: expected 1 to {MAX_MIB}"),
             _ => {
                 bail!("a read cache needs both a file and a size; use -C FILE -R MIB, or -o cache=/PATH,cachesize=MIB")
             }

@@ -11,9 +11,9 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
 /// Time limit for each of reading the request, rendering the page and sending the response.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum delay between requests.
-const PAUSE: Duration = Duration::from_millis(100);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 const REQUEST_MAX: usize = 8192;
 
 /// `ADDR:PORT`, or a range `ADDR:FIRST-LAST` from which each process on a host takes the first free port.
@@ -41,7 +41,7 @@ impl FromStr for Ports {
 pub struct Endpoint {
     /// The bound address.
     pub address: SocketAddr,
-    asked: Receiver<SyncSender<String>>,
+    requests: Receiver<SyncSender<String>>,
 }
 
 impl Endpoint {
@@ -58,20 +58,20 @@ impl Endpoint {
             let (sender, receiver) = sync_channel(1);
             request_sender.try_send(sender).ok()?;
             waker.wake();
-            receiver.recv_timeout(PATIENCE).ok()
+            receiver.recv_timeout(TIMEOUT).ok()
         };
         std::thread::Builder::new().name("metrics".into()).spawn(move || {
             for stream in listener.incoming() {
                 // Slow or disconnected clients get no response.
                 let _ = stream.and_then(|s| serve(s, &page));
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(REQUEST_INTERVAL);
             }
         })?;
-        Ok(Endpoint { address, asked: requests })
+        Ok(Endpoint { address, requests })
     }
     /// Renders the page if a request is waiting for it.
-    pub fn answer(&self, page: impl FnOnce() -> String) {
-        if let Ok(sender) = self.asked.try_recv() {
+    pub fn respond(&self, page: impl FnOnce() -> String) {
+        if let Ok(sender) = self.requests.try_recv() {
             // The request may have timed out.
             let _ = sender.try_send(page());
         }
@@ -82,7 +82,7 @@ fn serve(mut stream: TcpStream, page: impl Fn() -> Option<String>) -> io::Result
     let (started, mut request, mut length) = (Instant::now(), [0; REQUEST_MAX], 0);
     while !request[..length].ends_with(b"\r\n\r\n") {
         // Both limits end the loop: a zero timeout is an error, and a read into a full buffer returns 0.
-        stream.set_read_timeout(Some(PATIENCE.saturating_sub(started.elapsed())))?;
+        stream.set_read_timeout(Some(TIMEOUT.saturating_sub(started.elapsed())))?;
         match stream.read(&mut request[length..])? {
             0 => return Ok(()),
             n => length += n,
@@ -95,8 +95,8 @@ fn serve(mut stream: TcpStream, page: impl Fn() -> Option<String>) -> io::Result
         },
         _ => ("404 Not Found", "not found; use GET /metrics\n".into()),
     };
-    let (kind, length) = (prometheus::TYPE, body.len());
+    let (kind, length) = (prometheus::CONTENT_TYPE, body.len());
     let head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close");
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())
 }

@@ -1,10 +1,10 @@
 //! Observability for servers and mounts: a log level that follows the cluster's settings, and a metrics endpoint.
 
 mod endpoint;
-mod figures;
+mod metrics;
 
 pub use endpoint::Ports;
-pub use figures::Observed;
+pub use metrics::Observed;
 
 use crate::{logging, units};
 use endpoint::Endpoint;
@@ -12,8 +12,8 @@ use net::Loop;
 use types::Nanos;
 
 /// Intervals between checks of the log level setting, and between load statistics lines.
-const LOOK: Nanos = Nanos::from_secs(1);
-const LOAD_EVERY: Nanos = Nanos::from_secs(10);
+const SETTINGS_INTERVAL: Nanos = Nanos::from_secs(1);
+const LOAD_INTERVAL: Nanos = Nanos::from_secs(10);
 
 /// Serves metrics and updates the log level after each event loop iteration.
 pub struct Observer {
@@ -21,7 +21,7 @@ pub struct Observer {
     /// The log level to use unless the cluster sets one.
     pub own_level: u8,
     endpoint: Option<Endpoint>,
-    next_look: Nanos,
+    next_settings_check: Nanos,
     next_load: Nanos,
 }
 
@@ -36,20 +36,26 @@ impl Observer {
             }
             opened.ok()
         });
-        Observer { cluster: cluster.into(), own_level, endpoint, next_look: Nanos::ZERO, next_load: Nanos::ZERO }
+        Observer {
+            cluster: cluster.into(),
+            own_level,
+            endpoint,
+            next_settings_check: Nanos::ZERO,
+            next_load: Nanos::ZERO,
+        }
     }
 
     /// Must be called after each event loop iteration.
-    pub fn turned<N: Observed>(&mut self, event_loop: &mut Loop<N>) {
+    pub fn tick<N: Observed>(&mut self, event_loop: &mut Loop<N>) {
         let level = logging::level();
         if let Some(endpoint) = &self.endpoint {
-            endpoint.answer(|| figures::page(event_loop, &self.cluster, level));
+            endpoint.respond(|| metrics::page(event_loop, &self.cluster, level));
         }
         let now = host::clock::now();
-        if now < self.next_look {
+        if now < self.next_settings_check {
             return;
         }
-        self.next_look = now + LOOK;
+        self.next_settings_check = now + SETTINGS_INTERVAL;
         let wanted = u8::try_from(event_loop.node().log_level()).ok().filter(|l| *l > 0).unwrap_or(self.own_level);
         if wanted != level {
             // A warning is logged at every level.
@@ -58,7 +64,7 @@ impl Observer {
             event_loop.set_trace(wanted >= logging::MAX_LEVEL);
         }
         if tracing::enabled!(tracing::Level::DEBUG) && now >= self.next_load {
-            self.next_load = now + LOAD_EVERY;
+            self.next_load = now + LOAD_INTERVAL;
             let (l, connections) = (N::load(event_loop), event_loop.connections());
             let [read, written] = [l.read_bytes, l.write_bytes].map(|b| units::bytes(l.rate(b) as u64));
             tracing::debug!(

@@ -1,7 +1,7 @@
 //! `list-services`: lists the servers configured on this host.
 
-use super::by_hand;
-use crate::register::{self, Entry, Kind};
+use super::direct;
+use crate::registry::{self, Entry, Kind};
 use crate::table::{Cell, Table};
 use anyhow::Result;
 
@@ -31,10 +31,10 @@ pub fn list_services(a: &ListServices) -> Result<()> {
         Kind::Mds => !a.cs,
         Kind::Cs => !a.mds,
     };
-    let found: Vec<(Entry, Option<u32>)> = register::read()?
+    let found: Vec<(Entry, Option<u32>)> = registry::read()?
         .into_iter()
         .filter(wanted)
-        .map(|e| by_hand::holder(&e.repository).map(|pid| (e, pid)))
+        .map(|e| direct::lock_holder(&e.repository).map(|pid| (e, pid)))
         .collect::<Result<_>>()?;
     let status = |e: &Entry, pid: Option<u32>| match (pid, e.repository.exists()) {
         (Some(_), _) => "runs",

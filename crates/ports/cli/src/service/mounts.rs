@@ -7,22 +7,22 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 /// The file system type of pstorage mounts, in the mount table and in fstab.
-pub const KIND: &str = "fuse.pstorage";
+pub const FS_TYPE: &str = "fuse.pstorage";
 /// Time allowed for applications to close their files and for buffered writes to reach the servers.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(100);
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn mounted() -> Result<Vec<PathBuf>> {
-    fuse::mountinfo::points(KIND).context("failed to read the mount table")
+    fuse::mountinfo::points(FS_TYPE).context("failed to read the mount table")
 }
 
 /// Mounts all clusters listed in fstab, except those with `noauto`.
 pub fn start() -> Result<ExitCode> {
-    let status = Command::new("mount").args(["-a", "-t", KIND]).status().context("failed to run `mount`")?;
+    let status = Command::new("mount").args(["-a", "-t", FS_TYPE]).status().context("failed to run `mount`")?;
     if !status.success() {
         bail!("some pstorage entries in /etc/fstab failed to mount; see the errors from mount(8) above");
     }
-    status_of(&mounted()?);
+    print_mounts(&mounted()?);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -32,18 +32,18 @@ pub fn stop() -> Result<ExitCode> {
     let mut notified = false;
     loop {
         let all = mounted()?;
-        if all.is_empty() && !crate::mount::serves() {
+        if all.is_empty() && !crate::mount::is_any_server_running() {
             println!("No cluster is mounted.");
             return Ok(ExitCode::SUCCESS);
         }
-        let late = started.elapsed() > PATIENCE;
+        let late = started.elapsed() > UNMOUNT_TIMEOUT;
         for point in all.iter().rev() {
             let output = Command::new("umount").arg(point).output().context("failed to run `umount`")?;
             if output.status.success() {
                 continue;
             }
             if !notified {
-                let (point, most) = (point.display(), PATIENCE.as_secs());
+                let (point, most) = (point.display(), UNMOUNT_TIMEOUT.as_secs());
                 eprintln!("pstorage: `{point}` is busy; waiting up to {most} s for it to be released");
                 notified = true;
             }
@@ -58,11 +58,11 @@ pub fn stop() -> Result<ExitCode> {
                  retrying, see `pstorage status`"
             );
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn status_of(all: &[PathBuf]) {
+fn print_mounts(all: &[PathBuf]) {
     let all: Vec<String> = all.iter().map(|p| p.display().to_string()).collect();
     match &all[..] {
         [] => println!("No cluster is mounted."),
@@ -71,6 +71,6 @@ fn status_of(all: &[PathBuf]) {
 }
 pub fn status() -> Result<ExitCode> {
     let all = mounted()?;
-    status_of(&all);
+    print_mounts(&all);
     Ok(ExitCode::from(if all.is_empty() { NOT_RUNNING } else { 0 }))
 }

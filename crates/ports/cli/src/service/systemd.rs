@@ -1,8 +1,8 @@
 //! Manages servers through systemd. A generator creates one unit for each repository registered on this host.
 
-use super::mounts::KIND;
-use crate::cluster::own_folder;
-use crate::register::{self, Entry, Kind};
+use super::mounts::FS_TYPE;
+use crate::cluster::config_dir_override;
+use crate::registry::{self, Entry, Kind};
 use anyhow::{Context, Result, bail};
 use fuse::mountinfo::unescape;
 use std::os::unix::ffi::OsStrExt;
@@ -20,8 +20,8 @@ fn template(kind: Kind) -> Option<PathBuf> {
 }
 
 /// Whether systemd manages this kind of server.
-pub fn runs(kind: Kind) -> bool {
-    own_folder().is_none() && Path::new("/run/systemd/system").is_dir() && template(kind).is_some()
+pub fn is_managed(kind: Kind) -> bool {
+    config_dir_override().is_none() && Path::new("/run/systemd/system").is_dir() && template(kind).is_some()
 }
 
 /// Returns the unit name for a repository.
@@ -49,7 +49,7 @@ fn escape(path: &Path) -> String {
 }
 
 /// Runs `systemctl VERB` on these servers. With `whole`, it also includes the umbrella service for their kind.
-pub fn act(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<ExitCode> {
+pub fn systemctl(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<ExitCode> {
     let mut units: Vec<String> = chosen.iter().map(|e| unit(e)).collect();
     if whole {
         units.push(format!("{}.service", kind.service()));
@@ -62,8 +62,8 @@ pub fn act(verb: &str, kind: Kind, chosen: &[&Entry], whole: bool) -> Result<Exi
 }
 
 /// Makes systemd rerun the generator after the registry has changed.
-pub fn look_again() {
-    if !runs(Kind::Mds) && !runs(Kind::Cs) {
+pub fn daemon_reload() {
+    if !is_managed(Kind::Mds) && !is_managed(Kind::Cs) {
         return;
     }
     let done = Command::new("systemctl").arg("daemon-reload").status();
@@ -74,14 +74,14 @@ pub fn look_again() {
 
 /// Writes units into the generator directory `normal`. systemd calls this at boot and on every daemon-reload.
 pub fn generate(normal: &Path) -> Result<()> {
-    for e in register::read()? {
+    for e in registry::read()? {
         let Some(template) = template(e.kind) else { continue };
         let wants = normal.join(format!("{}.service.wants", e.kind.service()));
         std::fs::create_dir_all(&wants).with_context(|| format!("failed to create `{}`", wants.display()))?;
         if !e.journals.is_empty() {
             let dir = normal.join(format!("{}.d", unit(&e)));
             std::fs::create_dir_all(&dir).with_context(|| format!("failed to create `{}`", dir.display()))?;
-            let text: String = e.journals.iter().map(|home| with_journal(home)).collect();
+            let text: String = e.journals.iter().map(|home| journal_drop_in(home)).collect();
             std::fs::write(dir.join("50-journal.conf"), text)
                 .context("failed to write the journal drop-in for a chunk server")?;
         }
@@ -104,7 +104,7 @@ pub fn generate(normal: &Path) -> Result<()> {
 /// Returns a drop-in that makes a unit wait for its journal device and allows it to write there. A missing directory is
 /// tolerated, so that the server can report the remedy. The start timeout is disabled, because replaying a large
 /// journal onto a slow disk would restart from the beginning after every timeout.
-fn with_journal(home: &Path) -> String {
+fn journal_drop_in(home: &Path) -> String {
     let path = home.to_string_lossy().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
     format!("[Unit]\nRequiresMountsFor=\"{path}\"\n[Service]\nReadWritePaths=\"-{path}\"\nTimeoutStartSec=infinity\n")
 }
@@ -115,7 +115,7 @@ fn mounts(fstab: &str) -> Vec<String> {
     let mut out = vec![];
     for line in fstab.lines().filter(|l| !l.trim_start().starts_with('#')) {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        if let [_, point, KIND, options, ..] = fields[..] {
+        if let [_, point, FS_TYPE, options, ..] = fields[..] {
             match options.split(',').any(|o| o == "_netdev") {
                 true => out.push(String::from_utf8_lossy(&unescape(point.as_bytes())).into_owned()),
                 // Without `_netdev` the mount is ordered before the network, so it cannot wait for the servers.

@@ -1,7 +1,7 @@
 //! `advise-configuration`: divides SSDs between journals and a read cache, and prints the commands that set this up.
 
-use super::journal::{self, LEAST_MIB};
-use crate::cluster::At;
+use super::journal::{self, MIN_MIB};
+use crate::cluster::ClusterSpec;
 use anyhow::{Context, Result, bail};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -51,13 +51,13 @@ struct Split {
 fn split(free: u64, journals: u64, cache: bool) -> Option<Split> {
     let usable = free - free / SPARE;
     let share = if cache { usable / 2 } else { usable };
-    let journal = share.checked_div(journals).map_or(0, |each| each.clamp(LEAST_MIB, JOURNAL_MIB));
+    let journal = share.checked_div(journals).map_or(0, |each| each.clamp(MIN_MIB, JOURNAL_MIB));
     let rest = usable.checked_sub(journal * journals).filter(|rest| *rest > 0 || !cache)?;
     Some(Split { journal, cache: if cache { rest.min(CACHE_MIB) } else { 0 } })
 }
 
 /// Quotes a path for the shell.
-fn word(path: &Path) -> Result<String> {
+fn shell_quote(path: &Path) -> Result<String> {
     let path = std::path::absolute(path)?;
     let text =
         path.to_str().with_context(|| format!("`{}` is not valid UTF-8; choose another path", path.display()))?;
@@ -69,7 +69,7 @@ fn file_system(path: &Path) -> Option<u64> {
     std::path::absolute(path).ok()?.ancestors().find_map(|p| p.metadata().ok()).map(|m| m.dev())
 }
 
-pub fn advise(at: &At, a: &Advise) -> Result<()> {
+pub fn advise(at: &ClusterSpec, a: &Advise) -> Result<()> {
     let name = at.name()?;
     let mut devices: Vec<(u64, PathBuf)> = vec![];
     for path in &a.ssd {
@@ -94,7 +94,7 @@ pub fn advise(at: &At, a: &Advise) -> Result<()> {
         let point = a.mount.as_ref().filter(|_| i + 1 == devices.len());
         let Some(Split { journal, cache }) = split(*free, servers.len() as u64, point.is_some()) else {
             bail!(
-                "`{}` has {free} MiB free, too little for {} journals of at least {LEAST_MIB} MiB plus a \
+                "`{}` has {free} MiB free, too little for {} journals of at least {MIN_MIB} MiB plus a \
                  reserve; free up space or add another --ssd",
                 device.display(),
                 servers.len()
@@ -104,14 +104,14 @@ pub fn advise(at: &At, a: &Advise) -> Result<()> {
             "# {device:?}: {free} MiB free; journals {} x {journal} MiB, cache {cache} MiB",
             servers.len()
         ));
-        let ssd = word(device)?;
+        let ssd = shell_quote(device)?;
         for dir in servers {
             if file_system(dir) == file_system(device) {
                 lines.push(format!(
                     "# Warning: {dir:?} is on the same file system, so moving its journal gains nothing."
                 ));
             }
-            let cs = word(dir)?;
+            let cs = shell_quote(dir)?;
             if dir.join("cs.json").exists() {
                 lines.push(format!("pstorage service csd stop {cs}"));
                 lines.push(format!("pstorage configure-cs -r {cs} -a {ssd} -s {journal}"));
@@ -121,8 +121,8 @@ pub fn advise(at: &At, a: &Advise) -> Result<()> {
             lines.push(format!("pstorage service csd start {cs}"));
         }
         if let Some(point) = point {
-            let file = word(&device.join(format!("{CACHE}-{name}")))?;
-            lines.push(format!("pstorage -c {name} mount -C {file} -R {cache} {}", word(point)?));
+            let file = shell_quote(&device.join(format!("{CACHE}-{name}")))?;
+            lines.push(format!("pstorage -c {name} mount -C {file} -R {cache} {}", shell_quote(point)?));
         }
     }
     lines.iter().for_each(|line| println!("{line}"));

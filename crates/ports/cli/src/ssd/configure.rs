@@ -41,26 +41,26 @@ pub fn configure_cs(a: &ConfigureCs) -> Result<()> {
     let dir = &a.repository.canonicalize()?;
     let who = format!("chunk server {} in `{}`", desc.id, dir.display());
     let _lock = repo::lock_stopped(dir, &desc)?;
-    let old = journal::in_force(dir).context(who.clone())?;
+    let old = journal::active(dir).context(who.clone())?;
     // Leave recovery to the server, because it must report what it finds to the cluster when it registers.
     if !old.drained {
         bail!(
             "{who} was not shut down cleanly, and its journal `{}` may still hold writes; start the server \
              and stop it again. If the journal is permanently lost, {}",
             journal::path(dir, &old).display(),
-            journal::give_up(&desc)
+            journal::lost_journal_hint(&desc)
         );
     }
     let cluster = repo::cluster_id(&dir.join("cs.json"), &desc.cluster_id)?;
-    let present = journal::home_of(dir, &old).filter(|_| !a.drop);
+    let present = journal::external_dir(dir, &old).filter(|_| !a.drop);
     let device = a.attach.as_deref().or(present.as_deref().and_then(|home| home.parent()));
-    let home = device.map(journal::device).transpose()?.map(|d| journal::home(&d, cluster, CsId(desc.id)));
+    let home = device.map(journal::device).transpose()?.map(|d| journal::server_dir(&d, cluster, CsId(desc.id)));
     // During the switch the server's unit gets access to both locations, because a crash can leave either journal
     // active.
     let replaced =
-        journal::replace(dir, home.as_deref(), bytes.unwrap_or(old.bytes), || service::journals_changed(dir));
-    replaced.and(service::journals_changed(dir)).context(who)?;
-    let new = journal::in_force(dir)?;
+        journal::replace(dir, home.as_deref(), bytes.unwrap_or(old.bytes), || service::update_journal_dirs(dir));
+    replaced.and(service::update_journal_dirs(dir)).context(who)?;
+    let new = journal::active(dir)?;
     let (size, file) = (units::bytes(new.bytes), journal::path(dir, &new));
     println!("Chunk server {} has a journal of {size} in {}.", desc.id, file.display());
     println!("Start it with\n  pstorage service csd start {}", dir.display());

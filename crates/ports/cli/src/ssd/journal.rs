@@ -6,8 +6,8 @@
 use crate::repo;
 use anyhow::{Context, Result, anyhow, bail};
 use chunk_store::{JournalFile, StoreError};
-use host::disk::Folder;
-use host::folder::RealFolder;
+use host::directory::RealDirectory;
+use host::disk::Directory;
 use std::fs::{DirBuilder, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, chown, symlink};
@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 use types::{ClusterId, CsId};
 
 /// Minimum journal size, in MiB. It must hold four records of the maximum size.
-pub const LEAST_MIB: u64 = 72;
+pub const MIN_MIB: u64 = 72;
 /// Maximum journal size, in MiB. The whole journal is read at startup.
-const MOST_MIB: u64 = 64 << 10;
+const MAX_MIB: u64 = 64 << 10;
 
 /// Validates a journal size in MiB and converts it to bytes.
 pub fn size(mib: u64) -> Result<u64> {
-    if !(LEAST_MIB..=MOST_MIB).contains(&mib) {
-        bail!("invalid journal size {mib} MiB (--journal, -s): expected {LEAST_MIB} to {MOST_MIB}");
+    if !(MIN_MIB..=MAX_MIB).contains(&mib) {
+        bail!("invalid journal size {mib} MiB (--journal, -s): expected {MIN_MIB} to {MAX_MIB}");
     }
     Ok(mib << 20)
 }
@@ -37,45 +37,45 @@ pub fn device(path: &Path) -> Result<PathBuf> {
 }
 
 /// Returns one server's journal directory on a [`device`] that several servers may share.
-pub fn home(device: &Path, cluster: ClusterId, cs: CsId) -> PathBuf {
+pub fn server_dir(device: &Path, cluster: ClusterId, cs: CsId) -> PathBuf {
     device.join(format!("cs-{cs}-{:08x}", cluster.0 >> 96))
 }
 
 /// Returns the path of a journal file of the repository `dir`, following its symlink.
 pub fn path(dir: &Path, journal: &JournalFile) -> PathBuf {
-    let name = repo::store_folder(dir).join(journal.name());
+    let name = repo::store_dir(dir).join(journal.name());
     name.read_link().unwrap_or(name)
 }
 
 /// Returns the directory that holds a journal, if it is outside the repository.
-pub fn home_of(dir: &Path, journal: &JournalFile) -> Option<PathBuf> {
-    outside(&repo::store_folder(dir).join(journal.name()))
+pub fn external_dir(dir: &Path, journal: &JournalFile) -> Option<PathBuf> {
+    symlink_target_dir(&repo::store_dir(dir).join(journal.name()))
 }
 /// Returns the external directories of all the repository's journals, active or not.
-pub fn homes(dir: &Path) -> Vec<PathBuf> {
-    entries(dir).iter().filter_map(|e| outside(e)).collect()
+pub fn external_dirs(dir: &Path) -> Vec<PathBuf> {
+    entries(dir).iter().filter_map(|e| symlink_target_dir(e)).collect()
 }
-fn outside(entry: &Path) -> Option<PathBuf> {
+fn symlink_target_dir(entry: &Path) -> Option<PathBuf> {
     Some(entry.read_link().ok()?.parent()?.to_path_buf())
 }
 fn entries(dir: &Path) -> Vec<PathBuf> {
-    let all = std::fs::read_dir(repo::store_folder(dir)).into_iter().flatten().flatten();
+    let all = std::fs::read_dir(repo::store_dir(dir)).into_iter().flatten().flatten();
     all.filter(|e| e.file_name().to_str().is_some_and(JournalFile::is_name)).map(|e| e.path()).collect()
 }
 
-fn store(dir: &Path) -> Result<RealFolder> {
-    Ok(RealFolder::open(&repo::store_folder(dir), true, 0)?)
+fn store(dir: &Path) -> Result<RealDirectory> {
+    Ok(RealDirectory::open(&repo::store_dir(dir), true, 0)?)
 }
 /// Returns the active journal. The caller must hold the repository lock.
-pub fn in_force(dir: &Path) -> Result<JournalFile> {
+pub fn active(dir: &Path) -> Result<JournalFile> {
     Ok(JournalFile::read(&mut store(dir)?)?)
 }
 
 /// Gives a drained store a new journal of `bytes`, in `home` or next to its data. `prepared` is called once the file
 /// exists but before it becomes active. The caller must hold the repository lock.
 pub fn replace(dir: &Path, home: Option<&Path>, bytes: u64, prepared: impl FnOnce() -> Result<()>) -> Result<()> {
-    sweep(dir)?;
-    let new = in_force(dir)?.successor(bytes);
+    remove_inactive(dir)?;
+    let new = active(dir)?.successor(bytes);
     let switched = create(dir, home, &new)
         .context(
             "failed to create the new journal; it needs free space in addition to the old one, and a \
@@ -84,11 +84,11 @@ pub fn replace(dir: &Path, home: Option<&Path>, bytes: u64, prepared: impl FnOnc
         .and_then(|()| prepared())
         .and_then(|()| Ok(chunk_store::switch_journal(&mut store(dir)?, bytes)?));
     // The superblock determines which of the two journals is obsolete.
-    switched.and(sweep(dir))
+    switched.and(remove_inactive(dir))
 }
 
 fn create(dir: &Path, home: Option<&Path>, new: &JournalFile) -> Result<()> {
-    let (store, name) = (repo::store_folder(dir), new.name());
+    let (store, name) = (repo::store_dir(dir), new.name());
     // Root may run this for a server that runs as another user.
     let owner = store.metadata()?;
     let give = |path: &Path| {
@@ -105,14 +105,14 @@ fn create(dir: &Path, home: Option<&Path>, new: &JournalFile) -> Result<()> {
         File::open(home.join(".."))?.sync_all()?;
     }
     let journal_dir = home.unwrap_or(&store);
-    RealFolder::open(journal_dir, true, 0)?.create(&name, new.file_bytes())?;
+    RealDirectory::open(journal_dir, true, 0)?.create(&name, new.file_bytes())?;
     give(&journal_dir.join(&name))?;
     Ok(File::open(journal_dir.join(&name))?.sync_all()?)
 }
 
 /// Removes all journals except the active one.
-fn sweep(dir: &Path) -> Result<()> {
-    let keep = in_force(dir)?.name();
+fn remove_inactive(dir: &Path) -> Result<()> {
+    let keep = active(dir)?.name();
     entries(dir).iter().filter(|e| !e.ends_with(&keep)).try_for_each(|e| remove(e))
 }
 /// Removes all journals of a repository whose creation failed.
@@ -120,7 +120,7 @@ pub fn discard(dir: &Path) -> Result<()> {
     entries(dir).iter().try_for_each(|e| remove(e))
 }
 fn remove(entry: &Path) -> Result<()> {
-    if let (Ok(file), Some(home)) = (entry.read_link(), outside(entry)) {
+    if let (Ok(file), Some(home)) = (entry.read_link(), symlink_target_dir(entry)) {
         // A failed device must not prevent moving the journal off it.
         if let Err(e) = std::fs::remove_file(&file)
             && e.kind() != ErrorKind::NotFound
@@ -128,7 +128,7 @@ fn remove(entry: &Path) -> Result<()> {
             eprintln!("pstorage: failed to remove the obsolete journal `{}` ({e}); remove it manually", file.display());
         }
         // Opening the directory removes any half-created file. The directory stays if it holds the active journal.
-        if RealFolder::open(&home, false, 0).is_ok() {
+        if RealDirectory::open(&home, false, 0).is_ok() {
             let _ = std::fs::remove_dir(&home);
         }
     }
@@ -136,7 +136,7 @@ fn remove(entry: &Path) -> Result<()> {
 }
 
 /// Returns the remedy for a server that has lost a journal with writes in it.
-pub fn give_up(desc: &repo::CsRepo) -> String {
+pub fn lost_journal_hint(desc: &repo::CsRepo) -> String {
     format!(
         "remove the server with `pstorage -c {} rm-cs -f {}` and create a new one with `make-cs`; the \
          cluster will rebuild its data from the other replicas",
@@ -150,7 +150,7 @@ pub fn explain(dir: &Path, desc: &repo::CsRepo, e: &StoreError) -> anyhow::Error
     let StoreError::Journal { journal, why } = e else { return anyhow!("{who}: {e}") };
     let otherwise = match journal.drained {
         true => format!("it held no writes, so you can drop it with `pstorage configure-cs -r {} -d`", dir.display()),
-        false => format!("the latest writes to this disk are lost with it: {}", give_up(desc)),
+        false => format!("the latest writes to this disk are lost with it: {}", lost_journal_hint(desc)),
     };
     anyhow!(
         "{who}: its journal `{}` {why}. Mount the correct device and start the server again. If the \

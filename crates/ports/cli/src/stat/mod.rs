@@ -3,23 +3,23 @@
 pub mod top;
 pub mod view;
 
-use crate::cluster::At;
+use crate::cluster::ClusterSpec;
 use crate::defaults;
 use crate::escape::markup;
 use crate::monitor::Monitor;
 use crate::status::NoQuorum;
-use crate::table::{Order, Table, order, word};
+use crate::table::{Order, Table, column_name, parse_order};
 use anyhow::{Context, Result, anyhow};
 use std::time::Duration;
-use view::{CLIENTS, CS, MDS, Scarce};
+use view::{CLIENTS, CS, LowSpaceThreshold, MDS};
 use wire::status::ClusterReport;
 
 /// Tables wider than this are printed with narrower column gaps.
-const COLUMNS: usize = 80;
+const TERMINAL_WIDTH: usize = 80;
 
 /// Table display options.
 #[derive(clap::Args, Clone)]
-pub struct Looks {
+pub struct DisplayArgs {
     /// Show addresses instead of host names.
     #[arg(short = 'n', long)]
     numeric: bool,
@@ -50,7 +50,7 @@ verification.
 Display defaults can be set in `pstorage.conf`; see pstorage-config-files(7).")]
 pub struct Stat {
     #[command(flatten)]
-    display: Looks,
+    display: DisplayArgs,
     /// Also show chunk and file counts.
     #[arg(short = 'V', long)]
     verbose: bool,
@@ -63,39 +63,39 @@ pub struct Stat {
 }
 
 /// The effective display options: the command line, with defaults from `pstorage.conf`.
-struct Shape {
+struct DisplayOptions {
     numeric: bool,
     orders: [Order; 3],
-    scarce: Scarce,
+    low_space: LowSpaceThreshold,
 }
-impl Looks {
-    fn shape(&self) -> Result<Shape> {
+impl DisplayArgs {
+    fn resolve(&self) -> Result<DisplayOptions> {
         let order = |given: &Option<String>, name: &str, columns: &[&str]| {
-            let text = given.as_deref().or_else(|| defaults::shown(name)).unwrap_or_default();
-            order(columns, text).map_err(|e| anyhow!("invalid sort order: {e}"))
+            let text = given.as_deref().or_else(|| defaults::display_option(name)).unwrap_or_default();
+            parse_order(columns, text).map_err(|e| anyhow!("invalid sort order: {e}"))
         };
-        let number = |name: &str, default: u64| match defaults::shown(name) {
+        let number = |name: &str, default: u64| match defaults::display_option(name) {
             Some(text) => {
                 text.parse().with_context(|| format!("invalid {name} in `pstorage.conf`: `{text}` is not a number"))
             }
             None => Ok(default),
         };
-        let default = Scarce::default();
-        Ok(Shape {
-            numeric: self.numeric || matches!(defaults::shown("numeric.addrs"), Some("1" | "yes" | "true")),
+        let default = LowSpaceThreshold::default();
+        Ok(DisplayOptions {
+            numeric: self.numeric || matches!(defaults::display_option("numeric.addrs"), Some("1" | "yes" | "true")),
             orders: [
                 order(&self.sort_mds, "mds.sort", MDS)?,
                 order(&self.sort_cs, "cs.sort", CS)?,
                 order(&self.sort_clients, "clnt.sort", CLIENTS)?,
             ],
-            scarce: Scarce {
+            low_space: LowSpaceThreshold {
                 bytes: number("freespace.threshold.mb", default.bytes >> 20)? << 20,
                 percent: number("freespace.threshold.percent", default.percent)?,
             },
         })
     }
 }
-impl Shape {
+impl DisplayOptions {
     /// Returns the sorted tables of metadata servers, chunk servers and clients.
     fn tables(&self, r: &ClusterReport) -> [Table; 3] {
         let mut all = [view::mds(r, self.numeric), view::cs(r, self.numeric), view::clients(r)];
@@ -104,8 +104,8 @@ impl Shape {
     }
 }
 
-pub fn stat(at: &At, a: &Stat) -> Result<()> {
-    let shape = a.display.shape()?;
+pub fn stat(at: &ClusterSpec, a: &Stat) -> Result<()> {
+    let shape = a.display.resolve()?;
     let snapshot = Monitor::open(at, Duration::from_secs(5))?.poll_with_space()?;
     let r = &*snapshot.report;
     let name = at.name()?;
@@ -114,9 +114,9 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
         return Ok(());
     }
     let tables = shape.tables(r);
-    let mut lines = view::head(name, &snapshot, shape.scarce);
+    let mut lines = view::summary(name, &snapshot, shape.low_space);
     if a.verbose {
-        lines.extend(view::more(r));
+        lines.extend(view::verbose_summary(r));
     }
     if a.xml {
         xml(name, &lines, &tables).lines().for_each(|line| println!("{line}"));
@@ -125,7 +125,7 @@ pub fn stat(at: &At, a: &Stat) -> Result<()> {
     for t in &tables {
         lines.push(String::new());
         let wide = t.lines("  ");
-        lines.extend(if wide.iter().all(|l| l.chars().count() <= COLUMNS) { wide } else { t.lines(" ") });
+        lines.extend(if wide.iter().all(|l| l.chars().count() <= TERMINAL_WIDTH) { wide } else { t.lines(" ") });
     }
     lines.iter().for_each(|line| println!("{line}"));
     if !r.current {
@@ -143,7 +143,11 @@ fn xml(name: &str, head: &[String], tables: &[Table; 3]) -> String {
     for (element, t) in ["mds", "cs", "client"].into_iter().zip(tables) {
         for row in &t.rows {
             let cells = t.columns.iter().zip(row).map(|(c, cell)| {
-                format!(" {}=\"{}\"", word(c), markup(&cell.shown.split_whitespace().collect::<Vec<_>>().join(" ")))
+                format!(
+                    " {}=\"{}\"",
+                    column_name(c),
+                    markup(&cell.shown.split_whitespace().collect::<Vec<_>>().join(" "))
+                )
             });
             out.push_str(&format!("  <{element}{}/>\n", cells.collect::<String>()));
         }
@@ -170,8 +174,8 @@ mod tests {
             vitals: Default::default(),
         };
         let r = ClusterReport { mds: vec![m], ..ClusterReport::default() };
-        let args = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
-        let out = xml("a&b", &["x".into()], &args.shape().unwrap().tables(&r));
+        let args = DisplayArgs { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
+        let out = xml("a&b", &["x".into()], &args.resolve().unwrap().tables(&r));
         assert!(out.contains("<cluster name=\"a&amp;b\">") && out.contains("<line>x</line>"), "{out}");
         assert!(
             out.contains("<mds mdsid=\"M 2\" status=\"avail\" ctime=\"0%\"") && out.contains("host=\"h&lt;1&gt;\"/>")

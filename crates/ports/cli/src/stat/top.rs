@@ -1,8 +1,8 @@
 //! `top`: a full-screen, periodically refreshed view of the cluster. [`Screen`] holds the display logic and depends on
 //! neither a terminal nor a cluster.
 
-use super::{Looks, Shape, view};
-use crate::cluster::At;
+use super::{DisplayArgs, DisplayOptions, view};
+use crate::cluster::ClusterSpec;
 use crate::defaults;
 use crate::escape;
 use crate::monitor::{Monitor, Snapshot};
@@ -29,7 +29,7 @@ Keys: a all tables, m metadata servers, c chunk servers, t clients, e events, s 
 / filter rows, up and down scroll, V verbose summary, h help, q quit. The columns are described in pstorage-stat(1).")]
 pub struct Top {
     #[command(flatten)]
-    display: Looks,
+    display: DisplayArgs,
     /// Refresh interval, in milliseconds.
     #[arg(short = 'T', long, value_name = "MS", value_parser = clap::value_parser!(u64).range(200..=600_000))]
     refresh: Option<u64>,
@@ -37,7 +37,7 @@ pub struct Top {
 
 /// The content of the lower pane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Part {
+enum Pane {
     All,
     Mds,
     Cs,
@@ -59,37 +59,37 @@ const HISTORY: usize = 300;
 /// The display state.
 struct Screen {
     name: String,
-    shape: Shape,
-    part: Part,
+    options: DisplayOptions,
+    pane: Pane,
     verbose: bool,
     /// Number of lines scrolled off the top.
-    above: usize,
+    scroll: usize,
     filter: String,
     /// Whether the user is editing the filter.
     typing: bool,
     reads: VecDeque<u64>,
     writes: VecDeque<u64>,
-    seen: Option<Snapshot>,
-    trouble: Option<String>,
+    snapshot: Option<Snapshot>,
+    last_error: Option<String>,
 }
 
 impl Screen {
-    fn new(name: &str, shape: Shape) -> Screen {
+    fn new(name: &str, shape: DisplayOptions) -> Screen {
         Screen {
             name: name.into(),
-            shape,
-            part: Part::All,
+            options: shape,
+            pane: Pane::All,
             verbose: false,
-            above: 0,
+            scroll: 0,
             filter: String::new(),
             typing: false,
             reads: VecDeque::new(),
             writes: VecDeque::new(),
-            seen: None,
-            trouble: None,
+            snapshot: None,
+            last_error: None,
         }
     }
-    fn take(&mut self, snapshot: Snapshot) {
+    fn update(&mut self, snapshot: Snapshot) {
         let l = snapshot.report.load;
         for (history, bytes) in [(&mut self.reads, l.read_bytes), (&mut self.writes, l.write_bytes)] {
             history.push_back(l.rate(bytes) as u64);
@@ -97,11 +97,11 @@ impl Screen {
                 history.pop_front();
             }
         }
-        self.seen = Some(snapshot);
-        self.trouble = None;
+        self.snapshot = Some(snapshot);
+        self.last_error = None;
     }
     /// Handles a key press. Returns false to quit.
-    fn key(&mut self, k: KeyEvent) -> bool {
+    fn handle_key(&mut self, k: KeyEvent) -> bool {
         if k.code == KeyCode::Char('c') && k.modifiers.contains(KeyModifiers::CONTROL) {
             return false;
         }
@@ -117,70 +117,71 @@ impl Screen {
         }
         let part = match k.code {
             KeyCode::Char('q') => return false,
-            KeyCode::Char('a') | KeyCode::Esc => Some(Part::All),
-            KeyCode::Char('m') => Some(Part::Mds),
-            KeyCode::Char('c') => Some(Part::Cs),
-            KeyCode::Char('t') => Some(Part::Clients),
-            KeyCode::Char('e') => Some(Part::Events),
-            KeyCode::Char('h' | '?') => Some(Part::Help),
+            KeyCode::Char('a') | KeyCode::Esc => Some(Pane::All),
+            KeyCode::Char('m') => Some(Pane::Mds),
+            KeyCode::Char('c') => Some(Pane::Cs),
+            KeyCode::Char('t') => Some(Pane::Clients),
+            KeyCode::Char('e') => Some(Pane::Events),
+            KeyCode::Char('h' | '?') => Some(Pane::Help),
             _ => None,
         };
         if let Some(part) = part {
-            (self.part, self.above) = (part, 0);
+            (self.pane, self.scroll) = (part, 0);
             return true;
         }
         match k.code {
             KeyCode::Char('/') => (self.typing, self.filter) = (true, String::new()),
             KeyCode::Char('V') => self.verbose = !self.verbose,
             KeyCode::Char('s') => self.sort(|k, columns| Key { column: (k.column + 1) % columns, ..k }),
-            KeyCode::Char('r') => self.sort(|k, _| Key { falling: !k.falling, ..k }),
-            KeyCode::Down => self.above += 1,
-            KeyCode::Up => self.above = self.above.saturating_sub(1),
-            KeyCode::PageDown => self.above += 10,
-            KeyCode::PageUp => self.above = self.above.saturating_sub(10),
+            KeyCode::Char('r') => self.sort(|k, _| Key { descending: !k.descending, ..k }),
+            KeyCode::Down => self.scroll += 1,
+            KeyCode::Up => self.scroll = self.scroll.saturating_sub(1),
+            KeyCode::PageDown => self.scroll += 10,
+            KeyCode::PageUp => self.scroll = self.scroll.saturating_sub(10),
             _ => {}
         }
         true
     }
     /// Changes the sort order of the visible table, or of the chunk server table if all are visible.
     fn sort(&mut self, to: impl Fn(Key, usize) -> Key) {
-        let (i, columns) = match self.part {
-            Part::Mds => (0, view::MDS.len()),
-            Part::Clients => (2, view::CLIENTS.len()),
+        let (i, columns) = match self.pane {
+            Pane::Mds => (0, view::MDS.len()),
+            Pane::Clients => (2, view::CLIENTS.len()),
             _ => (1, view::CS.len()),
         };
-        let now = self.shape.orders[i].first().copied().unwrap_or(Key { column: 0, falling: false });
-        self.shape.orders[i] = vec![to(now, columns)];
+        let now = self.options.orders[i].first().copied().unwrap_or(Key { column: 0, descending: false });
+        self.options.orders[i] = vec![to(now, columns)];
     }
 
     fn head(&self) -> Vec<String> {
-        let Some(snapshot) = &self.seen else {
-            let state = if self.trouble.is_some() { "unknown: no metadata server is responding" } else { "connecting" };
+        let Some(snapshot) = &self.snapshot else {
+            let state =
+                if self.last_error.is_some() { "unknown: no metadata server is responding" } else { "connecting" };
             return vec![format!("Cluster '{}': {state}", self.name)];
         };
-        let mut lines = view::head(&self.name, snapshot, self.shape.scarce);
+        let mut lines = view::summary(&self.name, snapshot, self.options.low_space);
         if self.verbose {
-            lines.extend(view::more(&snapshot.report));
+            lines.extend(view::verbose_summary(&snapshot.report));
         }
         lines
     }
     /// Returns the lines of the lower pane. The flag is set for table headers.
     fn body(&self) -> Vec<(bool, String)> {
-        let Some(Snapshot { report: r, .. }) = &self.seen else { return vec![] };
+        let Some(Snapshot { report: r, .. }) = &self.snapshot else { return vec![] };
         let plain = |lines: Vec<String>| lines.into_iter().map(|l| (false, l)).collect::<Vec<_>>();
         let shown = |t: &Table| {
             let mut t = t.clone();
             t.filter(&self.filter);
             t.lines(" ").into_iter().enumerate().map(|(i, l)| (i == 0, l)).collect::<Vec<_>>()
         };
-        let [mds, cs, clients] = self.shape.tables(r);
-        match self.part {
-            Part::Mds => shown(&mds),
-            Part::Cs => shown(&cs),
-            Part::Clients => shown(&clients),
-            Part::All => [shown(&mds), shown(&cs), shown(&clients)].join(&(false, String::new())),
-            Part::Help => plain(HELP.lines().map(str::to_owned).collect()),
-            Part::Events => {
+        let [mds, cs, clients] = self.options.tables(r);
+        match self.pane {
+            Pane::Mds => shown(&mds),
+            Pane::Cs => shown(&cs),
+            Pane::Clients => shown(&clients),
+            Pane::All => [shown(&mds), shown(&cs), shown(&clients)].join(&(false, String::new())),
+            Pane::Help => plain(HELP.lines().map(str::to_owned).collect()),
+            Pane::Events => {
                 let wanted = |l: &String| l.to_lowercase().contains(&self.filter.to_lowercase());
                 let newest = r.events.iter().rev();
                 let line = |e: &wire::status::EventReport| {
@@ -191,7 +192,7 @@ impl Screen {
         }
     }
     fn foot(&self) -> String {
-        match (&self.trouble, self.typing, self.filter.is_empty()) {
+        match (&self.last_error, self.typing, self.filter.is_empty()) {
             (Some(why), ..) => escape::text(why).into_owned(),
             (_, true, _) => format!("filter: {}_", self.filter),
             (_, false, false) => format!("filter: `{}` (/ to change)   h help   q quit", self.filter),
@@ -219,11 +220,11 @@ impl Screen {
             f.render_widget(Sparkline::default().data(newest.collect::<Vec<_>>()).style(Style::new().fg(colour)), area);
         }
         // Events wrap because their message comes last. Table rows are truncated.
-        let wraps = self.part == Part::Events;
-        self.above = self.above.min(body.len().saturating_sub(if wraps { 1 } else { rest.height.into() }));
+        let wraps = self.pane == Pane::Events;
+        self.scroll = self.scroll.min(body.len().saturating_sub(if wraps { 1 } else { rest.height.into() }));
         let title = Style::new().add_modifier(Modifier::REVERSED);
         let line = |(marked, text): (bool, String)| if marked { Line::styled(text, title) } else { Line::from(text) };
-        let lines: Vec<Line<'_>> = body.into_iter().skip(self.above).map(line).collect();
+        let lines: Vec<Line<'_>> = body.into_iter().skip(self.scroll).map(line).collect();
         let text = Paragraph::new(lines);
         f.render_widget(if wraps { text.wrap(Wrap { trim: true }) } else { text }, rest);
         f.render_widget(Paragraph::new(self.foot()).style(Style::new().add_modifier(Modifier::DIM)), foot);
@@ -231,20 +232,20 @@ impl Screen {
 }
 
 /// Interval between keyboard polls.
-const STEP: Duration = Duration::from_millis(50);
+const INPUT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub fn top(at: &At, a: &Top) -> Result<()> {
+pub fn top(at: &ClusterSpec, a: &Top) -> Result<()> {
     if !std::io::stdout().is_terminal() {
         bail!("`top` needs a terminal; use `pstorage stat` to print the same data once");
     }
     let default = || -> Result<u64> {
-        let Some(text) = defaults::shown("refresh.time") else { return Ok(1000) };
+        let Some(text) = defaults::display_option("refresh.time") else { return Ok(1000) };
         text.parse().with_context(|| {
             format!("invalid refresh.time in `pstorage.conf`: `{text}` is not a number of milliseconds")
         })
     };
     let every = Duration::from_millis(a.refresh.map_or_else(default, Ok)?.max(200));
-    let mut screen = Screen::new(at.name()?, a.display.shape()?);
+    let mut screen = Screen::new(at.name()?, a.display.resolve()?);
     let mut monitor = Monitor::open(at, Duration::from_secs(5))?;
     let mut terminal = ratatui::try_init().context("failed to initialize the terminal")?;
     let ended = show(&mut monitor, &mut terminal, &mut screen, every);
@@ -257,17 +258,17 @@ fn show(monitor: &mut Monitor, terminal: &mut DefaultTerminal, screen: &mut Scre
     loop {
         if last_poll.is_none_or(|t| t.elapsed() >= every) {
             match monitor.poll_with_space() {
-                Ok(snapshot) => screen.take(snapshot),
-                Err(e) => (screen.seen, screen.trouble) = (None, Some(format!("{e:#}"))),
+                Ok(snapshot) => screen.update(snapshot),
+                Err(e) => (screen.snapshot, screen.last_error) = (None, Some(format!("{e:#}"))),
             }
             last_poll = Some(Instant::now());
         }
         terminal.draw(|f| screen.draw(f))?;
-        std::thread::sleep(STEP);
+        std::thread::sleep(INPUT_POLL_INTERVAL);
         while event::poll(Duration::ZERO)? {
             if let Event::Key(k) = event::read()?
                 && k.kind != KeyEventKind::Release
-                && !screen.key(k)
+                && !screen.handle_key(k)
             {
                 return Ok(());
             }
@@ -284,11 +285,11 @@ mod tests {
     use wire::status::{ClusterReport, CsReport};
 
     fn screen() -> Screen {
-        let args = Looks { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
-        let mut s = Screen::new("mycl", args.shape().unwrap());
+        let args = DisplayArgs { numeric: true, sort_mds: None, sort_cs: None, sort_clients: None };
+        let mut s = Screen::new("mycl", args.resolve().unwrap());
         let cs = |id: u32| CsReport { id: CsId(id), addr: format!("host{id}:1"), ..CsReport::default() };
         let r = ClusterReport { current: true, cs: (1025..1065).map(cs).collect(), ..ClusterReport::default() };
-        s.take(Snapshot { report: Box::new(r), ..Snapshot::default() });
+        s.update(Snapshot { report: Box::new(r), ..Snapshot::default() });
         s
     }
     fn shown(s: &mut Screen) -> Vec<String> {
@@ -298,7 +299,7 @@ mod tests {
         (0..24).map(|y| (0..80).map(|x| b[(x, y)].symbol()).collect::<String>().trim_end().to_owned()).collect()
     }
     fn press(s: &mut Screen, keys: &str) -> bool {
-        keys.chars().all(|c| s.key(KeyEvent::from(if c == '\n' { KeyCode::Enter } else { KeyCode::Char(c) })))
+        keys.chars().all(|c| s.handle_key(KeyEvent::from(if c == '\n' { KeyCode::Enter } else { KeyCode::Char(c) })))
     }
 
     #[test]
@@ -308,10 +309,10 @@ mod tests {
         assert!(all[0].starts_with("Cluster 'mycl'") && all[23].starts_with("a all"), "{all:#?}");
         assert!(all.iter().any(|l| l.starts_with("MDSID")) && all.iter().any(|l| l.contains("1025")));
         assert!(press(&mut s, "c"));
-        s.key(KeyEvent::from(KeyCode::PageDown));
+        s.handle_key(KeyEvent::from(KeyCode::PageDown));
         assert!(!shown(&mut s).iter().any(|l| l.contains("1025")), "the first row has scrolled off");
         for _ in 0..9 {
-            s.key(KeyEvent::from(KeyCode::PageDown));
+            s.handle_key(KeyEvent::from(KeyCode::PageDown));
         }
         assert!(shown(&mut s)[22].contains("1064"), "scrolling stops at the last row");
         assert!(press(&mut s, "cr"));

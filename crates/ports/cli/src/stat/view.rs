@@ -1,7 +1,7 @@
 //! The summary lines and tables shared by `stat`, `top` and `web`.
 
 use crate::monitor::Snapshot;
-use crate::status::{NoQuorum, judge};
+use crate::status::{NoQuorum, evaluate};
 use crate::table::{Cell, Table};
 use crate::units;
 use std::collections::BTreeMap;
@@ -17,19 +17,19 @@ pub const CLIENTS: &[&str] = &["CLID", "LEASES", "READ", "WRITE", "RD_OPS", "WR_
 
 /// The free space thresholds below which the summary shows a warning.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Scarce {
+pub struct LowSpaceThreshold {
     pub bytes: u64,
     pub percent: u64,
 }
-impl Default for Scarce {
-    fn default() -> Scarce {
-        Scarce { bytes: 1 << 30, percent: 20 }
+impl Default for LowSpaceThreshold {
+    fn default() -> LowSpaceThreshold {
+        LowSpaceThreshold { bytes: 1 << 30, percent: 20 }
     }
 }
 
 /// Returns the cluster's health as one word, followed by the reason if it is not healthy.
 fn health(name: &str, Snapshot { report: r, health }: &Snapshot) -> String {
-    let verdict = judge(name, r, health);
+    let verdict = evaluate(name, r, health);
     match (r.blocked, r.cs.iter().filter(|c| !c.alive).count(), r.degraded) {
         _ if verdict.healthy => "healthy".into(),
         (1.., ..) => format!("failure: writes to {} chunks are blocked", r.blocked),
@@ -45,7 +45,7 @@ pub fn healthy_chunks(r: &ClusterReport) -> u64 {
 }
 
 /// Returns the summary lines shown above the tables.
-pub fn head(name: &str, snapshot: &Snapshot, low_space: Scarce) -> Vec<String> {
+pub fn summary(name: &str, snapshot: &Snapshot, low_space: LowSpaceThreshold) -> Vec<String> {
     let r = &*snapshot.report;
     if !r.current {
         let outage = NoQuorum::from_report(name, r);
@@ -100,7 +100,7 @@ pub fn head(name: &str, snapshot: &Snapshot, low_space: Scarce) -> Vec<String> {
     ]
 }
 /// Returns the additional summary lines of the verbose view.
-pub fn more(r: &ClusterReport) -> Vec<String> {
+pub fn verbose_summary(r: &ClusterReport) -> Vec<String> {
     let percent = |n: u64| format!("{n} ({:.0} %)", 100.0 * n as f64 / r.chunks.max(1) as f64);
     let chunks = match r.current {
         true => format!(
@@ -253,7 +253,7 @@ mod tests {
         let mut r = ClusterReport { current: true, norm: 3, min: 2, cs: vec![cs; 3], ..ClusterReport::default() };
         let lines = |r: &ClusterReport, allocatable_free, allocatable_total| {
             let health = wire::health::Health { allocatable_free, allocatable_total, ..Default::default() };
-            head("x", &Snapshot { report: Box::new(r.clone()), health }, Scarce::default())
+            summary("x", &Snapshot { report: Box::new(r.clone()), health }, LowSpaceThreshold::default())
         };
         let first = |r: &ClusterReport| lines(r, 0, 0)[0].clone();
         assert_eq!(first(&r), "Cluster 'x': healthy");

@@ -13,7 +13,7 @@ pub struct Verdict {
 }
 
 /// Space usage, in percent, at which `status` starts to warn.
-const FILL_WARNED: u64 = 80;
+const USAGE_WARNING_PERCENT: u64 = 80;
 
 /// Returns the space usage of the running chunk servers in percent, and how many of them can accept new chunks.
 fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
@@ -22,7 +22,7 @@ fn fill(r: &ClusterReport) -> Option<(u64, usize)> {
     Some(((taken * 100).checked_div(all)?, run().filter(|c| c.free > 0).count()))
 }
 
-pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
+pub fn evaluate(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
     let dead_cs: Vec<String> = r.cs.iter().filter(|c| !c.alive).map(|c| format!("{} ({})", c.id, c.addr)).collect();
     let dead_mds: Vec<String> =
         r.mds.iter().filter(|m| !m.alive && !m.leaving).map(|m| format!("{} ({})", m.id, m.addr)).collect();
@@ -71,7 +71,7 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
             "[full] no space is left for new data: delete files, or add a server with `pstorage -c {name} \
              make-cs -r DIR`"
         ));
-    } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= FILL_WARNED) {
+    } else if let Some((percent, _)) = fill(r).filter(|(percent, _)| *percent >= USAGE_WARNING_PERCENT) {
         next.push(format!(
             "[filling] {percent} % of the space is used: delete files soon, or add a server with `pstorage \
              -c {name} make-cs -r DIR`"
@@ -96,7 +96,7 @@ pub fn judge(name: &str, r: &ClusterReport, health: &Health) -> Verdict {
             dead_cs.join(", ")
         ));
     }
-    next.extend(held_up(name, r));
+    next.extend(repair_blockers(name, r));
     if !dead_mds.is_empty() {
         healthy = false;
         let voters = r.mds.iter().filter(|m| m.voter).count();
@@ -193,7 +193,7 @@ fn lack_of_space(r: &ClusterReport, health: &Health) -> Option<String> {
 }
 
 /// Returns a warning for each condition that keeps the cluster from repairing itself.
-fn held_up(name: &str, r: &ClusterReport) -> Vec<String> {
+fn repair_blockers(name: &str, r: &ClusterReport) -> Vec<String> {
     let mut next = vec![];
     if let Some(hosts) = r.braked {
         next.push(format!(
@@ -233,8 +233,8 @@ mod tests {
     use types::{CsId, SessionId};
     use wire::status::{CleanupReport, CsReport};
 
-    fn judge(name: &str, r: &ClusterReport) -> Verdict {
-        super::judge(name, r, &Health::default())
+    fn evaluate(name: &str, r: &ClusterReport) -> Verdict {
+        super::evaluate(name, r, &Health::default())
     }
     fn cs(id: u32, alive: bool) -> CsReport {
         let state = if alive { CsState::Active } else { CsState::Inactive };
@@ -252,9 +252,9 @@ mod tests {
     fn the_health_report_limits_availability() {
         let r = ClusterReport { norm: 2, min: 1, cs: vec![cs(1025, true), cs(1026, true)], ..ClusterReport::default() };
         let takeover = wire::health::Failing { task: Task::Takeover, detail: "chunk 7".into() };
-        let v = super::judge("x", &r, &Health { failing: vec![takeover], ..Health::default() });
+        let v = super::evaluate("x", &r, &Health { failing: vec![takeover], ..Health::default() });
         assert!(!v.healthy && v.available.starts_with("partly") && v.next[0].starts_with("[failing] chunk 7"));
-        let v = super::judge("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
+        let v = super::evaluate("x", &r, &Health { out_of_space: vec![CsId(1026)], ..Health::default() });
         assert!(!v.healthy && v.available.starts_with("partly: chunk servers 1026") && v.next[0].starts_with("[full]"));
     }
 
@@ -262,20 +262,20 @@ mod tests {
     fn verdict_names_the_problem_and_the_remedy() {
         let mut r = ClusterReport { norm: 3, min: 2, chunks: 5, ..ClusterReport::default() };
         r.cs = vec![cs(1025, true), cs(1026, true), cs(1027, true)];
-        assert!(judge("x", &r).healthy);
+        assert!(evaluate("x", &r).healthy);
         r.cleanups = vec![CleanupReport { session: SessionId(7), servers: vec![CsId(1026)], chunks: 2 }];
-        let v = judge("x", &r);
+        let v = evaluate("x", &r);
         assert!(v.healthy && v.next[0].contains("session 7") && v.next[0].contains("1026"), "{:?}", v.next);
         r.cleanups.clear();
         fill(&mut r, 3, 80);
-        let v = judge("x", &r);
+        let v = evaluate("x", &r);
         assert!(
             v.healthy && v.available == "yes" && v.next[0].starts_with("[filling] 84 % of the space"),
             "{:?}",
             v.next
         );
         fill(&mut r, 2, 95);
-        let v = judge("x", &r);
+        let v = evaluate("x", &r);
         assert!(
             !v.healthy && v.available.contains("1 chunk servers have free space, and 2 are needed"),
             "{}",
@@ -283,15 +283,15 @@ mod tests {
         );
         fill(&mut r, 3, 1);
         r.cs[1].alive = false;
-        let v = judge("x", &r);
+        let v = evaluate("x", &r);
         assert!(!v.healthy && v.next[0].contains("1026"), "{:?}", v.next);
         r.cs[0].alive = false;
-        assert!(judge("x", &r).available.starts_with("no"));
+        assert!(evaluate("x", &r).available.starts_with("no"));
         r.cs[0].alive = true;
         r.cs[0].integrity.lost = 2;
-        let v = judge("x", &r);
+        let v = evaluate("x", &r);
         assert!(!v.healthy && v.safe.starts_with("no: 2 blocks"), "{}", v.safe);
         let single = ClusterReport { norm: 1, min: 1, cs: vec![cs(1025, true)], ..ClusterReport::default() };
-        assert!(judge("x", &single).next[0].contains("replicas=3:2"));
+        assert!(evaluate("x", &single).next[0].contains("replicas=3:2"));
     }
 }

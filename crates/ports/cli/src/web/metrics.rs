@@ -4,7 +4,7 @@
 use crate::monitor::Snapshot;
 use crate::prometheus::Metrics;
 use crate::stat::view;
-use crate::status::judge;
+use crate::status::evaluate;
 use wire::status::CsState;
 
 /// Renders the metrics, omitting unknown values. Without a leader, only the metadata server metrics are known.
@@ -12,10 +12,10 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     let mut m = Metrics::new(cluster, "");
     let yes = |b: bool| f64::from(u8::from(b));
     let current = snapshot.filter(|s| s.report.current);
-    m.one("answers", "1 if at least one metadata server responds.", yes(snapshot.is_some()));
-    m.one("leader", "1 if the metadata cluster has a leader.", yes(current.is_some()));
-    let healthy = current.is_some_and(|s| judge(cluster, &s.report, &s.health).healthy);
-    m.one("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(healthy));
+    m.single_gauge("answers", "1 if at least one metadata server responds.", yes(snapshot.is_some()));
+    m.single_gauge("leader", "1 if the metadata cluster has a leader.", yes(current.is_some()));
+    let healthy = current.is_some_and(|s| evaluate(cluster, &s.report, &s.health).healthy);
+    m.single_gauge("healthy", "1 if `pstorage status` finds the cluster healthy.", yes(healthy));
     let Some(Snapshot { report: r, health }) = snapshot else { return m.text() };
     let mds = |f: fn(&wire::status::MdsReport) -> f64| {
         r.mds.iter().map(move |m| (format!(",mds=\"{}\"", m.id.0), f(m))).collect::<Vec<_>>()
@@ -25,16 +25,16 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
     if !r.current {
         return m.text();
     }
-    m.one(
+    m.single_gauge(
         "failing_tasks",
         "Kinds of tasks (takeovers, background jobs) that keep failing.",
         health.failing.len() as f64,
     );
-    m.one("allocatable_free_bytes", "Free space available for file data.", health.allocatable_free as f64);
-    m.one("allocatable_total_bytes", "Total space available for file data.", health.allocatable_total as f64);
-    m.one("files", "Number of files, directories and symlinks.", r.inodes as f64);
-    m.one("file_bytes", "Total size of all files.", r.bytes as f64);
-    m.one("sessions", "Clients that hold a session.", r.sessions as f64);
+    m.single_gauge("allocatable_free_bytes", "Free space available for file data.", health.allocatable_free as f64);
+    m.single_gauge("allocatable_total_bytes", "Total space available for file data.", health.allocatable_total as f64);
+    m.single_gauge("files", "Number of files, directories and symlinks.", r.inodes as f64);
+    m.single_gauge("file_bytes", "Total size of all files.", r.bytes as f64);
+    m.single_gauge("sessions", "Clients that hold a session.", r.sessions as f64);
     let states = [
         ("all", r.chunks),
         ("healthy", view::healthy_chunks(r)),
@@ -58,7 +58,7 @@ pub fn text(cluster: &str, snapshot: Option<&Snapshot>) -> String {
         "Application bytes per second over the last 20 seconds.",
         rates[..2].iter().map(|(op, _, b)| (format!(",op=\"{op}\""), l.rate(*b))),
     );
-    m.one("client_latency_seconds", "Average latency of application operations.", l.average() as f64 / 1e6);
+    m.single_gauge("client_latency_seconds", "Average latency of application operations.", l.average() as f64 / 1e6);
     m.gauge("mds_commits_per_second", "Raft log entries applied per second.", mds(|m| m.vitals.commits as f64));
     m.gauge("mds_memory_bytes", "Resident memory of the metadata server.", mds(|m| m.vitals.memory as f64));
     m.gauge("mds_cpu", "CPU cores used by the metadata server.", mds(|m| m.vitals.cpu as f64 / 1000.0));

@@ -2,7 +2,7 @@
 
 use crate::escape::markup;
 use crate::monitor::Snapshot;
-use crate::stat::view::{self, Scarce};
+use crate::stat::view::{self, LowSpaceThreshold};
 use crate::table::Table;
 use crate::units;
 use std::fmt::Write;
@@ -19,11 +19,11 @@ pub fn html(name: &str, snapshot: &Snapshot) -> String {
          <meta http-equiv=refresh content=5><title>{0}</title><style>{STYLE}</style><h1>{0}</h1>",
         markup(name)
     );
-    for line in view::head(name, snapshot, Scarce::default()).iter().chain(&view::more(r)) {
+    for line in view::summary(name, snapshot, LowSpaceThreshold::default()).iter().chain(&view::verbose_summary(r)) {
         let _ = write!(out, "<div>{}</div>", markup(line));
     }
     if r.current {
-        for warning in crate::status::judge(name, r, &snapshot.health).next {
+        for warning in crate::status::evaluate(name, r, &snapshot.health).next {
             let _ = write!(out, "<div class=warn>{}</div>", markup(&warning));
         }
     }
@@ -54,12 +54,12 @@ fn table(out: &mut String, t: &Table) {
     let class = |right: bool| if right { " class=n" } else { "" };
     out.push_str("<table><tr>");
     for (i, title) in t.columns.iter().enumerate() {
-        let _ = write!(out, "<th{}>{}", class(t.is_right(i)), markup(title));
+        let _ = write!(out, "<th{}>{}", class(t.is_right_aligned(i)), markup(title));
     }
     for row in &t.rows {
         out.push_str("<tr>");
         for (i, cell) in row.iter().enumerate() {
-            let _ = write!(out, "<td{}>{}", class(t.is_right(i)), markup(&cell.shown));
+            let _ = write!(out, "<td{}>{}", class(t.is_right_aligned(i)), markup(&cell.shown));
         }
     }
     out.push_str("</table>");

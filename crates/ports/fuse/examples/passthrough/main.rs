@@ -7,7 +7,7 @@ mod handles;
 mod tree;
 
 use fuse::device::{DeviceQueue, QueueConfig};
-use fuse::init::{Wishes, handshake};
+use fuse::init::{InitOptions, handshake};
 use fuse::mount::mount;
 use fuse::options::Options;
 use fuse::queue::{Incoming, Queue, QueueError};
@@ -35,10 +35,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     rustix::process::umask(rustix::fs::Mode::empty());
     let (_mount, device) = mount(Path::new(point), &options, &mut |line| eprintln!("{line}"))?;
     let mut queue = DeviceQueue::new(device, &QueueConfig::default())?;
-    let features = handshake(&mut queue, &Wishes::default(), Duration::from_secs(10))?;
+    let features = handshake(&mut queue, &InitOptions::default(), Duration::from_secs(10))?;
     eprintln!("{source} on {point}, protocol 7.{}, up to {} KiB", features.minor, features.max_write >> 10);
     loop {
-        match turn(&mut tree, &mut queue) {
+        match serve_pending(&mut tree, &mut queue) {
             Ok(()) => {}
             Err(QueueError::Unmounted) => return Ok(()),
             Err(e) => return Err(e.into()),
@@ -57,7 +57,7 @@ fn raise_open_files() {
     }
 }
 
-fn turn(tree: &mut Tree, queue: &mut DeviceQueue) -> Result<(), QueueError> {
+fn serve_pending(tree: &mut Tree, queue: &mut DeviceQueue) -> Result<(), QueueError> {
     while let Some(incoming) = queue.receive()? {
         serve(tree, queue, incoming)?;
     }
@@ -73,7 +73,7 @@ fn serve(tree: &mut Tree, queue: &mut DeviceQueue, incoming: Incoming) -> Result
             return queue.reply(ticket, &Reply::error(e.errno())).map(|_| ());
         }
     };
-    let needs_reply = request.op.is_answered();
+    let needs_reply = request.op.needs_reply();
     let node = request.nodeid;
     if let Op::Write(w, data) = request.op {
         let reply = tree.handles.write(&w, data).map_or_else(Reply::error, Reply::written);
@@ -87,7 +87,7 @@ fn serve(tree: &mut Tree, queue: &mut DeviceQueue, incoming: Incoming) -> Result
         Op::ReadLink => tree.read_link(node),
         Op::GetXattr { name, size } => tree.get_xattr(node, name, size),
         Op::ListXattr { size } => tree.list_xattr(node, size),
-        _ => tree.answer(&request),
+        _ => tree.handle(&request),
     };
     let (ticket, _) = incoming.split();
     if needs_reply {

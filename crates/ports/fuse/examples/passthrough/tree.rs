@@ -1,6 +1,6 @@
 //! The nodes of the passthrough file system, each backed by an `O_PATH` descriptor.
 
-use crate::handles::{Answer, Handles};
+use crate::handles::{Handles, ReplyResult};
 use fuse::Errno;
 use fuse::dirents::{DirBuf, Name};
 use fuse::flags::open;
@@ -108,15 +108,15 @@ impl Tree {
         }
     }
     /// Makes the requesting user the owner of a newly created entry, and looks it up.
-    fn made(&mut self, r: &Request<'_>, child: &[u8]) -> Result<Entry, Errno> {
+    fn finish_create(&mut self, r: &Request<'_>, child: &[u8]) -> Result<Entry, Errno> {
         let owner = (Some(Uid::from_raw(r.uid)), Some(Gid::from_raw(r.gid)));
         fs::chownat(self.fd(r.nodeid)?, name(child), owner.0, owner.1, AtFlags::SYMLINK_NOFOLLOW)?;
         self.lookup(r.nodeid, child)
     }
-    fn attr(&self, node: u64) -> Answer<'static> {
+    fn attr(&self, node: u64) -> ReplyResult<'static> {
         Ok(Reply::attr(&attr(&fs::fstat(self.fd(node)?)?), VALID))
     }
-    fn set_attr(&mut self, node: u64, a: &SetAttr) -> Answer<'static> {
+    fn set_attr(&mut self, node: u64, a: &SetAttr) -> ReplyResult<'static> {
         let path = self.path(node)?;
         if let Some(mode) = a.mode {
             fs::chmodat(CWD, &path, Mode::from_raw_mode(mode), AtFlags::empty())?;
@@ -140,9 +140,9 @@ impl Tree {
         }
         self.attr(node)
     }
-    pub fn read_dir(&mut self, node: u64, r: &Read, plus: bool) -> Answer<'_> {
+    pub fn read_dir(&mut self, node: u64, r: &Read, plus: bool) -> ReplyResult<'_> {
         self.names.reset(r.size);
-        let listed = std::mem::take(self.handles.folder(r.fh)?);
+        let listed = std::mem::take(self.handles.dir(r.fh)?);
         for (i, l) in listed.iter().enumerate().skip(usize::try_from(r.offset).unwrap_or(usize::MAX)) {
             let one = Name { ino: l.ino, next: i as u64 + 1, mode: l.mode, name: &l.name };
             let pushed = match plus {
@@ -160,7 +160,7 @@ impl Tree {
                     // entry.
                     Err(Errno::NOENT) => true,
                     Err(e) => {
-                        *self.handles.folder(r.fh)? = listed;
+                        *self.handles.dir(r.fh)? = listed;
                         return Err(e);
                     }
                 },
@@ -169,28 +169,28 @@ impl Tree {
                 break;
             }
         }
-        *self.handles.folder(r.fh)? = listed;
+        *self.handles.dir(r.fh)? = listed;
         Ok(self.names.reply())
     }
-    pub fn read_link(&mut self, node: u64) -> Answer<'_> {
+    pub fn read_link(&mut self, node: u64) -> ReplyResult<'_> {
         let buffer = std::mem::take(&mut self.xattr);
         let target = fs::readlinkat(self.fd(node)?, "", buffer)?;
         self.xattr = target.into_bytes();
         Ok(Reply::data(&self.xattr))
     }
-    pub fn get_xattr(&mut self, node: u64, label: &[u8], size: u32) -> Answer<'_> {
+    pub fn get_xattr(&mut self, node: u64, label: &[u8], size: u32) -> ReplyResult<'_> {
         let path = self.path(node)?;
         self.xattr.resize(XATTR_MAX, 0);
         let n = fs::getxattr(path, name(label), &mut self.xattr[..])?;
         Ok(Reply::xattr(&self.xattr[..n], size))
     }
-    pub fn list_xattr(&mut self, node: u64, size: u32) -> Answer<'_> {
+    pub fn list_xattr(&mut self, node: u64, size: u32) -> ReplyResult<'_> {
         let path = self.path(node)?;
         self.xattr.resize(XATTR_MAX, 0);
         let n = fs::listxattr(path, &mut self.xattr[..])?;
         Ok(Reply::xattr(&self.xattr[..n], size))
     }
-    fn stat_fs(&self, node: u64) -> Answer<'static> {
+    fn stat_fs(&self, node: u64) -> ReplyResult<'static> {
         let v = fs::fstatvfs(self.fd(node)?)?;
         Ok(Reply::statfs(&StatFs {
             block_size: v.f_frsize as u32,
@@ -202,20 +202,20 @@ impl Tree {
             name_max: v.f_namemax as u32,
         }))
     }
-    fn open(&mut self, node: u64, flags: u32) -> Answer<'static> {
+    fn open(&mut self, node: u64, flags: u32) -> ReplyResult<'static> {
         // The kernel has already resolved append offsets and symbolic links.
         let flags = OFlags::from_bits_retain(flags) - OFlags::APPEND - OFlags::NOFOLLOW - OFlags::CREATE;
         let fd = fs::open(self.path(node)?, flags | OFlags::CLOEXEC, Mode::empty())?;
         Ok(Reply::opened(Opened { fh: self.handles.open(fd), flags: open::KEEP_CACHE }))
     }
-    fn create(&mut self, r: &Request<'_>, child: &[u8], flags: u32, mode: u32) -> Answer<'static> {
+    fn create(&mut self, r: &Request<'_>, child: &[u8], flags: u32, mode: u32) -> ReplyResult<'static> {
         let flags = (OFlags::from_bits_retain(flags) - OFlags::APPEND) | OFlags::CREATE | OFlags::CLOEXEC;
         let fd = fs::openat(self.fd(r.nodeid)?, name(child), flags | OFlags::NOFOLLOW, Mode::from_raw_mode(mode))?;
-        let entry = self.made(r, child)?;
+        let entry = self.finish_create(r, child)?;
         Ok(Reply::created(&entry, Opened { fh: self.handles.open(fd), flags: open::KEEP_CACHE }))
     }
 
-    pub fn answer(&mut self, r: &Request<'_>) -> Answer<'static> {
+    pub fn handle(&mut self, r: &Request<'_>) -> ReplyResult<'static> {
         let node = r.nodeid;
         match r.op {
             Op::Lookup { name } => return self.lookup(node, name).map(|e| Reply::entry(&e)),
@@ -229,7 +229,7 @@ impl Tree {
             Op::OpenDir { .. } => {
                 let fd =
                     fs::open(self.path(node)?, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-                return Ok(Reply::opened(Opened { fh: self.handles.open_folder(fd)?, flags: 0 }));
+                return Ok(Reply::opened(Opened { fh: self.handles.open_dir(fd)?, flags: 0 }));
             }
             Op::Release { fh, .. } | Op::ReleaseDir { fh, .. } => return self.handles.close(fh),
             Op::FSync { fh, datasync } => return self.handles.sync(fh, datasync),
@@ -242,7 +242,7 @@ impl Tree {
         Ok(Reply::empty())
     }
     /// Handles operations that modify the namespace.
-    fn change(&mut self, r: &Request<'_>) -> Answer<'static> {
+    fn change(&mut self, r: &Request<'_>) -> ReplyResult<'static> {
         let dir = self.fd(r.nodeid)?;
         let mode = |m: u32| Mode::from_raw_mode(m);
         let child = match r.op {
@@ -258,9 +258,9 @@ impl Tree {
             }
             _ => return self.remove(r),
         };
-        self.made(r, child).map(|e| Reply::entry(&e))
+        self.finish_create(r, child).map(|e| Reply::entry(&e))
     }
-    fn remove(&mut self, r: &Request<'_>) -> Answer<'static> {
+    fn remove(&mut self, r: &Request<'_>) -> ReplyResult<'static> {
         let dir = self.fd(r.nodeid)?;
         match r.op {
             Op::Unlink { name: n } => fs::unlinkat(dir, name(n), AtFlags::empty())?,

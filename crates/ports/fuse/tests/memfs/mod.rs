@@ -55,7 +55,7 @@ fn now() -> Time {
     Time { secs: d.as_secs() as i64, nanos: d.subsec_nanos() }
 }
 
-type Answer = Result<Reply<'static>, Errno>;
+type ReplyResult = Result<Reply<'static>, Errno>;
 
 impl MemFs {
     pub fn new() -> MemFs {
@@ -128,7 +128,7 @@ impl MemFs {
         let id = self.make(r.nodeid, name, mode, r.uid, r.gid);
         self.entry(id)
     }
-    fn unlink(&mut self, parent: u64, name: &[u8], dir: bool) -> Answer {
+    fn unlink(&mut self, parent: u64, name: &[u8], dir: bool) -> ReplyResult {
         let id = self.child(parent, name)?;
         let node = self.node(id)?;
         match (dir, node.attr.mode & TYPE == DIR) {
@@ -149,7 +149,7 @@ impl MemFs {
             }
         }
     }
-    fn set_attr(&mut self, id: u64, a: &SetAttr) -> Answer {
+    fn set_attr(&mut self, id: u64, a: &SetAttr) -> ReplyResult {
         let valid = self.valid;
         let node = self.node(id)?;
         let time = |t: Option<SetTime>, old: Time| match t {
@@ -169,7 +169,7 @@ impl MemFs {
         }
         Ok(Reply::attr(&node.attr, valid))
     }
-    fn rename(&mut self, parent: u64, name: &[u8], new_parent: u64, new_name: &[u8], flags: u32) -> Answer {
+    fn rename(&mut self, parent: u64, name: &[u8], new_parent: u64, new_name: &[u8], flags: u32) -> ReplyResult {
         let id = self.child(parent, name)?;
         let old = self.child(new_parent, new_name).ok();
         match (flags, old) {
@@ -226,7 +226,7 @@ impl MemFs {
         }
         Ok(buf)
     }
-    fn position(&mut self, id: u64, offset: u64, whence: u32) -> Answer {
+    fn position(&mut self, id: u64, offset: u64, whence: u32) -> ReplyResult {
         let len = self.node(id)?.data.len() as u64;
         match whence {
             _ if offset >= len => Err(Errno::NXIO),
@@ -235,7 +235,7 @@ impl MemFs {
             _ => Ok(Reply::position(if offset < 4096 { offset } else { len })),
         }
     }
-    fn lock(&mut self, lock: &fuse::request::Lock) -> Answer {
+    fn lock(&mut self, lock: &fuse::request::Lock) -> ReplyResult {
         let other = |l: &&fuse::request::Lock| {
             let clash = l.kind == LockKind::Write || lock.kind == LockKind::Write;
             l.owner != lock.owner && clash && l.start <= lock.end && lock.start <= l.end
@@ -344,7 +344,7 @@ impl MemFs {
     }
     fn serve_other<Q: Queue + ?Sized>(&mut self, incoming: Incoming, queue: &mut Q) -> Result<(), QueueError> {
         let request = incoming.request().expect("the request was parsed before");
-        let needs_reply = request.op.is_answered();
+        let needs_reply = request.op.needs_reply();
         let mut data = Vec::new();
         let reply = match self.data(&request, &mut data) {
             None => self.small(&request).unwrap_or_else(Reply::error),
@@ -384,7 +384,7 @@ impl MemFs {
             }
         }
     }
-    fn small(&mut self, r: &Request<'_>) -> Answer {
+    fn small(&mut self, r: &Request<'_>) -> ReplyResult {
         let opened = Opened { fh: r.nodeid, flags: self.open_flags };
         match r.op {
             Op::Lookup { name } => {
@@ -456,7 +456,7 @@ impl MemFs {
             _ => self.rare(r),
         }
     }
-    fn rare(&mut self, r: &Request<'_>) -> Answer {
+    fn rare(&mut self, r: &Request<'_>) -> ReplyResult {
         match r.op {
             Op::SetXattr { name, value, flags, .. } => {
                 let node = self.node(r.nodeid)?;

@@ -3,7 +3,7 @@
 use super::MemFs;
 use fuse::device::{Device, DeviceQueue, QueueConfig};
 use fuse::flags::init::OVER_IO_URING;
-use fuse::init::{self, Features, Wishes};
+use fuse::init::{self, Features, InitOptions};
 use fuse::mount::{self, Mount};
 use fuse::options::Options;
 use fuse::queue::{Queue, QueueError};
@@ -19,7 +19,7 @@ use std::time::Duration;
 static SERIAL: AtomicU64 = AtomicU64::new(0);
 
 /// Returns true if this host supports FUSE, and otherwise prints why the test is skipped.
-pub fn possible() -> bool {
+pub fn has_fuse() -> bool {
     let there = Path::new("/dev/fuse").exists();
     if !there {
         eprintln!("skipped: this host has no /dev/fuse");
@@ -28,17 +28,17 @@ pub fn possible() -> bool {
 }
 
 /// Returns the options for each available transport: the classic device, and io_uring if the kernel offers it.
-pub fn carriers() -> Vec<Wishes> {
+pub fn transports() -> Vec<InitOptions> {
     let offered = std::fs::read_to_string("/sys/module/fuse/parameters/enable_uring").is_ok_and(|s| s.trim() == "Y");
     if !offered {
         eprintln!("skipping io_uring: /sys/module/fuse/parameters/enable_uring is missing or not Y");
     }
     let ways = if offered { vec![false, true] } else { vec![false] };
-    ways.into_iter().map(|over_io_uring| Wishes { over_io_uring, ..Wishes::default() }).collect()
+    ways.into_iter().map(|over_io_uring| InitOptions { over_io_uring, ..InitOptions::default() }).collect()
 }
 
 /// Creates an empty temporary directory.
-pub fn folder() -> PathBuf {
+pub fn temp_dir() -> PathBuf {
     let n = SERIAL.fetch_add(1, Ordering::Relaxed);
     let path = std::env::temp_dir().join(format!("fuse-test-{}-{n}", std::process::id()));
     std::fs::create_dir_all(&path).unwrap();
@@ -61,23 +61,35 @@ pub fn config() -> QueueConfig {
 
 impl Server {
     pub fn start(fs: MemFs) -> Server {
-        Server::with(fs, &Options::default(), &config(), &Wishes::default())
+        Server::with(fs, &Options::default(), &config(), &InitOptions::default())
     }
     /// Starts a server on one of the [`transports`].
-    pub fn over(fs: MemFs, init_options: &Wishes) -> Server {
+    pub fn over(fs: MemFs, init_options: &InitOptions) -> Server {
         let s = Server::with(fs, &Options::default(), &config(), init_options);
         assert_eq!(s.features.has(OVER_IO_URING), init_options.over_io_uring);
         s
     }
-    pub fn with(fs: MemFs, options: &Options, config: &QueueConfig, init_options: &Wishes) -> Server {
-        Server::on(folder(), fs, options, config, init_options)
+    pub fn with(fs: MemFs, options: &Options, config: &QueueConfig, init_options: &InitOptions) -> Server {
+        Server::on(temp_dir(), fs, options, config, init_options)
     }
-    pub fn on(point: PathBuf, fs: MemFs, options: &Options, config: &QueueConfig, init_options: &Wishes) -> Server {
+    pub fn on(
+        point: PathBuf,
+        fs: MemFs,
+        options: &Options,
+        config: &QueueConfig,
+        init_options: &InitOptions,
+    ) -> Server {
         let (mount, device) = mount::mount(&point, options, &mut |line| eprintln!("{line}")).unwrap();
         Server::mounted(mount, device, fs, config, init_options)
     }
     /// Serves a mount that the caller has already created.
-    pub fn mounted(mount: Mount, device: Device, fs: MemFs, config: &QueueConfig, init_options: &Wishes) -> Server {
+    pub fn mounted(
+        mount: Mount,
+        device: Device,
+        fs: MemFs,
+        config: &QueueConfig,
+        init_options: &InitOptions,
+    ) -> Server {
         let point = mount.point().to_path_buf();
         let mut queue = DeviceQueue::new(device.clone(), config).unwrap();
         let features = init::handshake(&mut queue, init_options, Duration::from_secs(10)).unwrap();
@@ -87,9 +99,9 @@ impl Server {
         let thread = std::thread::spawn(move || {
             if !features.has(OVER_IO_URING) {
                 let end = serve(&shared, &mut queue, &waker);
-                return (end, queue.helped());
+                return (end, queue.reader_stats());
             }
-            let mut queue = RingQueue::over(queue, Ring::new(), &features).unwrap();
+            let mut queue = RingQueue::upgrade(queue, Ring::new(), &features).unwrap();
             (serve(&shared, &mut *queue, &waker), (0, 0))
         });
         Server { fs, mount, device, features, point, stop, thread: Some(thread) }
@@ -107,7 +119,7 @@ impl Server {
         self.thread.take().unwrap().join().unwrap().0
     }
     /// Stops the server without unmounting or replying to pending requests.
-    pub fn desert(&mut self) {
+    pub fn abandon(&mut self) {
         self.stop.wake();
         self.thread.take().unwrap().join().unwrap();
     }
@@ -125,7 +137,7 @@ impl Drop for Server {
 
 fn serve<Q: Queue + ?Sized>(fs: &Mutex<MemFs>, queue: &mut Q, stop: &Waker) -> QueueError {
     loop {
-        match turn(fs, queue) {
+        match serve_pending(fs, queue) {
             Ok(()) => {}
             Err(e) => return e,
         }
@@ -136,7 +148,7 @@ fn serve<Q: Queue + ?Sized>(fs: &Mutex<MemFs>, queue: &mut Q, stop: &Waker) -> Q
     }
 }
 
-fn turn<Q: Queue + ?Sized>(fs: &Mutex<MemFs>, queue: &mut Q) -> Result<(), QueueError> {
+fn serve_pending<Q: Queue + ?Sized>(fs: &Mutex<MemFs>, queue: &mut Q) -> Result<(), QueueError> {
     while let Some(incoming) = queue.receive()? {
         fs.lock().unwrap().serve(incoming, queue)?;
     }

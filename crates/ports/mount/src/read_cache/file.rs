@@ -17,10 +17,10 @@ use std::time::{Duration, Instant};
 
 /// Magic string at the start of the file, which keeps a mistyped path from destroying data. Cache lines start at the
 /// second block.
-const MARK: &[u8] = b"pstorage read cache: may be removed at any time\n";
+const MAGIC: &[u8] = b"pstorage read cache: may be removed at any time\n";
 const THREADS: u64 = 8;
 /// How long to wait for the file lock. The process of a previous mount may outlive umount(8) by this long.
-const ENDING: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error opening the cache file.
 #[derive(Debug, thiserror::Error)]
@@ -53,16 +53,16 @@ impl CacheFile {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR).map_err(io::Error::from)?);
         lock(&file)?;
-        let (meta, mut magic) = (file.metadata()?, [0; MARK.len()]);
+        let (meta, mut magic) = (file.metadata()?, [0; MAGIC.len()]);
         let ours = meta.is_file() && meta.uid() == rustix::process::geteuid().as_raw();
-        if !ours || meta.len() > 0 && (file.read_at(&mut magic, 0)? < MARK.len() || magic != MARK) {
+        if !ours || meta.len() > 0 && (file.read_at(&mut magic, 0)? < MAGIC.len() || magic != MAGIC) {
             return Err(CacheError::Foreign);
         }
         // The cache holds data from all users' files.
         file.set_permissions(Permissions::from_mode(0o600))?;
         // Sync the magic string before growing the file, so that after a power loss the file is either empty or
         // recognizable.
-        file.write_all_at(MARK, 0)?;
+        file.write_all_at(MAGIC, 0)?;
         file.sync_all()?;
         file.set_len(BLOCK + bytes)?;
         match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, BLOCK + bytes) {
@@ -92,7 +92,7 @@ impl CacheFile {
             })?;
             queues.push(queue);
         }
-        Ok((ReadCache::new(self.bytes, host::random::nonzero_u64()?), Workers { queues, done, bell: waker }))
+        Ok((ReadCache::new(self.bytes, host::random::nonzero_u64()?), Workers { queues, done, waker }))
     }
 }
 
@@ -102,8 +102,8 @@ fn lock(file: &File) -> Result<(), CacheError> {
         match file.try_lock() {
             Ok(()) => return Ok(()),
             Err(TryLockError::Error(e)) => return Err(e.into()),
-            Err(TryLockError::WouldBlock) if begun.elapsed() > ENDING => return Err(CacheError::InUse),
-            Err(TryLockError::WouldBlock) => std::thread::sleep(ENDING / 100),
+            Err(TryLockError::WouldBlock) if begun.elapsed() > LOCK_TIMEOUT => return Err(CacheError::InUse),
+            Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_TIMEOUT / 100),
         }
     }
 }
@@ -120,7 +120,7 @@ pub(crate) enum Done {
 }
 /// The reason a load failed.
 pub(crate) enum Fault {
-    Damaged,
+    Corrupt,
     Device(io::Error),
 }
 
@@ -136,7 +136,7 @@ impl Job {
                 let data = match file.read_exact_at(&mut buffer, BLOCK + run.at) {
                     Ok(()) if run.matches(&buffer) => Ok(buffer.freeze()),
                     Err(e) if e.kind() != io::ErrorKind::UnexpectedEof => Err(Fault::Device(e)),
-                    _ => Err(Fault::Damaged),
+                    _ => Err(Fault::Corrupt),
                 };
                 Done::Loaded { ticket, part, data }
             }
@@ -149,13 +149,13 @@ pub(crate) struct Workers {
     queues: Vec<Sender<Job>>,
     done: Receiver<Done>,
     /// Signalled when a job completes.
-    pub bell: Waker,
+    pub waker: Waker,
 }
 
 impl Workers {
     /// Dispatches jobs. All jobs for one cache line go to the same thread, so a load sees earlier stores and no later
     /// ones.
-    pub fn begin(&self, jobs: &mut Vec<Job>) {
+    pub fn dispatch(&self, jobs: &mut Vec<Job>) {
         for job in jobs.drain(..) {
             let (Job::Store { at, .. } | Job::Load { run: Run { at, .. }, .. }) = job;
             self.queues[(at / LINE % THREADS) as usize]
@@ -165,7 +165,7 @@ impl Workers {
     }
     /// Returns the completed jobs.
     pub fn reap(&self) -> Vec<Done> {
-        self.bell.drain();
+        self.waker.drain();
         self.done.try_iter().collect()
     }
 }

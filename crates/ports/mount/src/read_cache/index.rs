@@ -29,7 +29,7 @@ struct Line {
 }
 
 /// The lines of one file, and the lease under which they were read.
-struct Kept {
+struct CachedFile {
     epoch: LeaseEpoch,
     lines: BTreeSet<u64>,
 }
@@ -73,7 +73,7 @@ pub(super) struct Index {
     fresh: Range<u64>,
     free: Vec<u64>,
     lines: LruCache<Key, Line>,
-    files: BTreeMap<InodeId, Kept>,
+    files: BTreeMap<InodeId, CachedFile>,
     /// Blocks that were read recently but not admitted, because the cache was full.
     seen: LruCache<Key, u16>,
 }
@@ -133,7 +133,7 @@ impl Index {
             }
             let slot = self.free.pop().or_else(|| self.fresh.next())?;
             self.lines.put(key, Line { slot, filled: 0, sums: [0; BLOCKS as usize] });
-            self.files.entry(key.0).or_insert(Kept { epoch, lines: BTreeSet::new() }).lines.insert(key.1);
+            self.files.entry(key.0).or_insert(CachedFile { epoch, lines: BTreeSet::new() }).lines.insert(key.1);
         }
         self.lines.get_mut(&key)
     }

@@ -21,7 +21,7 @@ impl FileExt for Device {
     }
 }
 
-struct Bench {
+struct Harness {
     cache: ReadCache,
     device: Device,
     content: Vec<u8>,
@@ -29,35 +29,36 @@ struct Bench {
     now: Nanos,
     ticket: u64,
 }
-impl Bench {
-    fn new() -> Bench {
+impl Harness {
+    fn new() -> Harness {
         let content: Vec<u8> = (0..4 * LINE as u32).flat_map(u32::to_le_bytes).collect();
         let size = content.len() as u64;
         let view = Some(FileView { size, mtime: 0, kind: LeaseKind::Write, epoch: LeaseEpoch(1), dirty: false });
         let device = Device(RefCell::new(vec![0; (BLOCK + LINES * LINE) as usize]));
-        Bench { cache: ReadCache::new(LINES * LINE, 5), device, content, view, now: Nanos::ZERO, ticket: 0 }
+        Harness { cache: ReadCache::new(LINES * LINE, 5), device, content, view, now: Nanos::ZERO, ticket: 0 }
     }
     fn begin(&mut self, op: ClientOp) -> u64 {
         self.ticket += 1;
-        self.cache.takes(self.now, self.ticket, &op, |_| self.view);
+        self.cache.intercept(self.now, self.ticket, &op, |_| self.view);
         self.ticket
     }
     fn change(&mut self, op: ClientOp) {
         let ticket = self.begin(op);
-        self.cache.answered(ticket, &Ok(ClientAnswer::Done), |_| self.view);
+        self.cache.on_result(ticket, &Ok(ClientAnswer::Done), |_| self.view);
     }
     /// Performs a read and returns true on a hit. `meanwhile` runs while the read is in flight.
-    fn read_while(&mut self, offset: u64, length: u64, meanwhile: impl FnOnce(&mut Bench)) -> bool {
+    fn read_while(&mut self, offset: u64, length: u64, meanwhile: impl FnOnce(&mut Harness)) -> bool {
         let right = Bytes::copy_from_slice(&self.content[offset as usize..][..length as usize]);
         let ticket = self.begin(ClientOp::Read { ino: INO, offset, length: length as u32 });
         meanwhile(self);
         for job in std::mem::take(&mut self.cache.jobs) {
-            if let Some(Outcome::Hit(_, data)) = self.cache.done(self.now, job.run(&self.device), |_| self.view) {
+            if let Some(Outcome::Hit(_, data)) = self.cache.on_job_done(self.now, job.run(&self.device), |_| self.view)
+            {
                 assert!(data == right, "wrong bytes at {offset}");
                 return true;
             }
         }
-        self.cache.answered(ticket, &Ok(ClientAnswer::Data(right)), |_| self.view);
+        self.cache.on_result(ticket, &Ok(ClientAnswer::Data(right)), |_| self.view);
         false
     }
     fn read(&mut self, offset: u64, length: u64) -> bool {
@@ -70,7 +71,7 @@ fn write(offset: u64, length: u64) -> ClientOp {
 
 #[test]
 fn a_full_cache_admits_only_what_is_read_again() {
-    let mut b = Bench::new();
+    let mut b = Harness::new();
     assert!(
         !b.read(0, LINES * LINE) && b.read(0, LINES * LINE),
         "reads are admitted immediately while there is free space"
@@ -83,7 +84,7 @@ fn a_full_cache_admits_only_what_is_read_again() {
 
 #[test]
 fn possibly_changed_blocks_are_neither_served_nor_admitted() {
-    let hazards: [fn(&mut Bench); 10] = [
+    let hazards: [fn(&mut Harness); 10] = [
         |b| b.change(write(100, 1)),
         |b| _ = b.begin(write(100, 1)),
         |b| b.change(ClientOp::Truncate { ino: INO, size: 100 }),
@@ -96,7 +97,7 @@ fn possibly_changed_blocks_are_neither_served_nor_admitted() {
         |b| b.view.as_mut().unwrap().epoch = LeaseEpoch(2),
     ];
     for (n, hazard) in hazards.into_iter().enumerate() {
-        let [mut before, mut loading, mut filling] = [(); 3].map(|()| Bench::new());
+        let [mut before, mut loading, mut filling] = [(); 3].map(|()| Harness::new());
         before.read(0, BLOCK);
         hazard(&mut before);
         assert!(!before.read(0, BLOCK), "hazard {n} before a read");
@@ -109,7 +110,7 @@ fn possibly_changed_blocks_are_neither_served_nor_admitted() {
 
 #[test]
 fn nothing_is_admitted_during_in_flight_or_buffered_writes() {
-    let mut b = Bench::new();
+    let mut b = Harness::new();
     b.begin(write(0, 1));
     assert!(!b.read(0, BLOCK) && !b.read(0, BLOCK));
     assert!(!b.read(BLOCK, BLOCK) && b.read(BLOCK, BLOCK), "other blocks are unaffected");
@@ -119,22 +120,22 @@ fn nothing_is_admitted_during_in_flight_or_buffered_writes() {
 
 #[test]
 fn a_hung_device_is_bypassed_temporarily() {
-    let mut b = Bench::new();
+    let mut b = Harness::new();
     b.read(0, BLOCK);
-    let late = |b: &mut Bench| {
-        assert!(b.cache.overdue(b.now).is_none());
-        b.now = PATIENCE;
-        assert!(matches!(b.cache.overdue(b.now), Some(Outcome::Miss(..))));
+    let late = |b: &mut Harness| {
+        assert!(b.cache.take_timed_out(b.now).is_none());
+        b.now = LOAD_TIMEOUT;
+        assert!(matches!(b.cache.take_timed_out(b.now), Some(Outcome::Miss(..))));
     };
     assert!(!b.read_while(0, BLOCK, late), "the read completed twice");
     assert!(!b.read(0, BLOCK));
-    b.now = b.now + REST;
+    b.now = b.now + BYPASS_DURATION;
     assert!(b.read(0, BLOCK));
 }
 
 #[test]
 fn no_wrong_byte_under_random_reads_writes_and_corruption() {
-    let (mut b, mut drawn) = (Bench::new(), 0);
+    let (mut b, mut drawn) = (Harness::new(), 0);
     let mut below = |n: u64| {
         drawn += 1;
         twox_hash::XxHash64::oneshot(drawn, &[]) % n
@@ -152,5 +153,5 @@ fn no_wrong_byte_under_random_reads_writes_and_corruption() {
             _ => _ = b.read(offset, length),
         }
     }
-    assert!(b.cache.hits > 500 && b.cache.damaged > 50, "{}", b.cache.summary());
+    assert!(b.cache.hits > 500 && b.cache.corrupt > 50, "{}", b.cache.summary());
 }

@@ -14,50 +14,50 @@ use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
 
 /// A [`Shell`] that records the file system's output in order.
 #[derive(Default)]
-pub struct Record {
+pub struct Recorder {
     /// Encoded replies, with the unique id of their request.
     pub replies: Vec<(u64, Vec<u8>)>,
     /// Submitted operations that have not completed.
-    pub asked: Vec<(u64, ClientOp)>,
+    pub submitted: Vec<(u64, ClientOp)>,
     pub notices: Vec<(Notice, After)>,
     /// How long attributes may be cached.
-    pub kept: Duration,
-    pub spell: u64,
+    pub attr_ttl: Duration,
+    pub cache_generation: u64,
     pub views: BTreeMap<InodeId, FileView>,
     /// The cluster is unreachable.
-    pub cut_off: bool,
+    pub unreachable: bool,
     /// The file system has asked to re-establish contact.
-    pub sought: bool,
+    pub contact_requested: bool,
     /// The kernel lacks FUSE_EXPIRE_ONLY.
     pub old_kernel: bool,
 }
-impl Shell for Record {
+impl Shell for Recorder {
     fn reply(&mut self, unique: u64, reply: Reply<'_>) {
         self.replies.push((unique, reply.message(unique)));
     }
     fn submit(&mut self, ticket: u64, op: ClientOp) {
-        self.asked.push((ticket, op));
+        self.submitted.push((ticket, op));
     }
     fn view(&self, ino: InodeId) -> Option<FileView> {
         self.views.get(&ino).copied()
     }
-    fn kept(&self, _: InodeId, _: Nanos) -> Duration {
-        self.kept
+    fn attr_ttl(&self, _: InodeId, _: Nanos) -> Duration {
+        self.attr_ttl
     }
     fn session(&self) -> SessionId {
         SessionId(3)
     }
     fn in_contact(&self) -> bool {
-        !self.cut_off
+        !self.unreachable
     }
     fn seek_contact(&mut self) {
-        self.sought = true;
+        self.contact_requested = true;
     }
     fn can_expire_entries(&self) -> bool {
         !self.old_kernel
     }
-    fn spell(&self) -> u64 {
-        self.spell
+    fn cache_generation(&self) -> u64 {
+        self.cache_generation
     }
     fn notify(&mut self, notice: Notice, after: After) {
         self.notices.push((notice, after));
@@ -65,22 +65,22 @@ impl Shell for Record {
 }
 
 /// A file system and its recorder.
-pub struct Bench {
+pub struct Harness {
     pub fs: FileSystem,
-    pub record: Record,
+    pub record: Recorder,
     pub now: Nanos,
     next: u64,
 }
 
-impl Bench {
-    pub fn new(settings: Settings) -> Bench {
-        Bench { fs: FileSystem::new(settings), record: Record::default(), now: Nanos::from_secs(1), next: 0 }
+impl Harness {
+    pub fn new(settings: Settings) -> Harness {
+        Harness { fs: FileSystem::new(settings), record: Recorder::default(), now: Nanos::from_secs(1), next: 0 }
     }
     /// Sends a kernel request and returns its unique id.
-    pub fn ask(&mut self, nodeid: u64, op: Op<'_>) -> u64 {
-        self.ask_as(0, nodeid, op, &[])
+    pub fn request(&mut self, nodeid: u64, op: Op<'_>) -> u64 {
+        self.request_as(0, nodeid, op, &[])
     }
-    pub fn ask_as(&mut self, uid: u32, nodeid: u64, op: Op<'_>, data: &'static [u8]) -> u64 {
+    pub fn request_as(&mut self, uid: u32, nodeid: u64, op: Op<'_>, data: &'static [u8]) -> u64 {
         self.next += 1;
         let r = Request { unique: self.next, nodeid, uid, gid: uid, pid: 1, supp_group: None, op };
         self.fs.request(self.now, &r, Bytes::from_static(data), &mut self.record);
@@ -88,7 +88,7 @@ impl Bench {
     }
     /// Returns the oldest pending operation.
     pub fn op(&mut self) -> ClientOp {
-        self.record.asked.first().map(|a| a.1.clone()).expect("an operation is pending")
+        self.record.submitted.first().map(|a| a.1.clone()).expect("an operation is pending")
     }
     pub fn meta(&mut self) -> MetaOp {
         match self.op() {
@@ -97,23 +97,23 @@ impl Bench {
         }
     }
     /// Completes the oldest pending operation.
-    pub fn answer(&mut self, answer: Result<ClientAnswer, ClientError>) {
-        let (ticket, _) = self.record.asked.remove(0);
+    pub fn complete(&mut self, answer: Result<ClientAnswer, ClientError>) {
+        let (ticket, _) = self.record.submitted.remove(0);
         self.fs.finished(self.now, ticket, answer, &mut self.record);
     }
-    pub fn answer_attr(&mut self, a: Attr) {
+    pub fn complete_with_attr(&mut self, a: Attr) {
         let layout = Layout::default();
-        self.answer(Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr: a, layout, inline: false, zero: None })));
+        self.complete(Ok(ClientAnswer::Meta(MetaOutcome::Attr { attr: a, layout, inline: false, zero: None })));
     }
     pub fn done(&mut self) {
-        self.answer(Ok(ClientAnswer::Done));
+        self.complete(Ok(ClientAnswer::Done));
     }
-    pub fn refuse(&mut self, e: MetaError) {
-        self.answer(Err(ClientError::Meta(e)));
+    pub fn fail(&mut self, e: MetaError) {
+        self.complete(Err(ClientError::Meta(e)));
     }
     /// Completes all pending operations successfully.
     pub fn settle(&mut self) {
-        while !self.record.asked.is_empty() {
+        while !self.record.submitted.is_empty() {
             self.done();
         }
     }
@@ -129,25 +129,25 @@ impl Bench {
     pub fn replied(&self, unique: u64) -> bool {
         self.record.replies.iter().any(|r| r.0 == unique)
     }
-    pub fn pass(&mut self, seconds: u64) {
+    pub fn advance(&mut self, seconds: u64) {
         self.now = self.now + Nanos::from_secs(seconds);
         self.fs.tick(self.now, &mut self.record);
     }
     /// Opens an existing file.
     pub fn open(&mut self, ino: u64) {
-        let u = self.ask(ino, Op::Open { flags: 2, kill_suidgid: false });
-        self.answer_attr(file(ino));
+        let u = self.request(ino, Op::Open { flags: 2, kill_suidgid: false });
+        self.complete_with_attr(file(ino));
         assert!(self.reply(u).is_ok());
         self.settle();
     }
     pub fn release(&mut self, ino: u64) {
-        let u = self.ask(ino, Op::Release { fh: 0, flags: 0, flush: false, flock_owner: None });
+        let u = self.request(ino, Op::Release { fh: 0, flags: 0, flush: false, flock_owner: None });
         assert!(self.reply(u).is_ok());
     }
     /// Counts the pending `Forget` operations, which release orphans.
     pub fn forgets(&self) -> usize {
         let is = |o: &ClientOp| matches!(o, ClientOp::Meta { op: MetaOp::Forget { .. }, .. });
-        self.record.asked.iter().filter(|a| is(&a.1)).count()
+        self.record.submitted.iter().filter(|a| is(&a.1)).count()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Scenarios about flushes: the periodic background flush, and what a broken connection resends.
 
-use super::super::Shape;
-use super::cast::{cast, cast_as, must, same};
+use super::super::ClusterConfig;
+use super::fixture::{ensure, expect_value, setup, setup_with};
 use crate::actor::AppOp;
-use crate::kept::Script;
+use crate::catalog::Script;
 use crate::world::{MS, S};
 use wire::{DataCtl, Msg};
 
@@ -28,35 +28,35 @@ fn is_flush(msg: &Msg) -> bool {
 }
 
 fn periodic_flush(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast_as(Shape { pages: true, ..Shape::default() }, mutant)?;
+    let mut c = setup_with(ClusterConfig { pages: true, ..ClusterConfig::default() }, mutant)?;
     let (reader, mount) = (c.clients[0], c.clients[1]);
-    let flushes = c.stage.rule_count(move |m| m.from == mount && is_flush(m.msg));
-    let value = c.stage.write(mount, 0, 0)?;
-    c.stage.run_for(5 * S + 600 * MS);
-    must(flushes.get() == 3, format!("{} flush requests instead of one per replica", flushes.get()))?;
-    c.stage.run_for(11 * S);
-    must(flushes.get() == 3, "an idle mount keeps flushing")?;
+    let flushes = c.driver.rule_count(move |m| m.from == mount && is_flush(m.msg));
+    let value = c.driver.write(mount, 0, 0)?;
+    c.driver.run_for(5 * S + 600 * MS);
+    ensure(flushes.get() == 3, format!("{} flush requests instead of one per replica", flushes.get()))?;
+    c.driver.run_for(11 * S);
+    ensure(flushes.get() == 3, "an idle mount keeps flushing")?;
     c.kill(&[mount]);
-    c.power_of_all();
-    same("the write after a power loss", c.stage.read(reader, 0, 0)?, value)?;
-    c.stage.finish()
+    c.power_cycle_all();
+    expect_value("the write after a power loss", c.driver.read(reader, 0, 0)?, value)?;
+    c.driver.finish()
 }
 
 fn unrelated_reset(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
-    let members = c.three()?;
-    let outsider = c.outsider(&members)?;
+    let members = c.three_members()?;
+    let outsider = c.non_member(&members)?;
     let rule = c.hold(|_, _, m| is_flush(m));
-    let flush = c.stage.begin(writer, AppOp::Flush { file: 0 })?;
-    c.stage.run_for(10 * MS);
-    let sent = c.stage.world.held();
-    c.stage.world.reset(writer, outsider);
-    c.stage.run_for(50 * MS);
-    must(sent == 3 && c.stage.world.held() == sent, "the flush was resent to servers that did not fail")?;
-    c.stage.world.remove_rule(rule);
-    c.stage.world.release(true, |_, _, _| true);
-    c.stage.wait(flush)?;
-    c.stage.finish()
+    let flush = c.driver.begin(writer, AppOp::Flush { file: 0 })?;
+    c.driver.run_for(10 * MS);
+    let sent = c.driver.world.held();
+    c.driver.world.reset(writer, outsider);
+    c.driver.run_for(50 * MS);
+    ensure(sent == 3 && c.driver.world.held() == sent, "the flush was resent to servers that did not fail")?;
+    c.driver.world.remove_rule(rule);
+    c.driver.world.release(true, |_, _, _| true);
+    c.driver.wait(flush)?;
+    c.driver.finish()
 }

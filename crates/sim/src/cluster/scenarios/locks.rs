@@ -1,14 +1,14 @@
 //! Scenarios about file locks: ranges, waiting and cancelling, and failed or partitioned clients and leaders.
 
-use super::cast::{Cast, cast, same};
-use crate::actor::{AppAnswer, AppOp, SlotId};
+use super::fixture::{Fixture, expect_value, setup};
+use crate::actor::{AppOp, AppResult, SlotId};
 use crate::block::Seen;
+use crate::catalog::Script;
 use crate::history::Section;
-use crate::kept::Script;
-use crate::lock_op::{LockOp, LockSaid};
+use crate::lock_op::{LockOp, LockResult};
 use crate::world::{MS, S, Verdict};
 use std::cell::Cell;
-use wire::locks::{Family, LockKind, TO_END};
+use wire::locks::{LockFamily, LockKind, TO_END};
 use wire::names::MetaOp;
 use wire::{FromMds, Msg, ToMds};
 
@@ -20,25 +20,25 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "three applications on two hosts lock parts of a range, and one unlocks the middle of its lock",
             side_by_side as Script,
         ),
-        ("lock-deadlock", "two clients wait for each other's locks", in_a_circle as Script),
+        ("lock-deadlock", "two clients wait for each other's locks", lock_deadlock as Script),
         (
             "concurrent-lock-upgrade",
             "two holders of a whole-file read lock both upgrade to a write lock",
-            changed_by_two as Script,
+            concurrent_lock_upgrade as Script,
         ),
-        ("lock-holder-dies", "a client dies while another one waits for its lock", of_the_dead as Script),
-        ("lock-waiter-dies", "a client dies while it waits for a lock", waited_for_by_the_dead as Script),
+        ("lock-holder-dies", "a client dies while another one waits for its lock", lock_holder_dies as Script),
+        ("lock-waiter-dies", "a client dies while it waits for a lock", lock_waiter_dies as Script),
         (
             "duplicate-lock-request",
             "a duplicate of a lock request arrives after the lock has been released",
-            asked_twice as Script,
+            duplicate_lock_request as Script,
         ),
-        ("lock-grant-lost", "the notification that a lock was granted is lost", word_lost as Script),
-        ("lock-wait-cancelled", "a wait is cancelled, and then the lock is released", given_up as Script),
+        ("lock-grant-lost", "the notification that a lock was granted is lost", lock_grant_lost as Script),
+        ("lock-wait-cancelled", "a wait is cancelled, and then the lock is released", lock_wait_cancelled as Script),
         (
             "lock-on-partitioned-leader",
             "one client requests a lock from a partitioned leader, and another client from the new leader",
-            of_a_lonely_leader as Script,
+            lock_on_partitioned_leader as Script,
         ),
         (
             "lock-lost-unnoticed",
@@ -54,12 +54,12 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "lock-requested-while-partitioned",
             "an application requests a lock during a partition that lasts until the session expires",
-            |m| asked_while_cut_off(m, false),
+            |m| lock_during_partition(m, false),
         ),
         (
             "lock-awaited-while-partitioned",
             "an application is waiting for a lock when a partition begins that lasts until the session expires",
-            |m| asked_while_cut_off(m, true),
+            |m| lock_during_partition(m, true),
         ),
     ]
 }
@@ -68,7 +68,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 const FILE: u32 = 3;
 
 fn set(kind: LockKind, bytes: (u64, u64), wait: bool) -> LockOp {
-    LockOp::Set { family: Family::Bytes, kind, start: bytes.0, end: bytes.1, wait }
+    LockOp::Set { family: LockFamily::Bytes, kind, start: bytes.0, end: bytes.1, wait }
 }
 fn write(start: u64, end: u64) -> LockOp {
     set(LockKind::Write, (start, end), false)
@@ -77,294 +77,294 @@ fn wait(start: u64, end: u64) -> LockOp {
     set(LockKind::Write, (start, end), true)
 }
 fn clear(start: u64, end: u64) -> LockOp {
-    LockOp::Clear { family: Family::Bytes, start, end }
+    LockOp::Clear { family: LockFamily::Bytes, start, end }
 }
 
 /// A lock owner: its client and its id there.
-type Program = (SlotId, u64);
+type Owner = (SlotId, u64);
 
-fn begin(c: &mut Cast, p: Program, op: LockOp) -> Result<usize, String> {
-    c.stage.begin(p.0, AppOp::Lock { file: FILE, owner: p.1, op })
+fn begin(c: &mut Fixture, p: Owner, op: LockOp) -> Result<usize, String> {
+    c.driver.begin(p.0, AppOp::Lock { file: FILE, owner: p.1, op })
 }
-fn ask(c: &mut Cast, p: Program, op: LockOp) -> Result<AppAnswer, String> {
+fn run(c: &mut Fixture, p: Owner, op: LockOp) -> Result<AppResult, String> {
     let index = begin(c, p, op)?;
-    c.stage.wait(index)
+    c.driver.wait(index)
 }
-fn held(what: &str, answer: &AppAnswer) -> Result<(), String> {
+fn expect_held(what: &str, answer: &AppResult) -> Result<(), String> {
     match answer {
-        AppAnswer::Lock(LockSaid::Held { .. }) => Ok(()),
+        AppResult::Lock(LockResult::Held { .. }) => Ok(()),
         other => Err(format!("{what}: {other:?}")),
     }
 }
-fn hold(c: &mut Cast, what: &str, p: Program, op: LockOp) -> Result<(), String> {
-    held(what, &ask(c, p, op)?)
+fn acquire(c: &mut Fixture, what: &str, p: Owner, op: LockOp) -> Result<(), String> {
+    expect_held(what, &run(c, p, op)?)
 }
-fn busy(c: &mut Cast, what: &str, p: Program, op: LockOp) -> Result<(), String> {
-    match ask(c, p, op)? {
-        AppAnswer::Lock(LockSaid::Busy) => Ok(()),
+fn expect_busy(c: &mut Fixture, what: &str, p: Owner, op: LockOp) -> Result<(), String> {
+    match run(c, p, op)? {
+        AppResult::Lock(LockResult::Busy) => Ok(()),
         other => Err(format!("{what}: {other:?}")),
     }
 }
 /// Checks that a waiting lock request is granted within `limit`.
-fn comes(c: &mut Cast, what: &str, index: usize, limit: u64) -> Result<(), String> {
-    c.stage.run_until(what, limit, |s| s.work.history.records[index].end.is_some())?;
-    held(what, &c.stage.wait(index)?)
+fn expect_granted_within(c: &mut Fixture, what: &str, index: usize, limit: u64) -> Result<(), String> {
+    c.driver.run_until(what, limit, |s| s.work.history.records[index].end.is_some())?;
+    expect_held(what, &c.driver.wait(index)?)
 }
-fn waits(c: &mut Cast, what: &str, index: usize) -> Result<(), String> {
-    c.stage.run_for(200 * MS);
-    c.stage.answer(index).map_or(Ok(()), |a| Err(format!("{what}: expected the request to wait, got {a:?}")))
+fn expect_waiting(c: &mut Fixture, what: &str, index: usize) -> Result<(), String> {
+    c.driver.run_for(200 * MS);
+    c.driver.result(index).map_or(Ok(()), |a| Err(format!("{what}: expected the request to wait, got {a:?}")))
 }
 /// Closes all files and runs the final checks.
-fn finish(mut c: Cast) -> Result<(), String> {
+fn finish(mut c: Fixture) -> Result<(), String> {
     for p in c.clients.clone().into_iter().flat_map(|s| [(s, 1), (s, 2)]) {
-        if c.stage.world.is_up(p.0) {
-            ask(&mut c, p, LockOp::Close)?;
+        if c.driver.world.is_up(p.0) {
+            run(&mut c, p, LockOp::Close)?;
         }
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 /// Reads the counter and records the access for the checker. Returns the section index and the value.
-fn look(c: &mut Cast, p: Program) -> Result<(usize, Seen), String> {
-    let read = c.stage.begin(p.0, AppOp::Read { file: FILE, block: 0, count: 1 })?;
-    let section = c.stage.work.history.sections.len();
-    c.stage.work.history.sections.push(Section { read, write: None, flush: None });
-    match c.stage.wait(read)? {
-        AppAnswer::Blocks(b) if b.len() == 1 => Ok((section, b[0])),
+fn read_counter(c: &mut Fixture, p: Owner) -> Result<(usize, Seen), String> {
+    let read = c.driver.begin(p.0, AppOp::Read { file: FILE, block: 0, count: 1 })?;
+    let section = c.driver.work.history.sections.len();
+    c.driver.work.history.sections.push(Section { read, write: None, flush: None });
+    match c.driver.wait(read)? {
+        AppResult::Blocks(b) if b.len() == 1 => Ok((section, b[0])),
         other => Err(format!("failed to read the counter: {other:?}")),
     }
 }
 /// Starts the counter update of a section. Returns the operation and the new value.
-fn move_on(c: &mut Cast, p: Program, section: usize) -> Result<(usize, u64), String> {
-    let (index, value) = c.stage.begin_write(p.0, FILE, 0)?;
-    c.stage.work.history.sections[section].write = Some(index);
+fn begin_update(c: &mut Fixture, p: Owner, section: usize) -> Result<(usize, u64), String> {
+    let (index, value) = c.driver.begin_write(p.0, FILE, 0)?;
+    c.driver.work.history.sections[section].write = Some(index);
     Ok((index, value))
 }
 
 fn side_by_side(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (a, other, b) = ((c.clients[0], 1), (c.clients[0], 2), (c.clients[1], 1));
-    hold(&mut c, "lock on a free range", a, write(0, 10))?;
-    busy(&mut c, "conflicting lock from another host", b, write(5, 6))?;
-    busy(&mut c, "conflicting lock from the same host", other, set(LockKind::Read, (5, 6), false))?;
-    ask(&mut c, a, clear(4, 6))?;
-    hold(&mut c, "lock on the unlocked middle", b, write(4, 6))?;
-    hold(&mut c, "downgrade of the owner's lock", b, set(LockKind::Read, (4, 6), false))?;
-    hold(&mut c, "second read lock", other, set(LockKind::Read, (5, 6), false))?;
-    busy(&mut c, "write lock against a read lock", b, write(5, 6))?;
-    busy(&mut c, "lock before the unlocked middle", b, write(0, 1))?;
-    busy(&mut c, "lock after the unlocked middle", b, write(9, 10))?;
+    acquire(&mut c, "lock on a free range", a, write(0, 10))?;
+    expect_busy(&mut c, "conflicting lock from another host", b, write(5, 6))?;
+    expect_busy(&mut c, "conflicting lock from the same host", other, set(LockKind::Read, (5, 6), false))?;
+    run(&mut c, a, clear(4, 6))?;
+    acquire(&mut c, "lock on the unlocked middle", b, write(4, 6))?;
+    acquire(&mut c, "downgrade of the owner's lock", b, set(LockKind::Read, (4, 6), false))?;
+    acquire(&mut c, "second read lock", other, set(LockKind::Read, (5, 6), false))?;
+    expect_busy(&mut c, "write lock against a read lock", b, write(5, 6))?;
+    expect_busy(&mut c, "lock before the unlocked middle", b, write(0, 1))?;
+    expect_busy(&mut c, "lock after the unlocked middle", b, write(9, 10))?;
     let index = begin(&mut c, b, wait(8, 12))?;
-    waits(&mut c, "lock on a partly held range", index)?;
-    ask(&mut c, a, clear(0, 5))?;
-    waits(&mut c, "lock on a range that is still partly held", index)?;
-    ask(&mut c, a, clear(0, TO_END))?;
-    comes(&mut c, "the lock on the released range", index, S)?;
+    expect_waiting(&mut c, "lock on a partly held range", index)?;
+    run(&mut c, a, clear(0, 5))?;
+    expect_waiting(&mut c, "lock on a range that is still partly held", index)?;
+    run(&mut c, a, clear(0, TO_END))?;
+    expect_granted_within(&mut c, "the lock on the released range", index, S)?;
     finish(c)
 }
 
-fn in_a_circle(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_deadlock(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    hold(&mut c, "lock on a free byte", a, write(0, 1))?;
-    hold(&mut c, "lock on another free byte", b, write(1, 2))?;
+    acquire(&mut c, "lock on a free byte", a, write(0, 1))?;
+    acquire(&mut c, "lock on another free byte", b, write(1, 2))?;
     let index = begin(&mut c, a, wait(1, 2))?;
-    waits(&mut c, "lock on the other owner's byte", index)?;
+    expect_waiting(&mut c, "lock on the other owner's byte", index)?;
     let circle = begin(&mut c, b, wait(0, 1))?;
-    c.stage.run_until("the deadlock to be detected", S, |s| s.work.history.records[circle].end.is_some())?;
-    match c.stage.wait(circle)? {
-        AppAnswer::Lock(LockSaid::Circle) => {}
+    c.driver.run_until("the deadlock to be detected", S, |s| s.work.history.records[circle].end.is_some())?;
+    match c.driver.wait(circle)? {
+        AppResult::Lock(LockResult::Deadlock) => {}
         other => return Err(format!("expected a deadlock, got {other:?}")),
     }
-    ask(&mut c, b, clear(0, TO_END))?;
-    comes(&mut c, "the lock that the other owner released", index, S)?;
+    run(&mut c, b, clear(0, TO_END))?;
+    expect_granted_within(&mut c, "the lock that the other owner released", index, S)?;
     finish(c)
 }
 
-fn changed_by_two(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn concurrent_lock_upgrade(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    let whole = |kind| LockOp::Set { family: Family::Whole, kind, start: 0, end: TO_END, wait: true };
-    hold(&mut c, "first read lock", a, whole(LockKind::Read))?;
-    hold(&mut c, "second read lock", b, whole(LockKind::Read))?;
+    let whole = |kind| LockOp::Set { family: LockFamily::Whole, kind, start: 0, end: TO_END, wait: true };
+    acquire(&mut c, "first read lock", a, whole(LockKind::Read))?;
+    acquire(&mut c, "second read lock", b, whole(LockKind::Read))?;
     let first = begin(&mut c, a, whole(LockKind::Write))?;
-    waits(&mut c, "upgrade against another read lock", first)?;
+    expect_waiting(&mut c, "upgrade against another read lock", first)?;
     let second = begin(&mut c, b, whole(LockKind::Write))?;
-    comes(&mut c, "the second upgrade, since the first owner released its lock to wait", second, S)?;
-    ask(&mut c, b, LockOp::Close)?;
-    comes(&mut c, "the first upgrade", first, S)?;
+    expect_granted_within(&mut c, "the second upgrade, since the first owner released its lock to wait", second, S)?;
+    run(&mut c, b, LockOp::Close)?;
+    expect_granted_within(&mut c, "the first upgrade", first, S)?;
     finish(c)
 }
 
-fn of_the_dead(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_holder_dies(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    hold(&mut c, "lock on a free range", a, write(0, 4))?;
+    acquire(&mut c, "lock on a free range", a, write(0, 4))?;
     let index = begin(&mut c, b, wait(2, 6))?;
-    waits(&mut c, "lock on a partly held range", index)?;
+    expect_waiting(&mut c, "lock on a partly held range", index)?;
     c.kill(&[a.0]);
-    comes(&mut c, "the dead client's lock", index, 2 * S)?;
+    expect_granted_within(&mut c, "the dead client's lock", index, 2 * S)?;
     finish(c)
 }
 
-fn waited_for_by_the_dead(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_waiter_dies(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    hold(&mut c, "lock on a free byte", b, write(0, 1))?;
+    acquire(&mut c, "lock on a free byte", b, write(0, 1))?;
     let index = begin(&mut c, a, wait(0, 1))?;
-    waits(&mut c, "lock on the other owner's byte", index)?;
+    expect_waiting(&mut c, "lock on the other owner's byte", index)?;
     c.kill(&[a.0]);
     // The dead client blocks no other client, so its session ends only by timeout.
-    c.stage.run_for(40 * S);
-    ask(&mut c, b, clear(0, 1))?;
-    hold(&mut c, "lock with no remaining waiter", b, write(0, 1))?;
+    c.driver.run_for(40 * S);
+    run(&mut c, b, clear(0, 1))?;
+    acquire(&mut c, "lock with no remaining waiter", b, write(0, 1))?;
     finish(c)
 }
 
-fn asked_twice(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn duplicate_lock_request(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
     let first = Cell::new(true);
     c.hold(move |_, _, m| {
         let is = matches!(m, Msg::ToMds(ToMds::Meta { op: MetaOp::Lock { .. }, .. }));
         is && first.replace(false)
     });
-    hold(&mut c, "retransmitted lock on a free byte", a, write(0, 1))?;
-    ask(&mut c, a, clear(0, 1))?;
-    if c.stage.world.release(true, |_, _, _| true) == 0 {
+    acquire(&mut c, "retransmitted lock on a free byte", a, write(0, 1))?;
+    run(&mut c, a, clear(0, 1))?;
+    if c.driver.world.release(true, |_, _, _| true) == 0 {
         return Err("scenario precondition failed: no message was held".into());
     }
-    c.stage.run_for(200 * MS);
-    hold(&mut c, "lock on the released byte", b, write(0, 1))?;
+    c.driver.run_for(200 * MS);
+    acquire(&mut c, "lock on the released byte", b, write(0, 1))?;
     finish(c)
 }
 
-fn word_lost(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_grant_lost(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    hold(&mut c, "lock on a free byte", a, write(0, 1))?;
+    acquire(&mut c, "lock on a free byte", a, write(0, 1))?;
     let index = begin(&mut c, b, wait(0, 1))?;
-    waits(&mut c, "lock on the other owner's byte", index)?;
-    c.stage.rule(|m| match m.msg {
+    expect_waiting(&mut c, "lock on the other owner's byte", index)?;
+    c.driver.rule(|m| match m.msg {
         Msg::FromMds(FromMds::Locked { .. }) => Verdict::Drop,
         _ => Verdict::Pass,
     });
-    ask(&mut c, a, clear(0, 1))?;
-    comes(&mut c, "the lock whose grant notification was lost", index, 2 * S)?;
+    run(&mut c, a, clear(0, 1))?;
+    expect_granted_within(&mut c, "the lock whose grant notification was lost", index, 2 * S)?;
     finish(c)
 }
 
-fn given_up(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_wait_cancelled(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    hold(&mut c, "lock on a free byte", a, write(0, 1))?;
+    acquire(&mut c, "lock on a free byte", a, write(0, 1))?;
     let index = begin(&mut c, b, wait(0, 1))?;
-    waits(&mut c, "lock on the other owner's byte", index)?;
-    ask(&mut c, b, LockOp::GiveUp)?;
-    match c.stage.wait(index)? {
-        AppAnswer::Lock(LockSaid::GivenUp) => {}
+    expect_waiting(&mut c, "lock on the other owner's byte", index)?;
+    run(&mut c, b, LockOp::Cancel)?;
+    match c.driver.wait(index)? {
+        AppResult::Lock(LockResult::Cancelled) => {}
         other => return Err(format!("expected a cancelled wait, got {other:?}")),
     }
-    ask(&mut c, a, clear(0, 1))?;
-    hold(&mut c, "lock with no remaining waiter", a, write(0, 1))?;
+    run(&mut c, a, clear(0, 1))?;
+    acquire(&mut c, "lock with no remaining waiter", a, write(0, 1))?;
     finish(c)
 }
 
-fn of_a_lonely_leader(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_on_partitioned_leader(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
     // Make both clients resolve the file first.
     for p in [a, b] {
-        ask(&mut c, p, LockOp::Close)?;
+        run(&mut c, p, LockOp::Close)?;
     }
     let leader = c.leader()?;
     let others: Vec<SlotId> = c.mds.iter().copied().filter(|m| *m != leader).collect();
-    c.cut_off(leader, &others);
+    c.partition(leader, &others);
     let first = begin(&mut c, a, write(0, 1))?;
-    c.stage.run_for(100 * MS);
-    c.cut_off(b.0, &[leader]);
+    c.driver.run_for(100 * MS);
+    c.partition(b.0, &[leader]);
     let second = begin(&mut c, b, write(0, 1))?;
-    let answers = [c.stage.wait(first)?, c.stage.wait(second)?];
-    if answers.iter().filter(|a| held("", a).is_ok()).count() != 1 {
+    let answers = [c.driver.wait(first)?, c.driver.wait(second)?];
+    if answers.iter().filter(|a| expect_held("", a).is_ok()).count() != 1 {
         return Err(format!("exactly one of two conflicting locks must be granted, got {answers:?}"));
     }
-    c.mend_off(b.0, &[leader]);
-    c.mend_off(leader, &others);
+    c.heal_partition(b.0, &[leader]);
+    c.heal_partition(leader, &others);
     finish(c)
 }
 
 /// One application reads the counter under a lock and is partitioned. The other acquires the lock after that session
 /// expires and updates the counter.
-fn lost(c: &mut Cast, queued: bool) -> Result<(usize, u64), String> {
+fn lose_lock(c: &mut Fixture, queued: bool) -> Result<(usize, u64), String> {
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    hold(c, "lock on a free byte", a, write(0, 1))?;
-    let (section, _) = look(c, a)?;
+    acquire(c, "lock on a free byte", a, write(0, 1))?;
+    let (section, _) = read_counter(c, a)?;
     let mds = c.mds.clone();
-    c.cut_off(a.0, &mds);
-    let early = if queued { Some(move_on(c, a, section)?) } else { None };
+    c.partition(a.0, &mds);
+    let early = if queued { Some(begin_update(c, a, section)?) } else { None };
     let index = begin(c, b, wait(0, 1))?;
-    comes(c, "the partitioned client's lock", index, 50 * S)?;
-    let (next, _) = look(c, b)?;
-    let (moved, value) = move_on(c, b, next)?;
-    if c.stage.wait(moved)? != AppAnswer::Done {
-        return Err(format!("a write under a lock failed: {:?}", c.stage.answer(moved)));
+    expect_granted_within(c, "the partitioned client's lock", index, 50 * S)?;
+    let (next, _) = read_counter(c, b)?;
+    let (moved, value) = begin_update(c, b, next)?;
+    if c.driver.wait(moved)? != AppResult::Done {
+        return Err(format!("a write under a lock failed: {:?}", c.driver.result(moved)));
     }
-    ask(c, b, clear(0, 1))?;
-    c.mend_off(a.0, &mds);
-    c.stage.run_for(5 * S);
-    let late = early.map_or_else(|| move_on(c, a, section), Ok)?.0;
+    run(c, b, clear(0, 1))?;
+    c.heal_partition(a.0, &mds);
+    c.driver.run_for(5 * S);
+    let late = early.map_or_else(|| begin_update(c, a, section), Ok)?.0;
     Ok((late, value))
 }
 fn lost_unnoticed(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
-    let (late, value) = lost(&mut c, false)?;
+    let mut c = setup(mutant)?;
+    let (late, value) = lose_lock(&mut c, false)?;
     lost_lock_writes_nothing(c, late, value)
 }
-fn lost_lock_writes_nothing(mut c: Cast, late: usize, value: u64) -> Result<(), String> {
+fn lost_lock_writes_nothing(mut c: Fixture, late: usize, value: u64) -> Result<(), String> {
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
-    if c.stage.wait(late)? == AppAnswer::Done {
+    if c.driver.wait(late)? == AppResult::Done {
         return Err("a write succeeded although its lock was lost".into());
     }
-    hold(&mut c, "lock on a free byte", b, write(0, 1))?;
-    same("read under the lock", look(&mut c, b)?.1, value)?;
-    ask(&mut c, b, clear(0, 1))?;
+    acquire(&mut c, "lock on a free byte", b, write(0, 1))?;
+    expect_value("read under the lock", read_counter(&mut c, b)?.1, value)?;
+    run(&mut c, b, clear(0, 1))?;
     // The file becomes usable again once every application on that host has closed it.
-    ask(&mut c, a, LockOp::Close)?;
-    hold(&mut c, "lock after reopening the file", a, write(0, 1))?;
-    same("read under the lock", look(&mut c, a)?.1, value)?;
+    run(&mut c, a, LockOp::Close)?;
+    acquire(&mut c, "lock after reopening the file", a, write(0, 1))?;
+    expect_value("read under the lock", read_counter(&mut c, a)?.1, value)?;
     finish(c)
 }
 
 fn write_of_a_lost_lock(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
-    let (late, value) = lost(&mut c, true)?;
+    let mut c = setup(mutant)?;
+    let (late, value) = lose_lock(&mut c, true)?;
     lost_lock_writes_nothing(c, late, value)
 }
 
-fn asked_while_cut_off(mutant: Option<&str>, before: bool) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn lock_during_partition(mutant: Option<&str>, before: bool) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = ((c.clients[0], 1), (c.clients[1], 1));
     // Make both clients resolve the file first.
     for p in [a, b] {
-        ask(&mut c, p, LockOp::Close)?;
+        run(&mut c, p, LockOp::Close)?;
     }
-    hold(&mut c, "lock on a free byte", b, write(0, 1))?;
+    acquire(&mut c, "lock on a free byte", b, write(0, 1))?;
     let mds = c.mds.clone();
     let early = if before { Some(begin(&mut c, a, wait(0, 1))?) } else { None };
-    c.stage.run_for(S);
-    c.cut_off(a.0, &mds);
+    c.driver.run_for(S);
+    c.partition(a.0, &mds);
     // Wait until the client has noticed the partition.
-    c.stage.run_for(8 * S);
+    c.driver.run_for(8 * S);
     let index = early.map_or_else(|| begin(&mut c, a, wait(0, 1)), Ok)?;
-    c.stage.run_for(40 * S);
-    c.mend_off(a.0, &mds);
-    match c.stage.wait(index)? {
-        AppAnswer::Failed(_) => {}
+    c.driver.run_for(40 * S);
+    c.heal_partition(a.0, &mds);
+    match c.driver.wait(index)? {
+        AppResult::Failed(_) => {}
         other => return Err(format!("a lock request from an expired session must fail, got {other:?}")),
     }
-    ask(&mut c, b, clear(0, 1))?;
-    hold(&mut c, "lock with no remaining waiter", b, write(0, 1))?;
-    ask(&mut c, b, LockOp::Close)?;
-    ask(&mut c, a, LockOp::Close)?;
-    hold(&mut c, "lock after reopening the file", a, write(0, 1))?;
+    run(&mut c, b, clear(0, 1))?;
+    acquire(&mut c, "lock with no remaining waiter", b, write(0, 1))?;
+    run(&mut c, b, LockOp::Close)?;
+    run(&mut c, a, LockOp::Close)?;
+    acquire(&mut c, "lock after reopening the file", a, write(0, 1))?;
     finish(c)
 }

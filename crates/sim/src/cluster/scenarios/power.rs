@@ -1,9 +1,9 @@
 //! Scenarios in which one or all hosts lose power.
 
-use super::cast::{cast, same};
-use crate::actor::{AppAnswer, AppOp, SlotId};
+use super::fixture::{expect_value, setup};
+use crate::actor::{AppOp, AppResult, SlotId};
+use crate::catalog::Script;
 use crate::disks::Tear;
-use crate::kept::Script;
 use crate::world::{MS, S};
 use wire::{CsToMds, Msg};
 
@@ -18,13 +18,13 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "unflushed-records-lost",
             "a member loses the writes since the last flush and returns before the takeover",
-            flushed_then_forgotten as Script,
+            unflushed_records_lost as Script,
         ),
         (
             "total-power-loss-then-leader-dies",
             "all hosts lose power, and the leader dies while the authoritative replica is being copied to \
              the others",
-            all_forget_and_the_leader_dies as Script,
+            total_power_loss_then_leader_dies as Script,
         ),
         (
             "case-08-replacement-never-committed",
@@ -39,7 +39,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "resync-over-unclean-replica",
             "a server that lost power is resynced on top of its unclean replica",
-            filled_over_an_unclean_copy as Script,
+            resync_over_unclean_replica as Script,
         ),
         (
             "two-losses-that-end-alike",
@@ -49,13 +49,13 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "all-unreachable-one-clean",
             "two unreachable members lose power, and the third is killed but keeps its ring",
-            all_silent_and_one_remembers as Script,
+            all_unreachable_one_clean as Script,
         ),
         (
             "all-killed-except-leader",
             "all chunk servers are killed and the leader then loses its quorum; an in-flight write still \
              completes",
-            killed_but_for_the_leader as Script,
+            all_killed_except_leader as Script,
         ),
     ]
 }
@@ -63,245 +63,245 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 /// A member that lost a new chunk entirely has no record of that. If it were treated as an empty replica that merely
 /// lags, the merge would give it the tail and its number, with holes in place of the older records.
 fn first_records_lost(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let mut values = Vec::new();
     for block in 0..3 {
         values.push((block, c.settled_write(writer, block)?));
     }
-    let [first, _, last] = c.three()?;
+    let [first, _, last] = c.three_members()?;
     c.lose_writes(writer, &[last]);
-    c.stage.begin_write(writer, 0, 3)?;
-    c.stage.run_for(5 * MS);
+    c.driver.begin_write(writer, 0, 3)?;
+    c.driver.run_for(5 * MS);
     c.kill(&[writer]);
-    let host = c.stage.world.slot(first).host;
-    c.stage.power_off(&[host], Tear::None);
-    c.stage.world.power_on(host);
-    c.stage.run_for(1500 * MS);
+    let host = c.driver.world.slot(first).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.world.power_on(host);
+    c.driver.run_for(1500 * MS);
     for (block, value) in values {
-        let seen = c.stage.read(reader, 0, block)?;
-        same("read of a record from before the power loss", seen, value)?;
+        let seen = c.driver.read(reader, 0, block)?;
+        expect_value("read of a record from before the power loss", seen, value)?;
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// Here the replica's map survives as of its last flush, so it looks like a member that lags by a few records.
-fn flushed_then_forgotten(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn unflushed_records_lost(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    c.stage.flush(writer, 0)?;
+    c.driver.flush(writer, 0)?;
     let newer = c.settled_write(writer, 0)?;
-    let [first, _, last] = c.three()?;
+    let [first, _, last] = c.three_members()?;
     c.lose_writes(writer, &[last]);
-    c.stage.begin_write(writer, 0, 1)?;
-    c.stage.run_for(5 * MS);
+    c.driver.begin_write(writer, 0, 1)?;
+    c.driver.run_for(5 * MS);
     c.kill(&[writer]);
-    let host = c.stage.world.slot(first).host;
-    c.stage.power_off(&[host], Tear::None);
-    c.stage.world.power_on(host);
-    c.stage.run_for(1500 * MS);
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read of a write that two hosts still hold", seen, newer)?;
-    c.stage.finish()
+    let host = c.driver.world.slot(first).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.world.power_on(host);
+    c.driver.run_for(1500 * MS);
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read of a write that two hosts still hold", seen, newer)?;
+    c.driver.finish()
 }
 
 /// All members are unclean, so one is chosen as authoritative and the others are committed as members and rebuilt from
 /// it. A leader elected midway gets replies from half-empty replicas that the view names. It must count neither those
 /// nor replies to the previous leader.
-fn all_forget_and_the_leader_dies(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn total_power_loss_then_leader_dies(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
     let other = c.settled_write(writer, 1)?;
-    c.stage.flush(writer, 0)?;
-    c.power_of_all();
+    c.driver.flush(writer, 0)?;
+    c.power_cycle_all();
     c.kill(&[writer]);
-    let pieces = c.hold(|_, _, m| matches!(m, Msg::Copy(_)));
-    let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
-    c.stage.run_until("a rebuild to start", 60 * S, |s| s.world.held() > 0)?;
+    let pieces = c.hold(|_, _, m| matches!(m, Msg::ReplicaData(_)));
+    let index = c.driver.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
+    c.driver.run_until("a rebuild to start", 60 * S, |s| s.world.held() > 0)?;
     let answers = c.hold(|_, _, m| matches!(m, Msg::CsToMds(CsToMds::Fenced { .. })));
     let leader = c.leader()?;
     c.kill(&[leader]);
     c.start(&[leader]);
-    c.stage.run_for(5 * S);
+    c.driver.run_for(5 * S);
     // Deliver replies to obsolete fences together with the data of the rebuilds begun under them.
-    c.stage.world.remove_rule(answers);
-    c.stage.world.remove_rule(pieces);
-    c.stage.world.release(true, |_, _, _| true);
-    c.stage.wait(index)?;
+    c.driver.world.remove_rule(answers);
+    c.driver.world.remove_rule(pieces);
+    c.driver.world.release(true, |_, _, _| true);
+    c.driver.wait(index)?;
     for (block, value) in [(0, value), (1, other)] {
-        let seen = c.stage.read(reader, 0, block)?;
-        same("read of flushed data", seen, value)?;
+        let seen = c.driver.read(reader, 0, block)?;
+        expect_value("read of flushed data", seen, value)?;
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// A server holds an uncommitted replacement while the view names another replica there. A reply must count only for
 /// the replica that sent it; otherwise the metadata cluster would be wrong about that member forever.
 fn replacement_never_committed(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    c.stage.flush(writer, 0)?;
+    c.driver.flush(writer, 0)?;
     // This write is not flushed, so a member that loses power lacks it and cannot pass as clean.
     let value = c.settled_write(writer, 0)?;
     // The read makes the writer return its lease, so recovery does not have to wait for it.
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read after the lease handover", seen, value)?;
-    let members = c.three()?;
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read after the lease handover", seen, value)?;
+    let members = c.three_members()?;
     let [a, _, loses_power] = members;
-    let outside = c.outsider(&members)?;
+    let outside = c.non_member(&members)?;
     c.kill(&[a, outside]);
-    let host = c.stage.world.slot(loses_power).host;
-    c.stage.power_off(&[host], Tear::None);
-    c.stage.world.power_on(host);
+    let host = c.driver.world.slot(loses_power).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.world.power_on(host);
     let made = c.hold(|_, _, m| matches!(m, Msg::CsToMds(CsToMds::Replaced { .. })));
-    c.stage.run_until("a replacement replica", 30 * S, |s| s.world.held() > 0)?;
+    c.driver.run_until("a replacement replica", 30 * S, |s| s.world.held() > 0)?;
     let leader = c.leader()?;
     c.kill(&[leader]);
     c.start(&[leader, a]);
-    c.stage.run_for(5 * S);
-    c.stage.world.remove_rule(made);
-    c.stage.world.release(true, |_, _, _| true);
+    c.driver.run_for(5 * S);
+    c.driver.world.remove_rule(made);
+    c.driver.world.release(true, |_, _, _| true);
     // There are no more writes, so only the new leader's fences can detect the mismatch.
     for client in [reader, writer] {
-        let seen = c.stage.read(client, 0, 0)?;
-        same("read after the leader change", seen, value)?;
+        let seen = c.driver.read(client, 0, 0)?;
+        expect_value("read after the leader change", seen, value)?;
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// A flush must report every loss that affects it, even if the chunk resumes at the same record as after the previous
 /// loss.
 fn two_losses_that_end_alike(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
-    c.stage.flush(writer, 0)?;
+    c.driver.flush(writer, 0)?;
     // After a clean shutdown no replica has a tail, so nothing is merged after a loss.
-    c.cs.clone().into_iter().for_each(|s| c.stage.world.stop(s));
-    c.stage.run_for(4 * S);
+    c.cs.clone().into_iter().for_each(|s| c.driver.world.stop(s));
+    c.driver.run_for(4 * S);
     c.start(&c.cs.clone());
-    c.stage.run_for(4 * S);
+    c.driver.run_for(4 * S);
     for round in 0..2 {
         c.settled_write(writer, 0)?;
-        c.power_of_all();
+        c.power_cycle_all();
         // No client requests the file before the writer has attached to the new leader, so its session survives.
-        c.stage.run_for(5 * S);
-        let seen = c.stage.read(other, 0, 0)?;
-        same("read of flushed data", seen, value)?;
+        c.driver.run_for(5 * S);
+        let seen = c.driver.read(other, 0, 0)?;
+        expect_value("read of flushed data", seen, value)?;
         // In the second round, another client's records reuse the numbers of the lost ones.
         for block in 1..1 + 3 * round {
             c.settled_write(other, block)?;
         }
-        if c.stage.flush(writer, 0).is_ok() {
+        if c.driver.flush(writer, 0).is_ok() {
             return Err(format!("the flush did not report loss {round}"));
         }
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// A replica that lost power ends earlier than the clean ones. A merge would bring only the latest record, which is in
 /// their tails, and not the one before it.
 fn lost_more_than_the_tail(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    c.stage.flush(writer, 0)?;
-    let members = c.three()?;
+    c.driver.flush(writer, 0)?;
+    let members = c.three_members()?;
     let [_, _, loses_power] = members;
     c.settled_write(writer, 5)?;
-    c.stage.begin_write(writer, 0, 6)?;
-    c.stage.run_for(5 * MS);
+    c.driver.begin_write(writer, 0, 6)?;
+    c.driver.run_for(5 * MS);
     c.kill(&[writer]);
-    let host = c.stage.world.slot(loses_power).host;
-    c.stage.power_off(&[host], Tear::None);
-    c.stage.world.power_on(host);
+    let host = c.driver.world.slot(loses_power).host;
+    c.driver.power_off(&[host], Tear::None);
+    c.driver.world.power_on(host);
     for away in members {
-        c.cut_off(other, &[away]);
-        c.stage.read(other, 0, 5)?;
-        c.stage.read(other, 0, 6)?;
-        c.mend_off(other, &[away]);
+        c.partition(other, &[away]);
+        c.driver.read(other, 0, 5)?;
+        c.driver.read(other, 0, 6)?;
+        c.heal_partition(other, &[away]);
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// A record reaches only one member and survives that host's power loss. The replica that is resynced on that server
 /// must not expose it.
-fn filled_over_an_unclean_copy(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn resync_over_unclean_replica(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (writer, other) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    let members = c.three()?;
+    let members = c.three_members()?;
     let [a, b, has] = members;
-    let outside = c.outsider(&members)?;
+    let outside = c.non_member(&members)?;
     c.lose_writes(writer, &[a, b]);
-    c.stage.begin_write(writer, 0, 32)?;
-    c.stage.run_for(500 * MS);
+    c.driver.begin_write(writer, 0, 32)?;
+    c.driver.run_for(500 * MS);
     c.kill(&[writer, outside]);
-    let host = c.stage.world.slot(has).host;
-    c.stage.power_off(&[host], Tear::All);
+    let host = c.driver.world.slot(has).host;
+    c.driver.power_off(&[host], Tear::All);
     c.settled_write(other, 0)?;
     c.settled_write(other, 1)?;
-    c.stage.world.power_on(host);
-    c.until_three("the join to complete", 60 * S)?;
+    c.driver.world.power_on(host);
+    c.until_three_members("the join to complete", 60 * S)?;
     for away in members {
-        c.cut_off(other, &[away]);
-        c.stage.read(other, 0, 32)?;
-        c.mend_off(other, &[away]);
+        c.partition(other, &[away]);
+        c.driver.read(other, 0, 32)?;
+        c.heal_partition(other, &[away]);
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// Two members are unreachable, and their state is unknown until they return. The third is killed, but its host keeps
 /// all data. If it were dropped for being unresponsive, only two members that lost their memory would remain.
-fn all_silent_and_one_remembers(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn all_unreachable_one_clean(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let value = c.settled_write(writer, 0)?;
-    let [remembers, b, d] = c.three()?;
-    let all = c.stage.world.all_slots();
+    let [remembers, b, d] = c.three_members()?;
+    let all = c.driver.world.all_slots();
     for loses_power in [b, d] {
-        c.cut_off(loses_power, &all);
+        c.partition(loses_power, &all);
     }
-    c.stage.run_for(3 * S);
+    c.driver.run_for(3 * S);
     c.kill(&[remembers]);
     // Let the leader detect by timeout that all three are down, before a client asks to drop one of them.
-    c.stage.run_for(3 * S);
-    c.stage.begin_write(writer, 0, 1)?;
-    c.stage.run_for(2 * S);
-    let hosts = [b, d].map(|s| c.stage.world.slot(s).host);
-    c.stage.power_off(&hosts, Tear::None);
-    hosts.into_iter().for_each(|h| c.stage.world.power_on(h));
+    c.driver.run_for(3 * S);
+    c.driver.begin_write(writer, 0, 1)?;
+    c.driver.run_for(2 * S);
+    let hosts = [b, d].map(|s| c.driver.world.slot(s).host);
+    c.driver.power_off(&hosts, Tear::None);
+    hosts.into_iter().for_each(|h| c.driver.world.power_on(h));
     c.start(&[remembers]);
     for loses_power in [b, d] {
-        c.mend_off(loses_power, &all);
+        c.heal_partition(loses_power, &all);
     }
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read of data that only one host still holds", seen, value)?;
-    c.stage.finish()
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read of data that only one host still holds", seen, value)?;
+    c.driver.finish()
 }
 
-fn killed_but_for_the_leader(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn all_killed_except_leader(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
     let servers = c.cs.clone();
     c.kill(&servers);
-    let (index, value) = c.stage.begin_write(writer, 0, 0)?;
+    let (index, value) = c.driver.begin_write(writer, 0, 0)?;
     // The leader learns of every chunk server's death, and then loses the quorum to commit anything.
-    c.stage.run_for(30 * MS);
+    c.driver.run_for(30 * MS);
     let leader = c.leader()?;
     let others: Vec<SlotId> = c.mds.iter().copied().filter(|m| *m != leader).collect();
     c.kill(&others);
-    c.stage.run_for(2 * S);
+    c.driver.run_for(2 * S);
     c.start(&servers);
     c.start(&others);
-    match c.stage.wait(index)? {
-        AppAnswer::Done => {}
+    match c.driver.wait(index)? {
+        AppResult::Done => {}
         other => return Err(format!("a write during the outage failed: {other:?}")),
     }
-    same("read of that write", c.stage.read(c.clients[1], 0, 0)?, value)?;
-    c.stage.finish()
+    expect_value("read of that write", c.driver.read(c.clients[1], 0, 0)?, value)?;
+    c.driver.finish()
 }

@@ -1,9 +1,9 @@
 //! Scenarios in which a writer loses its lease to a server failure and must not see an error.
 
-use super::super::Shape;
-use super::cast::{Cast, cast_as, must, same};
-use crate::actor::{AppAnswer, AppOp, SlotId};
-use crate::kept::Script;
+use super::super::ClusterConfig;
+use super::fixture::{Fixture, ensure, expect_value, setup_with};
+use crate::actor::{AppOp, AppResult, SlotId};
+use crate::catalog::Script;
 use crate::world::{MS, S};
 use wire::{FromMds, Msg, ToMds};
 
@@ -29,21 +29,22 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 }
 
 /// Every replica is needed, so each failure costs the writer its lease.
-fn without_spare_replicas(mutant: Option<&str>) -> Result<Cast, String> {
-    cast_as(Shape { norm: 2, min: 2, pages: true, ..Shape::default() }, mutant)
+fn without_spare_replicas(mutant: Option<&str>) -> Result<Fixture, String> {
+    setup_with(ClusterConfig { norm: 2, min: 2, pages: true, ..ClusterConfig::default() }, mutant)
 }
-fn succeeds(c: &mut Cast, op: usize) -> Result<(), String> {
-    let answer = c.stage.wait(op)?;
-    must(answer == AppAnswer::Done, format!("a write ended as {answer:?}"))
+fn succeeds(c: &mut Fixture, op: usize) -> Result<(), String> {
+    let answer = c.driver.wait(op)?;
+    ensure(answer == AppResult::Done, format!("a write ended as {answer:?}"))
 }
 /// Stalls a replica under a write of `writer`, and waits until the writer confirms the revocation of its lease.
-fn revoke(c: &mut Cast, writer: SlotId) -> Result<usize, String> {
-    let confirmed = c.stage.rule_count(move |m| m.from == writer && matches!(m.msg, Msg::ToMds(ToMds::GoneOk { .. })));
+fn revoke(c: &mut Fixture, writer: SlotId) -> Result<usize, String> {
+    let confirmed =
+        c.driver.rule_count(move |m| m.from == writer && matches!(m.msg, Msg::ToMds(ToMds::RevokeAck { .. })));
     let stalled = c.members()?[0];
-    c.stage.world.freeze(stalled, 3 * S);
-    let (op, _) = c.stage.begin_write(writer, 0, 0)?;
-    c.stage.run_until("the revocation", 5 * S, |_| confirmed.get() > 0)?;
-    c.stage.run_for(5 * MS);
+    c.driver.world.freeze(stalled, 3 * S);
+    let (op, _) = c.driver.begin_write(writer, 0, 0)?;
+    c.driver.run_until("the revocation", 5 * S, |_| confirmed.get() > 0)?;
+    c.driver.run_for(5 * MS);
     Ok(op)
 }
 
@@ -52,18 +53,18 @@ fn stall_between_two_writers(mutant: Option<&str>) -> Result<(), String> {
     for round in 0..4 {
         let (a, b) = (c.clients[round % 2], c.clients[1 - round % 2]);
         c.settled_write(a, 0)?;
-        let buffered = c.stage.buffer(a, 0, 2)?;
+        let buffered = c.driver.buffer(a, 0, 2)?;
         let stalled = c.members()?[round / 2];
-        c.stage.world.freeze(stalled, 3 * S);
-        let (first, _) = c.stage.begin_write(a, 0, 0)?;
-        let (second, _) = c.stage.begin_write(b, 0, 1)?;
+        c.driver.world.freeze(stalled, 3 * S);
+        let (first, _) = c.driver.begin_write(a, 0, 0)?;
+        let (second, _) = c.driver.begin_write(b, 0, 1)?;
         succeeds(&mut c, first)?;
         succeeds(&mut c, second)?;
-        c.stage.flush(a, 0)?;
-        same("the buffered write", c.stage.read(b, 0, 2)?, buffered)?;
-        c.stage.run_for(5 * S);
+        c.driver.flush(a, 0)?;
+        expect_value("the buffered write", c.driver.read(b, 0, 2)?, buffered)?;
+        c.driver.run_for(5 * S);
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 fn revoked_then_new_leader(mutant: Option<&str>) -> Result<(), String> {
@@ -73,11 +74,11 @@ fn revoked_then_new_leader(mutant: Option<&str>) -> Result<(), String> {
     let op = revoke(&mut c, a)?;
     let leader = c.leader()?;
     c.kill(&[leader]);
-    let (other, _) = c.stage.begin_write(b, 0, 1)?;
+    let (other, _) = c.driver.begin_write(b, 0, 1)?;
     succeeds(&mut c, op)?;
     succeeds(&mut c, other)?;
     c.start(&[leader]);
-    c.stage.finish()
+    c.driver.finish()
 }
 
 fn revoked_and_overtaken(mutant: Option<&str>) -> Result<(), String> {
@@ -88,16 +89,19 @@ fn revoked_and_overtaken(mutant: Option<&str>) -> Result<(), String> {
     let op = revoke(&mut c, a)?;
     // The writer's connection breaks, so the leader skips it, and it misses everything that follows.
     let mds = c.mds.clone();
-    c.cut_off(a, &mds);
-    c.stage.world.reset(a, leader);
-    c.stage.write(b, 0, 0)?;
-    let returned = c.stage.rule_count(move |m| m.to == b && matches!(m.msg, Msg::FromMds(FromMds::ReturnOk { .. })));
-    c.stage.begin(b, AppOp::Close { file: 0 })?;
-    c.stage.run_until("the other client's lease to be returned", 5 * S, |_| returned.get() > 0)?;
-    c.stage.run_for(100 * MS);
+    c.partition(a, &mds);
+    c.driver.world.reset(a, leader);
+    c.driver.write(b, 0, 0)?;
+    let returned = c.driver.rule_count(move |m| m.to == b && matches!(m.msg, Msg::FromMds(FromMds::ReturnOk { .. })));
+    c.driver.begin(b, AppOp::Close { file: 0 })?;
+    c.driver.run_until("the other client's lease to be returned", 5 * S, |_| returned.get() > 0)?;
+    c.driver.run_for(100 * MS);
     c.kill(&[leader]);
-    c.mend_off(a, &mds);
-    must(matches!(c.stage.wait(op)?, AppAnswer::Failed(_)), "a lease continued although another client held the file")?;
+    c.heal_partition(a, &mds);
+    ensure(
+        matches!(c.driver.wait(op)?, AppResult::Failed(_)),
+        "a lease continued although another client held the file",
+    )?;
     c.start(&[leader]);
-    c.stage.finish()
+    c.driver.finish()
 }

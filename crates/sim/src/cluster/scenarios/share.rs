@@ -1,14 +1,14 @@
 //! Scenarios in which several clients write one file concurrently through a write proxy.
 
-use super::super::Shape;
-use super::cast::{Cast, cast, cast_as, same};
-use crate::actor::{AppAnswer, AppOp, ByteOp, Role, SlotId};
+use super::super::ClusterConfig;
+use super::fixture::{Fixture, expect_value, setup, setup_with};
+use crate::actor::{AppOp, AppResult, ByteOp, Role, SlotId};
 use crate::block::Seen;
-use crate::kept::Script;
-use crate::lock_op::{LockOp, LockSaid};
+use crate::catalog::Script;
+use crate::lock_op::{LockOp, LockResult};
 use crate::world::{MS, S};
 use wire::Msg;
-use wire::locks::{Family, LockKind};
+use wire::locks::{LockFamily, LockKind};
 use wire::share::{ShareCtl, ShareMsg};
 
 /// Returns the name, description and script of every scenario in this file.
@@ -22,7 +22,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "shared-write-reply-lost",
             "the reply to a proxied write is lost, another client overwrites the block, and the write proxy dies",
-            then_unanswered as Script,
+            shared_write_reply_lost as Script,
         ),
         (
             "shared-appends",
@@ -32,12 +32,12 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "shared-writer-dies",
             "a client dies with a write in transit to the write proxy, and another client acquires its lock",
-            with_the_dead as Script,
+            shared_writer_dies as Script,
         ),
         (
             "shared-writer-dies-then-reshared",
             "a dead client's write reaches the write proxy after two other clients have begun sharing the file",
-            with_others_since as Script,
+            shared_writer_dies_then_reshared as Script,
         ),
         (
             "shared-on-one-member",
@@ -65,7 +65,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "shared-and-truncated",
             "a file is truncated and shared again: an earlier write is retried if it had not been applied, \
              and fails if only its reply was lost",
-            cut_meanwhile as Script,
+            shared_and_truncated as Script,
         ),
         (
             "shared-read-first",
@@ -76,88 +76,88 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
     ]
 }
 
-pub(super) fn asks(m: &Msg) -> bool {
-    matches!(m, Msg::Share(ShareMsg { ctl: ShareCtl::Ask(_), .. }))
+pub(super) fn is_proxy_request(m: &Msg) -> bool {
+    matches!(m, Msg::Share(ShareMsg { ctl: ShareCtl::Request(_), .. }))
 }
-pub(super) fn answers(m: &Msg) -> bool {
-    matches!(m, Msg::Share(ShareMsg { ctl: ShareCtl::Answer(_), .. }))
+pub(super) fn is_proxy_reply(m: &Msg) -> bool {
+    matches!(m, Msg::Share(ShareMsg { ctl: ShareCtl::Reply(_), .. }))
 }
 /// Kills and restarts the chunk server that hosts this write proxy.
-pub(super) fn dies(c: &mut Cast, proxy: SlotId) {
-    let of: Vec<SlotId> = c.cs.iter().copied().filter(|s| c.stage.world.slot(*s).part == Some(proxy)).collect();
+pub(super) fn restart_proxy(c: &mut Fixture, proxy: SlotId) {
+    let of: Vec<SlotId> = c.cs.iter().copied().filter(|s| c.driver.world.slot(*s).part == Some(proxy)).collect();
     c.kill(&of);
     // Let all peers see the connection reset before the restart.
-    c.stage.run_for(6 * MS);
+    c.driver.run_for(6 * MS);
     c.start(&of);
 }
 /// Has the clients write block 8 of file 0 in turn until the file is shared. Returns the write proxy.
-pub(super) fn in_turns(c: &mut Cast, clients: &[SlotId]) -> Result<SlotId, String> {
-    let asked = c.stage.rule_count(|m| asks(m.msg));
+pub(super) fn write_until_shared(c: &mut Fixture, clients: &[SlotId]) -> Result<SlotId, String> {
+    let asked = c.driver.rule_count(|m| is_proxy_request(m.msg));
     for round in 0..40 {
-        c.stage.write(clients[round % clients.len()], 0, 8)?;
+        c.driver.write(clients[round % clients.len()], 0, 8)?;
         if asked.get() as usize >= 2 * clients.len() {
             let first = c.members()?[0];
-            return c.stage.world.slot(first).part.ok_or_else(|| "the first member has no write proxy".into());
+            return c.driver.world.slot(first).part.ok_or_else(|| "the first member has no write proxy".into());
         }
     }
     Err("alternating writes did not switch the file to shared mode".into())
 }
-fn done(what: &str, answer: &AppAnswer) -> Result<(), String> {
-    if *answer == AppAnswer::Done { Ok(()) } else { Err(format!("{what}: {answer:?}")) }
+fn expect_done(what: &str, answer: &AppResult) -> Result<(), String> {
+    if *answer == AppResult::Done { Ok(()) } else { Err(format!("{what}: {answer:?}")) }
 }
 
 fn shared_and_apart(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
     for _ in 0..2 {
-        in_turns(&mut c, &[a, b])?;
+        write_until_shared(&mut c, &[a, b])?;
         for (writer, reader) in [(a, b), (b, a), (a, b)] {
-            let value = c.stage.write(writer, 0, 1)?;
-            same("read of the other client's write", c.stage.read(reader, 0, 1)?, value)?;
-            same("read of the client's own write", c.stage.read(writer, 0, 1)?, value)?;
+            let value = c.driver.write(writer, 0, 1)?;
+            expect_value("read of the other client's write", c.driver.read(reader, 0, 1)?, value)?;
+            expect_value("read of the client's own write", c.driver.read(writer, 0, 1)?, value)?;
         }
-        c.stage.truncate(a, 0, 4)?;
-        let value = c.stage.write(b, 0, 3)?;
-        same("read beyond the truncated end", c.stage.read(a, 0, 8)?, 0)?;
-        same("read before the truncated end", c.stage.read(a, 0, 3)?, value)?;
+        c.driver.truncate(a, 0, 4)?;
+        let value = c.driver.write(b, 0, 3)?;
+        expect_value("read beyond the truncated end", c.driver.read(a, 0, 8)?, 0)?;
+        expect_value("read before the truncated end", c.driver.read(a, 0, 3)?, value)?;
         // A single remaining writer stops using the proxy.
-        c.stage.run_for(3 * S);
-        c.stage.write(a, 0, 1)?;
-        let asked = c.stage.rule_count(|m| asks(m.msg));
-        c.stage.write(a, 0, 1)?;
+        c.driver.run_for(3 * S);
+        c.driver.write(a, 0, 1)?;
+        let asked = c.driver.rule_count(|m| is_proxy_request(m.msg));
+        c.driver.write(a, 0, 1)?;
         if asked.get() > 0 {
             return Err("a single writer still uses the write proxy".into());
         }
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
-fn then_unanswered(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn shared_write_reply_lost(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let proxy = in_turns(&mut c, &[a, b])?;
-    c.hold(move |_, to, m| to == a && answers(m));
-    let (index, _) = c.stage.begin_write(a, 0, 0)?;
-    c.stage.run_for(20 * MS);
-    let value = c.stage.write(b, 0, 0)?;
-    dies(&mut c, proxy);
-    done("write whose reply was lost", &c.stage.wait(index)?)?;
-    same("read of the later write", c.stage.read(b, 0, 0)?, value)?;
-    c.stage.finish()
+    let proxy = write_until_shared(&mut c, &[a, b])?;
+    c.hold(move |_, to, m| to == a && is_proxy_reply(m));
+    let (index, _) = c.driver.begin_write(a, 0, 0)?;
+    c.driver.run_for(20 * MS);
+    let value = c.driver.write(b, 0, 0)?;
+    restart_proxy(&mut c, proxy);
+    expect_done("write whose reply was lost", &c.driver.wait(index)?)?;
+    expect_value("read of the later write", c.driver.read(b, 0, 0)?, value)?;
+    c.driver.finish()
 }
 
 fn appends(mutant: Option<&str>) -> Result<(), String> {
     const FILE: u32 = 5;
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
     let record = |who: u8, n: u8| -> Vec<u8> { [b'<', who, b'0' + n, b'>'].repeat(40) };
     let append = |data: Vec<u8>| AppOp::Bytes { file: FILE, op: ByteOp::Write { at: None, data, buffered: false } };
-    let asked = c.stage.rule_count(|m| asks(m.msg));
+    let asked = c.driver.rule_count(|m| is_proxy_request(m.msg));
     let mut all = Vec::new();
-    let mut add = |c: &mut Cast, slot, data: Vec<u8>| -> Result<(), String> {
-        let index = c.stage.begin(slot, append(data.clone()))?;
-        match c.stage.wait(index)? {
-            AppAnswer::Placed(at) if at == all.len() as u64 => all.extend(data),
+    let mut add = |c: &mut Fixture, slot, data: Vec<u8>| -> Result<(), String> {
+        let index = c.driver.begin(slot, append(data.clone()))?;
+        match c.driver.wait(index)? {
+            AppResult::Placed(at) if at == all.len() as u64 => all.extend(data),
             other => return Err(format!("unexpected result of an append to {} bytes: {other:?}", all.len())),
         }
         Ok(())
@@ -172,182 +172,188 @@ fn appends(mutant: Option<&str>) -> Result<(), String> {
         }
     }
     // Lose the reply, then restart all write proxies.
-    let rule = c.hold(move |_, to, m| to == a && answers(m));
-    let late = c.stage.begin(a, append(record(b'A', 1)))?;
-    c.stage.run_for(20 * MS);
-    for proxy in c.stage.world.slots_of(Role::Steward) {
-        dies(&mut c, proxy);
+    let rule = c.hold(move |_, to, m| to == a && is_proxy_reply(m));
+    let late = c.driver.begin(a, append(record(b'A', 1)))?;
+    c.driver.run_for(20 * MS);
+    for proxy in c.driver.world.slots_of(Role::WriteProxy) {
+        restart_proxy(&mut c, proxy);
     }
-    match c.stage.wait(late)? {
-        AppAnswer::Placed(at) if at == all.len() as u64 => all.extend(record(b'A', 1)),
+    match c.driver.wait(late)? {
+        AppResult::Placed(at) if at == all.len() as u64 => all.extend(record(b'A', 1)),
         other => return Err(format!("unexpected result of an append whose write proxy died: {other:?}")),
     }
-    c.stage.world.remove_rule(rule);
+    c.driver.world.remove_rule(rule);
     for (i, slot) in [b, a, b].into_iter().enumerate() {
         let data = record(b'z', i as u8);
-        let index = c.stage.begin(slot, append(data.clone()))?;
-        match c.stage.wait(index)? {
-            AppAnswer::Placed(at) if at == all.len() as u64 => all.extend(data),
+        let index = c.driver.begin(slot, append(data.clone()))?;
+        match c.driver.wait(index)? {
+            AppResult::Placed(at) if at == all.len() as u64 => all.extend(data),
             other => return Err(format!("unexpected result of an append to {} bytes: {other:?}", all.len())),
         }
     }
     let length = all.len() as u32 + 100;
-    match c.stage.bytes(b, FILE, ByteOp::Read { at: 0, length })? {
-        AppAnswer::Bytes(found) if found == all => {}
+    match c.driver.bytes(b, FILE, ByteOp::Read { at: 0, length })? {
+        AppResult::Bytes(found) if found == all => {}
         other => return Err(format!("expected each record once and in order, got {other:?}")),
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
-fn lock(c: &mut Cast, slot: SlotId) -> Result<usize, String> {
-    let op = LockOp::Set { family: Family::Bytes, kind: LockKind::Write, start: 0, end: 1, wait: true };
-    c.stage.begin(slot, AppOp::Lock { file: 3, owner: 1, op })
+fn lock(c: &mut Fixture, slot: SlotId) -> Result<usize, String> {
+    let op = LockOp::Set { family: LockFamily::Bytes, kind: LockKind::Write, start: 0, end: 1, wait: true };
+    c.driver.begin(slot, AppOp::Lock { file: 3, owner: 1, op })
 }
-fn unlock(c: &mut Cast, slot: SlotId) -> Result<(), String> {
-    let close = c.stage.begin(slot, AppOp::Lock { file: 3, owner: 1, op: LockOp::Close })?;
-    c.stage.wait(close).map(|_| ())
+fn unlock(c: &mut Fixture, slot: SlotId) -> Result<(), String> {
+    let close = c.driver.begin(slot, AppOp::Lock { file: 3, owner: 1, op: LockOp::Close })?;
+    c.driver.wait(close).map(|_| ())
 }
-fn held(c: &mut Cast, what: &str, index: usize) -> Result<(), String> {
-    match c.stage.wait(index)? {
-        AppAnswer::Lock(LockSaid::Held { .. }) => Ok(()),
+fn expect_held(c: &mut Fixture, what: &str, index: usize) -> Result<(), String> {
+    match c.driver.wait(index)? {
+        AppResult::Lock(LockResult::Held { .. }) => Ok(()),
         other => Err(format!("{what}: {other:?}")),
     }
 }
 /// Kills `a` while it holds a lock. One of its writes is still in transit when `b` acquires the lock.
-fn dies_with_a_lock(c: &mut Cast, a: SlotId, b: SlotId) -> Result<SlotId, String> {
-    let proxy = in_turns(c, &[a, b])?;
+fn dies_with_a_lock(c: &mut Fixture, a: SlotId, b: SlotId) -> Result<SlotId, String> {
+    let proxy = write_until_shared(c, &[a, b])?;
     let index = lock(c, a)?;
-    held(c, "lock on a free byte", index)?;
-    c.hold(move |from, _, m| from == a && asks(m));
-    c.stage.begin_write(a, 0, 0)?;
-    c.stage.run_for(20 * MS);
+    expect_held(c, "lock on a free byte", index)?;
+    c.hold(move |from, _, m| from == a && is_proxy_request(m));
+    c.driver.begin_write(a, 0, 0)?;
+    c.driver.run_for(20 * MS);
     c.kill(&[a]);
     let index = lock(c, b)?;
-    held(c, "the dead client's lock", index)?;
+    expect_held(c, "the dead client's lock", index)?;
     Ok(proxy)
 }
 
 /// Checks that the dead client's late write does not overwrite what `b` wrote under the lock.
-fn too_late(mut c: Cast, a: SlotId, b: SlotId, proxy: SlotId) -> Result<(), String> {
-    let value = c.stage.write(b, 0, 0)?;
+fn check_late_write_is_rejected(mut c: Fixture, a: SlotId, b: SlotId, proxy: SlotId) -> Result<(), String> {
+    let value = c.driver.write(b, 0, 0)?;
     c.deliver("the dead client's write", a, proxy)?;
-    c.stage.run_for(300 * MS);
-    same("read of the write made under the lock", c.stage.read(b, 0, 0)?, value)?;
+    c.driver.run_for(300 * MS);
+    expect_value("read of the write made under the lock", c.driver.read(b, 0, 0)?, value)?;
     c.start(&[a]);
     unlock(&mut c, b)?;
-    c.stage.finish()
+    c.driver.finish()
 }
 
-fn with_the_dead(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn shared_writer_dies(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
     let proxy = dies_with_a_lock(&mut c, a, b)?;
-    too_late(c, a, b, proxy)
+    check_late_write_is_rejected(c, a, b, proxy)
 }
 
-fn with_others_since(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
+fn shared_writer_dies_then_reshared(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup_with(ClusterConfig { clients: 3, ..ClusterConfig::default() }, mutant)?;
     let (a, b, third) = (c.clients[0], c.clients[1], c.clients[2]);
     let proxy = dies_with_a_lock(&mut c, a, b)?;
-    let other = in_turns(&mut c, &[b, third])?;
+    let other = write_until_shared(&mut c, &[b, third])?;
     if other != proxy {
         return Err("scenario precondition failed: a different write proxy was chosen".into());
     }
-    too_late(c, a, b, proxy)
+    check_late_write_is_rejected(c, a, b, proxy)
 }
 
 fn on_one_member(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let proxy = in_turns(&mut c, &[a, b])?;
-    let [first, second, third] = c.three()?;
-    c.stage.run_for(200 * MS);
+    let proxy = write_until_shared(&mut c, &[a, b])?;
+    let [first, second, third] = c.three_members()?;
+    c.driver.run_for(200 * MS);
     let lost = c.lose_writes(proxy, &[second, third]);
-    let (index, _) = c.stage.begin_write(a, 0, 0)?;
-    c.stage.run_for(20 * MS);
+    let (index, _) = c.driver.begin_write(a, 0, 0)?;
+    c.driver.run_for(20 * MS);
     // Partition the shared writer for a while.
     let others: Vec<SlotId> = c.mds.iter().chain(&c.cs).copied().collect();
-    c.cut_off(a, &others);
-    dies(&mut c, proxy);
-    c.stage.world.remove_rule(lost);
-    let value = c.stage.write(b, 0, 0)?;
-    c.stage.run_for(200 * MS);
+    c.partition(a, &others);
+    restart_proxy(&mut c, proxy);
+    c.driver.world.remove_rule(lost);
+    let value = c.driver.write(b, 0, 0)?;
+    c.driver.run_for(200 * MS);
     // Let the other members report their state before the first one does.
     let held_state =
         c.hold(move |from, to, m| from == first && to == a && matches!(m, Msg::Data(wire::DataCtl::State { .. })));
-    c.mend_off(a, &others);
+    c.heal_partition(a, &others);
     c.until_held("the first member's state reply", 20 * S)?;
-    c.stage.run_for(100 * MS);
-    c.stage.world.remove_rule(held_state);
-    c.stage.world.release(true, |_, _, _| true);
-    done("write that only one member had", &c.stage.wait(index)?)?;
-    same("read of the later write", c.stage.read(b, 0, 0)?, value)?;
-    c.stage.finish()
+    c.driver.run_for(100 * MS);
+    c.driver.world.remove_rule(held_state);
+    c.driver.world.release(true, |_, _, _| true);
+    expect_done("write that only one member had", &c.driver.wait(index)?)?;
+    expect_value("read of the later write", c.driver.read(b, 0, 0)?, value)?;
+    c.driver.finish()
 }
 
 fn and_flushed(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (a, b) = (c.clients[0], c.clients[1]);
-    let proxy = in_turns(&mut c, &[a, b])?;
-    let value = c.stage.write(a, 0, 0)?;
-    dies(&mut c, proxy);
-    in_turns(&mut c, &[b, a])?;
-    c.stage.flush(a, 0)?;
-    c.power_of_all();
-    same("read of flushed data", c.stage.read(b, 0, 0)?, value)?;
-    c.stage.finish()
+    let proxy = write_until_shared(&mut c, &[a, b])?;
+    let value = c.driver.write(a, 0, 0)?;
+    restart_proxy(&mut c, proxy);
+    write_until_shared(&mut c, &[b, a])?;
+    c.driver.flush(a, 0)?;
+    c.power_cycle_all();
+    expect_value("read of flushed data", c.driver.read(b, 0, 0)?, value)?;
+    c.driver.finish()
 }
 
 fn lost_and_written_over(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
+    let mut c = setup_with(ClusterConfig { clients: 3, ..ClusterConfig::default() }, mutant)?;
     let (a, b, d) = (c.clients[0], c.clients[1], c.clients[2]);
-    in_turns(&mut c, &[a, b])?;
-    c.stage.flush(a, 0)?;
-    let before = c.stage.write(a, 0, 0)?;
-    c.power_of_all();
-    c.stage.run_for(S);
-    in_turns(&mut c, &[b, d])?;
-    let asked = c.stage.rule_count(move |m| m.from == a && asks(m.msg));
-    c.stage.write(a, 0, 8)?;
+    write_until_shared(&mut c, &[a, b])?;
+    c.driver.flush(a, 0)?;
+    let before = c.driver.write(a, 0, 0)?;
+    c.power_cycle_all();
+    c.driver.run_for(S);
+    write_until_shared(&mut c, &[b, d])?;
+    let asked = c.driver.rule_count(move |m| m.from == a && is_proxy_request(m.msg));
+    c.driver.write(a, 0, 8)?;
     if asked.get() == 0 {
         return Err("scenario precondition failed: the client wrote under its own lease".into());
     }
-    if c.stage.read(b, 0, 0)? == Seen::Value(before) {
+    if c.driver.read(b, 0, 0)? == Seen::Value(before) {
         return Err("scenario precondition failed: no write was lost".into());
     }
-    let flush = c.stage.begin(a, AppOp::Flush { file: 0 })?;
-    match c.stage.wait(flush)? {
-        AppAnswer::Failed(_) => {}
+    let flush = c.driver.begin(a, AppOp::Flush { file: 0 })?;
+    match c.driver.wait(flush)? {
+        AppResult::Failed(_) => {}
         other => return Err(format!("a flush after a loss must fail, got {other:?}")),
     }
-    c.stage.flush(a, 0)?;
-    c.stage.finish()
+    c.driver.flush(a, 0)?;
+    c.driver.finish()
 }
 
-fn cut_meanwhile(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
+fn shared_and_truncated(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup_with(ClusterConfig { clients: 3, ..ClusterConfig::default() }, mutant)?;
     let (a, b, d) = (c.clients[0], c.clients[1], c.clients[2]);
     for happened in [false, true] {
-        let proxy = in_turns(&mut c, &[a, b])?;
-        let held = move |from, to, m: &Msg| if happened { to == a && answers(m) } else { from == a && asks(m) };
+        let proxy = write_until_shared(&mut c, &[a, b])?;
+        let held = move |from, to, m: &Msg| {
+            if happened { to == a && is_proxy_reply(m) } else { from == a && is_proxy_request(m) }
+        };
         let rule = c.hold(held);
-        let (index, value) = c.stage.begin_write(a, 0, 0)?;
-        c.stage.run_for(20 * MS);
-        c.stage.truncate(d, 0, 0)?;
-        in_turns(&mut c, &[b, d])?;
-        c.stage.world.remove_rule(rule);
+        let (index, value) = c.driver.begin_write(a, 0, 0)?;
+        c.driver.run_for(20 * MS);
+        c.driver.truncate(d, 0, 0)?;
+        write_until_shared(&mut c, &[b, d])?;
+        c.driver.world.remove_rule(rule);
         if happened {
-            c.stage.world.release(false, |_, _, _| true);
+            c.driver.world.release(false, |_, _, _| true);
         } else {
             c.deliver("the write from before the truncation", a, proxy)?;
         }
         for slot in [b, d].repeat(50) {
-            c.stage.write(slot, 0, 8)?;
-            c.stage.run_for(20 * MS);
+            c.driver.write(slot, 0, 8)?;
+            c.driver.run_for(20 * MS);
         }
-        match c.stage.answer(index) {
-            Some(AppAnswer::Failed(_)) if happened => same("read of the truncated write", c.stage.read(b, 0, 0)?, 0)?,
-            Some(AppAnswer::Done) if !happened => same("read of the retried write", c.stage.read(b, 0, 0)?, value)?,
+        match c.driver.result(index) {
+            Some(AppResult::Failed(_)) if happened => {
+                expect_value("read of the truncated write", c.driver.read(b, 0, 0)?, 0)?
+            }
+            Some(AppResult::Done) if !happened => {
+                expect_value("read of the retried write", c.driver.read(b, 0, 0)?, value)?
+            }
             other => {
                 return Err(format!(
                     "unexpected result of a write from before a truncation (applied: {happened}): {other:?}"
@@ -355,75 +361,75 @@ fn cut_meanwhile(mutant: Option<&str>) -> Result<(), String> {
             }
         }
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 fn read_first(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
+    let mut c = setup_with(ClusterConfig { clients: 3, ..ClusterConfig::default() }, mutant)?;
     let (a, b, d) = (c.clients[0], c.clients[1], c.clients[2]);
-    let rule = c.hold(move |from, _, m| from != d && asks(m));
+    let rule = c.hold(move |from, _, m| from != d && is_proxy_request(m));
     let mut late = None;
     for round in 0..40 {
-        let (index, _) = c.stage.begin_write([a, b][round % 2], 0, 8)?;
-        c.stage.run_until("a write", S, |s| s.answer(index).is_some() || s.world.held() > 0)?;
-        if c.stage.answer(index).is_none() {
+        let (index, _) = c.driver.begin_write([a, b][round % 2], 0, 8)?;
+        c.driver.run_until("a write", S, |s| s.result(index).is_some() || s.world.held() > 0)?;
+        if c.driver.result(index).is_none() {
             late = Some(index);
             break;
         }
     }
     let late = late.ok_or("alternating writes did not switch the file to shared mode")?;
-    c.stage.read(d, 0, 8)?;
-    c.stage.world.remove_rule(rule);
-    c.stage.world.release(true, |_, _, _| true);
-    done("write that reached the write proxy late", &c.stage.wait(late)?)?;
-    c.stage.run_for(3 * S);
+    c.driver.read(d, 0, 8)?;
+    c.driver.world.remove_rule(rule);
+    c.driver.world.release(true, |_, _, _| true);
+    expect_done("write that reached the write proxy late", &c.driver.wait(late)?)?;
+    c.driver.run_for(3 * S);
     let index = lock(&mut c, a)?;
-    held(&mut c, "lock on a free byte", index)?;
+    expect_held(&mut c, "lock on a free byte", index)?;
     c.kill(&[a]);
     // A kill resets only most connections, and without a reset the session has to expire.
     let leader = c.leader()?;
-    c.stage.world.reset(a, leader);
+    c.driver.world.reset(a, leader);
     let index = lock(&mut c, b)?;
-    c.stage.run_until("the dead client's lock", 5 * S, |s| s.answer(index).is_some())?;
-    held(&mut c, "the dead client's lock", index)?;
+    c.driver.run_until("the dead client's lock", 5 * S, |s| s.result(index).is_some())?;
+    expect_held(&mut c, "the dead client's lock", index)?;
     c.start(&[a]);
     unlock(&mut c, b)?;
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// There are no faults, so no operation should wait for a timeout.
 fn without_a_pause(mutant: Option<&str>) -> Result<(), String> {
     const LONGEST: u64 = 300 * MS;
-    let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
+    let mut c = setup_with(ClusterConfig { clients: 3, ..ClusterConfig::default() }, mutant)?;
     let clients = c.clients.clone();
     let mut open: Vec<Option<(usize, u64)>> = vec![None; clients.len()];
-    let (begun, mut n) = (c.stage.world.now(), 0);
-    while c.stage.world.now() < begun + 10 * S {
+    let (begun, mut n) = (c.driver.world.now(), 0);
+    while c.driver.world.now() < begun + 10 * S {
         for (i, slot) in clients.iter().enumerate() {
             if let Some((index, since)) = open[i] {
-                let took = c.stage.world.now() - since;
-                if c.stage.answer(index).is_some() {
+                let took = c.driver.world.now() - since;
+                if c.driver.result(index).is_some() {
                     open[i] = None;
                 } else if took > LONGEST {
-                    let what = &c.stage.work.history.records[index].op;
+                    let what = &c.driver.work.history.records[index].op;
                     return Err(format!("{what:?} of client {i} took more than {} ms", LONGEST / MS));
                 }
                 continue;
             }
             n += 1;
             // Two of the clients pause in the middle of the run.
-            let now = c.stage.world.now() - begun;
+            let now = c.driver.world.now() - begun;
             if i > 0 && (4 * S..6 * S).contains(&now) {
                 continue;
             }
             let block = 8 + (n % 3) as u32;
             let index = match n % 5 {
-                0 | 3 => c.stage.begin_write(*slot, 0, block)?.0,
-                _ => c.stage.begin(*slot, AppOp::Read { file: 0, block, count: 1 })?,
+                0 | 3 => c.driver.begin_write(*slot, 0, block)?.0,
+                _ => c.driver.begin(*slot, AppOp::Read { file: 0, block, count: 1 })?,
             };
-            open[i] = Some((index, c.stage.world.now()));
+            open[i] = Some((index, c.driver.world.now()));
         }
-        c.stage.run_for(MS / 2);
+        c.driver.run_for(MS / 2);
     }
-    c.stage.finish()
+    c.driver.finish()
 }

@@ -1,11 +1,11 @@
 //! Scenarios about takeovers between lease holders: fences, merges, late messages and leader changes.
 
-use super::super::{CHUNK_BLOCKS, Shape};
-use super::cast::{Cast, cast, cast_as, same};
-use crate::actor::{AppAnswer, AppOp, ByteOp, SlotId};
+use super::super::{CHUNK_BLOCKS, ClusterConfig};
+use super::fixture::{Fixture, expect_value, setup, setup_with};
+use crate::actor::{AppOp, AppResult, ByteOp, SlotId};
 use crate::block::Seen;
+use crate::catalog::Script;
 use crate::disks::Tear;
-use crate::kept::Script;
 use crate::world::{MS, S, Verdict};
 use wire::{CsToMds, DataCtl, FromMds, MdsToCs, Msg, ToMds};
 
@@ -38,7 +38,7 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
             "silent-member-returns-after-power-loss",
             "the members that continued without an unreachable one lose power, and it returns with a record \
              that was never read",
-            silent_member_alone_remembers as Script,
+            silent_member_returns_after_power_loss as Script,
         ),
         (
             "cold-reads-with-a-dead-member",
@@ -106,12 +106,12 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
         (
             "case-12-reply-from-former-leader",
             "a former leader resumes and reports a session that began after its term as expired",
-            word_of_a_former_leader as Script,
+            reply_from_former_leader as Script,
         ),
         (
             "unattached-session-fenced-late",
             "a writer dies with the leader, and its file is first requested long after the next election",
-            nobody_waited as Script,
+            unattached_session_fenced_late as Script,
         ),
     ]
 }
@@ -119,227 +119,228 @@ pub fn all() -> Vec<(&'static str, &'static str, Script)> {
 /// Without comparing `stable` and `last`, the next holder would mistake the dead writer's record for its own. The
 /// member would acknowledge a write that it does not have, and readers would see stale data.
 fn silent_member_ahead(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let old = c.settled_write(writer, 0)?;
-    let [silent, b, d] = c.three()?;
+    let [silent, b, d] = c.three_members()?;
     let rule = c.lose_writes(writer, &[b, d]);
-    c.stage.begin_write(writer, 0, 1)?;
-    c.stage.run_for(5 * MS);
+    c.driver.begin_write(writer, 0, 1)?;
+    c.driver.run_for(5 * MS);
     // From here on the member receives no fences. Clients can reach it, but the reader only after its first read.
     let mds = c.mds.clone();
-    c.cut_off(silent, &mds);
-    c.cut_off(silent, &[reader]);
+    c.partition(silent, &mds);
+    c.partition(silent, &[reader]);
     c.kill(&[writer]);
-    c.stage.world.remove_rule(rule);
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read after the takeover without the unreachable member", seen, old)?;
-    c.mend_off(silent, &[reader]);
+    c.driver.world.remove_rule(rule);
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read after the takeover without the unreachable member", seen, old)?;
+    c.heal_partition(silent, &[reader]);
     // Hand the lease over cleanly to the restarted writer.
     c.start(&[writer]);
-    c.stage.run_for(S);
-    let new = c.stage.write(writer, 0, 0)?;
-    let seen = c.stage.read(writer, 0, 0)?;
-    same("read after the next holder's first write", seen, new)?;
-    c.stage.finish()
+    c.driver.run_for(S);
+    let new = c.driver.write(writer, 0, 0)?;
+    let seen = c.driver.read(writer, 0, 0)?;
+    expect_value("read after the next holder's first write", seen, new)?;
+    c.driver.finish()
 }
 
 /// The state after a dead writer's record was left on one unreachable member, and a reader has seen the other members'
 /// data.
-struct Left {
-    c: Cast,
+struct StrandedRecord {
+    c: Fixture,
     reader: SlotId,
     old: u64,
     members: [SlotId; 3],
     cut: Vec<SlotId>,
 }
-fn left_on_a_silent_member(mutant: Option<&str>, block: u32) -> Result<Left, String> {
-    let mut c = cast(mutant)?;
+fn strand_record(mutant: Option<&str>, block: u32) -> Result<StrandedRecord, String> {
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let old = c.settled_write(writer, 0)?;
-    c.stage.flush(writer, 0)?;
-    let members = c.three()?;
+    c.driver.flush(writer, 0)?;
+    let members = c.three_members()?;
     let [silent, b, d] = members;
     let rule = c.lose_writes(writer, &[b, d]);
-    c.stage.begin_write(writer, 0, block)?;
-    c.stage.run_for(5 * MS);
+    c.driver.begin_write(writer, 0, block)?;
+    c.driver.run_for(5 * MS);
     let cut = [c.mds.clone(), vec![b, d, reader]].concat();
-    c.cut_off(silent, &cut);
+    c.partition(silent, &cut);
     c.kill(&[writer]);
-    c.stage.world.remove_rule(rule);
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read without the unreachable member", seen, old)?;
-    Ok(Left { c, reader, old, members, cut })
+    c.driver.world.remove_rule(rule);
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read without the unreachable member", seen, old)?;
+    Ok(StrandedRecord { c, reader, old, members, cut })
 }
 
 /// The members that replied to the fence have no tail, so the unreachable member stays in the view. If its record could
 /// still win, the data would change under a reader that saw the old value and knows that the writer is dead.
 fn silent_member_returns(mutant: Option<&str>) -> Result<(), String> {
-    let Left { mut c, reader, old, members, cut } = left_on_a_silent_member(mutant, 0)?;
-    c.mend_off(members[0], &cut);
+    let StrandedRecord { mut c, reader, old, members, cut } = strand_record(mutant, 0)?;
+    c.heal_partition(members[0], &cut);
     // When the writer's session expires, every server is queried for its remaining records.
-    c.stage.run_for(60 * S);
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read after the unreachable member returned", seen, old)?;
-    c.stage.finish()
+    c.driver.run_for(60 * S);
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read after the unreachable member returned", seen, old)?;
+    c.driver.finish()
 }
 
 /// The stranded record lies beyond the end of the file, and must not extend it.
 fn silent_end_returns(mutant: Option<&str>) -> Result<(), String> {
-    let Left { mut c, reader, members, cut, .. } = left_on_a_silent_member(mutant, 1)?;
-    c.mend_off(members[0], &cut);
+    let StrandedRecord { mut c, reader, members, cut, .. } = strand_record(mutant, 1)?;
+    c.heal_partition(members[0], &cut);
     // When the writer's session expires, every server is queried for its remaining records.
-    c.stage.run_for(60 * S);
+    c.driver.run_for(60 * S);
     let read = ByteOp::Read { at: 0, length: 3 * 4096 };
-    match c.stage.bytes(reader, 0, read)? {
-        AppAnswer::Bytes(b) if b.len() == 4096 => c.stage.finish(),
-        AppAnswer::Bytes(b) => Err(format!("the file has {} bytes, but only 4096 were written", b.len())),
+    match c.driver.bytes(reader, 0, read)? {
+        AppResult::Bytes(b) if b.len() == 4096 => c.driver.finish(),
+        AppResult::Bytes(b) => Err(format!("the file has {} bytes, but only 4096 were written", b.len())),
         other => Err(format!("{other:?}")),
     }
 }
 
 /// The members that continued lose power before the unreachable one returns. They lack no acknowledged write and must
 /// not be rebuilt from it.
-fn silent_member_alone_remembers(mutant: Option<&str>) -> Result<(), String> {
-    let Left { mut c, reader, old, members, cut } = left_on_a_silent_member(mutant, 0)?;
+fn silent_member_returns_after_power_loss(mutant: Option<&str>) -> Result<(), String> {
+    let StrandedRecord { mut c, reader, old, members, cut } = strand_record(mutant, 0)?;
     let [silent, b, d] = members;
-    let hosts = [b, d].map(|s| c.stage.world.slot(s).host);
-    c.stage.power_off(&hosts, Tear::None);
-    c.stage.run_for(S);
-    c.mend_off(silent, &cut);
-    hosts.into_iter().for_each(|h| c.stage.world.power_on(h));
-    c.stage.run_for(20 * S);
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read after all members returned", seen, old)?;
-    c.stage.finish()
+    let hosts = [b, d].map(|s| c.driver.world.slot(s).host);
+    c.driver.power_off(&hosts, Tear::None);
+    c.driver.run_for(S);
+    c.heal_partition(silent, &cut);
+    hosts.into_iter().for_each(|h| c.driver.world.power_on(h));
+    c.driver.run_for(20 * S);
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read after all members returned", seen, old)?;
+    c.driver.finish()
 }
 
 fn cold_reads_with_a_dead_member(mutant: Option<&str>) -> Result<(), String> {
     const CHUNKS: u32 = 12;
-    let mut c = cast_as(Shape { clients: 3, ..Shape::default() }, mutant)?;
+    let mut c = setup_with(ClusterConfig { clients: 3, ..ClusterConfig::default() }, mutant)?;
     let (writer, reader, other) = (c.clients[0], c.clients[1], c.clients[2]);
-    let values: Vec<u64> = (0..CHUNKS).map(|i| c.stage.write(writer, 0, i * CHUNK_BLOCKS)).collect::<Result<_, _>>()?;
-    c.stage.flush(writer, 0)?;
+    let values: Vec<u64> =
+        (0..CHUNKS).map(|i| c.driver.write(writer, 0, i * CHUNK_BLOCKS)).collect::<Result<_, _>>()?;
+    c.driver.flush(writer, 0)?;
     // This read makes the writer return its write lease.
-    c.stage.read(other, 0, 0)?;
+    c.driver.read(other, 0, 0)?;
     let (member, leader) = (c.members()?[0], c.leader()?);
     c.kill(&[member, leader]);
-    c.stage.run_for(6 * S);
-    let begun = c.stage.world.now();
+    c.driver.run_for(6 * S);
+    let begun = c.driver.world.now();
     for (i, value) in (0..CHUNKS).zip(values) {
-        same("read of an idle chunk", c.stage.read(reader, 0, i * CHUNK_BLOCKS)?, value)?;
+        expect_value("read of an idle chunk", c.driver.read(reader, 0, i * CHUNK_BLOCKS)?, value)?;
     }
-    let took = (c.stage.world.now() - begun) / MS;
+    let took = (c.driver.world.now() - begun) / MS;
     if took > 1000 {
         return Err(format!("{CHUNKS} chunks took {took} ms"));
     }
     c.start(&[member, leader]);
-    c.stage.finish()
+    c.driver.finish()
 }
 
 fn restarted_and_waited_for(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast_as(Shape { patient: true, ..Shape::default() }, mutant)?;
+    let mut c = setup_with(ClusterConfig { waits_for_restarts: true, ..ClusterConfig::default() }, mutant)?;
     let writer = c.clients[0];
     c.settled_write(writer, 0)?;
-    let members = c.three()?;
-    let outsider = c.outsider(&members)?;
-    let joins = c.stage.rule_count(move |m| m.to == outsider && matches!(m.msg, Msg::Data(DataCtl::JoinStart { .. })));
+    let members = c.three_members()?;
+    let outsider = c.non_member(&members)?;
+    let joins = c.driver.rule_count(move |m| m.to == outsider && matches!(m.msg, Msg::Data(DataCtl::JoinStart { .. })));
     c.kill(&members[..1]);
     for block in 0..20 {
-        c.stage.write(writer, 0, block)?;
-        c.stage.run_for(100 * MS);
+        c.driver.write(writer, 0, block)?;
+        c.driver.run_for(100 * MS);
     }
     c.start(&members[..1]);
-    c.until_three("the restarted member to rejoin", 5 * S)?;
+    c.until_three_members("the restarted member to rejoin", 5 * S)?;
     if joins.get() > 0 {
         return Err("another server started a full resync".into());
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 fn two_flushes_and_a_loss(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let writer = c.clients[0];
-    c.stage.write(writer, 0, 0)?;
-    c.stage.flush(writer, 0)?;
-    let rule = c.stage.rule(move |m| match m.msg {
+    c.driver.write(writer, 0, 0)?;
+    c.driver.flush(writer, 0)?;
+    let rule = c.driver.rule(move |m| match m.msg {
         Msg::Data(DataCtl::Flush { .. }) if m.from == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
-    let value = c.stage.write(writer, 0, 0)?;
-    let first = c.stage.begin(writer, AppOp::Flush { file: 0 })?;
-    c.stage.run_for(20 * MS);
-    let second = c.stage.begin(writer, AppOp::Flush { file: 0 })?;
-    c.stage.run_for(20 * MS);
-    c.power_of_all();
-    c.stage.world.remove_rule(rule);
-    let answers = [c.stage.wait(first)?, c.stage.wait(second)?];
-    if c.stage.read(c.clients[1], 0, 0)? == Seen::Value(value) {
+    let value = c.driver.write(writer, 0, 0)?;
+    let first = c.driver.begin(writer, AppOp::Flush { file: 0 })?;
+    c.driver.run_for(20 * MS);
+    let second = c.driver.begin(writer, AppOp::Flush { file: 0 })?;
+    c.driver.run_for(20 * MS);
+    c.power_cycle_all();
+    c.driver.world.remove_rule(rule);
+    let answers = [c.driver.wait(first)?, c.driver.wait(second)?];
+    if c.driver.read(c.clients[1], 0, 0)? == Seen::Value(value) {
         return Err("scenario precondition failed: no write was lost".into());
     }
-    if answers.contains(&AppAnswer::Done) {
+    if answers.contains(&AppResult::Done) {
         return Err(format!("a write was lost, but its flushes returned {answers:?}"));
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// If fewer than all members had to acknowledge a write, the chunk could later be rebuilt from the one that lacks it.
 fn acknowledged_then_one_left(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    let [a, b, lacks] = c.three()?;
+    let [a, b, lacks] = c.three_members()?;
     c.lose_writes(writer, &[lacks]);
-    c.stage.begin_write(writer, 0, 0)?;
+    c.driver.begin_write(writer, 0, 0)?;
     // Long enough for a premature acknowledgement, but too short to replace the member that lacks the write.
-    c.stage.run_for(30 * MS);
+    c.driver.run_for(30 * MS);
     c.kill(&[writer, a, b]);
     // The last member may be copied only after the writer's session has expired.
-    c.stage.read(reader, 0, 0)?;
-    c.stage.finish()
+    c.driver.read(reader, 0, 0)?;
+    c.driver.finish()
 }
 
 /// A read that did not wait for an overlapping in-flight write would return a value that a takeover may discard.
 fn own_write_read_early(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
     // Reads go to the first member, which is the only one that receives the next record.
-    let [first, b, d] = c.three()?;
-    c.stage.read(writer, 0, 0)?;
+    let [first, b, d] = c.three_members()?;
+    c.driver.read(writer, 0, 0)?;
     c.lose_writes(writer, &[b, d]);
-    c.stage.begin_write(writer, 0, 0)?;
-    c.stage.run_for(5 * MS);
-    c.stage.begin(writer, AppOp::Read { file: 0, block: 0, count: 1 })?;
-    c.stage.run_for(100 * MS);
+    c.driver.begin_write(writer, 0, 0)?;
+    c.driver.run_for(5 * MS);
+    c.driver.begin(writer, AppOp::Read { file: 0, block: 0, count: 1 })?;
+    c.driver.run_for(100 * MS);
     c.kill(&[writer, first]);
-    c.stage.read(reader, 0, 0)?;
-    c.stage.finish()
+    c.driver.read(reader, 0, 0)?;
+    c.driver.finish()
 }
 
 /// The writer dies while its last record is on one member only. If the merge advanced the others to that number without
 /// the data, readers would see the write appear and disappear.
 fn tail_on_one_member(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (_, reader) = leave_tail(&mut c)?;
-    let [first, ..] = c.three()?;
+    let [first, ..] = c.three_members()?;
     for _ in 0..2 {
-        c.stage.read(reader, 0, 0)?;
-        c.cut_off(reader, &[first]);
-        c.stage.read(reader, 0, 0)?;
-        c.mend_off(reader, &[first]);
+        c.driver.read(reader, 0, 0)?;
+        c.partition(reader, &[first]);
+        c.driver.read(reader, 0, 0)?;
+        c.heal_partition(reader, &[first]);
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// Leaves a dead writer's record of block 0 on the last member only. Returns that member and a live client.
-fn leave_tail(c: &mut Cast) -> Result<(SlotId, SlotId), String> {
+fn leave_tail(c: &mut Fixture) -> Result<(SlotId, SlotId), String> {
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    let [a, b, has] = c.three()?;
+    let [a, b, has] = c.three_members()?;
     c.lose_writes(writer, &[a, b]);
-    c.stage.begin_write(writer, 0, 0)?;
-    c.stage.run_for(5 * MS);
+    c.driver.begin_write(writer, 0, 0)?;
+    c.driver.run_for(5 * MS);
     c.kill(&[writer]);
     Ok((has, reader))
 }
@@ -348,32 +349,32 @@ fn leave_tail(c: &mut Cast) -> Result<(SlotId, SlotId), String> {
 /// rejects its late record. That record has the number that the next holder is about to use, so the replica would
 /// acknowledge a write that it does not have.
 fn late_write_of_a_live_session(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (old, new) = (c.clients[0], c.clients[1]);
     c.settled_write(old, 0)?;
-    let [first, ..] = c.three()?;
+    let [first, ..] = c.three_members()?;
     let rule = c.hold(move |from, _, m| matches!(m, Msg::Write(_)) && from == old);
     // Drop its notice that it is about to return the lease, which would make the leader wait longer.
-    c.stage.rule(move |m| match m.msg {
-        Msg::ToMds(ToMds::Leaving { .. }) if m.from == old => Verdict::Drop,
+    c.driver.rule(move |m| match m.msg {
+        Msg::ToMds(ToMds::RecallProgress { .. }) if m.from == old => Verdict::Drop,
         _ => Verdict::Pass,
     });
-    c.stage.begin_write(old, 0, 1)?;
-    c.stage.begin_write(old, 0, 2)?;
+    c.driver.begin_write(old, 0, 1)?;
+    c.driver.begin_write(old, 0, 2)?;
     // Keep it from reacquiring the lease immediately and resending the same bytes under that number.
-    let asks = c.stage.rule(move |m| match m.msg {
+    let asks = c.driver.rule(move |m| match m.msg {
         Msg::ToMds(ToMds::Meta { .. }) if m.from == old => Verdict::Drop,
         _ => Verdict::Pass,
     });
     c.settled_write(new, 0)?;
-    c.stage.world.remove_rule(rule);
+    c.driver.world.remove_rule(rule);
     c.deliver("the old holder's second write", old, first)?;
-    c.stage.run_for(20 * MS);
-    let value = c.stage.write(new, 0, 0)?;
-    let seen = c.stage.read(new, 0, 0)?;
-    same("read after the next holder's write", seen, value)?;
-    c.stage.world.remove_rule(asks);
-    c.stage.finish()
+    c.driver.run_for(20 * MS);
+    let value = c.driver.write(new, 0, 0)?;
+    let seen = c.driver.read(new, 0, 0)?;
+    expect_value("read after the next holder's write", seen, value)?;
+    c.driver.world.remove_rule(asks);
+    c.driver.finish()
 }
 
 /// Replies to a dead leader's fence are void. The next leader fences again and merges based on the new replies.
@@ -392,183 +393,184 @@ fn leader_dies_before_grant(mutant: Option<&str>) -> Result<(), String> {
 /// Leaves a tail and starts a takeover. The first message matching `at` passes. The rest are held while the leader is
 /// killed, and are delivered after the next leader has finished.
 fn leader_dies(mutant: Option<&str>, at: fn(&Msg) -> bool) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (_, reader) = leave_tail(&mut c)?;
     let mut passed = false;
-    let rule = c.stage.rule(move |m| {
+    let rule = c.driver.rule(move |m| {
         let hold = at(m.msg) && std::mem::replace(&mut passed, true);
         if hold { Verdict::Hold } else { Verdict::Pass }
     });
-    let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
+    let index = c.driver.begin(reader, AppOp::Read { file: 0, block: 0, count: 1 })?;
     // A grant is sent only once, so nothing may be held. The leader is then killed after the timeout.
     let held = c.until_held("a takeover message", 5 * S).is_ok();
     let leader = c.leader()?;
     c.kill(&[leader]);
-    c.stage.world.remove_rule(rule);
-    c.stage.wait(index)?;
+    c.driver.world.remove_rule(rule);
+    c.driver.wait(index)?;
     if held {
-        c.stage.world.release(true, |_, _, _| true);
+        c.driver.world.release(true, |_, _, _| true);
     }
     c.start(&[leader]);
-    c.stage.run_for(3 * S);
-    let [first, ..] = c.three()?;
-    c.stage.read(reader, 0, 0)?;
-    c.cut_off(reader, &[first]);
-    c.stage.read(reader, 0, 0)?;
-    c.mend_off(reader, &[first]);
-    c.stage.read(reader, 0, 0)?;
-    c.stage.finish()
+    c.driver.run_for(3 * S);
+    let [first, ..] = c.three_members()?;
+    c.driver.read(reader, 0, 0)?;
+    c.partition(reader, &[first]);
+    c.driver.read(reader, 0, 0)?;
+    c.heal_partition(reader, &[first]);
+    c.driver.read(reader, 0, 0)?;
+    c.driver.finish()
 }
 
 /// One member has a record from the first writer, and the others have one from the second writer with the same number.
 /// A fence raises all members to one epoch, so a leader that compared only the number and the fence epoch would
 /// consider them equal.
 fn two_tails_one_number(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (one, two) = (c.clients[0], c.clients[1]);
     c.settled_write(one, 0)?;
     c.settled_write(one, 1)?;
-    let [a, b, d] = c.three()?;
+    let [a, b, d] = c.three_members()?;
     let all_others: Vec<SlotId> = c.mds.iter().chain(&c.cs).chain(&c.clients).copied().filter(|s| *s != a).collect();
     c.lose_writes(one, &[b, d]);
-    c.stage.begin_write(one, 0, 0)?;
-    c.stage.run_for(5 * MS);
-    c.cut_off(a, &all_others);
+    c.driver.begin_write(one, 0, 0)?;
+    c.driver.run_for(5 * MS);
+    c.partition(a, &all_others);
     c.kill(&[one]);
-    let sent = c.stage.rule_count(move |m| matches!(m.msg, Msg::Write(_)) && m.from == two);
-    c.stage.begin_write(two, 0, 1)?;
-    c.stage.run_until("the second writer's record to be sent", 20 * S, |_| sent.get() > 0)?;
-    c.stage.run_for(5 * MS);
+    let sent = c.driver.rule_count(move |m| matches!(m.msg, Msg::Write(_)) && m.from == two);
+    c.driver.begin_write(two, 0, 1)?;
+    c.driver.run_until("the second writer's record to be sent", 20 * S, |_| sent.get() > 0)?;
+    c.driver.run_for(5 * MS);
     c.kill(&[two]);
-    c.mend_off(a, &all_others);
+    c.heal_partition(a, &all_others);
     c.start(&[one]);
     let rule = c.hold(|_, _, m| matches!(m, Msg::MdsToCs(MdsToCs::Converge { .. })));
-    c.stage.run_for(S);
-    let index = c.stage.begin(one, AppOp::Read { file: 0, block: 0, count: 2 })?;
-    c.stage.run_until("the merge", 20 * S, |s| s.world.held() > 0)?;
+    c.driver.run_for(S);
+    let index = c.driver.begin(one, AppOp::Read { file: 0, block: 0, count: 2 })?;
+    c.driver.run_until("the merge", 20 * S, |s| s.world.held() > 0)?;
     let leader = c.leader()?;
     c.kill(&[leader]);
-    c.stage.world.remove_rule(rule);
-    c.stage.wait(index)?;
+    c.driver.world.remove_rule(rule);
+    c.driver.wait(index)?;
     c.start(&[leader, two]);
-    c.stage.run_for(3 * S);
+    c.driver.run_for(3 * S);
     for block in [0, 1] {
-        c.stage.read(one, 0, block)?;
-        c.stage.read(two, 0, block)?;
+        c.driver.read(one, 0, block)?;
+        c.driver.read(two, 0, block)?;
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// The file size must be recovered along with a dead client's appends. Otherwise flushed bytes would lie beyond the
 /// end, and the next append would overwrite them.
 fn append_flushed_not_renewed(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
-    let first = c.stage.write(writer, 0, 0)?;
-    c.stage.rule(move |m| match m.msg {
+    let first = c.driver.write(writer, 0, 0)?;
+    c.driver.rule(move |m| match m.msg {
         Msg::ToMds(wire::ToMds::Renew { .. } | wire::ToMds::Return { .. }) if m.from == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
     let mut values = Vec::new();
     for block in 1..4 {
-        values.push((block, c.stage.write(writer, 0, block)?));
-        c.stage.flush(writer, 0)?;
+        values.push((block, c.driver.write(writer, 0, block)?));
+        c.driver.flush(writer, 0)?;
     }
     // Wait until all members know that the appends are stable, so that no tail reveals them.
-    c.stage.run_for(300 * MS);
-    let announced = c.stage.rule_count(|m| matches!(m.msg, Msg::Data(DataCtl::Stable(_))));
-    c.stage.run_for(300 * MS);
+    c.driver.run_for(300 * MS);
+    let announced = c.driver.rule_count(|m| matches!(m.msg, Msg::Data(DataCtl::Stable(_))));
+    c.driver.run_for(300 * MS);
     if announced.get() > 0 {
         return Err("scenario precondition failed: the writer was still sending stable notices".into());
     }
     c.kill(&[writer]);
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read of the block before the appends", seen, first)?;
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read of the block before the appends", seen, first)?;
     for (block, value) in values {
-        let seen = c.stage.read(reader, 0, block)?;
-        same("read of a flushed append", seen, value)?;
+        let seen = c.driver.read(reader, 0, block)?;
+        expect_value("read of a flushed append", seen, value)?;
     }
-    c.stage.finish()
+    c.driver.finish()
 }
 
 /// A takeover concerns one chunk, but the lease it revokes covers the whole file. Only the holder knows how its other
 /// writes changed the size, and that must reach a live leader.
 fn end_in_another_chunk(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
-    c.stage.rule(move |m| match m.msg {
+    c.driver.rule(move |m| match m.msg {
         Msg::ToMds(wire::ToMds::Renew { .. }) if m.from == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
     c.settled_write(writer, 0)?;
     let value = c.settled_write(writer, 256)?;
     // The holder misses the recall, and the leader misses the confirmation of the revocation.
-    let deaf = c.stage.rule(move |m| match m.msg {
+    let deaf = c.driver.rule(move |m| match m.msg {
         Msg::FromMds(FromMds::Recall { .. }) if m.to == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
-    let held = c.hold(move |from, _, m| matches!(m, Msg::ToMds(wire::ToMds::GoneOk { .. })) && from == writer);
-    let index = c.stage.begin(reader, AppOp::Read { file: 0, block: 256, count: 1 })?;
+    let held = c.hold(move |from, _, m| matches!(m, Msg::ToMds(wire::ToMds::RevokeAck { .. })) && from == writer);
+    let index = c.driver.begin(reader, AppOp::Read { file: 0, block: 256, count: 1 })?;
     c.until_held("the holder to confirm the revocation", 20 * S)?;
     let leader = c.leader()?;
     c.kill(&[leader]);
-    c.stage.world.release(false, |_, _, _| true);
-    c.stage.world.remove_rule(deaf);
-    c.stage.world.remove_rule(held);
+    c.driver.world.release(false, |_, _, _| true);
+    c.driver.world.remove_rule(deaf);
+    c.driver.world.remove_rule(held);
     c.start(&[leader]);
-    c.stage.wait(index)?;
-    let seen = c.stage.read(reader, 0, 256)?;
-    same("read of an acknowledged append to another chunk", seen, value)?;
-    c.stage.finish()
+    c.driver.wait(index)?;
+    let seen = c.driver.read(reader, 0, 256)?;
+    expect_value("read of an acknowledged append to another chunk", seen, value)?;
+    c.driver.finish()
 }
 
 /// A former leader resumes after a long pause and reports a session that it never knew as expired. The client must
 /// ignore that.
-fn word_of_a_former_leader(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn reply_from_former_leader(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     let old = c.leader()?;
-    c.stage.world.freeze(old, 20 * S);
+    c.driver.world.freeze(old, 20 * S);
     c.kill(&[writer]);
     c.start(&[writer]);
-    c.stage.run_for(100 * MS);
+    c.driver.run_for(100 * MS);
     c.settled_write(writer, 0)?;
     // The client briefly loses the new leader and tries all servers. The former leader does not learn of the new one
     // yet.
     let others: Vec<SlotId> = c.mds.iter().copied().filter(|m| *m != old).collect();
-    c.cut_off(old, &others);
-    c.cut_off(writer, &others);
-    c.stage.run_for(7 * S);
-    c.mend_off(writer, &others);
+    c.partition(old, &others);
+    c.partition(writer, &others);
+    c.driver.run_for(7 * S);
+    c.heal_partition(writer, &others);
     let mut value = 0;
     for _ in 0..8 {
         value = c.settled_write(writer, 0)?;
     }
-    let gone = c.stage.rule_count(move |m| matches!(m.msg, Msg::FromMds(FromMds::SessionGone { .. })) && m.from == old);
+    let gone =
+        c.driver.rule_count(move |m| matches!(m.msg, Msg::FromMds(FromMds::SessionGone { .. })) && m.from == old);
     for _ in 0..48 {
         // Buffered writes would be lost if the client abandoned its session.
-        c.stage.buffer(writer, 0, 1)?;
-        c.stage.run_for(240 * MS);
-        c.stage.flush(writer, 0)?;
+        c.driver.buffer(writer, 0, 1)?;
+        c.driver.run_for(240 * MS);
+        c.driver.flush(writer, 0)?;
     }
-    c.mend_off(old, &others);
+    c.heal_partition(old, &others);
     if gone.get() == 0 {
         return Err("scenario precondition failed: the former leader sent no SessionGone".into());
     }
-    let value = c.stage.write(writer, 0, 0).map(|v| v.max(value))?;
-    c.stage.flush(writer, 0)?;
-    let seen = c.stage.read(reader, 0, 0)?;
-    same("read after the former leader's reply", seen, value)?;
-    c.stage.finish()
+    let value = c.driver.write(writer, 0, 0).map(|v| v.max(value))?;
+    c.driver.flush(writer, 0)?;
+    let seen = c.driver.read(reader, 0, 0)?;
+    expect_value("read after the former leader's reply", seen, value)?;
+    c.driver.finish()
 }
 
 /// A new leader fences no session until a lease is requested. At that point, a session that has not attached may still
 /// hold the file and know a newer size.
-fn nobody_waited(mutant: Option<&str>) -> Result<(), String> {
-    let mut c = cast(mutant)?;
+fn unattached_session_fenced_late(mutant: Option<&str>) -> Result<(), String> {
+    let mut c = setup(mutant)?;
     let (writer, reader) = (c.clients[0], c.clients[1]);
     c.settled_write(writer, 0)?;
-    c.stage.rule(move |m| match m.msg {
+    c.driver.rule(move |m| match m.msg {
         Msg::ToMds(wire::ToMds::Renew { .. }) if m.from == writer => Verdict::Drop,
         _ => Verdict::Pass,
     });
@@ -576,8 +578,8 @@ fn nobody_waited(mutant: Option<&str>) -> Result<(), String> {
     let leader = c.leader()?;
     c.kill(&[writer, leader]);
     c.start(&[leader]);
-    c.stage.run_for(8 * S);
-    let seen = c.stage.read(reader, 0, 20)?;
-    same("read of an append by a session that did not attach", seen, value)?;
-    c.stage.finish()
+    c.driver.run_for(8 * S);
+    let seen = c.driver.read(reader, 0, 20)?;
+    expect_value("read of an append by a session that did not attach", seen, value)?;
+    c.driver.finish()
 }

@@ -148,7 +148,7 @@ fn metadata_server(dev: &Dev, rng: &Chance, all: &mut Down) -> Result<()> {
     let dir = dev.dir().join(&name).join("store");
     fell(dev, &name, "a metadata server")?;
     let disk = RealDisk::open(&dir, Options::default())?;
-    let batches = raft_log::survey(&mut disk.folder()).map_err(|e| anyhow::anyhow!("{e}"))?;
+    let batches = raft_log::survey(&mut disk.directory()).map_err(|e| anyhow::anyhow!("{e}"))?;
     drop(disk);
     let last = batches.last().context("the log is empty")?;
     let path = dir.join(&last.file);

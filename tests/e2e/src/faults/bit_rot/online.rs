@@ -39,7 +39,7 @@ impl Store {
         let mut tries = 0;
         loop {
             let disk = RealDisk::open(dir, Options::default())?;
-            match chunk_store::survey(&mut disk.folder()) {
+            match chunk_store::survey(&mut disk.directory()) {
                 Ok(survey) => return Ok(Store { dir: dir.into(), survey }),
                 Err(e) if tries >= 20 => bail!("failed to survey `{}`: {e}", dir.display()),
                 Err(_) => tries += 1,

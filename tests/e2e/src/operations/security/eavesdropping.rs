@@ -93,7 +93,7 @@ fn work(fx: &mut Ground) -> Result<()> {
 
 /// Returns the private key as stored in the key file.
 pub(super) fn private(key: &Key) -> Result<Vec<u8>> {
-    let text = key.text("x");
+    let text = key.to_text("x");
     let hex = text.lines().find_map(|l| l.strip_prefix("private ")).context("the key file has no private key")?;
     let pairs = hex.as_bytes().as_chunks::<2>().0;
     pairs.iter().map(|p| Ok(u8::from_str_radix(std::str::from_utf8(p)?, 16)?)).collect()

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use testkit::hosts::{Hosts, Make, address};
 use testkit::process::wait_until;
 use testkit::product::{Product, Said};
-use trust::{Agreed, Facts, Keeper, Key, Role};
+use trust::{Identity, Key, ReplicatedTrust, Role, TrustManager};
 use types::ClusterId;
 
 /// The cluster name.
@@ -223,11 +223,11 @@ impl Ground {
     }
     /// Returns the cluster's initial authority and password record, which remain in the first server's repository only
     /// while the cluster is new.
-    pub fn founders(&mut self) -> Result<Agreed> {
+    pub fn founders(&mut self) -> Result<ReplicatedTrust> {
         let path = self.repo(1, "mds").join("founding.json");
         let text = std::fs::read(&path).with_context(|| format!("failed to read `{}`", path.display()))?;
         let (authority, password) = serde_json::from_slice(&text)?;
-        Ok(Agreed { number: 1, since: 1, authority, password, ..Agreed::default() })
+        Ok(ReplicatedTrust { number: 1, since: 1, authority, password, ..ReplicatedTrust::default() })
     }
 }
 
@@ -248,13 +248,21 @@ pub(super) fn wall() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_secs())
 }
 /// Builds the credentials of a process that holds `key`.
-pub(super) fn keeper(key: &Key) -> Result<Keeper> {
-    Keeper::new(key.clone(), Box::new(|_: &Key| {})).map_err(|e| anyhow!("invalid key: {e}"))
+pub(super) fn keeper(key: &Key) -> Result<TrustManager> {
+    TrustManager::new(key.clone(), Box::new(|_: &Key| {})).map_err(|e| anyhow!("invalid key: {e}"))
 }
 /// Issues a host key that is signed by the authority in `agreed` and expires at `until`.
-pub(super) fn make_key(agreed: &Agreed, cluster: ClusterId, host: &str, role: Role, until: u64) -> Result<Key> {
-    let issuer = trust::Ground::new(agreed.clone()).map_err(|e| anyhow!("{e}"))?;
-    let facts = Facts { cluster, host: host.into(), role, number: 0, until: 0 };
+pub(super) fn make_key(
+    agreed: &ReplicatedTrust,
+    cluster: ClusterId,
+    host: &str,
+    role: Role,
+    until: u64,
+) -> Result<Key> {
+    let issuer = trust::AuthorityState::new(agreed.clone()).map_err(|e| anyhow!("{e}"))?;
+    let facts = Identity { cluster, host: host.into(), role, number: 0, until: 0 };
     // The time argument is the signing time, from which the expiry is derived.
-    issuer.own_key(facts, until - trust::keeper::LIFE).map_err(|e| anyhow!("failed to issue a key: {e}"))
+    issuer
+        .issue_own_key(facts, until - trust::manager::CERT_LIFETIME_SECS)
+        .map_err(|e| anyhow!("failed to issue a key: {e}"))
 }

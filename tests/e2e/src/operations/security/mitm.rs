@@ -2,7 +2,7 @@
 
 use super::fixture::{NAME, PATIENCE, keeper};
 use anyhow::{Context, Result, bail};
-use net::Line;
+use net::BlockingConnection;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
@@ -40,14 +40,14 @@ pub(super) fn ask(server: SocketAddr, key: &Key, tampering: Deed) -> Result<(Vec
     std::thread::scope(|s| {
         let middle = s.spawn(|| pass(&listener, server, tampering));
         let mut answers = vec![];
-        let mut line = Line::open(at, PATIENCE, Some(&keeper(key)?))?;
+        let mut line = BlockingConnection::open(at, PATIENCE, Some(&keeper(key)?))?;
         line.send(&hello(key))?;
         let Msg::Hello(_) = line.receive()? else { bail!("expected a Hello message") };
         for id in 1..=3 {
             // The server may already have closed the connection.
             let _ = line.send(&question(id));
         }
-        line.be_patient(Duration::from_secs(30))?;
+        line.set_read_timeout(Duration::from_secs(30))?;
         while answers.len() < 3 {
             match line.receive() {
                 Ok(Msg::FromMds(FromMds::Status { id, .. })) => answers.push(id),
@@ -127,7 +127,7 @@ fn next(from: &mut TcpStream) -> Result<Option<Vec<u8>>> {
         head.resize(PREFIX_LEN, 0);
         from.read_exact(&mut head[5..])?;
         let prefix = head.first_chunk().and_then(Prefix::decode).context("invalid frame prefix")?;
-        prefix.front() + prefix.payload as usize
+        prefix.front_len() + prefix.payload as usize
     } else {
         5 + usize::from(u16::from_be_bytes([head[3], head[4]]))
     };

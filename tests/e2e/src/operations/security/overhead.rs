@@ -19,9 +19,9 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use testkit::arguments::Arguments;
-use trust::keeper::LIFE;
+use trust::manager::CERT_LIFETIME_SECS;
 use trust::password::Record;
-use trust::{Agreed, Authority, Key, Role};
+use trust::{Authority, Key, ReplicatedTrust, Role};
 use types::{ClusterId, Incarnation, InodeId, LeaseEpoch, MdsId, Nanos, NodeId, OpId};
 use wire::hello::Hello;
 use wire::share::{ShareCtl, ShareMsg, ShareOp};
@@ -42,14 +42,14 @@ const TURNS: u64 = 7;
 const WAYS: [&str; 4] = ["none", "sealed", "bare", "records"];
 
 pub(super) fn play(_: &mut Ground, a: &Arguments) -> Result<String> {
-    let agreed = Agreed {
+    let agreed = ReplicatedTrust {
         number: 1,
         since: 1,
-        authority: Authority::found(CLUSTER)?.encode(),
-        password: Record::of(b"cost")?.encode(),
-        ..Agreed::default()
+        authority: Authority::generate(CLUSTER)?.encode(),
+        password: Record::new(b"cost")?.encode(),
+        ..ReplicatedTrust::default()
     };
-    let key = make_key(&agreed, CLUSTER, "cost", Role::Server, wall() + LIFE)?;
+    let key = make_key(&agreed, CLUSTER, "cost", Role::Server, wall() + CERT_LIFETIME_SECS)?;
     let mut results = vec![];
     let mut exceeded = vec![];
     for (bytes, messages, window) in SIZES {
@@ -99,8 +99,8 @@ fn processor() -> Result<f64> {
 }
 /// Wraps a payload in an append request for a shared file.
 fn message(payload: Bytes) -> Msg {
-    let op = ShareCtl::Ask(ShareOp::Append { after: 5 });
-    Msg::Share(ShareMsg::bare(InodeId(2), LeaseEpoch(4), OpId::default(), 1, op).with(payload))
+    let op = ShareCtl::Request(ShareOp::Append { after: 5 });
+    Msg::Share(ShareMsg::new(InodeId(2), LeaseEpoch(4), OpId::default(), 1, op).with_payload(payload))
 }
 fn payload(bytes: usize) -> Bytes {
     let mut payload = AlignedBuf::zeroed(bytes);
@@ -277,7 +277,7 @@ fn tls(key: &Key) -> Result<(Connection, Connection)> {
     let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
     let chain = vec![CertificateDer::from(key.certificate.clone())];
     let server = server.with_no_client_auth().with_single_cert(chain, private)?;
-    let name = ServerName::try_from(trust::facts::server_name(CLUSTER))?;
+    let name = ServerName::try_from(trust::identity::server_name(CLUSTER))?;
     let client = ClientConnection::new(Arc::new(client), name)?;
     Ok((client.into(), ServerConnection::new(Arc::new(server))?.into()))
 }

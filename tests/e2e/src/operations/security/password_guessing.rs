@@ -3,7 +3,7 @@
 use super::fixture::{Ground, PASSWORD, PATIENCE};
 use super::mitm;
 use anyhow::{Result, bail, ensure};
-use net::Line;
+use net::BlockingConnection;
 use std::net::SocketAddr;
 use std::time::Instant;
 use testkit::arguments::Arguments;
@@ -11,7 +11,7 @@ use testkit::hosts::address;
 use trust::password::Prover;
 use types::{Incarnation, NodeId};
 use wire::hello::Security;
-use wire::trust::Why;
+use wire::trust::RejectReason;
 use wire::{Msg, TrustMsg};
 
 const GUESSES: usize = 1000;
@@ -64,17 +64,17 @@ pub(super) fn play(fx: &mut Ground, _: &Arguments) -> Result<String> {
 
 /// Tries `n` passwords over one connection and returns how many the server processed.
 fn guess(server: SocketAddr, first: usize, n: usize) -> Result<usize> {
-    let mut line = Line::open(server, PATIENCE, None)?;
+    let mut line = BlockingConnection::open(server, PATIENCE, None)?;
     line.send(&mitm::as_node(NodeId::Client(Incarnation(5)), Security::None))?;
     let Msg::Hello(_) = line.receive()? else { bail!("expected a Hello message") };
     let mut taken = 0;
     for i in first..first + n {
         // A challenge counts as one guess, because it suffices to test one password, even offline.
         let (_, ask) = Prover::begin(format!("guess {i}").as_bytes())?;
-        line.send(&Msg::Trust(TrustMsg::Ask(ask)))?;
+        line.send(&Msg::Trust(TrustMsg::Login(ask)))?;
         match line.receive()? {
             Msg::Trust(TrustMsg::Challenge(_)) => taken += 1,
-            Msg::Trust(TrustMsg::Refused(Why::Wait(_))) => {}
+            Msg::Trust(TrustMsg::Refused(RejectReason::RateLimited(_))) => {}
             other => bail!("unexpected reply to a guess: {other:?}"),
         }
     }

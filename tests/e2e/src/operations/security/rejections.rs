@@ -4,14 +4,14 @@ use super::connection_flood;
 use super::fixture::{Ground, NAME, PASSWORD, keeper, make_key, wall};
 use super::mitm::{self, Deed};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use net::{Line, LineError};
+use net::{BlockingConnection, ConnectionError};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 use testkit::arguments::Arguments;
 use testkit::hosts::{BESIDE, address};
-use trust::keeper::LIFE;
-use trust::{Agreed, Authority, Key, Role};
+use trust::manager::CERT_LIFETIME_SECS;
+use trust::{Authority, Key, ReplicatedTrust, Role};
 use types::{CsId, MdsId, NodeId};
 use wire::Msg;
 use wire::hello::Security;
@@ -57,8 +57,8 @@ fn knock(fx: &Ground, key: &Key, first: &Msg) -> Result<String> {
     let at = SocketAddr::from((address(1), 2511));
     fx.hosts.beside().within(|| {
         let keeper = keeper(key)?;
-        let talk = || -> Result<(), LineError> {
-            let mut line = Line::open(at, PATIENCE, Some(&keeper))?;
+        let talk = || -> Result<(), ConnectionError> {
+            let mut line = BlockingConnection::open(at, PATIENCE, Some(&keeper))?;
             line.send(first)?;
             // The first message is the server's Hello, which it sends before it has seen ours.
             line.receive()?;
@@ -72,12 +72,12 @@ fn knock(fx: &Ground, key: &Key, first: &Msg) -> Result<String> {
 }
 
 /// Tests foreign, expired and wrong-role certificates, a replayed handshake and TLS 1.2.
-fn certificates(fx: &mut Ground, initial: &Agreed) -> Result<usize> {
+fn certificates(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
     let cluster = fx.key(1)?.facts.cluster;
     let good = |role, until| make_key(initial, cluster, "mallory", role, until);
-    let late = wall() + LIFE;
+    let late = wall() + CERT_LIFETIME_SECS;
 
-    let theirs = Agreed { authority: Authority::found(cluster)?.encode(), ..initial.clone() };
+    let theirs = ReplicatedTrust { authority: Authority::generate(cluster)?.encode(), ..initial.clone() };
     let foreign = make_key(&theirs, cluster, "mallory", Role::Server, late)?;
     let output = knock(fx, &foreign, &mitm::hello(&foreign))?;
     ensure!(output.contains("signed by another authority"), "unexpected error for a foreign authority: {output}");
@@ -132,10 +132,10 @@ fn tls12() -> Vec<u8> {
 }
 
 /// Tests frame tampering and downgrades to an unencrypted connection.
-fn in_between(fx: &mut Ground, initial: &Agreed) -> Result<usize> {
+fn in_between(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
     let cluster = fx.key(1)?.facts.cluster;
     let server = SocketAddr::from((address(1), 2511));
-    let honest = make_key(initial, cluster, "honest", Role::Server, wall() + LIFE)?;
+    let honest = make_key(initial, cluster, "honest", Role::Server, wall() + CERT_LIFETIME_SECS)?;
     let tamperings = [Deed::Flip, Deed::Balance, Deed::Drop, Deed::Repeat, Deed::Swap];
     for tampering in tamperings {
         let (answers, _) = fx.hosts.beside().within(|| mitm::ask(server, &honest, tampering))?;
@@ -145,7 +145,7 @@ fn in_between(fx: &mut Ground, initial: &Agreed) -> Result<usize> {
     }
     // A server must ignore requests on an unencrypted connection.
     let plain = fx.hosts.beside().within(|| {
-        let mut line = Line::open(server, PATIENCE, None)?;
+        let mut line = BlockingConnection::open(server, PATIENCE, None)?;
         let me = NodeId::Client(types::Incarnation(5));
         line.send(&mitm::as_node(me, Security::None))?;
         line.receive()?;

@@ -9,7 +9,7 @@ use testkit::process::wait_until;
 use testkit::tools;
 use testkit::verify_load::Verify;
 use trust::Role;
-use trust::keeper::LIFE;
+use trust::manager::CERT_LIFETIME_SECS;
 
 const HOSTS: [usize; 3] = [1, 2, 3];
 /// The host that is offline during the change.
@@ -28,7 +28,7 @@ pub(super) fn play(fx: &mut Ground, a: &Arguments) -> Result<String> {
     }
     let cluster = fx.key(1)?.facts.cluster;
     // Issue keys that will soon reach half their lifetime. All processes started from here on use them.
-    let until = wall() + LIFE / 2 + START;
+    let until = wall() + CERT_LIFETIME_SECS / 2 + START;
     for host in HOSTS {
         let key = make_key(&initial, cluster, &format!("host{host}"), Role::Server, until)?;
         key.write(&fx.key_file(host), NAME)?;
@@ -50,10 +50,10 @@ pub(super) fn play(fx: &mut Ground, a: &Arguments) -> Result<String> {
     }
     ensure!(fx.keys(&HOSTS, |k| k.facts.until == until)?, "keys were renewed too early");
     ensure!(
-        wall() + LIFE / 2 < until,
+        wall() + CERT_LIFETIME_SECS / 2 < until,
         "the hosts took longer than {START} s to start, so the keys would not be renewed under load"
     );
-    while wall() + LIFE / 2 <= until {
+    while wall() + CERT_LIFETIME_SECS / 2 <= until {
         std::thread::sleep(Duration::from_millis(500));
     }
     // Any trust policy update makes all processes check their certificates, which otherwise happens only hourly.

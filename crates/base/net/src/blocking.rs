@@ -1,0 +1,140 @@
+//! A blocking connection, for requests that are made before an event loop exists.
+
+use crate::incoming::Incoming;
+use crate::send::seal;
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+use trust::{Identity, Opener, Refusal, Sealer, Step, TrustManager};
+use wire::{Msg, TrustMsg};
+
+/// Why a [`BlockingConnection`] failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectionError {
+    /// An I/O error or a timeout.
+    #[error("{0}")]
+    Io(io::Error),
+    /// One side refused the other. Retrying will not help.
+    #[error("{0}")]
+    Refused(String),
+}
+impl From<io::Error> for ConnectionError {
+    fn from(e: io::Error) -> Self {
+        ConnectionError::Io(e)
+    }
+}
+impl From<Refusal> for ConnectionError {
+    fn from(e: Refusal) -> Self {
+        ConnectionError::Refused(e.to_string())
+    }
+}
+
+/// A connection with blocking send and receive.
+pub struct BlockingConnection {
+    stream: TcpStream,
+    sealer: Option<Sealer>,
+    incoming: Incoming,
+    /// Bytes received but not yet decoded.
+    pending: Vec<u8>,
+    /// The peer's identity, if it was authenticated.
+    pub peer: Option<Identity>,
+}
+
+impl BlockingConnection {
+    /// Connects to `at`. With `trust`, it performs a TLS handshake and seals all later frames. `timeout` applies to
+    /// each blocking call.
+    pub fn open(
+        at: SocketAddr,
+        timeout: Duration,
+        trust: Option<&TrustManager>,
+    ) -> Result<BlockingConnection, ConnectionError> {
+        let stream = TcpStream::connect_timeout(&at, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        stream.set_nodelay(true)?;
+        let mut me =
+            BlockingConnection { stream, sealer: None, incoming: Incoming::default(), pending: Vec::new(), peer: None };
+        if let Some(trust) = trust {
+            me.handshake(trust)?;
+        }
+        Ok(me)
+    }
+    /// Changes the timeout for reads.
+    pub fn set_read_timeout(&self, timeout: Duration) -> io::Result<()> {
+        self.stream.set_read_timeout(Some(timeout))
+    }
+    fn handshake(&mut self, trust: &TrustManager) -> Result<(), ConnectionError> {
+        let mut shake = trust.dial()?;
+        let mut step = Step::More;
+        loop {
+            self.stream.write_all(&shake.output())?;
+            if step == Step::Done {
+                break;
+            }
+            self.read_more()?;
+            let mut bytes = &self.pending[..];
+            let taken = shake.feed(&mut bytes);
+            self.pending = bytes.to_vec();
+            step = taken.inspect_err(|_| {
+                // Best effort: send the TLS alert, so that the peer can log the reason too.
+                let _ = self.stream.write_all(&shake.output());
+            })?;
+        }
+        let (facts, secret) = shake.finish()?;
+        trust.admit(&facts)?;
+        self.peer = Some(facts);
+        // The peer may still reject this side's certificate with a TLS alert.
+        if self.pending.is_empty() {
+            self.read_more()?;
+        }
+        if (20..24).contains(&self.pending[0]) {
+            let mut bytes = &self.pending[..];
+            shake.feed(&mut bytes)?;
+            return Err(ConnectionError::Refused("unexpected TLS record after the handshake".into()));
+        }
+        (self.sealer, self.incoming) = (Some(Sealer::new(secret.send)), Incoming::sealed(Opener::new(secret.receive)));
+        Ok(())
+    }
+    fn read_more(&mut self) -> Result<(), ConnectionError> {
+        let mut buf = [0; 16 << 10];
+        match self.stream.read(&mut buf)? {
+            0 => Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "connection closed by the peer; check its log for the reason",
+            )
+            .into()),
+            n => {
+                self.pending.extend_from_slice(&buf[..n]);
+                Ok(())
+            }
+        }
+    }
+    /// Sends a message.
+    pub fn send(&mut self, m: &Msg) -> Result<(), ConnectionError> {
+        let plain = m.encode();
+        let e = match &mut self.sealer {
+            Some(s) => seal(s, &plain),
+            None => plain,
+        };
+        self.stream.write_all(&e.head)?;
+        Ok(self.stream.write_all(&e.payload)?)
+    }
+    /// Blocks until the next message arrives.
+    pub fn receive(&mut self) -> Result<Msg, ConnectionError> {
+        loop {
+            let mut bytes = &self.pending[..];
+            let next = self.incoming.next(&mut bytes).map_err(|e| ConnectionError::Refused(e.to_string()))?;
+            self.pending = bytes.to_vec();
+            match next {
+                Some(Msg::Trust(TrustMsg::Refused(why))) if self.peer.is_some() => {
+                    return Err(Refusal::ByPeer(why).into());
+                }
+                Some(m) => {
+                    self.incoming.mark_greeted();
+                    return Ok(m);
+                }
+                None => self.read_more()?,
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The ideal balanced distribution of data, and the moves that approach it.
+
+use crate::rng::Rng;
+use crate::{Domain, Table};
+use types::CsId;
+
+/// A server's deficit is ignored unless it exceeds 1/33 of its capacity.
+const DEFICIT_DIVISOR: u64 = 33;
+/// A server is a source for moves only if it exceeds its share by more than 1/500 of its capacity. The threshold is low
+/// so that many slightly overfull servers can fill one nearly empty server.
+const SURPLUS_DIVISOR: u64 = 500;
+
+/// The balanced distribution of the data that is currently stored.
+pub struct Balance {
+    /// The bytes that each server would store if the data were balanced.
+    shares: Vec<u64>,
+    /// Prefix sums of the servers' deficits in bytes. The last element is the total.
+    deficit_sums: Vec<u64>,
+}
+
+impl Balance {
+    /// Computes the distribution for `replicas` replicas in separate domains. A domain stores at most `1 / replicas` of
+    /// all data, and the domains below that limit are equally full.
+    pub fn new(table: &Table, domain: Domain, replicas: usize) -> Balance {
+        let n = table.len();
+        let mut parts: Vec<(u64, std::ops::Range<usize>)> = vec![];
+        for i in 0..n {
+            let capacity = table.server(i).capacity;
+            match parts.last_mut() {
+                Some((sum, r)) if table.domain(domain, r.start) == table.domain(domain, i) => {
+                    *sum += capacity;
+                    r.end = i + 1;
+                }
+                _ => parts.push((capacity, i..i + 1)),
+            }
+        }
+        let used: u64 = (0..n).map(|i| table.server(i).used).sum();
+        let most = used / replicas.max(1) as u64;
+        parts.sort_by_key(|(sum, _)| std::cmp::Reverse(*sum));
+        let (mut left, mut capacity_left) = (used, parts.iter().map(|p| p.0).sum::<u64>());
+        let mut shares = vec![0; n];
+        for (sum, range) in parts {
+            let even = mul_div(left, sum, capacity_left);
+            let share = even.min(most).min(sum);
+            for i in range {
+                shares[i] = mul_div(share, table.server(i).capacity, sum);
+            }
+            left -= share.min(left);
+            capacity_left -= sum;
+        }
+        let mut deficit_sums = vec![0];
+        for (i, share) in shares.iter().enumerate() {
+            let s = table.server(i);
+            let deficit = share.saturating_sub(s.used);
+            let counts = if deficit > s.capacity / DEFICIT_DIVISOR { deficit } else { 0 };
+            deficit_sums.push(deficit_sums[i] + counts);
+        }
+        Balance { shares, deficit_sums }
+    }
+    /// Returns the balanced share in bytes of the server in slot `i`.
+    #[cfg(test)]
+    pub(crate) fn share(&self, i: usize) -> u64 {
+        self.shares[i]
+    }
+    /// Returns the total deficit of all servers in bytes. 0 means that the data is sufficiently balanced.
+    pub fn total_deficit(&self) -> u64 {
+        self.deficit_sums.last().copied().unwrap_or(0)
+    }
+}
+
+/// Returns `of` × `n` / `d`, or 0 if `d` is 0.
+fn mul_div(of: u64, n: u64, d: u64) -> u64 {
+    (u128::from(of) * u128::from(n)).checked_div(u128::from(d)).map_or(0, |x| u64::try_from(x).unwrap_or(u64::MAX))
+}
+
+impl Table {
+    /// Returns the member that is furthest above its share, or least below it.
+    pub fn fullest(&self, balance: &Balance, members: &[CsId]) -> Option<CsId> {
+        let beyond = |i: &usize| {
+            let s = self.server(*i);
+            (i128::from(s.used) - i128::from(balance.shares[*i])) * (1 << 32) / i128::from(s.capacity.max(1))
+        };
+        let at = members.iter().filter_map(|cs| self.position(*cs));
+        at.max_by_key(beyond).map(|i| self.server(i).cs)
+    }
+    /// Picks a move `(from, to)` that improves the balance: from the member furthest above its share to an `open`
+    /// server below its share, in a domain that has no other replica. Returns `None` if no such move is found.
+    pub fn rebalance(
+        &self,
+        balance: &Balance,
+        domain: Domain,
+        members: &[CsId],
+        open: impl Fn(CsId) -> bool,
+        seed: u64,
+    ) -> Option<(CsId, CsId)> {
+        let at: Vec<usize> = members.iter().filter_map(|cs| self.position(*cs)).collect();
+        let over = |i: &usize| {
+            let s = self.server(*i);
+            s.used.saturating_sub(balance.shares[*i]) > s.capacity / SURPLUS_DIVISOR
+        };
+        let surplus = |i: &usize| mul_div(self.server(*i).used - balance.shares[*i], 1 << 32, self.server(*i).capacity);
+        let from = at.iter().copied().filter(over).max_by_key(surplus)?;
+        let others: Vec<usize> = at.iter().copied().filter(|i| *i != from).collect();
+        let all = balance.total_deficit();
+        let mut rng = Rng::new(seed);
+        for _ in 0..16 {
+            if all == 0 {
+                return None;
+            }
+            let x = rng.below(all);
+            let i = balance.deficit_sums.partition_point(|b| *b <= x) - 1;
+            if !at.contains(&i) && !self.shares_domain(domain, &others, i) && open(self.server(i).cs) {
+                return Some((self.server(from).cs, self.server(i).cs));
+            }
+        }
+        None
+    }
+}

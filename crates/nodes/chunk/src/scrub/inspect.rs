@@ -1,0 +1,190 @@
+//! On-demand scrubs of single chunks. The replica is read in full, repaired and compared with the other members. An
+//! inspection lasts as long as the client that requested it polls for progress.
+
+use crate::server::ChunkServer;
+use host::node::Effects;
+use std::collections::BTreeMap;
+use types::{BLOCK, ChunkId, Nanos, NodeId, ReplicaId};
+use wire::Msg;
+use wire::integrity::{ChunkScrub, IntegrityMsg, ReplicaComparison};
+
+/// Maximum number of concurrent inspections. Further requests are reported as queued and must be repeated.
+const INSPECTIONS_MAX: usize = 64;
+/// An inspection that has not been polled for this long is discarded.
+const POLL_TIMEOUT: Nanos = Nanos::from_secs(10);
+/// Number of units per read.
+const UNITS_PER_READ: u32 = 16;
+/// Number of comparison attempts before the result is `NotNow`.
+const COMPARE_MAX: u32 = 4;
+const COMPARE_RETRY_INTERVAL: Nanos = Nanos::from_millis(300);
+
+/// One inspection in progress.
+#[derive(Debug)]
+struct Inspection {
+    chunk: ChunkId,
+    copy: ReplicaId,
+    /// The next unit to read, or `None` once all have been read.
+    unit: Option<u32>,
+    checked: u64,
+    /// Corrupt blocks and their expected checksums.
+    bad: BTreeMap<u32, u32>,
+    compared: ReplicaComparison,
+    tries: u32,
+    /// When to compare the replicas next.
+    compare_at: Nanos,
+    comparing: bool,
+    polled_at: Nanos,
+}
+
+/// All inspections, keyed by client and request id.
+#[derive(Debug, Default)]
+pub(crate) struct Inspections {
+    all: BTreeMap<(NodeId, u64), Inspection>,
+    /// The earliest time for the next read.
+    next: Nanos,
+    /// The inspection whose read is in flight.
+    reading: Option<(NodeId, u64)>,
+}
+impl Inspections {
+    pub fn deadline(&self) -> Nanos {
+        let one = |l: &Inspection| match (l.unit, l.compared) {
+            (Some(_), _) => self.next,
+            (None, ReplicaComparison::Open) => l.compare_at,
+            _ => l.polled_at + POLL_TIMEOUT,
+        };
+        self.all.values().map(one).min().unwrap_or(Nanos::NEVER)
+    }
+}
+
+impl ChunkServer {
+    /// Starts an inspection of `chunk` or reports its progress.
+    pub(crate) fn inspect(&mut self, now: Nanos, from: NodeId, chunk: ChunkId, id: u64, fx: &mut Effects) {
+        let (incarnation, key, all) = (self.cfg.incarnation, (from, id), &mut self.scrubber.inspections.all);
+        let known = all.get_mut(&key).filter(|l| l.chunk == chunk).map(|l| l.polled_at = now).is_some();
+        let progress = match self.store.replica(chunk).map(|c| c.copy) {
+            _ if known => self.inspection_progress(key),
+            None => ChunkScrub { life: incarnation, ended: true, given_up: true, ..ChunkScrub::default() },
+            Some(copy) if all.len() >= INSPECTIONS_MAX => {
+                ChunkScrub { life: incarnation, copy, queued: true, ..ChunkScrub::default() }
+            }
+            Some(copy) => {
+                let new = Inspection {
+                    chunk,
+                    copy,
+                    unit: Some(0),
+                    checked: 0,
+                    bad: BTreeMap::new(),
+                    compared: ReplicaComparison::Open,
+                    tries: 0,
+                    compare_at: now,
+                    comparing: false,
+                    polled_at: now,
+                };
+                all.insert(key, new);
+                self.inspection_progress(key)
+            }
+        };
+        fx.send.push((from, Msg::Integrity(IntegrityMsg::ScrubProgress { chunk, id, progress })));
+    }
+    fn inspection_progress(&self, key: (NodeId, u64)) -> ChunkScrub {
+        let incarnation = self.cfg.incarnation;
+        let Some(l) = self.scrubber.inspections.all.get(&key) else {
+            return ChunkScrub { life: incarnation, ..ChunkScrub::default() };
+        };
+        let usable = self.replica_position(l.chunk).is_some_and(|s| s.replica == l.copy);
+        let repairs = self.scrubber.repairs.get(&l.chunk).filter(|_| usable);
+        let mut progress = ChunkScrub {
+            life: incarnation,
+            copy: l.copy,
+            given_up: !usable,
+            checked: l.checked,
+            found: l.bad.len() as u64,
+            compared: l.compared,
+            ..ChunkScrub::default()
+        };
+        for (block, crc) in &l.bad {
+            let open = repairs.is_some_and(|m| m.blocks.get(block) == Some(crc));
+            let stored = usable && self.store.stored_crc(l.chunk, *block) == Some(*crc);
+            *match (open, stored) {
+                (true, _) if repairs.is_some_and(|m| m.lost.contains(block)) => &mut progress.lost,
+                (true, _) => &mut progress.pending,
+                (false, true) => &mut progress.mended,
+                (false, false) => &mut progress.overtaken,
+            } += 1;
+        }
+        let known = l.compared != ReplicaComparison::Open || !usable;
+        progress.ended = l.unit.is_none() && progress.pending == 0 && known;
+        progress
+    }
+
+    /// Starts the next inspection read if one is due, and returns whether it did. No other scrub read may be in flight.
+    pub(crate) fn step_inspections(&mut self, now: Nanos) -> bool {
+        self.scrubber.inspections.all.retain(|_, l| now < l.polled_at + POLL_TIMEOUT);
+        if now < self.scrubber.inspections.next {
+            return false;
+        }
+        for (key, l) in &mut self.scrubber.inspections.all {
+            let Some(unit) = l.unit else { continue };
+            match self.store.next_stored(l.chunk, unit, UNITS_PER_READ).filter(|s| s.chunk == l.chunk) {
+                Some(s) => {
+                    l.unit = Some(s.unit + s.units);
+                    self.scrubber.inspections.reading = Some(*key);
+                    self.check_units(s.chunk, s.unit, s.units, false, false);
+                    return true;
+                }
+                // Units that failed the check have already been rechecked block by block when this runs.
+                None => (l.unit, l.compare_at) = (None, now),
+            }
+        }
+        false
+    }
+    /// Records that `blocks` blocks of `chunk` were checked and that `bad` are confirmed corrupt.
+    pub(crate) fn record_inspected_blocks(
+        &mut self,
+        now: Nanos,
+        chunk: ChunkId,
+        blocks: u32,
+        bad: &[chunk_store::BadBlock],
+    ) {
+        let (busy, inspections) = (self.scrubber.clock.is_busy(now), &mut self.scrubber.inspections);
+        if let Some(l) =
+            inspections.reading.take().and_then(|k| inspections.all.get_mut(&k)).filter(|l| l.chunk == chunk)
+        {
+            l.checked += u64::from(blocks);
+            inspections.next = now + self.scrubber.pace.pause(u64::from(blocks) * u64::from(BLOCK), 0, true, busy);
+        }
+        for l in inspections.all.values_mut().filter(|l| l.chunk == chunk) {
+            l.bad.extend(bad.iter().map(|b| (b.block, b.crc)));
+        }
+    }
+
+    /// Starts the replica comparison for inspections whose blocks have all been read.
+    pub(crate) fn step_compares(&mut self, now: Nanos, fx: &mut Effects) {
+        let due =
+            |l: &&mut Inspection| l.unit.is_none() && l.compared == ReplicaComparison::Open && now >= l.compare_at;
+        let mut ask: Vec<ChunkId> = vec![];
+        for l in self.scrubber.inspections.all.values_mut().filter(due) {
+            if l.tries >= COMPARE_MAX {
+                l.compared = ReplicaComparison::NotNow;
+                continue;
+            }
+            (l.tries, l.comparing) = (l.tries + 1, true);
+            l.compare_at = now + super::light_scrub::REPLY_TIMEOUT + COMPARE_RETRY_INTERVAL;
+            ask.push(l.chunk);
+        }
+        if !ask.is_empty() {
+            ask.dedup();
+            self.compare_now(now, ask, fx);
+        }
+    }
+    /// Records the result of comparing the replicas of `chunk`.
+    pub(crate) fn record_inspection_comparison(&mut self, now: Nanos, chunk: ChunkId, what: ReplicaComparison) {
+        for l in self.scrubber.inspections.all.values_mut().filter(|l| l.chunk == chunk && l.comparing) {
+            l.comparing = false;
+            match what {
+                ReplicaComparison::NotNow | ReplicaComparison::Open => l.compare_at = now + COMPARE_RETRY_INTERVAL,
+                known => l.compared = known,
+            }
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The source side of a repair: serves blocks that another server requests by checksum.
+
+use super::Task;
+use super::repair_state::BLOCKS_PER_REQUEST_MAX;
+use crate::server::ChunkServer;
+use bytes::Bytes;
+use chunk_store::{Done, Ticket};
+use host::buffer::AlignedBuf;
+use host::node::Effects;
+use std::collections::BTreeMap;
+use types::{BLOCK, BLOCKS_PER_UNIT, CHUNK_LOG2_MAX, ChunkId, NodeId};
+use wire::Msg;
+use wire::integrity::{RepairReply, ReplicaPosition};
+
+/// Maximum number of replies being assembled at once. Further requests are ignored, and their senders retry.
+const REPAIR_REPLIES_MAX: usize = 64;
+
+/// A reply whose blocks are still being read.
+#[derive(Debug)]
+pub(crate) struct PendingRepairReply {
+    to: NodeId,
+    chunk: ChunkId,
+    id: u64,
+    position: Option<ReplicaPosition>,
+    pending_reads: usize,
+    blocks: BTreeMap<u32, Bytes>,
+    damaged: Vec<u32>,
+}
+
+impl ChunkServer {
+    /// Serves the blocks (block, checksum) that `to` requests. A local block with that checksum is correct for the
+    /// requester regardless of this replica's state, because the checksum identifies the lost content.
+    pub(crate) fn serve_repair_request(
+        &mut self,
+        to: NodeId,
+        chunk: ChunkId,
+        id: u64,
+        blocks: &[(u32, u32)],
+        fx: &mut Effects,
+    ) {
+        if blocks.len() > BLOCKS_PER_REQUEST_MAX || self.scrubber.repair_replies.len() >= REPAIR_REPLIES_MAX {
+            return;
+        }
+        let block_count_max = 1 << (CHUNK_LOG2_MAX - BLOCK.trailing_zeros() as u8);
+        let any = !self.cfg.rules.repairs_are_verified;
+        let fits = |found: u32, crc: u32| found == crc || any;
+        let here = |(block, crc): &&(u32, u32)| {
+            *block < block_count_max && self.store.stored_crc(chunk, *block).is_some_and(|found| fits(found, *crc))
+        };
+        let wanted: Vec<u32> = blocks.iter().filter(here).map(|b| b.0).collect();
+        let number = self.scrubber.allocate_id();
+        let stands = self.replica_position(chunk);
+        let mut reply = PendingRepairReply {
+            to,
+            chunk,
+            id,
+            position: stands,
+            pending_reads: 0,
+            blocks: BTreeMap::new(),
+            damaged: vec![],
+        };
+        for block in wanted {
+            let t = self.ticket();
+            if self.store.read(Ticket(t), chunk, block * BLOCK, BLOCK, true, &mut self.sfx).is_ok() {
+                self.track_scrub_task(t, Task::ReadForRepair { id: number, block });
+                reply.pending_reads += 1;
+            }
+        }
+        if reply.pending_reads == 0 {
+            send(reply, fx);
+        } else {
+            self.scrubber.repair_replies.insert(number, reply);
+        }
+    }
+    pub(crate) fn on_repair_block_read(&mut self, id: u64, block: u32, done: Done, fx: &mut Effects) {
+        let Some(mut g) = self.scrubber.repair_replies.remove(&id) else { return };
+        g.pending_reads -= 1;
+        match done {
+            Done::Read { data, .. } => drop(g.blocks.insert(block, data)),
+            _ => {
+                g.damaged.push(block);
+                g.damaged.sort_unstable();
+                self.suspect_unit(g.chunk, block / BLOCKS_PER_UNIT, true);
+            }
+        }
+        if g.pending_reads == 0 {
+            send(g, fx);
+        } else {
+            self.scrubber.repair_replies.insert(id, g);
+        }
+    }
+}
+
+fn send(g: PendingRepairReply, fx: &mut Effects) {
+    let mut buf = AlignedBuf::zeroed(g.blocks.len() * BLOCK as usize);
+    for (place, data) in buf.chunks_mut(BLOCK as usize).zip(g.blocks.values()) {
+        place.copy_from_slice(data);
+    }
+    let m = RepairReply {
+        chunk: g.chunk,
+        id: g.id,
+        position: g.position,
+        blocks: g.blocks.keys().copied().collect(),
+        corrupt: g.damaged,
+        payload: buf.freeze(),
+    };
+    fx.send.push((g.to, Msg::Repair(m)));
+}

@@ -1,0 +1,197 @@
+//! In-memory state of a replica: which records the store has completed, which replies are pending, and which blocks a
+//! joining replica already has.
+
+use std::collections::{BTreeMap, VecDeque};
+use types::{BLOCK, ChunkId, LeaseEpoch, NodeId, ReplicaId, Seq, SessionId};
+use wire::ReplicaRequest;
+
+/// The fields of a request that are needed to reply to it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Requester {
+    pub node: NodeId,
+    pub chunk: ChunkId,
+    pub copy: ReplicaId,
+    pub session: SessionId,
+    pub epoch: LeaseEpoch,
+    pub stamp: u64,
+}
+impl Requester {
+    pub fn new(node: NodeId, req: &ReplicaRequest) -> Requester {
+        Requester {
+            node,
+            chunk: req.chunk,
+            copy: req.replica,
+            session: req.session,
+            epoch: req.epoch,
+            stamp: req.stamp,
+        }
+    }
+}
+
+/// A change that has been submitted to the store.
+#[derive(Debug)]
+struct Pending {
+    ticket: u64,
+    /// The replica's last record after this change, if the change moves it.
+    ends: Option<Seq>,
+    durable: bool,
+    done: bool,
+}
+
+/// The blocks that a join need not fetch, because they were written or fetched since it began.
+#[derive(Debug, Default)]
+pub(crate) struct ResyncProgress {
+    words: Vec<u64>,
+    /// The start of the join is durable and may be confirmed.
+    pub started: bool,
+    /// The node that drives the join.
+    pub requester: Option<Requester>,
+}
+impl ResyncProgress {
+    /// Whether block number `block` is present.
+    pub fn has(&self, block: u32) -> bool {
+        self.words.get(block as usize / 64).is_some_and(|w| w >> (block % 64) & 1 == 1)
+    }
+    fn insert(&mut self, block: u32) {
+        let i = block as usize / 64;
+        if i >= self.words.len() {
+            self.words.resize(i + 1, 0);
+        }
+        self.words[i] |= 1 << (block % 64);
+    }
+    /// Marks a block-aligned byte range as present.
+    pub fn insert_range(&mut self, offset: u32, length: u32) {
+        for b in offset / BLOCK..(offset + length) / BLOCK {
+            self.insert(b);
+        }
+    }
+    /// Whether every block of the byte range is present.
+    pub fn has_range(&self, offset: u32, length: u32) -> bool {
+        (offset / BLOCK..(offset + length) / BLOCK).all(|b| self.has(b))
+    }
+}
+
+/// An acknowledgement that has yet to be sent.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingAck {
+    pub requester: Requester,
+    /// Send it once `held` reaches this record; 0 means immediately.
+    pub due: Seq,
+}
+
+/// The in-memory state of one replica.
+#[derive(Debug)]
+pub(crate) struct VolatileState {
+    pub copy: ReplicaId,
+    /// Every record up to this one is stored with the durability that it requested.
+    pub held: Seq,
+    /// Every record up to this one is known to be durable on this server.
+    pub durable: Seq,
+    queue: VecDeque<Pending>,
+    pub pending_acks: BTreeMap<NodeId, PendingAck>,
+    /// Set if this incarnation began the join or replacement that is resyncing the replica.
+    pub resync: Option<ResyncProgress>,
+}
+
+impl VolatileState {
+    pub fn new(copy: ReplicaId, held: Seq, durable: Seq) -> VolatileState {
+        VolatileState { copy, held, durable, queue: VecDeque::new(), pending_acks: BTreeMap::new(), resync: None }
+    }
+    /// Records that a change was submitted to the store.
+    pub fn submitted(&mut self, ticket: u64, ends: Option<Seq>, durable: bool) {
+        self.queue.push_back(Pending { ticket, ends, durable, done: false });
+    }
+    /// Whether no change is in flight.
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty()
+    }
+    /// Records that the change `ticket` has completed. Returns whether `held` moved.
+    pub fn finished(&mut self, ticket: u64) -> bool {
+        if let Some(p) = self.queue.iter_mut().find(|p| p.ticket == ticket) {
+            p.done = true;
+        }
+        self.advance()
+    }
+    /// Records the completion of a flush that covers all changes below `ticket` and began when the replica ended at
+    /// `last`.
+    pub fn flushed(&mut self, ticket: u64, last: Seq) -> bool {
+        for p in self.queue.iter_mut().filter(|p| p.ticket < ticket) {
+            p.done = true;
+            p.durable = true;
+        }
+        let moved = self.advance();
+        self.durable = self.durable.max(last).min(self.held);
+        moved
+    }
+    /// Advances `held` up to the first incomplete change, because acknowledgements are cumulative.
+    fn advance(&mut self) -> bool {
+        let before = self.held;
+        while self.queue.front().is_some_and(|p| p.done) {
+            let Some(p) = self.queue.pop_front() else { break };
+            if let Some(s) = p.ends {
+                if p.durable && self.durable.next() == s {
+                    self.durable = s;
+                }
+                self.held = s;
+                self.durable = self.durable.min(s);
+            }
+        }
+        self.held != before
+    }
+    /// Schedules an acknowledgement to `requester` for when `held` reaches `due`.
+    pub fn schedule_ack(&mut self, requester: Requester, due: Seq) {
+        let o = self.pending_acks.entry(requester.node).or_insert(PendingAck { requester, due });
+        o.requester = requester;
+        o.due = o.due.min(due);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn held_stops_at_the_first_incomplete_change() {
+        let mut l = VolatileState::new(ReplicaId(1), Seq(0), Seq(0));
+        l.submitted(1, None, false);
+        for s in 1..=4 {
+            l.submitted(s + 1, Some(Seq(s)), s % 2 == 1);
+        }
+        assert!(!l.finished(3));
+        assert!(!l.finished(2));
+        assert_eq!(l.held, Seq(0));
+        assert!(l.finished(1));
+        assert_eq!((l.held, l.durable), (Seq(2), Seq(1)), "record 2 did not request durability");
+        l.finished(5);
+        assert_eq!(l.held, Seq(2));
+        l.finished(4);
+        assert_eq!((l.held, l.durable), (Seq(4), Seq(1)), "3 is durable, but 2 before it may not be");
+        assert!(l.is_idle());
+    }
+
+    #[test]
+    fn a_flush_makes_all_before_it_held_and_durable() {
+        let mut l = VolatileState::new(ReplicaId(1), Seq(0), Seq(0));
+        l.submitted(1, Some(Seq(1)), false);
+        l.submitted(2, Some(Seq(2)), false);
+        l.submitted(4, Some(Seq(3)), false);
+        assert!(l.flushed(3, Seq(2)));
+        assert_eq!((l.held, l.durable), (Seq(2), Seq(2)));
+    }
+
+    #[test]
+    fn a_merge_may_move_the_last_record_back() {
+        let mut l = VolatileState::new(ReplicaId(1), Seq(9), Seq(8));
+        l.submitted(1, Some(Seq(7)), true);
+        l.finished(1);
+        assert_eq!((l.held, l.durable), (Seq(7), Seq(7)));
+    }
+
+    #[test]
+    fn present_blocks() {
+        let mut f = ResyncProgress::default();
+        f.insert_range(BLOCK * 63, BLOCK * 3);
+        assert!(f.has(63) && f.has(64) && f.has(65) && !f.has(62) && !f.has(66) && !f.has(1 << 18));
+        assert!(f.has_range(BLOCK * 63, BLOCK * 3) && !f.has_range(BLOCK * 62, BLOCK * 2));
+    }
+}

@@ -1,0 +1,129 @@
+//! The metrics of one process. The number of series is fixed: no label names a file, a chunk or a peer.
+
+use crate::prometheus::Metrics;
+use chunk::ChunkServer;
+use client::Client;
+use host::node::Node;
+use meta::MetaServer;
+use net::Loop;
+use types::NodeId;
+use wire::load::Load;
+use wire::settings::{CLIENT_LOG, CS_LOG, MDS_LOG};
+
+/// A node that exposes metrics and has a cluster-controlled log level.
+pub trait Observed: Node + Sized {
+    /// Returns the log level that the cluster sets for this kind of node, or 0 if it sets none.
+    fn log_level(&self) -> u64;
+    /// Adds the metrics specific to this kind of node.
+    fn metrics(&self, m: &mut Metrics);
+    /// Returns the node's recent I/O load.
+    fn load(event_loop: &mut Loop<Self>) -> Load {
+        event_loop.disk_load()
+    }
+}
+
+/// Renders all metrics. Their names start with `process_`, so that sums do not double-count what `web` exports for the
+/// same servers.
+pub fn page<N: Observed>(event_loop: &mut Loop<N>, cluster: &str, level: u8) -> String {
+    let labels = match event_loop.node().id() {
+        NodeId::Mds(m) => format!(",role=\"mds\",id=\"{}\"", m.0),
+        NodeId::Cs(c) => format!(",role=\"cs\",id=\"{}\"", c.0),
+        // A client's id changes at every start, so it is not used as a label.
+        NodeId::Client(_) => ",role=\"mount\"".into(),
+    };
+    let (mut m, s, l) = (Metrics::new(cluster, &labels), event_loop.stats(), N::load(event_loop));
+    m.counter("process_cpu_seconds", "CPU time used, in seconds.", host::clock::process_cpu().0 as f64 / 1e9);
+    m.single_gauge("process_memory_bytes", "Resident memory.", crate::vitals::memory() as f64);
+    m.single_gauge("process_log_level", "Current log level.", level.into());
+    m.single_gauge("process_connections", "Open connections.", event_loop.connections() as f64);
+    m.counter("process_received_messages", "Messages received.", s.frames_in as f64);
+    m.counter("process_sent_messages", "Messages sent.", s.frames_out as f64);
+    m.counter("process_received_bytes", "Bytes received.", s.bytes_in as f64);
+    m.counter("process_sent_bytes", "Bytes sent.", s.bytes_out as f64);
+    m.counter("process_broken_connections", "Connections that were reset.", s.resets as f64);
+    m.counter(
+        "process_refused_connections",
+        "Connections closed because of the data received on them.",
+        s.refused as f64,
+    );
+    let rate = |(op, sum): (&str, u64)| (format!(",op=\"{op}\""), l.rate(sum));
+    let ops = [("read", l.reads), ("write", l.writes), ("flush", l.flushes)].map(rate);
+    m.gauge(
+        "process_io_per_second",
+        "Disk requests of a server, or application requests of a mount, per second over the last 20 seconds.",
+        ops,
+    );
+    m.gauge(
+        "process_io_bytes_per_second",
+        "Bytes read and written per second over the last 20 seconds.",
+        [("read", l.read_bytes), ("write", l.write_bytes)].map(rate),
+    );
+    m.single_gauge("process_io_latency_seconds", "Average I/O request latency.", l.average() as f64 / 1e6);
+    m.single_gauge("process_io_slowest_seconds", "Maximum I/O request latency.", l.slowest as f64 / 1e6);
+    event_loop.node().metrics(&mut m);
+    m.text()
+}
+
+impl Observed for MetaServer {
+    fn log_level(&self) -> u64 {
+        MDS_LOG.value_in(&self.state().settings().collect::<Vec<_>>())
+    }
+    fn metrics(&self, m: &mut Metrics) {
+        m.single_gauge("process_leads", "1 if this metadata server is the leader.", self.is_leader().into());
+        m.single_gauge(
+            "process_knows_leader",
+            "1 if this metadata server knows the leader.",
+            self.leader_hint().is_some().into(),
+        );
+        m.single_gauge("process_applied_index", "Index of the last applied Raft log entry.", self.applied() as f64);
+        m.single_gauge("process_repairs", "Takeovers and replica joins in progress.", self.tasks_in_progress() as f64);
+    }
+}
+
+impl Observed for ChunkServer {
+    fn log_level(&self) -> u64 {
+        CS_LOG.value_in(self.settings())
+    }
+    fn metrics(&self, m: &mut Metrics) {
+        let (space, found) = (self.space(), self.integrity());
+        m.single_gauge("process_capacity_bytes", "Capacity available for data.", space.capacity as f64);
+        m.single_gauge("process_allocated_bytes", "Space allocated to data.", space.allocated as f64);
+        m.single_gauge("process_copies", "Chunk replicas stored.", space.replicas as f64);
+        m.single_gauge(
+            "process_unclean_copies",
+            "Unclean replicas that have yet to be verified against other replicas.",
+            space.unclean as f64,
+        );
+        m.counter("process_fetched_bytes", "Bytes fetched from other chunk servers.", space.fetched as f64);
+        m.counter("process_checked_blocks", "Blocks checked for corruption.", found.checked as f64);
+        m.counter("process_damaged_blocks", "Corrupt blocks found.", found.found as f64);
+        m.single_gauge(
+            "process_lost_blocks",
+            "Unrecoverable blocks, which are corrupt in every replica.",
+            found.lost as f64,
+        );
+    }
+}
+
+impl Observed for Client {
+    fn log_level(&self) -> u64 {
+        CLIENT_LOG.value_in(self.settings())
+    }
+    fn metrics(&self, m: &mut Metrics) {
+        let s = self.stats();
+        m.single_gauge("process_attached", "1 if the mount has a session with the leader.", self.attached().into());
+        m.single_gauge("process_leases", "Files on which the mount holds a lease.", self.leases() as f64);
+        m.single_gauge("process_operations", "Operations in flight.", self.outstanding() as f64);
+        m.single_gauge(
+            "process_buffered_bytes",
+            "Written bytes that exist only in the mount's memory.",
+            self.buffered() as f64,
+        );
+        m.counter("process_lost_leases", "Leases that were revoked.", s.gone as f64);
+        m.counter("process_bad_checksums", "Replies with a checksum mismatch.", s.bad_crc as f64);
+    }
+    fn load(event_loop: &mut Loop<Client>) -> Load {
+        let now = event_loop.now();
+        event_loop.node_mut().load(now)
+    }
+}

@@ -1,0 +1,284 @@
+//! Turns the results of client operations into FUSE replies or follow-up operations.
+
+use crate::attributes as attr;
+use crate::errors;
+use crate::pending::Continuation;
+use crate::sync::SyncCall;
+use crate::system::{After, FileSystem, Shell};
+use client::{ClientAnswer, ClientError};
+use fuse::Errno;
+use fuse::flags::file::EXCL;
+use fuse::notify::Notice;
+use fuse::reply::{Reply, StatFs};
+use types::InodeId;
+use wire::locks::LockResult;
+use wire::names::{Attr, FileKind, MetaError, MetaOp, MetaOutcome};
+
+/// Block size reported by statfs, in bytes.
+const BLOCK: u64 = 4096;
+/// Free inode count reported by statfs. The cluster has no separate inode limit.
+const INODES_FREE: u64 = 1 << 40;
+
+type Answer = Result<ClientAnswer, ClientError>;
+
+impl FileSystem {
+    pub(crate) fn complete(&mut self, unique: u64, then: Continuation, answer: Answer, sh: &mut impl Shell) {
+        match (then, answer) {
+            (Continuation::Synced(call), answer) => self.complete_sync(unique, call, answer, sh),
+            (Continuation::Clearing(step, change), answer) => self.complete_step(unique, step, *change, answer, sh),
+            // An unlock fails only if the session or the file no longer exists, in which case the locks are already
+            // released.
+            (Continuation::Unlocked { ino, fh }, _) => self.sync(unique, SyncCall::Close { ino, fh }, sh),
+            (then, Ok(a)) => self.complete_ok(unique, then, a, sh),
+            (then, Err(e)) => self.complete_err(unique, then, e, sh),
+        }
+    }
+
+    fn complete_ok(&mut self, unique: u64, then: Continuation, answer: ClientAnswer, sh: &mut impl Shell) {
+        use ClientAnswer::{Data, Meta};
+        match (then, answer) {
+            (Continuation::Nothing, _) => {}
+            (Continuation::Prefetched { directory, .. }, _) => self.metadata.end_prefetch(directory),
+            (Continuation::OpenAbandoned, Meta(MetaOutcome::Attr { attr, .. })) => self.start_idling(attr.ino),
+            (Continuation::TmpFileAbandoned, Meta(MetaOutcome::Attr { attr, .. })) => {
+                self.release_unlinked(attr.ino, true, sh)
+            }
+            (Continuation::OpenAbandoned | Continuation::TmpFileAbandoned, _) => {}
+            (Continuation::AttrBeforeRmdir { directory, op }, Meta(MetaOutcome::Attr { attr, .. })) => {
+                self.mark_directory_removed(&attr, sh);
+                self.submit(sh, unique, *op, Continuation::RemovedDir { directory });
+            }
+            (Continuation::Done | Continuation::RemovedDir { .. }, _) => sh.reply(unique, Reply::empty()),
+            (Continuation::Grow { ino, end }, Meta(MetaOutcome::Attr { attr, .. })) => {
+                self.grow(unique, ino, end, sh.view(ino).map_or(attr.size, |v| v.size), sh);
+            }
+            (Continuation::Data { ino, offset, size }, Data(d)) => {
+                sh.reply(unique, Reply::data(&d));
+                self.pages_read(ino, offset, size, sh);
+            }
+            (Continuation::Written { ino, size, sync, believed: Some(offset) }, a) => {
+                let shown = self.pages.get(&ino).is_some_and(|p| p.overlaps(offset, u64::from(size)));
+                if a != ClientAnswer::Placed(offset) && shown {
+                    // The append landed at another offset than the kernel assumed, so its page cache holds the bytes in
+                    // the wrong place. Unpopulated pages are skipped: the application's next append may have them
+                    // locked, and they stay unpopulated.
+                    let (offset, len) = (i64::try_from(offset).unwrap_or(0), i64::from(size));
+                    sh.notify(Notice::InvalInode { node: ino.0, offset, len }, After::Nothing);
+                }
+                self.complete_ok(
+                    unique,
+                    Continuation::Written { ino, size, sync, believed: None },
+                    ClientAnswer::Done,
+                    sh,
+                );
+            }
+            (Continuation::Appended { ino, at, size, sync }, a) => {
+                let at = if let ClientAnswer::Placed(placed) = a { placed } else { at };
+                let Some(fh) = sync else { return self.on_appended(unique, ino, (at, size), None, sh) };
+                let then = Box::new(Continuation::Appended { ino, at, size, sync: None });
+                self.sync(unique, SyncCall::Write { ino, fh, then }, sh);
+            }
+            (Continuation::Written { ino, size, sync: Some(fh), believed }, _) => {
+                let then = Box::new(Continuation::Written { ino, size, sync: None, believed });
+                self.sync(unique, SyncCall::Write { ino, fh, then }, sh);
+            }
+            (Continuation::Written { size, .. }, _) => sh.reply(unique, Reply::written(size)),
+            (Continuation::Seek { offset, data }, ClientAnswer::Extents(runs)) => {
+                sh.reply(unique, crate::files::seek_reply(&runs, offset, data));
+            }
+            (Continuation::Locked(r), Meta(MetaOutcome::Lock(a))) => self.complete_lock(unique, &r, a, sh),
+            (Continuation::Locked(_), Meta(MetaOutcome::Done)) => sh.reply(unique, Reply::empty()),
+            (Continuation::LockTested(c), Meta(MetaOutcome::Lock(a))) => self.complete_lock_test(unique, &c, a, sh),
+            (Continuation::LockAbandoned(c), Meta(MetaOutcome::Lock(LockResult::Held))) => {
+                self.release_abandoned_lock(&c, sh)
+            }
+            (Continuation::LockAbandoned(_), _) => {}
+            (Continuation::CopyRead(c), Data(d)) => self.copy_write(unique, *c, d, sh),
+            (Continuation::CopyWritten(c, n), _) => self.continue_copy(unique, *c, n, sh),
+            (then, Meta(outcome)) => self.complete_meta(unique, then, outcome, sh),
+            _ => sh.reply(unique, Reply::error(Errno::IO)),
+        }
+    }
+
+    fn complete_meta(&mut self, unique: u64, then: Continuation, outcome: MetaOutcome, sh: &mut impl Shell) {
+        match (then, outcome) {
+            (Continuation::Linked { ino, parent, name }, MetaOutcome::Attr { attr, .. }) => {
+                if let Some(f) = self.open.get_mut(&ino) {
+                    f.unlinked = false;
+                }
+                self.reply_entry(unique, parent, &name, &attr, sh);
+            }
+            (Continuation::Entry { parent, name }, MetaOutcome::Attr { attr, .. }) => {
+                self.reply_entry(unique, parent, &name, &attr, sh);
+            }
+            (Continuation::Attr, MetaOutcome::Attr { attr, .. }) => {
+                let a = attr::to_fuse(&attr, self.visible_view(attr.ino, sh));
+                sh.reply(unique, Reply::attr(&a, self.attr_valid(&attr, sh)));
+            }
+            (Continuation::Statx, MetaOutcome::Attr { attr, .. }) => {
+                let a = attr::to_fuse(&attr, self.visible_view(attr.ino, sh));
+                sh.reply(unique, Reply::statx(&a, self.attr_valid(&attr, sh)));
+            }
+            (Continuation::AttrAfter(ino, set), MetaOutcome::Attr { .. }) => self.set_attributes(unique, ino, *set, sh),
+            (Continuation::Opened { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
+                self.complete_open(unique, ino, flags, &attr, sh)
+            }
+            (Continuation::Truncated { ino, flags }, MetaOutcome::Attr { attr, .. }) => {
+                self.write_errors.discarded(ino);
+                self.complete_open(unique, ino, flags, &attr, sh);
+            }
+            (Continuation::Created { parent, name, flags, .. }, MetaOutcome::Attr { attr, .. }) => {
+                let entry = self.reply_created(unique, &attr, flags, sh);
+                self.note_entry(parent, &name, &entry);
+                if let Some(f) = self.open.get_mut(&attr.ino) {
+                    f.unprivileged.capabilities = Some(self.now);
+                }
+            }
+            (Continuation::TmpFile { flags }, MetaOutcome::Attr { attr, .. }) => {
+                self.reply_created(unique, &attr, flags, sh);
+                if let Some(f) = self.open.get_mut(&attr.ino) {
+                    f.unlinked = true;
+                }
+            }
+            (Continuation::Found { parent, name, flags, new }, MetaOutcome::Attr { attr, .. }) => {
+                self.open_existing(unique, (parent, name), &attr, flags, new.uid, sh);
+            }
+            (Continuation::FoundTruncated { name, flags }, MetaOutcome::Attr { attr, .. }) => {
+                let entry = self.reply_created(unique, &attr, flags, sh);
+                self.note_entry(name.0, &name.1, &entry);
+            }
+            (Continuation::Renamed { from, to, exchange, keep }, outcome) => {
+                self.dentries.renamed(self.now, &from, &to, exchange);
+                self.complete_meta(unique, Continuation::Removed { keep }, outcome, sh);
+            }
+            (Continuation::Removed { keep }, MetaOutcome::Removed { gone }) => {
+                sh.reply(unique, Reply::empty());
+                if let Some(gone) = gone {
+                    self.on_unlinked(&gone, keep, sh);
+                }
+            }
+            (Continuation::Target, MetaOutcome::Body(target)) => sh.reply(unique, Reply::data(&target)),
+            (Continuation::Xattr { size }, MetaOutcome::Body(value)) => sh.reply(unique, Reply::xattr(&value, size)),
+            (Continuation::Xattrs { size }, MetaOutcome::List(names)) => {
+                let all: Vec<u8> = names.into_iter().flat_map(|n| n.into_iter().chain([0])).collect();
+                sh.reply(unique, Reply::xattr(&all, size));
+            }
+            (Continuation::StatFs, MetaOutcome::Statfs { total, free, files }) => {
+                let (blocks, free) = (total / BLOCK, free / BLOCK);
+                let s = StatFs {
+                    block_size: BLOCK as u32,
+                    blocks,
+                    free,
+                    available: free,
+                    files: files.saturating_add(INODES_FREE),
+                    files_free: INODES_FREE,
+                    name_max: 255,
+                };
+                sh.reply(unique, Reply::statfs(&s));
+                self.last_known.space = Some(s);
+            }
+            (Continuation::Names { handle, after, plus, offset, size }, MetaOutcome::Names { entries, end }) => {
+                self.store_page(handle, after, entries, end, sh.cache_generation());
+                self.list(unique, handle, plus, offset, size, sh);
+            }
+            _ => sh.reply(unique, Reply::error(Errno::IO)),
+        }
+    }
+
+    fn complete_err(&mut self, unique: u64, then: Continuation, e: ClientError, sh: &mut impl Shell) {
+        match (then, e) {
+            (
+                Continuation::Nothing
+                | Continuation::OpenAbandoned
+                | Continuation::TmpFileAbandoned
+                | Continuation::LockAbandoned(_),
+                _,
+            ) => {}
+            (Continuation::Prefetched { directory, .. }, _) => self.metadata.end_prefetch(directory),
+            (Continuation::AttrBeforeRmdir { op, .. }, _) => self.submit(sh, unique, *op, Continuation::Done),
+            (Continuation::Appended { ino, at, size, .. }, e) => {
+                self.on_appended(unique, ino, (at, size), Some(errors::of(e)), sh)
+            }
+            (Continuation::RemovedDir { directory }, e) => {
+                self.unmark_directory_removed(directory);
+                sh.reply(unique, Reply::error(errors::of(e)));
+            }
+            (Continuation::Created { parent, name, flags, new }, ClientError::Meta(MetaError::Exists))
+                if flags & EXCL == 0 =>
+            {
+                let op = MetaOp::Lookup { parent, name: name.clone() };
+                self.submit_meta(sh, unique, op, Continuation::Found { parent, name, flags, new });
+            }
+            // The host that won the race to create the file has removed it again.
+            (Continuation::Found { parent, name, flags, new }, ClientError::Meta(MetaError::NotFound)) => {
+                self.create(unique, parent, name, flags, new, sh);
+            }
+            // The kernel found this inode through a name that another host has since removed or replaced. ESTALE makes
+            // the kernel repeat the lookup; ENOENT would not.
+            (
+                Continuation::Opened { .. }
+                | Continuation::Truncated { .. }
+                | Continuation::FoundTruncated { .. }
+                | Continuation::Attr
+                | Continuation::Statx
+                | Continuation::AttrAfter(..),
+                ClientError::Meta(MetaError::NotFound),
+            ) => sh.reply(unique, Reply::error(Errno::STALE)),
+            // Directories cannot be hard-linked.
+            (Continuation::Linked { .. }, ClientError::Meta(MetaError::IsDir)) => {
+                sh.reply(unique, Reply::error(Errno::PERM))
+            }
+            (Continuation::CopyRead(c) | Continuation::CopyWritten(c, _), e) => self.copy_failed(unique, &c, e, sh),
+            (_, e) => sh.reply(unique, Reply::error(errors::of(e))),
+        }
+    }
+
+    pub(crate) fn reply_entry(&mut self, unique: u64, parent: InodeId, name: &[u8], attr: &Attr, sh: &mut impl Shell) {
+        let entry = self.entry(attr, sh);
+        self.note_entry(parent, name, &entry);
+        sh.reply(unique, Reply::entry(&entry));
+    }
+
+    /// Returns the continuation for an operation whose kernel request was abandoned. Pending opens are cancelled;
+    /// operations that must be finished keep their continuation.
+    pub(crate) fn abandoned_continuation(&mut self, then: Continuation) -> Continuation {
+        match then {
+            Continuation::Opened { .. }
+            | Continuation::Truncated { .. }
+            | Continuation::Created { .. }
+            | Continuation::Found { .. }
+            | Continuation::FoundTruncated { .. } => Continuation::OpenAbandoned,
+            Continuation::TmpFile { .. } => Continuation::TmpFileAbandoned,
+            Continuation::Locked(c) => Continuation::LockAbandoned(c),
+            Continuation::Clearing(step, mut change) => {
+                change.then = self.abandoned_continuation(change.then);
+                Continuation::Clearing(step, change)
+            }
+            Continuation::AttrAfter(..)
+            | Continuation::Appended { .. }
+            | Continuation::Grow { .. }
+            | Continuation::Removed { .. }
+            | Continuation::Renamed { .. }
+            | Continuation::Synced(_)
+            | Continuation::Unlocked { .. }
+            | Continuation::RemovedDir { .. }
+            | Continuation::Linked { .. } => then,
+            _ => Continuation::Nothing,
+        }
+    }
+
+    /// Handles an inode that was unlinked. After its last link, the inode is released unless an application has it
+    /// open.
+    fn on_unlinked(&mut self, unlinked: &Attr, kept: bool, sh: &mut impl Shell) {
+        if unlinked.kind == FileKind::Dir {
+            return self.mark_directory_removed(unlinked, sh);
+        }
+        if unlinked.nlink > 0 {
+            return;
+        }
+        match self.open.get_mut(&unlinked.ino) {
+            Some(f) => f.unlinked = true,
+            None => self.release_unlinked(unlinked.ino, kept, sh),
+        }
+    }
+}

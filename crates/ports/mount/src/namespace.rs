@@ -1,0 +1,148 @@
+//! Namespace requests: lookup, create, link, unlink and rename.
+
+use crate::name_cache::{CachedLookup, Fetch};
+use crate::pending::Continuation;
+use crate::system::{FileSystem, Shell};
+use client::ClientOp;
+use fuse::Errno;
+use fuse::reply::Reply;
+use fuse::request::{Op, Request};
+use types::InodeId;
+use wire::LeaseKind;
+use wire::names::{FileKind, MetaOp, NewInode, RenameMode};
+
+/// Maximum length of a name, in bytes.
+const NAME_MAX: usize = 255;
+const RENAME_NOREPLACE: u32 = 1;
+const RENAME_EXCHANGE: u32 = 2;
+
+/// Returns the mode and ownership of an inode created by this request.
+pub(crate) fn new_inode(r: &Request<'_>, mode: u32) -> NewInode {
+    NewInode { mode: (mode & 0o7777) as u16, uid: r.uid, gid: r.gid, mtime: None, exact: false }
+}
+
+/// Returns the file type in `mode`, or `None` if mknod(2) cannot create that type.
+fn kind(mode: u32) -> Option<FileKind> {
+    match mode & 0o170_000 {
+        0 | 0o100_000 => Some(FileKind::File),
+        0o010_000 => Some(FileKind::Fifo),
+        0o020_000 => Some(FileKind::CharDev),
+        0o060_000 => Some(FileKind::BlockDev),
+        0o140_000 => Some(FileKind::Socket),
+        _ => None,
+    }
+}
+
+impl FileSystem {
+    pub(crate) fn name_request(&mut self, r: &Request<'_>, sh: &mut impl Shell) {
+        let parent = InodeId(r.nodeid);
+        if names(&r.op).iter().any(|n| n.len() > NAME_MAX) {
+            return sh.reply(r.unique, Reply::error(Errno::NAMETOOLONG));
+        }
+        let entry = |name: &[u8]| Continuation::Entry { parent, name: name.to_vec() };
+        match r.op {
+            Op::Lookup { name } => self.look_up(r.unique, parent, name, sh),
+            Op::ReadLink => self.submit_meta(sh, r.unique, MetaOp::ReadBody { ino: parent }, Continuation::Target),
+            Op::Symlink { name, target } => {
+                let op =
+                    MetaOp::Symlink { parent, name: name.to_vec(), new: new_inode(r, 0o777), target: target.to_vec() };
+                self.submit_meta(sh, r.unique, op, entry(name));
+            }
+            Op::MkNod { name, mode, rdev, .. } => {
+                let Some(kind) = kind(mode) else { return sh.reply(r.unique, Reply::error(Errno::INVAL)) };
+                let (name, new) = (name.to_vec(), new_inode(r, mode));
+                let then = entry(&name);
+                self.submit_meta(sh, r.unique, MetaOp::Mknod { parent, name, new, kind, rdev: rdev.into() }, then);
+            }
+            Op::MkDir { name, mode, .. } => {
+                let op = MetaOp::Mkdir { parent, name: name.to_vec(), new: new_inode(r, mode) };
+                self.submit_meta(sh, r.unique, op, entry(name));
+            }
+            Op::Link { node, name } => {
+                let ino = InodeId(node);
+                let op = MetaOp::Link { ino, parent, name: name.to_vec() };
+                self.submit_meta(sh, r.unique, op, Continuation::Linked { ino, parent, name: name.to_vec() });
+            }
+            Op::Unlink { name } => {
+                let keep = self.may_be_open(parent, name);
+                let op = MetaOp::Unlink { parent, name: name.to_vec(), keep };
+                self.submit_meta(sh, r.unique, op, Continuation::Removed { keep });
+                self.recent.remove(parent, name);
+            }
+            Op::RmDir { name } => {
+                let op = MetaOp::Rmdir { parent, name: name.to_vec() };
+                let open = self.recent.get(parent, name).filter(|d| self.is_directory_open(*d));
+                self.recent.remove(parent, name);
+                let Some(directory) = open else { return self.submit_meta(sh, r.unique, op, Continuation::Done) };
+                let op = Box::new(ClientOp::Meta { op, want: LeaseKind::None });
+                self.submit_meta(
+                    sh,
+                    r.unique,
+                    MetaOp::Getattr { ino: directory },
+                    Continuation::AttrBeforeRmdir { directory, op },
+                );
+            }
+            Op::Rename { name, new_parent, new_name, flags } => {
+                let mode = match flags {
+                    0 => RenameMode::Replace,
+                    RENAME_NOREPLACE => RenameMode::NoReplace,
+                    RENAME_EXCHANGE => RenameMode::Exchange,
+                    _ => return sh.reply(r.unique, Reply::error(Errno::INVAL)),
+                };
+                let to_parent = InodeId(new_parent);
+                let keep = mode == RenameMode::Replace && self.may_be_open(to_parent, new_name);
+                self.recent.remove(parent, name);
+                self.recent.remove(to_parent, new_name);
+                let (name, to_name) = (name.to_vec(), new_name.to_vec());
+                let (from, to) = ((parent, name.clone()), (to_parent, to_name.clone()));
+                let then = Continuation::Renamed { from, to, exchange: mode == RenameMode::Exchange, keep };
+                let op = MetaOp::Rename { parent, name, to_parent, to_name, mode, keep };
+                self.submit_meta(sh, r.unique, op, then);
+            }
+            _ => sh.reply(r.unique, Reply::error(Errno::NOSYS)),
+        }
+    }
+
+    fn look_up(&mut self, unique: u64, parent: InodeId, name: &[u8], sh: &mut impl Shell) {
+        // Servers that export the mount look up "." and "..", which are not stored as directory entries.
+        let dots = name == b"." || name == b"..";
+        if !dots && !self.cache_timeout(parent, sh).is_zero() {
+            let known = self.metadata.for_generation(sh.cache_generation());
+            if let Some(Fetch { after, limit }) = known.record_lookup(parent, name) {
+                let op = MetaOp::Readdir { ino: parent, after: after.clone(), limit };
+                self.submit_meta(sh, 0, op, Continuation::Prefetched { directory: parent, after });
+            }
+            match self.metadata.find(parent, name) {
+                CachedLookup::Absent => return sh.reply(unique, Reply::error(Errno::NOENT)),
+                CachedLookup::Found(ino) => {
+                    if let Some(attr) = self.cached_attributes(ino, sh) {
+                        return self.reply_entry(unique, parent, name, &attr, sh);
+                    }
+                }
+                CachedLookup::Unknown => {}
+            }
+        }
+        let then = Continuation::Entry { parent, name: name.to_vec() };
+        self.submit_meta(sh, unique, MetaOp::Lookup { parent, name: name.to_vec() }, then);
+    }
+
+    /// Returns true unless the name is known to refer to a file that is not open on this mount.
+    fn may_be_open(&self, parent: InodeId, name: &[u8]) -> bool {
+        self.recent.get(parent, name).is_none_or(|ino| self.open.contains_key(&ino))
+    }
+}
+
+/// Returns the names that a request refers to.
+fn names<'a>(op: &Op<'a>) -> [&'a [u8]; 2] {
+    match *op {
+        Op::Lookup { name }
+        | Op::Symlink { name, .. }
+        | Op::MkNod { name, .. }
+        | Op::MkDir { name, .. }
+        | Op::Unlink { name }
+        | Op::RmDir { name }
+        | Op::Link { name, .. } => [name, &[]],
+        Op::Rename { name, new_name, .. } => [name, new_name],
+        _ => [&[], &[]],
+    }
+}
