@@ -108,7 +108,7 @@ fn unreadable(
     let sick = *cluster.servers_on(hosts, USER, SICK)?.first().context("no chunk server on the failing disk")?;
     hosts.host(SICK).ail(Ailment { unreadable: 100, ..Ailment::default() })?;
     for _ in 0..rounds {
-        files.compare_large(hosts.host(USER)).context("failed to read failed with a 1% read error rate on one disk")?;
+        files.compare_large(hosts.host(USER)).context("a read failed with a 1% read error rate on one disk")?;
     }
     hosts.host(SICK).ail(Ailment::default())?;
     cluster.rest(hosts, USER, "reads have failed")?;
@@ -123,9 +123,8 @@ fn unreadable(
     };
     let (found, pending, lost) = (of("found")?, of("pending")?, of("lost")?);
     let events = status["report"]["events"].as_array().context("`status` reports no events")?;
-    let about = format!("chunk server {sick}");
-    let event =
-        events.iter().filter_map(|e| e["text"].as_str()).find(|t| t.contains(&about) && t.contains("whole again"));
+    let about = format!("chunk server {sick}: repaired ");
+    let event = events.iter().filter_map(|e| e["text"].as_str()).find(|t| t.contains(&about));
     let event = event.with_context(|| format!("no event reports the read errors: {events:?}"))?;
     ensure!(
         found > 0 && pending == 0 && lost == 0,

@@ -297,7 +297,7 @@ impl Ground {
     fn listens(&mut self, host: usize, repo: &str) -> Result<usize> {
         let process =
             self.hosts.host(host).process(repo).with_context(|| format!("{repo} is not running on host{host}"))?;
-        Ok(process.output()?.matches("listens at").count())
+        Ok(process.output()?.matches("is listening on").count())
     }
     /// Waits until all servers are reachable and all replicas are present and clean.
     fn healthy(&mut self, started: Instant) -> Result<()> {

@@ -252,8 +252,8 @@ impl Story {
         must(&["fs", "mv", "/dir/copy/d2/again", "/dir/copy/d3/moved"])?;
         for (args, why) in [
             (vec!["fs", "mv", "/dir", "/dir/copy"], "into itself"),
-            (vec!["fs", "mv", "/dir/copy/d1", "/dir/copy/d3/moved"], "is no folder"),
-            (vec!["fs", "mv", "-n", "/dir/copy/d3/moved", "/dir/copy/d2/sub/f2"], "exists already"),
+            (vec!["fs", "mv", "/dir/copy/d1", "/dir/copy/d3/moved"], "cannot overwrite non-directory"),
+            (vec!["fs", "mv", "-n", "/dir/copy/d3/moved", "/dir/copy/d2/sub/f2"], "already exists"),
             (vec!["fs", "cp", "-r", "/dir", "/dir/copy/d1"], "into itself"),
             (vec!["fs", "cp", "/dir", "/x"], "use -r"),
             (vec!["fs", "cp", "/tree/d0/sub/f0", "/tree/d0/sub/f0"], "same file"),

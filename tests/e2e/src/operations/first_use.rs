@@ -37,7 +37,7 @@ const NO_RIGHTS: &[Try] = &[
     ("pstorage -c mycl stat", 1, "root"),
     ("pstorage-mount -c mycl /mnt/mycl", 1, "root"),
     ("pstorage service csd stop", 1, "root"),
-    ("pstorage -c other make-mds -I -a 127.0.0.1 -r /srv/mds", 1, "where this user may write"),
+    ("pstorage -c other make-mds -I -a 127.0.0.1 -r /srv/mds", 1, "that this user can write to"),
 ];
 /// For each screen: a heading, the keys to press, text that must appear and text that must be absent.
 const SCREENS: &[(&str, &str, &str, &str)] = &[

@@ -20,10 +20,10 @@ pub fn run(a: &Arguments) -> Result<String> {
     let make = Make { forget: Some(Options { seed: a.seed, ..Options::default() }), ..Make::default() };
     let mut o = Operator::new(work_dir.dir(), 2, &make)?;
     let server = o.command(1, "exec pstorage-hwflush-check -l")?;
-    o.hosts.host(1).server("witness", server, PATIENCE)?;
+    o.hosts.host(1).daemon("witness", server)?.wait_for("Listening on", 0, PATIENCE)?;
     let rounds = a.rounds.unwrap_or(5);
     let cuts = (0..rounds).flat_map(|_| [(false, false, 0, "passed"), (true, false, 3, "FAILED")]);
-    for (i, (drops_flushes, ended, code, words)) in cuts.chain([(false, true, 1, "was ended before")]).enumerate() {
+    for (i, (drops_flushes, ended, code, words)) in cuts.chain([(false, true, 1, "was stopped before")]).enumerate() {
         o.hosts.host(2).ail(Ailment { drops_flushes, ..Ailment::default() })?;
         let check = o.command(2, CHECK)?;
         let writer = o.hosts.host(2).daemon("writer", check)?;

@@ -226,7 +226,7 @@ fn judge(injected: &[Done], v: &Value) -> Result<()> {
     for (n, d) in injected.iter().enumerate() {
         let i = &v["cs"][n]["integrity"];
         let count = |k: &str| i[k].as_u64().with_context(|| format!("counter `{k}` is missing from {v}"));
-        if count("found")? != d.blocks() || count("mended")? != d.blocks() || count("lost")? + count("pending")? > 0 {
+        if count("found")? != d.blocks() || count("repaired")? != d.blocks() || count("lost")? + count("pending")? > 0 {
             bail!("server {}: {} blocks were corrupted, but it reports {i}", n + 1, d.blocks());
         }
         if count("given_up")? > 0 || count("differing")? > 0 || count("rewritten")? == 0 {
@@ -242,7 +242,7 @@ fn logs_are_whole(dev: &Dev) -> Result<()> {
         let status = dev.status()?;
         let events = status["report"]["events"].as_array().context("`status` reports no events")?;
         let is_repaired = |n: u64| {
-            let text = format!("metadata server {n}: its log is whole again");
+            let text = format!("metadata server {n}: log repaired");
             events.iter().any(|e| e["text"] == text.as_str())
         };
         if (1..=SERVERS).all(is_repaired) {
@@ -257,7 +257,8 @@ fn logs_are_whole(dev: &Dev) -> Result<()> {
 fn mended_in_events(dev: &Dev) -> Result<usize> {
     let status = dev.status()?;
     let events = status["report"]["events"].as_array().context("`status` reports no events")?;
-    let n = events.iter().filter(|e| e["text"].as_str().is_some_and(|t| t.contains("whole again"))).count();
+    let is_repair = |text: &str| text.contains(": repaired ") || text.ends_with(": log repaired");
+    let n = events.iter().filter_map(|e| e["text"].as_str()).filter(|text| is_repair(text)).count();
     if n == 0 {
         bail!("no event reports a repair: {events:?}");
     }

@@ -131,7 +131,7 @@ fn chunk_server(dev: &Dev, n: u64, rng: &Chance, all: &mut Down) -> Result<()> {
     let status = dev.status()?;
     let reported = status["report"]["events"].as_array().is_some_and(|events| {
         let text =
-            |e: &serde_json::Value| e["text"].as_str().is_some_and(|t| t.contains("was damaged while it was down"));
+            |e: &serde_json::Value| e["text"].as_str().is_some_and(|t| t.contains("found corruption at startup"));
         events.iter().any(text)
     });
     if !reported {
@@ -156,7 +156,7 @@ fn metadata_server(dev: &Dev, rng: &Chance, all: &mut Down) -> Result<()> {
     flip(&path, last.offset + rng.below(last.length), rng)?;
     all.logs += 1;
     dev.tend()?;
-    let refuses = || dev.said(&name).is_ok_and(|s| s.contains("does not start") && s.contains(&last.file));
+    let refuses = || dev.said(&name).is_ok_and(|s| s.contains("will not start") && s.contains(&last.file));
     wait_until("the corrupted metadata server to refuse to start", PATIENCE, refuses)?;
     // The metadata cluster must stay available in the meantime.
     let mut link = Link::open(&dev.place()?, PATIENCE)?;

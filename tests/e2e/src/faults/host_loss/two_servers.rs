@@ -24,7 +24,7 @@ impl Ground {
         (0..16).try_for_each(|n| user.must(&write(n), PATIENCE).map(drop))?;
 
         self.lose(LOST[0])?;
-        let first = user.must(&write(16), GOES_ON).context("failed to write failed with two of three servers")?.took;
+        let first = user.must(&write(16), GOES_ON).context("a write failed with two of three servers")?.took;
         self.lose(LOST[1])?;
         let reads = [
             user.must(&read("written"), GOES_ON).context("reading the active file failed with one server")?.took,

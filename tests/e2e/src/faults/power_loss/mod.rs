@@ -60,14 +60,15 @@ struct Sums {
 
 /// Runs the test and returns its result line. `--only` selects durability modes and faults.
 pub fn run(a: &Arguments) -> Result<String> {
+    let (modes, rows) = (["flush", "sync"], ROWS.map(|r| r.1));
+    a.parts(&[&modes[..], &rows[..]].concat())?;
     let work_dir = Stage::set(a)?;
     let product = Product::copied(work_dir.dir())?;
     let mut sums = Sums::default();
     let part = |names: &[&str], name: &str| !a.only.iter().any(|o| names.contains(&o.as_str())) || a.wants(name);
-    let rows = ROWS.map(|r| r.1);
     for sync in [false, true] {
         let durability = if sync { "sync" } else { "flush" };
-        if !part(&["flush", "sync"], durability) {
+        if !part(&modes, durability) {
             continue;
         }
         let machines = Machines::new(&product, &work_dir.dir().join(durability), durability, a.seed)?;

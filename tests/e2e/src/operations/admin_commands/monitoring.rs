@@ -61,7 +61,7 @@ pub fn set_config(o: &mut Operator) -> Result<String> {
         slowest = slowest.max(started.elapsed());
         all.iter().try_for_each(|(n, log, _)| o.until(*n, &traced(log)).map(drop))?;
     }
-    o.says(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was done")?;
+    o.says(3, &format!("pstorage set-config --version {version} mds.log.level=4"), 1, "nothing was changed")?;
     o.must(3, &format!("before=$({0}); sleep 2; test $before = $({0})", traced("mdsd")))?;
     ensure!(slowest <= REACHED_MAX, "the setting took {slowest:?} to reach all processes");
     Ok(format!("set-config reaches all {} processes within {:.1} s", all.len(), slowest.as_secs_f64()))

@@ -43,7 +43,7 @@ pub fn members(o: &mut Operator) -> Result<String> {
     o.must(1, "pstorage set-attr -p -R / replicas=3:2; pstorage rm-cs --wait 1027")?;
     o.must(USER, "pstorage -c mycl make-mds -a 192.168.0.4 -r mds; pstorage service mdsd start")?;
     o.until(1, "pstorage rm-mds 3")?;
-    o.until(3, "test $(pstorage list-services | grep -c runs) = 0")?;
+    o.until(3, "test $(pstorage list-services | grep -c running) = 0")?;
     o.until(1, r#"test $(pstorage stat --json | grep -o '"voter":true' | wc -l) = 3"#)?;
     // A quorum and two replicas survive only if the new servers really have replaced the old ones.
     [2, 3].into_iter().try_for_each(|n| o.hosts.kill(n))?;

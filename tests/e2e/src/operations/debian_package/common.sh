@@ -36,7 +36,7 @@ cluster() {
 upgrade() {
 	exec 7>/mnt/testcl/open
 	before=$(pstorage service mdsd status; pstorage service csd status)
-	must 0 "go on with the program they were started with" dpkg -i pstorage.deb
+	must 0 "keep running the old binary" dpkg -i pstorage.deb
 	must 0 "$before" sh -c 'pstorage service mdsd status; pstorage service csd status'
 	echo after >&7
 	exec 7>&-

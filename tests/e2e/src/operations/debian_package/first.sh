@@ -36,7 +36,7 @@ must 3 "inactive" systemctl is-active pstorage-mdsd
 cluster
 csd=pstorage-csd@var-lib-pstorage-cs
 mdsd=pstorage-mdsd@var-lib-pstorage-mds
-must 0 "listens at 192.168.0.1" systemctl status "$csd"
+must 0 "is listening on 192.168.0.1" systemctl status "$csd"
 must 0 "" systemctl daemon-reload
 must 0 "" mount /mnt/testcl
 echo here >/mnt/testcl/test

@@ -9,8 +9,8 @@ must 0 "Setting up pstorage" dpkg -i pstorage.deb
 must 6 "make-mds" service pstorage-mdsd start
 cluster
 must 1 "no chunk server for \`other\`" service pstorage-csd stop other
-must 0 "runs, process" service pstorage-csd restart testcl
-must 0 "reads its description again" service pstorage-csd reload /var/lib/pstorage/cs
+must 0 "is running, pid" service pstorage-csd restart testcl
+must 0 "is reloading its configuration" service pstorage-csd reload /var/lib/pstorage/cs
 must 0 "Mounted: /mnt/testcl" service pstorage-mounts start
 must 0 "Mounted: /mnt/testcl" service pstorage-mounts start
 echo here >/mnt/testcl/test

@@ -5,8 +5,8 @@ for _ in $(seq 600); do
 done
 must 0 "here" cat /mnt/testcl/test
 must 0 "last words" cat /mnt/testcl/last
-must 0 "runs, process" pstorage service mdsd status
-must 0 "runs, process" pstorage service csd status
+must 0 "is running, pid" pstorage service mdsd status
+must 0 "is running, pid" pstorage service csd status
 must 0 "" sh -c '! systemctl --failed --no-legend | grep pstorage'
 
 exec 8</mnt/testcl/test

@@ -124,7 +124,8 @@ fn by_one_way(fx: &mut Ground, method: &str, phase: usize) -> Result<usize> {
     let mut make = args(&["make-mds", "-a", "192.168.0.4:2600", "-r"]);
     make.push(repo);
     let output = call(fx, make)?.out;
-    let id = output.split_whitespace().nth(2).context("`make-mds` printed no id")?.to_owned();
+    let id = output.strip_prefix("Created metadata server ").and_then(|rest| rest.split(' ').next());
+    let id = id.context("`make-mds` printed no id")?.to_owned();
     fresh(fx)?;
     let mut remove = args(&["rm-mds"]);
     remove.push(id);

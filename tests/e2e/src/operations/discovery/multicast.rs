@@ -16,7 +16,8 @@ pub(super) fn list(fx: &mut Ground) -> Result<String> {
     fx.write(1, "/etc/pstorage/clusters/listed/bs.list", MIXED)?;
     let all = ["10.0.0.1:1", "10.0.0.2:2", "10.0.0.3:3", "10.0.0.4:4", "10.0.0.5:5"];
     same("a line with all separators", named_for(&fx.discover(1, "list", Some("listed"))?, "listed"), &all)?;
-    let why = ["clusters/listed/bs.list`, line 2: `10.0.0.6` has no port", "line 2: `wrong` is no address", "-b ADDR"];
+    let why =
+        ["clusters/listed/bs.list`, line 2: `10.0.0.6` has no port", "line 2: invalid address `wrong`", "-b ADDR"];
     fx.refuses(1, "list", &["discover", "listed"], &why)?;
     Ok("parsed the manual's list and a line with four separators; invalid entries are reported with their \
          line number"

@@ -45,7 +45,7 @@ pub(super) fn play(fx: &mut Ground) -> Result<String> {
         ensure!(leader == "192.168.0.3:2510", "using {by}, the leader of `Twin` is at the wrong address {leader}");
         let repo = fx.repo(NEW, "cs-none");
         let make: Vec<&str> = ["-c", "twin", "make-cs"].into_iter().chain(SIZES).chain(["-r", &repo]).collect();
-        fx.refuses(NEW, by, &make, &["2 clusters are called `twin`", &ids[0], &ids[1], "with -b ADDR"])?;
+        fx.refuses(NEW, by, &make, &["2 clusters are named `twin`", &ids[0], &ids[1], "with -b ADDR"])?;
         // A host that created one of the clusters knows its id and must keep using it.
         for host in TWINS {
             let output = fx.says(host, by, &["-c", "twin", "fs", "mkdir", &format!("/{by}")])?;
@@ -76,7 +76,12 @@ fn join(fx: &mut Ground, ids: &[String]) -> Result<()> {
     ensure!(text(format!("{second}/cs.json"))?.contains(id.as_str()), "without -b the host joined the other cluster");
     // A chunk server that is pointed at the other cluster must be rejected.
     std::fs::write(format!("{repo}/cs.json"), chosen.replace("192.168.0.2:2510", "192.168.0.1:2510"))?;
-    fx.refuses(NEW, "list", &["csd", "-r", &repo], &["another id", "not its cluster"])?;
+    fx.refuses(
+        NEW,
+        "list",
+        &["csd", "-r", &repo],
+        &["a different cluster that is also named `twin`", "not those of its cluster"],
+    )?;
     std::fs::write(format!("{repo}/cs.json"), chosen)?;
     fx.start(NEW, "list", "cs", &[])
 }

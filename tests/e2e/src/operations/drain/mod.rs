@@ -175,7 +175,7 @@ impl Ground {
         let three: Vec<&str> = ["rm-cs"].into_iter().chain(ids.iter().take(3).map(|s| s.as_str())).collect();
         let output = self.call(&three)?;
         let names =
-            output.err.contains(&format!("chunk server {} cannot leave", ids[2])) && output.err.contains("rm-cs -U");
+            output.err.contains(&format!("cannot remove chunk server {}:", ids[2])) && output.err.contains("rm-cs -U");
         ensure!(
             !output.status.success() && names,
             "unexpected result of removing three of five servers: {} {}",

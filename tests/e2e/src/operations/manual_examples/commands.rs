@@ -53,9 +53,10 @@ pub const LINES: [Line; 26] = [
 ];
 
 /// Commands that are not in the manual, but that an operator would try next.
-pub const AFTER: [Line; 9] = [
+pub const AFTER: [Line; 10] = [
     on(3, "cat MOUNTPOINT/test", "20"),
-    Line { again: true, ..on(3, "pstorage -c testcl status", "have 3 copies") },
+    Line { again: true, ..on(3, "pstorage -c testcl status", "chunks have all their replicas") },
+    Line { again: true, ..on(3, "pstorage -c testcl status", ", replicas 3:2") },
     on(3, "pstorage get-event", "the password was changed"),
     on(2, "pstorage stat", "MDS nodes: 3 of 3"),
     on(2, "pstorage list-services", "/var/lib/pstorage/cs"),

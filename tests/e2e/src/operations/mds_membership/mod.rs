@@ -211,7 +211,7 @@ impl Ground {
         let other =
             self.made.iter().find(|m| m.0 != never && m.0 != id).map(|m| m.0).context("no other metadata server")?;
         let output = self.call(USER, &["rm-mds", &other.to_string()])?;
-        let names_it = output.err.contains(&format!("metadata server {other} cannot leave"))
+        let names_it = output.err.contains(&format!("cannot remove metadata server {other}:"))
             && output.err.contains(&format!("Start {id}"));
         ensure!(
             !output.status.success() && names_it,

@@ -47,7 +47,10 @@ fn strangers(fx: &mut Ground) -> Result<usize> {
     fx.refuses(STRANGER, &["mount", "/mnt/m"], &[HINT])?;
     fx.refuses(STRANGER, &["fs", "ls", "/"], &[HINT])?;
     fx.refuses_fed(STRANGER, &["auth-node", "-P"], "no password", &["wrong password"])?;
-    fx.logged(1, &["192.168.0.3: refused: wrong password", "192.168.0.3: refused: has no key of this cluster"])?;
+    fx.logged(
+        1,
+        &["192.168.0.3: refused: wrong password", "192.168.0.3: refused: the peer has no key for this cluster"],
+    )?;
     Ok(5)
 }
 
@@ -109,12 +112,12 @@ fn certificates(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
     let alert = raw(&tls12())?;
     ensure!(alert.first() == Some(&21), "expected a TLS alert in reply to TLS 1.2, got {alert:?}");
     let log = [
-        "192.168.0.254: refused: it does not know the authority",
-        "192.168.0.254: refused: its certificate has expired",
-        "host mallory calls itself mds9, and its key is for clients only",
-        "host mallory calls itself cs1025, and its key is for clients only",
-        "192.168.0.254: refused: it does not speak TLS 1.3",
-        "192.168.0.254: refused: TLS: ",
+        "192.168.0.254: refused: the peer does not trust the authority",
+        "192.168.0.254: refused: the peer's certificate has expired",
+        "host mallory identifies as mds9, but its key is for clients only",
+        "host mallory identifies as cs1025, but its key is for clients only",
+        "192.168.0.254: refused: the peer does not support a compatible TLS 1.3",
+        "192.168.0.254: refused: TLS handshake failed: ",
     ];
     fx.logged(1, &log).context("certificates and handshakes")?;
     Ok(6)
@@ -175,11 +178,11 @@ fn in_between(fx: &mut Ground, initial: &ReplicatedTrust) -> Result<usize> {
         .within(|| TcpStream::connect((BESIDE, 2511)).context("failed to stop the fake server").map(drop))?;
     fake_server.join().map_err(|_| anyhow!("the fake server panicked"))?;
     ensure!(
-        !output.status.success() && output.err.contains("speaks without protection"),
+        !output.status.success() && output.err.contains("does not use encryption"),
         "unexpected result of a downgrade attempt: {}",
         output.err
     );
-    fx.logged(1, &["a frame was changed, repeated, dropped", "speaks without a key of this cluster"])?;
+    fx.logged(1, &["a frame was modified, replayed, dropped", "request from a peer without a key for this cluster"])?;
     Ok(tamperings.len() + 2)
 }
 
@@ -197,7 +200,7 @@ fn old_keys(fx: &mut Ground) -> Result<usize> {
     fx.fed(MEMBER, &["auth-node", "-P"], "another password")?;
     fx.says(MEMBER, &["fs", "ls", "/"])?;
     fx.says(1, &["auth-node", "--revoke", "host2"])?;
-    fx.refuses(MEMBER, &["fs", "ls", "/"], &["was shut out", HINT])?;
-    fx.logged(1, &["192.168.0.3: refused: it does not know the authority", "host host2 was shut out"])?;
+    fx.refuses(MEMBER, &["fs", "ls", "/"], &["was revoked", HINT])?;
+    fx.logged(1, &["192.168.0.3: refused: the peer does not trust the authority", "host host2 was shut out"])?;
     Ok(3)
 }

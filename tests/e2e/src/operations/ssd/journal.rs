@@ -19,7 +19,7 @@ const BURST: u64 = 3000;
 /// Maximum write latency. It is far shorter than a checkpoint on such a disk.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// Text of the event that reports a dropped replica.
-const DROPPED: &str = "goes on without";
+const DROPPED: &str = "dropped its replica";
 
 pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String> {
     let throttle = Throttle::new()?;
