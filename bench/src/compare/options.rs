@@ -11,7 +11,7 @@ const ROUNDS_WHEN_CLOSE: u64 = 5;
 const SECONDS: u64 = 3;
 const MIB: u64 = 1024;
 /// The default output directory, relative to the workspace.
-const OUT: &str = "docs/performance";
+const OUT: &str = "target/bench";
 
 /// The command-line options of `bench compare`.
 #[derive(clap::Parser)]
@@ -27,7 +27,7 @@ pub struct CompareFlags {
     /// Run every workload on every system that supports it.
     #[arg(long = "all")]
     all: bool,
-    /// Directory for the results; docs/performance by default.
+    /// Directory for the results; target/bench by default.
     #[arg(long = "out", value_name = "DIR")]
     out: Option<PathBuf>,
     /// Write the results even if other processes kept the machine busy.

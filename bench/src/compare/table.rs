@@ -1,7 +1,7 @@
 //! Formats the results as a Markdown report, with medians over the rounds and per-round ratios to pstorage.
 
 use super::measurement::Cell;
-use super::systems::{OWN, PEERS};
+use super::systems::{BASELINE, OWN, PEERS};
 use super::workloads::{self, Load, Row};
 use super::{Outcome, publish, targets};
 
@@ -32,7 +32,7 @@ pub fn lines(measurements: &[Cell]) -> Vec<Line<'_>> {
     let mut lines = Vec::new();
     for workload in workloads::ALL {
         let taken = |s: &&str| measurements.iter().any(|c| c.row == workload.name && c.system == *s);
-        for system in [OWN].into_iter().chain(PEERS).filter(taken) {
+        for system in [OWN, BASELINE].into_iter().chain(PEERS).filter(taken) {
             let of = |system: &'static str| {
                 measurements.iter().filter(move |c| c.row == workload.name && c.system == system)
             };

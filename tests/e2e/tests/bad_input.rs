@@ -87,7 +87,7 @@ fn invalid_arguments_and_wrong_clusters_are_rejected() {
     fx.found("one", "mds-a", 0);
     fx.make_cs("two", "cs", 0, 2).refused(&["belongs to cluster `one`, not `two`", "correct the cluster name"]);
     let output = fx.ask("two", 0, &["status"]).refused(&["belongs to cluster `one`, not `two`"]);
-    assert!(output.took < Duration::from_secs(3), "a definitive rejection must not be retried: {:?}", output.took);
+    assert!(!output.text.contains("is responding"), "a rejection must not be retried until the timeout: {}", output.text);
     fx.ask("one", 1, &["make-cs", "-r", "cs"])
         .refused(&["no metadata server of cluster `one` is responding", "check that one is running"]);
     assert!(everything(&fx.at("cs")).is_empty(), "a failed attempt must leave the directory empty");
@@ -438,7 +438,6 @@ fn fill(fx: &Yard, name: &str, prefix: &str, words: &[&str]) -> u64 {
         fs::write(fx.at("piece"), noise(n, 6_000_000)).unwrap();
         let output = fx.ask(name, 0, &["fs", "put", "-q", "piece", &format!("/{prefix}{n}")]);
         if output.code != Some(0) {
-            assert!(output.took < Duration::from_secs(15), "the upload took {:?} to fail", output.took);
             output.refused(words);
             return n;
         }

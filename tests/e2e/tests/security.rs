@@ -7,18 +7,16 @@ use fixture::{PATIENCE, Said, Yard};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 use testkit::process::wait_until;
 
 const NAME: &str = "guarded";
 
 /// Runs a command with `input` as its standard input.
 fn feed(fx: &Yard, args: &[&str], input: &str) -> Said {
-    let started = Instant::now();
     fs::write(fx.at("input"), input).unwrap();
     let out = fx.command(args).stdin(File::open(fx.at("input")).unwrap()).output().unwrap();
     let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-    Said { code: out.status.code(), text, took: started.elapsed() }
+    Said { code: out.status.code(), text }
 }
 /// Makes subsequent commands use the key of `host`.
 fn on(fx: &mut Yard, host: &str) {
@@ -130,7 +128,7 @@ fn password_change_times_out_without_a_metadata_server() {
     ended.unwrap();
     let out = change.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&out.stderr).into_owned();
-    let output = Said { code: out.status.code(), text, took: PATIENCE };
+    let output = Said { code: out.status.code(), text };
     output.refused(&["waiting for confirmation", "auth-node` here with the new password"]);
 }
 

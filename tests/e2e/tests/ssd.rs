@@ -126,5 +126,5 @@ fn read_cache_never_serves_corrupt_or_stale_blocks() {
     drop(file);
     ["a", "b"].into_iter().for_each(|point| fx.stop(point));
     let log = fs::read_to_string(fx.at("a.log")).unwrap();
-    assert!(log.contains(" 1 found damaged") && !log.contains("cache: 0 of"), "{log}");
+    assert!(log.contains(" 1 found corrupt") && !log.contains("cache: 0 of"), "{log}");
 }

@@ -241,7 +241,7 @@ fn slow_link_delays_both_directions() {
         let writer = std::thread::spawn(move || there.write_all(&vec![7; 2 << 20]).map(|()| there));
         here.read_exact(&mut vec![0; 2 << 20]).unwrap();
         let elapsed = started.elapsed();
-        assert!(elapsed >= Duration::from_millis(450) && elapsed < Duration::from_secs(10), "2 MiB took {elapsed:?}");
+        assert!(elapsed >= Duration::from_millis(450), "2 MiB took {elapsed:?}");
         let there = writer.join().unwrap().unwrap();
         drop(there);
         assert_eq!(here.read(&mut [0]).unwrap(), 0, "the end of the stream must be forwarded");

@@ -123,9 +123,7 @@ fn peer_exit_is_reported_and_its_restart_is_reconnected() {
     until(&mut it, "first answer", |it| it.node().messages() == 1);
     assert_eq!(it.peer(cs(1025)).unwrap().0.incarnation, Incarnation(1));
     server.stop();
-    let start = Instant::now();
     until(&mut it, "reset", |it| it.node().resets() == 1);
-    assert!(start.elapsed() < Duration::from_secs(5));
     assert!(has_line(&lines, "connection with cs1025 at 127.0.0.1") && has_line(&lines, "closed by the peer"));
     assert!(it.peer(cs(1025)).is_none());
 
@@ -143,10 +141,9 @@ fn peer_exit_is_reported_and_its_restart_is_reconnected() {
     }
     assert!(has_line(&lines, "refused"), "{lines:?}");
     let took = start.elapsed();
-    assert!(took > Duration::from_millis(40) && took < Duration::from_secs(5), "{took:?}");
+    assert!(took > Duration::from_millis(40), "no backoff: {took:?}");
 
     let again = Server::start(echo(1025), hello(cs(1025), 2), |c| c.listen = vec![addr]);
-    let start = Instant::now();
     until(&mut it, "a reply from the new incarnation", |it| {
         if it.node().resets() > 0 {
             it.node_mut().got.clear();
@@ -154,7 +151,6 @@ fn peer_exit_is_reported_and_its_restart_is_reconnected() {
         }
         it.node().messages() >= 1
     });
-    assert!(start.elapsed() < Duration::from_secs(10));
     assert_eq!(it.peer(cs(1025)).unwrap().0.incarnation, Incarnation(2));
     again.stop();
 }

@@ -107,7 +107,7 @@ impl Key {
             Role::Client => "clients only",
         };
         let mut text = format!(
-            "# Lets host {} into cluster {cluster} ({role}). Written by pstorage; whoever reads it is that host.\n{HEADER_LINE}\n",
+            "# Key of host {} for cluster {cluster} ({role}). Keep it secret: it allows impersonating that host.\n{HEADER_LINE}\n",
             self.facts.host
         );
         for (name, bytes) in

@@ -169,7 +169,7 @@ impl Client {
         }
         match change {
             Change::Write { data, buffered: true, .. } => self.start_buffered_write(ino, ticket, offset, data, since),
-            Change::Write { data, .. } if self.cfg.steward => {
+            Change::Write { data, .. } if self.cfg.is_write_proxy() => {
                 self.start_proxied_write(ino, ticket, offset, data, since, tried)
             }
             Change::Write { data, .. } => self.start_direct_write(ino, ticket, offset, data, since),
@@ -272,7 +272,7 @@ impl Client {
         if f.buffer.overlaps(offset, end) {
             self.write_out(ino);
         }
-        let op = tried.filter(|_| self.cfg.steward).map_or_else(Default::default, |t| (t.op, piece.offset));
+        let op = tried.filter(|_| self.cfg.is_write_proxy()).map_or_else(Default::default, |t| (t.op, piece.offset));
         let file_end = Some(0); // A compare-and-write never extends the file.
         self.add_piece(ino, Piece { expected: Some(expected), file_end, op, ..piece });
         StartResult::Started

@@ -23,7 +23,7 @@ impl Client {
         let now = self.now;
         let Some(f) = self.files.get_mut(&ino) else { return };
         let Some(l) = f.lease.clone() else { return };
-        let needs_ops = self.cfg.steward || f.changes.iter().any(|w| w.attempt.is_some());
+        let needs_ops = self.cfg.is_write_proxy() || f.changes.iter().any(|w| w.attempt.is_some());
         for g in chunks {
             if f.chunks.contains_key(&g.index) {
                 continue;

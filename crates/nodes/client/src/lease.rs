@@ -36,7 +36,7 @@ impl Client {
     /// Advances the file's operations and updates whether it needs timer processing.
     pub(crate) fn pump_file(&mut self, ino: InodeId, fx: &mut Effects) {
         self.step_file(ino, fx);
-        if self.files.get(&ino).is_some_and(|f| !f.is_idle() || (self.cfg.steward && f.lease.is_some())) {
+        if self.files.get(&ino).is_some_and(|f| !f.is_idle() || (self.cfg.is_write_proxy() && f.lease.is_some())) {
             self.timed_files.insert(ino);
         } else {
             self.timed_files.remove(&ino);
@@ -219,7 +219,7 @@ impl Client {
             f.inline_data = None;
         }
         self.end_lease(ino);
-        if self.cfg.steward {
+        if self.cfg.is_write_proxy() {
             self.stop_proxying(ino);
         }
     }
@@ -309,7 +309,7 @@ impl Client {
             }
         }
         f.reclaimable =
-            f.has_write_lease() && f.returning.is_none() && !self.cfg.steward && self.link.leader_reclaims();
+            f.has_write_lease() && f.returning.is_none() && !self.cfg.is_write_proxy() && self.link.leader_reclaims();
         f.in_flight = 0;
         f.save_unreported_end();
         self.requeue_rmw(ino, true);
@@ -491,7 +491,7 @@ impl Client {
         let owed = f.unreported_end.filter(|e| e.truncate_gen == f.truncate_gen);
         f.mtime = f.mtime.max(owed.map_or(f.mtime, |e| e.mtime));
         f.reset_size(owed.map_or(g.attr.size, |e| e.size.max(g.attr.size)));
-        if self.cfg.steward {
+        if self.cfg.is_write_proxy() {
             self.reject_stale_requests(g.ino);
         }
         self.install_chunks(g.ino, g.chunks);
@@ -547,7 +547,7 @@ impl Client {
                 self.send_return(ino, fx);
             }
             self.tick_share(ino);
-            if self.cfg.steward {
+            if self.cfg.is_write_proxy() {
                 self.tick_proxy(ino);
             }
             self.drive_joins(ino, fx);

@@ -97,6 +97,9 @@ pub struct ClientConfig {
 }
 
 impl ClientConfig {
+    fn is_write_proxy(&self) -> bool {
+        self.steward
+    }
     /// Returns the default configuration.
     pub fn new(mds: Vec<MdsId>, incarnation: Incarnation, wall_base: i64) -> ClientConfig {
         ClientConfig {
@@ -577,7 +580,7 @@ impl Node for Client {
         self.now = self.now.max(now);
         self.tick(fx);
         self.pump(fx);
-        if self.cfg.steward {
+        if self.cfg.is_write_proxy() {
             self.reply_to_shared_writers(fx);
         }
     }

@@ -128,7 +128,7 @@ impl WriteProxy {
 impl Client {
     /// Handles a request from a shared writer.
     pub(crate) fn on_shared_writer_request(&mut self, from: Incarnation, m: ShareMsg, what: ShareOp, fx: &mut Effects) {
-        if !self.cfg.steward || !m.is_intact() || !m.op.session.is_some() {
+        if !self.cfg.is_write_proxy() || !m.is_intact() || !m.op.session.is_some() {
             return;
         }
         let key = (m.op.session, m.op.slot);
@@ -296,7 +296,7 @@ impl Client {
     }
     /// Whether this is a write proxy that has been idle long enough to need no session.
     pub(crate) fn is_dormant(&mut self) -> bool {
-        if !self.cfg.steward {
+        if !self.cfg.is_write_proxy() {
             return false;
         }
         if !self.files.is_empty() || !self.ops.is_empty() {

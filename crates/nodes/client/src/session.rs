@@ -250,7 +250,7 @@ impl Client {
             ends: self.all_ends(),
             may_cache: self.cfg.may_cache,
             description: self.cfg.about.clone(),
-            sharing: match (self.cfg.steward, self.cfg.shares) {
+            sharing: match (self.cfg.is_write_proxy(), self.cfg.shares) {
                 (true, _) => Sharing::WriteProxy,
                 (_, true) => Sharing::SharedWriter,
                 _ => Sharing::No,

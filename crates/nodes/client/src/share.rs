@@ -116,7 +116,7 @@ impl Client {
         chunks: ChunkId,
         fx: &mut Effects,
     ) {
-        if self.cfg.steward {
+        if self.cfg.is_write_proxy() {
             return self.on_proxy_unassigned(ino);
         }
         let now = self.now;

@@ -58,9 +58,9 @@ impl Watchdog {
                 }
             };
             std::thread::Builder::new()
-                .name("failed to start the watchdog thread".into())
+                .name("watchdog".into())
                 .spawn(ring)
-                .context("watchdog")?;
+                .context("failed to start the watchdog thread")?;
         }
         Ok(Watchdog { every, last: Instant::now() })
     }

@@ -115,7 +115,7 @@ impl ReadCache {
     }
     /// Returns hit and corruption statistics for the log.
     pub fn summary(&self) -> String {
-        format!("{} of {} reads served from the cache, {} found damaged blocks", self.hits, self.lookups, self.corrupt)
+        format!("{} of {} reads served from the cache, {} found corrupt blocks", self.hits, self.lookups, self.corrupt)
     }
 
     /// Inspects an operation before it is submitted to the client. Returns true if the cache serves it; an [`Outcome`]
