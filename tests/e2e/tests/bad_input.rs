@@ -87,7 +87,11 @@ fn invalid_arguments_and_wrong_clusters_are_rejected() {
     fx.found("one", "mds-a", 0);
     fx.make_cs("two", "cs", 0, 2).refused(&["belongs to cluster `one`, not `two`", "correct the cluster name"]);
     let output = fx.ask("two", 0, &["status"]).refused(&["belongs to cluster `one`, not `two`"]);
-    assert!(!output.text.contains("is responding"), "a rejection must not be retried until the timeout: {}", output.text);
+    assert!(
+        !output.text.contains("is responding"),
+        "a rejection must not be retried until the timeout: {}",
+        output.text
+    );
     fx.ask("one", 1, &["make-cs", "-r", "cs"])
         .refused(&["no metadata server of cluster `one` is responding", "check that one is running"]);
     assert!(everything(&fx.at("cs")).is_empty(), "a failed attempt must leave the directory empty");

@@ -64,7 +64,7 @@ impl Attached {
     }
     /// Unmounts, and waits until the mount process has written back its data and exited successfully.
     pub fn detach(mut self) -> Result<()> {
-        let status = Command::new("failed to run umount").arg(&self.point).status().context("umount")?;
+        let status = Command::new("umount").arg(&self.point).status().context("failed to run umount")?;
         if !status.success() {
             bail!("`umount {}` failed with {status}", self.point.display());
         }

@@ -344,7 +344,7 @@ fn repos(disk: &Path, kind: &str) -> Result<Vec<String>> {
 
 /// Moves a repository to another disk.
 pub fn carry(from: &Path, to: &Path) -> Result<()> {
-    let status = std::process::Command::new("failed to run mv").args([from, to]).status().context("mv")?;
+    let status = std::process::Command::new("mv").args([from, to]).status().context("failed to run mv")?;
     if !status.success() {
         bail!("failed to move `{}` to `{}`", from.display(), to.display());
     }

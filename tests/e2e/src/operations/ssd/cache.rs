@@ -48,7 +48,7 @@ pub(super) fn run(a: &Arguments, product: &Product, dir: &Path) -> Result<String
     cluster.unmount(hosts, READER)?;
     let log = std::fs::read_to_string(hosts.host(READER).logs().join("mount.log"))?;
     let damaged =
-        log.split_once(" found damaged").and_then(|(before, _)| before.rsplit(' ').next()?.parse::<u64>().ok());
+        log.split_once(" found corrupt").and_then(|(before, _)| before.rsplit(' ').next()?.parse::<u64>().ok());
     let damaged =
         damaged.filter(|n| *n >= WOUNDS / 2).with_context(|| format!("too few reads hit the corruption: {log}"))?;
     let line = format!(
