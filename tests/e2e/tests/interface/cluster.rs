@@ -17,6 +17,7 @@ use testkit::process::wait_until;
 fn output_keys_are_present() {
     let mut cluster = Cluster { fixture: Yard::new("interface"), observed: Observed::default() };
     cluster.start("dev", "dev --name guard --dir dev --mds 1", " is ready ");
+    cluster.wait_for_chunk_servers([true, true, true]);
     cluster.observe_files();
     cluster.observe_settings();
     cluster.observe_mounted();
@@ -62,6 +63,10 @@ impl Cluster {
         wait_until(what, PATIENCE, || report().is_ok_and(|r| is_reached(&r))).unwrap();
     }
 
+    fn wait_for_chunk_servers(&self, alive: [bool; 3]) {
+        self.wait_for_report("the chunk servers are up", |r| (0..3).all(|i| r["cs"][i]["alive"] == alive[i]));
+    }
+
     fn free_address(&self, host: usize) -> SocketAddr {
         free_port(self.fixture.address(host)).unwrap()
     }
@@ -80,7 +85,11 @@ impl Cluster {
         self.run("set-attr -p /other replicas=2:1 failure-domain=disk tier=0 chunk-size=64M durability=sync", 0);
         self.observe("get-attr", "get-attr -p /other", 0);
         self.observe("scrub", "scrub --now --wait", 0);
-        self.observe("bench", "bench --seconds 0.01 --size 1 --raw . --case random", 0);
+        // The scrub is incomplete while a replica is still catching up.
+        let is_complete = || self.fixture.call(&arguments("scrub /tree")).code == Some(0);
+        wait_until("the scrub is complete", PATIENCE, is_complete).unwrap();
+        self.observe("scrub PATH", "scrub /tree", 0);
+        self.observe("bench", "bench --seconds 0.01 --size 16 --raw . --case sequential", 0);
         self.observe("discover", "discover", 0);
     }
 
@@ -149,16 +158,13 @@ impl Cluster {
         self.start("mds1", &format!("mdsd -r dev/mds1 --metrics {mds}"), "leading in term");
         self.start("cs1", &format!("csd -r dev/cs1 --metrics {cs}"), "chunk server");
         self.start("cs2", "csd -r dev/cs2", "chunk server");
-        self.wait_for_report("two chunk servers run", |r| {
-            r["cs"][0]["alive"] == true && r["cs"][1]["alive"] == true && r["cs"][2]["alive"] == false
-        });
+        self.wait_for_chunk_servers([true, true, false]);
         self.observed.add_metrics("mdsd /metrics", &http_get(mds, "/metrics"));
         self.observed.add_metrics("csd /metrics", &http_get(cs, "/metrics"));
 
         self.run("maintenance 1027", 0);
         let status = self.observe("status", "status", 3);
         self.observe_warnings(&status);
-        self.observe("scrub PATH", "scrub /tree", 3);
 
         for repository in ["dev/cs1", "dev/cs3"] {
             self.run(&format!("service csd add {repository}"), 0);

@@ -2,7 +2,8 @@
 //! route still works, as `docs/reference/compatibility.md` guarantees.
 //!
 //! The files in `released/` were recorded from feature level 1 (commit a4571e1). Add to them at each release, and never
-//! change or remove a line. Warning and exit codes that are hard to provoke have unit tests in the `pstorage` package.
+//! change or remove a line. Names that are hard to provoke, such as most warning codes, have unit tests in the
+//! `pstorage` package.
 
 mod cluster;
 mod command_line;

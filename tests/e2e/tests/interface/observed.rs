@@ -31,33 +31,42 @@ impl Observed {
         self.add(source, path);
     }
 
-    /// Adds the type of every metric, and every series without the label values that differ between clusters.
+    /// Adds every series with its type, but without the label values that differ between clusters.
     pub fn add_metrics(&mut self, source: &str, page: &str) {
+        let mut metric_type = "";
         for line in page.lines() {
-            if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
-                self.add(source, name_and_type);
+            if line.starts_with("# TYPE ") {
+                metric_type = line.rsplit(' ').next().unwrap();
             } else if let Some((name, rest)) = line.split_once('{').filter(|_| !line.starts_with('#')) {
                 let labels = rest.split('}').next().unwrap().split(',').map(|label| match label.split_once('=') {
                     Some((key @ ("cluster" | "id" | "mds" | "cs"), _)) => key,
                     _ => label,
                 });
-                self.add(source, &format!("{name}{{{}}}", labels.collect::<Vec<_>>().join(",")));
+                self.add(source, &format!("{name}{{{}}} {metric_type}", labels.collect::<Vec<_>>().join(",")));
             }
         }
     }
 
-    /// Adds the name of every element.
+    /// Adds the name of every element and attribute.
     pub fn add_xml(&mut self, source: &str, text: &str) {
-        for rest in text.split("</").skip(1) {
-            self.add(source, rest.split('>').next().unwrap());
+        for tag in text.split('<').skip(1).filter(|tag| !tag.starts_with(['/', '?'])) {
+            let element = tag.split([' ', '>']).next().unwrap();
+            self.add(source, element);
+            for attribute in tag.split('"').step_by(2).filter_map(|part| part.rsplit(' ').next()?.strip_suffix('=')) {
+                self.add(source, &format!("{element}.{attribute}"));
+            }
         }
     }
 
-    /// Fails if a released line was not observed. To record a release, set `PSTORAGE_RECORD` to a file name; all
-    /// observed lines are written to that file.
+    /// Fails if a released line was not observed. To record a release, set `PSTORAGE_RECORD` to a file name; the
+    /// observed lines are written to that file, except those that a longer line implies.
     pub fn assert_covers(&self, released: &str) {
         if let Some(path) = std::env::var_os("PSTORAGE_RECORD") {
-            std::fs::write(path, self.0.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+            let extends = |long: &str, short: &str| {
+                long.strip_prefix(short).is_some_and(|rest| rest.starts_with([' ', '.', '[']))
+            };
+            let lines = self.0.iter().filter(|line| !self.0.iter().any(|other| extends(other, line)));
+            std::fs::write(path, lines.map(|line| format!("{line}\n")).collect::<String>()).unwrap();
         }
         let missing: Vec<String> = entries(released).filter(|line| !self.0.contains(*line)).map(String::from).collect();
         assert_none_missing("output keys", &missing);
